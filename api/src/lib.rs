@@ -27,6 +27,7 @@
 //! - [`nodes`]: node pools, and what servers and agents exchange about them.
 //! - [`apps`]: the validation of apps, and what servers and agents exchange about them.
 //! - [`ownership`], [`placement`]: rules for cascading deletion and for choosing a connected cluster.
+//! - [`event`]: Kubernetes events.
 //! - [`intent`], [`secret_sync`], [`server_list`]: messages between servers and agents.
 //! - [`meta`], [`status`], [`time`], [`name`], [`audit`]: basic types, re-exported from `hanse-meta`.
 
@@ -37,6 +38,7 @@ pub mod cost;
 pub mod deletion;
 mod duration;
 pub mod encryption;
+pub mod event;
 pub mod external;
 pub mod intent;
 pub mod keyring;
@@ -68,5 +70,6 @@ pub mod version_skew;
 pub mod yaml;
 
 pub use hanse_meta::{
-    ApiResult, Cause, Condition, ObjectMeta, Reason, Resource, Status, Timestamp, audit, json, name, status, time,
+    ApiResult, Cause, Condition, ConditionStatus, Conditions, ObjectMeta, Reason, Resource, Status, Timestamp, audit,
+    condition, json, name, status, time,
 };

@@ -5,7 +5,7 @@ use schemars::Schema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-pub use hanse_meta::object::{Condition, ObjectMeta, set_condition};
+pub use hanse_meta::{Condition, ObjectMeta};
 
 /// An object with a typed spec and status, in the form used for storage and on the wire.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

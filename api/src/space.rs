@@ -15,6 +15,7 @@ use crate::sleep::annotations::DELETE_AFTER;
 use crate::status::Cause;
 use crate::tenant_config::objects::{Manifest, ObjectBundle, parse_manifests};
 use data_encoding::HEXLOWER;
+use hanse_meta::Conditions;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -55,7 +56,7 @@ pub fn default_namespace(project: &str, name: &str) -> String {
 
 /// Returns true if the condition `kind` of a space is true.
 pub fn has_condition(space: &SpaceInstance, kind: &str) -> bool {
-    space.status.conditions.iter().any(|c| c.kind == kind && c.is_true())
+    space.status.conditions.is_true(kind)
 }
 
 /// Returns the group that has `role` in the namespace of the space with the UID `space`.

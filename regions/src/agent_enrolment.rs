@@ -12,20 +12,18 @@
 
 use std::time::Duration;
 
-use hanse_api::Timestamp;
 use hanse_api::kinds::{AGENT_KEYS, CLUSTERS, ENROLMENT_TOKENS};
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::check_subdomain;
 use hanse_api::resources::cluster::AGENT_ENROLLED;
 use hanse_api::resources::{AgentKey, Cluster, EnrolmentToken, EnrolmentTokenSpec, agent_key};
+use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{ObjectRef, StepError, encode};
 use hanse_runtime::pki::{Ca, LeafSpec, PkiError, csr_common_name, csr_key_sha256, sha256_hex};
 use hanse_runtime::rng::Rng;
 use hanse_state::objects::{ObjectError, Objects, Op, Page};
 use hanse_tunnel::EnrolledAgent;
 use hanse_tunnel::enrol::KUBERNETES_UID_PREFIX;
-
-use crate::conditions::{self, ObservedCondition};
 
 /// Lifetime of an agent's certificate, in days.
 const CERTIFICATE_DAYS: u32 = 365;
@@ -251,16 +249,14 @@ async fn record_kubernetes_uid(
         }
     }
     if let Some(rejection) = &rejection {
-        let observed = ObservedCondition::no(AGENT_ENROLLED, "AlreadyConnected", rejection.to_string());
-        conditions::set(
-            &mut cluster.status.conditions,
-            cluster.metadata.generation,
-            now,
-            observed,
-        );
+        let observed = Condition::no(AGENT_ENROLLED, "AlreadyConnected", rejection.to_string());
+        cluster
+            .status
+            .conditions
+            .set(observed, cluster.metadata.generation, now);
     } else {
         uid.unwrap_or_default().clone_into(&mut cluster.status.kubernetes_uid);
-        conditions::clear(&mut cluster.status.conditions, AGENT_ENROLLED);
+        cluster.status.conditions.unset(AGENT_ENROLLED);
     }
     if cluster.status != before {
         let (value, expected) = (encode(&cluster).map_err(to_json_error)?, stored.revision);

@@ -233,7 +233,7 @@ impl Reports {
         let key = ObjectRef::cluster_scoped(cluster).key(INTENTS);
         let read = timeout(self.clock.as_ref(), COMMIT_TIMEOUT, self.objects.get(&key)).await;
         let stored = read.map_err(|_| StepError::Timeout("reading an intent"))?;
-        if let Some(stored) = stored.map_err(StepError::Management)? {
+        if let Some(stored) = stored? {
             let intent: IntentObject = serde_json::from_slice(&stored.value).map_err(|source| StepError::Json {
                 what: format!("the intent of cluster {cluster}"),
                 source,

@@ -1,8 +1,8 @@
 //! Status conditions of tenant clusters, and the phase, reason and message derived from them.
 
-use hanse_api::meta::{Condition, set_condition};
+use hanse_api::meta::Condition;
 use hanse_api::resources::{Phase, VciStatus};
-use hanse_api::{Timestamp, meta::ObjectMeta};
+use hanse_api::{Conditions, Timestamp, meta::ObjectMeta};
 
 /// A host has been chosen.
 pub const SCHEDULED: &str = "Scheduled";
@@ -28,86 +28,6 @@ pub const ISOLATED: &str = "Isolated";
 
 /// Conditions in lifecycle order. The first one that is not `True` provides the reason and message of the status.
 const ORDER: [&str; 7] = [CLEANED_UP, RECONCILED, SCHEDULED, SYNCED, DEPLOYED, READY, ONLINE];
-/// Maximum length of a message, in bytes. Longer ones are truncated.
-const MAX_MESSAGE_BYTES: usize = 1024;
-
-/// An observed condition, without generation and transition time.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ObservedCondition {
-    /// Type of the condition.
-    pub kind: &'static str,
-    /// `True`, `False` or `Unknown`.
-    pub status: &'static str,
-    /// Machine-readable reason, in CamelCase.
-    pub reason: &'static str,
-    /// Human-readable message.
-    pub message: String,
-}
-
-impl ObservedCondition {
-    /// Creates a condition with status `True`.
-    pub fn yes(kind: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
-        Self {
-            kind,
-            status: "True",
-            reason,
-            message: message.into(),
-        }
-    }
-
-    /// Creates a condition with status `False`.
-    pub fn no(kind: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
-        Self {
-            kind,
-            status: "False",
-            reason,
-            message: message.into(),
-        }
-    }
-
-    /// Creates a condition with status `Unknown`.
-    pub fn unknown(kind: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
-        Self {
-            kind,
-            status: "Unknown",
-            reason,
-            message: message.into(),
-        }
-    }
-
-    /// Returns true if the status is `True`.
-    pub fn is_true(&self) -> bool {
-        self.status == "True"
-    }
-}
-
-/// Adds or updates `observed` in `conditions`.
-pub fn set(conditions: &mut Vec<Condition>, generation: i64, now: Timestamp, observed: ObservedCondition) {
-    let mut message = observed.message;
-    if message.len() > MAX_MESSAGE_BYTES {
-        let end = (0..=MAX_MESSAGE_BYTES)
-            .rev()
-            .find(|at| message.is_char_boundary(*at))
-            .unwrap_or(0);
-        message.truncate(end);
-    }
-    set_condition(
-        conditions,
-        Condition {
-            kind: observed.kind.to_owned(),
-            status: observed.status.to_owned(),
-            observed_generation: generation,
-            last_transition_time: now,
-            reason: observed.reason.to_owned(),
-            message,
-        },
-    );
-}
-
-/// Removes the condition of type `kind`.
-pub fn clear(conditions: &mut Vec<Condition>, kind: &str) {
-    conditions.retain(|c| c.kind != kind);
-}
 
 /// Sets the `observed` conditions on a tenant cluster, and derives its phase, reason and message from all conditions.
 ///
@@ -116,20 +36,18 @@ pub fn update_status(
     status: &mut VciStatus,
     meta: &ObjectMeta,
     now: Timestamp,
-    observed: Vec<ObservedCondition>,
+    observed: Vec<Condition>,
     failed: bool,
 ) {
     for condition in observed {
-        set(&mut status.conditions, meta.generation, now, condition);
+        status.conditions.set(condition, meta.generation, now);
     }
     let required = |kind: &str| !matches!(kind, CLEANED_UP | RECONCILED);
-    let first_unmet = ORDER
-        .iter()
-        .find_map(|kind| status.conditions.iter().find(|c| c.kind == **kind && !c.is_true()));
+    let first_unmet = ORDER.iter().find_map(|kind| status.conditions.unmet(kind));
     let complete = ORDER
         .iter()
         .filter(|kind| required(kind))
-        .all(|kind| status.conditions.iter().any(|c| c.kind == **kind && c.is_true()));
+        .all(|kind| status.conditions.is_true(kind));
     (status.reason, status.message) =
         first_unmet.map_or_else(Default::default, |unmet| (unmet.reason.clone(), unmet.message.clone()));
     status.phase = match (failed, complete && first_unmet.is_none()) {
@@ -139,15 +57,8 @@ pub fn update_status(
         (false, false) => Phase::Pending,
     };
     let (reason, message) = status_summary(status).unwrap_or_default();
-    let summary = Condition {
-        kind: SUMMARY.to_owned(),
-        status: if status.phase == Phase::Ready { "True" } else { "False" }.to_owned(),
-        observed_generation: meta.generation,
-        last_transition_time: now,
-        reason: reason.to_owned(),
-        message: message.to_owned(),
-    };
-    set_condition(&mut status.conditions, summary);
+    let summary = Condition::new(SUMMARY, status.phase == Phase::Ready, reason, message);
+    status.conditions.set(summary, meta.generation, now);
 }
 
 /// Returns the reason and message that summarize a status: those of the current problem, or else of the last condition
@@ -156,7 +67,7 @@ pub fn status_summary(status: &VciStatus) -> Option<(&str, &str)> {
     if !status.reason.is_empty() {
         return Some((&status.reason, &status.message));
     }
-    let find_condition = |kind: &&str| status.conditions.iter().find(|c| c.kind == **kind);
+    let find_condition = |kind: &&str| status.conditions.find(kind);
     let last = ORDER.iter().rev().find_map(find_condition)?;
     Some((&last.reason, &last.message))
 }
@@ -165,7 +76,7 @@ pub fn status_summary(status: &VciStatus) -> Option<(&str, &str)> {
 mod tests {
     use super::*;
 
-    fn status_after(observed: Vec<ObservedCondition>, failed: bool) -> VciStatus {
+    fn status_after(observed: Vec<Condition>, failed: bool) -> VciStatus {
         let mut status = VciStatus::default();
         update_status(
             &mut status,
@@ -181,7 +92,7 @@ mod tests {
     fn status_is_derived_from_the_first_unmet_condition() {
         let all = || {
             [SCHEDULED, SYNCED, DEPLOYED, READY, ONLINE]
-                .map(|kind| ObservedCondition::yes(kind, "Ok", ""))
+                .map(|kind| Condition::yes(kind, "Ok", ""))
                 .to_vec()
         };
         assert_eq!(status_after(all(), false).phase, Phase::Ready);
@@ -191,8 +102,8 @@ mod tests {
             "one condition is missing"
         );
         let mut two = all();
-        two[4] = ObservedCondition::no(ONLINE, "Late", "late");
-        two[2] = ObservedCondition::no(DEPLOYED, "Early", "early");
+        two[4] = Condition::no(ONLINE, "Late", "late");
+        two[2] = Condition::no(DEPLOYED, "Early", "early");
         let status = status_after(two.clone(), false);
         assert_eq!(
             (status.phase, status.reason.as_str(), status.message.as_str()),

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use hanse_api::Timestamp;
 use hanse_api::deletion::retention::{record_name, restored};
 use hanse_api::kinds::{
     ANNOTATION_NON_DELETABLE, AUDIT_EVENTS, DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, EVENTS, KindName, PROJECTS,
@@ -10,6 +9,7 @@ use hanse_api::kinds::{
 };
 use hanse_api::resources::deletion::ANNOTATION_DELETE_AFTER;
 use hanse_api::resources::{DeletedVirtualCluster, Phase, Project, TenantStore, VirtualClusterInstance};
+use hanse_api::{Conditions, Timestamp};
 use hanse_controller::{ObjectRef, encode};
 use hanse_runtime::clock::Clock as _;
 use hanse_state::objects::{Op, Page};
@@ -159,7 +159,7 @@ async fn restore(sim: &Simulation, (name, uid): (&str, &str), new_name: &str) {
 }
 
 fn message(vci: &VirtualClusterInstance, kind: &str) -> String {
-    let condition = vci.status.conditions.iter().find(|c| c.kind == kind && c.is_true());
+    let condition = vci.status.conditions.met(kind);
     condition.map(|c| c.message.clone()).unwrap_or_default()
 }
 

@@ -1,5 +1,6 @@
 //! Tests of tenant clusters under the `helm` runtime, across the plans of several controllers.
 
+use hanse_api::Conditions;
 use hanse_api::intent::{ApplyResult, HelmIntent, Runtime, TenantReport, TenantState};
 use hanse_api::kinds::{ANNOTATION_CHART_VERSION, INTENTS, PLACEMENT_POLICIES, PROJECTS};
 use hanse_api::placement::{Rules, check_target};
@@ -136,7 +137,7 @@ fn running() -> (Fixture, String) {
 /// Returns the reason of the `ConfigurationApplied` condition, and the chart version that runs.
 fn progress(fixture: &Fixture) -> String {
     let status = demo(fixture).status;
-    let condition = status.conditions.iter().find(|c| c.kind == CONFIGURATION_APPLIED);
+    let condition = status.conditions.find(CONFIGURATION_APPLIED);
     format!("{} {}", condition.unwrap().reason, status.helm.unwrap().chart_version)
 }
 

@@ -1,9 +1,10 @@
 //! The limit on the size of one tenant's intent. A full host of tenants at the limit still fits one tunnel frame, so
 //! whether a tenant fits never depends on the others.
 
+use hanse_api::Condition;
 use hanse_api::intent::TenantIntent;
 
-use crate::conditions::{ObservedCondition, SYNCED};
+use crate::conditions::SYNCED;
 
 /// Maximum size of a tenant's intent in bytes, without its keys.
 const MAX_TENANT_BYTES: usize = 16 << 10;
@@ -46,13 +47,13 @@ pub(crate) fn fit(mut desired: TenantIntent, current: Option<&TenantIntent>) -> 
 }
 
 /// Returns the `VirtualClusterSynced` condition of a tenant cluster whose `desired` intent is too large.
-pub(crate) fn condition(desired: &TenantIntent) -> Option<ObservedCondition> {
+pub(crate) fn condition(desired: &TenantIntent) -> Option<Condition> {
     let (size, limit) = excess(desired)?;
     let message = format!(
         "the configuration is not applied in full, because it has {size} bytes and the limit is {limit}; name fewer or \
          shorter roles in the access rules, or shorten the values"
     );
-    Some(ObservedCondition::no(SYNCED, "ConfigurationTooLarge", message))
+    Some(Condition::no(SYNCED, "ConfigurationTooLarge", message))
 }
 
 #[cfg(test)]

@@ -234,7 +234,7 @@ pub(crate) async fn remove(ctx: &StepCtx, cluster: &str, revision: i64) -> Resul
 /// an intent deletes the tenant's record.
 pub(crate) async fn remove_tenant(ctx: &StepCtx, tenant: &str) -> Result<Vec<Op>, StepError> {
     let (mut pages, mut ops) = (ctx.objects.pager(&INTENTS, None), Vec::new());
-    while let Some(page) = pages.next().await.map_err(StepError::Management)? {
+    while let Some(page) = pages.next().await? {
         for stored in page.items {
             // An intent that cannot be decoded is never sent, and must not block the purges on other clusters.
             let intent = hanse_api::json::from_slice::<IntentObject>(&stored.value).ok();
@@ -256,7 +256,7 @@ pub(crate) async fn remove_tenant(ctx: &StepCtx, tenant: &str) -> Result<Vec<Op>
 async fn read_records(ctx: &StepCtx, cluster: &str) -> Result<BTreeMap<String, StoredObject>, StepError> {
     let mut pages = ctx.objects.pager(&INTENT_RECORDS, Some(cluster)).local();
     let mut records = BTreeMap::new();
-    while let Some(page) = pages.next().await.map_err(StepError::Management)? {
+    while let Some(page) = pages.next().await? {
         records.extend(page.items.into_iter().map(|record| (record.name.clone(), record)));
     }
     Ok(records)

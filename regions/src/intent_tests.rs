@@ -1,5 +1,6 @@
 //! Tests of the stored form of intents, with a real store.
 
+use hanse_api::Conditions;
 use hanse_api::kinds::{INTENT_RECORDS, INTENTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::VirtualClusterInstance;
 use hanse_controller::{Cache, Delta, Fence, ObjectRef, Reconciler, Scope, StepCtx, StepError, StepOutcome};
@@ -99,9 +100,10 @@ impl Host {
         let Some(Step::UpdateStatus { tenant, .. }) = planned.map(|planned| planned.step) else {
             panic!("expected a status");
         };
-        let mut conditions = tenant.status.conditions.iter();
-        conditions
-            .find(|c| c.kind == crate::conditions::SYNCED)
+        tenant
+            .status
+            .conditions
+            .find(crate::conditions::SYNCED)
             .unwrap()
             .reason
             .clone()

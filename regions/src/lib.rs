@@ -8,7 +8,6 @@
 //!   observation, and `tenant_events` records their changes as Kubernetes events. `tenant_settings` reports how a
 //!   definition is honoured.
 //! - [`template_cache`], [`template_conditions`]: the cached templates, and how a tenant cluster relates to its own.
-//!   `object_events` records the events of templates and rollouts.
 //! - `tenant_helm`: the release of a tenant cluster under the `helm` runtime.
 //! - [`space_cache`]: the cached spaces and their templates, and their part of an intent.
 //! - `tenant_sleep`: the progress and the conditions of a sleep or a wake. `tenant_restore`: those of a restore.
@@ -42,7 +41,6 @@ pub mod intent_records;
 pub mod intent_sender;
 pub mod key_audit;
 pub mod metrics;
-pub mod object_events;
 pub mod observation;
 pub mod report_limits;
 pub mod server_join;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use hanse_api::Conditions;
 use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::{Phase, VirtualClusterInstance};
 use hanse_controller::{Fence, Scope, StepCtx, StepError, StepOutcome, encode};
@@ -16,7 +17,7 @@ use crate::testing::tenant_ref;
 use hanse_controller::lease::{LeaseWriter, ObservedLease, RENEW_INTERVAL, TTL};
 
 fn condition<'a>(vci: &'a VirtualClusterInstance, kind: &str) -> (&'a str, &'a str) {
-    let found = vci.status.conditions.iter().find(|c| c.kind == kind);
+    let found = vci.status.conditions.find(kind);
     found.map_or(("", ""), |c| (c.status.as_str(), c.reason.as_str()))
 }
 
@@ -255,7 +256,7 @@ async fn drained_region_hands_over_its_leases_until_it_is_undrained() {
         assert_eq!(sim.lease(&region("ap")).await.0 != "ap-1", drain);
         assert_ne!(sim.lease(&Scope::Fleet).await.0, "ap-1");
         let conditions = sim.region("ap").await.status.conditions;
-        assert_eq!(conditions.iter().any(|c| c.kind == "Draining"), drain);
+        assert_eq!(conditions.find("Draining").is_some(), drain);
     }
 }
 

@@ -2,10 +2,11 @@
 
 use hanse_api::resources::virtual_cluster_instance::template_name;
 use hanse_api::resources::{InstanceKind, VirtualClusterInstance};
+use hanse_api::{Condition, Conditions};
 use hanse_template::TemplateError;
 use hanse_template::update::{Action, Target};
 
-use crate::conditions::{ObservedCondition, SYNCED};
+use crate::conditions::SYNCED;
 use crate::template_cache::CachedTemplate;
 
 /// The template exists, and can be rendered for the tenant cluster. It affects readiness only until the first start.
@@ -22,42 +23,42 @@ pub(crate) fn awaits_template(tenant: &VirtualClusterInstance) -> bool {
 }
 
 /// Returns the `VirtualClusterSynced` condition of a tenant cluster that [`awaits_template`].
-pub(crate) fn start_blocker(tenant: &VirtualClusterInstance) -> Option<ObservedCondition> {
+pub(crate) fn start_blocker(tenant: &VirtualClusterInstance) -> Option<Condition> {
     if !awaits_template(tenant) {
         return None;
     }
     let conditions = &tenant.status.conditions;
-    let failure = conditions.iter().find(|c| c.kind == TEMPLATE_RESOLVED && !c.is_true());
+    let failure = conditions.unmet(TEMPLATE_RESOLVED);
     Some(match failure {
-        Some(failure) => ObservedCondition::no(SYNCED, "TemplateNotResolved", failure.message.clone()),
-        None => ObservedCondition::no(SYNCED, "TemplatePending", "rendering the template"),
+        Some(failure) => Condition::no(SYNCED, "TemplateNotResolved", failure.message.clone()),
+        None => Condition::no(SYNCED, "TemplatePending", "rendering the template"),
     })
 }
 
-fn both(tenant: &VirtualClusterInstance, reason: &'static str, message: &str) -> [ObservedCondition; 2] {
+fn both(tenant: &VirtualClusterInstance, reason: &'static str, message: &str) -> [Condition; 2] {
     let effect = if awaits_template(tenant) {
         "cannot start"
     } else {
         "keeps its current definition"
     };
     let effect = format!("the {} {effect}", InstanceKind::of(tenant));
-    [TEMPLATE_RESOLVED, TEMPLATE_SYNCED].map(|kind| ObservedCondition::no(kind, reason, format!("{effect}: {message}")))
+    [TEMPLATE_RESOLVED, TEMPLATE_SYNCED].map(|kind| Condition::no(kind, reason, format!("{effect}: {message}")))
 }
 
 /// Returns the conditions of a tenant cluster whose template does not exist.
-pub(crate) fn not_found(tenant: &VirtualClusterInstance, name: &str) -> [ObservedCondition; 2] {
+pub(crate) fn not_found(tenant: &VirtualClusterInstance, name: &str) -> [Condition; 2] {
     let message = format!("template {name} does not exist; create it, or name another one in spec.templateRef");
     both(tenant, "TemplateNotFound", &message)
 }
 
 /// Returns the conditions of a tenant cluster for which its template cannot be selected or rendered.
-pub(crate) fn failed(tenant: &VirtualClusterInstance, error: &TemplateError) -> [ObservedCondition; 2] {
+pub(crate) fn failed(tenant: &VirtualClusterInstance, error: &TemplateError) -> [Condition; 2] {
     let message = format!("{error}; correct spec.templateRef, spec.parameters or the template");
     both(tenant, error.reason, &message)
 }
 
 /// Returns the conditions of a tenant cluster whose template resolves to `target`.
-pub(crate) fn resolved(template: &CachedTemplate, target: &Target<'_>, action: Action) -> [ObservedCondition; 2] {
+pub(crate) fn resolved(template: &CachedTemplate, target: &Target<'_>, action: Action) -> [Condition; 2] {
     let (name, version) = (&template.object.metadata.name, target.selected.version);
     let content = describe(name, version);
     let latest = template.target("").map_or(version, |latest| latest.selected.version);
@@ -67,24 +68,22 @@ pub(crate) fn resolved(template: &CachedTemplate, target: &Target<'_>, action: A
                 "{content} is applied when its rollout reaches this tenant cluster; to apply it now, \
                  set spec.templateRef.syncOnce to true"
             );
-            ObservedCondition::no(TEMPLATE_SYNCED, "RolloutPending", message)
+            Condition::no(TEMPLATE_SYNCED, "RolloutPending", message)
         }
         Action::AwaitSync => {
             let message = format!("template {name} has changed; to apply it, set spec.templateRef.syncOnce to true");
-            ObservedCondition::no(TEMPLATE_SYNCED, "TemplateChangesAvailable", message)
+            Condition::no(TEMPLATE_SYNCED, "TemplateChangesAvailable", message)
         }
         Action::Keep | Action::Apply if latest != version => {
             let message = format!(
                 "{} is available; to use it, change spec.templateRef.version",
                 describe(name, latest)
             );
-            ObservedCondition::no(TEMPLATE_SYNCED, "NewTemplateVersionAvailable", message)
+            Condition::no(TEMPLATE_SYNCED, "NewTemplateVersionAvailable", message)
         }
-        Action::Keep | Action::Apply => {
-            ObservedCondition::yes(TEMPLATE_SYNCED, "UpToDate", format!("{content} is applied"))
-        }
+        Action::Keep | Action::Apply => Condition::yes(TEMPLATE_SYNCED, "UpToDate", format!("{content} is applied")),
     };
-    let resolved = ObservedCondition::yes(TEMPLATE_RESOLVED, "TemplateFound", format!("{content} is selected"));
+    let resolved = Condition::yes(TEMPLATE_RESOLVED, "TemplateFound", format!("{content} is selected"));
     [resolved, synced]
 }
 

@@ -1,10 +1,11 @@
 //! Derives a tenant cluster's conditions from the state of its host and from the agent's report.
 
+use hanse_api::Condition;
 use hanse_api::intent::{TenantReport, TenantState};
 use hanse_controller::ObjectRef;
 
 use crate::cache::ManagementCache;
-use crate::conditions::{DEPLOYED, ISOLATED, ONLINE, ObservedCondition, READY};
+use crate::conditions::{DEPLOYED, ISOLATED, ONLINE, READY};
 
 /// State of the connected cluster that hosts a tenant.
 pub(crate) struct HostState<'a> {
@@ -41,7 +42,7 @@ impl<'a> HostState<'a> {
     }
 }
 
-pub(crate) fn deployed(host: &HostState<'_>, report: Option<&TenantReport>) -> ObservedCondition {
+pub(crate) fn deployed(host: &HostState<'_>, report: Option<&TenantReport>) -> Condition {
     let cluster = host.cluster;
     let Some(report) = report else {
         let (reason, message) = host.unavailable().unwrap_or_else(|| {
@@ -50,20 +51,20 @@ pub(crate) fn deployed(host: &HostState<'_>, report: Option<&TenantReport>) -> O
                 format!("the agent of cluster {cluster} has not reported the tenant cluster yet"),
             )
         });
-        return ObservedCondition::no(DEPLOYED, reason, message);
+        return Condition::no(DEPLOYED, reason, message);
     };
     match report.state {
-        TenantState::Failed => ObservedCondition::no(
+        TenantState::Failed => Condition::no(
             DEPLOYED,
             "DeployFailed",
             message_or(report, "the agent cannot run the control plane"),
         ),
-        TenantState::Stopping | TenantState::Sleeping => ObservedCondition::no(
+        TenantState::Stopping | TenantState::Sleeping => Condition::no(
             DEPLOYED,
             "Stopping",
             message_or(report, "the agent is stopping the control plane"),
         ),
-        TenantState::Starting | TenantState::Ready | TenantState::Unhealthy => ObservedCondition::yes(
+        TenantState::Starting | TenantState::Ready | TenantState::Unhealthy => Condition::yes(
             DEPLOYED,
             "ControlPlaneDeployed",
             format!("the control plane is deployed on cluster {cluster}"),
@@ -71,29 +72,27 @@ pub(crate) fn deployed(host: &HostState<'_>, report: Option<&TenantReport>) -> O
     }
 }
 
-pub(crate) fn ready(host: &HostState<'_>, report: Option<&TenantReport>) -> ObservedCondition {
+pub(crate) fn ready(host: &HostState<'_>, report: Option<&TenantReport>) -> Condition {
     if let Some((reason, message)) = host.unavailable() {
-        return ObservedCondition::unknown(READY, reason, message);
+        return Condition::unknown(READY, reason, message);
     }
     let Some(report) = report else {
-        return ObservedCondition::no(READY, "NotDeployed", "the control plane is not running yet");
+        return Condition::no(READY, "NotDeployed", "the control plane is not running yet");
     };
     match report.state {
-        TenantState::Ready => ObservedCondition::yes(READY, "ApiServerReady", "the API server is ready"),
-        TenantState::Starting => {
-            ObservedCondition::no(READY, "Starting", message_or(report, "the control plane is starting"))
-        }
-        TenantState::Unhealthy => ObservedCondition::no(
+        TenantState::Ready => Condition::yes(READY, "ApiServerReady", "the API server is ready"),
+        TenantState::Starting => Condition::no(READY, "Starting", message_or(report, "the control plane is starting")),
+        TenantState::Unhealthy => Condition::no(
             READY,
             "Unhealthy",
             message_or(report, "the API server is not responding"),
         ),
-        TenantState::Stopping | TenantState::Sleeping => ObservedCondition::no(
+        TenantState::Stopping | TenantState::Sleeping => Condition::no(
             READY,
             "Stopping",
             message_or(report, "the agent is stopping the control plane"),
         ),
-        TenantState::Failed => ObservedCondition::no(
+        TenantState::Failed => Condition::no(
             READY,
             "DeployFailed",
             message_or(report, "the agent cannot run the control plane"),
@@ -101,21 +100,21 @@ pub(crate) fn ready(host: &HostState<'_>, report: Option<&TenantReport>) -> Obse
     }
 }
 
-pub(crate) fn online(host: &HostState<'_>, ready: bool) -> ObservedCondition {
+pub(crate) fn online(host: &HostState<'_>, ready: bool) -> Condition {
     match (host.unavailable(), ready) {
-        (Some((reason, message)), _) => ObservedCondition::no(ONLINE, reason, message),
-        (None, true) => ObservedCondition::yes(ONLINE, "Reachable", "the API server is reachable through the agent"),
-        (None, false) => ObservedCondition::no(ONLINE, "NotReady", "the API server is not ready"),
+        (Some((reason, message)), _) => Condition::no(ONLINE, reason, message),
+        (None, true) => Condition::yes(ONLINE, "Reachable", "the API server is reachable through the agent"),
+        (None, false) => Condition::no(ONLINE, "NotReady", "the API server is not ready"),
     }
 }
 
 /// Returns the `Isolated` condition. Its reason names the most serious gap, and its message lists all with remedies.
-pub(crate) fn isolated(host: &HostState<'_>, report: &TenantReport) -> ObservedCondition {
+pub(crate) fn isolated(host: &HostState<'_>, report: &TenantReport) -> Condition {
     let cluster = host.cluster;
     let Some(isolation) = report.isolation else {
         let message =
             format!("the agent of cluster {cluster} has not reported any isolation; upgrade it if this lasts");
-        return ObservedCondition::unknown(ISOLATED, "NotReported", message);
+        return Condition::unknown(ISOLATED, "NotReported", message);
     };
     let gaps = [
         (
@@ -142,10 +141,10 @@ pub(crate) fn isolated(host: &HostState<'_>, report: &TenantReport) -> ObservedC
     let gaps = Vec::from_iter(gaps.into_iter().filter(|(is_open, ..)| *is_open));
     let Some((_, reason, _)) = gaps.first() else {
         let message = "the control plane has its own user and resource limits, and cannot change the host's files";
-        return ObservedCondition::yes(ISOLATED, "Isolated", message);
+        return Condition::yes(ISOLATED, "Isolated", message);
     };
     let texts = Vec::from_iter(gaps.iter().map(|(.., text)| *text)).join("; ");
-    ObservedCondition::no(ISOLATED, reason, format!("on cluster {cluster}, {texts}"))
+    Condition::no(ISOLATED, reason, format!("on cluster {cluster}, {texts}"))
 }
 
 fn message_or(report: &TenantReport, default_message: &str) -> String {
@@ -195,7 +194,7 @@ mod tests {
                 ..TenantReport::default()
             };
             let condition = isolated(&host, &report);
-            assert_eq!((condition.status, condition.reason), (status, reason));
+            assert_eq!((condition.status.as_str(), condition.reason.as_str()), (status, reason));
             assert!(condition.message.contains(text), "{}", condition.message);
         }
     }

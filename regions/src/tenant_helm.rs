@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use hanse_api::Condition;
 use hanse_api::deletion::retention::has_run;
 use hanse_api::intent::{BackingStore, HelmConfig, HelmIntent, Runtime, TenantIntent, TenantReport, UpgradeStage};
 use hanse_api::resources::helm_status::{HelmStatus, host_namespace, release_name};
@@ -15,7 +16,7 @@ use hanse_api::tenant_config::helm;
 use hanse_controller::ObjectRef;
 
 use crate::cache::ManagementCache;
-use crate::conditions::{ObservedCondition, SYNCED};
+use crate::conditions::SYNCED;
 use crate::upgrades::{APPLIED, CONFIGURATION_APPLIED, PENDING, UPGRADING, desired_version};
 
 const REMEDY: &str = "correct the chart version or the values, for example with `hanse upgrade`";
@@ -180,13 +181,13 @@ pub(crate) fn install_blocker(
     key: &ObjectRef,
     tenant: &VirtualClusterInstance,
     store: &TenantStore,
-) -> Option<ObservedCondition> {
+) -> Option<Condition> {
     if tenant.status.helm.as_ref()?.applied.is_some() {
         return None;
     }
     requested(cache, key, tenant, store)
         .err()
-        .map(|(reason, message)| ObservedCondition::no(SYNCED, reason, message))
+        .map(|(reason, message)| Condition::no(SYNCED, reason, message))
 }
 
 /// Records the chart and the values that are in effect in the status of `tenant`. Returns the `ConfigurationApplied`
@@ -196,7 +197,7 @@ pub(crate) fn observe(
     key: &ObjectRef,
     (tenant, store): (&mut VirtualClusterInstance, &TenantStore),
     report: Option<&TenantReport>,
-) -> Option<ObservedCondition> {
+) -> Option<Condition> {
     let desired = requested(cache, key, tenant, store);
     let kubernetes = desired_version(cache, key, tenant, store).version;
     crate::upgrades::set_target_version(&mut tenant.status, kubernetes);
@@ -211,13 +212,13 @@ pub(crate) fn observe(
         }
     }
     match desired {
-        Err((reason, message)) => Some(ObservedCondition::no(CONFIGURATION_APPLIED, reason, message)),
+        Err((reason, message)) => Some(Condition::no(CONFIGURATION_APPLIED, reason, message)),
         Ok(desired) => condition(status, &desired, report),
     }
 }
 
-fn condition(status: &HelmStatus, desired: &HelmConfig, report: Option<&TenantReport>) -> Option<ObservedCondition> {
-    let no = |reason, message: String| Some(ObservedCondition::no(CONFIGURATION_APPLIED, reason, message));
+fn condition(status: &HelmStatus, desired: &HelmConfig, report: Option<&TenantReport>) -> Option<Condition> {
+    let no = |reason, message: String| Some(Condition::no(CONFIGURATION_APPLIED, reason, message));
     let (running, target) = (&status.chart_version, &desired.chart.version);
     let is_applied = status.applied.as_ref().map(|applied| applied == desired);
     let failed = report.and_then(|report| report.failed_config.as_ref());
@@ -234,7 +235,7 @@ fn condition(status: &HelmStatus, desired: &HelmConfig, report: Option<&TenantRe
         (None, ..) => None,
         (Some(true), _, None) => {
             let message = format!("chart {running} with the requested values");
-            Some(ObservedCondition::yes(CONFIGURATION_APPLIED, APPLIED, message))
+            Some(Condition::yes(CONFIGURATION_APPLIED, APPLIED, message))
         }
         _ if report.is_none() => no(PENDING, "the release is upgraded when it next starts".to_owned()),
         (.., Some(UpgradeStage::Verifying)) => no(

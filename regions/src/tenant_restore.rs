@@ -1,12 +1,12 @@
 //! The status of a tenant cluster that is stopped for a restore (docs/design/0061-restore.md).
 
-use hanse_api::Timestamp;
 use hanse_api::intent::TenantState;
 use hanse_api::resources::restore::RestorePhase;
 use hanse_api::resources::{TenantStoreSpec, VciStatus};
+use hanse_api::{Condition, Timestamp};
 
 use crate::cache::ManagementCache;
-use crate::conditions::{DEPLOYED, ONLINE, ObservedCondition, READY, SYNCED};
+use crate::conditions::{DEPLOYED, ONLINE, READY, SYNCED};
 use crate::tenant_sleep::intent_state;
 
 /// Ends the `Stopping` phase once the host has stopped the control plane, and replaces the `observed` conditions that
@@ -16,7 +16,7 @@ pub(crate) fn observe(
     store: &TenantStoreSpec,
     now: Timestamp,
     status: &mut VciStatus,
-    observed: &mut [ObservedCondition],
+    observed: &mut [Condition],
 ) -> bool {
     let Some(restore) = status.restore.as_mut().filter(|restore| restore.holds_tenant()) else {
         return false;
@@ -30,8 +30,8 @@ pub(crate) fn observe(
         false => ("Restoring", format!("restoring snapshot {}", restore.snapshot)),
     };
     for condition in observed {
-        if [SYNCED, DEPLOYED, READY, ONLINE].contains(&condition.kind) {
-            *condition = ObservedCondition::no(condition.kind, reason, message.clone());
+        if [SYNCED, DEPLOYED, READY, ONLINE].contains(&condition.kind.as_str()) {
+            *condition = Condition::no(&condition.kind, reason, &message);
         }
     }
     has_failed

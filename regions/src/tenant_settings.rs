@@ -1,11 +1,11 @@
 //! The conditions that report how a tenant cluster's definition is honoured. None affects readiness.
 
+use hanse_api::event::Notice;
 use hanse_api::intent::{ApplyResult, TenantReport};
 use hanse_api::resources::{VciStatus, VirtualClusterInstance};
 use hanse_api::tenant_config::TenantConfig;
 use hanse_api::tenant_config::admission::definition_path;
-
-use crate::conditions::{self, ObservedCondition};
+use hanse_api::{Condition, Conditions};
 
 /// Set to `False` if a field has no effect. Absent otherwise.
 const SPEC_SUPPORTED: &str = "SpecSupported";
@@ -22,7 +22,7 @@ pub(crate) fn observe(
     config: &TenantConfig,
     tenant: &mut VirtualClusterInstance,
     report: Option<&TenantReport>,
-) -> Vec<ObservedCondition> {
+) -> Vec<Condition> {
     if hanse_api::external::is_external(tenant) {
         return Vec::new();
     }
@@ -40,17 +40,17 @@ pub(crate) fn observe(
         ));
     }
     for (kind, _) in current.iter().filter(|(_, condition)| condition.is_none()) {
-        conditions::clear(&mut tenant.status.conditions, kind);
+        tenant.status.conditions.unset(kind);
     }
     current.into_iter().filter_map(|(_, condition)| condition).collect()
 }
 
-fn spec_supported(config: &TenantConfig, tenant: &VirtualClusterInstance) -> Option<ObservedCondition> {
+fn spec_supported(config: &TenantConfig, tenant: &VirtualClusterInstance) -> Option<Condition> {
     // Only a definition that was stored before this version can be invalid.
     if let Some(error) = config.errors.first() {
         let (path, field, reason) = (definition_path(tenant), &error.field, &error.message);
         let message = format!("correct {path}.{field}, which has no effect: {reason}");
-        return Some(ObservedCondition::no(SPEC_SUPPORTED, "InvalidFields", message));
+        return Some(Condition::no(SPEC_SUPPORTED, "InvalidFields", message));
     }
     let paths = config.unsupported_fields(tenant);
     let mut length = 0;
@@ -66,53 +66,48 @@ fn spec_supported(config: &TenantConfig, tenant: &VirtualClusterInstance) -> Opt
         tenant.status.runtime.unwrap_or_default(),
         listed.join(", ")
     );
-    (!paths.is_empty()).then(|| ObservedCondition::no(SPEC_SUPPORTED, "UnsupportedFields", message))
+    (!paths.is_empty()).then(|| Condition::no(SPEC_SUPPORTED, "UnsupportedFields", message))
 }
 
-fn objects_synced(config: &TenantConfig, report: Option<&TenantReport>) -> Option<ObservedCondition> {
+fn objects_synced(config: &TenantConfig, report: Option<&TenantReport>) -> Option<Condition> {
     let result = report.and_then(|report| report.objects.as_ref());
     Some(match result.filter(|result| result.digest == config.objects_digest) {
         Some(result) if !result.error.is_empty() => {
             let message = format!("{}; this is retried; if it lasts, correct the definition", result.error);
-            ObservedCondition::no(OBJECTS_SYNCED, "ObjectsFailed", message)
+            Condition::no(OBJECTS_SYNCED, "ObjectsFailed", message)
         }
         _ if config.objects_digest.is_empty() => return None,
-        Some(_) => ObservedCondition::yes(
+        Some(_) => Condition::yes(
             OBJECTS_SYNCED,
             "ObjectsApplied",
             "all objects of the definition are applied",
         ),
         None => {
             let message = "the objects of the definition are applied once the API server is ready";
-            ObservedCondition::unknown(OBJECTS_SYNCED, "ObjectsPending", message)
+            Condition::unknown(OBJECTS_SYNCED, "ObjectsPending", message)
         }
     })
 }
 
 /// Returns the condition of a tenant cluster or space whose agent keeps objects that may hold data.
-pub(crate) fn objects_pruned(result: Option<&ApplyResult>) -> Option<ObservedCondition> {
+pub(crate) fn objects_pruned(result: Option<&ApplyResult>) -> Option<Condition> {
     let retained = &result.filter(|result| !result.retained.is_empty())?.retained;
     let message = format!(
         "no longer in the definition, but kept because they may hold data: {retained}; delete them with kubectl, or \
          remove their label hanse.dev/applied to keep them for good"
     );
-    Some(ObservedCondition::no(OBJECTS_PRUNED, "DataRetained", message))
+    Some(Condition::no(OBJECTS_PRUNED, "DataRetained", message))
 }
 
-/// Returns the type, reason and message of an event for each of these conditions that has become `False`.
-pub(crate) fn events<'a>(before: &VciStatus, now: &'a VciStatus) -> Vec<(&'static str, &'a str, &'a str)> {
+/// Returns an event for each of these conditions that has become `False`.
+pub(crate) fn events(before: &VciStatus, now: &VciStatus) -> Vec<Notice> {
     let mut events = Vec::new();
     // The `vcluster` CLI always sets unsupported fields, so those are no cause for a warning.
-    for (kind, event_type) in [
-        (SPEC_SUPPORTED, "Normal"),
-        (OBJECTS_SYNCED, "Warning"),
-        (OBJECTS_PRUNED, "Warning"),
-    ] {
-        let was_false = before.conditions.iter().any(|c| c.kind == kind && c.status == "False");
-        let failed = now.conditions.iter().find(|c| c.kind == kind && c.status == "False");
-        if let Some(condition) = failed.filter(|_| !was_false) {
-            events.push((event_type, condition.reason.as_str(), condition.message.as_str()));
-        }
+    for kind in [SPEC_SUPPORTED, OBJECTS_SYNCED, OBJECTS_PRUNED] {
+        let was_false = before.conditions.find(kind).is_some_and(Condition::is_false);
+        let failed = now.conditions.find(kind).filter(|c| c.is_false());
+        let new = failed.filter(|_| !was_false);
+        events.extend(new.map(|new| Notice::new(kind != SPEC_SUPPORTED, &new.reason, &new.message)));
     }
     events
 }
@@ -145,7 +140,7 @@ mod tests {
                 objects,
                 ..TenantReport::default()
             };
-            let status = objects_synced(&config, Some(&report)).map(|condition| condition.status);
+            let status = objects_synced(&config, Some(&report)).map(|condition| condition.status.as_str());
             assert_eq!(status, expected, "{desired:?} {reported:?} {error:?}");
         }
     }
@@ -163,12 +158,10 @@ mod tests {
             condition.message.len() < 1024 && condition.message.contains("x and more; remove"),
             "{condition:?}"
         );
-        conditions::set(
-            &mut tenant.status.conditions,
-            1,
-            hanse_api::Timestamp::default(),
-            condition,
-        );
+        tenant
+            .status
+            .conditions
+            .set(condition, 1, hanse_api::Timestamp::default());
         assert_eq!(events(&before, &tenant.status).len(), 1);
         assert!(events(&tenant.status, &tenant.status).is_empty());
         assert!(observe(&TenantConfig::default(), &mut tenant, None).is_empty());

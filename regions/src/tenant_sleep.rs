@@ -1,11 +1,12 @@
 //! Derives from its host's reports how far a tenant cluster has stopped or started after a sleep or a wake.
 
+use hanse_api::Condition;
 use hanse_api::intent::{TenantReport, TenantState};
 use hanse_api::resources::{TenantStoreSpec, VciStatus, VirtualClusterInstance};
 use hanse_api::sleep::{REASON_FALLING_ASLEEP, REASON_SLEEPING, SleepTransition, describe_sleep, describe_wake};
 
 use crate::cache::ManagementCache;
-use crate::conditions::{DEPLOYED, ONLINE, ObservedCondition, READY, SYNCED};
+use crate::conditions::{DEPLOYED, ONLINE, READY, SYNCED};
 use crate::tenant_conditions::HostState;
 
 /// Returns whether the intent of a tenant's host runs the tenant, and whether the host's agent has applied it.
@@ -59,7 +60,7 @@ pub(crate) fn advance<'a>(
 }
 
 /// Replaces the `observed` conditions that would call a sleeping tenant cluster late or unreachable.
-pub(crate) fn explain(host: &HostState<'_>, tenant: &mut VirtualClusterInstance, observed: &mut [ObservedCondition]) {
+pub(crate) fn explain(host: &HostState<'_>, tenant: &mut VirtualClusterInstance, observed: &mut [Condition]) {
     if !tenant.status.is_asleep() {
         return;
     }
@@ -80,10 +81,10 @@ pub(crate) fn explain(host: &HostState<'_>, tenant: &mut VirtualClusterInstance,
         }
     };
     for condition in observed {
-        if [DEPLOYED, READY, ONLINE].contains(&condition.kind) {
-            *condition = ObservedCondition::no(condition.kind, reason, message.clone());
+        if [DEPLOYED, READY, ONLINE].contains(&condition.kind.as_str()) {
+            *condition = Condition::no(&condition.kind, reason, &message);
         } else if condition.kind == SYNCED && (condition.is_true() || condition.reason == "IntentPending") {
-            *condition = ObservedCondition::yes(SYNCED, "Asleep", "the spec is applied when the tenant cluster wakes");
+            *condition = Condition::yes(SYNCED, "Asleep", "the spec is applied when the tenant cluster wakes");
             tenant.status.observed_generation = tenant.metadata.generation;
         }
     }

@@ -6,14 +6,15 @@
 
 use std::sync::Arc;
 
+use hanse_api::event::Notice;
 use hanse_api::intent::{PreviousConfig, TenantIntent, TenantReport, TenantState, UpgradeStage};
 use hanse_api::kubernetes_version::{self as rules, Selector, Version};
 use hanse_api::resources::{ClusterStatus, TenantStore, VciStatus, VirtualClusterInstance};
+use hanse_api::{Condition, Conditions};
 use hanse_controller::{ObjectRef, SharedCache};
 use hanse_runtime::metrics::{self, MetricFamily, Registry};
 
 use crate::cache::ManagementCache;
-use crate::conditions::ObservedCondition;
 
 /// The control plane runs the requested version and settings. It does not affect readiness.
 pub const CONFIGURATION_APPLIED: &str = "ConfigurationApplied";
@@ -120,7 +121,7 @@ pub(crate) fn observe(
     object_ref: &ObjectRef,
     (tenant, store): (&mut VirtualClusterInstance, &TenantStore),
     report: Option<&TenantReport>,
-) -> Option<ObservedCondition> {
+) -> Option<Condition> {
     let DesiredVersion { version, error } = desired_version(cache, object_ref, tenant, store);
     let desired = TenantIntent {
         kubernetes_version: version,
@@ -129,7 +130,7 @@ pub(crate) fn observe(
     };
     let status = &mut tenant.status;
     let condition = condition(status, &desired, report);
-    if condition.as_ref().is_some_and(ObservedCondition::is_true) {
+    if condition.as_ref().is_some_and(Condition::is_true) {
         status.control_plane.clone_from(&desired.control_plane);
     }
     set_target_version(status, desired.kubernetes_version);
@@ -138,7 +139,7 @@ pub(crate) fn observe(
         "the requested Kubernetes version is not used: {error}; request another one in the template, in vcluster.yaml \
          or with `hanse upgrade`"
     );
-    Some(ObservedCondition::no(CONFIGURATION_APPLIED, "InvalidVersion", message))
+    Some(Condition::no(CONFIGURATION_APPLIED, "InvalidVersion", message))
 }
 
 /// Records the `desired` Kubernetes version as the target, if the tenant cluster runs another one.
@@ -148,12 +149,12 @@ pub(crate) fn set_target_version(status: &mut VciStatus, desired: String) {
     status.target_kubernetes_version = if is_other { desired } else { String::new() };
 }
 
-fn condition(status: &VciStatus, desired: &TenantIntent, report: Option<&TenantReport>) -> Option<ObservedCondition> {
-    let no = |reason, message: String| Some(ObservedCondition::no(CONFIGURATION_APPLIED, reason, message));
+fn condition(status: &VciStatus, desired: &TenantIntent, report: Option<&TenantReport>) -> Option<Condition> {
+    let no = |reason, message: String| Some(Condition::no(CONFIGURATION_APPLIED, reason, message));
     let running = &status.kubernetes_version;
     let applied = || {
         let message = format!("Kubernetes {running} with the requested configuration");
-        Some(ObservedCondition::yes(CONFIGURATION_APPLIED, APPLIED, message))
+        Some(Condition::yes(CONFIGURATION_APPLIED, APPLIED, message))
     };
     let rolled_back = |error: &str| {
         let message = format!("{error}; Kubernetes {running} keeps the previous configuration; {REMEDY}");
@@ -202,19 +203,19 @@ fn condition(status: &VciStatus, desired: &TenantIntent, report: Option<&TenantR
     no(UPGRADING, stage.to_owned())
 }
 
-/// Returns the type, reason and message of the event for a change of the `ConfigurationApplied` condition.
-pub(crate) fn event<'a>(before: &VciStatus, now: &'a VciStatus) -> Option<(&'static str, &'a str, &'a str)> {
-    let old = before.conditions.iter().find(|c| c.kind == CONFIGURATION_APPLIED);
-    let new = now.conditions.iter().find(|c| c.kind == CONFIGURATION_APPLIED)?;
+/// Returns the event for a change of the `ConfigurationApplied` condition.
+pub(crate) fn event(before: &VciStatus, now: &VciStatus) -> Option<Notice> {
+    let old = before.conditions.find(CONFIGURATION_APPLIED);
+    let new = now.conditions.find(CONFIGURATION_APPLIED)?;
     // The first start is not an upgrade.
     if old.map_or(APPLIED, |old| old.reason.as_str()) == new.reason {
         return None;
     }
     match new.reason.as_str() {
         PENDING => None,
-        APPLIED => Some(("Normal", "Upgraded", new.message.as_str())),
-        UPGRADING => Some(("Normal", UPGRADING, new.message.as_str())),
-        reason => Some(("Warning", reason, new.message.as_str())),
+        APPLIED => Some(Notice::normal("Upgraded", &new.message)),
+        UPGRADING => Some(Notice::normal(UPGRADING, &new.message)),
+        reason => Some(Notice::warning(reason, &new.message)),
     }
 }
 
@@ -232,7 +233,7 @@ fn metric_families(cache: &ManagementCache) -> Vec<MetricFamily> {
     );
     for (_, tenant) in cache.tenants.iter() {
         let status = &tenant.object.status;
-        if let Some(condition) = status.conditions.iter().find(|c| c.kind == CONFIGURATION_APPLIED) {
+        if let Some(condition) = status.conditions.find(CONFIGURATION_APPLIED) {
             let version = Version::parse(&status.kubernetes_version).map(|version| version.to_string());
             let labels = [version.as_deref().unwrap_or_default(), condition.reason.as_str()];
             tenants.with_label_values(&labels).inc();
@@ -288,7 +289,7 @@ mod tests {
                     .previous
                     .as_ref()
                     .map(|config| config.kubernetes_version.as_str()),
-                condition.map(|condition| condition.reason),
+                condition.as_ref().map(|condition| condition.reason.as_str()),
             );
             assert_eq!(actual, (version, previous, reason), "{running} to {requested}");
         }
@@ -350,8 +351,8 @@ mod tests {
         let status = |reason: &'static str| {
             let mut status = VciStatus::default();
             if !reason.is_empty() {
-                let condition = ObservedCondition::no(CONFIGURATION_APPLIED, reason, "");
-                crate::conditions::set(&mut status.conditions, 1, START, condition);
+                let condition = Condition::no(CONFIGURATION_APPLIED, reason, "");
+                status.conditions.set(condition, 1, START);
             }
             status
         };
@@ -362,8 +363,8 @@ mod tests {
             (UPGRADING, APPLIED, Some(("Normal", "Upgraded"))),
             (UPGRADING, "RolledBack", Some(("Warning", "RolledBack"))),
         ] {
-            let now = status(now);
-            assert_eq!(event(&status(before), &now).map(|event| (event.0, event.1)), expected);
+            let event = event(&status(before), &status(now));
+            assert_eq!(event.as_ref().map(|e| (e.event_type.as_str(), &*e.reason)), expected);
         }
     }
 }

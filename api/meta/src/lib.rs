@@ -4,12 +4,14 @@
 //! this crate has no I/O, clock, randomness or async runtime.
 //!
 //! - [`object`], [`status`], [`time`]: `ObjectMeta`, `Status` and `Time` of Kubernetes' `metav1`.
+//! - [`condition`]: status conditions.
 //! - [`json`]: strict decoding, so that all readers of an object see the same value.
 //! - [`name`]: validation of names and labels.
 //! - [`kinds`]: names of kinds and API groups.
 //! - [`audit`]: the hash chain of the audit log.
 
 pub mod audit;
+pub mod condition;
 pub mod json;
 mod key_pair;
 pub mod kinds;
@@ -20,8 +22,9 @@ pub mod status;
 mod store;
 pub mod time;
 
+pub use condition::{Condition, ConditionStatus, Conditions};
 pub use key_pair::KeyPair;
-pub use object::{Condition, ObjectMeta};
+pub use object::ObjectMeta;
 pub use resource::Resource;
 pub use status::{ApiResult, Cause, Reason, Status};
 pub use store::{GroupProgress, StoreLimits};

@@ -1,7 +1,6 @@
 //! `metav1` types that every stored object carries.
 
 use crate::time::Timestamp;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -93,66 +92,9 @@ fn is_zero(n: &i64) -> bool {
     *n == 0
 }
 
-/// One aspect of an object's current state, as in `metav1.Condition`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
-#[schemars(extend("required" = ["type"]))]
-pub struct Condition {
-    /// Type of the condition, in CamelCase.
-    #[serde(rename = "type")]
-    pub kind: String,
-    /// `True`, `False` or `Unknown`.
-    pub status: String,
-    /// Generation of `spec` that the condition was computed for.
-    pub observed_generation: i64,
-    /// Time at which `status` last changed.
-    pub last_transition_time: Timestamp,
-    /// Machine-readable reason, in CamelCase.
-    pub reason: String,
-    /// Human-readable explanation.
-    pub message: String,
-}
-
-impl Condition {
-    /// Returns true if the status is `True`.
-    pub fn is_true(&self) -> bool {
-        self.status == "True"
-    }
-}
-
-/// Sets or replaces the condition of the same type. The transition time changes only when the status changes.
-pub fn set_condition(conditions: &mut Vec<Condition>, mut new: Condition) {
-    match conditions.iter_mut().find(|c| c.kind == new.kind) {
-        Some(old) => {
-            if old.status == new.status {
-                new.last_transition_time = old.last_transition_time;
-            }
-            *old = new;
-        }
-        None => conditions.push(new),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn transition_time_changes_only_with_status() {
-        let at = |ms, status: &str| Condition {
-            kind: "Ready".into(),
-            status: status.into(),
-            last_transition_time: Timestamp::from_millis(ms),
-            ..Default::default()
-        };
-        let mut conditions = Vec::new();
-        set_condition(&mut conditions, at(1000, "False"));
-        set_condition(&mut conditions, at(2000, "False"));
-        assert_eq!(conditions[0].last_transition_time.as_millis(), 1000);
-        set_condition(&mut conditions, at(3000, "True"));
-        assert_eq!(conditions.len(), 1);
-        assert_eq!(conditions[0].last_transition_time.as_millis(), 3000);
-    }
 
     #[test]
     fn unknown_metadata_survives_a_round_trip() {

@@ -5,6 +5,7 @@ use crate::access::{AccessEntry, Owner};
 use crate::kinds::{CLUSTERS, KindName, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use crate::meta::{Condition, Object, is_default};
 use crate::time::Timestamp;
+use hanse_meta::Conditions;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -21,7 +22,7 @@ pub const CONDITION_RETAINED: &str = "Retained";
 
 /// Returns true if the instance has the condition [`CONDITION_RETAINED`].
 pub fn is_retained(instance: &AppInstance) -> bool {
-    instance.status.conditions.iter().any(|c| c.kind == CONDITION_RETAINED)
+    instance.status.conditions.find(CONDITION_RETAINED).is_some()
 }
 
 /// An installed app.

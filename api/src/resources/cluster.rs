@@ -6,6 +6,7 @@ use crate::meta::{Condition, Object, add_ignored_fields, is_default};
 use crate::name;
 use crate::status::Cause;
 use crate::time::Timestamp;
+use hanse_meta::Conditions;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -96,7 +97,7 @@ pub struct ClusterStatus {
 impl ClusterStatus {
     /// Returns the condition that compares the agent's version with that of the servers.
     pub fn agent_up_to_date(&self) -> Option<&Condition> {
-        self.conditions.iter().find(|c| c.kind == AGENT_UP_TO_DATE)
+        self.conditions.find(AGENT_UP_TO_DATE)
     }
 }
 

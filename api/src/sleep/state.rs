@@ -3,10 +3,11 @@
 
 use super::report::{describe_sleep, describe_wake};
 use super::{annotations, bounded, from_unix_seconds, history, unix_seconds};
-use crate::meta::{Condition, set_condition};
+use crate::meta::Condition;
 use crate::resources::sleep_status::{SleepTransition, SleepType, Wake, WakeCause};
 use crate::resources::{InstanceKind, Phase, VirtualClusterInstance};
 use crate::time::Timestamp;
+use hanse_meta::Conditions;
 use std::time::Duration;
 
 /// Reason of the conditions of a tenant cluster that is asleep and runs no process.
@@ -41,7 +42,7 @@ pub struct Client<'a> {
 pub fn fall_asleep(vci: &mut VirtualClusterInstance, kind: SleepType, duration: Option<Duration>, now: Timestamp) {
     end_postponement(vci);
     let status = &mut vci.status;
-    let has_host = status.conditions.iter().any(|c| c.kind == "Scheduled" && c.is_true());
+    let has_host = status.conditions.is_true("Scheduled");
     if status.is_asleep() {
         history::end_sleep(&mut status.sleep, now);
     } else {
@@ -61,7 +62,7 @@ pub fn fall_asleep(vci: &mut VirtualClusterInstance, kind: SleepType, duration: 
 
 pub(super) fn end_postponement(vci: &mut VirtualClusterInstance) {
     vci.status.sleep.postponed_until = None;
-    vci.status.conditions.retain(|c| c.kind != AUTO_SLEEP_BLOCKED);
+    vci.status.conditions.unset(AUTO_SLEEP_BLOCKED);
 }
 
 /// Wakes a tenant cluster that is asleep. The wake counts as activity.
@@ -99,15 +100,9 @@ fn set_not_serving(vci: &mut VirtualClusterInstance, phase: Phase, (reason, mess
     (status.phase, status.online) = (phase, false);
     (status.reason, status.message) = (reason.to_owned(), message.to_owned());
     for &kind in conditions {
-        let condition = Condition {
-            kind: kind.to_owned(),
-            status: "False".to_owned(),
-            observed_generation: vci.metadata.generation,
-            last_transition_time: now,
-            reason: reason.to_owned(),
-            message: message.to_owned(),
-        };
-        set_condition(&mut status.conditions, condition);
+        status
+            .conditions
+            .set(Condition::no(kind, reason, message), vci.metadata.generation, now);
     }
     annotations::mirror(vci);
 }

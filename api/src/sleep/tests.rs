@@ -39,10 +39,8 @@ fn tenant(annotations: &[(&str, &str)]) -> VirtualClusterInstance {
     vci.status
         .conditions
         .extend(["Scheduled", "Ready"].map(|kind| Condition {
-            kind: kind.into(),
-            status: "True".into(),
             last_transition_time: today("00:00"),
-            ..Condition::default()
+            ..Condition::yes(kind, "", "")
         }));
     vci
 }

@@ -7,10 +7,11 @@ use super::schedule::{Schedule, parse_zone};
 use super::settings::AutoSleep;
 use super::state::{AUTO_SLEEP_BLOCKED, Client, end_postponement, fall_asleep, wake};
 use super::{annotations, last_activity};
-use crate::meta::{Condition, set_condition};
+use crate::meta::Condition;
 use crate::resources::sleep_status::{SleepStatus, SleepType, WakeCause};
 use crate::resources::{Phase, VirtualClusterInstance};
 use crate::time::Timestamp;
+use hanse_meta::Conditions;
 use std::time::Duration;
 
 /// Time beyond the inactivity limit in which the gateways record a request that arrived just before it.
@@ -54,7 +55,7 @@ fn inactivity_deadline(vci: &VirtualClusterInstance, settings: &AutoSleep) -> Op
         limit = limit.max(MIN_LIMIT_WHILE_PENDING);
     }
     // A tenant cluster cannot be used before it is ready.
-    let ready = vci.status.conditions.iter().find(|c| c.kind == "Ready" && c.is_true());
+    let ready = vci.status.conditions.met("Ready");
     let ready_since = ready.map(|c| c.last_transition_time).unwrap_or_default();
     Some(last_activity(vci).max(ready_since).plus(limit).plus(RECORDING_GRACE))
 }
@@ -102,15 +103,9 @@ pub fn postpone(vci: &mut VirtualClusterInstance, settings: &AutoSleep, kind: Sl
     preview_schedules(sleep, settings, now);
     sleep.scheduled_sleep = due.or(sleep.scheduled_sleep);
     sleep.postponed_until = Some(now.plus(POSTPONEMENT));
-    let condition = Condition {
-        kind: AUTO_SLEEP_BLOCKED.to_owned(),
-        status: "True".to_owned(),
-        observed_generation: vci.metadata.generation,
-        last_transition_time: now,
-        reason: "WorkInProgress".to_owned(),
-        message: format!("it stays awake while it has {work}; to interrupt that, put it to sleep manually"),
-    };
-    set_condition(&mut vci.status.conditions, condition);
+    let message = format!("it stays awake while it has {work}; to interrupt that, put it to sleep manually");
+    let condition = Condition::yes(AUTO_SLEEP_BLOCKED, "WorkInProgress", message);
+    vci.status.conditions.set(condition, vci.metadata.generation, now);
     annotations::mirror(vci);
 }
 

@@ -133,7 +133,7 @@ fn table(reservations: &[GpuReservation]) -> Table {
     ]);
     for reservation in reservations {
         let (spec, status) = (&reservation.spec, &reservation.status);
-        let unmet = status.conditions.iter().find(|condition| condition.status == "False");
+        let unmet = status.conditions.iter().find(|condition| condition.is_false());
         table.row(vec![
             reservation.metadata.name.clone(),
             spec.project.clone(),

@@ -115,7 +115,7 @@ impl Access<'_> {
     ) -> Result<AccessKeySpec, SyncError> {
         let (project, holder) = (self.project, &registration.enabled_by);
         let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, project_namespace(project), name);
-        let stored = self.ctx.objects.get_local(&key).await.map_err(StepError::Management)?;
+        let stored = self.ctx.objects.get_local(&key).await?;
         let uid = stored.as_ref().and_then(scope_uid);
         let uid = uid.filter(|uid| uid.starts_with(&tenant.uid));
         let uid = uid.ok_or_else(|| problem("Pending", "it was just deleted"))?;

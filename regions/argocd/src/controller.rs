@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
 use hanse_api::kinds::PROJECTS;
-use hanse_api::meta::{Condition, set_condition};
+use hanse_api::meta::Condition;
 use hanse_api::resources::Project;
 use hanse_api::resources::argocd::{ArgoCdSpec, CONDITION_SYNCED, FIELD};
+use hanse_api::{Conditions, Timestamp};
 use hanse_controller::{CachedObject, Manager, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
@@ -170,21 +170,13 @@ async fn report(
 ) -> Result<StepOutcome, StepError> {
     let mut conditions = project.object.status.conditions.clone();
     if let Some(result) = result {
-        let (status, reason, message) = match result {
-            Ok(message) => ("True", "Synced", message),
-            Err(Problem { reason, message }) => ("False", reason, message),
+        let condition = match result {
+            Ok(message) => Condition::yes(CONDITION_SYNCED, "Synced", message),
+            Err(Problem { reason, message }) => Condition::no(CONDITION_SYNCED, reason, message),
         };
-        let condition = Condition {
-            kind: CONDITION_SYNCED.to_owned(),
-            status: status.to_owned(),
-            observed_generation: project.object.metadata.generation,
-            last_transition_time: ctx.clock.wall(),
-            reason: reason.to_owned(),
-            message,
-        };
-        set_condition(&mut conditions, condition);
+        conditions.set(condition, project.object.metadata.generation, ctx.clock.wall());
     } else {
-        conditions.retain(|condition| condition.kind != CONDITION_SYNCED);
+        conditions.unset(CONDITION_SYNCED);
     }
     if conditions == project.object.status.conditions {
         return Ok(StepOutcome::Converged);

@@ -52,7 +52,7 @@ pub(crate) struct RegistrationSpec {
 
 /// Reads an object and its revision from the local replica. Writes require that revision.
 pub(crate) async fn read<T: DeserializeOwned>(ctx: &StepCtx, key: &ObjectKey) -> Result<Option<(T, i64)>, StepError> {
-    let Some(stored) = ctx.objects.get_local(key).await.map_err(StepError::Management)? else {
+    let Some(stored) = ctx.objects.get_local(key).await? else {
         return Ok(None);
     };
     let object = serde_json::from_slice(&stored.value).map_err(|source| StepError::Json {

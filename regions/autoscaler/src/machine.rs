@@ -1,6 +1,5 @@
 //! What a node type or a claim says about its machine and its node.
 
-use hanse_api::Timestamp;
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::labels::{CAPACITY_TYPE, GPU_MODEL, NODE_POOL, NODE_PROFILE, REGION, SPOT};
 use hanse_api::nodes::scheduling::Taint;
@@ -9,6 +8,7 @@ use hanse_api::quantity::Quantity;
 use hanse_api::resources::node_claim::{Allocation, NodeClaimSpec, NodeClaimStatus};
 use hanse_api::resources::node_profile::NodeProfileSpec;
 use hanse_api::resources::{NodeClaim, NodeType};
+use hanse_api::{Conditions, Timestamp};
 use std::collections::BTreeMap;
 
 /// Model of the GPUs of a type that names none. They are counted, so that a quota can limit them.
@@ -101,6 +101,6 @@ pub(crate) fn project_of(claim: &NodeClaim) -> &str {
 
 /// Returns the time at which the condition `kind` became true, or `None` if it is not true.
 pub(crate) fn true_since(claim: &NodeClaim, kind: &str) -> Option<Timestamp> {
-    let condition = claim.status.conditions.iter().find(|c| c.kind == kind && c.is_true());
+    let condition = claim.status.conditions.met(kind);
     condition.map(|condition| condition.last_transition_time)
 }

@@ -19,6 +19,7 @@ use hanse_api::Timestamp;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::work_queue::{HOT_LOOP_THRESHOLD, WorkQueue};
+use hanse_state::objects::Conflict;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 

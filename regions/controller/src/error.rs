@@ -5,7 +5,7 @@ use hanse_runtime::BoxError;
 use hanse_runtime::pki::PkiError;
 use hanse_runtime::seal::SealError;
 use hanse_state::StoreError;
-use hanse_state::objects::ObjectError;
+use hanse_state::objects::{Conflict, ObjectError};
 
 use crate::scope::Scope;
 
@@ -45,6 +45,9 @@ pub enum StepError {
     /// A tenant's key space has a value that its API server cannot have written.
     #[error("{0}; restore a snapshot, or ask an administrator to delete it with etcdctl")]
     TenantData(String),
+    /// A stored object does not match its type.
+    #[error(transparent)]
+    Unreadable(ObjectError),
     /// An object could not be encoded or decoded as JSON.
     #[error("cannot encode or decode {what} as JSON")]
     Json {
@@ -55,15 +58,25 @@ pub enum StepError {
     },
 }
 
-impl StepError {
-    /// Returns true if the step conflicted with the state of another object or with a concurrent change.
-    pub fn is_conflict(&self) -> bool {
+impl From<ObjectError> for StepError {
+    fn from(error: ObjectError) -> Self {
+        match error {
+            ObjectError::Json { .. } => Self::Unreadable(error),
+            _ => Self::Management(error),
+        }
+    }
+}
+
+impl Conflict for StepError {
+    fn is_conflict(&self) -> bool {
         match self {
             Self::Rejected(status) => status.reason == Reason::Conflict,
             other => matches!(other, Self::Conflict(_)),
         }
     }
+}
 
+impl StepError {
     /// Returns true if a retry may succeed without manual intervention.
     pub fn retryable(&self) -> bool {
         match self {
@@ -75,6 +88,7 @@ impl StepError {
             | Self::Pki(_)
             | Self::Seal(_)
             | Self::TenantData(_)
+            | Self::Unreadable(_)
             | Self::Json { .. } => false,
         }
     }

@@ -8,6 +8,7 @@
 //! - [`cache`]: the state that reconcilers plan from, made of the parts in [`kind_cache`].
 //! - [`reflector`]: watches each kind once, and hands every [`delta`] to all caches.
 //! - [`lease`]: leader election. The holder of the lease of a [`scope`] runs that scope's controllers.
+//! - [`events`]: records Kubernetes events.
 //! - [`limits`]: reads the limits of a project.
 //! - [`object_ref`], [`error`]: references to objects, and the error of a step.
 //! - [`tenant_pki`], [`secret_cipher`]: the keys of a tenant, and the format of its encrypted Secrets.
@@ -16,6 +17,7 @@ pub mod cache;
 pub mod controller;
 pub mod delta;
 pub mod error;
+pub mod events;
 pub mod kind_cache;
 pub mod lease;
 pub mod limits;
@@ -31,6 +33,7 @@ pub use cache::{Cache, Changes, Handlers, NoCache, SharedCache};
 pub use controller::ControllerStats;
 pub use delta::Delta;
 pub use error::StepError;
+pub use events::Recorder;
 pub use kind_cache::{CachedObject, Index, KindCache};
 pub use manager::{Controllers, Manager, Tenure};
 pub use object_ref::ObjectRef;

@@ -18,11 +18,12 @@ use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 use hanse_state::Store;
-use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
+use hanse_state::objects::{Conflict, ObjectError, ObjectKey, Objects, Op};
 use serde::Serialize;
 
 use crate::cache::Cache;
 use crate::error::StepError;
+use crate::events::Recorder;
 use crate::scope::Scope;
 
 /// Timeout for one commit.
@@ -170,6 +171,11 @@ pub struct StepCtx {
 }
 
 impl StepCtx {
+    /// Returns the recorder of events.
+    pub const fn events(&self) -> Recorder<'_> {
+        Recorder::new(&self.objects, &self.clock, &self.rng)
+    }
+
     /// Commits a new version of one object whose current revision is `expected`.
     ///
     /// # Errors

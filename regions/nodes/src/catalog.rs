@@ -1,16 +1,15 @@
 //! The `node_catalog` controller: keeps each provider's node types and phase current.
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
 use hanse_api::kinds::{NODE_PROVIDERS, NODE_TYPES};
 use hanse_api::resources::node_catalog::node_types;
 use hanse_api::resources::node_type::{ALL_CLAIMED, NodeTypeCapacity};
 use hanse_api::resources::{NodeProvider, NodeType};
+use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_autoscaler::Ledger;
 use hanse_controller::{Plan, Reconciler, StepCtx, StepError, StepOutcome};
 
 use crate::cache::{Change, NodesCache, all};
-use crate::conditions;
 use crate::writes::{self, MAX_WRITES, Write};
 
 /// Condition of a provider: it accepts new claims.
@@ -122,33 +121,21 @@ fn update_status(node_type: &mut NodeType, ledger: &Ledger, now: Timestamp) {
         ),
         None => (HAS_CAPACITY, ""),
     };
-    let condition = (HAS_CAPACITY, Some(reason == HAS_CAPACITY));
-    conditions::set(
-        &mut status.conditions,
-        (metadata.generation, now),
-        condition,
-        reason,
-        message,
-    );
+    let condition = Condition::new(HAS_CAPACITY, reason == HAS_CAPACITY, reason, message);
+    status.conditions.set(condition, metadata.generation, now);
 }
 
 /// Returns a provider with its phase and `Ready` condition.
 fn with_status(before: &NodeProvider, now: Timestamp) -> NodeProvider {
     let mut provider = before.clone();
     let NodeProvider { metadata, status, .. } = &mut provider;
-    let inventory = conditions::find(&before.status.conditions, INVENTORY_READ);
+    let inventory = before.status.conditions.find(INVENTORY_READ);
     let (phase, reason, message) = match inventory.filter(|c| c.reason == INVALID_CONFIGURATION) {
         Some(invalid) => ("Failed", INVALID_CONFIGURATION, invalid.message.as_str()),
         None => ("Available", READY, ""),
     };
     status.phase = phase.to_owned();
-    let condition = (READY, Some(reason == READY));
-    conditions::set(
-        &mut status.conditions,
-        (metadata.generation, now),
-        condition,
-        reason,
-        message,
-    );
+    let condition = Condition::new(READY, reason == READY, reason, message);
+    status.conditions.set(condition, metadata.generation, now);
     provider
 }

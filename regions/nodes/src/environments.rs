@@ -4,18 +4,19 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use hanse_api::condition::{clip, quote};
+use hanse_api::event::Notice;
 use hanse_api::kinds::NODE_ENVIRONMENTS;
 use hanse_api::resources::NodeEnvironment;
 use hanse_api::resources::node_claim::FINALIZER;
-use hanse_api::{ObjectMeta, Timestamp};
+use hanse_api::{Condition, Conditions, ObjectMeta, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_providers::ProviderError;
 
 use crate::cache::{Change, NodesCache, Owner};
 use crate::calls::{Call, MAX_ATTEMPTS, Outcome, Verb, retry_delay};
-use crate::conditions::{self, clip, quote};
 use crate::operations::{Action, Job, Operations, Task};
-use crate::writes::{self, Event, Write};
+use crate::writes::{self, Write};
 
 /// Condition: the provider has created the environment.
 const PROVISIONED: &str = "Provisioned";
@@ -157,22 +158,18 @@ fn count_failure(environment: &mut NodeEnvironment, inputs: &Inputs<'_>) -> u32 
 }
 
 fn show(environment: &mut NodeEnvironment, inputs: &Inputs<'_>, (phase, reason): (&str, &str), message: &str) {
-    let (at, status) = ((environment.metadata.generation, inputs.now), &mut environment.status);
-    let condition = (PROVISIONED, Some(phase == "Available"));
-    conditions::set(&mut status.conditions, at, condition, reason, message);
+    let (generation, status) = (environment.metadata.generation, &mut environment.status);
+    let condition = Condition::new(PROVISIONED, phase == "Available", reason, message);
+    status.conditions.set(condition, generation, inputs.now);
     (status.phase, status.message) = (phase.to_owned(), clip(message));
 }
 
 /// Returns the event for a change of an environment, if it has started to fail.
-fn failure_event(before: &NodeEnvironment, after: &NodeEnvironment) -> Option<Event> {
-    let old = conditions::find(&before.status.conditions, PROVISIONED);
-    let new = conditions::find(&after.status.conditions, PROVISIONED)?;
+fn failure_event(before: &NodeEnvironment, after: &NodeEnvironment) -> Option<Notice> {
+    let old = before.status.conditions.find(PROVISIONED);
+    let new = after.status.conditions.find(PROVISIONED)?;
     let is_new_failure = after.status.attempts > 0 && old.is_none_or(|old| old.reason != new.reason);
-    is_new_failure.then(|| Event {
-        is_warning: true,
-        reason: new.reason.clone(),
-        message: new.message.clone(),
-    })
+    is_new_failure.then(|| Notice::warning(&new.reason, &new.message))
 }
 
 /// Reconciler of the environments of one scope.
@@ -224,7 +221,7 @@ impl Environments {
         if after != *before {
             let mut writes = vec![Write::put_or_remove(NODE_ENVIRONMENTS, &after, cached.revision)];
             let event = failure_event(before, &after);
-            writes.extend(event.map(|event| Write::event(NODE_ENVIRONMENTS, &after.metadata, event)));
+            writes.push(Write::events(NODE_ENVIRONMENTS, &after.metadata, event.as_slice()));
             let is_released = after.metadata.finalizers.len() < before.metadata.finalizers.len();
             let reason = format!("the environment is {}", after.status.phase);
             let released = is_released.then(|| Box::new(after.metadata));
@@ -297,7 +294,7 @@ impl Reconciler for Environments {
         match &step.0 {
             Effect::Operate(key, action) => self.operations.apply(key, action).await,
             Effect::Commit(writes, released) => {
-                let mut ops = writes::to_ops(ctx, writes);
+                let mut ops = writes::to_ops(ctx, writes).await?;
                 if let Some(meta) = released {
                     ops.extend(writes::delete_log(ctx, meta).await?);
                 }

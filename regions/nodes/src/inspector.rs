@@ -17,7 +17,7 @@ use hanse_api::nodes::report::NodeObservation;
 use hanse_api::resources::node_claim::{DRAINED, REGISTERED};
 use hanse_api::resources::virtual_cluster_instance::host;
 use hanse_api::resources::{InstanceKind, NodeClaim, VirtualClusterInstance};
-use hanse_api::space;
+use hanse_api::{Conditions, space};
 use hanse_k8s::{Object, Recipient, Selection, TunnelClusterApi};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -27,7 +27,6 @@ use hanse_tunnel::Target;
 use prost::Message;
 use serde::Deserialize;
 
-use crate::conditions;
 use crate::release::is_releasing;
 
 /// The user as which an API server is read, with the role `view`.
@@ -92,7 +91,7 @@ impl Inspector {
         let mut claims = self.claims(instance).await?;
         // A node keeps its pods until its drain ends, and a sleep or a deletion ends that at once.
         let is_draining = |claim: &NodeClaim| {
-            let has = |kind| conditions::is_true(&claim.status.conditions, kind);
+            let has = |kind| claim.status.conditions.is_true(kind);
             has(REGISTERED) && !has(DRAINED) && !matches!(operation, Operation::Update(_))
         };
         claims.retain(|claim| !is_releasing(claim) || is_draining(claim));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hanse_api::Conditions;
 use hanse_api::nodes::intent::{Drain, NodeIntent, NodesIntent, PodNotice, SimulatedNode};
 use hanse_api::nodes::pool::PrivateNodes;
 use hanse_api::nodes::scheduling::Taint;
@@ -15,7 +16,6 @@ use hanse_controller::ObjectRef;
 use hanse_runtime::seal::Sealer;
 
 use crate::cache::NodesCache;
-use crate::conditions;
 use crate::credentials;
 use crate::release::{drain_deadline, is_releasing};
 
@@ -68,7 +68,7 @@ fn node(
     settings: &PrivateNodes,
     sealer: &Sealer,
 ) -> Option<NodeIntent> {
-    let is_true = |kind| conditions::is_true(&claim.status.conditions, kind);
+    let is_true = |kind| claim.status.conditions.is_true(kind);
     if !is_true(SCHEDULED) {
         return None;
     }
@@ -111,10 +111,10 @@ fn node(
 
 /// Returns the simulated node of a claim that is launched.
 fn simulated_node(claim: &NodeClaim, provider: &SimulatedProvider) -> Option<SimulatedNode> {
-    let launched = conditions::find(&claim.status.conditions, LAUNCHED).filter(|launched| launched.is_true())?;
+    let launched = claim.status.conditions.met(LAUNCHED)?;
     let held = claim.status.allocation.as_ref()?;
     let delay = Duration::from_secs(provider.gpu_startup_seconds.into());
-    let is_starting = !delay.is_zero() && !conditions::is_true(&claim.status.conditions, INITIALIZED);
+    let is_starting = !delay.is_zero() && !claim.status.conditions.is_true(INITIALIZED);
     Some(SimulatedNode {
         capacity: held.resources.clone(),
         allocatable: held.allocatable.clone(),

@@ -18,7 +18,6 @@ mod cache;
 mod calls;
 mod catalog;
 mod claims;
-mod conditions;
 pub mod credentials;
 mod environments;
 mod inspector;

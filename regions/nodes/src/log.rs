@@ -72,7 +72,7 @@ impl Log {
 async fn append(ctx: &StepCtx, key: &ObjectRef, pending: &Pending) -> Result<(), StepError> {
     let stored = timeout(ctx.clock.as_ref(), COMMIT_TIMEOUT, ctx.objects.get(&key.key(NODE_LOGS))).await;
     let stored = stored.map_err(|_| StepError::Timeout("reading a provisioning log"))?;
-    let stored = stored.map_err(StepError::Management)?;
+    let stored = stored?;
     let mut log: NodeLog = match &stored {
         Some(stored) => serde_json::from_slice(&stored.value).map_err(|source| StepError::Json {
             what: format!("the log {key}"),

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
 use hanse_api::kinds::{NODE_CLAIMS, NODE_OBSERVATIONS, NODE_POOL_SETS};
 use hanse_api::name::LABEL_MAX;
 use hanse_api::resources::node_claim::{FINALIZER, SCHEDULED};
 use hanse_api::resources::node_pool::NodePoolSetStatus;
 use hanse_api::resources::{NodeClaim, NodePoolSet};
+use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_autoscaler::{Input, NewClaim, ReleasedClaim, TenantState};
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
 use hanse_runtime::clock::SharedClock;
@@ -17,7 +17,6 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::cache::{Change, NodesCache, all};
-use crate::conditions;
 use crate::pacing::PlanPauses;
 use crate::release::mark_deleted;
 use crate::writes::{self, LedgerGuard, MAX_WRITES, Write, named};
@@ -216,13 +215,9 @@ fn allocation(
         let status = &mut claim.status;
         (status.coordinator, status.phase) = (region.to_owned(), "Provisioning".to_owned());
         let message = format!("pool {} has chosen its node type", status.pool);
-        conditions::set(
-            &mut status.conditions,
-            (1, now),
-            (SCHEDULED, Some(true)),
-            SCHEDULED,
-            &message,
-        );
+        status
+            .conditions
+            .set(Condition::yes(SCHEDULED, SCHEDULED, message), 1, now);
         claim
     };
     let groups = groups

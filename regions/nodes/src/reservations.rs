@@ -2,14 +2,13 @@
 //! need when their windows start. The planner drains the nodes of tenant clusters before that.
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
 use hanse_api::kinds::{GPU_RESERVATIONS, NODE_CLAIMS};
 use hanse_api::resources::{GpuReservation, NodeClaim};
+use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_autoscaler::{Ledger, Reclaim};
 use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 
 use crate::cache::{Change, NodesCache};
-use crate::conditions;
 use crate::release::{is_releasing, mark_deleted, release_machine};
 use crate::writes::{self, Write};
 
@@ -86,18 +85,17 @@ fn with_status(before: &GpuReservation, ledger: &Ledger, now: Timestamp) -> GpuR
     status.phase = ledger.reservation_phase(before).to_owned();
     status.used = ledger.reservation_use(before);
     let shortage = ledger.shortage(model);
-    let (is_satisfied, reason, message) = match status.phase.as_str() {
+    let condition = match status.phase.as_str() {
         "Active" if shortage > 0 && status.used < before.spec.gpus => {
             let message = format!(
                 "reservations need {shortage} more {model} GPUs than are free; if this lasts, check that the claims of \
                  other projects are being released, and that maxCapacity of the node types was not lowered"
             );
-            (Some(false), "GpusNotFree", message)
+            Condition::no(SATISFIED, "GpusNotFree", message)
         }
-        "Active" => (Some(true), SATISFIED, "its GPUs are held for the project".to_owned()),
-        phase => (None, phase, "the current time is outside its window".to_owned()),
+        "Active" => Condition::yes(SATISFIED, SATISFIED, "its GPUs are held for the project"),
+        phase => Condition::unknown(SATISFIED, phase, "the current time is outside its window"),
     };
-    let at = (before.metadata.generation, now);
-    conditions::set(&mut status.conditions, at, (SATISFIED, is_satisfied), reason, &message);
+    status.conditions.set(condition, before.metadata.generation, now);
     reservation
 }

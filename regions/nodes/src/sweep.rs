@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS, NODE_LOGS, NODE_PROVIDERS};
 use hanse_api::meta::Object;
 use hanse_api::resources::node_claim::{LAUNCHED, Release};
 use hanse_api::resources::{NodeClaim, NodeProvider};
+use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_providers::ProviderError;
 use hanse_runtime::BoxError;
@@ -27,7 +27,6 @@ use serde_json::Value;
 use crate::cache::{Change, NodesCache};
 use crate::calls::{Call, Verb};
 use crate::catalog::{INVALID_CONFIGURATION, INVENTORY_READ};
-use crate::conditions;
 use crate::operations::{Job, Operations, Task};
 use crate::release::{is_releasing, release_machine};
 use crate::tenure::Tenure;
@@ -101,7 +100,7 @@ impl Reconciler for Sweep {
             Change::Provider(name) => vec![name.clone()],
             // After a new list, this is the only sign of a provider that has not been swept yet.
             Change::All => {
-                let is_new = |p: &NodeProvider| conditions::find(&p.status.conditions, INVENTORY_READ).is_none();
+                let is_new = |p: &NodeProvider| p.status.conditions.find(INVENTORY_READ).is_none();
                 let new = cache.providers.iter().filter(|(_, cached)| is_new(&cached.object));
                 new.map(|(key, _)| key.name.clone()).collect()
             }
@@ -152,7 +151,7 @@ impl Sweep {
         let mut lost = Vec::new();
         for cached in claims.iter().filter(|cached| may_have_machine(&cached.object)) {
             let claim = cached.object.as_ref();
-            let is_running = conditions::is_true(&claim.status.conditions, LAUNCHED) && !is_releasing(claim);
+            let is_running = claim.status.conditions.is_true(LAUNCHED) && !is_releasing(claim);
             if !unclaimed.remove(&claim.metadata.uid) && is_running {
                 lost.push(interrupt(cached, ctx.clock.wall()));
             }
@@ -252,15 +251,13 @@ fn inventory_condition(
     };
     let mut provider = NodeProvider::clone(&cached.object);
     let (generation, all) = (provider.metadata.generation, &mut provider.status.conditions);
-    let is_outdated = conditions::find(all, INVENTORY_READ).is_some_and(|old| old.observed_generation != generation);
+    let is_outdated = all
+        .find(INVENTORY_READ)
+        .is_some_and(|old| old.observed_generation != generation);
     // The message of a failure may differ each time, so it alone causes no write.
-    let is_new = conditions::set(
-        all,
-        (generation, now),
-        (INVENTORY_READ, Some(reason == INVENTORY_READ)),
-        reason,
-        &message,
-    );
+    let condition = Condition::new(INVENTORY_READ, reason == INVENTORY_READ, reason, message);
+    let is_new = all.is_changed_by(&condition);
+    all.set(condition, generation, now);
     let is_resolved = reason == INVENTORY_READ && provider.metadata.annotations.remove(KEEP_UNCLAIMED).is_some();
     (is_new || is_outdated || is_resolved).then(|| Write::put(NODE_PROVIDERS, &provider, Some(cached.revision)))
 }
@@ -298,7 +295,7 @@ async fn for_each(
     mut visit: impl FnMut(&StoredObject) -> Result<(), StepError> + Send,
 ) -> Result<(), StepError> {
     let mut pages = ctx.objects.pager(&kind, None).page_size(PAGE_SIZE);
-    while let Some(list) = pages.next().await.map_err(StepError::Management)? {
+    while let Some(list) = pages.next().await? {
         list.items.iter().try_for_each(&mut visit)?;
     }
     Ok(())

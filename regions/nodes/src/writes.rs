@@ -1,9 +1,9 @@
 //! Changes of objects as plans describe them. A new object gets its UID and creation time when it is committed.
 
 use hanse_api::ObjectMeta;
-use hanse_api::kinds::{EVENTS, KindName, NODE_LEDGERS, NODE_LOGS};
+use hanse_api::event::Notice;
+use hanse_api::kinds::{KindName, NODE_LEDGERS, NODE_LOGS};
 use hanse_api::meta::Object;
-use hanse_api::name::SUBDOMAIN_MAX;
 use hanse_api::resources::NodeLedger;
 use hanse_api::resources::node_ledger::LEDGER_NAME;
 use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome};
@@ -12,22 +12,9 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::cache::NodesCache;
-use crate::conditions::clip;
 
 /// Maximum number of objects that one commit writes. A transaction may have 64 audit events.
 pub(crate) const MAX_WRITES: usize = 64;
-/// Component that events name as their source.
-const REPORTER: &str = "hanse.dev/nodes";
-/// Length of the random suffix of an event's name.
-const EVENT_SUFFIX_LEN: usize = 8;
-
-/// A Kubernetes event.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Event {
-    pub(crate) is_warning: bool,
-    pub(crate) reason: String,
-    pub(crate) message: String,
-}
 
 /// One part of a commit.
 #[derive(Clone, Debug)]
@@ -36,8 +23,7 @@ pub struct Write(Content);
 #[derive(Clone, Debug)]
 enum Content {
     Create(ObjectKey, Value),
-    /// An event about the object with this key and UID.
-    Event(ObjectKey, String, Event),
+    Events(KindName, Box<ObjectMeta>, Vec<Notice>),
     Op(Op),
 }
 
@@ -100,63 +86,44 @@ impl Write {
         Self(Content::Op(Op::Require { key, revision }))
     }
 
-    /// Records an event about a namespaced object.
-    pub(crate) fn event(kind: KindName, about: &ObjectMeta, event: Event) -> Self {
-        Self(Content::Event(key_of(kind, about), about.uid.clone(), event))
-    }
-
-    fn to_op(&self, ctx: &StepCtx) -> Op {
-        let (now, uid) = (ctx.clock.wall(), || ctx.rng.uuid());
-        let (key, mut value) = match &self.0 {
-            Content::Op(op) => return op.clone(),
-            Content::Create(key, value) => (key.clone(), value.clone()),
-            Content::Event(about, about_uid, event) => {
-                let prefix = &about.name[..about.name.floor_char_boundary(SUBDOMAIN_MAX - EVENT_SUFFIX_LEN - 1)];
-                let name = format!("{prefix}.{}", &uid()[..EVENT_SUFFIX_LEN]);
-                let value = json!({
-                    "apiVersion": EVENTS.version, "kind": EVENTS.kind,
-                    "metadata": { "name": name, "namespace": about.namespace },
-                    "involvedObject": {
-                        "apiVersion": about.kind.api_version(), "kind": about.kind.kind,
-                        "namespace": about.namespace, "name": about.name, "uid": about_uid,
-                    },
-                    "type": if event.is_warning { "Warning" } else { "Normal" },
-                    "reason": event.reason, "message": clip(&event.message),
-                    "firstTimestamp": now, "lastTimestamp": now, "count": 1,
-                    "source": { "component": REPORTER }, "reportingComponent": REPORTER, "reportingInstance": "",
-                });
-                (ObjectKey::new(&EVENTS, &about.namespace, name), value)
-            }
-        };
-        let meta = &mut value["metadata"];
-        (meta["uid"], meta["creationTimestamp"]) = (uid().into(), json!(now));
-        if key.kind != EVENTS {
-            meta["generation"] = 1.into();
-        }
-        let value = value.to_string().into();
-        Op::Create { key, value }
+    /// Records events about an object.
+    pub(crate) fn events(kind: KindName, about: &ObjectMeta, notices: &[Notice]) -> Self {
+        Self(Content::Events(kind, Box::new(about.clone()), notices.to_vec()))
     }
 }
 
 /// Returns the store operations of `writes`.
-pub(crate) fn to_ops(ctx: &StepCtx, writes: &[Write]) -> Vec<Op> {
-    writes.iter().map(|write| write.to_op(ctx)).collect()
+pub(crate) async fn to_ops(ctx: &StepCtx, writes: &[Write]) -> Result<Vec<Op>, StepError> {
+    let (mut ops, events) = (Vec::new(), ctx.events().reporting_as("hanse.dev/nodes"));
+    for write in writes {
+        match write.0.clone() {
+            Content::Op(op) => ops.push(op),
+            Content::Events(kind, about, notices) => ops.extend(events.record(kind, &about, &notices).await?),
+            Content::Create(key, mut value) => {
+                let meta = &mut value["metadata"];
+                (meta["uid"], meta["creationTimestamp"]) = (ctx.rng.uuid().into(), json!(ctx.clock.wall()));
+                meta["generation"] = 1.into();
+                ops.push(Op::put(key, &value, None)?);
+            }
+        }
+    }
+    Ok(ops)
 }
 
 /// Commits `writes` atomically, under the coordinator's lease.
 pub(crate) async fn commit(ctx: &StepCtx, writes: &[Write]) -> Result<StepOutcome, StepError> {
-    ctx.commit(to_ops(ctx, writes)).await
+    ctx.commit(to_ops(ctx, writes).await?).await
 }
 
 /// Commits each of `writes` on its own. A failure does not stop the others.
 pub(crate) async fn commit_each(ctx: &StepCtx, writes: &[Write]) -> Result<StepOutcome, StepError> {
-    ctx.commit_each(to_ops(ctx, writes)).await
+    ctx.commit_each(to_ops(ctx, writes).await?).await
 }
 
 /// Returns the operation that deletes the provisioning log of a claim or an environment, if it has one.
 pub(crate) async fn delete_log(ctx: &StepCtx, owner: &ObjectMeta) -> Result<Option<Op>, StepError> {
     let key = ObjectKey::new(&NODE_LOGS, owner.namespace.clone().unwrap_or_default(), &owner.uid);
-    let stored = ctx.objects.get(&key).await.map_err(StepError::Management)?;
+    let stored = ctx.objects.get(&key).await?;
     Ok(stored.map(|stored| Op::Delete {
         key,
         expected: stored.revision,

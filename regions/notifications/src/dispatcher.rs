@@ -59,7 +59,7 @@ impl Step {
         let mut all = Vec::new();
         for pending in Vec::from_iter(self.batch.due.iter().chain(self.batch.discarded())) {
             let stored = ctx.objects.get_local(&self.delivery_key(&pending.name)).await;
-            match stored.map_err(StepError::Management)? {
+            match stored? {
                 Some(stored) if stored.revision == pending.revision => all.push(stored),
                 Some(_) | None => return Ok(None),
             }

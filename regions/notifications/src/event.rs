@@ -1,5 +1,6 @@
 //! The events, and which changes of an object cause them.
 
+use hanse_api::Conditions;
 use hanse_api::access::Owner;
 use hanse_api::json::from_slice;
 use hanse_api::kinds::{KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
@@ -108,10 +109,7 @@ fn truncated(text: &str) -> &str {
 }
 
 fn deletion_warning(status: &VciStatus) -> Option<&Condition> {
-    status
-        .conditions
-        .iter()
-        .find(|condition| condition.kind == AUTO_DELETION_SCHEDULED)
+    status.conditions.find(AUTO_DELETION_SCHEDULED)
 }
 
 #[cfg(test)]

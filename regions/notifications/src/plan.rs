@@ -1,10 +1,10 @@
 //! Decides what to send and what to discard for one webhook, and computes its status. It does no I/O.
 
 use crate::cache::Pending;
-use hanse_api::Timestamp;
 use hanse_api::kinds::PLATFORM_NAMESPACE;
-use hanse_api::meta::{Condition, set_condition};
+use hanse_api::meta::Condition;
 use hanse_api::resources::webhook::{ANNOTATION_TEST_REQUEST, DELIVERING, Webhook, WebhookAttempt, WebhookStatus};
+use hanse_api::{Conditions, Timestamp};
 use hanse_runtime::backoff::Backoff;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -178,20 +178,12 @@ pub(crate) fn next_status(
 }
 
 fn set_delivering(status: &mut WebhookStatus, attempt: Option<&WebhookAttempt>, now: Timestamp) {
-    let (state, reason, message) = match attempt {
-        None => ("Unknown", "NothingSent", "nothing has been sent with these settings"),
-        Some(attempt) if attempt.succeeded => ("True", "Delivered", attempt.message.as_str()),
-        Some(attempt) => ("False", "RequestFailed", attempt.message.as_str()),
+    let condition = match attempt {
+        None => Condition::unknown(DELIVERING, "NothingSent", "nothing has been sent with these settings"),
+        Some(attempt) if attempt.succeeded => Condition::yes(DELIVERING, "Delivered", &attempt.message),
+        Some(attempt) => Condition::no(DELIVERING, "RequestFailed", &attempt.message),
     };
-    let condition = Condition {
-        kind: DELIVERING.to_owned(),
-        status: state.to_owned(),
-        observed_generation: status.observed_generation,
-        last_transition_time: now,
-        reason: reason.to_owned(),
-        message: message.to_owned(),
-    };
-    set_condition(&mut status.conditions, condition);
+    status.conditions.set(condition, status.observed_generation, now);
 }
 
 #[cfg(test)]

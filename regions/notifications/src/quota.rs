@@ -256,7 +256,7 @@ impl Reconciler for QuotaAlerts {
     }
 
     async fn step(&self, ctx: &StepCtx, measurement: &Measurement) -> Result<StepOutcome, StepError> {
-        let ops = measurement.ops(ctx).await.map_err(StepError::Management)?;
+        let ops = measurement.ops(ctx).await?;
         if ops.is_empty() {
             return Ok(StepOutcome::Converged);
         }

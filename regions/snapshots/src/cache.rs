@@ -1,5 +1,6 @@
 //! The tenant clusters and their snapshots.
 
+use hanse_api::Conditions;
 use hanse_api::kinds::{SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::snapshot::CONDITION_SCHEDULED_SNAPSHOTS;
 use hanse_api::resources::{Snapshot, VirtualClusterInstance};
@@ -76,9 +77,7 @@ impl SnapshotCache {
             .iter()
             .filter(|(_, settings)| settings.object.bucket.is_some() == has_own_bucket);
         let tenants = alike.filter_map(|(key, _)| self.tenants.object(key));
-        let failures = tenants
-            .flat_map(|tenant| &tenant.status.conditions)
-            .filter(|c| c.kind == CONDITION_SCHEDULED_SNAPSHOTS && !c.is_true());
+        let failures = tenants.filter_map(|tenant| tenant.status.conditions.unmet(CONDITION_SCHEDULED_SNAPSHOTS));
         failures.count() as u64
     }
 

@@ -21,7 +21,7 @@ fn decode<T: DeserializeOwned>(stored: &StoredObject) -> Result<T, StepError> {
 
 /// Reads an object with its revision.
 pub(crate) async fn read<T: DeserializeOwned>(ctx: &StepCtx, key: &ObjectKey) -> Result<Option<(T, i64)>, StepError> {
-    let stored = ctx.objects.get(key).await.map_err(StepError::Management)?;
+    let stored = ctx.objects.get(key).await?;
     stored.map(|stored| Ok((decode(&stored)?, stored.revision))).transpose()
 }
 
@@ -32,7 +32,7 @@ pub(crate) async fn require_no_tenant(
     matches: impl Fn(&VirtualClusterInstance) -> bool,
 ) -> Result<(), StepError> {
     let mut pages = ctx.objects.pager(&VIRTUAL_CLUSTER_INSTANCES, Some(namespace));
-    while let Some(page) = pages.next().await.map_err(StepError::Management)? {
+    while let Some(page) = pages.next().await? {
         for stored in &page.items {
             if matches(&decode(stored)?) {
                 return Err(StepError::Conflict(format!("tenant cluster {}", stored.name)));

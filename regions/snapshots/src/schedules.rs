@@ -9,14 +9,14 @@
 use crate::cache::SnapshotCache;
 use crate::records::key_of;
 use async_trait::async_trait;
-use hanse_api::Timestamp;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::limits::quota::PROJECT_SNAPSHOTS;
-use hanse_api::meta::{Condition, set_condition};
+use hanse_api::meta::Condition;
 use hanse_api::resources::snapshot::{CONDITION_SCHEDULED_SNAPSHOTS, ProjectBucket, SnapshotPhase, SnapshotTrigger};
 use hanse_api::resources::{Snapshot, VirtualClusterInstance};
 use hanse_api::retention::Schedule;
 use hanse_api::snapshots::{blocker, is_restorable, request, unsupported_reason};
+use hanse_api::{Conditions, Timestamp};
 use hanse_controller::limits::project_limits;
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, encode};
 use hanse_state::objects::{ObjectKey, Op};
@@ -65,10 +65,7 @@ impl Reconciler for Schedules {
         match (&settings.schedule, unsupported_reason(&tenant)) {
             (None, _) => {
                 tenant.status.snapshots = None;
-                tenant
-                    .status
-                    .conditions
-                    .retain(|c| c.kind != CONDITION_SCHEDULED_SNAPSHOTS);
+                tenant.status.conditions.unset(CONDITION_SCHEDULED_SNAPSHOTS);
             }
             (Some(_), Some(reason)) => {
                 tenant.status.snapshots = None;
@@ -140,20 +137,17 @@ impl Reconciler for Schedules {
 
 /// Returns the condition `ScheduledSnapshots`.
 pub(crate) fn condition(tenant: &VirtualClusterInstance) -> Option<&Condition> {
-    let mut conditions = tenant.status.conditions.iter();
-    conditions.find(|c| c.kind == CONDITION_SCHEDULED_SNAPSHOTS)
+    tenant.status.conditions.find(CONDITION_SCHEDULED_SNAPSHOTS)
 }
 
 fn report(tenant: &mut VirtualClusterInstance, now: Timestamp, reason: &str, message: Result<String, String>) {
-    let condition = Condition {
-        kind: CONDITION_SCHEDULED_SNAPSHOTS.to_owned(),
-        status: if message.is_ok() { "True" } else { "False" }.to_owned(),
-        observed_generation: tenant.metadata.generation,
-        last_transition_time: now,
-        reason: reason.to_owned(),
-        message: message.unwrap_or_else(|message| message),
-    };
-    set_condition(&mut tenant.status.conditions, condition);
+    let condition = Condition::new(
+        CONDITION_SCHEDULED_SNAPSHOTS,
+        message.is_ok(),
+        reason,
+        message.unwrap_or_else(|message| message),
+    );
+    tenant.status.conditions.set(condition, tenant.metadata.generation, now);
 }
 
 /// Sets the condition from the scheduled snapshot that has finished, or from any that was taken after a failure.

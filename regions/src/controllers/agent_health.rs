@@ -19,16 +19,15 @@ use std::fmt;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
+use hanse_api::event::Notice;
 use hanse_api::kinds::{CLUSTERS, REGIONS};
 use hanse_api::resources::{Cluster, ClusterStatus, Region};
+use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, encode};
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_state::objects::Op;
 
 use crate::cache::{Change, ManagementCache};
-use crate::conditions::{self, ObservedCondition};
-use crate::object_events::Event;
 use crate::observation::OBSERVATIONS;
 
 /// Time that an agent may be without a session before its cluster counts as offline.
@@ -162,27 +161,41 @@ impl Reconciler for AgentHealth {
             Step::Cluster(cluster, revision) => {
                 let key = ObjectRef::cluster_scoped(&cluster.metadata.name).key(CLUSTERS);
                 // If the stored revision differs, the commit fails anyway.
-                let before = ctx.objects.get_local(&key).await.map_err(StepError::Management)?;
+                let before = ctx.objects.get_local(&key).await?;
                 let before = before.and_then(|stored| serde_json::from_slice::<Cluster>(&stored.value).ok());
                 let mut ops = vec![Op::Update {
                     key,
                     value: encode(cluster.as_ref())?,
                     expected: *revision,
                 }];
-                if let Some(event) = before.and_then(|before| connection_event(&before.status, &cluster.status)) {
-                    ops.push(event.record(ctx, CLUSTERS, &cluster.metadata).await?);
-                }
+                ops.extend(
+                    ctx.events()
+                        .record(
+                            CLUSTERS,
+                            &cluster.metadata,
+                            before
+                                .and_then(|before| connection_event(&before.status, &cluster.status))
+                                .as_slice(),
+                        )
+                        .await?,
+                );
                 ctx.commit(ops).await
             }
             Step::Region(region, revision) => {
                 let key = ObjectRef::cluster_scoped(&region.metadata.name).key(REGIONS);
-                let before = ctx.objects.get_local(&key).await.map_err(StepError::Management)?;
+                let before = ctx.objects.get_local(&key).await?;
                 let before = before.and_then(|stored| serde_json::from_slice::<Region>(&stored.value).ok());
                 let (value, expected) = (encode(region.as_ref())?, *revision);
                 let mut ops = vec![Op::Update { key, value, expected }];
-                if let Some(event) = before.and_then(|before| drain_event(&before)) {
-                    ops.push(event.record(ctx, REGIONS, &region.metadata).await?);
-                }
+                ops.extend(
+                    ctx.events()
+                        .record(
+                            REGIONS,
+                            &region.metadata,
+                            before.and_then(|before| drain_event(&before)).as_slice(),
+                        )
+                        .await?,
+                );
                 ctx.commit(ops).await
             }
         }
@@ -199,7 +212,7 @@ impl AgentHealth {
     }
 
     /// Returns the condition that says why this server coordinates `region`.
-    fn coordination(&self, cache: &ManagementCache, region: &Region) -> ObservedCondition {
+    fn coordination(&self, cache: &ManagementCache, region: &Region) -> Condition {
         let name = &region.metadata.name;
         match cache.region_of_server(&self.server) {
             Some(home) if home != name && region.spec.drain => {
@@ -207,16 +220,16 @@ impl AgentHealth {
                     "server {} of region {home} took over, because {name} is drained",
                     self.server
                 );
-                ObservedCondition::yes(COORDINATED, "Drained", message)
+                Condition::yes(COORDINATED, "Drained", message)
             }
             Some(home) if home != name => {
                 let message = format!(
                     "server {} of region {home} took over, because no server of {name} renewed the lease",
                     self.server
                 );
-                ObservedCondition::yes(COORDINATED, "TakenOver", message)
+                Condition::yes(COORDINATED, "TakenOver", message)
             }
-            Some(_) | None => ObservedCondition::yes(
+            Some(_) | None => Condition::yes(
                 COORDINATED,
                 "LocalServer",
                 format!("server {} coordinates this region", self.server),
@@ -240,10 +253,8 @@ impl AgentHealth {
             })
             .collect();
         let agents = match (total, offline.is_empty()) {
-            (0, _) => {
-                ObservedCondition::unknown(AGENTS_CONNECTED, "NoClusters", "this region has no connected clusters")
-            }
-            (_, true) => ObservedCondition::yes(
+            (0, _) => Condition::unknown(AGENTS_CONNECTED, "NoClusters", "this region has no connected clusters"),
+            (_, true) => Condition::yes(
                 AGENTS_CONNECTED,
                 "AllConnected",
                 "every agent of this region is connected",
@@ -253,23 +264,21 @@ impl AgentHealth {
                     "not connected: {}; start them or restore their network",
                     offline.join(", ")
                 );
-                ObservedCondition::no(AGENTS_CONNECTED, "AgentsOffline", message)
+                Condition::no(AGENTS_CONNECTED, "AgentsOffline", message)
             }
         };
         let draining = changed
             .spec
             .drain
-            .then(|| ObservedCondition::yes(DRAINING, "DrainRequested", DRAIN_MESSAGE));
+            .then(|| Condition::yes(DRAINING, "DrainRequested", DRAIN_MESSAGE));
         if draining.is_none() {
-            conditions::clear(&mut changed.status.conditions, DRAINING);
+            changed.status.conditions.unset(DRAINING);
         }
         for observed in [coordinated, agents].into_iter().chain(draining) {
-            conditions::set(
-                &mut changed.status.conditions,
-                changed.metadata.generation,
-                now,
-                observed,
-            );
+            changed
+                .status
+                .conditions
+                .set(observed, changed.metadata.generation, now);
         }
         if changed.status == region.object.status {
             return Plan::converged();
@@ -302,7 +311,7 @@ fn plan_cluster(cache: &ManagementCache, cluster: &CachedObject<Cluster>, now: T
     let generation = changed.metadata.generation;
     let status = &mut changed.status;
     let observed = if revoked {
-        ObservedCondition::no(AGENT_CONNECTED, AGENT_REVOKED, revoked_message(name))
+        Condition::no(AGENT_CONNECTED, AGENT_REVOKED, revoked_message(name))
     } else {
         connection_condition(name, connected, status)
     };
@@ -330,7 +339,7 @@ fn plan_cluster(cache: &ManagementCache, cluster: &CachedObject<Cluster>, now: T
         observed.reason.clone_into(&mut status.reason);
         status.message.clone_from(&observed.message);
     }
-    conditions::set(&mut status.conditions, generation, now, observed);
+    status.conditions.set(observed, generation, now);
     if changed.status == cluster.object.status {
         return Plan::converged();
     }
@@ -343,27 +352,19 @@ fn plan_cluster(cache: &ManagementCache, cluster: &CachedObject<Cluster>, now: T
 }
 
 /// Returns the event for a status change, if the agent has connected or was lost.
-fn connection_event(before: &ClusterStatus, after: &ClusterStatus) -> Option<Event> {
+fn connection_event(before: &ClusterStatus, after: &ClusterStatus) -> Option<Notice> {
     let (reason, message) = match (before.online, after.online) {
         (false, true) => (AGENT_CONNECTED, "the agent is connected"),
         (true, false) if after.reason == AGENT_REVOKED => (AGENT_REVOKED, after.message.as_str()),
         (true, false) => ("AgentOffline", after.message.as_str()),
         (true, true) | (false, false) => return None,
     };
-    Some(Event {
-        is_warning: !after.online,
-        reason,
-        message: message.to_owned(),
-    })
+    Some(Notice::new(!after.online, reason, message))
 }
 
 /// Returns the event for a region whose status does not yet reflect the start or the end of a drain.
-fn drain_event(region: &Region) -> Option<Event> {
-    let is_reported = region
-        .status
-        .conditions
-        .iter()
-        .any(|condition| condition.kind == DRAINING);
+fn drain_event(region: &Region) -> Option<Notice> {
+    let is_reported = region.status.conditions.find(DRAINING).is_some();
     let (reason, message) = match (is_reported, region.spec.drain) {
         (false, true) => ("DrainStarted", DRAIN_MESSAGE),
         (true, false) => (
@@ -372,11 +373,7 @@ fn drain_event(region: &Region) -> Option<Event> {
         ),
         (true, true) | (false, false) => return None,
     };
-    Some(Event {
-        is_warning: false,
-        reason,
-        message: message.to_owned(),
-    })
+    Some(Notice::normal(reason, message))
 }
 
 /// Returns the status message of a cluster whose agent was revoked.
@@ -408,16 +405,16 @@ fn plan_orphaned_observation(cache: &ManagementCache, cluster: &str) -> Plan<Ste
     }
 }
 
-fn connection_condition(name: &str, connected: bool, before: &ClusterStatus) -> ObservedCondition {
+fn connection_condition(name: &str, connected: bool, before: &ClusterStatus) -> Condition {
     if connected {
-        return ObservedCondition::yes(AGENT_CONNECTED, "Connected", "the agent is connected");
+        return Condition::yes(AGENT_CONNECTED, "Connected", "the agent is connected");
     }
     if before.phase.is_empty() {
         let message = format!("no agent of cluster {name} has connected yet; enrol one and start it");
-        return ObservedCondition::no(AGENT_CONNECTED, "NoAgentYet", message);
+        return Condition::no(AGENT_CONNECTED, "NoAgentYet", message);
     }
     let message = format!("the agent of cluster {name} is not connected; start it or restore its network");
-    ObservedCondition::no(AGENT_CONNECTED, "AgentOffline", message)
+    Condition::no(AGENT_CONNECTED, "AgentOffline", message)
 }
 
 #[cfg(test)]
@@ -604,7 +601,10 @@ mod tests {
             (false, status(false, "NoAgentYet"), None),
         ] {
             let event = connection_event(&status(was_online, ""), &after);
-            assert_eq!(event.map(|event| (event.reason, event.is_warning)), expected);
+            assert_eq!(
+                event.as_ref().map(|e| (&*e.reason, e.event_type.as_str() == "Warning")),
+                expected
+            );
         }
     }
 }

@@ -12,18 +12,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
 use hanse_api::kinds::CLUSTERS;
 use hanse_api::kubernetes_version::Version;
 use hanse_api::resources::Cluster;
 use hanse_api::resources::cluster::{AGENT_UP_TO_DATE, AgentUpgrade};
 use hanse_api::version_skew::{ANNOTATION_IGNORE_AGENT, ANNOTATION_VERSION, Skew};
+use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, encode};
 use hanse_runtime::metrics::{self, Registry};
 use hanse_state::objects::Op;
 
 use crate::cache::{Change, ManagementCache};
-use crate::conditions::{self, ObservedCondition};
 use crate::observation::ObservationSpec;
 
 /// Time after which an upgrade counts as failed. It is the default progress deadline of a Deployment.
@@ -102,13 +101,8 @@ impl Reconciler for AgentUpgrades {
             let deadline = status.agent_upgrade.as_ref().map(deadline).filter(|at| *at > now);
             plan.requeue_at = plan.requeue_at.into_iter().chain(deadline).min();
             match report.and_then(|report| condition(state, report, &servers)) {
-                Some(observed) => conditions::set(
-                    &mut status.conditions,
-                    cluster.object.metadata.generation,
-                    now,
-                    observed,
-                ),
-                None => conditions::clear(&mut status.conditions, AGENT_UP_TO_DATE),
+                Some(observed) => status.conditions.set(observed, cluster.object.metadata.generation, now),
+                None => status.conditions.unset(AGENT_UP_TO_DATE),
             }
             if status != *before && plan.steps.len() < MAX_STEPS {
                 let changed = Cluster {
@@ -210,13 +204,13 @@ fn assess(cluster: &Cluster, report: &ObservationSpec, servers: &ServerVersions<
     }
 }
 
-fn condition(state: State, report: &ObservationSpec, servers: &ServerVersions<'_>) -> Option<ObservedCondition> {
+fn condition(state: State, report: &ObservationSpec, servers: &ServerVersions<'_>) -> Option<Condition> {
     const UNSUPPORTED: &str = "UnsupportedSkew";
     let agent = &report.version;
     let (reason, remedy) = match state {
         State::NoReport => return None,
         State::Current => {
-            return Some(ObservedCondition::yes(
+            return Some(Condition::yes(
                 AGENT_UP_TO_DATE,
                 "UpToDate",
                 format!("the agent runs {agent}"),
@@ -255,7 +249,7 @@ fn condition(state: State, report: &ObservationSpec, servers: &ServerVersions<'_
         Skew::Current | Skew::Behind | Skew::TooNew | Skew::Unknown => (reason, ""),
     };
     let message = format!("the agent runs {agent} and servers run {server}{skew}; {remedy}");
-    Some(ObservedCondition::no(AGENT_UP_TO_DATE, reason, message))
+    Some(Condition::no(AGENT_UP_TO_DATE, reason, message))
 }
 
 /// Exports the number of agents by the reason of their `AgentUpToDate` condition.

@@ -12,13 +12,14 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
 use hanse_api::deletion::auto::{self, Stage};
+use hanse_api::event::Notice;
 use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::loss::{Loss, Operation, WORK_IN_PROGRESS};
 use hanse_api::resources::VirtualClusterInstance;
 pub use hanse_api::resources::deletion::AUTO_DELETION_SCHEDULED;
 use hanse_api::sleep::last_activity;
+use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, encode};
 use hanse_nodes::Inspector;
 use hanse_runtime::metrics::IntCounter;
@@ -26,8 +27,6 @@ use hanse_state::objects::Op;
 
 use crate::audit::with_deletion_reason;
 use crate::cache::{Change, ManagementCache};
-use crate::conditions::{self, ObservedCondition};
-use crate::tenant_events::warning_op;
 
 /// The tenant cluster has an inactivity limit, but cannot be deleted. Absent otherwise.
 pub const AUTO_DELETION_BLOCKED: &str = "VirtualClusterAutoDeletionBlocked";
@@ -53,7 +52,7 @@ pub struct Step {
     /// Revision of the tenant cluster that was judged.
     revision: i64,
     /// Reason and message of the event, if there is one.
-    warning: Option<(&'static str, String)>,
+    warning: Option<Notice>,
     /// The stored tenant cluster, if this step leads to its deletion.
     at_risk: Option<Arc<VirtualClusterInstance>>,
 }
@@ -125,11 +124,7 @@ impl Reconciler for AutoDeletion {
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
         if let Some(stored) = &step.at_risk {
-            let work = self
-                .inspector
-                .loss(stored, Operation::Automatic)
-                .await
-                .map_err(StepError::Management)?;
+            let work = self.inspector.loss(stored, Operation::Automatic).await?;
             if !work.is_empty() {
                 let key = step.object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
                 return ctx
@@ -142,9 +137,8 @@ impl Reconciler for AutoDeletion {
             value: encode(step.tenant.as_ref())?,
             expected: step.revision,
         }];
-        if let Some((reason, message)) = &step.warning {
-            ops.push(warning_op(ctx, &step.object_ref, &step.tenant, reason, message).await?);
-        }
+        let (about, warning) = (&step.tenant.metadata, step.warning.as_slice());
+        ops.extend(ctx.events().record(VIRTUAL_CLUSTER_INSTANCES, about, warning).await?);
         if step.tenant.metadata.deletion_timestamp.is_none() {
             return ctx.commit(ops).await;
         }
@@ -159,21 +153,21 @@ impl Reconciler for AutoDeletion {
 }
 
 /// Changes a tenant cluster as `stage` requires. Returns the reason and message of the event for that change.
-fn apply(stage: &Stage, tenant: &mut VirtualClusterInstance, now: Timestamp) -> Option<(&'static str, String)> {
+fn apply(stage: &Stage, tenant: &mut VirtualClusterInstance, now: Timestamp) -> Option<Notice> {
     let since = last_activity(tenant);
     let scheduled = |reason: &'static str, at: &Timestamp| {
         let message = format!(
             "it has been inactive since {since} and will be deleted at {at}; use it before then, or remove its \
              inactivity limit"
         );
-        Some(ObservedCondition::yes(AUTO_DELETION_SCHEDULED, reason, message))
+        Some(Condition::yes(AUTO_DELETION_SCHEDULED, reason, message))
     };
     let condition = match stage {
         Stage::Off | Stage::Active { .. } => None,
         Stage::Postponed { .. } => return None,
         Stage::Blocked { reason, remedy } => {
             let message = format!("it will not be deleted for inactivity; to allow that, {remedy}");
-            Some(ObservedCondition::yes(AUTO_DELETION_BLOCKED, reason, message))
+            Some(Condition::yes(AUTO_DELETION_BLOCKED, reason, message))
         }
         Stage::Warning { at, .. } => scheduled("AutoDeletionPending", at),
         Stage::FinalWarning { at } => scheduled("AutoDeletionImminent", at),
@@ -192,7 +186,7 @@ fn apply(stage: &Stage, tenant: &mut VirtualClusterInstance, now: Timestamp) -> 
     };
     for kind in [AUTO_DELETION_SCHEDULED, AUTO_DELETION_BLOCKED] {
         if condition.as_ref().is_none_or(|condition| condition.kind != kind) {
-            conditions::clear(&mut status.conditions, kind);
+            status.conditions.unset(kind);
         }
     }
     let condition = condition?;
@@ -200,8 +194,8 @@ fn apply(stage: &Stage, tenant: &mut VirtualClusterInstance, now: Timestamp) -> 
         .conditions
         .iter()
         .any(|old| old.reason == condition.reason && old.message == condition.message);
-    let warning = (!is_known).then(|| (condition.reason, condition.message.clone()));
-    conditions::set(&mut status.conditions, tenant.metadata.generation, now, condition);
+    let warning = (!is_known).then(|| Notice::warning(&condition.reason, &condition.message));
+    status.conditions.set(condition, tenant.metadata.generation, now);
     warning
 }
 
@@ -210,10 +204,10 @@ fn postponed(stored: &VirtualClusterInstance, work: &Loss, now: Timestamp) -> Vi
     let mut tenant = stored.clone();
     let status = &mut tenant.status;
     (status.deletion.scheduled_at, status.deletion.postponed_at) = (None, Some(now.max(last_activity(stored))));
-    conditions::clear(&mut status.conditions, AUTO_DELETION_SCHEDULED);
+    status.conditions.unset(AUTO_DELETION_SCHEDULED);
     let message = format!("its inactivity limit started again at {now}, because it had {work}");
-    let condition = ObservedCondition::yes(AUTO_DELETION_BLOCKED, WORK_IN_PROGRESS, message);
-    conditions::set(&mut status.conditions, stored.metadata.generation, now, condition);
+    let condition = Condition::yes(AUTO_DELETION_BLOCKED, WORK_IN_PROGRESS, message);
+    status.conditions.set(condition, stored.metadata.generation, now);
     tenant
 }
 

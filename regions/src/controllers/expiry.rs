@@ -224,13 +224,10 @@ async fn idle_expiry(objects: &Objects, stored: &StoredObject) -> Result<Option<
 async fn delete_expired(ctx: &StepCtx, step: &DeleteExpired) -> Result<usize, StepError> {
     let mut deleted = 0;
     let mut pages = ctx.objects.pager(&step.kind, None).page_size(BATCH_SIZE);
-    while let Some(list) = pages.next().await.map_err(StepError::Management)? {
+    while let Some(list) = pages.next().await? {
         let mut ops = Vec::new();
         for stored in &list.items {
-            if should_delete(&ctx.objects, step, stored)
-                .await
-                .map_err(StepError::Management)?
-            {
+            if should_delete(&ctx.objects, step, stored).await? {
                 ops.push(Op::Delete {
                     key: ObjectKey::new(&step.kind, &stored.namespace, &stored.name),
                     expected: stored.revision,

@@ -122,7 +122,7 @@ fn required_key_version(cache: &ManagementCache) -> usize {
 /// Reads the version of a key that is generated after this call.
 pub(crate) async fn read_key_version(ctx: &StepCtx) -> Result<usize, StepError> {
     let revoked = ctx.objects.list(&REVOKED_KEYS, None, Page::default()).await;
-    let revoked = revoked.map_err(StepError::Management)?;
+    let revoked = revoked?;
     let keys = revoked
         .items
         .iter()

@@ -18,7 +18,6 @@
 //! left behind.
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
 use hanse_api::external::{ExternalRelease, is_external};
 use hanse_api::intent::BackingStore;
 use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, CLUSTERS, FINALIZER_TENANT, PROJECTS, TENANT_STORES};
@@ -27,11 +26,12 @@ use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::project_of_namespace;
 use hanse_api::placement::{Candidate, PlacementRequest, choose, full_clusters, only_revoked};
 use hanse_api::resources::{Cluster, Project, StoreLimits, TenantStore, TenantStoreSpec, VirtualClusterInstance};
+use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, encode};
 use hanse_state::objects::Op;
 
 use crate::cache::{Change, ManagementCache};
-use crate::conditions::{self, ObservedCondition, RECONCILED, SCHEDULED};
+use crate::conditions::{self, RECONCILED, SCHEDULED};
 use crate::controllers::agent_health::AGENT_REVOKED;
 use crate::controllers::key_rotation::{read_key_version, set_key_version};
 use crate::external_tenants;
@@ -132,7 +132,7 @@ impl Reconciler for Placement {
                 key,
                 tenant,
                 now,
-                ObservedCondition::no(SCHEDULED, unschedulable.reason, unschedulable.message),
+                Condition::no(SCHEDULED, unschedulable.reason, unschedulable.message),
             ),
         }
     }
@@ -171,12 +171,7 @@ impl Reconciler for Placement {
         let Some(tenant) = cache.tenants.get(key).filter(|_| needs_placement(cache, key)) else {
             return Plan::converged();
         };
-        plan_unschedulable(
-            key,
-            tenant,
-            now,
-            ObservedCondition::no(RECONCILED, "PlacementFailed", failure),
-        )
+        plan_unschedulable(key, tenant, now, Condition::no(RECONCILED, "PlacementFailed", failure))
     }
 }
 
@@ -363,8 +358,8 @@ fn plan_assignment(
     if hosted.status.deletion.restores == 0 {
         hosted.status.encryption = super::encryption::can_encrypt(cache, &hosted, cluster).then(Box::default);
     }
-    conditions::clear(&mut hosted.status.conditions, RECONCILED);
-    let placed = ObservedCondition::yes(SCHEDULED, "ClusterChosen", format!("placed on cluster {cluster}"));
+    hosted.status.conditions.unset(RECONCILED);
+    let placed = Condition::yes(SCHEDULED, "ClusterChosen", format!("placed on cluster {cluster}"));
     conditions::update_status(&mut hosted.status, &hosted.metadata, now, vec![placed], false);
     Plan::one(
         format!("place on cluster {cluster}"),
@@ -382,14 +377,14 @@ fn plan_unschedulable(
     object_ref: &ObjectRef,
     tenant: &CachedObject<VirtualClusterInstance>,
     now: Timestamp,
-    condition: ObservedCondition,
+    condition: Condition,
 ) -> Plan<Step> {
     let mut updated = tenant.object.as_ref().clone();
     let reason = condition.message.clone();
     updated.status.online = false;
     updated.status.observed_generation = updated.metadata.generation;
     if condition.kind == SCHEDULED {
-        conditions::clear(&mut updated.status.conditions, RECONCILED);
+        updated.status.conditions.unset(RECONCILED);
     }
     conditions::update_status(&mut updated.status, &updated.metadata, now, vec![condition], false);
     if updated.status == tenant.object.status {
@@ -427,7 +422,7 @@ async fn assign_store(
             value: encode(&store)?,
         });
     }
-    let stored = ctx.objects.get(&key).await.map_err(StepError::Management)?;
+    let stored = ctx.objects.get(&key).await?;
     let stored = stored.and_then(|s| Some((serde_json::from_slice::<TenantStore>(&s.value).ok()?, s.revision)));
     let (mut store, expected) = stored
         .filter(|(store, _)| store.spec.tenant == *id && store.spec.cluster.is_empty())
@@ -546,13 +541,7 @@ mod tests {
         assert_eq!(tenant.metadata.finalizers, [FINALIZER_TENANT]);
         assert_eq!((tenant.metadata.generation, project.0.as_str()), (2, "default"));
         assert_eq!(tenant.status.phase, Phase::Pending);
-        assert!(
-            tenant
-                .status
-                .conditions
-                .iter()
-                .any(|c| c.kind == SCHEDULED && c.is_true())
-        );
+        assert!(tenant.status.conditions.is_true(SCHEDULED));
     }
 
     #[test]

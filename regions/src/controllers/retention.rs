@@ -266,11 +266,11 @@ impl Retention {
         // This step is irreversible. A store that is unchanged since before its record was found missing can never get
         // one, so the order of these reads matters.
         let record = ctx.objects.get(&object_ref.key(DELETED_VIRTUAL_CLUSTERS)).await;
-        if record.map_err(StepError::Management)?.is_some() {
+        if record?.is_some() {
             return Ok(StepOutcome::Converged);
         }
         let key = object_ref.key(RETAINED_STORES);
-        let stored = ctx.objects.get(&key).await.map_err(StepError::Management)?;
+        let stored = ctx.objects.get(&key).await?;
         let Some(stored) = stored.filter(|stored| stored.revision == expected) else {
             return Ok(StepOutcome::Converged);
         };

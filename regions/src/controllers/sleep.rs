@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
+use hanse_api::event::Notice;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::loss::Operation;
 use hanse_api::resources::VirtualClusterInstance;
@@ -24,7 +25,7 @@ use hanse_runtime::metrics::{Registry, collect, gauge_vec, register_callback};
 use hanse_state::objects::{AuditAuthor, ObjectError, Op};
 
 use crate::cache::{Change, ManagementCache};
-use crate::tenant_events::{update_tenant, warning_op};
+use crate::tenant_events::update_tenant;
 
 /// Reconciler for the automatic sleep of one scope's tenant clusters.
 #[derive(Debug)]
@@ -102,7 +103,7 @@ impl Reconciler for Sleep {
         let mut extra_ops = Vec::new();
         if let TimerOutcome::InvalidSchedule(reason) = &outcome {
             let message = format!("the sleep schedules are not applied until they are changed: {reason}");
-            extra_ops.push(step.warning(ctx, "InvalidSleepSchedule", &message).await?);
+            extra_ops.extend(step.warning(ctx, "InvalidSleepSchedule", &message).await?);
         }
         if outcome == TimerOutcome::Woken {
             let update = [Op::Update {
@@ -115,7 +116,7 @@ impl Reconciler for Sleep {
                 Err(ObjectError::Rejected(status)) if status.code == 403 => {
                     (tenant, outcome) = step.run_timers(false);
                     let message = format!("the scheduled wake was skipped: {}", status.message);
-                    extra_ops.push(step.warning(ctx, "WakeSkipped", &message).await?);
+                    extra_ops.extend(step.warning(ctx, "WakeSkipped", &message).await?);
                 }
                 Err(ObjectError::PreconditionFailed { .. }) => {
                     return Err(StepError::Conflict(format!("tenant cluster {}", step.object_ref)));
@@ -143,10 +144,7 @@ pub(super) async fn postponed(
     let TimerOutcome::Slept(kind) = outcome else {
         return Ok(None);
     };
-    let work = inspector
-        .loss(instance, Operation::Automatic)
-        .await
-        .map_err(StepError::Management)?;
+    let work = inspector.loss(instance, Operation::Automatic).await?;
     if work.is_empty() {
         return Ok(None);
     }
@@ -175,8 +173,9 @@ impl Step {
         (tenant, outcome)
     }
 
-    async fn warning(&self, ctx: &StepCtx, reason: &str, message: &str) -> Result<Op, StepError> {
-        warning_op(ctx, &self.object_ref, &self.tenant, reason, message).await
+    async fn warning(&self, ctx: &StepCtx, reason: &str, message: &str) -> Result<Vec<Op>, StepError> {
+        let (about, warning) = (&self.tenant.metadata, [Notice::warning(reason, message)]);
+        Ok(ctx.events().record(VIRTUAL_CLUSTER_INSTANCES, about, &warning).await?)
     }
 }
 

@@ -15,12 +15,13 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
+use hanse_api::event::Notice;
 use hanse_api::kinds::{VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES};
 use hanse_api::loss::{CONFIRMATION_REQUIRED, Operation, pools_digest};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::virtual_cluster_instance::template_name;
 use hanse_api::resources::{Cluster, VirtualClusterInstance, VirtualClusterTemplate};
+use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, encode};
 use hanse_nodes::Inspector;
 use hanse_state::objects::Op;
@@ -28,8 +29,6 @@ use hanse_template::update::{Action, pattern};
 
 use crate::audit::with_change_reason;
 use crate::cache::{Change, ManagementCache};
-use crate::conditions::{self, ObservedCondition};
-use crate::object_events::Event;
 use crate::template_cache::CachedTemplate;
 use crate::template_conditions::{TEMPLATE_RESOLVED, TEMPLATE_SYNCED, describe, failed, not_found, resolved};
 
@@ -58,7 +57,7 @@ pub enum Step {
         /// Revision of the tenant cluster that the plan is based on.
         revision: i64,
         /// Reason and message of a new failure, for an event.
-        warning: Option<ObservedCondition>,
+        warning: Option<Condition>,
     },
 }
 
@@ -164,7 +163,7 @@ impl Reconciler for Templates {
         let Some((cached, _)) = cache.placed(key) else {
             return Plan::converged();
         };
-        let condition = ObservedCondition::no(TEMPLATE_SYNCED, "ErrorModifyingTemplate", failure);
+        let condition = Condition::no(TEMPLATE_SYNCED, "ErrorModifyingTemplate", failure);
         plan_report(key, cached, &[condition], now)
     }
 }
@@ -173,16 +172,16 @@ impl Templates {
     /// Returns true if the tenant cluster is in this scope, and has a template or still has the traces of one.
     fn is_responsible(&self, cache: &ManagementCache, key: &ObjectRef) -> bool {
         let has_template = |tenant: &VirtualClusterInstance| {
-            template_name(tenant).is_some() || tenant.status.conditions.iter().any(|c| c.kind == TEMPLATE_SYNCED)
+            template_name(tenant).is_some() || tenant.status.conditions.find(TEMPLATE_SYNCED).is_some()
         };
         cache.tenants.get(key).is_some_and(|t| has_template(&t.object)) && cache.scope_of_tenant(key) == self.scope
     }
 }
 
-fn set_conditions(tenant: &mut VirtualClusterInstance, observed: &[ObservedCondition], now: Timestamp) {
+fn set_conditions(tenant: &mut VirtualClusterInstance, observed: &[Condition], now: Timestamp) {
     for condition in observed {
         let generation = tenant.metadata.generation;
-        conditions::set(&mut tenant.status.conditions, generation, now, condition.clone());
+        tenant.status.conditions.set(condition.clone(), generation, now);
     }
 }
 
@@ -190,7 +189,7 @@ fn set_conditions(tenant: &mut VirtualClusterInstance, observed: &[ObservedCondi
 fn plan_report(
     key: &ObjectRef,
     cached: &CachedObject<VirtualClusterInstance>,
-    observed: &[ObservedCondition],
+    observed: &[Condition],
     now: Timestamp,
 ) -> Plan<Step> {
     let mut tenant = Box::new(cached.object.as_ref().clone());
@@ -201,7 +200,7 @@ fn plan_report(
     if tenant.status == *before {
         return Plan::converged();
     }
-    let is_new = |new: &ObservedCondition| {
+    let is_new = |new: &Condition| {
         let mut old = before.conditions.iter();
         !old.any(|old| old.kind == new.kind && old.reason == new.reason)
     };
@@ -220,8 +219,8 @@ fn plan_detachment(key: &ObjectRef, cached: &CachedObject<VirtualClusterInstance
     let mut tenant = Box::new(cached.object.as_ref().clone());
     let status = &mut tenant.status;
     (status.virtual_cluster, status.applied_template, status.failed_render) = (None, None, None);
-    conditions::clear(&mut status.conditions, TEMPLATE_RESOLVED);
-    conditions::clear(&mut status.conditions, TEMPLATE_SYNCED);
+    status.conditions.unset(TEMPLATE_RESOLVED);
+    status.conditions.unset(TEMPLATE_SYNCED);
     let step = Step::Report {
         object_ref: key.clone(),
         tenant,
@@ -231,12 +230,8 @@ fn plan_detachment(key: &ObjectRef, cached: &CachedObject<VirtualClusterInstance
     Plan::one("it no longer has a template", step)
 }
 
-fn warning_event(failure: &ObservedCondition) -> Event {
-    Event {
-        is_warning: true,
-        reason: failure.reason,
-        message: failure.message.clone(),
-    }
+fn warning_event(failure: &Condition) -> Notice {
+    Notice::warning(&failure.reason, &failure.message)
 }
 
 async fn update_ops(
@@ -244,16 +239,18 @@ async fn update_ops(
     object_ref: &ObjectRef,
     tenant: &VirtualClusterInstance,
     expected: i64,
-    event: Option<Event>,
+    event: Option<Notice>,
 ) -> Result<Vec<Op>, StepError> {
     let mut ops = vec![Op::Update {
         key: object_ref.key(VIRTUAL_CLUSTER_INSTANCES),
         value: encode(tenant)?,
         expected,
     }];
-    if let Some(event) = event {
-        ops.push(event.record(ctx, VIRTUAL_CLUSTER_INSTANCES, &tenant.metadata).await?);
-    }
+    ops.extend(
+        ctx.events()
+            .record(VIRTUAL_CLUSTER_INSTANCES, &tenant.metadata, event.as_slice())
+            .await?,
+    );
     Ok(ops)
 }
 
@@ -283,7 +280,7 @@ impl Render {
         let reason = event.message.clone();
         let mut ops = update_ops(ctx, &self.object_ref, &tenant, self.tenant.revision, Some(event)).await?;
         let quota_ops = hanse_quota::admit(&ctx.objects, &ops).await;
-        ops.extend(quota_ops.map_err(StepError::Management)?);
+        ops.extend(quota_ops?);
         if tenant.status.virtual_cluster == self.tenant.object.status.virtual_cluster {
             return ctx.commit(ops).await;
         }
@@ -303,15 +300,12 @@ impl Render {
         if before.status.virtual_cluster == after.status.virtual_cluster {
             return Ok(false);
         }
-        let loss = inspector
-            .loss(before, Operation::Update(after))
-            .await
-            .map_err(StepError::Management)?;
+        let loss = inspector.loss(before, Operation::Update(after)).await?;
         Ok(!loss.is_empty() && before.status.confirmed_pools != pools_digest(before.metadata.generation, after))
     }
 
     /// Returns the tenant cluster with its current definition and a request for a confirmation, and the event for that.
-    fn hold(&self, now: Timestamp) -> (Box<VirtualClusterInstance>, Event) {
+    fn hold(&self, now: Timestamp) -> (Box<VirtualClusterInstance>, Notice) {
         let mut tenant = Box::new(self.tenant.object.as_ref().clone());
         // The user must be able to ask for a sync again.
         if let Some(reference) = tenant
@@ -331,8 +325,8 @@ impl Render {
             self.object_ref.name,
             project_of_namespace(&self.object_ref.namespace).unwrap_or_default()
         );
-        let observed = [TEMPLATE_RESOLVED, TEMPLATE_SYNCED]
-            .map(|kind| ObservedCondition::no(kind, CONFIRMATION_REQUIRED, &message));
+        let observed =
+            [TEMPLATE_RESOLVED, TEMPLATE_SYNCED].map(|kind| Condition::no(kind, CONFIRMATION_REQUIRED, &message));
         set_conditions(&mut tenant, &observed, now);
         (tenant, warning_event(&observed[0]))
     }
@@ -342,7 +336,7 @@ impl Render {
     async fn require_current_template(&self, ctx: &StepCtx) -> Result<(), StepError> {
         let name = &self.template.object.metadata.name;
         let key = ObjectRef::cluster_scoped(name).key(VIRTUAL_CLUSTER_TEMPLATES);
-        let stored = ctx.objects.get_local(&key).await.map_err(StepError::Management)?;
+        let stored = ctx.objects.get_local(&key).await?;
         let is_current = stored.is_some_and(|stored| {
             stored.revision == self.template.revision
                 || serde_json::from_slice::<VirtualClusterTemplate>(&stored.value)
@@ -355,17 +349,13 @@ impl Render {
     }
 
     /// Returns the tenant cluster after the attempt, and the event that describes the outcome.
-    fn render(&self, now: Timestamp) -> Option<(Box<VirtualClusterInstance>, Event)> {
+    fn render(&self, now: Timestamp) -> Option<(Box<VirtualClusterInstance>, Notice)> {
         let (before, cluster) = (self.tenant.object.as_ref(), self.cluster.as_deref());
         let target = self.template.target(pattern(before)).ok()?;
         let (mut tenant, observed, event) = match target.apply(before, cluster) {
             Ok(tenant) => {
                 let content = describe(&self.template.object.metadata.name, target.selected.version);
-                let event = Event {
-                    is_warning: false,
-                    reason: "TemplateApplied",
-                    message: format!("applied {content}"),
-                };
+                let event = Notice::normal("TemplateApplied", format!("applied {content}"));
                 (tenant, resolved(&self.template, &target, Action::Keep), event)
             }
             Err(error) => {

@@ -22,7 +22,6 @@ mod deletion;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
 use hanse_api::external::is_external;
 use hanse_api::intent::TenantState;
 use hanse_api::kinds::TENANT_STORES;
@@ -30,13 +29,12 @@ use hanse_api::limits::CLUSTER_TENANTS;
 use hanse_api::meta::ObjectMeta;
 use hanse_api::resources::virtual_cluster_instance::{simulated_gpus, simulated_nodes, store_limits};
 use hanse_api::resources::{StoreLimits, TenantStore, VirtualClusterInstance};
+use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
 
 use self::deletion::{plan_deletion, plan_finalization};
 use crate::cache::{Change, ManagementCache};
-use crate::conditions::{
-    self, ISOLATED, ONLINE, ObservedCondition, READY, RECONCILED, SCHEDULED, STORE_LIMITED, SYNCED,
-};
+use crate::conditions::{self, ISOLATED, ONLINE, READY, RECONCILED, SCHEDULED, STORE_LIMITED, SYNCED};
 use crate::controllers::intents::tenant_intent;
 use crate::metrics::LifecycleMetrics;
 use crate::template_conditions::start_blocker;
@@ -190,7 +188,7 @@ impl Reconciler for TenantLifecycle {
             return Plan::converged();
         };
         plan_status_update(key, tenant, "a controller gave up", |tenant| {
-            let condition = ObservedCondition::no(RECONCILED, "LifecycleFailed", failure);
+            let condition = Condition::no(RECONCILED, "LifecycleFailed", failure);
             conditions::update_status(&mut tenant.status, &tenant.metadata, now, vec![condition], false);
         })
     }
@@ -249,7 +247,7 @@ fn describe_limits(limits: StoreLimits) -> String {
 }
 
 /// Returns the `StoreLimited` condition if limits are applied or requested.
-fn limits_condition(meta: &ObjectMeta, applied: StoreLimits) -> Option<ObservedCondition> {
+fn limits_condition(meta: &ObjectMeta, applied: StoreLimits) -> Option<Condition> {
     let requested = match store_limits(meta) {
         Ok(requested) => requested,
         Err(errors) => {
@@ -259,7 +257,7 @@ fn limits_condition(meta: &ObjectMeta, applied: StoreLimits) -> Option<ObservedC
                 describe_limits(applied),
                 errors.join("; ")
             );
-            return Some(ObservedCondition::no(STORE_LIMITED, "InvalidAnnotation", message));
+            return Some(Condition::no(STORE_LIMITED, "InvalidAnnotation", message));
         }
     };
     if requested != applied {
@@ -267,9 +265,9 @@ fn limits_condition(meta: &ObjectMeta, applied: StoreLimits) -> Option<ObservedC
             "{}; its limits are applied once all servers run a version that supports limits",
             describe_limits(applied)
         );
-        return Some(ObservedCondition::no(STORE_LIMITED, "LimitsPending", message));
+        return Some(Condition::no(STORE_LIMITED, "LimitsPending", message));
     }
-    (!applied.is_none()).then(|| ObservedCondition::yes(STORE_LIMITED, "AsAnnotated", describe_limits(applied)))
+    (!applied.is_none()).then(|| Condition::yes(STORE_LIMITED, "AsAnnotated", describe_limits(applied)))
 }
 
 /// Returns a plan that writes the status produced by `change`, or an empty plan if the status is unchanged.
@@ -314,7 +312,7 @@ fn compute_status(
         tenant.status.observed_generation = tenant.metadata.generation;
     }
     let mut observed = vec![
-        ObservedCondition::yes(
+        Condition::yes(
             SCHEDULED,
             "ClusterChosen",
             format!("placed on cluster {}", spec.cluster),
@@ -330,13 +328,13 @@ fn compute_status(
     ));
     match limits_condition(&tenant.metadata, spec.limits).filter(|_| !is_external(tenant)) {
         Some(condition) => observed.push(condition),
-        None => conditions::clear(&mut tenant.status.conditions, STORE_LIMITED),
+        None => tenant.status.conditions.unset(STORE_LIMITED),
     }
     match report.filter(|_| tenant.status.helm.is_none() && !is_external(tenant)) {
         Some(report) => observed.push(isolated(&host, report)),
-        None => conditions::clear(&mut tenant.status.conditions, ISOLATED),
+        None => tenant.status.conditions.unset(ISOLATED),
     }
-    observed.push(online(&host, observed.iter().any(|o| o.kind == READY && o.is_true())));
+    observed.push(online(&host, observed.is_true(READY)));
     if let Some(version) = report.map(|r| &r.kubernetes_version).filter(|v| !v.is_empty()) {
         tenant.status.kubernetes_version.clone_from(version);
     }
@@ -349,11 +347,11 @@ fn compute_status(
     };
     match applied {
         Some(condition) => observed.push(condition),
-        None => conditions::clear(&mut tenant.status.conditions, upgrades::CONFIGURATION_APPLIED),
+        None => tenant.status.conditions.unset(upgrades::CONFIGURATION_APPLIED),
     }
-    tenant.status.online = observed.iter().any(|o| o.kind == ONLINE && o.is_true());
+    tenant.status.online = observed.is_true(ONLINE);
     let failed = has_no_data || !host.exists || host.online && report.is_some_and(|r| r.state == TenantState::Failed);
-    conditions::clear(&mut tenant.status.conditions, RECONCILED);
+    tenant.status.conditions.unset(RECONCILED);
     conditions::update_status(&mut tenant.status, &tenant.metadata, now, observed, failed);
     tenant.status.encryption = super::encryption::status(cache, spec);
     crate::tenant_placement::observe(cache, spec, now, &mut tenant.status);
@@ -364,14 +362,14 @@ fn synced_condition(
     object_ref: &ObjectRef,
     tenant: &VirtualClusterInstance,
     store: &TenantStore,
-) -> ObservedCondition {
+) -> Condition {
     let errors = [
         simulated_nodes(&tenant.metadata).err(),
         simulated_gpus(&tenant.metadata).err(),
     ];
     if let Some(error) = errors.into_iter().flatten().next() {
         let message = format!("{}: {}; the default is used", error.field, error.message);
-        return ObservedCondition::no(SYNCED, "InvalidAnnotation", message);
+        return Condition::no(SYNCED, "InvalidAnnotation", message);
     }
     if let Some(blocker) =
         start_blocker(tenant).or_else(|| tenant_helm::install_blocker(cache, object_ref, tenant, store))
@@ -390,7 +388,7 @@ fn synced_condition(
             .any(|written| upgrades::is_same_apart_from_config(written, &desired))
     });
     if written {
-        return ObservedCondition::yes(SYNCED, "IntentWritten", "the agent's configuration is up to date");
+        return Condition::yes(SYNCED, "IntentWritten", "the agent's configuration is up to date");
     }
     let cluster = &store.spec.cluster;
     let running = cache.intents.get_by_name(cluster).map(|i| &i.object.spec.tenants);
@@ -405,9 +403,9 @@ fn synced_condition(
              deleted, or when an administrator raises the cluster's annotation {}",
             CLUSTER_TENANTS.annotation()
         );
-        return ObservedCondition::no(SYNCED, "ClusterFull", message);
+        return Condition::no(SYNCED, "ClusterFull", message);
     }
-    ObservedCondition::no(SYNCED, "IntentPending", "preparing the agent's configuration")
+    Condition::no(SYNCED, "IntentPending", "preparing the agent's configuration")
 }
 
 #[cfg(test)]
@@ -487,7 +485,7 @@ mod tests {
 
     /// Returns the `StoreLimited` condition, if present.
     fn limits_status(tenant: &VirtualClusterInstance) -> Option<(bool, &str, &str)> {
-        let shown = tenant.status.conditions.iter().find(|c| c.kind == STORE_LIMITED)?;
+        let shown = tenant.status.conditions.find(STORE_LIMITED)?;
         Some((shown.is_true(), shown.reason.as_str(), shown.message.as_str()))
     }
 

@@ -77,14 +77,14 @@ impl UsageController {
         let (mut writer, has_history) = match writer {
             Some(writer) => (writer, true),
             None => {
-                let mut writer = Writer::load(&ctx.objects).await.map_err(StepError::Management)?;
+                let mut writer = Writer::load(&ctx.objects).await?;
                 let resumed = history::resume(&mut writer.ledger, &ctx.objects).await;
-                (writer, resumed.map_err(StepError::Management)?)
+                (writer, resumed?)
             }
         };
         // The target revision includes every change before the new watermark, and none after the new `now`.
         let until = seconds(ctx.clock.wall()) - WATERMARK_DELAY;
-        let target = ctx.objects.revision().await.map_err(StepError::Management)?;
+        let target = ctx.objects.revision().await?;
         let cursor = &mut writer.ledger.cursor;
         cursor.now = cursor.now.max(seconds(ctx.clock.wall()));
         if cursor.until == 0 {

@@ -116,15 +116,13 @@ pub(crate) async fn replay(writer: &mut Writer, ctx: &StepCtx, target: i64) -> R
 /// Brings the meters in line with the current objects, when there is no history. The latest change of each object is
 /// dated by its timestamps, and objects that are gone end at the watermark.
 pub(crate) async fn relist(writer: &mut Writer, ctx: &StepCtx) -> Result<(), StepError> {
-    let view = View::latest(&ctx.objects).await.map_err(StepError::Management)?;
-    read_settings(&mut writer.ledger, view)
-        .await
-        .map_err(StepError::Management)?;
+    let view = View::latest(&ctx.objects).await?;
+    read_settings(&mut writer.ledger, view).await?;
     writer.ledger.cursor.revision_time = writer.ledger.cursor.now;
     let mut gone: BTreeSet<_> = writer.ledger.meters.keys().cloned().collect();
     for kind in [SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES, NODE_CLAIMS] {
         let mut scan = view.scan(kind, "");
-        while let Some(page) = scan.next().await.map_err(StepError::Management)? {
+        while let Some(page) = scan.next().await? {
             for stored in page {
                 let (namespace, name) = (stored.namespace.as_str(), stored.name.as_str());
                 gone.remove(&meter_key(kind, namespace, name));

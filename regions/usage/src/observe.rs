@@ -3,6 +3,7 @@
 use crate::calendar::seconds;
 use crate::meter::{Activity, Machine, Requests};
 use hanse_api::Conditions;
+use hanse_api::access::ObjectAccess;
 use hanse_api::external::is_external;
 use hanse_api::intent::Runtime;
 use hanse_api::resources::node_claim::{LAUNCHED, REGISTERED};
@@ -15,8 +16,8 @@ const SELF_MANAGED: &str = "self-managed";
 /// Maximum length of an owner's name in bytes, which is that of a valid name. It bounds the size of records.
 const MAX_OWNER_BYTES: usize = 253;
 
-fn true_since(conditions: &[Condition], kind: &str) -> Option<i64> {
-    let found = conditions.iter().find(|c| c.kind == kind && c.is_true());
+fn true_since(conditions: &impl Conditions, kind: &str) -> Option<i64> {
+    let found = conditions.met(kind);
     found.map(|condition| seconds(condition.last_transition_time))
 }
 

@@ -65,7 +65,7 @@ impl Writer {
 
     /// Commits the cursor, all pending changes and `ops`.
     pub(crate) async fn commit(&mut self, ctx: &StepCtx, mut ops: Vec<Op>) -> Result<(), StepError> {
-        ops.extend(self.take_ops(&ctx.objects).await.map_err(StepError::Management)?);
+        ops.extend(self.take_ops(&ctx.objects).await?);
         if let StepOutcome::Committed(commit) = ctx.commit(ops).await? {
             self.stored = Some(commit.revision);
         }
@@ -100,8 +100,8 @@ impl Writer {
         if now < self.next_rollup {
             return Ok(());
         }
-        let view = View::latest(&ctx.objects).await.map_err(StepError::Management)?;
-        let mut partitions = view.partitions().await.map_err(StepError::Management)?;
+        let view = View::latest(&ctx.objects).await?;
+        let mut partitions = view.partitions().await?;
         partitions.retain(|partition| partition.start < partition.resolution.oldest(now));
         if partitions.is_empty() {
             self.next_rollup = Resolution::Day.end(now);
@@ -111,12 +111,12 @@ impl Writer {
                 .scan(USAGE_RECORDS, &format!("{}/", partition.namespace()))
                 .page_size(ROLLUP_PAGE);
             for _ in 0..MAX_ROLLUP_PAGES {
-                let Some(page) = scan.next().await.map_err(StepError::Management)? else {
+                let Some(page) = scan.next().await? else {
                     break;
                 };
                 let mut deletions = Vec::new();
                 for stored in page {
-                    let record = decode(&stored).map_err(StepError::Management)?;
+                    let record = decode(&stored)?;
                     self.additions.roll_up(partition, &record, now);
                     let key = ObjectKey::new(&USAGE_RECORDS, stored.namespace, stored.name);
                     deletions.push(Op::Delete {

@@ -9,12 +9,13 @@ use super::rules::{self, Probe};
 use super::{Drills, POLL_INTERVAL};
 use crate::agent_sync::{decode, list_local};
 use crate::status::servers;
+use hanse_api::event::Notice;
 use hanse_api::kinds::{DRILLS, REGIONS};
 use hanse_api::quorum::check_region_loss;
 use hanse_api::resources::drill::{MANAGEMENT_TARGET, MAX_RETAINED};
 use hanse_api::resources::{Drill, DrillPhase, DrillStatus, Region, Server};
 use hanse_consensus::GroupId;
-use hanse_regions::object_events::Event;
+use hanse_controller::Recorder;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
 use hanse_state::objects::{ObjectKey, Op};
@@ -281,15 +282,15 @@ async fn write_status(
     let (value, expected) = (serde_json::to_vec(&object)?.into(), stored.revision);
     let mut ops = vec![Op::Update { key, value, expected }];
     if let Some(event) = event(status).filter(|_| before.status.phase != status.phase) {
-        let source = (drills.clock.wall(), drills.rng.uuid());
-        ops.push(event.to_op(&drills.objects, source, DRILLS, &before.metadata).await?);
+        let recorder = Recorder::new(&drills.objects, &drills.clock, &drills.rng);
+        ops.extend(recorder.record(DRILLS, &before.metadata, &[event]).await?);
     }
     drills.objects.commit(ops).await?;
     Ok(true)
 }
 
 /// Returns the event for a drill that enters the phase of `status`.
-fn event(status: &DrillStatus) -> Option<Event> {
+fn event(status: &DrillStatus) -> Option<Notice> {
     let reason = match status.phase {
         DrillPhase::Pending => return None,
         DrillPhase::Running => "DrillStarted",
@@ -297,9 +298,5 @@ fn event(status: &DrillStatus) -> Option<Event> {
         DrillPhase::Succeeded => "DrillSucceeded",
         DrillPhase::Failed => "DrillFailed",
     };
-    Some(Event {
-        is_warning: status.phase == DrillPhase::Failed,
-        reason,
-        message: status.message.clone(),
-    })
+    Some(Notice::new(status.phase == DrillPhase::Failed, reason, &status.message))
 }

@@ -2,9 +2,8 @@
 
 use crate::backups::Backup;
 use crate::error::StorageError;
-use hanse_api::meta::set_condition;
 use hanse_api::retention::Schedule;
-use hanse_api::{Condition, Timestamp};
+use hanse_api::{Condition, Conditions, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -79,7 +78,7 @@ impl BackupStatus {
         let (status, reason, message) = match outcome {
             Outcome::Failed(error) => {
                 self.next_time = self.next_time.min(now);
-                ("False", error.reason(), format!("the latest backup failed: {error}"))
+                (false, error.reason(), format!("the latest backup failed: {error}"))
             }
             Outcome::Stored(backup, remaining) => {
                 // Times that passed during the backup are skipped. A valid schedule always has a next time.
@@ -88,27 +87,20 @@ impl BackupStatus {
                 match remaining {
                     Ok(remaining) => {
                         self.backups = remaining;
-                        ("True", "Completed", String::new())
+                        (true, "Completed", String::new())
                     }
                     Err(error) => {
                         self.backups.push(backup);
                         let message = format!("the latest backup succeeded, but old ones cannot be deleted: {error}");
-                        ("False", "RetentionFailed", message)
+                        (false, "RetentionFailed", message)
                     }
                 }
             }
         };
         self.backups
             .drain(..self.backups.len().saturating_sub(MAX_LISTED_BACKUPS));
-        let condition = Condition {
-            kind: BACKED_UP.into(),
-            status: status.into(),
-            observed_generation: 0,
-            last_transition_time: now,
-            reason: reason.into(),
-            message,
-        };
-        set_condition(&mut self.conditions, condition);
+        self.conditions
+            .set(Condition::new(BACKED_UP, status, reason, message), 0, now);
     }
 }
 

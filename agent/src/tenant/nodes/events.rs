@@ -6,9 +6,10 @@ use super::summary::{Pod, hash};
 use super::table::Table;
 use futures::StreamExt;
 use hanse_api::Timestamp;
+use hanse_api::event::{Event, InvolvedObject, Notice};
 use hanse_api::nodes::intent::PodNotice;
 use hanse_k8s::{ApiClient, ApiError, Resource};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -21,8 +22,6 @@ const MAX_PODS_PER_SHAPE: usize = 20;
 const REPEAT_AFTER: Duration = Duration::from_secs(600);
 /// Minimum time between two events with the same reason for one pod, and before a failed event is sent again.
 const UPDATE_AFTER: Duration = Duration::from_secs(30);
-/// Maximum number of characters of a message.
-const MAX_MESSAGE_CHARS: usize = 1024;
 
 /// The latest event of a pod.
 struct Recorded {
@@ -38,13 +37,6 @@ impl Recorded {
         let interval = if is_same { REPEAT_AFTER } else { UPDATE_AFTER };
         self.reason != hash(&notice.reason) || now.since(self.at) >= interval
     }
-}
-
-/// An event to create.
-struct Event {
-    pod_uid: String,
-    namespace: String,
-    object: Value,
 }
 
 /// The latest event of each pending pod, by UID.
@@ -88,33 +80,25 @@ impl Recorder {
 
 fn event(key: &str, uid: &str, notice: &PodNotice, now: Timestamp) -> Event {
     let (namespace, name) = key.split_once('/').unwrap_or_default();
-    let kind = if notice.is_warning { "Warning" } else { "Normal" };
-    let message = String::from_iter(notice.message.chars().take(MAX_MESSAGE_CHARS));
-    let object = json!({
-        "apiVersion": "v1",
-        "kind": "Event",
-        "metadata": { "namespace": namespace, "name": format!("{uid}.{:x}", now.as_millis()) },
-        "involvedObject": { "apiVersion": "v1", "kind": "Pod", "namespace": namespace, "name": name, "uid": uid },
-        "type": kind,
-        "reason": notice.reason,
-        "message": message,
-        "source": { "component": "hanse-autoscaler" },
-        "firstTimestamp": now,
-        "lastTimestamp": now,
-        "count": 1,
-    });
-    Event {
-        pod_uid: uid.to_owned(),
+    let pod = InvolvedObject {
+        api_version: "v1".to_owned(),
+        kind: "Pod".to_owned(),
         namespace: namespace.to_owned(),
-        object,
-    }
+        name: name.to_owned(),
+        uid: uid.to_owned(),
+    };
+    let notice = Notice::new(notice.is_warning, &notice.reason, &notice.message);
+    let mut event = Event::new("hanse-autoscaler", pod, &notice, now);
+    event.metadata.name = format!("{uid}.{:x}", now.as_millis());
+    event.metadata.namespace = Some(namespace.to_owned());
+    event
 }
 
 /// Creates an event. Returns the error with the UID of the pod.
 async fn create(api: ApiClient, event: Event) -> Option<(String, ApiError)> {
-    let namespace = Resource::core("namespaces", false).path("", &event.namespace);
-    let created = api.create(&format!("{namespace}/events"), &event.object).await;
-    created.err().map(|error| (event.pod_uid, error))
+    let namespace = Resource::core("namespaces", false).path("", &event.involved_object.namespace);
+    let created = api.create(&format!("{namespace}/events"), &json!(event)).await;
+    created.err().map(|error| (event.involved_object.uid, error))
 }
 
 /// Records events until the future is dropped.

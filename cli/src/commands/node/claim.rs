@@ -201,7 +201,7 @@ pub(super) fn describe(claim: &NodeClaim, now: Timestamp, paint: Painter) -> Str
         for c in &status.conditions {
             let since = age(now.since(c.last_transition_time));
             table.row(
-                [&c.kind, &c.status, &since, &c.reason, &c.message]
+                [&c.kind, &c.status.to_string(), &since, &c.reason, &c.message]
                     .map(String::clone)
                     .to_vec(),
             );

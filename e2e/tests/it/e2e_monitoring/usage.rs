@@ -2,9 +2,9 @@
 
 use crate::observability::cost::{quantity, wait_for_report};
 use anyhow::{Context as _, Result, ensure};
-use hanse_api::Timestamp;
 use hanse_api::cost::MeteredResource::{ControlPlane, Cpu, Memory};
 use hanse_api::resources::VirtualClusterInstance;
+use hanse_api::{Conditions, Timestamp};
 use hanse_e2e::{Installation, MANAGEMENT};
 use hanse_testkit::blocking::eventually;
 use serde_json::json;
@@ -32,7 +32,7 @@ fn usage_has_no_gap_and_no_double_count_when_the_coordinator_is_killed() -> Resu
     let installation = Installation::up_with_regions(&["us", "eu", "ap"])?;
     let context = installation.create_tenant("work", "us")?;
     let conditions = tenant(&installation)?.status.conditions;
-    let scheduled = conditions.iter().find(|condition| condition.kind == "Scheduled");
+    let scheduled = conditions.find("Scheduled");
     let placed = scheduled.context("the tenant is not scheduled")?.last_transition_time;
     // The project has no quota. The first pod fits no node, and must not count.
     for (name, cpu) in [("pending", "9000"), ("running", "500m")] {

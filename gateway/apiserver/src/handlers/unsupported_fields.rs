@@ -8,10 +8,10 @@ use super::ignored_fields::{is_unset, spec_field};
 use crate::kind::schema;
 use crate::object;
 use crate::options::cause;
-use hanse_api::Timestamp;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
-use hanse_api::meta::{Condition, set_condition};
+use hanse_api::meta::Condition;
 use hanse_api::status::{ApiResult, Status};
+use hanse_api::{Conditions, Timestamp};
 use serde_json::{Value, json};
 
 const SPEC_SUPPORTED: &str = "SpecSupported";
@@ -51,18 +51,16 @@ fn record(object: &mut Value, paths: &[&str], now: Timestamp) {
     let before: Vec<Condition> = serde_json::from_value(stored).unwrap_or_default();
     let mut conditions = before.clone();
     if paths.is_empty() {
-        conditions.retain(|condition| condition.kind != SPEC_SUPPORTED);
+        conditions.unset(SPEC_SUPPORTED);
     } else {
         let paths = Vec::from_iter(paths.iter().map(|path| format!("spec.{path}"))).join(", ");
-        let condition = Condition {
-            kind: SPEC_SUPPORTED.to_owned(),
-            status: "False".to_owned(),
-            observed_generation: object["metadata"]["generation"].as_i64().unwrap_or_default(),
-            last_transition_time: now,
-            reason: "UnsupportedFields".to_owned(),
-            message: format!("these fields have no effect in this version: {paths}; remove them"),
-        };
-        set_condition(&mut conditions, condition);
+        let message = format!("these fields have no effect in this version: {paths}; remove them");
+        let generation = object["metadata"]["generation"].as_i64().unwrap_or_default();
+        conditions.set(
+            Condition::no(SPEC_SUPPORTED, "UnsupportedFields", message),
+            generation,
+            now,
+        );
     }
     if conditions != before {
         object::member_mut(object, "status").insert("conditions".into(), json!(conditions));

@@ -4,11 +4,11 @@ use super::backoff::pool_key;
 use super::members::Member;
 use super::{Planner, grace_of};
 use crate::blocker::{Blocker, clip};
-use hanse_api::Timestamp;
 use hanse_api::name::project_namespace;
 use hanse_api::nodes::pool::Pool;
 use hanse_api::nodes::report::NodeReport;
 use hanse_api::resources::node_claim::HEALTHY;
+use hanse_api::{Conditions, Timestamp};
 use std::time::Duration;
 
 /// First pause of a pool after a claim has failed.
@@ -107,8 +107,7 @@ impl<'a> Planner<'a> {
 /// Returns the time at which an unhealthy node is replaced, and its fault.
 fn first_fault(member: &Member<'_>) -> Option<(Timestamp, String)> {
     let initialized_at = member.initialized_at?;
-    let mut conditions = member.claim.status.conditions.iter();
-    let unhealthy = conditions.find(|condition| condition.kind == HEALTHY && !condition.is_true());
+    let unhealthy = member.claim.status.conditions.unmet(HEALTHY);
     let noticed_at = unhealthy.map(|condition| condition.last_transition_time);
     if member.node.is_none() {
         let due = noticed_at?.plus(FAULT_TOLERANCE);

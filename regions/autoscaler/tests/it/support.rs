@@ -1,12 +1,11 @@
 //! Stand-ins for the claim controller, the kubelet and the scheduler.
 
-use hanse_api::Condition;
-use hanse_api::meta::set_condition;
 use hanse_api::nodes::amount;
 use hanse_api::nodes::report::NodeReport;
 use hanse_api::nodes::scheduling::{Operator, Requirement, Taint};
 use hanse_api::resources::NodeType;
 use hanse_api::resources::node_claim::{INITIALIZED, LAUNCHED};
+use hanse_api::{Condition, Conditions};
 use hanse_autoscaler::Plan;
 use hanse_autoscaler::scenario::{Scenario, node_type, shape};
 use std::time::Duration;
@@ -41,13 +40,10 @@ pub(crate) fn wait(s: &mut Scenario, seconds: u64) {
 }
 
 pub(crate) fn set_true(s: &mut Scenario, claim: usize, kind: &str) {
-    let condition = Condition {
-        kind: kind.to_owned(),
-        status: "True".to_owned(),
-        last_transition_time: s.now,
-        ..Condition::default()
-    };
-    set_condition(&mut s.claims[claim].status.conditions, condition);
+    s.claims[claim]
+        .status
+        .conditions
+        .set(Condition::yes(kind, "", ""), 0, s.now);
 }
 
 /// Returns the node of a claim, and adds it to the report as ready if it is missing.

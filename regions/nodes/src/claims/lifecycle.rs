@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use hanse_api::Timestamp;
+use hanse_api::condition::{clip, quote};
+use hanse_api::event::Notice;
 use hanse_api::nodes::report::NodeReport;
 use hanse_api::nodes::scheduling::Taint;
 use hanse_api::nodes::{ResourceList, amount, gpus};
@@ -15,14 +16,13 @@ use hanse_api::resources::node_claim::{
     TERMINATING,
 };
 use hanse_api::resources::{NodeClaim, NodeEnvironment};
+use hanse_api::{Condition, ConditionStatus, Conditions, Timestamp};
 use hanse_autoscaler::Blocker;
 use hanse_providers::ProviderError;
 
 use crate::cache::Owner;
 use crate::calls::{Call, MAX_ATTEMPTS, Outcome, Verb, retry_delay};
-use crate::conditions::{self, clip, quote};
 use crate::release::{is_releasing, mark_deleted, release_machine};
-use crate::writes::Event;
 
 /// Time in which the node of a launched machine must register. It is Karpenter's.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -82,7 +82,7 @@ pub(super) struct Inputs<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Decision {
     pub(super) claim: NodeClaim,
-    pub(super) events: Vec<Event>,
+    pub(super) events: Vec<Notice>,
     /// The call that should be running. Any other is cancelled.
     pub(super) call: Option<Call>,
     /// True if the claim waits for an environment that does not exist.
@@ -283,7 +283,7 @@ impl<'a> Transition<'a> {
             // The timeout starts again with the next report, because no node can join in the meantime.
             Node::Unknown => {
                 let message = "its tenant cluster is not reporting its nodes; check that it is ready";
-                self.set(REGISTERED, None, "TenantOffline", message);
+                self.set(REGISTERED, ConditionStatus::Unknown, "TenantOffline", message);
                 self.show("Joining", message);
                 false
             }
@@ -339,7 +339,7 @@ impl<'a> Transition<'a> {
                 None => (!node.ready).then(|| ("NodeNotReady", "the node is not ready".to_owned())),
             },
         };
-        let before = conditions::find(&self.next.claim.status.conditions, HEALTHY);
+        let before = self.next.claim.status.conditions.find(HEALTHY);
         let (was_healthy, since) = before.map(|old| (old.is_true(), old.last_transition_time)).unzip();
         if was_healthy == Some(fault.is_none()) || since.is_some_and(|t| !self.is_due(t.plus(MIN_UPDATE_INTERVAL))) {
             return;
@@ -349,7 +349,7 @@ impl<'a> Transition<'a> {
                 self.warn("Available", HEALTHY, reason, &format!("{}; {remedy}", quote(&text)));
             }
             None => {
-                self.set(HEALTHY, Some(true), HEALTHY, "the node reports no fault");
+                self.set(HEALTHY, true, HEALTHY, "the node reports no fault");
                 self.show("Available", "");
             }
         }
@@ -379,7 +379,7 @@ impl<'a> Transition<'a> {
         if self.is_true(DRAINED) || !self.is_true(SCHEDULED) {
             return true;
         }
-        if conditions::find(&self.next.claim.status.conditions, DRAINED).is_none() {
+        if self.next.claim.status.conditions.find(DRAINED).is_none() {
             self.announce_release();
         }
         let waiting = match self.inputs.node {
@@ -402,12 +402,12 @@ impl<'a> Transition<'a> {
             Node::Present(_) | Node::Absent | Node::Unknown => None,
         };
         let Some((reason, message)) = waiting else {
-            self.set(DRAINED, Some(true), DRAINED, "no pod is left to evict");
+            self.set(DRAINED, true, DRAINED, "no pod is left to evict");
             return true;
         };
         if (self.inputs.drain_deadline).is_some_and(|deadline| self.is_due(deadline.plus(DRAIN_GRACE))) {
             let message = "the deadline of the drain has passed";
-            self.set(DRAINED, Some(true), "DeadlineExceeded", message);
+            self.set(DRAINED, true, "DeadlineExceeded", message);
             return true;
         }
         self.wait_for_tenant("Draining", DRAINED, reason, &message);
@@ -437,7 +437,7 @@ impl<'a> Transition<'a> {
         let provider = self.next.claim.spec.provider_ref.clone();
         if !self.is_true(TERMINATING) {
             let message = format!("provider {provider} is releasing the machine");
-            self.set(TERMINATING, Some(true), "Releasing", &message);
+            self.set(TERMINATING, true, "Releasing", &message);
             self.show("Releasing", &message);
             let status = self.status();
             (status.attempts, status.retry_at) = (0, None);
@@ -459,7 +459,7 @@ impl<'a> Transition<'a> {
                      counts towards quotas until then; ask an administrator to check the NodeProvider",
                     quote(&error.to_string())
                 );
-                if self.set(TERMINATING, Some(true), "ReleaseFailed", &message) {
+                if self.set(TERMINATING, true, "ReleaseFailed", &message) {
                     self.record(true, "ReleaseFailed", &message);
                 }
                 self.show("Releasing", &message);
@@ -489,7 +489,7 @@ impl<'a> Transition<'a> {
         if is_removed {
             claim.metadata.finalizers.retain(|name| name != FINALIZER);
         }
-        self.set(SCHEDULED, Some(false), "Released", "the claim has no machine");
+        self.set(SCHEDULED, false, "Released", "the claim has no machine");
         match is_removed {
             true => self.show("Releasing", "the machine is released, and other finalizers remain"),
             false => self.show("Failed", &release.message),
@@ -541,7 +541,13 @@ impl<'a> Transition<'a> {
 
     /// Returns true if a condition has had its status for `duration`.
     fn has_lasted(&mut self, kind: &str, duration: Duration) -> bool {
-        let since = conditions::find(&self.next.claim.status.conditions, kind).map(|c| c.last_transition_time);
+        let since = self
+            .next
+            .claim
+            .status
+            .conditions
+            .find(kind)
+            .map(|c| c.last_transition_time);
         since.is_some_and(|since| self.is_due(since.plus(duration)))
     }
 
@@ -554,13 +560,18 @@ impl<'a> Transition<'a> {
     }
 
     fn is_true(&self, kind: &str) -> bool {
-        conditions::is_true(&self.next.claim.status.conditions, kind)
+        self.next.claim.status.conditions.is_true(kind)
     }
 
-    fn set(&mut self, kind: &str, status: Option<bool>, reason: &str, message: &str) -> bool {
-        let claim = &mut self.next.claim;
-        let at = (claim.metadata.generation, self.inputs.now);
-        conditions::set(&mut claim.status.conditions, at, (kind, status), reason, message)
+    /// Sets a condition, and returns true if its status or reason has changed.
+    fn set(&mut self, kind: &str, status: impl Into<ConditionStatus>, reason: &str, message: &str) -> bool {
+        let (claim, condition) = (&mut self.next.claim, Condition::new(kind, status, reason, message));
+        let is_new = claim.status.conditions.is_changed_by(&condition);
+        claim
+            .status
+            .conditions
+            .set(condition, claim.metadata.generation, self.inputs.now);
+        is_new
     }
 
     fn show(&mut self, phase: &str, message: &str) {
@@ -569,43 +580,39 @@ impl<'a> Transition<'a> {
     }
 
     fn record(&mut self, is_warning: bool, reason: &str, message: &str) {
-        self.next.events.push(Event {
-            is_warning,
-            reason: reason.to_owned(),
-            message: message.to_owned(),
-        });
+        self.next.events.push(Notice::new(is_warning, reason, message));
     }
 
     /// Completes a stage, with an event. Returns true.
     fn reach(&mut self, kind: &str, message: &str) -> bool {
-        self.set(kind, Some(true), kind, message);
+        self.set(kind, true, kind, message);
         self.record(false, kind, message);
         true
     }
 
     /// Shows what a stage waits for. Returns false.
     fn wait(&mut self, phase: &str, kind: &str, reason: &str, message: &str) -> bool {
-        self.set(kind, Some(false), reason, message);
+        self.set(kind, false, reason, message);
         self.show(phase, message);
         false
     }
 
     /// Shows an obstacle that the tenant controls. It replaces the previous one after [`MIN_UPDATE_INTERVAL`].
     fn wait_for_tenant(&mut self, phase: &str, kind: &str, reason: &str, message: &str) {
-        let shown = conditions::find(&self.next.claim.status.conditions, kind);
+        let shown = self.next.claim.status.conditions.find(kind);
         let is_replaced = match shown.map(|shown| shown.message == clip(message)) {
             Some(is_same) => !is_same && self.has_lasted(kind, MIN_UPDATE_INTERVAL),
             None => true,
         };
         if is_replaced {
-            self.status().conditions.retain(|old| old.kind != kind);
+            self.status().conditions.unset(kind);
             self.wait(phase, kind, reason, message);
         }
     }
 
     /// Shows what holds a stage up, with a warning if that is new. Returns false.
     fn warn(&mut self, phase: &str, kind: &str, reason: &str, message: &str) -> bool {
-        if self.set(kind, Some(false), reason, message) {
+        if self.set(kind, false, reason, message) {
             self.record(true, reason, message);
         }
         self.show(phase, message);

@@ -97,10 +97,10 @@ impl Reconciler for Claims {
         match &step.0 {
             Effect::Operate(key, action) => self.operations.apply(key, action).await,
             Effect::Commit { writes, released } => {
-                let mut ops = writes::to_ops(ctx, writes);
+                let mut ops = writes::to_ops(ctx, writes).await?;
                 if let Some(meta) = released {
                     let credential = credentials::delete_ops(&ctx.objects, &meta.uid).await;
-                    ops.extend(credential.map_err(StepError::Management)?);
+                    ops.extend(credential?);
                     if !meta.finalizers.iter().any(|name| name == FINALIZER) {
                         ops.extend(writes::delete_log(ctx, meta).await?);
                     }
@@ -249,8 +249,7 @@ fn writes_for(cache: &NodesCache, cached: &CachedObject<NodeClaim>, decision: &D
     let mut writes = Vec::new();
     if before != after {
         writes.push(Write::put_or_remove(NODE_CLAIMS, after, cached.revision));
-        let events = decision.events.iter().cloned();
-        writes.extend(events.map(|event| Write::event(NODE_CLAIMS, &after.metadata, event)));
+        writes.push(Write::events(NODE_CLAIMS, &after.metadata, &decision.events));
     } else if decision.needs_environment {
         writes.push(Write::put(NODE_ENVIRONMENTS, &new_environment(after), None));
     }

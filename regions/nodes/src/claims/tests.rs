@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use hanse_api::Timestamp;
 use hanse_api::nodes::report::NodeReport;
 use hanse_api::resources::node_claim::{
     Allocation, DRAINED, FINALIZER, HEALTHY, INITIALIZED, LAUNCHED, REGISTERED, SCHEDULED,
 };
 use hanse_api::resources::{NodeClaim, NodeEnvironment};
+use hanse_api::{Conditions, Timestamp};
 use hanse_autoscaler::Blocker;
 use hanse_providers::{Machine, ProviderError};
 use serde_json::{Value, json};
@@ -18,7 +18,6 @@ use super::lifecycle::{
 };
 use crate::cache::Owner;
 use crate::calls::{Call, MAX_ATTEMPTS, Outcome, Verb};
-use crate::conditions;
 
 const AWAKE: Owner<'static> = Owner::Awake {
     uid: "tenant-uid",
@@ -144,7 +143,11 @@ impl Case {
     }
 
     fn reason(&self, kind: &str) -> &str {
-        conditions::find(&self.claim.status.conditions, kind).map_or("", |condition| &condition.reason)
+        self.claim
+            .status
+            .conditions
+            .find(kind)
+            .map_or("", |condition| &condition.reason)
     }
 }
 

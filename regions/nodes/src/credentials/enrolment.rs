@@ -4,14 +4,14 @@
 //! certificate comes only from the token.
 
 use super::{CredentialError, key};
-use hanse_api::Timestamp;
 use hanse_api::kinds::{NODE_CLAIMS, NODE_PROFILES};
-use hanse_api::meta::{Condition, set_condition};
+use hanse_api::meta::Condition;
 use hanse_api::name::check_subdomain;
 use hanse_api::nodes::join::NodeBootstrap;
 use hanse_api::resources::node_credential::TOKEN_REUSED;
 use hanse_api::resources::node_profile::NodeProfileSpec;
 use hanse_api::resources::{NodeClaim, NodeCredential, NodeProfile};
+use hanse_api::{Conditions, Timestamp};
 use hanse_runtime::pki::{Ca, LeafSpec, csr_key_sha256, sha256_hex};
 use hanse_runtime::seal::Sealer;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
@@ -89,20 +89,13 @@ impl Records {
     /// the holder of a used token cannot cause more writes.
     fn record_reuse(&self, now: Timestamp) -> Result<Vec<Op>, CredentialError> {
         let mut claim = self.claim.clone();
-        if claim.status.conditions.iter().any(|old| old.kind == TOKEN_REUSED) {
+        if claim.status.conditions.find(TOKEN_REUSED).is_some() {
             return Ok(Vec::new());
         }
-        let reused = Condition {
-            kind: TOKEN_REUSED.to_owned(),
-            status: "True".to_owned(),
-            observed_generation: claim.metadata.generation,
-            last_transition_time: now,
-            reason: "UsedByAnotherMachine".to_owned(),
-            message: "a second machine presented the join token of this claim and was rejected; create one token per \
-                      machine with `hanse node token`, and delete this claim if the first machine is not yours"
-                .to_owned(),
-        };
-        set_condition(&mut claim.status.conditions, reused);
+        let message = "a second machine presented the join token of this claim and was rejected; create one token per \
+                       machine with `hanse node token`, and delete this claim if the first machine is not yours";
+        let reused = Condition::yes(TOKEN_REUSED, "UsedByAnotherMachine", message);
+        claim.status.conditions.set(reused, claim.metadata.generation, now);
         claim.metadata.resource_version.clear();
         Ok(vec![Op::Update {
             key: claim_key(&self.credential),

@@ -33,7 +33,7 @@ const MAX_ATTEMPTS: usize = 8;
 
 /// Reads an object and its revision.
 async fn read<T: DeserializeOwned>(ctx: &StepCtx, key: ObjectKey) -> Result<Option<(T, i64)>, StepError> {
-    let Some(stored) = ctx.objects.get(&key).await.map_err(StepError::Management)? else {
+    let Some(stored) = ctx.objects.get(&key).await? else {
         return Ok(None);
     };
     let what = key.to_string();

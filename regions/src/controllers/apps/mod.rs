@@ -18,6 +18,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use hanse_api::event::Notice;
 use hanse_api::kinds::{APP_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::app_instance::{
     ANNOTATION_PRUNE_APPS, AppInstanceSpec, AppPhase, CONDITION_RETAINED, DestinationKind, FINALIZER_APP, is_retained,
@@ -26,7 +27,7 @@ use hanse_api::resources::sleep_status::WakeCause;
 use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{AppInstance, VirtualClusterInstance};
 use hanse_api::tenant_config::TenantConfig;
-use hanse_api::{ObjectMeta, Timestamp, sleep};
+use hanse_api::{Condition, Conditions, ObjectMeta, Timestamp, sleep};
 use hanse_controller::{ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, encode};
 use hanse_runtime::metrics::{Registry, collect, gauge_vec, register_callback};
 use hanse_state::objects::{ObjectError, Op};
@@ -36,8 +37,6 @@ use self::progress::Next;
 use crate::app_cache::{AppChange, DestinationKey, destination_key};
 use crate::audit::with_change_reason;
 use crate::cache::{Change, ManagementCache};
-use crate::conditions::{self, ObservedCondition};
-use crate::object_events::Event;
 use crate::tenant_events::update_tenant;
 
 /// Reconciler of all app instances.
@@ -77,7 +76,7 @@ pub enum Step {
         /// The destination and the revision that it must have. The cache may be behind for its kind.
         destination: Option<(DestinationKey, i64)>,
         /// A warning to record.
-        warning: Option<Event>,
+        warning: Option<Notice>,
     },
     /// Wakes a tenant cluster with this revision, so that a release can be uninstalled.
     Wake(ObjectRef, Box<VirtualClusterInstance>, i64),
@@ -149,9 +148,11 @@ impl Reconciler for Apps {
                         revision: *revision,
                     });
                 }
-                if let Some(event) = warning {
-                    ops.push(event.record(ctx, APP_INSTANCES, &instance.metadata).await?);
-                }
+                ops.extend(
+                    ctx.events()
+                        .record(APP_INSTANCES, &instance.metadata, warning.as_slice())
+                        .await?,
+                );
                 ctx.commit(ops).await
             }
             Step::Wake(key, tenant, revision) => self.wake(ctx, key, tenant.clone(), *revision).await,
@@ -297,17 +298,16 @@ fn plan_instance(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Op
     }
 }
 
-fn left_behind(instance: &AppInstance, problem: &str) -> Event {
+fn left_behind(instance: &AppInstance, problem: &str) -> Notice {
     let (status, destination) = (&instance.status, instance.spec.destination.label());
     let command = format!(
         "helm uninstall {} --namespace {}",
         status.release_name, status.release_namespace
     );
-    Event {
-        is_warning: true,
-        reason: "ReleaseLeftBehind",
-        message: format!("the release may remain in {destination}; remove it with `{command}`: {problem}"),
-    }
+    Notice::warning(
+        "ReleaseLeftBehind",
+        format!("the release may remain in {destination}; remove it with `{command}`: {problem}"),
+    )
 }
 
 /// Wakes a sleeping tenant cluster, if a request could wake it.
@@ -375,7 +375,7 @@ fn follow_entry(
     entry: Option<AppInstanceSpec>,
     parent: &VirtualClusterInstance,
     now: Timestamp,
-) -> (AppInstance, Option<Event>) {
+) -> (AppInstance, Option<Notice>) {
     let (mut instance, mut warning) = (old.clone(), None);
     let may_prune = parent
         .metadata
@@ -384,7 +384,7 @@ fn follow_entry(
         .is_some_and(|value| value == "true");
     if let Some(spec) = entry {
         instance.spec = spec;
-        conditions::clear(&mut instance.status.conditions, CONDITION_RETAINED);
+        instance.status.conditions.unset(CONDITION_RETAINED);
     } else if may_prune || old.status.release_namespace.is_empty() {
         instance.metadata.deletion_timestamp = Some(now);
     } else {
@@ -398,13 +398,9 @@ fn follow_entry(
                 old.metadata.name
             );
             let reason = "DataRetained";
-            let retained = ObservedCondition::yes(CONDITION_RETAINED, reason, &message);
-            conditions::set(&mut instance.status.conditions, old.metadata.generation, now, retained);
-            warning = Some(Event {
-                is_warning: true,
-                reason,
-                message,
-            });
+            let retained = Condition::yes(CONDITION_RETAINED, reason, &message);
+            instance.status.conditions.set(retained, old.metadata.generation, now);
+            warning = Some(Notice::warning(reason, message));
         }
     }
     instance.metadata.generation += i64::from(instance.spec != old.spec);

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use hanse_api::Timestamp;
 use hanse_api::apps::digest;
-use hanse_api::meta::{Condition, set_condition};
+use hanse_api::meta::Condition;
 use hanse_api::resources::app::AppDefinition;
 use hanse_api::resources::app_instance::{
     ANNOTATION_REDEPLOY, AppInstanceStatus, AppOperation, AppPhase, AppResult, release_name,
 };
 use hanse_api::resources::{App, AppInstance};
+use hanse_api::{Conditions, Timestamp};
 use hanse_runtime::backoff::Backoff;
 use serde_json::json;
 
@@ -210,15 +210,10 @@ impl Progress {
     }
 
     fn condition(&mut self, kind: &str, is_true: bool, reason: &str, message: &str) {
-        let condition = Condition {
-            kind: kind.to_owned(),
-            status: if is_true { "True" } else { "False" }.to_owned(),
-            observed_generation: self.status.observed_generation,
-            last_transition_time: self.now,
-            reason: reason.to_owned(),
-            message: message.to_owned(),
-        };
-        set_condition(&mut self.status.conditions, condition);
+        let condition = Condition::new(kind, is_true, reason, message);
+        self.status
+            .conditions
+            .set(condition, self.status.observed_generation, self.now);
     }
 
     fn unresolved(mut self, phase: AppPhase, reason: &str, message: &str) -> Next {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hanse_api::Timestamp;
 use hanse_api::external::is_external;
 use hanse_api::name::project_of_namespace;
 use hanse_api::placement::{Candidate, PlacementRequest, Rules, check_target, choose};
 use hanse_api::resources::{HostChangeReason, Project, TenantStore, VciStatus, VirtualClusterInstance};
+use hanse_api::{Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef};
 
 use super::{MOVE_REJECTED, announced_epoch, refusal};
@@ -227,7 +227,7 @@ fn is_deferred(cache: &ManagementCache, subject: &Subject<'_>, reason: HostChang
 
 /// Returns true if a tenant cluster is being upgraded, and for less than [`MAX_UPGRADE_WAIT`].
 pub(super) fn is_upgrading(status: &VciStatus, now: Timestamp) -> bool {
-    let condition = status.conditions.iter().find(|c| c.kind == CONFIGURATION_APPLIED);
+    let condition = status.conditions.find(CONFIGURATION_APPLIED);
     condition.is_some_and(|c| c.reason == UPGRADING && now.since(c.last_transition_time) < MAX_UPGRADE_WAIT)
 }
 

@@ -3,10 +3,10 @@
 //! The volume claims are read from the tenant's key space when the step runs. Unlike a report of the agent, that is
 //! exact even if the host is unreachable or the tenant sleeps.
 
-use hanse_api::Timestamp;
 use hanse_api::loss::{Operation, WORK_IN_PROGRESS};
 use hanse_api::placement::HAS_VOLUMES;
 use hanse_api::resources::HostChangeReason;
+use hanse_api::{Condition, Timestamp};
 use hanse_controller::{Plan, StepCtx, StepError};
 use hanse_nodes::Inspector;
 use hanse_state::{Access, keys, pb};
@@ -14,7 +14,6 @@ use hanse_state::{Access, keys, pb};
 use super::decision::{BLOCKED_INTERVAL, Subject};
 use super::{MOVE_REJECTED, RELOCATED, Step, plan_refusal, plan_reinstatement};
 use crate::cache::ManagementCache;
-use crate::conditions::ObservedCondition;
 
 /// Prefix of the keys under which kube-apiserver stores volume claims.
 const CLAIMS: &str = "/registry/persistentvolumeclaims/";
@@ -44,7 +43,7 @@ pub(super) fn plan_guarded(
         let message = format!("it stays on cluster {}, because {why}", subject.host());
         let mut plan = match subject.is_fenced() {
             true => plan_reinstatement(cache, subject),
-            false => plan_refusal(subject, ObservedCondition::no(RELOCATED, reason, message), now),
+            false => plan_refusal(subject, Condition::no(RELOCATED, reason, message), now),
         };
         Refusal(plan.steps.pop().map(|planned| Box::new(planned.step)))
     };
@@ -78,10 +77,7 @@ pub(super) async fn choose<'a>(
         return Ok(refusal.0.as_deref());
     }
     if let Some(refusal) = &guard.work {
-        let mut loss = inspector
-            .loss(&step.tenant, Operation::Move)
-            .await
-            .map_err(StepError::Management)?;
+        let mut loss = inspector.loss(&step.tenant, Operation::Move).await?;
         loss.volumes.clear();
         if !loss.is_empty() {
             return Ok(refusal.0.as_deref());

@@ -23,11 +23,12 @@ mod tests;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
+use hanse_api::event::Notice;
 use hanse_api::kinds::{CLUSTERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::meta::Condition;
 use hanse_api::resources::placement_status::MAX_HOST_CHANGES;
 use hanse_api::resources::{HostChange, HostChangeReason, TenantStore, VciStatus, VirtualClusterInstance};
+use hanse_api::{Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, encode};
 use hanse_nodes::Inspector;
 use hanse_state::objects::Op;
@@ -36,8 +37,7 @@ use self::decision::{Decision, Subject, decide};
 pub use self::metrics::FailoverMetrics;
 use crate::audit::with_change_reason;
 use crate::cache::{Change, ManagementCache};
-use crate::conditions::{self, DEPLOYED, ONLINE, ObservedCondition, READY, SCHEDULED};
-use crate::object_events::Event;
+use crate::conditions::{self, DEPLOYED, ONLINE, READY, SCHEDULED};
 use crate::tenant_placement::set_host;
 
 /// Condition that is `True` after a change of host, and `False` if a change is due but cannot be made. It does not
@@ -70,7 +70,7 @@ pub struct Step {
     /// Revision of the tenant cluster that the plan is based on.
     revision: i64,
     handover: Option<Handover>,
-    event: Option<Event>,
+    event: Option<Notice>,
     /// Set if the step may be taken only while the tenant has nothing to lose.
     guard: Option<guard::Guard>,
 }
@@ -123,7 +123,7 @@ impl Reconciler for Failover {
                 reason,
                 message,
                 retry_at,
-            } => plan_refusal(&subject, ObservedCondition::no(RELOCATED, reason, message), now).with_requeue(retry_at),
+            } => plan_refusal(&subject, Condition::no(RELOCATED, reason, message), now).with_requeue(retry_at),
         }
     }
 
@@ -137,13 +137,11 @@ impl Reconciler for Failover {
             value: encode(step.tenant.as_ref())?,
             expected: step.revision,
         }];
-        if let Some(event) = &step.event {
-            ops.push(
-                event
-                    .record(ctx, VIRTUAL_CLUSTER_INSTANCES, &step.tenant.metadata)
-                    .await?,
-            );
-        }
+        ops.extend(
+            ctx.events()
+                .record(VIRTUAL_CLUSTER_INSTANCES, &step.tenant.metadata, step.event.as_slice())
+                .await?,
+        );
         let Some(handover) = &step.handover else {
             return ctx.commit(ops).await;
         };
@@ -191,7 +189,7 @@ fn announced_epoch(store: &TenantStore) -> Option<u64> {
 
 /// Returns the condition that says why a tenant cluster was not moved.
 fn refusal(status: &VciStatus) -> Option<&Condition> {
-    status.conditions.iter().find(|c| c.kind == RELOCATED && !c.is_true())
+    status.conditions.unmet(RELOCATED)
 }
 
 /// Returns true if a tenant cluster may have to move, or has a refusal to withdraw.
@@ -252,15 +250,15 @@ fn plan_move(
     set_host(cache, status, to, epoch);
     let event = move_event(from, to, reason);
     let mut observed = vec![
-        ObservedCondition::yes(SCHEDULED, "ClusterChosen", format!("placed on cluster {to}")),
-        ObservedCondition::yes(RELOCATED, event.reason, event.message.clone()),
+        Condition::yes(SCHEDULED, "ClusterChosen", format!("placed on cluster {to}")),
+        Condition::yes(RELOCATED, &event.reason, &event.message),
     ];
     if !status.is_asleep() {
         let message = format!("the control plane is moving to cluster {to}");
-        observed.extend([DEPLOYED, READY, ONLINE].map(|kind| ObservedCondition::no(kind, "Relocating", &message)));
+        observed.extend([DEPLOYED, READY, ONLINE].map(|kind| Condition::no(kind, "Relocating", &message)));
     }
     status.online = false;
-    conditions::clear(&mut status.conditions, RELOCATED);
+    status.conditions.unset(RELOCATED);
     conditions::update_status(status, metadata, now, observed, false);
     step.handover = Some(Handover {
         store: subject.store.clone(),
@@ -274,17 +272,17 @@ fn plan_move(
     Plan::one(description, step)
 }
 
-fn move_event(from: &str, to: &str, cause: HostChangeReason) -> Event {
+fn move_event(from: &str, to: &str, cause: HostChangeReason) -> Notice {
     let (reason, why) = match cause {
         HostChangeReason::Failover => ("FailedOver", "because the agent was unreachable"),
         HostChangeReason::Move => ("Moved", "on request"),
         HostChangeReason::Drain => ("Drained", "because the region is drained"),
     };
-    Event {
-        is_warning: cause == HostChangeReason::Failover,
+    Notice::new(
+        cause == HostChangeReason::Failover,
         reason,
-        message: format!("moved from cluster {from} to cluster {to}, {why}"),
-    }
+        format!("moved from cluster {from} to cluster {to}, {why}"),
+    )
 }
 
 /// Plans to give an announced epoch to the current host, because the move was interrupted and is no longer possible.
@@ -315,20 +313,16 @@ fn plan_stay(subject: &Subject<'_>, check_at: Option<Timestamp>, now: Timestamp)
 }
 
 /// Plans to report why the tenant cluster cannot move. That also ends a request.
-fn plan_refusal(subject: &Subject<'_>, condition: ObservedCondition, now: Timestamp) -> Plan<Step> {
+fn plan_refusal(subject: &Subject<'_>, condition: Condition, now: Timestamp) -> Plan<Step> {
     let (before, mut step) = (&subject.tenant.object, unchanged(subject));
     let is_rejection = condition.reason == MOVE_REJECTED;
     if is_rejection || refusal(&before.status).is_none_or(|old| old.reason != condition.reason) {
-        conditions::clear(&mut step.tenant.status.conditions, RELOCATED);
-        step.event = Some(Event {
-            is_warning: true,
-            reason: condition.reason,
-            message: condition.message.clone(),
-        });
+        step.tenant.status.conditions.unset(RELOCATED);
+        step.event = Some(Notice::warning(&condition.reason, &condition.message));
     }
     let (status, description) = (&mut step.tenant.status, condition.message.clone());
     status.placement.end_request();
-    conditions::set(&mut status.conditions, before.metadata.generation, now, condition);
+    status.conditions.set(condition, before.metadata.generation, now);
     if *status == before.status {
         return Plan::converged();
     }

@@ -9,6 +9,7 @@ use hanse_api::kinds::{
 use hanse_api::limits::CLUSTER_TENANTS;
 use hanse_api::resources::placement_policy::ANNOTATION_PLACEMENT_POLICY;
 use hanse_api::resources::{HostChangeReason, Phase, VciStatus};
+use hanse_api::{Condition, Conditions};
 use hanse_controller::{ObjectRef, Scope};
 use hanse_state::StoreError;
 use hanse_state::objects::{ObjectKey, Op};
@@ -16,7 +17,6 @@ use serde_json::{Value, json};
 
 use super::decision::{MAX_STARTS_PER_HOST, count_starts, is_upgrading};
 use super::{ANNOTATION_NEXT_EPOCH, refusal};
-use crate::conditions::{self, ObservedCondition};
 use crate::simulation_tests::{put, put_key};
 use crate::testing::simulation::{AgentBehaviour, Simulation};
 use crate::testing::{START, tenant_ref};
@@ -252,8 +252,8 @@ fn endless_upgrade_does_not_delay_a_move_for_ever() {
     let mut status = VciStatus::default();
     for (seconds, expected) in [(0, true), (599, true), (600, false)] {
         let now = START.plus(Duration::from_secs(seconds));
-        let observed = ObservedCondition::no(CONFIGURATION_APPLIED, UPGRADING, seconds.to_string());
-        conditions::set(&mut status.conditions, 1, now, observed);
+        let observed = Condition::no(CONFIGURATION_APPLIED, UPGRADING, seconds.to_string());
+        status.conditions.set(observed, 1, now);
         assert_eq!(is_upgrading(&status, now), expected, "after {seconds} s");
     }
 }

@@ -58,12 +58,7 @@ pub(super) async fn delete_contents(
 pub(super) async fn has_contents(ctx: &StepCtx, kinds: &[&ServedKind], namespace: &str) -> Result<bool, StepError> {
     for kind in kinds {
         let mut pages = ctx.objects.pager(&kind.stored_as, Some(namespace)).page_size(1);
-        if pages
-            .next()
-            .await
-            .map_err(StepError::Management)?
-            .is_some_and(|list| !list.items.is_empty())
-        {
+        if pages.next().await?.is_some_and(|list| !list.items.is_empty()) {
             return Ok(true);
         }
     }
@@ -79,7 +74,7 @@ async fn delete_kind(
 ) -> Result<bool, StepError> {
     let (mut is_empty, mut first_error) = (true, None);
     let mut pages = ctx.objects.pager(kind, Some(namespace)).page_size(PAGE_SIZE);
-    while let Some(list) = pages.next().await.map_err(StepError::Management)? {
+    while let Some(list) = pages.next().await? {
         let delete = |stored: StoredObject| async move { delete_object(ctx, api_server, kind, &stored).await };
         let mut deletions = stream::iter(list.items.into_iter().map(delete)).buffer_unordered(WORKERS);
         while let Some(gone) = deletions.next().await {
@@ -125,7 +120,7 @@ async fn delete_in_batches(ctx: &StepCtx, kind: &KindName, namespace: &str) -> R
             ..Page::default()
         };
         let list = ctx.objects.list(kind, Some(namespace), page).await;
-        let list = list.map_err(StepError::Management)?;
+        let list = list?;
         if list.items.is_empty() {
             return Ok(());
         }

@@ -217,7 +217,7 @@ struct JsonObject {
 
 impl JsonObject {
     async fn read(ctx: &StepCtx, key: &ObjectKey) -> Result<Option<Self>, StepError> {
-        let Some(stored) = ctx.objects.get(key).await.map_err(StepError::Management)? else {
+        let Some(stored) = ctx.objects.get(key).await? else {
             return Ok(None);
         };
         // The graph does not track an undecodable object either.

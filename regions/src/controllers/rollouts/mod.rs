@@ -18,11 +18,12 @@ mod progress;
 mod tests;
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
+use hanse_api::event::Notice;
 use hanse_api::kinds::VIRTUAL_CLUSTER_TEMPLATES;
 use hanse_api::resources::VirtualClusterTemplate;
 use hanse_api::resources::rollout::{ROLLED_OUT, RolloutPhase, RolloutPolicy, RolloutStatus};
 use hanse_api::resources::virtual_cluster_instance::template_name;
+use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, encode};
 use hanse_state::objects::Op;
 use hanse_template::update::pattern;
@@ -30,8 +31,6 @@ use hanse_template::update::pattern;
 use self::health::CachedTenants;
 pub use self::metrics::export_metrics;
 use crate::cache::{Change, ManagementCache};
-use crate::conditions::{self, ObservedCondition};
-use crate::object_events::Event;
 
 /// Maximum number of failed tenant clusters that an event names.
 const MAX_NAMED_FAILURES: usize = 5;
@@ -45,7 +44,7 @@ pub struct Rollouts;
 pub struct WriteStatus {
     template: Box<VirtualClusterTemplate>,
     revision: i64,
-    event: Option<Event>,
+    event: Option<Notice>,
 }
 
 #[async_trait]
@@ -86,7 +85,7 @@ impl Reconciler for Rollouts {
         let requeue_at = progress::advance(&mut rollout, &policy, &CachedTenants { cache, template }, now);
         let is_needless = before.rollout.is_none() && rollout.total == 0;
         let summary = summarize(key, &rollout, &policy);
-        let previous = before.conditions.iter().find(|c| c.kind == ROLLED_OUT);
+        let previous = before.conditions.find(ROLLED_OUT);
         let has_same_reason = previous.is_some_and(|c| c.reason == summary.reason);
         if is_needless || has_same_reason && before.rollout.as_ref() == Some(&rollout) {
             return Plan::converged().with_requeue(requeue_at);
@@ -96,7 +95,7 @@ impl Reconciler for Rollouts {
         let reason = summary.message.clone();
         let mut changed = Box::new(template.object.as_ref().clone());
         let generation = changed.metadata.generation;
-        conditions::set(&mut changed.status.conditions, generation, now, summary);
+        changed.status.conditions.set(summary, generation, now);
         changed.status.rollout = Some(rollout);
         let step = WriteStatus {
             template: changed,
@@ -113,9 +112,11 @@ impl Reconciler for Rollouts {
             value: encode(step.template.as_ref())?,
             expected: step.revision,
         }];
-        if let Some(event) = &step.event {
-            ops.push(event.record(ctx, VIRTUAL_CLUSTER_TEMPLATES, meta).await?);
-        }
+        ops.extend(
+            ctx.events()
+                .record(VIRTUAL_CLUSTER_TEMPLATES, meta, step.event.as_slice())
+                .await?,
+        );
         ctx.commit(ops).await
     }
 }
@@ -131,21 +132,21 @@ fn unstarted_rollout(cache: &ManagementCache, key: &ObjectRef) -> Option<String>
 }
 
 /// Returns the `RolledOut` condition. It names no tenant cluster.
-fn summarize(name: &str, rollout: &RolloutStatus, policy: &RolloutPolicy) -> ObservedCondition {
+fn summarize(name: &str, rollout: &RolloutStatus, policy: &RolloutPolicy) -> Condition {
     let progress = format!("{} of {} tenant clusters processed", rollout.processed(), rollout.total);
     let resume = format!("`hanse template rollout resume {name}`");
     let failures = rollout.failures.len();
     match rollout.phase {
-        RolloutPhase::Complete => ObservedCondition::yes(ROLLED_OUT, "RolloutComplete", progress),
-        RolloutPhase::Progressing => ObservedCondition::no(ROLLED_OUT, "RolloutProgressing", progress),
+        RolloutPhase::Complete => Condition::yes(ROLLED_OUT, "RolloutComplete", progress),
+        RolloutPhase::Progressing => Condition::no(ROLLED_OUT, "RolloutProgressing", progress),
         RolloutPhase::Paused if failures > policy.max_failures => {
             let message = format!(
                 "{progress}, {failures} failed; see `hanse template rollout status {name}`, then correct or revert the \
                  template, or skip the failures with {resume}"
             );
-            ObservedCondition::no(ROLLED_OUT, "TooManyFailures", message)
+            Condition::no(ROLLED_OUT, "TooManyFailures", message)
         }
-        RolloutPhase::Paused => ObservedCondition::no(
+        RolloutPhase::Paused => Condition::no(
             ROLLED_OUT,
             "RolloutPaused",
             format!("{progress}; continue with {resume}"),
@@ -154,13 +155,15 @@ fn summarize(name: &str, rollout: &RolloutStatus, policy: &RolloutPolicy) -> Obs
 }
 
 /// Returns the event for a new summary. It may name tenant clusters, because it is in the platform's namespace.
-fn event(cache: &ManagementCache, rollout: &RolloutStatus, summary: &ObservedCondition) -> Event {
+fn event(cache: &ManagementCache, rollout: &RolloutStatus, summary: &Condition) -> Notice {
     let failures = rollout.failures.iter().take(MAX_NAMED_FAILURES);
     let named =
         failures.filter_map(|failure| Some(format!("; {}: {}", cache.tenant_ref(&failure.uid)?, failure.reason)));
-    Event {
-        is_warning: !rollout.failures.is_empty(),
-        reason: summary.reason,
-        message: std::iter::once(summary.message.clone()).chain(named).collect(),
-    }
+    Notice::new(
+        !rollout.failures.is_empty(),
+        &summary.reason,
+        std::iter::once(summary.message.clone())
+            .chain(named)
+            .collect::<String>(),
+    )
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use hanse_api::Conditions;
 use hanse_api::kinds::{EVENTS, KindName, PLATFORM_NAMESPACE, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES};
 use hanse_api::resources::rollout::{
     ANNOTATION_BATCH_SIZE, ANNOTATION_PAUSED, ANNOTATION_RESUME, RolloutPhase, RolloutStatus,
@@ -117,7 +118,7 @@ async fn sizes(sim: &Simulation, names: &[&str]) -> Vec<String> {
 }
 
 fn reason<'a>(tenant: &'a VirtualClusterInstance, kind: &str) -> &'a str {
-    let condition = tenant.status.conditions.iter().find(|c| c.kind == kind);
+    let condition = tenant.status.conditions.find(kind);
     condition.map_or("", |condition| &condition.reason)
 }
 

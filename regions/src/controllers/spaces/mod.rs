@@ -15,12 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
+use hanse_api::event::Notice;
 use hanse_api::kinds::{FINALIZER_SPACE, SPACE_INSTANCES, SPACE_TEMPLATES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::virtual_cluster_instance::{definition, template_name};
 use hanse_api::resources::{Cluster, Phase, SpaceInstance};
 use hanse_api::sleep::{self, AutoSleep, TimerOutcome};
+use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{
     CachedObject, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, encode,
 };
@@ -31,8 +32,6 @@ use hanse_template::update::{Action, pattern};
 
 use crate::audit::with_change_reason;
 use crate::cache::{Change, ManagementCache};
-use crate::conditions::{self, ObservedCondition};
-use crate::object_events::Event;
 use crate::space_cache::host;
 use crate::template_cache::CachedTemplate;
 use crate::template_conditions::{TEMPLATE_RESOLVED, TEMPLATE_SYNCED, failed, not_found, resolved};
@@ -168,8 +167,8 @@ fn sleep_settings(space: &SpaceInstance) -> AutoSleep {
 /// Returns the work that applies the template of a placed space, or else updates the conditions of its template.
 fn plan_template(cache: &ManagementCache, space: &mut SpaceInstance, now: Timestamp) -> Option<Work> {
     let Some(name) = template_name(space) else {
-        conditions::clear(&mut space.status.conditions, TEMPLATE_RESOLVED);
-        conditions::clear(&mut space.status.conditions, TEMPLATE_SYNCED);
+        space.status.conditions.unset(TEMPLATE_RESOLVED);
+        space.status.conditions.unset(TEMPLATE_SYNCED);
         space.status.failed_render = None;
         return None;
     };
@@ -257,8 +256,7 @@ impl Step {
     }
 
     async fn report_exceeded_quota(&self, ctx: &StepCtx, message: &str) -> Result<StepOutcome, StepError> {
-        let observed =
-            [TEMPLATE_RESOLVED, TEMPLATE_SYNCED].map(|kind| ObservedCondition::no(kind, "QuotaExceeded", message));
+        let observed = [TEMPLATE_RESOLVED, TEMPLATE_SYNCED].map(|kind| Condition::no(kind, "QuotaExceeded", message));
         let mut space = self.space.clone();
         status::set(&mut space, observed, ctx.clock.wall());
         if *space == *self.stored.object {
@@ -289,13 +287,12 @@ impl Step {
                 return ctx.commit(ops).await;
             }
         };
-        let warning = Event {
-            is_warning: true,
-            reason,
-            message,
-        };
-        let warning = warning.record(ctx, SPACE_INSTANCES, &space.metadata).await?;
-        ctx.commit(vec![self.update(&run(false).0)?, warning]).await
+        let warning = Notice::warning(reason, message);
+        let warning = ctx
+            .events()
+            .record(SPACE_INSTANCES, &space.metadata, &[warning])
+            .await?;
+        ctx.commit([vec![self.update(&run(false).0)?], warning].concat()).await
     }
 
     async fn release(&self, ctx: &StepCtx) -> Result<StepOutcome, StepError> {

@@ -1,16 +1,16 @@
 //! Chooses the host of a space, and derives its conditions and its phase from the report of that host's agent.
 
-use hanse_api::Timestamp;
 use hanse_api::intent::{MAX_SPACES, SpaceIntent, SpaceReport, SpaceState};
 use hanse_api::name::project_of_namespace;
 use hanse_api::placement::Rules;
 use hanse_api::resources::{Cluster, Phase, SpaceInstance};
 use hanse_api::sleep::{REASON_FALLING_ASLEEP, REASON_SLEEPING, SleepTransition, describe_sleep};
 use hanse_api::space::{INITIALIZED, has_condition};
+use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::ObjectRef;
 
 use crate::cache::ManagementCache;
-use crate::conditions::{self, ObservedCondition, SCHEDULED, SUMMARY};
+use crate::conditions::{SCHEDULED, SUMMARY};
 use crate::space_cache::host;
 use crate::template_conditions::{TEMPLATE_RESOLVED, awaits_template};
 use crate::tenant_placement::{self, INVALID_POLICY};
@@ -31,9 +31,9 @@ const FOREIGN_NAMESPACE: &str = "ForeignNamespace";
 const MAX_LISTED_OBSTACLES: usize = 5;
 
 /// Sets conditions of a space.
-pub(super) fn set(space: &mut SpaceInstance, observed: impl IntoIterator<Item = ObservedCondition>, now: Timestamp) {
+pub(super) fn set(space: &mut SpaceInstance, observed: impl IntoIterator<Item = Condition>, now: Timestamp) {
     for condition in observed {
-        conditions::set(&mut space.status.conditions, space.metadata.generation, now, condition);
+        space.status.conditions.set(condition, space.metadata.generation, now);
     }
 }
 
@@ -41,7 +41,7 @@ pub(super) fn set(space: &mut SpaceInstance, observed: impl IntoIterator<Item = 
 pub(super) fn place(cache: &ManagementCache, space: &mut SpaceInstance, now: Timestamp) {
     match choose_host(cache, space) {
         Ok(cluster) => {
-            let placed = ObservedCondition::yes(SCHEDULED, "Placed", format!("placed on cluster {cluster}"));
+            let placed = Condition::yes(SCHEDULED, "Placed", format!("placed on cluster {cluster}"));
             space.metadata.generation += i64::from(space.spec.cluster_ref.cluster != cluster);
             space.spec.cluster_ref.cluster = cluster;
             set(space, [placed], now);
@@ -49,7 +49,7 @@ pub(super) fn place(cache: &ManagementCache, space: &mut SpaceInstance, now: Tim
         Err((reason, message)) => {
             set(
                 space,
-                [SCHEDULED, READY, SUMMARY].map(|kind| ObservedCondition::no(kind, reason, &message)),
+                [SCHEDULED, READY, SUMMARY].map(|kind| Condition::no(kind, reason, &message)),
                 now,
             );
             (space.status.reason, space.status.message) = (reason.to_owned(), message);
@@ -129,7 +129,7 @@ fn report<'a>(cache: &'a ManagementCache, space: &SpaceInstance) -> Option<&'a S
     reports.find(|report| report.space == space.metadata.uid)
 }
 
-fn synced(cache: &ManagementCache, space: &SpaceInstance, intent: &SpaceIntent) -> ObservedCondition {
+fn synced(cache: &ManagementCache, space: &SpaceInstance, intent: &SpaceIntent) -> Condition {
     let cluster = &space.spec.cluster_ref.cluster;
     if !cache
         .clusters
@@ -137,39 +137,33 @@ fn synced(cache: &ManagementCache, space: &SpaceInstance, intent: &SpaceIntent) 
         .is_some_and(|cluster| cluster.object.status.online)
     {
         let message = format!("the agent of cluster {cluster} is offline; see `hanse cluster status {cluster}`");
-        return ObservedCondition::unknown(SYNCED, "AgentOffline", message);
+        return Condition::unknown(SYNCED, "AgentOffline", message);
     }
     let Some(report) = report(cache, space).filter(|report| report.digest == intent.digest()) else {
-        return ObservedCondition::no(SYNCED, "Syncing", format!("waiting for the agent of cluster {cluster}"));
+        return Condition::no(SYNCED, "Syncing", format!("waiting for the agent of cluster {cluster}"));
     };
     match report.state {
-        SpaceState::Synced => {
-            ObservedCondition::yes(SYNCED, "Synced", format!("namespace {} is set up", intent.namespace))
-        }
-        SpaceState::Progressing => ObservedCondition::no(SYNCED, "Syncing", &report.message),
-        SpaceState::Error => ObservedCondition::no(SYNCED, "SyncFailed", &report.message),
-        SpaceState::Foreign => ObservedCondition::no(SYNCED, FOREIGN_NAMESPACE, &report.message),
+        SpaceState::Synced => Condition::yes(SYNCED, "Synced", format!("namespace {} is set up", intent.namespace)),
+        SpaceState::Progressing => Condition::no(SYNCED, "Syncing", &report.message),
+        SpaceState::Error => Condition::no(SYNCED, "SyncFailed", &report.message),
+        SpaceState::Foreign => Condition::no(SYNCED, FOREIGN_NAMESPACE, &report.message),
     }
 }
 
-fn objects_applied(space: &SpaceInstance, intent: &SpaceIntent, report: Option<&SpaceReport>) -> ObservedCondition {
+fn objects_applied(space: &SpaceInstance, intent: &SpaceIntent, report: Option<&SpaceReport>) -> Condition {
     if awaits_template(space) {
-        let failure = space
-            .status
-            .conditions
-            .iter()
-            .find(|c| c.kind == TEMPLATE_RESOLVED && !c.is_true());
+        let failure = space.status.conditions.unmet(TEMPLATE_RESOLVED);
         let message = failure.map_or("rendering the template", |failure| &failure.message);
-        return ObservedCondition::no(OBJECTS_APPLIED, "TemplateNotResolved", message);
+        return Condition::no(OBJECTS_APPLIED, "TemplateNotResolved", message);
     }
     let result = report.and_then(|report| report.objects.clone()).unwrap_or_default();
     if result.digest != intent.objects_digest {
-        ObservedCondition::no(OBJECTS_APPLIED, "Applying", "applying the objects of the definition")
+        Condition::no(OBJECTS_APPLIED, "Applying", "applying the objects of the definition")
     } else if result.error.is_empty() {
-        ObservedCondition::yes(OBJECTS_APPLIED, "Applied", "the objects of the definition are applied")
+        Condition::yes(OBJECTS_APPLIED, "Applied", "the objects of the definition are applied")
     } else {
         let message = format!("{}; correct the objects of the definition", result.error);
-        ObservedCondition::no(OBJECTS_APPLIED, "ApplyFailed", message)
+        Condition::no(OBJECTS_APPLIED, "ApplyFailed", message)
     }
 }
 
@@ -190,7 +184,7 @@ pub(super) fn observe(cache: &ManagementCache, space: &mut SpaceInstance, now: T
     if synced.is_true() && objects.is_true() {
         set(
             space,
-            [ObservedCondition::yes(
+            [Condition::yes(
                 INITIALIZED,
                 INITIALIZED,
                 "the namespace is open to users",
@@ -199,21 +193,21 @@ pub(super) fn observe(cache: &ManagementCache, space: &mut SpaceInstance, now: T
         );
     }
     let is_stopping = space.status.sleep.transition == Some(SleepTransition::Stopping);
-    let (phase, reason, message) = match synced.reason {
+    let (phase, reason, message) = match synced.reason.as_str() {
         FOREIGN_NAMESPACE => (Phase::Failed, FOREIGN_NAMESPACE, synced.message.clone()),
         _ if space.status.sleep.is_stopped() => (Phase::Sleeping, REASON_SLEEPING, describe_sleep(space)),
         _ if is_stopping => (Phase::Pending, REASON_FALLING_ASLEEP, synced.message.clone()),
         reason if !synced.is_true() => (Phase::Pending, reason, synced.message.clone()),
-        _ if !has_condition(space, INITIALIZED) => (Phase::Pending, objects.reason, objects.message.clone()),
+        _ if !has_condition(space, INITIALIZED) => (Phase::Pending, objects.reason.as_str(), objects.message.clone()),
         _ => (Phase::Ready, "", String::new()),
     };
-    set(space, [synced, objects], now);
+    set(space, [synced.clone(), objects.clone()], now);
     match objects_pruned(report(cache, space).and_then(|report| report.objects.as_ref())) {
         Some(retained) => set(space, [retained], now),
-        None => conditions::clear(&mut space.status.conditions, OBJECTS_PRUNED),
+        None => space.status.conditions.unset(OBJECTS_PRUNED),
     }
     observe_quota(space, &intent, now);
-    summarize(space, (phase, reason, message), now);
+    summarize(space, phase, reason, message, now);
 }
 
 fn observe_quota(space: &mut SpaceInstance, intent: &SpaceIntent, now: Timestamp) {
@@ -222,20 +216,16 @@ fn observe_quota(space: &mut SpaceInstance, intent: &SpaceIntent, now: Timestamp
         .keys()
         .find(|name| !space.status.reserved_quota.contains_key(*name))
     else {
-        return conditions::clear(&mut space.status.conditions, QUOTA_RESERVED);
+        return space.status.conditions.unset(QUOTA_RESERVED);
     };
     let message = format!("the project limits {name}; to use any, add it to a ResourceQuota in the space's objects");
-    set(
-        space,
-        [ObservedCondition::no(QUOTA_RESERVED, "LimitMissing", message)],
-        now,
-    );
+    set(space, [Condition::no(QUOTA_RESERVED, "LimitMissing", message)], now);
 }
 
-fn summarize(space: &mut SpaceInstance, (phase, reason, message): (Phase, &'static str, String), now: Timestamp) {
+fn summarize(space: &mut SpaceInstance, phase: Phase, reason: &str, message: String, now: Timestamp) {
     let condition = |kind| match phase {
-        Phase::Ready => ObservedCondition::yes(kind, "Ready", "the space is ready"),
-        _ => ObservedCondition::no(kind, reason, &message),
+        Phase::Ready => Condition::yes(kind, "Ready", "the space is ready"),
+        _ => Condition::no(kind, reason, &message),
     };
     set(space, [READY, SUMMARY].map(condition), now);
     let status = &mut space.status;
@@ -255,6 +245,6 @@ pub(super) fn observe_deletion(cache: &ManagementCache, space: &mut SpaceInstanc
     } else {
         &synced.message
     };
-    summarize(space, (Phase::Pending, "Deleting", message.to_owned()), now);
+    summarize(space, Phase::Pending, "Deleting", message.to_owned(), now);
     synced.is_true()
 }

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use hanse_api::Timestamp;
 use hanse_api::deletion::retention;
 use hanse_api::external::is_external;
 use hanse_api::intent::{HelmIntent, TenantState};
@@ -16,6 +15,7 @@ use hanse_api::kinds::{
 use hanse_api::limits::UNDELETE_SECONDS;
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::{DeletedVirtualCluster, TenantStore, VirtualClusterInstance};
+use hanse_api::{Condition, Timestamp};
 use hanse_controller::limits::project_limits;
 use hanse_controller::{CachedObject, ObjectRef, Plan, StepCtx, StepError, StepOutcome, encode};
 use hanse_state::StoreError;
@@ -24,7 +24,7 @@ use hanse_state::objects::Op;
 use super::{Step as LifecycleStep, plan_status_update};
 use crate::audit::already_audited;
 use crate::cache::ManagementCache;
-use crate::conditions::{self, CLEANED_UP, ObservedCondition};
+use crate::conditions::{self, CLEANED_UP};
 use crate::tenant_conditions::HostState;
 use crate::tenant_helm::listed_release;
 
@@ -62,7 +62,7 @@ pub(super) fn plan_deletion(
 ) -> Plan<LifecycleStep> {
     // An undelete must not find a key space that is only partly restored.
     let restoring = tenant.and(store.object.spec.staging.as_ref());
-    let restoring = restoring.map(|_| ObservedCondition::no(CLEANED_UP, "Restoring", "a restore is finishing"));
+    let restoring = restoring.map(|_| Condition::no(CLEANED_UP, "Restoring", "a restore is finishing"));
     let Some(waiting) = restoring.or_else(|| deletion_blocker(cache, store)) else {
         let step = Step::Retire {
             object_ref: object_ref.clone(),
@@ -86,14 +86,14 @@ pub(super) fn plan_deletion(
 
 /// Returns a condition that explains why a deleted tenant may still be running. Returns `None` if it has certainly
 /// stopped, if its host was removed, or if the deletion is forced.
-fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) -> Option<ObservedCondition> {
+fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) -> Option<Condition> {
     let spec = &store.object.spec;
     let host = HostState::from_cache(cache, &spec.cluster);
     if !host.exists {
         return None;
     }
     let Some(intent) = cache.intents.get_by_name(&spec.cluster) else {
-        return Some(ObservedCondition::no(
+        return Some(Condition::no(
             CLEANED_UP,
             "IntentPending",
             "preparing the agent's configuration",
@@ -106,7 +106,7 @@ fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) 
         .iter()
         .any(|t| t.tenant == spec.tenant && !t.is_sleeping())
     {
-        return Some(ObservedCondition::no(
+        return Some(Condition::no(
             CLEANED_UP,
             "IntentPending",
             "the tenant cluster is being removed from its host",
@@ -131,9 +131,9 @@ fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) 
              when the agent reconnects; if it never will, an administrator of the project can run {force}",
             spec.cluster
         );
-        return Some(ObservedCondition::no(CLEANED_UP, "AgentOffline", message));
+        return Some(Condition::no(CLEANED_UP, "AgentOffline", message));
     }
-    Some(ObservedCondition::no(
+    Some(Condition::no(
         CLEANED_UP,
         "Stopping",
         format!(
@@ -162,7 +162,7 @@ pub(super) fn plan_finalization(
         finalizers.join(", ")
     );
     plan_status_update(object_ref, tenant, "other finalizers remain", |tenant| {
-        let waiting = ObservedCondition::no(CLEANED_UP, "FinalizersRemaining", message);
+        let waiting = Condition::no(CLEANED_UP, "FinalizersRemaining", message);
         tenant.status.online = false;
         conditions::update_status(&mut tenant.status, &tenant.metadata, now, vec![waiting], false);
     })
@@ -239,7 +239,7 @@ async fn retire(
 /// cache may show a restored tenant's `TenantStore` before its object, and a fence cannot be lowered again.
 async fn check_deleted(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, is_cached: bool) -> Result<(), StepError> {
     let stored = ctx.objects.get(&object_ref.key(VIRTUAL_CLUSTER_INSTANCES)).await;
-    let Some(stored) = stored.map_err(StepError::Management)? else {
+    let Some(stored) = stored? else {
         return Ok(());
     };
     let what = || format!("tenant cluster {object_ref}");

@@ -10,6 +10,7 @@ use hanse_api::kinds::{
 };
 use hanse_controller::{Reconciler, Scope, StepError};
 use hanse_state::Access;
+use hanse_state::objects::Conflict;
 use serde_json::{Value, json};
 
 #[tokio::test]
