@@ -47,6 +47,14 @@ impl<Spec, Stat: Default> Object<Spec, Stat> {
 }
 
 impl<Spec, Stat> Object<Spec, Stat> {
+    /// Sets the metadata that the API server gives a new object.
+    #[must_use]
+    pub fn created(mut self, uid: String, now: hanse_meta::Timestamp) -> Self {
+        let meta = &mut self.metadata;
+        (meta.uid, meta.generation, meta.creation_timestamp) = (uid, 1, Some(now));
+        self
+    }
+
     /// Returns the name.
     pub fn name(&self) -> &str {
         &self.metadata.name

@@ -12,16 +12,15 @@
 
 use std::time::Duration;
 
-use hanse_api::kinds::{AGENT_KEYS, CLUSTERS, ENROLMENT_TOKENS};
-use hanse_api::meta::{Object, ObjectMeta};
+use hanse_api::kinds::{AGENT_KEYS, ENROLMENT_TOKENS};
 use hanse_api::name::check_subdomain;
 use hanse_api::resources::cluster::AGENT_ENROLLED;
 use hanse_api::resources::{AgentKey, Cluster, EnrolmentToken, EnrolmentTokenSpec, agent_key};
 use hanse_api::{Condition, Conditions, Timestamp};
-use hanse_controller::{ObjectRef, StepError, encode};
+use hanse_controller::key_of;
 use hanse_runtime::pki::{Ca, LeafSpec, PkiError, csr_common_name, csr_key_sha256, sha256_hex};
 use hanse_runtime::rng::Rng;
-use hanse_state::objects::{ObjectError, Objects, Op, Page};
+use hanse_state::objects::{Conflict, ObjectError, Objects, Op, retry_on_conflict};
 use hanse_tunnel::EnrolledAgent;
 use hanse_tunnel::enrol::KUBERNETES_UID_PREFIX;
 
@@ -29,8 +28,6 @@ use hanse_tunnel::enrol::KUBERNETES_UID_PREFIX;
 const CERTIFICATE_DAYS: u32 = 365;
 /// Maximum size of a token or CSR, in bytes.
 const MAX_INPUT_BYTES: usize = 64 << 10;
-/// Maximum number of attempts when concurrent enrolments conflict.
-const MAX_ATTEMPTS: usize = 20;
 
 /// Error of an agent enrolment. The message is shown to the agent's operator.
 #[derive(Debug, thiserror::Error)]
@@ -90,7 +87,23 @@ pub enum EnrolError {
     Management(#[source] ObjectError),
     /// A stored object could not be decoded.
     #[error("cannot decode the stored enrolment token")]
-    Json(#[source] serde_json::Error),
+    Json(#[source] ObjectError),
+}
+
+impl From<ObjectError> for EnrolError {
+    fn from(error: ObjectError) -> Self {
+        match error {
+            ObjectError::PreconditionFailed { .. } => Self::Conflict,
+            ObjectError::Json { .. } => Self::Json(error),
+            _ => Self::Management(error),
+        }
+    }
+}
+
+impl Conflict for EnrolError {
+    fn is_conflict(&self) -> bool {
+        matches!(self, Self::Conflict)
+    }
 }
 
 impl EnrolError {
@@ -136,30 +149,9 @@ pub async fn issue(
         expires: now.plus(lifetime),
         used_by_key_sha256: None,
     };
-    let value = encode(&token_object(&id, spec, rng.uuid(), now)).map_err(to_json_error)?;
-    let key = ObjectRef::cluster_scoped(&id).key(ENROLMENT_TOKENS);
-    objects
-        .commit(vec![Op::Create { key, value }])
-        .await
-        .map_err(EnrolError::Management)?;
+    let token = EnrolmentToken::new(&ENROLMENT_TOKENS, "", &id, spec).created(rng.uuid(), now);
+    objects.commit(vec![Op::put(key_of(&token), &token, None)?]).await?;
     Ok(format!("{id}.{secret}"))
-}
-
-/// Builds the stored object of a token.
-pub(crate) fn token_object(id: &str, spec: EnrolmentTokenSpec, uid: String, now: Timestamp) -> EnrolmentToken {
-    Object {
-        api_version: ENROLMENT_TOKENS.api_version(),
-        kind: ENROLMENT_TOKENS.kind.to_owned(),
-        metadata: ObjectMeta {
-            name: id.to_owned(),
-            uid,
-            generation: 1,
-            creation_timestamp: Some(now),
-            ..ObjectMeta::default()
-        },
-        spec,
-        status: (),
-    }
 }
 
 /// Issues a certificate for the key in `csr_pem`, named after the cluster that `token` belongs to.
@@ -180,36 +172,22 @@ pub async fn enrol(
     }
     let (id, secret) = token.trim().split_once('.').ok_or(EnrolError::InvalidToken)?;
     check_subdomain(id).map_err(|_| EnrolError::InvalidToken)?;
-    let key = ObjectRef::cluster_scoped(id).key(ENROLMENT_TOKENS);
-    for _ in 0..MAX_ATTEMPTS {
-        let stored = objects
-            .get(&key)
-            .await
-            .map_err(EnrolError::Management)?
-            .ok_or(EnrolError::InvalidToken)?;
-        let mut object: EnrolmentToken = serde_json::from_slice(&stored.value).map_err(EnrolError::Json)?;
-        let enrolled = validate_and_sign(&object.spec, ca, secret, csr_pem, now)?;
+    // A concurrent request may use the token. The next attempt sees which key won.
+    retry_on_conflict(|| async {
+        let token = objects.api::<EnrolmentToken>().get_opt(id).await?;
+        let mut token = token.ok_or(EnrolError::InvalidToken)?;
+        let enrolled = validate_and_sign(&token.spec, ca, secret, csr_pem, now)?;
         let key_sha256 = csr_key_sha256(csr_pem).map_err(EnrolError::InvalidCsr)?;
-        let register = register_key_op(objects, &object.spec.cluster, (&key_sha256, stored.created), now).await?;
-        if object.spec.used_by_key_sha256.is_some() {
-            return Ok(enrolled);
+        let register = register_key_op(objects, &token.spec.cluster, &key_sha256, token.created, now).await?;
+        if token.spec.used_by_key_sha256.is_none() {
+            token.spec.used_by_key_sha256 = Some(key_sha256);
+            let mut ops = vec![token.update()?, register];
+            ops.extend(record_kubernetes_uid(objects, &token.spec.cluster, csr_pem, now).await?);
+            objects.commit(ops).await?;
         }
-        object.spec.used_by_key_sha256 = Some(key_sha256);
-        let used = Op::Update {
-            key: key.clone(),
-            value: encode(&object).map_err(to_json_error)?,
-            expected: stored.revision,
-        };
-        let mut ops = vec![used, register];
-        ops.extend(record_kubernetes_uid(objects, &object.spec.cluster, csr_pem, now).await?);
-        match objects.commit(ops).await {
-            Ok(_) => return Ok(enrolled),
-            // A concurrent request may have used the token. Read it again to see which key won.
-            Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(EnrolError::Management(error)),
-        }
-    }
-    Err(EnrolError::Conflict)
+        Ok(enrolled)
+    })
+    .await
 }
 
 /// Returns the operations that give the cluster `name` the Kubernetes UID that the CSR states, or remove its previous
@@ -224,43 +202,30 @@ async fn record_kubernetes_uid(
     let uid = subject
         .strip_prefix(KUBERNETES_UID_PREFIX)
         .filter(|uid| check_subdomain(uid).is_ok());
-    let key = ObjectRef::cluster_scoped(name).key(CLUSTERS);
-    let Some(stored) = objects.get(&key).await.map_err(EnrolError::Management)? else {
+    let clusters = objects.api::<Cluster>();
+    let Some(mut cluster) = clusters.get_opt(name).await? else {
         return Ok(Vec::new());
     };
-    let mut cluster: Cluster = serde_json::from_slice(&stored.value).map_err(EnrolError::Json)?;
-    let before = cluster.status.clone();
+    let (before, generation) = (cluster.status.clone(), cluster.metadata.generation);
     let (mut ops, mut rejection) = (Vec::new(), None);
     if let Some(uid) = uid {
-        let all = objects
-            .list(&CLUSTERS, None, Page::default())
-            .await
-            .map_err(EnrolError::Management)?;
-        let has_uid =
-            |json: &[u8]| serde_json::from_slice::<Cluster>(json).is_ok_and(|c| c.status.kubernetes_uid == uid);
-        match all
-            .items
-            .into_iter()
-            .find(|other| other.name != name && has_uid(&other.value))
-        {
-            Some(other) => rejection = Some(EnrolError::AlreadyConnected { cluster: other.name }),
+        let revision = objects.revision().await?;
+        let same = clusters.select(|other| other.status.kubernetes_uid == uid).await?;
+        match same.into_iter().map(|other| other.key.name).find(|other| other != name) {
+            Some(cluster) => rejection = Some(EnrolError::AlreadyConnected { cluster }),
             // Only an enrolment sets a UID, and each enrolment writes an agent key.
-            None => ops.push(Op::none_modified_since(&AGENT_KEYS, "", all.revision)),
+            None => ops.push(Op::none_modified_since(&AGENT_KEYS, "", revision)),
         }
     }
     if let Some(rejection) = &rejection {
         let observed = Condition::no(AGENT_ENROLLED, "AlreadyConnected", rejection.to_string());
-        cluster
-            .status
-            .conditions
-            .set(observed, cluster.metadata.generation, now);
+        cluster.status.conditions.set(observed, generation, now);
     } else {
         uid.unwrap_or_default().clone_into(&mut cluster.status.kubernetes_uid);
         cluster.status.conditions.unset(AGENT_ENROLLED);
     }
     if cluster.status != before {
-        let (value, expected) = (encode(&cluster).map_err(to_json_error)?, stored.revision);
-        ops.push(Op::Update { key, value, expected });
+        ops.push(cluster.update()?);
     }
     let Some(rejection) = rejection else {
         return Ok(ops);
@@ -278,35 +243,25 @@ async fn record_kubernetes_uid(
 async fn register_key_op(
     objects: &Objects,
     cluster: &str,
-    (key_sha256, token_revision): (&str, i64),
+    key_sha256: &str,
+    token_revision: i64,
     now: Timestamp,
 ) -> Result<Op, EnrolError> {
-    let key = ObjectRef::cluster_scoped(cluster).key(AGENT_KEYS);
-    let stored = objects.get(&key).await.map_err(EnrolError::Management)?;
-    let cluster_owned = || cluster.to_owned();
-    let Some(stored) = stored else {
-        let first = agent_key(None, cluster, Some(key_sha256.to_owned()), now);
-        let value = encode(&first).map_err(to_json_error)?;
-        return Ok(Op::Create { key, value });
-    };
-    let existing: AgentKey = serde_json::from_slice(&stored.value).map_err(EnrolError::Json)?;
-    if token_revision < existing.spec.last_revocation(stored.revision) {
-        return Err(EnrolError::TokenRevoked {
-            cluster: cluster_owned(),
-        });
+    let keys = objects.api::<AgentKey>();
+    let existing = keys.get_opt(cluster).await?;
+    if let Some(existing) = &existing {
+        let cluster = cluster.to_owned();
+        if token_revision < existing.spec.last_revocation(existing.revision) {
+            return Err(EnrolError::TokenRevoked { cluster });
+        }
+        if existing.spec.revoked.iter().any(|revoked| revoked == key_sha256) {
+            return Err(EnrolError::KeyRevoked { cluster });
+        }
     }
-    if existing.spec.revoked.iter().any(|revoked| revoked == key_sha256) {
-        return Err(EnrolError::KeyRevoked {
-            cluster: cluster_owned(),
-        });
-    }
-    let existing = Some((existing, stored.revision));
-    let value = encode(&agent_key(existing, cluster, Some(key_sha256.to_owned()), now)).map_err(to_json_error)?;
-    Ok(Op::Update {
-        key,
-        value,
-        expected: stored.revision,
-    })
+    let expected = existing.as_ref().map(|old| old.revision);
+    let existing = existing.map(|old| (old.object, old.revision));
+    let new = agent_key(existing, cluster, Some(key_sha256.to_owned()), now);
+    Ok(Op::put(keys.key(cluster), &new, expected)?)
 }
 
 /// Validates the token and signs the CSR, without writing anything.
@@ -349,17 +304,12 @@ fn validate_and_sign(
     })
 }
 
-fn to_json_error(error: StepError) -> EnrolError {
-    match error {
-        StepError::Json { source, .. } => EnrolError::Json(source),
-        other => EnrolError::Json(serde::ser::Error::custom(other)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::{START, objects};
+    use hanse_api::kinds::CLUSTERS;
+    use hanse_controller::ObjectRef;
     use hanse_runtime::pki::{csr_for_key, generate_csr, load_certs};
     use hanse_runtime::rng::SeededRng;
     use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
@@ -417,8 +367,13 @@ mod tests {
         }
         let before = issue(&objects, &rng, "eu", HOUR, START).await.unwrap();
         let (key, expected, existing) = read_agent_key().await;
-        let value = encode(&agent_key(Some((existing, expected)), "eu", None, START)).unwrap();
-        objects.commit(vec![Op::Update { key, value, expected }]).await.unwrap();
+        let put = Op::put(
+            key,
+            &agent_key(Some((existing, expected)), "eu", None, START),
+            Some(expected),
+        )
+        .unwrap();
+        objects.commit(vec![put]).await.unwrap();
         let (_, c) = generate_csr("c").unwrap();
         let stale = enrol(&objects, &ca, &before, &c, START).await;
         assert!(matches!(stale, Err(EnrolError::TokenRevoked { .. })), "{stale:?}");
@@ -463,8 +418,8 @@ mod tests {
         let ca = Ca::generate("system", 10, START).unwrap();
         let key = |name: &str| ObjectRef::cluster_scoped(name).key(CLUSTERS);
         for name in ["a", "b"] {
-            let (key, value) = (key(name), encode(&Cluster::default()).unwrap());
-            objects.commit(vec![Op::Create { key, value }]).await.unwrap();
+            let put = Op::put(key(name), &Cluster::default(), None).unwrap();
+            objects.commit(vec![put]).await.unwrap();
         }
         let csr = |uid: &str| generate_csr(&format!("{KUBERNETES_UID_PREFIX}{uid}")).unwrap().1;
         let connect = async |name: &str, uid: &str| {

@@ -12,13 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hanse_api::intent::AgentReport;
-use hanse_api::kinds::INTENTS;
-use hanse_api::meta::{Object, ObjectMeta};
+use hanse_api::meta::ObjectMeta;
 use hanse_api::resources::IntentObject;
-use hanse_controller::{COMMIT_TIMEOUT, ObjectRef, SharedCache, StepError, encode};
+use hanse_controller::{COMMIT_TIMEOUT, SharedCache, StepError};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
-use hanse_state::objects::{ObjectError, Objects, Op};
+use hanse_state::objects::{Objects, Op, retry_on_conflict};
 use parking_lot::Mutex;
 
 use crate::cache::ManagementCache;
@@ -31,8 +30,8 @@ pub const MAX_REPORT_BYTES: usize = 8 << 20;
 const MAX_AGENTS: usize = 10_000;
 /// Minimum interval per agent between writes that change only messages.
 const MESSAGE_WRITE_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of attempts to store one report. After that, the next report takes over.
-const MAX_ATTEMPTS: usize = 3;
+/// Maximum number of reports that one call stores, while newer ones keep arriving.
+const MAX_ROUNDS: usize = 3;
 
 /// Error of processing an agent's report.
 #[derive(Debug, thiserror::Error)]
@@ -181,7 +180,7 @@ impl Reports {
             return Ok(());
         }
         let _guard = WriteGuard { reports: self, cluster };
-        for _ in 0..MAX_ATTEMPTS {
+        for _ in 0..MAX_ROUNDS {
             let Some((sequence, spec)) = self.latest.lock().get(cluster).map(|l| (l.sequence, l.spec.clone())) else {
                 break;
             };
@@ -230,15 +229,10 @@ impl Reports {
             return Ok(Some(assignment));
         }
         // The agent may have received its intent from a server that is ahead of this one.
-        let key = ObjectRef::cluster_scoped(cluster).key(INTENTS);
-        let read = timeout(self.clock.as_ref(), COMMIT_TIMEOUT, self.objects.get(&key)).await;
-        let stored = read.map_err(|_| StepError::Timeout("reading an intent"))?;
-        if let Some(stored) = stored? {
-            let intent: IntentObject = serde_json::from_slice(&stored.value).map_err(|source| StepError::Json {
-                what: format!("the intent of cluster {cluster}"),
-                source,
-            })?;
-            assignment.add_intent(&intent.spec, stored.revision);
+        let intents = self.objects.api::<IntentObject>();
+        let read = timeout(self.clock.as_ref(), COMMIT_TIMEOUT, intents.get_opt(cluster)).await;
+        if let Some(intent) = read.map_err(|_| StepError::Timeout("reading an intent"))?? {
+            assignment.add_intent(&intent.spec, intent.revision);
         }
         Ok(Some(assignment))
     }
@@ -274,59 +268,44 @@ impl Reports {
         let cached = self
             .cache
             .read(|cache| cache.observations.get_by_name(cluster).cloned());
-        let mut stored = cached.map(|item| (item.object.as_ref().clone(), item.revision));
-        let mut is_charged = false;
-        for _ in 0..MAX_ATTEMPTS {
-            // Earlier versions stored any position. One that was never issued must not make real reports look stale.
-            // An issued position is always below the revision at which it was stored.
-            let is_plausible =
-                |(old, revision): &&(Observation, i64)| old.spec.intent_epoch.max(old.spec.intent_revision) < *revision;
-            let old = stored.as_ref().filter(is_plausible).map(|(old, _)| &old.spec);
-            if !self.should_store(cluster, old, spec) {
-                return Ok(());
-            }
-            if !std::mem::replace(&mut is_charged, true) {
-                let (bytes, now) = (
-                    serde_json::to_vec(spec).map_or(MAX_REPORT_BYTES, |json| json.len()),
-                    self.clock.mono(),
-                );
-                if !self.with_agent(cluster, |agent| agent.write_allowance.take(WRITE_RATE, bytes, now)) {
-                    return Err(ReportError::RateLimited);
-                }
-            }
-            let key = ObjectRef::cluster_scoped(cluster).key(OBSERVATIONS);
-            let op = match &stored {
-                Some((old, expected)) => {
-                    let new = Observation {
-                        spec: spec.clone(),
-                        ..old.clone()
-                    };
-                    Op::Update {
-                        key: key.clone(),
-                        value: encode(&new)?,
-                        expected: *expected,
-                    }
-                }
-                None => Op::Create {
-                    key: key.clone(),
-                    value: encode(&self.new_observation(cluster, spec))?,
-                },
-            };
-            match timeout(self.clock.as_ref(), COMMIT_TIMEOUT, self.objects.commit(vec![op])).await {
-                Ok(Ok(_)) => {
-                    let now = self.clock.mono();
-                    if let Some(latest) = self.latest.lock().get_mut(cluster) {
-                        latest.stored_at = Some(now);
-                    }
-                    return Ok(());
-                }
-                // Another server stored a report first, or the cache is stale. Compare with the stored object instead.
-                Ok(Err(ObjectError::PreconditionFailed { found, .. })) => stored = decode(cluster, found)?,
-                Ok(Err(error)) => return Err(StepError::Management(error).into()),
-                Err(_) => return Err(StepError::Timeout("storing a report").into()),
-            }
+        if !self.should_store(cluster, cached.as_ref().map(|old| &old.object.spec), spec) {
+            return Ok(());
         }
-        Err(StepError::Conflict(format!("the observation of cluster {cluster}")).into())
+        let bytes = serde_json::to_vec(spec).map_or(MAX_REPORT_BYTES, |json| json.len());
+        let now = self.clock.mono();
+        if !self.with_agent(cluster, |agent| agent.write_allowance.take(WRITE_RATE, bytes, now)) {
+            return Err(ReportError::RateLimited);
+        }
+        let api = self.objects.api_of::<Observation>(&OBSERVATIONS);
+        let write = async |old: Option<(ObjectMeta, i64)>| {
+            let (metadata, expected) = old.unzip();
+            let new = Observation::new(&OBSERVATIONS, "", cluster, spec.clone());
+            let new = match metadata {
+                Some(metadata) => Observation { metadata, ..new },
+                None => new.created(self.rng.uuid(), self.clock.wall()),
+            };
+            let op = Op::put(api.key(cluster), &new, expected)?;
+            self.objects.commit(vec![op]).await?;
+            if let Some(latest) = self.latest.lock().get_mut(cluster) {
+                latest.stored_at = Some(self.clock.mono());
+            }
+            Ok::<_, StepError>(())
+        };
+        let write_over_stored = || async {
+            match api.get_opt(cluster).await? {
+                Some(old) if !self.should_store(cluster, Some(&old.spec), spec) => Ok(()),
+                old => write(old.map(|old| (old.object.metadata, old.revision))).await,
+            }
+        };
+        let storing = async {
+            match write(cached.map(|old| (old.object.metadata.clone(), old.revision))).await {
+                // Another server stored a report first, or the cache is stale.
+                Err(StepError::Conflict(_)) => retry_on_conflict(write_over_stored).await,
+                result => result,
+            }
+        };
+        let stored = timeout(self.clock.as_ref(), COMMIT_TIMEOUT, storing).await;
+        Ok(stored.map_err(|_| StepError::Timeout("storing a report"))??)
     }
 
     fn should_store(&self, cluster: &str, stored: Option<&ObservationSpec>, new: &ObservationSpec) -> bool {
@@ -340,34 +319,6 @@ impl Reports {
             }
         }
     }
-
-    fn new_observation(&self, cluster: &str, spec: &ObservationSpec) -> Observation {
-        Object {
-            api_version: OBSERVATIONS.api_version(),
-            kind: OBSERVATIONS.kind.to_owned(),
-            metadata: ObjectMeta {
-                name: cluster.to_owned(),
-                uid: self.rng.uuid(),
-                generation: 1,
-                creation_timestamp: Some(self.clock.wall()),
-                ..ObjectMeta::default()
-            },
-            spec: spec.clone(),
-            status: (),
-        }
-    }
-}
-
-fn decode(
-    cluster: &str,
-    found: Option<hanse_state::objects::StoredObject>,
-) -> Result<Option<(Observation, i64)>, StepError> {
-    let Some(found) = found else { return Ok(None) };
-    let object = serde_json::from_slice(&found.value).map_err(|source| StepError::Json {
-        what: format!("the observation of cluster {cluster}"),
-        source,
-    })?;
-    Ok(Some((object, found.revision)))
 }
 
 #[cfg(test)]
@@ -459,11 +410,7 @@ mod tests {
         let forged = format!(r#"{{"intentEpoch":{}}}"#, i64::MAX);
         let rejected = reports.receive("eu", forged.as_bytes()).await;
         assert!(matches!(rejected, Err(ReportError::Invalid { .. })), "{rejected:?}");
-        // An earlier version has stored such a report.
-        let key = ObjectRef::cluster_scoped("eu").key(OBSERVATIONS);
-        let frozen = reports.new_observation("eu", &serde_json::from_str(&forged).unwrap());
-        let value = encode(&frozen).unwrap();
-        let stored = objects.commit(vec![Op::Create { key, value }]).await.unwrap();
+        let stored = objects.store().revision();
         let honest = report(&clock, TenantState::Ready, "");
         reports.receive("eu", &honest).await.unwrap();
         assert_eq!(objects.store().revision(), stored + 1);

@@ -6,63 +6,23 @@ use hanse_api::kinds::{
     ACCESS_KEYS, ANNOTATION_REGION, BOOTSTRAP_KEYS, CLUSTERS, DELETED_PROJECTS, ENROLMENT_TOKENS, KindName, PROJECTS,
     REGIONS, SERVERS, USERS,
 };
-use hanse_api::meta::{Object, ObjectMeta};
+use hanse_api::meta::Object;
 use hanse_api::resources::project::{AllowedCluster, AllowedTemplate};
 use hanse_api::resources::{
     AccessKeySpec, ClusterSpec, ClusterStatus, EnrolmentTokenSpec, KeyBinding, ProjectSpec, ProjectStatus, RegionSpec,
     RegionStatus, ServerSpec, ServerStatus, UserSpec,
 };
 use hanse_api::version_skew::ANNOTATION_VERSION;
-use hanse_controller::{ObjectRef, StepError, encode};
+use hanse_controller::StepError;
 use hanse_runtime::clock::Clock;
 use hanse_runtime::pki::sha256_hex;
 use hanse_runtime::rng::Rng;
-use hanse_state::objects::{ObjectError, Objects, Op};
+use hanse_state::objects::{ObjectKey, Objects, Op, retry_on_conflict};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// Name of the project that every installation starts with.
 pub const DEFAULT_PROJECT: &str = "default";
-/// Maximum number of attempts per object, for when several servers start at once.
-const MAX_ATTEMPTS: usize = 8;
-
-/// Error of creating a server's initial objects.
-#[derive(Debug, thiserror::Error)]
-pub enum BootstrapError {
-    /// The management group is unavailable.
-    #[error("cannot store {what}; check that a majority of servers is running")]
-    Management {
-        /// Description of the object.
-        what: String,
-        /// The store error.
-        source: ObjectError,
-    },
-    /// Every attempt conflicted with a concurrent change.
-    #[error("{what} kept changing while it was being stored; try again")]
-    Contended {
-        /// Description of the object.
-        what: String,
-    },
-    /// A stored object could not be decoded.
-    #[error("{what} is stored in a format that this version cannot read")]
-    Json {
-        /// Description of the object.
-        what: String,
-        /// The JSON error.
-        source: serde_json::Error,
-    },
-}
-
-impl BootstrapError {
-    /// Returns true if a retry may succeed.
-    pub fn retryable(&self) -> bool {
-        match self {
-            Self::Management { source, .. } => source.retryable(),
-            Self::Contended { .. } => true,
-            Self::Json { .. } => false,
-        }
-    }
-}
 
 /// Objects that a server ensures at startup.
 #[derive(Clone, Debug, Default)]
@@ -115,7 +75,7 @@ pub struct TokenSeed {
 /// # Errors
 ///
 /// Returns an error if an object cannot be read, decoded or committed, or keeps conflicting with other writers.
-pub async fn bootstrap(objects: &Objects, clock: &dyn Clock, rng: &dyn Rng, seed: &Seed) -> Result<(), BootstrapError> {
+pub async fn bootstrap(objects: &Objects, clock: &dyn Clock, rng: &dyn Rng, seed: &Seed) -> Result<(), StepError> {
     let bootstrapper = Bootstrapper { objects, clock, rng };
     let region = seed.server_spec.region.clone();
     bootstrapper.ensure_region(&region).await?;
@@ -145,23 +105,17 @@ struct Bootstrapper<'a> {
 }
 
 impl Bootstrapper<'_> {
-    async fn ensure_region(&self, region: &str) -> Result<(), BootstrapError> {
+    async fn ensure_region(&self, region: &str) -> Result<(), StepError> {
         self.ensure::<RegionSpec, RegionStatus>(REGIONS, region, |_, _| {})
-            .await
+            .await?;
+        Ok(())
     }
 
     /// Creates the default project, unless a deleted one can still be restored. A new one would get its objects.
-    async fn ensure_default_project(&self) -> Result<(), BootstrapError> {
+    async fn ensure_default_project(&self) -> Result<(), StepError> {
         for kind in [PROJECTS, DELETED_PROJECTS] {
-            let found = self
-                .objects
-                .get(&ObjectRef::cluster_scoped(DEFAULT_PROJECT).key(kind))
-                .await;
-            let what = format!("{} {DEFAULT_PROJECT}", kind.kind);
-            if found
-                .map_err(|source| BootstrapError::Management { what, source })?
-                .is_some()
-            {
+            let key = ObjectKey::new(&kind, "", DEFAULT_PROJECT);
+            if self.objects.get(&key).await?.is_some() {
                 return Ok(());
             }
         }
@@ -174,29 +128,23 @@ impl Bootstrapper<'_> {
                 project.spec.require_template.disabled = true;
             }
         })
-        .await
+        .await?;
+        Ok(())
     }
 
     /// Creates the administrator's key, at most once per configured key.
     ///
     /// A marker object prevents a restart from recreating a revoked key. Configuring a different key creates that one,
     /// which is how an operator with access to the host recovers access.
-    async fn ensure_admin(&self, admin: &AdminSeed) -> Result<(), BootstrapError> {
+    async fn ensure_admin(&self, admin: &AdminSeed) -> Result<(), StepError> {
         let hash = sha256_hex(format!("{}.{}", admin.key_id, admin.secret_sha256).as_bytes());
         let marker_name = hash.get(..40).unwrap_or(&hash);
-        let store_error = |source: ObjectError| BootstrapError::Management {
-            what: format!("{} {marker_name}", BOOTSTRAP_KEYS.kind),
-            source,
-        };
-        let marker = self
-            .objects
-            .get(&ObjectRef::cluster_scoped(marker_name).key(BOOTSTRAP_KEYS))
-            .await;
-        if marker.map_err(store_error)?.is_some() {
+        let marker = ObjectKey::new(&BOOTSTRAP_KEYS, "", marker_name);
+        if self.objects.get(&marker).await?.is_some() {
             return Ok(());
         }
         let user = self
-            .ensure_object::<UserSpec, ()>(USERS, &admin.user, |user, new| {
+            .ensure::<UserSpec, ()>(USERS, &admin.user, |user, new| {
                 if new {
                     user.spec = UserSpec {
                         username: admin.user.clone(),
@@ -218,10 +166,11 @@ impl Bootstrapper<'_> {
             key.spec.secret_sha256.clone_from(&admin.secret_sha256);
         })
         .await?;
-        self.ensure::<(), ()>(BOOTSTRAP_KEYS, marker_name, |_, _| {}).await
+        self.ensure::<(), ()>(BOOTSTRAP_KEYS, marker_name, |_, _| {}).await?;
+        Ok(())
     }
 
-    async fn ensure_cluster(&self, seed: &ClusterSeed) -> Result<(), BootstrapError> {
+    async fn ensure_cluster(&self, seed: &ClusterSeed) -> Result<(), StepError> {
         self.ensure_region(&seed.region).await?;
         self.ensure::<ClusterSpec, ClusterStatus>(CLUSTERS, &seed.name, |cluster, new| {
             if new {
@@ -244,102 +193,38 @@ impl Bootstrapper<'_> {
                 };
             }
         })
-        .await
+        .await?;
+        Ok(())
     }
 
     /// Creates or updates an object so that it is as `mutate` sets it. The second argument of `mutate` is true for a
     /// new object.
-    async fn ensure<Spec, Stat>(
+    async fn ensure<Spec: Default, Stat: Default>(
         &self,
         kind: KindName,
         name: &str,
         mutate: impl Fn(&mut Object<Spec, Stat>, bool) + Send + Sync,
-    ) -> Result<(), BootstrapError>
+    ) -> Result<Object<Spec, Stat>, StepError>
     where
-        Spec: Default + PartialEq,
-        Stat: Default + PartialEq,
         Object<Spec, Stat>: Serialize + DeserializeOwned + Clone + PartialEq + Send + Sync,
     {
-        self.ensure_object(kind, name, mutate).await.map(drop)
-    }
-
-    /// Like `ensure`, and returns the object.
-    async fn ensure_object<Spec, Stat>(
-        &self,
-        kind: KindName,
-        name: &str,
-        mutate: impl Fn(&mut Object<Spec, Stat>, bool) + Send + Sync,
-    ) -> Result<Object<Spec, Stat>, BootstrapError>
-    where
-        Spec: Default + PartialEq,
-        Stat: Default + PartialEq,
-        Object<Spec, Stat>: Serialize + DeserializeOwned + Clone + PartialEq + Send + Sync,
-    {
-        let what = || format!("{} {name}", kind.kind);
-        let key = ObjectRef::cluster_scoped(name).key(kind);
-        for _ in 0..MAX_ATTEMPTS {
-            let store_error = |source: ObjectError| BootstrapError::Management { what: what(), source };
-            let json_error = |source: serde_json::Error| BootstrapError::Json { what: what(), source };
-            let (op, object) = match self.objects.get(&key).await.map_err(store_error)? {
-                Some(stored) => {
-                    let old: Object<Spec, Stat> = serde_json::from_slice(&stored.value).map_err(json_error)?;
-                    let mut new = old.clone();
-                    mutate(&mut new, false);
-                    if new == old {
-                        return Ok(new);
-                    }
-                    new.metadata.generation += 1;
-                    let value = encode(&new).map_err(|e| to_json_error(e, what()))?;
-                    let (key, expected) = (key.clone(), stored.revision);
-                    (Op::Update { key, value, expected }, new)
-                }
-                None => {
-                    let mut new = self.new_object(kind, name);
-                    mutate(&mut new, true);
-                    let value = encode(&new).map_err(|e| to_json_error(e, what()))?;
-                    (
-                        Op::Create {
-                            key: key.clone(),
-                            value,
-                        },
-                        new,
-                    )
-                }
+        let api = self.objects.api_of::<Object<Spec, Stat>>(&kind);
+        retry_on_conflict(|| async {
+            let Some(mut stored) = api.get_opt(name).await? else {
+                let mut new = Object::new(&kind, "", name, Spec::default()).created(self.rng.uuid(), self.clock.wall());
+                mutate(&mut new, true);
+                self.objects.commit(vec![Op::put(api.key(name), &new, None)?]).await?;
+                return Ok(new);
             };
-            match self.objects.commit(vec![op]).await {
-                Ok(_) => return Ok(object),
-                // Another server wrote the object first. Retry.
-                Err(ObjectError::PreconditionFailed { .. }) => {}
-                Err(error) => return Err(store_error(error)),
+            let before = stored.object.clone();
+            mutate(&mut stored.object, false);
+            if stored.object != before {
+                stored.metadata.generation += 1;
+                self.objects.commit(vec![stored.update()?]).await?;
             }
-        }
-        Err(BootstrapError::Contended { what: what() })
-    }
-
-    fn new_object<Spec: Default, Stat: Default>(&self, kind: KindName, name: &str) -> Object<Spec, Stat> {
-        Object {
-            api_version: kind.api_version(),
-            kind: kind.kind.to_owned(),
-            metadata: ObjectMeta {
-                name: name.to_owned(),
-                uid: self.rng.uuid(),
-                generation: 1,
-                creation_timestamp: Some(self.clock.wall()),
-                ..ObjectMeta::default()
-            },
-            spec: Spec::default(),
-            status: Stat::default(),
-        }
-    }
-}
-
-fn to_json_error(error: StepError, what: String) -> BootstrapError {
-    match error {
-        StepError::Json { source, .. } => BootstrapError::Json { what, source },
-        other => BootstrapError::Json {
-            what,
-            source: serde::ser::Error::custom(other),
-        },
+            Ok(stored.object)
+        })
+        .await
     }
 }
 
@@ -348,6 +233,7 @@ mod tests {
     use super::*;
     use crate::testing::{START, objects};
     use hanse_api::resources::{AccessKey, Cluster, Project, Server, User};
+    use hanse_controller::ObjectRef;
     use hanse_runtime::clock::testing::ManualClock;
     use hanse_runtime::rng::SeededRng;
 
@@ -438,15 +324,8 @@ mod tests {
         let stored = objects.get(&key).await.unwrap().unwrap();
         let mut project: Project = serde_json::from_slice(&stored.value).unwrap();
         project.spec.allowed_clusters = vec![AllowedCluster { name: "eu".into() }];
-        let value = encode(&project).unwrap();
-        objects
-            .commit(vec![Op::Update {
-                key,
-                value,
-                expected: stored.revision,
-            }])
-            .await
-            .unwrap();
+        let put = Op::put(key, &project, Some(stored.revision)).unwrap();
+        objects.commit(vec![put]).await.unwrap();
         bootstrap(&objects, &clock, &rng, &seed()).await.unwrap();
         let project: Project = read(&objects, PROJECTS, DEFAULT_PROJECT).await;
         assert!(!project.spec.allows_cluster("us"));

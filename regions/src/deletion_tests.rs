@@ -10,7 +10,7 @@ use hanse_api::kinds::{
 use hanse_api::resources::deletion::ANNOTATION_DELETE_AFTER;
 use hanse_api::resources::{DeletedVirtualCluster, Phase, Project, TenantStore, VirtualClusterInstance};
 use hanse_api::{Conditions, Timestamp};
-use hanse_controller::{ObjectRef, encode};
+use hanse_controller::ObjectRef;
 use hanse_runtime::clock::Clock as _;
 use hanse_state::objects::{Op, Page};
 use hanse_state::{Access, pb};
@@ -48,11 +48,8 @@ async fn edit(sim: &Simulation, name: &str, change: impl FnOnce(&mut VirtualClus
     let (mut vci, expected): (VirtualClusterInstance, i64) =
         sim.get(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref(name)).await.unwrap();
     change(&mut vci);
-    let (key, value) = (tenant_ref(name).key(VIRTUAL_CLUSTER_INSTANCES), encode(&vci).unwrap());
-    sim.objects
-        .commit(vec![Op::Update { key, value, expected }])
-        .await
-        .unwrap();
+    let put = Op::put(tenant_ref(name).key(VIRTUAL_CLUSTER_INSTANCES), &vci, Some(expected)).unwrap();
+    sim.objects.commit(vec![put]).await.unwrap();
 }
 
 async fn set_limit(sim: &Simulation, name: &str, text: &str) {
@@ -62,11 +59,8 @@ async fn set_limit(sim: &Simulation, name: &str, text: &str) {
         .metadata
         .annotations
         .insert(format!("limits.hanse.dev/{name}"), text.into());
-    let (key, value) = (object_ref.key(PROJECTS), encode(&project).unwrap());
-    sim.objects
-        .commit(vec![Op::Update { key, value, expected }])
-        .await
-        .unwrap();
+    let put = Op::put(object_ref.key(PROJECTS), &project, Some(expected)).unwrap();
+    sim.objects.commit(vec![put]).await.unwrap();
 }
 
 async fn jump(sim: &Simulation, time: Duration) {
@@ -138,14 +132,8 @@ async fn restore(sim: &Simulation, (name, uid): (&str, &str), new_name: &str) {
     let (store, store_revision): (TenantStore, i64) = sim.get(RETAINED_STORES, &source).await.unwrap();
     let vci = restored(&record, new_name, sim.clock.wall()).unwrap();
     let ops = vec![
-        Op::Create {
-            key: target.key(VIRTUAL_CLUSTER_INSTANCES),
-            value: encode(&vci).unwrap(),
-        },
-        Op::Create {
-            key: target.key(TENANT_STORES),
-            value: encode(&store).unwrap(),
-        },
+        Op::put(target.key(VIRTUAL_CLUSTER_INSTANCES), &vci, None).unwrap(),
+        Op::put(target.key(TENANT_STORES), &store, None).unwrap(),
         Op::Delete {
             key: source.key(DELETED_VIRTUAL_CLUSTERS),
             expected: record_revision,
@@ -433,10 +421,7 @@ async fn all_tenants_of_a_deleted_project_are_kept_until_the_project_expires() {
             key: name.key(PROJECTS),
             expected,
         },
-        Op::Create {
-            key: name.key(DELETED_PROJECTS),
-            value: encode(&record).unwrap(),
-        },
+        Op::put(name.key(DELETED_PROJECTS), &record, None).unwrap(),
     ];
     sim.objects.commit(ops).await.unwrap();
     sim.delete_vci("a").await;

@@ -144,7 +144,7 @@ fn progress(fixture: &Fixture) -> String {
 fn check_move(fixture: &Fixture, to: &str) -> Result<(), String> {
     let (cache, project) = (&fixture.cache, fixture.cache.projects.get_by_name("default").unwrap());
     let tenant = (&tenant_ref("demo"), &demo(fixture));
-    let candidates = crate::tenant_placement::candidates(cache, tenant, &project.object, &Rules::default());
+    let candidates = crate::tenant_placement::candidates(cache, tenant.0, tenant.1, &project.object, &Rules::default());
     check_target(to, &candidates).map(drop)
 }
 

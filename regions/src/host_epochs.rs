@@ -3,9 +3,8 @@
 use hanse_api::Timestamp;
 use hanse_api::kinds::{RETAINED_STORES, TENANT_STORES};
 use hanse_api::resources::TenantStore;
-use hanse_controller::encode;
 use hanse_runtime::BoxError;
-use hanse_state::objects::{ObjectKey, Objects, Op};
+use hanse_state::objects::Objects;
 use hanse_state::{Store, StoreError};
 
 /// Minimum increase of an epoch. It exceeds the number of times that a tenant cluster can have moved unobserved.
@@ -29,22 +28,13 @@ fn unused_epoch(known: u64, now: Timestamp) -> u64 {
 pub async fn raise_all(objects: &Objects, tenants: &dyn Store, now: Timestamp) -> Result<Vec<String>, BoxError> {
     let mut dropped = Vec::new();
     for kind in [TENANT_STORES, RETAINED_STORES] {
-        let mut pager = objects.pager(&kind, None);
-        while let Some(page) = pager.next().await? {
-            for stored in page.items {
-                let mut store: TenantStore = serde_json::from_slice(&stored.value)?;
-                store.spec.epoch = unused_epoch(store.spec.epoch, now);
-                match tenants.set_fence(&store.spec.tenant, store.spec.epoch).await {
-                    Err(StoreError::Fenced { .. }) => dropped.push(format!("{}/{}", stored.namespace, stored.name)),
-                    outcome => outcome?,
-                }
-                let update = Op::Update {
-                    key: ObjectKey::new(&kind, stored.namespace, stored.name),
-                    value: encode(&store)?,
-                    expected: stored.revision,
-                };
-                objects.commit(vec![update]).await?;
+        for mut store in objects.api_of::<TenantStore>(&kind).list().await? {
+            store.spec.epoch = unused_epoch(store.spec.epoch, now);
+            match tenants.set_fence(&store.spec.tenant, store.spec.epoch).await {
+                Err(StoreError::Fenced { .. }) => dropped.push(format!("{}/{}", store.key.namespace, store.key.name)),
+                outcome => outcome?,
             }
+            objects.commit(vec![store.update()?]).await?;
         }
     }
     Ok(dropped)

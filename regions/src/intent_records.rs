@@ -12,10 +12,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hanse_api::intent::{SpaceIntent, TenantIntent, TenantRole};
 use hanse_api::kinds::{INTENT_RECORDS, INTENTS};
-use hanse_api::meta::{Object, ObjectMeta};
+use hanse_api::meta::Object;
 use hanse_api::resources::IntentObject;
 use hanse_api::resources::internal::IntentIndex;
-use hanse_controller::{CachedObject, Delta, KindCache, ObjectRef, StepCtx, StepError, StepOutcome, encode};
+use hanse_controller::{CachedObject, Delta, KindCache, ObjectRef, StepCtx, StepError, StepOutcome};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op, StoredObject};
 use serde::{Deserialize, Serialize};
@@ -155,13 +155,9 @@ impl IntentCache {
 fn split(intent: &mut IntentObject) -> Result<BTreeMap<String, Bytes>, StepError> {
     let mut records = BTreeMap::new();
     let mut add = |part: Part| {
-        let value = encode(&Record {
-            api_version: INTENT_RECORDS.api_version(),
-            kind: INTENT_RECORDS.kind.to_owned(),
-            metadata: ObjectMeta::default(),
-            spec: Some(part),
-            status: (),
-        })?;
+        let record = Record::new(&INTENT_RECORDS, "", "", Some(part));
+        let what = "a record of an intent".to_owned();
+        let value = Bytes::from(serde_json::to_vec(&record).map_err(|source| StepError::Json { what, source })?);
         let name = sha256_hex(&value);
         records.insert(name.clone(), value);
         Ok::<_, StepError>(name)
@@ -209,12 +205,16 @@ pub(crate) async fn write(
             let old = stored.remove(&name);
             if old.as_ref().is_none_or(|old| old.value != value) {
                 let key = ObjectKey::new(&INTENT_RECORDS, cluster, name);
-                ops.push(put(key, value, old.map_or(0, |old| old.revision)));
+                // The name is the digest of exactly these bytes.
+                ops.push(match old.map(|old| old.revision) {
+                    Some(expected) => Op::Update { key, value, expected },
+                    None => Op::Create { key, value },
+                });
             }
         }
     }
     let index = ObjectKey::new(&INTENTS, "", cluster);
-    ops.push(put(index.clone(), encode(&intent)?, revision));
+    ops.push(Op::put(index.clone(), &intent, (revision != 0).then_some(revision))?);
     ops.extend(stored.into_values().map(delete));
     commit_in_order(ctx, &index, revision, ops).await
 }
@@ -233,21 +233,13 @@ pub(crate) async fn remove(ctx: &StepCtx, cluster: &str, revision: i64) -> Resul
 /// Returns the operations that remove a purged tenant from every intent that keeps its release. The next write of such
 /// an intent deletes the tenant's record.
 pub(crate) async fn remove_tenant(ctx: &StepCtx, tenant: &str) -> Result<Vec<Op>, StepError> {
-    let (mut pages, mut ops) = (ctx.objects.pager(&INTENTS, None), Vec::new());
-    while let Some(page) = pages.next().await? {
-        for stored in page.items {
-            // An intent that cannot be decoded is never sent, and must not block the purges on other clusters.
-            let intent = hanse_api::json::from_slice::<IntentObject>(&stored.value).ok();
-            if let Some(mut intent) = intent.filter(|intent| intent.spec.tenant_ids().any(|id| id == tenant)) {
-                intent.spec.tenants.retain(|listed| listed.tenant != tenant);
-                intent.spec.records.tenants.retain(|(id, _)| id != tenant);
-                ops.push(put(
-                    ObjectKey::new(&INTENTS, "", stored.name),
-                    encode(&intent)?,
-                    stored.revision,
-                ));
-            }
-        }
+    let lists_it = |intent: &IntentObject| intent.spec.tenant_ids().any(|id| id == tenant);
+    let mut ops = Vec::new();
+    // An intent that cannot be decoded is never sent, and must not block the purges on other clusters.
+    for mut intent in ctx.objects.api().select(lists_it).await? {
+        intent.spec.tenants.retain(|listed| listed.tenant != tenant);
+        intent.spec.records.tenants.retain(|(id, _)| id != tenant);
+        ops.push(intent.update()?);
     }
     Ok(ops)
 }
@@ -260,13 +252,6 @@ async fn read_records(ctx: &StepCtx, cluster: &str) -> Result<BTreeMap<String, S
         records.extend(page.items.into_iter().map(|record| (record.name.clone(), record)));
     }
     Ok(records)
-}
-
-fn put(key: ObjectKey, value: Bytes, expected: i64) -> Op {
-    match expected {
-        0 => Op::Create { key, value },
-        _ => Op::Update { key, value, expected },
-    }
 }
 
 fn delete(record: StoredObject) -> Op {

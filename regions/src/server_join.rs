@@ -12,25 +12,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use bytes::Bytes;
 use hanse_api::Timestamp;
-use hanse_api::kinds::{ACCESS_KEYS, JOIN_TOKENS, REVOKED_KEYS, SERVERS};
-use hanse_api::meta::{Object, ObjectMeta};
+use hanse_api::kinds::{ACCESS_KEYS, REVOKED_KEYS, SERVERS};
 use hanse_api::name::check_subdomain;
-use hanse_api::resources::{
-    AccessKey, JoinToken, JoinTokenUse, RevokedKey, RevokedKeySpec, Server, ServerSpec, ServerStatus,
-};
-use hanse_controller::{ObjectRef, StepError, encode};
+use hanse_api::resources::{AccessKey, JoinToken, JoinTokenUse, RevokedKey, RevokedKeySpec, Server, ServerSpec};
+use hanse_controller::{ObjectRef, key_of};
 use hanse_runtime::pki::{Ca, LeafSpec, PkiError, csr_key_sha256, sha256_hex};
 use hanse_runtime::rng::Rng;
-use hanse_state::objects::{ObjectError, Objects, Op, Page, StoredObject};
+use hanse_state::objects::{Conflict, ObjectError, Objects, Op, Stored, StoredObject, retry_on_conflict};
 
 /// Lifetime of a server's certificate, in days. It is the same as for the initial servers.
 const CERTIFICATE_DAYS: u32 = 3650;
 /// Maximum size of a token or CSR, in bytes.
 const MAX_INPUT_BYTES: usize = 64 << 10;
-/// Maximum number of attempts when a write conflicts.
-const MAX_ATTEMPTS: usize = 5;
 
 /// Error of a server's join request. The message is shown to the server's operator.
 #[derive(Debug, thiserror::Error)]
@@ -100,7 +94,23 @@ pub enum JoinError {
     Management(#[source] ObjectError),
     /// A stored object could not be decoded.
     #[error("cannot decode a stored token or server")]
-    Json(#[source] serde_json::Error),
+    Json(#[source] ObjectError),
+}
+
+impl From<ObjectError> for JoinError {
+    fn from(error: ObjectError) -> Self {
+        match error {
+            ObjectError::PreconditionFailed { .. } => Self::Contended,
+            ObjectError::Json { .. } => Self::Json(error),
+            _ => Self::Management(error),
+        }
+    }
+}
+
+impl Conflict for JoinError {
+    fn is_conflict(&self) -> bool {
+        matches!(self, Self::Contended)
+    }
 }
 
 impl JoinError {
@@ -162,53 +172,44 @@ pub async fn reserve(
     }
     let (id, secret) = request.token.trim().split_once('.').ok_or(JoinError::InvalidToken)?;
     check_subdomain(id).map_err(|_| JoinError::InvalidToken)?;
-    let token_key = ObjectRef::cluster_scoped(id).key(JOIN_TOKENS);
-    let server_key = ObjectRef::cluster_scoped(request.name).key(SERVERS);
-    for _ in 0..MAX_ATTEMPTS {
-        let stored = objects.get(&token_key).await.map_err(JoinError::Management)?;
-        let stored = stored.ok_or(JoinError::InvalidToken)?;
-        let mut token: JoinToken = serde_json::from_slice(&stored.value).map_err(JoinError::Json)?;
+    retry_on_conflict(|| async {
+        let token = objects.api::<JoinToken>().get_opt(id).await?;
+        let mut token = token.ok_or(JoinError::InvalidToken)?;
         let key_sha256 = validate_token(&token, secret, request, now)?;
         if is_revoked(objects, &key_sha256).await? {
             return Err(JoinError::KeyRevoked);
         }
-        let servers = objects.list(&SERVERS, None, Page::default()).await;
-        let servers = decode_servers(&servers.map_err(JoinError::Management)?.items)?;
-        let id = assign_id(&token, request.name, members, &servers)?;
+        let (name, servers) = (request.name.to_owned(), objects.api::<Server>().list().await?);
+        let id = assign_id(&token, &name, members, &servers)?;
         let spec = ServerSpec {
             id,
             region: token.spec.region.clone(),
             key_sha256: key_sha256.clone(),
             ..request.addresses.clone()
         };
-        let mut ops = Vec::new();
-        if let Some(op) = register_op(servers.get(request.name), &spec, request.name, rng, now)? {
-            ops.push(op(server_key.clone()));
-        }
-        let used = JoinTokenUse {
-            key_sha256,
-            name: request.name.to_owned(),
-            id,
+        let mut ops = match servers.into_iter().find(|server| server.key.name == name) {
+            Some(server) if server.spec == spec => Vec::new(),
+            Some(mut server) => {
+                server.spec = spec.clone();
+                server.metadata.generation += 1;
+                vec![server.update()?]
+            }
+            None => {
+                let server = Server::new(&SERVERS, "", &name, spec.clone()).created(rng.uuid(), now);
+                vec![Op::put(key_of(&server), &server, None)?]
+            }
         };
-        if token.spec.used.as_ref() != Some(&used) {
-            token.spec.used = Some(used);
-            ops.push(Op::Update {
-                key: token_key.clone(),
-                value: encode(&token).map_err(to_json_error)?,
-                expected: stored.revision,
-            });
+        let used = Some(JoinTokenUse { key_sha256, name, id });
+        if token.spec.used != used {
+            token.spec.used = used;
+            ops.push(token.update()?);
         }
-        if ops.is_empty() {
-            return Ok(spec);
+        if !ops.is_empty() {
+            objects.commit(ops).await?;
         }
-        match objects.commit(ops).await {
-            Ok(_) => return Ok(spec),
-            // A concurrent request used the token or took the name. Read both again.
-            Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(JoinError::Management(error)),
-        }
-    }
-    Err(JoinError::Contended)
+        Ok(spec)
+    })
+    .await
 }
 
 /// Returns the stored access key that created the token `id`, or `None` if the token does not record one.
@@ -218,9 +219,8 @@ pub async fn reserve(
 /// Returns an error if the token or its secret is wrong, if the key was deleted or replaced, or if a read fails.
 pub async fn parent_key(objects: &Objects, id: &str, secret: &str) -> Result<Option<StoredObject>, JoinError> {
     check_subdomain(id).map_err(|_| JoinError::InvalidToken)?;
-    let stored = objects.get(&ObjectRef::cluster_scoped(id).key(JOIN_TOKENS)).await;
-    let stored = stored.map_err(JoinError::Management)?.ok_or(JoinError::InvalidToken)?;
-    let token: JoinToken = serde_json::from_slice(&stored.value).map_err(JoinError::Json)?;
+    let token = objects.api::<JoinToken>().get_opt(id).await?;
+    let token = token.ok_or(JoinError::InvalidToken)?;
     if sha256_hex(secret.as_bytes()) != token.spec.secret_sha256 {
         return Err(JoinError::InvalidToken);
     }
@@ -230,8 +230,8 @@ pub async fn parent_key(objects: &Objects, id: &str, secret: &str) -> Result<Opt
     let stored = objects
         .get(&ObjectRef::cluster_scoped(&parent.name).key(ACCESS_KEYS))
         .await;
-    let stored = stored.map_err(JoinError::Management)?.ok_or(JoinError::ParentRevoked)?;
-    let key: AccessKey = serde_json::from_slice(&stored.value).map_err(JoinError::Json)?;
+    let stored = stored?.ok_or(JoinError::ParentRevoked)?;
+    let key = Stored::<AccessKey>::decode(&ACCESS_KEYS, stored.clone())?;
     if key.metadata.uid != parent.uid {
         return Err(JoinError::ParentRevoked);
     }
@@ -240,11 +240,7 @@ pub async fn parent_key(objects: &Objects, id: &str, secret: &str) -> Result<Opt
 
 async fn is_revoked(objects: &Objects, key_sha256: &str) -> Result<bool, JoinError> {
     let key = ObjectRef::cluster_scoped(key_sha256).key(REVOKED_KEYS);
-    objects
-        .get(&key)
-        .await
-        .map(|existing| existing.is_some())
-        .map_err(JoinError::Management)
+    Ok(objects.get(&key).await?.is_some())
 }
 
 /// Deletes the `Server` object of a server that registered with `id` but never became a member. Does nothing if there
@@ -274,83 +270,41 @@ pub async fn retire(objects: &Objects, rng: &dyn Rng, name: &str, id: u64) -> Re
 ///
 /// Returns an error if the object cannot be read or the update cannot be committed.
 pub async fn update_rejoined_id(objects: &Objects, name: &str, old: u64, new: u64) -> Result<(), JoinError> {
-    let key = ObjectRef::cluster_scoped(name).key(SERVERS);
-    for _ in 0..MAX_ATTEMPTS {
-        let Some(stored) = objects.get(&key).await.map_err(JoinError::Management)? else {
-            return Ok(());
-        };
-        let mut server: Server = serde_json::from_slice(&stored.value).map_err(JoinError::Json)?;
-        if server.spec.id != old {
-            return Ok(());
+    let renumber = |server: &mut Server| {
+        if server.spec.id == old {
+            server.spec.id = new;
+            server.metadata.generation += 1;
         }
-        server.spec.id = new;
-        server.metadata.generation += 1;
-        let ops = vec![Op::Update {
-            key: key.clone(),
-            value: encode(&server).map_err(to_json_error)?,
-            expected: stored.revision,
-        }];
-        match objects.commit(ops).await {
-            Ok(_) => return Ok(()),
-            Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(JoinError::Management(error)),
-        }
-    }
-    Err(JoinError::Contended)
-}
-
-/// Returns the operation that revokes a server's key. Logins rely on `uid` as a value that this server cannot know.
-fn revoke_key_op(server: &Server, uid: &str) -> Result<Op, JoinError> {
-    let hash = &server.spec.key_sha256;
-    let revoked = RevokedKey {
-        api_version: REVOKED_KEYS.api_version(),
-        kind: REVOKED_KEYS.kind.to_owned(),
-        metadata: ObjectMeta {
-            name: hash.clone(),
-            uid: uid.to_owned(),
-            ..ObjectMeta::default()
-        },
-        spec: RevokedKeySpec {
-            server: server.metadata.name.clone(),
-            id: server.spec.id,
-        },
-        status: (),
+        Ok(())
     };
-    let value = encode(&revoked).map_err(to_json_error)?;
-    let key = ObjectRef::cluster_scoped(hash).key(REVOKED_KEYS);
-    Ok(Op::Create { key, value })
+    match objects.api().update_with(name, renumber).await {
+        Err(error) if error.is_not_found() => Ok(()),
+        result => Ok(result?),
+    }
 }
 
 /// Deletes a `Server` object. With `revocation_uid`, it also revokes the key.
 async fn delete_server(objects: &Objects, name: &str, id: u64, revocation_uid: Option<&str>) -> Result<(), JoinError> {
-    let key = ObjectRef::cluster_scoped(name).key(SERVERS);
-    for _ in 0..MAX_ATTEMPTS {
-        let Some(stored) = objects.get(&key).await.map_err(JoinError::Management)? else {
+    retry_on_conflict(|| async {
+        let server = objects.api::<Server>().get_opt(name).await?;
+        let Some(server) = server.filter(|server| server.spec.id == id) else {
             return Ok(());
         };
-        let server: Server = serde_json::from_slice(&stored.value).map_err(JoinError::Json)?;
-        if server.spec.id != id {
-            return Ok(());
-        }
-        let mut ops = vec![Op::Delete {
-            key: key.clone(),
-            expected: stored.revision,
-        }];
-        // Objects written by older versions do not record the key.
-        let hash = &server.spec.key_sha256;
+        let (mut ops, hash) = (vec![server.delete()], &server.spec.key_sha256);
         if let Some(uid) = revocation_uid
             && !hash.is_empty()
             && !is_revoked(objects, hash).await?
         {
-            ops.push(revoke_key_op(&server, uid)?);
+            let server = name.to_owned();
+            let mut revoked = RevokedKey::new(&REVOKED_KEYS, "", hash, RevokedKeySpec { server, id });
+            // Logins rely on the UID as a value that the removed server cannot know.
+            uid.clone_into(&mut revoked.metadata.uid);
+            ops.push(Op::put(key_of(&revoked), &revoked, None)?);
         }
-        match objects.commit(ops).await {
-            Ok(_) => return Ok(()),
-            Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(JoinError::Management(error)),
-        }
-    }
-    Err(JoinError::Contended)
+        objects.commit(ops).await?;
+        Ok(())
+    })
+    .await
 }
 
 /// Issues a certificate for the key in `csr_pem`, for the server `name` that clients reach at `hosts`.
@@ -408,30 +362,16 @@ fn validate_token(
     }
 }
 
-type RegisteredServers = BTreeMap<String, (i64, Server)>;
-
-fn decode_servers(stored: &[StoredObject]) -> Result<RegisteredServers, JoinError> {
-    let read = |stored: &StoredObject| {
-        let server: Server = serde_json::from_slice(&stored.value).map_err(JoinError::Json)?;
-        Ok((stored.name.clone(), (stored.revision, server)))
-    };
-    stored.iter().map(read).collect()
-}
-
 /// Returns the ID for the joining server: the one assigned earlier, or else one that has never been used.
-fn assign_id(
-    token: &JoinToken,
-    name: &str,
-    members: &MemberIds,
-    servers: &RegisteredServers,
-) -> Result<u64, JoinError> {
+fn assign_id(token: &JoinToken, name: &str, members: &MemberIds, servers: &[Stored<Server>]) -> Result<u64, JoinError> {
     let used = token.spec.used.as_ref().map(|used| used.id);
     if used.is_some_and(|id| members.removed.contains(&id)) {
         return Err(JoinError::Removed { name: name.to_owned() });
     }
     let taken_by_other = |id: &u64| members.current.get(id).is_some_and(|member_name| member_name != name);
     let reserved = used.filter(|id| !taken_by_other(id));
-    let registered_id = servers.get(name).map(|(_, server)| server.spec.id);
+    let registered = servers.iter().find(|server| server.key.name == name);
+    let registered_id = registered.map(|server| server.spec.id);
     let member = members
         .current
         .iter()
@@ -443,59 +383,9 @@ fn assign_id(
         return Err(JoinError::NameTaken { name: name.to_owned() });
     }
     let used_ids = members.current.keys().chain(&members.removed).copied();
-    let used_ids = used_ids.chain(servers.values().map(|(_, server)| server.spec.id));
+    let used_ids = used_ids.chain(servers.iter().map(|server| server.spec.id));
     let next_id = used_ids.max().unwrap_or(0) + 1;
     Ok(reserved.unwrap_or(next_id))
-}
-
-type OpBuilder = Box<dyn FnOnce(hanse_state::objects::ObjectKey) -> Op + Send>;
-
-/// Returns the operation that creates or updates the `Server` object, or `None` if it is up to date.
-fn register_op(
-    existing: Option<&(i64, Server)>,
-    spec: &ServerSpec,
-    name: &str,
-    rng: &dyn Rng,
-    now: Timestamp,
-) -> Result<Option<OpBuilder>, JoinError> {
-    let bytes = |server: &Server| -> Result<Bytes, JoinError> { encode(server).map_err(to_json_error) };
-    match existing {
-        Some((_, server)) if server.spec == *spec => Ok(None),
-        Some((revision, server)) => {
-            let mut server = server.clone();
-            server.spec = spec.clone();
-            server.metadata.generation += 1;
-            let (value, expected) = (bytes(&server)?, *revision);
-            Ok(Some(Box::new(move |key| Op::Update { key, value, expected })))
-        }
-        None => {
-            let value = bytes(&server_object(name, spec.clone(), rng.uuid(), now))?;
-            Ok(Some(Box::new(move |key| Op::Create { key, value })))
-        }
-    }
-}
-
-fn server_object(name: &str, spec: ServerSpec, uid: String, now: Timestamp) -> Server {
-    Object {
-        api_version: SERVERS.api_version(),
-        kind: SERVERS.kind.to_owned(),
-        metadata: ObjectMeta {
-            name: name.to_owned(),
-            uid,
-            generation: 1,
-            creation_timestamp: Some(now),
-            ..ObjectMeta::default()
-        },
-        spec,
-        status: ServerStatus::default(),
-    }
-}
-
-fn to_json_error(error: StepError) -> JoinError {
-    match error {
-        StepError::Json { source, .. } => JoinError::Json(source),
-        other => JoinError::Json(serde::ser::Error::custom(other)),
-    }
 }
 
 #[cfg(test)]
@@ -503,9 +393,11 @@ mod tests {
     use super::*;
     use crate::agent_enrolment;
     use crate::testing::{START, objects};
+    use hanse_api::kinds::JOIN_TOKENS;
     use hanse_api::resources::JoinTokenSpec;
     use hanse_runtime::pki::generate_csr;
     use hanse_runtime::rng::SeededRng;
+    use hanse_state::objects::Page;
     use std::time::Duration;
 
     const HOUR: Duration = Duration::from_secs(3600);
@@ -526,8 +418,8 @@ mod tests {
         };
         token.metadata.name = id.to_owned();
         let key = ObjectRef::cluster_scoped(id).key(JOIN_TOKENS);
-        let value = encode(&token).unwrap();
-        objects.commit(vec![Op::Create { key, value }]).await.unwrap();
+        let put = Op::put(key, &token, None).unwrap();
+        objects.commit(vec![put]).await.unwrap();
         format!("{id}.secret")
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hanse_api::Conditions;
 use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::{Phase, VirtualClusterInstance};
-use hanse_controller::{Fence, Scope, StepCtx, StepError, StepOutcome, encode};
+use hanse_controller::{Fence, Scope, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::{ObjectError, Op};
 use hanse_state::{Access, StoreError, pb};
 
@@ -183,11 +183,7 @@ async fn foreign_finalizer_keeps_the_object_but_not_the_tenant() {
     let held: &mut VirtualClusterInstance = &mut vci;
     held.metadata.finalizers.push("example.com/keep".into());
     let key = tenant_ref("demo").key(VIRTUAL_CLUSTER_INSTANCES);
-    let op = Op::Update {
-        key,
-        value: encode(&vci).unwrap(),
-        expected: revision,
-    };
+    let op = Op::put(key, &vci, Some(revision)).unwrap();
     sim.objects.commit(vec![op]).await.unwrap();
     sim.delete_vci("demo").await;
     sim.run_until_quiet().await;
@@ -248,8 +244,7 @@ async fn drained_region_hands_over_its_leases_until_it_is_undrained() {
         let expected = sim.objects.get(&key).await.unwrap().unwrap().revision;
         let mut changed = sim.region("ap").await;
         changed.spec.drain = drain;
-        let value = hanse_controller::encode(&changed).unwrap();
-        let update = hanse_state::objects::Op::Update { key, value, expected };
+        let update = Op::put(key, &changed, Some(expected)).unwrap();
         sim.objects.commit(vec![update]).await.unwrap();
         sim.advance(TTL * 3).await;
         sim.run_until_quiet().await;
@@ -303,11 +298,7 @@ async fn paused_coordinator_is_fenced_after_takeover() {
         .await
         .unwrap();
     let vci: VirtualClusterInstance = vci;
-    let late_write = || Op::Update {
-        key: tenant_ref("demo").key(VIRTUAL_CLUSTER_INSTANCES),
-        value: encode(&vci).unwrap(),
-        expected: revision,
-    };
+    let late_write = || Op::put(tenant_ref("demo").key(VIRTUAL_CLUSTER_INSTANCES), &vci, Some(revision)).unwrap();
     sim.set_link("eu", LinkState::Paused);
     sim.until("another takes over", |w| w.coordinators(&region("eu")).contains("ap-1"))
         .await;

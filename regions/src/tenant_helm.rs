@@ -195,7 +195,8 @@ pub(crate) fn install_blocker(
 pub(crate) fn observe(
     cache: &ManagementCache,
     key: &ObjectRef,
-    (tenant, store): (&mut VirtualClusterInstance, &TenantStore),
+    tenant: &mut VirtualClusterInstance,
+    store: &TenantStore,
     report: Option<&TenantReport>,
 ) -> Option<Condition> {
     let desired = requested(cache, key, tenant, store);

@@ -27,7 +27,8 @@ pub(crate) fn rules(
 /// Describes every connected cluster as a host for a tenant cluster.
 pub(crate) fn candidates(
     cache: &ManagementCache,
-    (key, tenant): (&ObjectRef, &VirtualClusterInstance),
+    key: &ObjectRef,
+    tenant: &VirtualClusterInstance,
     project: &Project,
     rules: &Rules,
 ) -> Vec<Candidate> {

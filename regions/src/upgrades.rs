@@ -80,7 +80,8 @@ pub(crate) fn has_rejected_version(
 pub(crate) fn with_version(
     cache: &ManagementCache,
     object_ref: &ObjectRef,
-    (tenant, store): (&VirtualClusterInstance, &TenantStore),
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
     mut intent: TenantIntent,
 ) -> TenantIntent {
     intent.kubernetes_version = desired_version(cache, object_ref, tenant, store).version;
@@ -119,7 +120,8 @@ pub(crate) fn is_same_apart_from_config(written: &TenantIntent, desired: &Tenant
 pub(crate) fn observe(
     cache: &ManagementCache,
     object_ref: &ObjectRef,
-    (tenant, store): (&mut VirtualClusterInstance, &TenantStore),
+    tenant: &mut VirtualClusterInstance,
+    store: &TenantStore,
     report: Option<&TenantReport>,
 ) -> Option<Condition> {
     let DesiredVersion { version, error } = desired_version(cache, object_ref, tenant, store);
@@ -282,7 +284,7 @@ mod tests {
         ] {
             let (fixture, mut tenant, store) = hosted(running, requested);
             let intent = tenant_intent(&fixture.cache, &tenant_ref("a"), &tenant, &store);
-            let condition = observe(&fixture.cache, &tenant_ref("a"), (&mut tenant, &store), None);
+            let condition = observe(&fixture.cache, &tenant_ref("a"), &mut tenant, &store, None);
             let actual = (
                 intent.kubernetes_version.as_str(),
                 intent
@@ -338,7 +340,7 @@ mod tests {
                 }),
                 ..TenantReport::default()
             };
-            let condition = observe(&fixture.cache, &tenant_ref("a"), (&mut tenant, &store), Some(&report));
+            let condition = observe(&fixture.cache, &tenant_ref("a"), &mut tenant, &store, Some(&report));
             assert_eq!(condition.unwrap().reason, reason, "{report:?}");
             let after = intent(&tenant);
             assert_eq!(after.previous.is_none(), reason == APPLIED, "{report:?}");

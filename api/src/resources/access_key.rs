@@ -1,9 +1,11 @@
 //! Stored form of access keys.
 
+use super::deletion::DeletionStatus;
 use crate::access::{Grantor, Owner, Scope};
 use crate::meta::{Object, add_preserved_fields, is_zero};
 use crate::time::Timestamp;
 use schemars::{JsonSchema, Schema};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -176,4 +178,30 @@ fn add_create_only_fields(schema: &mut Schema) {
             ),
         ],
     );
+}
+
+/// Prefix of every access key, so that secret scanners can find leaked keys.
+pub const ACCESS_KEY_PREFIX: &str = "hak1";
+
+/// Formats an access key as it is shown, once, to its owner.
+pub fn access_key(id: &str, secret: &str) -> String {
+    format!("{ACCESS_KEY_PREFIX}.{id}.{secret}")
+}
+
+/// Returns what identifies a stored object in the scope of a credential, or `None` if it cannot be decoded.
+///
+/// A restored tenant cluster keeps its UID, so the number of restores is appended. Credentials that ended with its
+/// deletion, which their owners had no reason to revoke, thus stay invalid.
+pub fn scope_uid(stored: &[u8]) -> Option<String> {
+    let object: Object<IgnoredAny, Option<ScopeStatus>> = crate::json::from_slice(stored).ok()?;
+    Some(match object.status.map_or(0, |status| status.deletion.restores) {
+        0 => object.metadata.uid,
+        restores => format!("{}/{restores}", object.metadata.uid),
+    })
+}
+
+#[derive(Deserialize)]
+struct ScopeStatus {
+    #[serde(default)]
+    deletion: DeletionStatus,
 }

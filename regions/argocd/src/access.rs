@@ -4,8 +4,8 @@ use hanse_api::access::{Owner, Principal, Subject, Target};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_namespace;
 use hanse_api::resources::AccessKeySpec;
+use hanse_api::resources::access_key::scope_uid;
 use hanse_api::status::Reason;
-use hanse_auth::authn::binding::scope_uid;
 use hanse_controller::{StepCtx, StepError};
 use hanse_state::objects::ObjectKey;
 
@@ -28,12 +28,10 @@ pub(crate) struct Access<'a> {
 
 impl Access<'_> {
     async fn allows(&self, subject: &Owner, verb: &str, target: &Target<'_>) -> Result<bool, StepError> {
-        match Box::pin(
-            self.deps
-                .authorizer
-                .authorize_in_project((subject, self.project), verb, target),
-        )
-        .await
+        let authorizer = &self.deps.authorizer;
+        match authorizer
+            .authorize_in_project(subject, self.project, verb, target)
+            .await
         {
             Ok(_) => Ok(true),
             Err(status) if matches!(status.reason, Reason::Unauthorized | Reason::Forbidden) => Ok(false),
@@ -116,11 +114,13 @@ impl Access<'_> {
         let (project, holder) = (self.project, &registration.enabled_by);
         let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, project_namespace(project), name);
         let stored = self.ctx.objects.get_local(&key).await?;
-        let uid = stored.as_ref().and_then(scope_uid);
+        let uid = stored.as_ref().and_then(|stored| scope_uid(&stored.value));
         let uid = uid.filter(|uid| uid.starts_with(&tenant.uid));
         let uid = uid.ok_or_else(|| problem("Pending", "it was just deleted"))?;
         Ok(keys::unissued(
-            (project, name, &uid),
+            project,
+            name,
+            &uid,
             &holder.subject(),
             holder.uid.clone(),
         ))

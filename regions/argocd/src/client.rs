@@ -5,18 +5,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hanse_api::kinds::TENANT_STORES;
 use hanse_api::name::{check_subdomain, project_namespace};
 use hanse_api::resources::TenantStore;
 use hanse_k8s::{ApiClient, ApiError, Page, Recipient};
 use hanse_runtime::clock::timeout;
-use hanse_state::objects::ObjectKey;
 use hanse_tunnel::Target;
 use serde_json::json;
 
 use crate::access::Access;
 use crate::error::{Problem, SyncError, problem};
-use crate::registration::{Destination, RegistrationSpec, read};
+use crate::registration::{Destination, RegistrationSpec};
 use crate::secret::{LABEL_PROJECT_UID, Secret};
 
 /// Time limit for all requests of one pass. The next pass continues the work.
@@ -45,8 +43,9 @@ impl<'a> Client<'a> {
         let (cluster, target) = match destination.spec.virtual_cluster_instance.as_str() {
             "" => (destination.spec.cluster.clone(), Target::Cluster),
             name => {
-                let key = ObjectKey::new(&TENANT_STORES, project_namespace(access.project), name);
-                let (store, _) = read::<TenantStore>(access.ctx, &key).await?.ok_or_else(unavailable)?;
+                let namespace = project_namespace(access.project);
+                let stores = access.ctx.objects.api::<TenantStore>().within(&namespace).local();
+                let store = stores.get_opt(name).await?.ok_or_else(unavailable)?.object;
                 let id = destination.cluster_uid.clone();
                 (store.spec.cluster, Target::Tenant { id })
             }

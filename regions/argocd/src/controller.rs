@@ -3,20 +3,17 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hanse_api::kinds::PROJECTS;
 use hanse_api::meta::Condition;
 use hanse_api::resources::Project;
-use hanse_api::resources::argocd::{ArgoCdSpec, CONDITION_SYNCED, FIELD};
+use hanse_api::resources::argocd::{ArgoCdSpec, CONDITION_SYNCED};
 use hanse_api::{Conditions, Timestamp};
-use hanse_controller::{CachedObject, Manager, Plan, Reconciler, StepCtx, StepError, StepOutcome};
-use hanse_state::objects::{ObjectKey, Op};
-use serde_json::{Value, json};
+use hanse_controller::{CachedObject, Manager, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
 
 use crate::access::{Access, ENABLE_AGAIN};
 use crate::cache::{ArgoCdCache, Tenant};
 use crate::deps::ArgoCd;
 use crate::error::{Problem, problem, split};
-use crate::registration::{Destination, read};
+use crate::registration::Destination;
 use crate::sync::{Desired, DestinationSync};
 
 /// Interval between the passes of a project whose condition is false.
@@ -47,7 +44,7 @@ fn locate<'a>(cache: &'a ArgoCdCache, project: &str, spec: &ArgoCdSpec) -> Optio
 
 fn desired(cache: &ArgoCdCache, project: &Project, spec: ArgoCdSpec) -> Result<Desired, Problem> {
     let name = &project.metadata.name;
-    let message = format!("an earlier version stored the field without checking permissions; {ENABLE_AGAIN}");
+    let message = format!("it is not recorded who enabled the integration; {ENABLE_AGAIN}");
     let status = project.status.argo_cd.as_ref();
     let status = status.ok_or_else(|| problem("Forbidden", message))?;
     let message = "the cluster that spec.argoCD names does not exist; create it, or correct the name";
@@ -107,10 +104,7 @@ impl Reconciler for ArgoCd {
                 former.push((destination.clone(), exists));
             }
         }
-        let mut conditions = project
-            .into_iter()
-            .flat_map(|project| &project.object.status.conditions);
-        let condition = conditions.find(|condition| condition.kind == CONDITION_SYNCED);
+        let condition = project.and_then(|project| project.object.status.conditions.find(CONDITION_SYNCED));
         if desired.is_none() && former.is_empty() && condition.is_none() {
             return Plan::converged();
         }
@@ -181,13 +175,7 @@ async fn report(
     if conditions == project.object.status.conditions {
         return Ok(StepOutcome::Converged);
     }
-    // Encoding the typed project would drop empty fields from its `spec`, which the next apply would then change.
-    let key = ObjectKey::new(&PROJECTS, "", &project.object.metadata.name);
-    let stored = read::<Value>(ctx, &key).await?;
-    let Some((mut object, expected)) = stored.filter(|(_, revision)| *revision == project.revision) else {
-        return Err(StepError::Conflict(format!("Project {}", key.name)));
-    };
-    object["status"]["conditions"] = json!(conditions);
-    let value = object.to_string().into();
-    ctx.commit(vec![Op::Update { key, value, expected }]).await
+    let mut changed = Project::clone(&project.object);
+    changed.status.conditions = conditions;
+    ctx.update(key_of(&changed), &changed, project.revision).await
 }

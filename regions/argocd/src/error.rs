@@ -1,6 +1,7 @@
 //! The reasons why a pass does not complete.
 
 use hanse_controller::StepError;
+use hanse_state::objects::ObjectError;
 
 /// A reason why tenant clusters are not registered, which the project's condition reports.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -19,6 +20,12 @@ pub(crate) enum SyncError {
     /// The store failed, or the lease is lost.
     #[error(transparent)]
     Step(#[from] StepError),
+}
+
+impl From<ObjectError> for SyncError {
+    fn from(error: ObjectError) -> Self {
+        Self::Step(error.into())
+    }
 }
 
 pub(crate) fn problem(reason: &'static str, message: impl Into<String>) -> Problem {

@@ -25,7 +25,7 @@ pub(crate) enum Rotation {
 }
 
 /// Returns a key without a secret, which is valid only for the Kubernetes API of the tenant cluster with this UID.
-pub(crate) fn unissued((project, name, uid): (&str, &str, &str), owner: &Owner, owner_uid: String) -> AccessKeySpec {
+pub(crate) fn unissued(project: &str, name: &str, uid: &str, owner: &Owner, owner_uid: String) -> AccessKeySpec {
     let scope = Scope {
         virtual_clusters: vec![ScopeVirtualCluster {
             project: project.to_owned(),
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn key_does_not_pass_to_a_namesake_or_a_new_owner() {
-        let key = |tenant: &str, owner: &str| unissued(("shop", "dev", tenant), &Owner::default(), owner.into());
+        let key = |tenant: &str, owner: &str| unissued("shop", "dev", tenant, &Owner::default(), owner.into());
         assert!(is_same_binding(&key("1", "a"), &key("1", "a")));
         assert!(!is_same_binding(&key("1", "a"), &key("2", "a")));
         assert!(!is_same_binding(&key("1", "a"), &key("1", "b")));

@@ -18,4 +18,4 @@ mod secret;
 mod sync;
 
 pub use controller::register;
-pub use deps::ArgoCd;
+pub use deps::{ArgoCd, Permissions};

@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use hanse_api::access::{Grantor, Subject};
 use hanse_api::kinds::{ACCESS_KEYS, ARGOCD_REGISTRATIONS};
+use hanse_api::resources::access_key::access_key;
 use hanse_api::resources::{AccessKey, AccessKeySpec, KeyReference};
 use hanse_api::sleep::annotations::IGNORE_ACTIVITY;
-use hanse_auth::authn::access_key;
-use hanse_controller::{StepError, StepOutcome};
+use hanse_controller::{StepError, StepOutcome, key_of};
 use hanse_runtime::pki::sha256_hex;
-use hanse_state::objects::{ObjectKey, Op};
+use hanse_state::objects::{ObjectKey, Op, Stored};
 
 use crate::access::Access;
 use crate::cache::Tenants;
 use crate::client::{Client, unavailable};
 use crate::error::{Problem, SyncError, problem, split};
 use crate::keys::{self, Rotation};
-use crate::registration::{Destination, Registration, RegistrationSpec, new_object, put, read};
+use crate::registration::{Destination, Registration, RegistrationSpec};
 use crate::secret::{self, Secret};
 
 /// Maximum number of registered tenant clusters of one project.
@@ -53,15 +53,17 @@ pub(crate) struct DestinationSync<'a> {
 
 impl<'a> DestinationSync<'a> {
     pub(crate) async fn start(access: Access<'a>, destination: &Destination) -> Result<Self, StepError> {
-        let key = ObjectKey::new(&ARGOCD_REGISTRATIONS, "", destination.id());
-        let (record, revision) = read::<Registration>(access.ctx, &key).await?.unzip();
+        let (ctx, id) = (access.ctx, destination.id());
+        let stored = ctx.objects.api_of(&ARGOCD_REGISTRATIONS).local().get_opt(&id).await?;
+        let (record, revision) = stored.map(|stored| (stored.object, stored.revision)).unzip();
         let spec = RegistrationSpec {
             destination: destination.clone(),
             url: access.deps.external_url.trim_end_matches('/').to_owned(),
             ..RegistrationSpec::default()
         };
+        let new = Registration::new(&ARGOCD_REGISTRATIONS, "", id, spec);
         Ok(Self {
-            record: record.unwrap_or_else(|| new_object(access.ctx, &ARGOCD_REGISTRATIONS, key.name, spec)),
+            record: record.unwrap_or_else(|| new.created(ctx.rng.uuid(), ctx.clock.wall())),
             access,
             revision,
             failures: BTreeMap::new(),
@@ -141,23 +143,22 @@ impl<'a> DestinationSync<'a> {
         Ok(wanted)
     }
 
-    async fn stored_key(&self, tenant: &str) -> Result<Option<(AccessKey, i64)>, StepError> {
+    async fn stored_key(&self, tenant: &str) -> Result<Option<Stored<AccessKey>>, StepError> {
         let Some(reference) = self.record.spec.keys.get(tenant) else {
             return Ok(None);
         };
-        let stored = read::<AccessKey>(self.access.ctx, &ObjectKey::new(&ACCESS_KEYS, "", &reference.name)).await?;
-        Ok(stored.filter(|(key, _)| key.metadata.uid == reference.uid))
+        let keys = self.access.ctx.objects.api::<AccessKey>().local();
+        let stored = keys.get_opt(&reference.name).await?;
+        Ok(stored.filter(|key| key.metadata.uid == reference.uid))
     }
 
     async fn revoke_except(&mut self, wanted: &WantedKeys) -> Result<(), StepError> {
-        for (tenant, reference) in self.record.spec.keys.clone() {
+        for tenant in self.record.spec.keys.clone().into_keys() {
             let stored = self.stored_key(&tenant).await?;
             let both = stored.as_ref().zip(wanted.get(&tenant));
-            if !both.is_some_and(|((stored, _), wanted)| keys::is_same_binding(&stored.spec, wanted)) {
-                let key = ObjectKey::new(&ACCESS_KEYS, "", &reference.name);
+            if !both.is_some_and(|(stored, wanted)| keys::is_same_binding(&stored.spec, wanted)) {
                 self.record.spec.keys.remove(&tenant);
-                self.commit(stored.map(|(_, expected)| Op::Delete { key, expected }))
-                    .await?;
+                self.commit(stored.map(|key| key.delete())).await?;
             }
         }
         Ok(())
@@ -168,7 +169,7 @@ impl<'a> DestinationSync<'a> {
         let (listed, mut kept) = (client.list().await?, BTreeSet::new());
         for (tenant, key) in wanted {
             let name = secret::name(self.access.project, tenant);
-            if let Err(problem) = split(self.write_secret(&client, (tenant, key), listed.get(&name)).await)? {
+            if let Err(problem) = split(self.write_secret(&client, tenant, key, listed.get(&name)).await)? {
                 self.failures.insert(tenant.clone(), problem);
             }
             kept.insert(name);
@@ -184,14 +185,16 @@ impl<'a> DestinationSync<'a> {
     async fn write_secret(
         &mut self,
         client: &Client<'_>,
-        (tenant, wanted): (&str, &AccessKeySpec),
+        tenant: &str,
+        wanted: &AccessKeySpec,
         listed: Option<&Secret>,
     ) -> Result<(), SyncError> {
         let (ctx, now) = (self.access.ctx, self.access.ctx.clock.wall());
-        let (key, revision) = self.stored_key(tenant).await?.unzip();
+        let stored = self.stored_key(tenant).await?;
+        let (key, revision) = stored.map(|key| (key.object, key.revision)).unzip();
         let mut key = key.unwrap_or_else(|| {
             let suffix: String = ctx.rng.uuid().replace('-', "").chars().take(12).collect();
-            new_object(ctx, &ACCESS_KEYS, format!("argocd-{suffix}"), wanted.clone())
+            AccessKey::new(&ACCESS_KEYS, "", format!("argocd-{suffix}"), wanted.clone()).created(ctx.rng.uuid(), now)
         });
         let (name, uid) = (key.metadata.name.clone(), key.metadata.uid.clone());
         if key.spec.disabled || key.metadata.deletion_timestamp.is_some() {
@@ -215,7 +218,7 @@ impl<'a> DestinationSync<'a> {
                 key.metadata.labels.insert(IGNORE_ACTIVITY.into(), "true".into());
                 key.metadata.generation += i64::from(revision.is_some());
                 self.record.spec.keys.insert(tenant.into(), KeyReference { name, uid });
-                self.commit(Some(put(&ACCESS_KEYS, &key, revision)?)).await?;
+                self.commit(Some(Op::put(key_of(&key), &key, revision)?)).await?;
             }
         }
         let rendered = self.render(tenant, &token);
@@ -232,7 +235,8 @@ impl<'a> DestinationSync<'a> {
 
     /// Stores the record together with the change of a key, so that no key exists that the record does not list.
     async fn commit(&mut self, key: Option<Op>) -> Result<(), StepError> {
-        let mut ops = vec![put(&ARGOCD_REGISTRATIONS, &self.record, self.revision)?];
+        let record = ObjectKey::new(&ARGOCD_REGISTRATIONS, "", self.record.name());
+        let mut ops = vec![Op::put(record, &self.record, self.revision)?];
         ops.extend(key);
         if let StepOutcome::Committed(commit) = self.access.ctx.commit(ops).await? {
             self.revision = Some(commit.revision);

@@ -62,6 +62,7 @@ impl From<ObjectError> for StepError {
     fn from(error: ObjectError) -> Self {
         match error {
             ObjectError::Json { .. } => Self::Unreadable(error),
+            ObjectError::PreconditionFailed { .. } => Self::Conflict("an object".to_owned()),
             _ => Self::Management(error),
         }
     }

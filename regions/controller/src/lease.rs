@@ -10,17 +10,14 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use hanse_api::kinds::REGION_LEASES;
-use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::resources::{RegionLease, RegionLeaseSpec};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
-use hanse_state::objects::{ObjectError, Objects, Op};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 
 use crate::error::StepError;
 use crate::kind_cache::KindCache;
-use crate::reconciler::encode;
 use crate::scope::Scope;
 
 /// Time without a renewal, as observed by another server, after which a lease may be taken over.
@@ -232,30 +229,10 @@ impl LeaseWriter {
     /// Returns an error if either object has changed, or if the commit fails or times out.
     pub async fn acquire(&self, scope: &Scope, observed: &ObservedLease) -> Result<HeldLease, StepError> {
         let started_at = self.clock.mono();
-        let lease = match &observed.lease {
-            Some((_, revision)) => Op::Update {
-                key: scope.lease_key(),
-                value: self.encode_lease(scope.lease_name(), &self.server)?,
-                expected: *revision,
-            },
-            None => Op::Create {
-                key: scope.lease_key(),
-                value: self.encode_lease(scope.lease_name(), &self.server)?,
-            },
-        };
-        let renewal = self.encode_lease(&scope.renewal_name(), &self.server)?;
-        let renewal = if observed.renewal == 0 {
-            Op::Create {
-                key: scope.renewal_key(),
-                value: renewal,
-            }
-        } else {
-            Op::Update {
-                key: scope.renewal_key(),
-                value: renewal,
-                expected: observed.renewal,
-            }
-        };
+        let expected = observed.lease.as_ref().map(|(_, revision)| *revision);
+        let lease = self.put(scope.lease_key(), &self.server, expected)?;
+        let expected = (observed.renewal != 0).then_some(observed.renewal);
+        let renewal = self.put(scope.renewal_key(), &self.server, expected)?;
         let revision = self.commit(scope, vec![lease, renewal]).await?;
         Ok(HeldLease {
             token: revision,
@@ -275,12 +252,7 @@ impl LeaseWriter {
             key: scope.lease_key(),
             revision: held.token,
         };
-        let value = self.encode_lease(&scope.renewal_name(), &self.server)?;
-        let touch = Op::Update {
-            key: scope.renewal_key(),
-            value,
-            expected: held.renewal,
-        };
+        let touch = self.put(scope.renewal_key(), &self.server, Some(held.renewal))?;
         match self.commit(scope, vec![require, touch]).await {
             Ok(revision) => Ok(HeldLease {
                 renewal: revision,
@@ -310,12 +282,7 @@ impl LeaseWriter {
     ///
     /// Returns an error if the lease was taken over, or if the commit fails or times out.
     pub async fn release(&self, scope: &Scope, held: HeldLease) -> Result<(), StepError> {
-        let value = self.encode_lease(scope.lease_name(), "")?;
-        let op = Op::Update {
-            key: scope.lease_key(),
-            value,
-            expected: held.token,
-        };
+        let op = self.put(scope.lease_key(), "", Some(held.token))?;
         self.commit(scope, vec![op]).await.map(|_| ())
     }
 
@@ -331,23 +298,10 @@ impl LeaseWriter {
         }
     }
 
-    fn encode_lease(&self, name: &str, holder: &str) -> Result<Bytes, StepError> {
-        let now = self.clock.wall();
-        let lease: RegionLease = Object {
-            api_version: REGION_LEASES.api_version(),
-            kind: REGION_LEASES.kind.to_owned(),
-            metadata: ObjectMeta {
-                name: name.to_owned(),
-                uid: self.rng.uuid(),
-                creation_timestamp: Some(now),
-                ..ObjectMeta::default()
-            },
-            spec: RegionLeaseSpec {
-                holder: holder.to_owned(),
-            },
-            status: (),
-        };
-        encode(&lease)
+    fn put(&self, key: ObjectKey, holder: &str, expected: Option<i64>) -> Result<Op, ObjectError> {
+        let holder = holder.to_owned();
+        let lease = RegionLease::new(&REGION_LEASES, "", &key.name, RegionLeaseSpec { holder });
+        Op::put(key, &lease.created(self.rng.uuid(), self.clock.wall()), expected)
     }
 }
 

@@ -37,5 +37,7 @@ pub use events::Recorder;
 pub use kind_cache::{CachedObject, Index, KindCache};
 pub use manager::{Controllers, Manager, Tenure};
 pub use object_ref::ObjectRef;
-pub use reconciler::{COMMIT_TIMEOUT, Commit, Fence, Plan, PlannedStep, Reconciler, StepCtx, StepOutcome, encode};
+pub use reconciler::{
+    COMMIT_TIMEOUT, Commit, Fence, Plan, PlannedStep, Reconciler, StepCtx, StepOutcome, key_of, update_or_remove,
+};
 pub use scope::Scope;

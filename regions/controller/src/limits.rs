@@ -1,30 +1,23 @@
 //! Reads the limits of a project from the local replica.
 
-use hanse_api::kinds::{CONFIG_MAPS, DELETED_PROJECTS, PLATFORM_NAMESPACE, PROJECTS};
+use hanse_api::json;
+use hanse_api::kinds::{CONFIG_MAPS, PLATFORM_NAMESPACE, PROJECTS};
 use hanse_api::limits::{DEFAULTS_NAME, LimitScope, LimitValues, StringMap};
 use hanse_api::meta::ObjectMeta;
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::DeletedProject;
-use hanse_state::objects::ObjectKey;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use hanse_state::objects::ObjectError;
+use serde::{Deserialize, Serialize};
 
 use crate::error::StepError;
 use crate::reconciler::StepCtx;
 
 /// The fields of a project or a ConfigMap that set limits.
-#[derive(Default, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct LimitSource {
     metadata: ObjectMeta,
     data: StringMap,
-}
-
-async fn read_local<T: DeserializeOwned + Default>(ctx: &StepCtx, key: &ObjectKey) -> Result<T, StepError> {
-    let stored = ctx.objects.get_local(key).await.map_err(StepError::Management)?;
-    Ok(stored
-        .and_then(|stored| serde_json::from_slice(&stored.value).ok())
-        .unwrap_or_default())
 }
 
 /// Reads the metadata and the limits of the project with this namespace. The metadata is empty if there is none.
@@ -32,18 +25,23 @@ async fn read_local<T: DeserializeOwned + Default>(ctx: &StepCtx, key: &ObjectKe
 ///
 /// # Errors
 ///
-/// Returns an error if the store fails.
+/// Returns an error if the store fails, or the project or the defaults cannot be decoded.
 pub async fn project_limits(ctx: &StepCtx, namespace: &str) -> Result<(ObjectMeta, LimitValues), StepError> {
-    let defaults: LimitSource =
-        read_local(ctx, &ObjectKey::new(&CONFIG_MAPS, PLATFORM_NAMESPACE, DEFAULTS_NAME)).await?;
-    let mut project = LimitSource::default();
+    let sources = |kind| ctx.objects.api_of::<LimitSource>(kind).local();
+    let defaults = sources(&CONFIG_MAPS).within(PLATFORM_NAMESPACE);
+    let defaults = defaults.get_opt(DEFAULTS_NAME).await?.map(|found| found.object.data);
+    let mut project = ObjectMeta::default();
     if let Some(name) = project_of_namespace(namespace) {
-        project = read_local(ctx, &ObjectKey::new(&PROJECTS, "", name)).await?;
-        if project.metadata.name.is_empty() {
-            let deleted: DeletedProject = read_local(ctx, &ObjectKey::new(&DELETED_PROJECTS, "", name)).await?;
-            project = LimitSource::deserialize(deleted.spec.project).unwrap_or_default();
+        if let Some(found) = sources(&PROJECTS).get_opt(name).await? {
+            project = found.object.metadata;
+        } else if let Some(deleted) = ctx.objects.api::<DeletedProject>().local().get_opt(name).await? {
+            let (object, copy) = (
+                deleted.key.to_string(),
+                json::decode::<LimitSource>(&deleted.spec.project),
+            );
+            project = copy.map_err(|source| ObjectError::Json { object, source })?.metadata;
         }
     }
-    let limits = LimitValues::resolve(LimitScope::Project, &defaults.data, &project.metadata.annotations);
-    Ok((project.metadata, limits))
+    let limits = LimitValues::resolve(LimitScope::Project, &defaults.unwrap_or_default(), &project.annotations);
+    Ok((project, limits))
 }

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use futures::StreamExt;
+use hanse_api::event::Notice;
 use hanse_api::meta::Object;
-use hanse_api::{Timestamp, json, stored};
+use hanse_api::{Resource, Timestamp, json, stored};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
@@ -181,17 +181,30 @@ impl StepCtx {
     /// # Errors
     ///
     /// Returns an error if the object cannot be encoded, or if [`Self::commit`] fails.
-    pub async fn update<Spec, Stat>(
+    pub async fn update<K: Serialize>(
         &self,
         key: ObjectKey,
-        object: &Object<Spec, Stat>,
+        object: &K,
         expected: i64,
-    ) -> Result<StepOutcome, StepError>
-    where
-        Object<Spec, Stat>: Serialize + Clone,
-    {
-        let value = encode(object)?;
-        self.commit(vec![Op::Update { key, value, expected }]).await
+    ) -> Result<StepOutcome, StepError> {
+        self.commit(vec![Op::put(key, object, Some(expected))?]).await
+    }
+
+    /// Returns the operations that replace the revision `expected` with `object`, and record events about it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the object cannot be encoded, or the store cannot be read.
+    pub async fn update_ops(
+        &self,
+        key: ObjectKey,
+        object: &Object<impl Serialize, impl Serialize>,
+        expected: i64,
+        notices: &[Notice],
+    ) -> Result<Vec<Op>, StepError> {
+        let mut ops = self.events().record(key.kind, &object.metadata, notices).await?;
+        ops.insert(0, Op::put(key, object, Some(expected))?);
+        Ok(ops)
     }
 
     /// Commits each of `ops` on its own, so that an object that is large or keeps changing does not hold up the others.
@@ -273,23 +286,28 @@ fn describe(key: &ObjectKey) -> String {
     format!("{} {}/{}", key.kind.kind, key.namespace, key.name)
 }
 
-/// Encodes an object for storage: JSON without the resource version, which is filled in on read.
+/// Returns the key of `object`.
+pub fn key_of<Spec, Stat>(object: &Object<Spec, Stat>) -> ObjectKey
+where
+    Object<Spec, Stat>: Resource,
+{
+    ObjectKey::new(&Object::<Spec, Stat>::KIND, object.namespace(), object.name())
+}
+
+/// Returns the operation that updates `object`, or deletes it if it is marked for deletion and has no finalizer left.
 ///
 /// # Errors
 ///
-/// Returns an error if the object cannot be serialized.
-pub fn encode<Spec, Stat>(object: &Object<Spec, Stat>) -> Result<Bytes, StepError>
-where
-    Object<Spec, Stat>: Serialize + Clone,
-{
-    let mut object = object.clone();
-    object.metadata.resource_version.clear();
-    serde_json::to_vec(&object)
-        .map(Bytes::from)
-        .map_err(|source| StepError::Json {
-            what: format!("{} {}", object.kind, object.metadata.name),
-            source,
-        })
+/// Returns an error if the object cannot be encoded.
+pub fn update_or_remove(
+    key: ObjectKey,
+    object: &Object<impl Serialize, impl Serialize>,
+    expected: i64,
+) -> Result<Op, ObjectError> {
+    match object.metadata.deletion_timestamp.is_some() && object.metadata.finalizers.is_empty() {
+        true => Ok(Op::Delete { key, expected }),
+        false => Op::put(key, object, Some(expected)),
+    }
 }
 
 /// Returns `new` with its `spec` spelled as in `old`, or `None` if it already is, or if either cannot be decoded.

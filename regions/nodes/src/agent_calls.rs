@@ -10,7 +10,7 @@ use hanse_api::kinds::{NODE_OBSERVATIONS, TENANT_STORES};
 use hanse_api::nodes::intent::NodesIntent;
 use hanse_api::nodes::pool::MAX_NODES;
 use hanse_api::nodes::report::{MAX_REPORT_BYTES, MAX_SHAPES, NodeObservation, NodesReport};
-use hanse_controller::{COMMIT_TIMEOUT, Changes, ObjectRef, SharedCache};
+use hanse_controller::{COMMIT_TIMEOUT, Changes, ObjectRef, SharedCache, key_of};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::seal::Sealer;
 use hanse_state::objects::{ObjectError, Objects, Op};
@@ -21,7 +21,6 @@ use tokio_util::sync::CancellationToken;
 use crate::cache::{Change, NodesCache};
 use crate::intent;
 use crate::pacing::ReportRates;
-use crate::writes::named;
 
 /// Delay after a change, so that a burst of changes results in one intent.
 const DEBOUNCE: Duration = Duration::from_millis(50);
@@ -137,23 +136,15 @@ impl AgentCalls {
     }
 
     async fn store(&self, caller: &Caller, host_revision: i64, report: NodesReport) -> Result<(), CallError> {
-        let mut observation: NodeObservation = named(&caller.key());
-        (observation.api_version, observation.kind) = (NODE_OBSERVATIONS.api_version(), NODE_OBSERVATIONS.kind.into());
-        observation.spec = report;
-        let (key, value) = (
-            caller.key().key(NODE_OBSERVATIONS),
-            Bytes::from(json!(observation).to_string()),
-        );
+        let ObjectRef { namespace, name } = caller.key();
+        let observation = NodeObservation::new(&NODE_OBSERVATIONS, &namespace, name, report);
         // The cache may lack a report that another server has just stored.
-        let write = match self.objects.get(&key).await? {
-            Some(stored) if stored.value == value => return Ok(()),
-            Some(stored) => Op::Update {
-                key,
-                value,
-                expected: stored.revision,
-            },
-            None => Op::Create { key, value },
-        };
+        let stored = self.objects.get(&key_of(&observation)).await?;
+        let (old, expected) = stored.map(|old| (old.value, old.revision)).unzip();
+        let write = Op::put(key_of(&observation), &observation, expected)?;
+        if matches!(&write, Op::Update { value, .. } if Some(value) == old.as_ref()) {
+            return Ok(());
+        }
         let is_still_host = Op::Require {
             key: caller.key().key(TENANT_STORES),
             revision: host_revision,

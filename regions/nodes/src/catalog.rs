@@ -1,7 +1,7 @@
 //! The `node_catalog` controller: keeps each provider's node types and phase current.
 
 use async_trait::async_trait;
-use hanse_api::kinds::{NODE_PROVIDERS, NODE_TYPES};
+use hanse_api::kinds::NODE_TYPES;
 use hanse_api::resources::node_catalog::node_types;
 use hanse_api::resources::node_type::{ALL_CLAIMED, NodeTypeCapacity};
 use hanse_api::resources::{NodeProvider, NodeType};
@@ -59,7 +59,7 @@ impl Reconciler for Catalog {
                 // This comes after the types, so that an available provider has all of them.
                 let next = with_status(&cached.object, now);
                 let is_changed = next != *cached.object;
-                writes.extend(is_changed.then(|| Write::put(NODE_PROVIDERS, &next, Some(cached.revision))));
+                writes.extend(is_changed.then(|| Write::put(&next, Some(cached.revision))));
             }
             let own_types = all(&cache.types).into_iter().filter(|t| t.spec.provider_ref == *name);
             let pauses = own_types.flat_map(|t| t.status.pause_ends());
@@ -96,7 +96,7 @@ fn type_writes(cache: &NodesCache, provider: &str, wanted: Vec<NodeType>, now: T
         }
         update_status(&mut node_type, &ledger, now);
         if cached.is_none_or(|cached| *cached.object != node_type) {
-            writes.push(Write::put(NODE_TYPES, &node_type, cached.map(|c| c.revision)));
+            writes.push(Write::put(&node_type, cached.map(|c| c.revision)));
         }
     }
     writes

@@ -60,7 +60,7 @@ fn bind(environment: &mut NodeEnvironment, inputs: &Inputs<'_>) {
         Owner::Project => ("", ""),
         Owner::Unavailable | Owner::Asleep | Owner::Gone => {
             let message = "its tenant cluster is not running with private nodes; check spec.vClusterRef";
-            return show(environment, inputs, ("Pending", "TenantUnavailable"), message);
+            return show(environment, inputs, "Pending", "TenantUnavailable", message);
         }
     };
     let status = &mut environment.status;
@@ -69,7 +69,8 @@ fn bind(environment: &mut NodeEnvironment, inputs: &Inputs<'_>) {
     show(
         environment,
         inputs,
-        ("Pending", "Creating"),
+        "Pending",
+        "Creating",
         "the provider is creating it",
     );
 }
@@ -81,7 +82,7 @@ fn create(environment: &mut NodeEnvironment, inputs: &Inputs<'_>) -> Option<Call
     let error = match attempt(environment, inputs, Verb::Create) {
         Ok(Ok(_)) => {
             (environment.status.attempts, environment.status.retry_at) = (0, None);
-            show(environment, inputs, ("Available", PROVISIONED), "");
+            show(environment, inputs, "Available", PROVISIONED, "");
             return None;
         }
         Ok(Err(error)) => error,
@@ -93,12 +94,12 @@ fn create(environment: &mut NodeEnvironment, inputs: &Inputs<'_>) -> Option<Call
             "attempt {failures} of {MAX_ATTEMPTS} failed: {}; see its log",
             quote(&text)
         );
-        show(environment, inputs, ("Pending", "Retrying"), &message);
+        show(environment, inputs, "Pending", "Retrying", &message);
     } else {
         environment.status.retry_at = Some(inputs.now.plus(FAILURE_RETENTION));
         let remedy = "see its log, ask an administrator to check the NodeProvider, and delete it to try again";
         let message = format!("{}; {remedy}", quote(&text));
-        show(environment, inputs, ("Failed", "CreateFailed"), &message);
+        show(environment, inputs, "Failed", "CreateFailed", &message);
     }
     None
 }
@@ -109,14 +110,15 @@ fn release(environment: &mut NodeEnvironment, inputs: &Inputs<'_>) -> Option<Cal
     }
     if inputs.machines > 0 {
         let message = "it is released after the machines in it; delete their claims";
-        show(environment, inputs, ("Releasing", "InUse"), message);
+        show(environment, inputs, "Releasing", "InUse", message);
         return None;
     }
     if environment.status.attempts == 0 {
         show(
             environment,
             inputs,
-            ("Releasing", "Releasing"),
+            "Releasing",
+            "Releasing",
             "the provider is releasing it",
         );
     }
@@ -129,7 +131,7 @@ fn release(environment: &mut NodeEnvironment, inputs: &Inputs<'_>) -> Option<Cal
                 "the provider cannot release it: {}; {remedy}",
                 quote(&error.to_string())
             );
-            show(environment, inputs, ("Releasing", "ReleaseFailed"), &message);
+            show(environment, inputs, "Releasing", "ReleaseFailed", &message);
         }
         Err(call) => return call,
     }
@@ -157,7 +159,7 @@ fn count_failure(environment: &mut NodeEnvironment, inputs: &Inputs<'_>) -> u32 
     status.attempts
 }
 
-fn show(environment: &mut NodeEnvironment, inputs: &Inputs<'_>, (phase, reason): (&str, &str), message: &str) {
+fn show(environment: &mut NodeEnvironment, inputs: &Inputs<'_>, phase: &str, reason: &str, message: &str) {
     let (generation, status) = (environment.metadata.generation, &mut environment.status);
     let condition = Condition::new(PROVISIONED, phase == "Available", reason, message);
     status.conditions.set(condition, generation, inputs.now);
@@ -219,7 +221,7 @@ impl Environments {
             region.clone_into(&mut after.status.coordinator);
         }
         if after != *before {
-            let mut writes = vec![Write::put_or_remove(NODE_ENVIRONMENTS, &after, cached.revision)];
+            let mut writes = vec![Write::put_or_remove(&after, cached.revision)];
             let event = failure_event(before, &after);
             writes.push(Write::events(NODE_ENVIRONMENTS, &after.metadata, event.as_slice()));
             let is_released = after.metadata.finalizers.len() < before.metadata.finalizers.len();

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hanse_api::access::{GROUP_AUTHENTICATED, GROUP_TENANT_ROLE_PREFIX, Principal};
-use hanse_api::kinds::{NODE_CLAIMS, NODE_OBSERVATIONS};
 use hanse_api::loss::{self, Loss, Operation, Workloads, assess};
 use hanse_api::nodes::labels::DO_NOT_DISRUPT;
 use hanse_api::nodes::report::NodeObservation;
@@ -21,7 +20,7 @@ use hanse_api::{Conditions, space};
 use hanse_k8s::{Object, Recipient, Selection, TunnelClusterApi};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_state::objects::{ObjectError, ObjectKey, Objects};
+use hanse_state::objects::{ObjectError, Objects};
 use hanse_state::{Access, Store, keys, pb};
 use hanse_tunnel::Target;
 use prost::Message;
@@ -117,28 +116,20 @@ impl Inspector {
 
     /// Returns the claims of a tenant cluster. No controller acts on an undecodable one.
     async fn claims(&self, instance: &VirtualClusterInstance) -> Result<Vec<NodeClaim>, ObjectError> {
-        let (meta, mut claims) = (&instance.metadata, Vec::new());
-        let mut pages = self.objects.pager(&NODE_CLAIMS, meta.namespace.as_deref());
-        while let Some(page) = pages.next().await? {
-            let all = page
-                .items
-                .iter()
-                .filter_map(|stored| serde_json::from_slice::<NodeClaim>(&stored.value).ok());
-            claims.extend(all.filter(|claim| claim.status.tenant_uid == meta.uid));
-        }
-        Ok(claims)
+        let claims = self.objects.api::<NodeClaim>().within(instance.namespace());
+        let own = claims.select(|claim| claim.status.tenant_uid == instance.metadata.uid);
+        Ok(own.await?.into_iter().map(|claim| claim.object).collect())
     }
 
     async fn read(&self, instance: &VirtualClusterInstance, into: &mut Workloads) -> Result<(), BoxError> {
-        let (meta, status) = (&instance.metadata, &instance.status);
-        let key = ObjectKey::new(
-            &NODE_OBSERVATIONS,
-            meta.namespace.as_deref().unwrap_or_default(),
-            &meta.name,
-        );
-        if let Some(stored) = self.objects.get_local(&key).await? {
-            let report: NodeObservation = serde_json::from_slice(&stored.value)?;
-            let nodes = report.spec.nodes.into_iter().filter(|node| node.has_local_volumes);
+        let (reports, status) = (self.objects.api::<NodeObservation>().local(), &instance.status);
+        if let Some(report) = reports.within(instance.namespace()).get_opt(instance.name()).await? {
+            let nodes = report
+                .object
+                .spec
+                .nodes
+                .into_iter()
+                .filter(|node| node.has_local_volumes);
             into.nodes_with_volumes = nodes.map(|node| node.name).collect();
         }
         let is_stored = InstanceKind::of(instance) == InstanceKind::Tenant && !status.has_state_in_cluster();

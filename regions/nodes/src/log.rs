@@ -14,7 +14,7 @@ use hanse_runtime::supervisor::error_chain;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::writes::{self, Write, named};
+use crate::writes::{self, Write};
 
 /// Interval at which new lines are stored.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
@@ -70,21 +70,19 @@ impl Log {
 }
 
 async fn append(ctx: &StepCtx, key: &ObjectRef, pending: &Pending) -> Result<(), StepError> {
-    let stored = timeout(ctx.clock.as_ref(), COMMIT_TIMEOUT, ctx.objects.get(&key.key(NODE_LOGS))).await;
-    let stored = stored.map_err(|_| StepError::Timeout("reading a provisioning log"))?;
-    let stored = stored?;
-    let mut log: NodeLog = match &stored {
-        Some(stored) => serde_json::from_slice(&stored.value).map_err(|source| StepError::Json {
-            what: format!("the log {key}"),
-            source,
-        })?,
-        None => named(key),
+    let logs = ctx.objects.api::<NodeLog>().within(&key.namespace);
+    let stored = timeout(ctx.clock.as_ref(), COMMIT_TIMEOUT, logs.get_opt(&key.name)).await;
+    let (mut log, expected) = match stored.map_err(|_| StepError::Timeout("reading a provisioning log"))?? {
+        Some(stored) => (stored.object, Some(stored.revision)),
+        None => (
+            NodeLog::new(&NODE_LOGS, &key.namespace, &key.name, Default::default()),
+            None,
+        ),
     };
     log.spec.dropped += pending.dropped;
     for (time, text) in &pending.lines {
         log.spec.append(*time, text);
     }
-    let write = Write::put(NODE_LOGS, &log, stored.map(|stored| stored.revision));
-    writes::commit(ctx, &[write]).await?;
+    writes::commit(ctx, &[Write::put(&log, expected)]).await?;
     Ok(())
 }

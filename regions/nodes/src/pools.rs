@@ -19,7 +19,7 @@ use serde_json::json;
 use crate::cache::{Change, NodesCache, all};
 use crate::pacing::PlanPauses;
 use crate::release::mark_deleted;
-use crate::writes::{self, LedgerGuard, MAX_WRITES, Write, named};
+use crate::writes::{self, LedgerGuard, MAX_WRITES, Write};
 
 /// Length of the random suffix of a claim's name.
 const SUFFIX_LEN: usize = 6;
@@ -144,7 +144,8 @@ fn plan_pools(cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Option<Pla
         return Some(plan_removal(cache, key));
     }
     let cached = cache.pool_sets.get(key);
-    let mut pool_set = cached.map_or_else(|| named(key), |cached| NodePoolSet::clone(&cached.object));
+    let new = || NodePoolSet::new(&NODE_POOL_SETS, &key.namespace, &key.name, ());
+    let mut pool_set = cached.map_or_else(new, |cached| NodePoolSet::clone(&cached.object));
     let region = cache.region_of(key)?;
     let planned = hanse_autoscaler::plan(&Input {
         now,
@@ -174,7 +175,7 @@ fn plan_pools(cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Option<Pla
     // Compare as stored, where times have no fractions of seconds.
     if cached.is_none() || json!(pool_set.status) != json!(planned.status) {
         pool_set.status = planned.status;
-        let write = Write::put(NODE_POOL_SETS, &pool_set, cached.map(|c| c.revision));
+        let write = Write::put(&pool_set, cached.map(|c| c.revision));
         plan = plan.then("the pools have changed", Step(Effect::Commit(vec![write])));
     }
     // The planner may list a claim again with an earlier deadline, and it can be written only once.
@@ -198,7 +199,7 @@ fn release(cache: &NodesCache, tenant: &ObjectRef, released: &ReleasedClaim, now
     let cached = cache.claims.get(&ObjectRef::new(&tenant.namespace, &released.name))?;
     let mut claim = NodeClaim::clone(&cached.object);
     mark_deleted(&mut claim, released.release.clone(), now);
-    (claim != *cached.object).then(|| Write::put_or_remove(NODE_CLAIMS, &claim, cached.revision))
+    (claim != *cached.object).then(|| Write::put_or_remove(&claim, cached.revision))
 }
 
 fn allocation(
@@ -209,8 +210,8 @@ fn allocation(
     now: Timestamp,
 ) -> Allocate {
     let to_claim = |new: NewClaim| {
-        let mut claim: NodeClaim = named(&ObjectRef::new(&key.namespace, ""));
-        (claim.spec, claim.status) = (new.spec, new.status);
+        let mut claim = NodeClaim::new(&NODE_CLAIMS, &key.namespace, "", new.spec);
+        claim.status = new.status;
         claim.metadata.finalizers.push(FINALIZER.to_owned());
         let status = &mut claim.status;
         (status.coordinator, status.phase) = (region.to_owned(), "Provisioning".to_owned());
@@ -261,7 +262,7 @@ async fn create_claims(ctx: &StepCtx, allocate: &Allocate) -> Result<StepOutcome
         for claim in batch {
             let mut claim = claim.clone();
             claim.metadata.name = claim_name(&claim.spec.v_cluster_ref, &claim.status.pool, &ctx.rng.uuid());
-            writes.push(Write::put(NODE_CLAIMS, &claim, None));
+            writes.push(Write::put(&claim, None));
         }
         outcome = writes::commit(ctx, &writes).await?;
         if let StepOutcome::Committed(commit) = &outcome {

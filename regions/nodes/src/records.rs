@@ -5,16 +5,17 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hanse_api::json;
 use hanse_api::kinds::PROVIDER_RECORDS;
 use hanse_api::meta::Object;
-use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome};
+use hanse_controller::{StepCtx, StepError, StepOutcome};
 use hanse_providers::{ProviderError, Record, Records};
 use hanse_runtime::fault_injection::journal;
 use hanse_runtime::supervisor::error_chain;
-use hanse_state::objects::{ObjectError, ObjectKey, Page, StoredObject};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, Page, StoredObject};
 use serde::{Deserialize, Serialize};
 
-use crate::writes::{self, Write, named};
+use crate::writes::{self, Write};
 
 const MAX_KEY_LEN: usize = 100;
 const MAX_VALUE_BYTES: usize = 1 << 20;
@@ -70,7 +71,7 @@ impl StoredRecords {
     }
 
     fn open(&self, stored: &StoredObject) -> Result<Record, ProviderError> {
-        let record = serde_json::from_slice::<ProviderRecord>(&stored.value).ok();
+        let record = json::from_slice::<ProviderRecord>(&stored.value).ok();
         // A damaged record fails to open, like one that was sealed with another key.
         let sealed = record.and_then(|record| STANDARD.decode(record.spec.sealed).ok());
         let plain = (self.ctx.sealer).open(&sealed.unwrap_or_default(), &associated_data(&stored.name));
@@ -95,10 +96,10 @@ impl Records for StoredRecords {
             return Err(ProviderError::Failed(message));
         }
         let sealed = (self.ctx.sealer).seal(self.ctx.rng.as_ref(), &value, &associated_data(&name));
-        let mut record: ProviderRecord = named(&ObjectRef::cluster_scoped(name.clone()));
+        let mut record = ProviderRecord::new(&PROVIDER_RECORDS, "", &name, Default::default());
         record.spec.sealed = STANDARD.encode(sealed.map_err(|error| store_error(error.into()))?);
-        let write = Write::put(PROVIDER_RECORDS, &record, expected);
-        match writes::commit(&self.ctx, &[write]).await.map_err(store_error)? {
+        let write = Op::put(self.key(key)?, &record, expected).map_err(read_error)?;
+        match self.ctx.commit(vec![write]).await.map_err(store_error)? {
             StepOutcome::Committed(commit) => {
                 if expected.is_none() {
                     journal(format_args!("record-created {name} {}", commit.revision));

@@ -59,7 +59,7 @@ mod tests {
         assert_eq!(drain_deadline(&claim, None), Some(Timestamp::from_millis(600_000)));
         claim.status.pool = "gpu".to_owned();
         assert_eq!(drain_deadline(&claim, None), Some(Timestamp::from_millis(600_000)));
-        // An earlier version deleted claims voluntarily before their drain. An upgrade must not force those.
+        // The controller that has released the claim decides whether there is a deadline.
         claim.status.release = Some(Release::default());
         assert_eq!(drain_deadline(&claim, None), None);
     }

@@ -2,7 +2,6 @@
 //! need when their windows start. The planner drains the nodes of tenant clusters before that.
 
 use async_trait::async_trait;
-use hanse_api::kinds::{GPU_RESERVATIONS, NODE_CLAIMS};
 use hanse_api::resources::{GpuReservation, NodeClaim};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_autoscaler::{Ledger, Reclaim};
@@ -47,7 +46,7 @@ impl Reconciler for Reservations {
             for (_, cached) in cache.reservations.iter() {
                 let next = with_status(&cached.object, &ledger, now);
                 if next != *cached.object {
-                    writes.push(Write::put(GPU_RESERVATIONS, &next, Some(cached.revision)));
+                    writes.push(Write::put(&next, Some(cached.revision)));
                 }
             }
             let mut plan = Plan::converged().with_requeue(ledger.next_change());
@@ -76,7 +75,7 @@ fn reclaim(cache: &NodesCache, reclaim: &Reclaim, now: Timestamp) -> Option<Writ
     } else if !is_releasing(&claim) {
         release_machine(&mut claim, reclaim.release.clone(), now);
     }
-    (claim != *cached.object).then(|| Write::put(NODE_CLAIMS, &claim, Some(cached.revision)))
+    (claim != *cached.object).then(|| Write::put(&claim, Some(cached.revision)))
 }
 
 fn with_status(before: &GpuReservation, ledger: &Ledger, now: Timestamp) -> GpuReservation {

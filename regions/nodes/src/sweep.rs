@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS, NODE_LOGS, NODE_PROVIDERS};
+use hanse_api::kinds::{NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS, NODE_LOGS, NODE_PROVIDERS};
 use hanse_api::meta::Object;
 use hanse_api::resources::node_claim::{LAUNCHED, Release};
 use hanse_api::resources::{NodeClaim, NodeProvider};
@@ -20,8 +20,7 @@ use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepE
 use hanse_providers::ProviderError;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
-use hanse_state::objects::{ObjectKey, Objects, Op, StoredObject};
-use serde::de::DeserializeOwned;
+use hanse_state::objects::{ObjectKey, Objects};
 use serde_json::Value;
 
 use crate::cache::{Change, NodesCache};
@@ -53,18 +52,11 @@ const KEEP_UNCLAIMED: &str = "hanse.dev/keep-unclaimed-machines";
 ///
 /// Returns an error if a provider cannot be decoded, or the store fails.
 pub async fn keep_unclaimed_machines(objects: &Objects) -> Result<(), BoxError> {
-    let mut pages = objects.pager(&NODE_PROVIDERS, None);
-    while let Some(page) = pages.next().await? {
-        for stored in page.items {
-            let mut provider: Value = serde_json::from_slice(&stored.value)?;
-            provider["metadata"]["annotations"][KEEP_UNCLAIMED] = "true".into();
-            let update = Op::Update {
-                key: ObjectKey::new(&NODE_PROVIDERS, "", &stored.name),
-                value: provider.to_string().into(),
-                expected: stored.revision,
-            };
-            objects.commit(vec![update]).await?;
-        }
+    // A provider with an invalid spec needs the annotation too.
+    for mut provider in objects.api_of::<Object<Value, Value>>(&NODE_PROVIDERS).list().await? {
+        let annotations = &mut provider.metadata.annotations;
+        annotations.insert(KEEP_UNCLAIMED.to_owned(), "true".to_owned());
+        objects.commit(vec![provider.update()?]).await?;
     }
     Ok(())
 }
@@ -180,14 +172,15 @@ impl Sweep {
         if uids.is_empty() {
             return Ok(());
         }
-        for_each(ctx, NODE_CLAIMS, |stored| {
-            let claim: NodeClaim = decode(NODE_CLAIMS, stored)?;
+        let claims = ctx.objects.api::<NodeClaim>();
+        let scan = claims.scan(|claim| {
+            let claim = claim?;
             if may_have_machine(&claim) {
                 uids.remove(&claim.metadata.uid);
             }
             Ok(())
-        })
-        .await?;
+        });
+        scan.await?;
         for uid in uids.into_iter().take(MAX_ORPHANS) {
             let key = ObjectRef::cluster_scoped(format!("{provider}/{uid}"));
             let job = Job {
@@ -223,7 +216,7 @@ fn interrupt(cached: &CachedObject<NodeClaim>, now: Timestamp) -> Write {
         deadline: Some(now),
     };
     release_machine(&mut claim, release, now);
-    Write::put(NODE_CLAIMS, &claim, Some(cached.revision))
+    Write::put(&claim, Some(cached.revision))
 }
 
 /// Returns the write that shows whether the inventory could be read and which orphans are kept, if that has changed.
@@ -259,52 +252,29 @@ fn inventory_condition(
     let is_new = all.is_changed_by(&condition);
     all.set(condition, generation, now);
     let is_resolved = reason == INVENTORY_READ && provider.metadata.annotations.remove(KEEP_UNCLAIMED).is_some();
-    (is_new || is_outdated || is_resolved).then(|| Write::put(NODE_PROVIDERS, &provider, Some(cached.revision)))
+    (is_new || is_outdated || is_resolved).then(|| Write::put(&provider, Some(cached.revision)))
 }
 
 /// Deletes the logs and credentials of claims and environments whose finalizer was removed by hand.
 async fn delete_leftovers(ctx: &StepCtx) -> Result<(), StepError> {
     let mut leftovers = Vec::new();
     for kind in [NODE_LOGS, NODE_CREDENTIALS] {
-        for_each(ctx, kind, |stored| {
-            leftovers.push((ObjectKey::new(&kind, &stored.namespace, &stored.name), stored.revision));
-            Ok(())
-        })
-        .await?;
+        let mut pages = ctx.objects.pager(&kind, None).page_size(PAGE_SIZE);
+        while let Some(page) = pages.next().await? {
+            let found = page.items.into_iter();
+            leftovers.extend(found.map(|old| (ObjectKey::new(&kind, old.namespace, old.name), old.revision)));
+        }
     }
     if leftovers.is_empty() {
         return Ok(());
     }
     let mut owners = BTreeSet::new();
     for kind in [NODE_CLAIMS, NODE_ENVIRONMENTS] {
-        for_each(ctx, kind, |stored| {
-            owners.insert(decode::<Object<Value, Value>>(kind, stored)?.metadata.uid);
-            Ok(())
-        })
-        .await?;
+        let all = ctx.objects.api_of::<Object<Value, Value>>(&kind);
+        all.scan(|owner| owner.map(|owner| owners.extend([owner.object.metadata.uid])))
+            .await?;
     }
     let unowned = leftovers.into_iter().filter(|(key, _)| !owners.contains(&key.name));
     let deletions = Vec::from_iter(unowned.map(|(key, revision)| Write::delete(key, revision)));
     writes::commit_each(ctx, &deletions).await.map(drop)
-}
-
-/// Calls `visit` for each object of a kind, from a linearizable list.
-async fn for_each(
-    ctx: &StepCtx,
-    kind: KindName,
-    mut visit: impl FnMut(&StoredObject) -> Result<(), StepError> + Send,
-) -> Result<(), StepError> {
-    let mut pages = ctx.objects.pager(&kind, None).page_size(PAGE_SIZE);
-    while let Some(list) = pages.next().await? {
-        list.items.iter().try_for_each(&mut visit)?;
-    }
-    Ok(())
-}
-
-/// Decodes an object. One that cannot be decoded stops the sweep, because it may own any machine.
-fn decode<T: DeserializeOwned>(kind: KindName, stored: &StoredObject) -> Result<T, StepError> {
-    serde_json::from_slice(&stored.value).map_err(|source| StepError::Json {
-        what: format!("{} {}/{}", kind.kind, stored.namespace, stored.name),
-        source,
-    })
 }

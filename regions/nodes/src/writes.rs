@@ -1,12 +1,12 @@
 //! Changes of objects as plans describe them. A new object gets its UID and creation time when it is committed.
 
-use hanse_api::ObjectMeta;
 use hanse_api::event::Notice;
 use hanse_api::kinds::{KindName, NODE_LEDGERS, NODE_LOGS};
 use hanse_api::meta::Object;
 use hanse_api::resources::NodeLedger;
 use hanse_api::resources::node_ledger::LEDGER_NAME;
-use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome};
+use hanse_api::{ObjectMeta, Resource};
+use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, key_of};
 use hanse_state::objects::{ObjectKey, Op};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -22,59 +22,50 @@ pub struct Write(Content);
 
 #[derive(Clone, Debug)]
 enum Content {
-    Create(ObjectKey, Value),
+    Put(ObjectKey, Box<Document>, Option<i64>),
     Events(KindName, Box<ObjectMeta>, Vec<Notice>),
     Op(Op),
 }
 
-/// Returns the store key of an object.
-pub(crate) fn key_of(kind: KindName, meta: &ObjectMeta) -> ObjectKey {
-    ObjectKey::new(&kind, meta.namespace.clone().unwrap_or_default(), &meta.name)
-}
-
-/// Returns an object that has only a name.
-pub(crate) fn named<Spec: Default, Stat: Default>(key: &ObjectRef) -> Object<Spec, Stat> {
-    let mut object = Object::<Spec, Stat>::default();
-    object.metadata.name.clone_from(&key.name);
-    object.metadata.namespace = Some(key.namespace.clone()).filter(|namespace| !namespace.is_empty());
-    object
+/// An object of any kind. Some kinds have no spec, and some no status.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Document {
+    api_version: String,
+    kind: &'static str,
+    metadata: ObjectMeta,
+    #[serde(skip_serializing_if = "Value::is_null")]
+    spec: Value,
+    #[serde(skip_serializing_if = "Value::is_null")]
+    status: Value,
 }
 
 impl Write {
     /// Replaces an object that has the revision `expected`, or creates it if that is `None`.
-    pub(crate) fn put<Spec: Serialize, Stat: Serialize>(
-        kind: KindName,
-        object: &Object<Spec, Stat>,
-        expected: Option<i64>,
-    ) -> Self {
-        let (key, mut value) = (key_of(kind, &object.metadata), json!(object));
-        (value["apiVersion"], value["kind"]) = (kind.api_version().into(), kind.kind.into());
-        if let Some(fields) = value.as_object_mut() {
-            // Some kinds have no spec, and some no status.
-            fields.retain(|_, field| !field.is_null());
-        }
-        if let Some(meta) = value["metadata"].as_object_mut() {
-            meta.remove("resourceVersion");
-        }
-        Self(match expected {
-            Some(expected) => {
-                let value = value.to_string().into();
-                Content::Op(Op::Update { key, value, expected })
-            }
-            None => Content::Create(key, value),
-        })
+    pub(crate) fn put<Spec: Serialize, Stat: Serialize>(object: &Object<Spec, Stat>, expected: Option<i64>) -> Self
+    where
+        Object<Spec, Stat>: Resource,
+    {
+        let key = key_of(object);
+        let document = Document {
+            api_version: key.kind.api_version(),
+            kind: key.kind.kind,
+            metadata: object.metadata.clone(),
+            spec: json!(object.spec),
+            status: json!(object.status),
+        };
+        Self(Content::Put(key, Box::new(document), expected))
     }
 
     /// Updates an object, or deletes it if it is marked for deletion and has no finalizer left.
-    pub(crate) fn put_or_remove<Spec: Serialize, Stat: Serialize>(
-        kind: KindName,
-        object: &Object<Spec, Stat>,
-        expected: i64,
-    ) -> Self {
+    pub(crate) fn put_or_remove<Spec: Serialize, Stat: Serialize>(object: &Object<Spec, Stat>, expected: i64) -> Self
+    where
+        Object<Spec, Stat>: Resource,
+    {
         let meta = &object.metadata;
         match meta.deletion_timestamp.is_some() && meta.finalizers.is_empty() {
-            true => Self::delete(key_of(kind, meta), expected),
-            false => Self::put(kind, object, Some(expected)),
+            true => Self::delete(key_of(object), expected),
+            false => Self::put(object, Some(expected)),
         }
     }
 
@@ -99,11 +90,12 @@ pub(crate) async fn to_ops(ctx: &StepCtx, writes: &[Write]) -> Result<Vec<Op>, S
         match write.0.clone() {
             Content::Op(op) => ops.push(op),
             Content::Events(kind, about, notices) => ops.extend(events.record(kind, &about, &notices).await?),
-            Content::Create(key, mut value) => {
-                let meta = &mut value["metadata"];
-                (meta["uid"], meta["creationTimestamp"]) = (ctx.rng.uuid().into(), json!(ctx.clock.wall()));
-                meta["generation"] = 1.into();
-                ops.push(Op::put(key, &value, None)?);
+            Content::Put(key, mut object, expected) => {
+                if expected.is_none() {
+                    let meta = &mut object.metadata;
+                    (meta.uid, meta.generation, meta.creation_timestamp) = (ctx.rng.uuid(), 1, Some(ctx.clock.wall()));
+                }
+                ops.push(Op::put(key, &object, expected)?);
             }
         }
     }
@@ -141,8 +133,9 @@ impl LedgerGuard {
     pub(crate) fn new(cache: &NodesCache) -> Self {
         let key = ObjectRef::cluster_scoped(LEDGER_NAME);
         let cached = cache.ledgers.get(&key);
+        let new = || NodeLedger::new(&NODE_LEDGERS, "", LEDGER_NAME, Default::default());
         Self {
-            object: cached.map_or_else(|| named(&key), |cached| NodeLedger::clone(&cached.object)),
+            object: cached.map_or_else(new, |cached| NodeLedger::clone(&cached.object)),
             revision: cached.map(|cached| cached.revision),
         }
     }
@@ -150,7 +143,7 @@ impl LedgerGuard {
     /// Returns the write that a commit with allocations must include.
     pub(crate) fn advance(&mut self) -> Write {
         self.object.spec.sequence = self.object.spec.sequence.wrapping_add(1);
-        Write::put(NODE_LEDGERS, &self.object, self.revision)
+        Write::put(&self.object, self.revision)
     }
 
     /// Records the revision at which the result of [`Self::advance`] was committed.

@@ -4,7 +4,7 @@
 
 use crate::cache::WebhookCache;
 use crate::metrics::Metrics;
-use crate::outbox::{Delivery, Payload, internal_object};
+use crate::outbox::{Delivery, Payload};
 use crate::plan::{Batch, Decision, decide, next_status};
 use crate::sender::{Sender, Unseal};
 use async_trait::async_trait;
@@ -16,9 +16,8 @@ use hanse_controller::{COMMIT_TIMEOUT, Manager, ObjectRef, Plan, Reconciler, Ste
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::http_client::Guard;
 use hanse_runtime::metrics::Registry;
-use hanse_state::objects::{ObjectKey, Op, StoredObject};
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use hanse_state::objects::{ObjectKey, Op, Stored, StoredObject};
+use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,24 +78,12 @@ impl Step {
         let Some(current) = current.filter(|current| current.created == planned.created) else {
             return Ok(None);
         };
-        let webhook: Webhook = decode(planned)?;
-        let status = next_status(&webhook, &self.batch, attempts, ctx.clock.wall(), ctx.rng.unit());
-        // The typed object would lose the sealed secret.
-        let mut object: Value = decode(&current)?;
-        object["status"] = json!(status);
-        Ok(Some(Op::Update {
-            key: self.webhook.key(WEBHOOKS),
-            value: object.to_string().into(),
-            expected: current.revision,
-        }))
+        let planned = Stored::<Webhook>::decode(&WEBHOOKS, planned.clone())?;
+        // `Stored::update` keeps the sealed secret, which is not part of the type.
+        let mut current = Stored::<Webhook>::decode(&WEBHOOKS, current)?;
+        current.status = next_status(&planned, &self.batch, attempts, ctx.clock.wall(), ctx.rng.unit());
+        Ok(Some(current.update()?))
     }
-}
-
-fn decode<T: DeserializeOwned>(stored: &StoredObject) -> Result<T, StepError> {
-    serde_json::from_slice(&stored.value).map_err(|source| StepError::Json {
-        what: format!("{}/{}", stored.namespace, stored.name),
-        source,
-    })
 }
 
 impl Dispatcher {
@@ -131,21 +118,20 @@ impl Dispatcher {
         let (receiver, metrics) = (self.sender.receiver(webhook).await, self.metrics.of(&webhook.namespace));
         let (deadline, mut attempts) = (ctx.clock.mono() + BATCH_TIME, Vec::new());
         for stored in due {
-            let Delivery { mut spec, .. } = decode(stored)?;
+            let mut delivery = Stored::<Delivery>::decode(&WEBHOOK_DELIVERIES, stored.clone())?;
+            let spec = &mut delivery.spec;
             spec.payload.sequence = stored.created;
             let attempt = self.sender.attempt(&receiver, &spec.payload).await;
-            let key = ObjectKey::new(&WEBHOOK_DELIVERIES, &stored.namespace, &stored.name);
-            let (expected, succeeded) = (stored.revision, attempt.succeeded);
+            let succeeded = attempt.succeeded;
             attempts.push(attempt);
             if !succeeded {
                 metrics.failures.inc();
                 spec.attempts = spec.attempts.saturating_add(1);
-                let value = internal_object(&key, &spec).into();
-                ops.push(Op::Update { key, value, expected });
+                ops.push(delivery.update()?);
                 break;
             }
             metrics.successes.inc();
-            ops.push(Op::Delete { key, expected });
+            ops.push(delivery.delete());
             if ctx.clock.mono() >= deadline {
                 break;
             }

@@ -3,14 +3,13 @@
 use crate::event::{self, Event};
 use async_trait::async_trait;
 use hanse_api::Timestamp;
-use hanse_api::json::from_slice;
-use hanse_api::kinds::{PLATFORM_NAMESPACE, WEBHOOK_DELIVERIES, WEBHOOKS};
+use hanse_api::kinds::{PLATFORM_NAMESPACE, WEBHOOK_DELIVERIES};
 use hanse_api::meta::Object;
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::webhook::{Webhook, WebhookEventType};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::{Rng, SharedRng};
-use hanse_state::objects::{CommitHook, ObjectError, ObjectKey, Objects, Op, Page, StoredObject};
+use hanse_state::objects::{CommitHook, ObjectError, ObjectKey, Objects, Op, Stored};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -53,16 +52,10 @@ impl Payload {
     }
 }
 
-/// Returns the stored form of an object of a kind that is never served.
-pub(crate) fn internal_object(key: &ObjectKey, spec: &impl Serialize) -> String {
-    let (kind, metadata) = (key.kind, json!({ "name": key.name, "namespace": key.namespace }));
-    json!({ "apiVersion": kind.api_version(), "kind": kind.kind, "metadata": metadata, "spec": spec }).to_string()
-}
-
 /// The webhooks of one project and of the platform.
 pub(crate) struct Subscribers {
     project: String,
-    webhooks: Vec<StoredObject>,
+    webhooks: Vec<Stored<Webhook>>,
 }
 
 impl Subscribers {
@@ -70,38 +63,32 @@ impl Subscribers {
     pub(crate) async fn load(objects: &Objects, namespace: &str) -> Result<Self, ObjectError> {
         let mut webhooks = Vec::new();
         for namespace in [namespace, PLATFORM_NAMESPACE] {
-            let page = Page {
-                local: true,
-                ..Page::default()
-            };
-            webhooks.extend(objects.list(&WEBHOOKS, Some(namespace), page).await?.items);
+            let api = objects.api::<Webhook>().within(namespace).local();
+            webhooks.extend(api.select(|hook| hook.metadata.deletion_timestamp.is_none()).await?);
         }
         let project = project_of_namespace(namespace).unwrap_or_default().to_owned();
         Ok(Self { project, webhooks })
     }
 
-    /// Returns the webhooks that receive events of this type, each with its UID.
-    pub(crate) fn of(&self, kind: WebhookEventType) -> impl Iterator<Item = (&StoredObject, String)> {
-        self.webhooks.iter().filter_map(move |stored| {
-            let Webhook { metadata, spec, .. } = from_slice(&stored.value).ok()?;
-            (spec.subscribes_to(kind) && metadata.deletion_timestamp.is_none()).then_some((stored, metadata.uid))
-        })
+    /// Returns the webhooks that receive events of this type.
+    pub(crate) fn of(&self, kind: WebhookEventType) -> impl Iterator<Item = &Stored<Webhook>> {
+        self.webhooks.iter().filter(move |hook| hook.spec.subscribes_to(kind))
     }
 
     /// Returns the operations that store the deliveries of `event`. Their keys are new, so they cannot conflict.
-    pub(crate) fn enqueue(&self, mut event: Event, now: Timestamp, rng: &dyn Rng) -> Vec<Op> {
+    pub(crate) fn enqueue(&self, mut event: Event, now: Timestamp, rng: &dyn Rng) -> Result<Vec<Op>, ObjectError> {
         event.data["project"] = json!(self.project);
         let payload = Payload::new(event.kind.as_str(), event.data, now, rng);
-        let create = |(webhook, webhook_uid): (&StoredObject, String)| {
-            let key = ObjectKey::new(&WEBHOOK_DELIVERIES, &webhook.namespace, rng.uuid());
+        let create = |webhook: &Stored<Webhook>| {
+            let key = ObjectKey::new(&WEBHOOK_DELIVERIES, &webhook.key.namespace, rng.uuid());
             let spec = DeliverySpec {
-                webhook: webhook.name.clone(),
-                webhook_uid,
+                webhook: webhook.key.name.clone(),
+                webhook_uid: webhook.metadata.uid.clone(),
                 attempts: 0,
                 payload: payload.clone(),
             };
-            let value = internal_object(&key, &spec).into();
-            Op::Create { key, value }
+            let delivery = Delivery::new(&key.kind, &key.namespace, &key.name, spec);
+            Op::put(key, &delivery, None)
         };
         self.of(event.kind).map(create).collect()
     }
@@ -136,9 +123,11 @@ impl Outbox {
             // The replica may be behind. If the current revision differs too, the commit fails.
             old = objects.get(key).await?;
         }
-        let events = event::of_change(key.kind, old.as_ref().map(|old| &old.value[..]), value);
-        let enqueue = |event| subscribers.enqueue(event, self.clock.wall(), self.rng.as_ref());
-        Ok(events.into_iter().flat_map(enqueue).collect())
+        let mut ops = Vec::new();
+        for event in event::of_change(key.kind, old.as_ref().map(|old| &old.value[..]), value) {
+            ops.extend(subscribers.enqueue(event, self.clock.wall(), self.rng.as_ref())?);
+        }
+        Ok(ops)
     }
 }
 

@@ -4,7 +4,7 @@
 //! together with the deliveries, so a new coordinator neither repeats nor loses an event.
 
 use crate::event::Event;
-use crate::outbox::{Subscribers, internal_object};
+use crate::outbox::Subscribers;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{
@@ -197,7 +197,7 @@ impl Measurement {
         let stored = ctx.objects.get_local(&key).await?;
         let before = stored
             .as_ref()
-            .and_then(|stored| serde_json::from_slice::<Object<AlertState, ()>>(&stored.value).ok())
+            .and_then(|stored| hanse_api::json::from_slice::<Object<AlertState, ()>>(&stored.value).ok())
             .map(|object| object.spec)
             .filter(|state| state.project_uid == self.uid)
             .unwrap_or_default();
@@ -206,15 +206,14 @@ impl Measurement {
             project_uid: self.uid.clone(),
             raised,
         };
-        let value = internal_object(&key, &after).into();
+        let after = Object::<_, ()>::new(&QUOTA_ALERTS, "", &self.project, after);
         let mut ops = match stored.map(|stored| stored.revision) {
-            Some(expected) if after.raised.is_empty() => vec![Op::Delete { key, expected }],
-            _ if after.raised == before.raised => Vec::new(),
-            Some(expected) => vec![Op::Update { key, value, expected }],
-            None => vec![Op::Create { key, value }],
+            Some(expected) if after.spec.raised.is_empty() => vec![Op::Delete { key, expected }],
+            _ if after.spec.raised == before.raised => Vec::new(),
+            expected => vec![Op::put(key, &after, expected)?],
         };
         for event in events {
-            ops.extend(subscribers.enqueue(event, ctx.clock.wall(), ctx.rng.as_ref()));
+            ops.extend(subscribers.enqueue(event, ctx.clock.wall(), ctx.rng.as_ref())?);
         }
         Ok(ops)
     }

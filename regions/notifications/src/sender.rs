@@ -53,7 +53,7 @@ impl Sender {
     }
 
     pub(crate) async fn receiver(&self, webhook: &StoredObject) -> Result<Receiver, BoxError> {
-        let Webhook { spec, .. } = serde_json::from_value((self.unseal)(webhook.clone()).await?)?;
+        let Webhook { spec, .. } = hanse_api::json::decode(&(self.unseal)(webhook.clone()).await?)?;
         Ok(Receiver {
             client: self.client(&spec.ca_certificates)?,
             url: Url::parse(&spec.url)?,

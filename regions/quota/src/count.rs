@@ -6,11 +6,11 @@
 use crate::ledger::{TenantPolicy, decode_account, load_quotas, put_account, rejected, unchanged};
 use crate::usage::{needs_value, resources_for, usage};
 use bytes::Bytes;
-use hanse_api::Reason;
 use hanse_api::kinds::{QUOTA_ACCOUNTS, TENANT_STORES};
 use hanse_api::quantity::Quantity;
 use hanse_api::quota::{Account, Amounts, add};
 use hanse_api::resources::TenantStore;
+use hanse_api::{Reason, json};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use hanse_state::pb::{self, compare, request_op::Request};
 use hanse_state::{Access, Store, StoreError, keys};
@@ -137,7 +137,7 @@ pub(crate) async fn count(
     let store = objects.get(&store_key).await?;
     let decoded = store
         .as_ref()
-        .and_then(|store| serde_json::from_slice::<TenantStore>(&store.value).ok());
+        .and_then(|store| json::from_slice::<TenantStore>(&store.value).ok());
     let spec = decoded.map(|store| store.spec);
     let mut ops = vec![unchanged(store_key, store.as_ref())];
     // During a restore, the tenant is charged for the objects that it is about to have.
@@ -182,7 +182,7 @@ pub(crate) async fn count(
     account.owner = policy.owner;
     ops.extend([
         same_owner,
-        put_account(key, &account, stored.map(|stored| stored.revision)),
+        put_account(key, &account, stored.map(|stored| stored.revision))?,
     ]);
     if latest.fence != before.fence && latest.fence > account.fence {
         ops.clear();

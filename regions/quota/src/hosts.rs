@@ -1,7 +1,7 @@
 //! Grants the host namespaces of vClusters and spaces their limits, and charges their projects for what they use.
 
-use crate::instances::busy;
-use crate::ledger::{Instance, Ledger, TenantPolicy, load_quotas, put_account, upsert};
+use crate::instances::{busy, busy_if_conflict};
+use crate::ledger::{Instance, Ledger, TenantPolicy, load_quotas, put_account};
 use bytes::Bytes;
 use futures::StreamExt;
 use hanse_api::kinds::{PROJECTS, QUOTA_ACCOUNTS};
@@ -10,12 +10,8 @@ use hanse_api::quantity::Quantity;
 use hanse_api::quota::host::{Grant, HostRequests, HostUsage, is_enforced};
 use hanse_api::quota::{Amounts, CountedResource, Holding, Limits, amount, available, base_name, growth};
 use hanse_api::resources::{InstanceKind, VirtualClusterInstance};
-use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Stored, StoredObject, retry_on_conflict};
 use hanse_state::{Access, Store, StoreError, WatchItem, WatchRequest, keys, pb};
-use serde_json::{Value, json};
-
-/// Maximum number of attempts while the project's usage keeps changing.
-const MAX_ATTEMPTS: usize = 8;
 
 /// A vCluster or a space whose host asks for its limits.
 #[derive(Clone, Debug)]
@@ -59,13 +55,8 @@ impl Hosted {
         tenants: &dyn Store,
         usage: &HostUsage,
     ) -> Result<(Grant, i64), ObjectError> {
-        for _ in 0..MAX_ATTEMPTS {
-            match self.attempt(objects, tenants, usage).await {
-                Err(ObjectError::PreconditionFailed { .. }) => {}
-                result => return result,
-            }
-        }
-        Err(busy("the project's usage keeps changing"))
+        let granted = retry_on_conflict(|| self.attempt(objects, tenants, usage)).await;
+        granted.map_err(busy_if_conflict("the project's usage keeps changing"))
     }
 
     /// Records `requests` in the status, from where they are metered.
@@ -74,25 +65,23 @@ impl Hosted {
     ///
     /// Returns [`ObjectError::Rejected`] if the instance is gone or keeps changing, or the error of the store.
     pub async fn record(&self, objects: &Objects, requests: HostRequests) -> Result<(), ObjectError> {
-        for _ in 0..MAX_ATTEMPTS {
+        let recording = retry_on_conflict(|| async {
             let stored = objects.get_local(&self.key()).await?;
-            let stored = stored.ok_or_else(|| busy("it does not exist"))?;
-            let object = serde_json::from_slice::<Value>(&stored.value).ok();
-            let object = object.filter(|object| object["metadata"]["uid"] == self.uid);
-            let mut object = object.ok_or_else(|| busy("it has been replaced"))?;
-            if object["status"]["hostRequests"] == json!(requests) {
-                return Ok(());
+            let mut instance = self.identify(stored.ok_or_else(|| busy("it does not exist"))?)?;
+            if instance.status.host_requests.as_deref() != Some(&requests) {
+                instance.status.host_requests = Some(Box::new(requests));
+                objects.commit(vec![instance.update()?]).await?;
             }
-            object["status"]["hostRequests"] = json!(requests);
-            match objects
-                .commit(vec![upsert(self.key(), &object, Some(stored.revision))])
-                .await
-            {
-                Err(ObjectError::PreconditionFailed { .. }) => {}
-                result => return result.map(drop),
-            }
-        }
-        Err(busy("it keeps changing"))
+            Ok(())
+        });
+        recording.await.map_err(busy_if_conflict("it keeps changing"))
+    }
+
+    /// Returns `stored` if it is the instance that the agent means.
+    fn identify(&self, stored: StoredObject) -> Result<Stored<VirtualClusterInstance>, ObjectError> {
+        let instance = Stored::<VirtualClusterInstance>::decode(&self.key().kind, stored).ok();
+        let instance = instance.filter(|instance| instance.metadata.uid == self.uid);
+        instance.ok_or_else(|| busy("it has been replaced"))
     }
 
     async fn attempt(
@@ -179,7 +168,7 @@ impl Hosted {
         let (share, mut ops) = (account.host.next(usage, granted, *revision), Vec::new());
         if share != account.host {
             account.host = share;
-            ops.push(put_account(self.account_key(), &account, Some(written)));
+            ops.push(put_account(self.account_key(), &account, Some(written))?);
             ops.extend(ledger.guards.iter().filter(|_| grows).cloned());
         }
         Ok((account.host.grant, ops))
@@ -193,10 +182,7 @@ impl Hosted {
             ledger,
             revision,
         } = inputs;
-        let space = hanse_api::json::from_slice::<VirtualClusterInstance>(&stored.value).ok();
-        let space = space.filter(|space| space.metadata.uid == self.uid);
-        let found = space.zip(serde_json::from_slice::<Value>(&stored.value).ok());
-        let (space, mut object) = found.ok_or_else(|| busy("it has been replaced"))?;
+        let mut space = self.identify(stored.clone())?;
         if let Some(tenant) = ledger.uncounted(&limits.names()).first() {
             return Err(busy(&format!(
                 "the usage of tenant cluster {tenant} is not counted yet"
@@ -215,8 +201,8 @@ impl Hosted {
             Vec::new(),
         );
         if share != space.status.host_quota {
-            object["status"]["hostQuota"] = json!(share);
-            ops.push(upsert(self.key(), &object, Some(stored.revision)));
+            space.status.host_quota = share.clone();
+            ops.push(space.update()?);
             ops.extend(ledger.guards.iter().cloned());
         }
         Ok((share.grant, ops))

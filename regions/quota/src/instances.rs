@@ -5,7 +5,7 @@
 //! counts again.
 
 use crate::count::{FENCE_KEY, UNFENCED, measure, read};
-use crate::ledger::{Instance, Ledger, decode_tenant_id, load_quotas, put_account, unchanged, upsert};
+use crate::ledger::{Instance, Ledger, decode_tenant_id, load_quotas, put_account, unchanged};
 use crate::table::Table;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -17,13 +17,11 @@ use hanse_api::quota::{Account, Exceeded, Holder, Holding, Limits, check, growth
 use hanse_api::{Reason, Status};
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_runtime::metrics::{IntCounter, Registry, counter, register};
-use hanse_state::objects::{CommitHook, ObjectError, ObjectKey, Objects, Op};
+use hanse_state::objects::{CommitHook, Conflict, ObjectError, ObjectKey, Objects, Op, retry_on_conflict};
 use hanse_state::{Access, Store};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum number of attempts while other servers write to the same quota.
-const MAX_ATTEMPTS: usize = 64;
 /// Prefix of the name of a project's guard.
 const GUARD_PREFIX: &str = "instances.";
 
@@ -110,8 +108,8 @@ pub async fn admit(objects: &Objects, ops: &[Op]) -> Result<Vec<Op>, ObjectError
         let (quotas, same_quotas) = load_quotas(objects, namespace).await?;
         extra.push(same_quotas);
         extra.extend(check_instances(objects, namespace, &quotas.instance_limits(), &changes).await?);
-        extra.extend(check_spaces(objects, (namespace, revision), &quotas.compute_limits(), &changes).await?);
-        extra.extend(move_accounts(objects, (namespace, revision), &quotas.compute_limits(), &changes).await?);
+        extra.extend(check_spaces(objects, namespace, revision, &quotas.compute_limits(), &changes).await?);
+        extra.extend(move_accounts(objects, namespace, revision, &quotas.compute_limits(), &changes).await?);
     }
     Ok(extra)
 }
@@ -144,13 +142,14 @@ async fn check_instances(
     if planted(Bug::QuotaRace) {
         return Ok(None);
     }
-    Ok(Some(upsert(guard, &serde_json::json!({ "spec": {} }), revision)))
+    Ok(Some(Op::put(guard, &serde_json::json!({ "spec": {} }), revision)?))
 }
 
 /// Checks the compute quota that spaces reserve, and returns the preconditions that no other usage has grown.
 async fn check_spaces(
     objects: &Objects,
-    (namespace, revision): (&str, i64),
+    namespace: &str,
+    revision: i64,
     limits: &Limits,
     changes: &[Change<'_>],
 ) -> Result<Vec<Op>, ObjectError> {
@@ -180,7 +179,8 @@ async fn check_spaces(
 /// Charges the compute usage of tenant clusters to their new owners, if it fits their quotas.
 async fn move_accounts(
     objects: &Objects,
-    (namespace, revision): (&str, i64),
+    namespace: &str,
+    revision: i64,
     limits: &Limits,
     changes: &[Change<'_>],
 ) -> Result<Vec<Op>, ObjectError> {
@@ -210,7 +210,7 @@ async fn move_accounts(
         account.owner = change.after.owner.clone();
         check(&limits, others.iter(), &before, &account.holding()).map_err(|exceeded| change.forbidden(&exceeded))?;
         let key = ObjectKey::new(&QUOTA_ACCOUNTS, namespace, name);
-        ops.push(put_account(key, account, Some(*written)));
+        ops.push(put_account(key, account, Some(*written))?);
     }
     Ok(ops)
 }
@@ -256,7 +256,7 @@ async fn admit_restore(objects: &Objects, tenants: &dyn Store, ops: &[Op]) -> Re
     .map_err(|exceeded| change.forbidden(&exceeded))?;
     let key = ObjectKey::new(&QUOTA_ACCOUNTS, &key.namespace, &key.name);
     let written = objects.get_local(&key).await?.map(|stored| stored.revision);
-    let mut extra = vec![same_quotas, put_account(key, &account, written)];
+    let mut extra = vec![same_quotas, put_account(key, &account, written)?];
     extra.extend(ledger.guards);
     Ok(extra)
 }
@@ -274,6 +274,11 @@ pub(crate) fn busy(problem: &str) -> ObjectError {
     ObjectError::Rejected(Box::new(status.retry_after(1)))
 }
 
+/// Turns a conflict that outlasts its retries into [`busy`].
+pub(crate) fn busy_if_conflict(problem: &str) -> impl FnOnce(ObjectError) -> ObjectError {
+    move |error| if error.is_conflict() { busy(problem) } else { error }
+}
+
 /// Commits `ops` within the instance quotas. Conflicts with other users of the quota are retried.
 ///
 /// # Errors
@@ -286,25 +291,27 @@ pub async fn commit(objects: &Objects, ops: Vec<Op>) -> Result<i64, ObjectError>
 /// Commits like [`commit`]. With a `hook`, it also checks restores, and waits for the project's lock after a conflict,
 /// so that a burst of requests to one server does not keep conflicting.
 async fn commit_in_turn(objects: &Objects, ops: Vec<Op>, hook: Option<&InstanceQuotas>) -> Result<i64, ObjectError> {
-    let mut turn = None;
-    for _ in 0..MAX_ATTEMPTS {
+    let turn = tokio::sync::OnceCell::new();
+    let committing = retry_on_conflict(|| async {
         let mut extra = admit(objects, &ops).await?;
         if let Some(hook) = hook {
             extra.extend(Box::pin(admit_restore(objects, hook.tenants.as_ref(), &ops)).await?);
         }
-        if extra.is_empty() {
-            return objects.commit(ops).await;
-        }
-        match objects.commit(ops.iter().cloned().chain(extra).collect()).await {
-            Err(ObjectError::PreconditionFailed { index, .. }) if index >= ops.len() => {}
-            result => return result,
-        }
+        let conflict = match objects.commit(ops.iter().cloned().chain(extra).collect()).await {
+            Err(conflict @ ObjectError::PreconditionFailed { index, .. }) if index >= ops.len() => conflict,
+            // The caller's own conflicts are not retried.
+            result => return Ok(result),
+        };
         let tenant = ops.iter().map(Op::key).find(|key| INSTANCE_KINDS.contains(&key.kind));
-        if let (Some(hook), Some(tenant), true) = (hook, tenant, turn.is_none()) {
-            turn = Some(hook.turns.get(&tenant.namespace).lock_owned().await);
+        if let Some((hook, tenant)) = hook.zip(tenant) {
+            turn.get_or_init(|| hook.turns.get(&tenant.namespace).lock_owned())
+                .await;
         }
-    }
-    Err(busy("too many concurrent requests use the same quota"))
+        Err(conflict)
+    });
+    committing
+        .await
+        .map_err(busy_if_conflict("too many concurrent requests use the same quota"))?
 }
 
 /// The commit hook that enforces instance quotas for all requests to one server.

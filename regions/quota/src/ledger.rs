@@ -10,7 +10,7 @@ use hanse_api::quota::{
 use hanse_api::resources::virtual_cluster_instance::SleepStatus;
 use hanse_api::resources::{ClusterRef, InstanceKind, TemplateRef, TenantStore, VciStatus, VirtualClusterInstance};
 use hanse_api::tenant_config::TenantConfig;
-use hanse_api::{Reason, Status};
+use hanse_api::{Reason, Status, json};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
 use hanse_state::{Access, keys, pb};
 use serde::{Deserialize, Serialize};
@@ -24,61 +24,39 @@ pub(crate) fn rejected(reason: Reason, message: impl Into<String>) -> ObjectErro
     ObjectError::Rejected(Box::new(Status::new(reason, message)))
 }
 
-fn undecodable(key: &ObjectKey) -> ObjectError {
-    rejected(
-        Reason::InternalError,
-        format!("{key} cannot be decoded; an administrator must repair it"),
-    )
-}
-
 /// Returns the precondition that an object is still as it was `found`.
 pub(crate) fn unchanged(key: ObjectKey, found: Option<&StoredObject>) -> Op {
     let revision = found.map_or(0, |stored| stored.revision);
     Op::Require { key, revision }
 }
 
-/// Returns the operation that writes `value` over the object at `revision`, or creates it.
-pub(crate) fn upsert(key: ObjectKey, value: &Value, revision: Option<i64>) -> Op {
-    let value = value.to_string().into();
-    match revision {
-        Some(expected) => Op::Update { key, value, expected },
-        None => Op::Create { key, value },
-    }
-}
-
 /// Returns the operation that writes an account.
-pub(crate) fn put_account(key: ObjectKey, account: &Account, revision: Option<i64>) -> Op {
-    upsert(key, &serde_json::json!({ "spec": account }), revision)
+pub(crate) fn put_account(key: ObjectKey, account: &Account, revision: Option<i64>) -> Result<Op, ObjectError> {
+    Op::put(key, &serde_json::json!({ "spec": account }), revision)
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct ProjectFields {
     spec: ProjectSpecFields,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct ProjectSpecFields {
     quotas: Quotas,
 }
 
-pub(crate) fn decode_quotas(project: &[u8]) -> Option<Quotas> {
-    Some(serde_json::from_slice::<ProjectFields>(project).ok()?.spec.quotas)
-}
-
 /// Returns the quotas of the project with this namespace, and the precondition that they have not changed.
 pub(crate) async fn load_quotas(objects: &Objects, namespace: &str) -> Result<(Quotas, Op), ObjectError> {
     let key = ObjectKey::new(&PROJECTS, "", project_of_namespace(namespace).unwrap_or(namespace));
-    let found = objects.get_local(&key).await?;
-    let quotas = match &found {
-        Some(stored) => decode_quotas(&stored.value).ok_or_else(|| undecodable(&key))?,
-        None => Quotas::default(),
-    };
-    Ok((quotas, unchanged(key, found.as_ref())))
+    let projects = objects.api_of::<ProjectFields>(&PROJECTS).local();
+    let found = projects.get_opt(&key.name).await?;
+    let (quotas, revision) = found.map_or_else(Default::default, |found| (found.object.spec.quotas, found.revision));
+    Ok((quotas, Op::Require { key, revision }))
 }
 
-/// The few fields of a tenant cluster that instance quotas depend on. Decoding all of it is several times slower.
+/// The few fields of a tenant cluster that instance quotas depend on. It counts even if another field is invalid.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct InstanceFields {
@@ -123,7 +101,7 @@ pub(crate) struct Instance {
 impl Instance {
     /// Decodes a stored tenant cluster. One that cannot be decoded counts as active and without an owner.
     pub(crate) fn decode(value: &[u8]) -> Self {
-        let InstanceFields { kind, spec, status } = serde_json::from_slice(value).unwrap_or_default();
+        let InstanceFields { kind, spec, status } = json::from_slice(value).unwrap_or_default();
         let (resource, mut amounts) = (InstanceKind::named(&kind).instances().plural, status.reserved_quota);
         let held = status.host_quota.held;
         raise(&mut amounts, &held);
@@ -209,12 +187,12 @@ impl TenantPolicy {
 
 /// Returns the ID of the key space in a stored `TenantStore`.
 pub(crate) fn decode_tenant_id(store: &[u8]) -> Option<String> {
-    Some(serde_json::from_slice::<TenantStore>(store).ok()?.spec.tenant)
+    Some(json::from_slice::<TenantStore>(store).ok()?.spec.tenant)
 }
 
 /// Decodes an account. One that cannot be decoded has counted nothing, so it is counted again.
 pub(crate) fn decode_account(value: &[u8]) -> Account {
-    serde_json::from_slice::<QuotaAccount>(value).unwrap_or_default().spec
+    json::from_slice::<QuotaAccount>(value).unwrap_or_default().spec
 }
 
 /// The accounts of all tenants of one project that have a key space.

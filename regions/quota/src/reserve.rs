@@ -229,13 +229,13 @@ impl Reserver {
             return Ok(Attempt::Uncounted(uncounted));
         }
         let (others, before, now) = (ledger.others(name), account.clone(), self.clock.wall());
-        let decide = |growth: &Amounts| charge(&mut account, growth, (&limits, &own_limits), &others, now);
+        let decide = |growth: &Amounts| charge(&mut account, growth, &limits, &own_limits, &others, now);
         let verdicts: Vec<Verdict> = growths.iter().map(decide).collect();
         if account == before {
             return Ok(Attempt::Decided(verdicts));
         }
         let key = ObjectKey::new(&QUOTA_ACCOUNTS, namespace, name);
-        let mut ops = vec![put_account(key, &account, Some(written)), same_quotas];
+        let mut ops = vec![put_account(key, &account, Some(written))?, same_quotas];
         ops.extend(ledger.guards.into_iter().filter(|_| !shared.is_empty()));
         self.transactions.inc();
         match objects.commit(ops).await {
@@ -250,7 +250,8 @@ impl Reserver {
 fn charge(
     account: &mut Account,
     growth: &Amounts,
-    (limits, own_limits): (&Limits, &Amounts),
+    limits: &Limits,
+    own_limits: &Amounts,
     others: &[Holding],
     now: Timestamp,
 ) -> Verdict {

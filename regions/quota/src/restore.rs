@@ -56,7 +56,7 @@ pub async fn admit_staged(
         .map_err(|exceeded| rejected(Reason::Forbidden, exceeded.to_string()))?;
     let mut ops = vec![
         same_quotas,
-        put_account(tenant.key(QUOTA_ACCOUNTS), &account, Some(*written)),
+        put_account(tenant.key(QUOTA_ACCOUNTS), &account, Some(*written))?,
     ];
     ops.extend(ledger.guards);
     Ok(ops)

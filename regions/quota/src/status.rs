@@ -2,7 +2,7 @@
 //! which the authorizer and all controllers watch.
 
 use crate::ledger::{Instance, Ledger, load_quotas};
-use hanse_api::kinds::{NODE_CLAIMS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
 use hanse_api::quota::{Amounts, QuotaStatus, Quotas, add, node_amounts};
 use hanse_api::resources::NodeClaim;
@@ -50,20 +50,16 @@ pub async fn project_status(objects: &Objects, project: &str, quotas: &Quotas) -
 /// it is gone, unless it cannot be decoded.
 async fn node_usage(objects: &Objects, namespace: &str) -> Result<Amounts, ObjectError> {
     let mut used = Amounts::new();
-    let mut pages = objects.pager(&NODE_CLAIMS, Some(namespace)).local();
-    while let Some(list) = pages.next().await? {
-        let decoded = list
-            .items
-            .iter()
-            .map(|stored| serde_json::from_slice::<NodeClaim>(&stored.value));
-        for claim in decoded.flatten() {
-            if let Some(machine) = &claim.status.allocation {
-                add(
-                    &mut used,
-                    &node_amounts(&claim.spec.provider_ref, &machine.gpu_model, machine.gpus),
-                );
-            }
+    let claims = objects.api::<NodeClaim>().within(namespace).local();
+    let scan = claims.scan(|claim| {
+        if let Ok(claim) = claim
+            && let Some(machine) = &claim.status.allocation
+        {
+            let amounts = node_amounts(&claim.spec.provider_ref, &machine.gpu_model, machine.gpus);
+            add(&mut used, &amounts);
         }
-    }
+        Ok(())
+    });
+    scan.await?;
     Ok(used)
 }

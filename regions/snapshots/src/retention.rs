@@ -8,7 +8,7 @@
 //! read has shown that no restore uses it.
 
 use crate::cache::SnapshotCache;
-use crate::records::{key_of, require_no_tenant};
+use crate::records::require_no_tenant;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::limits::{ORPHANED_SNAPSHOT_SECONDS, UNDELETE_SECONDS};
@@ -17,7 +17,7 @@ use hanse_api::resources::{Snapshot, VirtualClusterInstance};
 use hanse_api::retention::Retention;
 use hanse_api::snapshots::{is_used_by, owner_of};
 use hanse_controller::limits::project_limits;
-use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, encode};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
 use hanse_state::objects::Op;
 use std::time::Duration;
 
@@ -118,8 +118,7 @@ impl Reconciler for SnapshotRetention {
                 require_no_tenant(ctx, &key.namespace, needs_it).await?;
                 snapshot.metadata.deletion_timestamp = Some(ctx.clock.wall());
                 snapshot.metadata.deletion_grace_period_seconds = Some(0);
-                let (value, expected) = (encode(&snapshot)?, cached.revision);
-                let mut ops = vec![Op::Update { key, value, expected }];
+                let mut ops = vec![Op::put(key, &snapshot, Some(cached.revision))?];
                 ops.extend(newest.as_ref().map(|newest| Op::Require {
                     key: key_of(&newest.object),
                     revision: newest.revision,

@@ -7,9 +7,7 @@
 //! pass while the tenant cluster is starting or being restored, yield one snapshot afterwards.
 
 use crate::cache::SnapshotCache;
-use crate::records::key_of;
 use async_trait::async_trait;
-use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::limits::quota::PROJECT_SNAPSHOTS;
 use hanse_api::meta::Condition;
 use hanse_api::resources::snapshot::{CONDITION_SCHEDULED_SNAPSHOTS, ProjectBucket, SnapshotPhase, SnapshotTrigger};
@@ -18,8 +16,8 @@ use hanse_api::retention::Schedule;
 use hanse_api::snapshots::{blocker, is_restorable, request, unsupported_reason};
 use hanse_api::{Conditions, Timestamp};
 use hanse_controller::limits::project_limits;
-use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, encode};
-use hanse_state::objects::{ObjectKey, Op};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
+use hanse_state::objects::Op;
 
 /// Reconciler of snapshot schedules. Its keys are tenant keys.
 #[derive(Debug)]
@@ -72,8 +70,9 @@ impl Reconciler for Schedules {
                 report(
                     &mut tenant,
                     now,
+                    false,
                     "Unsupported",
-                    Err(format!("no snapshots are taken: {reason}")),
+                    &format!("no snapshots are taken: {reason}"),
                 );
             }
             (Some((schedule, _)), None) => {
@@ -115,22 +114,17 @@ impl Reconciler for Schedules {
                     now,
                     ctx.rng.uuid(),
                 );
-                let (key, value) = (key_of(&snapshot), encode(&snapshot)?);
-                ops.push(Op::Create { key, value });
+                ops.push(Op::put(key_of(&snapshot), &snapshot, None)?);
                 tenant.status.snapshots.get_or_insert_default().active = snapshot.metadata.name;
             } else {
                 let message = format!(
                     "the project has reached its limit of {max} snapshots; delete some, or ask an administrator to raise {}",
                     PROJECT_SNAPSHOTS.count.annotation()
                 );
-                report(&mut tenant, now, "QuotaExceeded", Err(message));
+                report(&mut tenant, now, false, "QuotaExceeded", &message);
             }
         }
-        ops.push(Op::Update {
-            key: ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, namespace, &tenant.metadata.name),
-            value: encode(&tenant)?,
-            expected: step.revision,
-        });
+        ops.push(Op::put(key_of(&tenant), &tenant, Some(step.revision))?);
         ctx.commit(ops).await
     }
 }
@@ -140,13 +134,8 @@ pub(crate) fn condition(tenant: &VirtualClusterInstance) -> Option<&Condition> {
     tenant.status.conditions.find(CONDITION_SCHEDULED_SNAPSHOTS)
 }
 
-fn report(tenant: &mut VirtualClusterInstance, now: Timestamp, reason: &str, message: Result<String, String>) {
-    let condition = Condition::new(
-        CONDITION_SCHEDULED_SNAPSHOTS,
-        message.is_ok(),
-        reason,
-        message.unwrap_or_else(|message| message),
-    );
+fn report(tenant: &mut VirtualClusterInstance, now: Timestamp, is_true: bool, reason: &str, message: &str) {
+    let condition = Condition::new(CONDITION_SCHEDULED_SNAPSHOTS, is_true, reason, message);
     tenant.status.conditions.set(condition, tenant.metadata.generation, now);
 }
 
@@ -157,12 +146,7 @@ fn observe(tenant: &mut VirtualClusterInstance, snapshots: &[&CachedObject<Snaps
     let mut conditions = tenant.status.conditions.iter_mut();
     match conditions.find(|c| c.kind == CONDITION_SCHEDULED_SNAPSHOTS) {
         Some(condition) => condition.observed_generation = tenant.metadata.generation,
-        None => report(
-            tenant,
-            now,
-            "Scheduled",
-            Ok("the first snapshot is scheduled".to_owned()),
-        ),
+        None => report(tenant, now, true, "Scheduled", "the first snapshot is scheduled"),
     }
     let failing_since = condition(tenant)
         .filter(|c| !c.is_true())
@@ -181,14 +165,16 @@ fn observe(tenant: &mut VirtualClusterInstance, snapshots: &[&CachedObject<Snaps
             true => report(
                 tenant,
                 now,
+                true,
                 "SnapshotCompleted",
-                Ok(format!("snapshot {name} has completed")),
+                &format!("snapshot {name} has completed"),
             ),
             false => report(
                 tenant,
                 now,
+                false,
                 "SnapshotFailed",
-                Err(format!("snapshot {name} has failed: {}", status.message)),
+                &format!("snapshot {name} has failed: {}", status.message),
             ),
         }
     }
@@ -212,6 +198,6 @@ fn advance(tenant: &mut VirtualClusterInstance, schedule: &Schedule, now: Timest
         "a snapshot was skipped, because {} has not finished; check the storage",
         state.active
     );
-    report(tenant, now, "SnapshotSkipped", Err(message));
+    report(tenant, now, false, "SnapshotSkipped", &message);
     false
 }

@@ -17,7 +17,7 @@ use crate::failure_budget::FailureBudget;
 use crate::files::{Files, folder};
 use crate::metrics::SnapshotMetrics;
 use crate::queue::FairQueue;
-use crate::records::{key_of, read, require_no_tenant};
+use crate::records::require_no_tenant;
 use async_trait::async_trait;
 use futures::StreamExt as _;
 use hanse_api::Timestamp;
@@ -30,17 +30,16 @@ use hanse_api::storage::StoredFile;
 use hanse_controller::limits::project_limits;
 use hanse_controller::{
     COMMIT_TIMEOUT, CachedObject, Commit, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome,
+    key_of, update_or_remove,
 };
 use hanse_runtime::clock::timeout;
-use hanse_state::objects::{ObjectKey, Op};
+use hanse_state::objects::{ObjectKey, retry_on_conflict};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Maximum number of times that a snapshot is started.
 const MAX_ATTEMPTS: u32 = 3;
-/// Maximum number of attempts to write a status while others change the object.
-const MAX_CONFLICTS: usize = 8;
 /// Maximum duration of an upload, in minutes. It holds a slot and a view of the storage engine.
 const UPLOAD_MINUTES: u64 = 15;
 /// Maximum duration of one attempt to delete a file, in minutes.
@@ -179,27 +178,28 @@ impl Transfers {
     }
 
     async fn take(&self, ctx: &StepCtx, namespace: &str, snapshot: &Snapshot) -> Result<StepOutcome, StepError> {
-        let (started, mut attempt) = (ctx.clock.mono(), 0);
+        let (started, attempt) = (ctx.clock.mono(), AtomicU32::new(0));
         let start = update_status(ctx, snapshot, |status| {
             status.attempts += 1;
             (status.phase, status.bytes) = (SnapshotPhase::Running, 0);
             status.taken_at = Some(ctx.clock.wall());
-            attempt = status.attempts;
+            attempt.store(status.attempts, Ordering::Relaxed);
         });
         let StepOutcome::Committed(Commit { revision: sequence, .. }) = start.await? else {
             return Ok(StepOutcome::Done);
         };
-        let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, namespace, &snapshot.spec.tenant);
-        let tenant = read::<Box<VirtualClusterInstance>>(ctx, &key).await?;
-        let tenant = tenant
-            .map(|(tenant, _)| tenant)
-            .filter(|tenant| tenant.metadata.uid == snapshot.spec.tenant_uid);
+        let attempt = attempt.into_inner();
+        let tenants = ctx
+            .objects
+            .api_of::<Box<VirtualClusterInstance>>(&VIRTUAL_CLUSTER_INSTANCES);
+        let tenant = tenants.within(namespace).get_opt(&snapshot.spec.tenant).await?;
+        let tenant = tenant.filter(|tenant| tenant.metadata.uid == snapshot.spec.tenant_uid);
         let result = match &tenant {
             None => Err(SnapshotError::TenantDeleted),
             Some(_) if attempt > MAX_ATTEMPTS => Err(SnapshotError::Interrupted(MAX_ATTEMPTS)),
             Some(_) => {
-                let quota = self.quota(ctx, namespace, snapshot).await?;
-                let upload = Box::pin(self.upload(ctx, snapshot, quota));
+                let (used, max) = self.quota(ctx, namespace, snapshot).await?;
+                let upload = Box::pin(self.upload(ctx, snapshot, used, max));
                 within(ctx, UPLOAD_MINUTES, upload).await
             }
         };
@@ -256,7 +256,8 @@ impl Transfers {
         &self,
         ctx: &StepCtx,
         snapshot: &Snapshot,
-        (used, max): (u64, u64),
+        used: u64,
+        max: u64,
     ) -> Result<StoredFile, SnapshotError> {
         let storage = self.files.storage(snapshot).await?;
         let backup = self.files.sources.backup(&snapshot.spec.tenant_uid).await;
@@ -314,10 +315,7 @@ impl Transfers {
         }
         snapshot.status.file = None;
         snapshot.metadata.finalizers.retain(|name| name != FINALIZER_SNAPSHOT);
-        match snapshot.metadata.finalizers.is_empty() {
-            true => ctx.commit(vec![Op::Delete { key, expected }]).await,
-            false => ctx.update(key, &snapshot, expected).await,
-        }
+        ctx.commit(vec![update_or_remove(key, &snapshot, expected)?]).await
     }
 }
 
@@ -353,20 +351,18 @@ async fn report_progress(ctx: &StepCtx, snapshot: &Snapshot, written: &AtomicU64
 async fn update_status(
     ctx: &StepCtx,
     snapshot: &Snapshot,
-    mut change: impl FnMut(&mut SnapshotStatus),
+    change: impl Fn(&mut SnapshotStatus),
 ) -> Result<StepOutcome, StepError> {
-    let key = key_of(snapshot);
-    for _ in 0..MAX_CONFLICTS {
-        let latest = read::<Box<Snapshot>>(ctx, &key).await?;
-        let latest = latest.filter(|(latest, _)| latest.metadata.uid == snapshot.metadata.uid && is_wanted(latest));
-        let Some((mut latest, revision)) = latest else {
-            return Ok(StepOutcome::Done);
+    let snapshots = ctx.objects.api::<Snapshot>().within(snapshot.namespace());
+    retry_on_conflict(|| async {
+        let update = match snapshots.get_opt(snapshot.name()).await? {
+            Some(mut latest) if latest.metadata.uid == snapshot.metadata.uid && is_wanted(&latest) => {
+                change(&mut latest.status);
+                latest.update()?
+            }
+            _ => return Ok(StepOutcome::Done),
         };
-        change(&mut latest.status);
-        match ctx.update(key.clone(), &*latest, revision).await {
-            Err(StepError::Conflict(_)) => {}
-            result => return result,
-        }
-    }
-    Err(StepError::Conflict(format!("snapshot {}", key.name)))
+        ctx.commit(vec![update]).await
+    })
+    .await
 }

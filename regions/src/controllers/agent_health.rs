@@ -20,10 +20,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hanse_api::event::Notice;
-use hanse_api::kinds::{CLUSTERS, REGIONS};
 use hanse_api::resources::{Cluster, ClusterStatus, Region};
 use hanse_api::{Condition, Conditions, Timestamp};
-use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, encode};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, key_of};
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_state::objects::Op;
 
@@ -159,44 +158,17 @@ impl Reconciler for AgentHealth {
                 ctx.commit(vec![Op::Delete { key, expected }]).await
             }
             Step::Cluster(cluster, revision) => {
-                let key = ObjectRef::cluster_scoped(&cluster.metadata.name).key(CLUSTERS);
                 // If the stored revision differs, the commit fails anyway.
-                let before = ctx.objects.get_local(&key).await?;
-                let before = before.and_then(|stored| serde_json::from_slice::<Cluster>(&stored.value).ok());
-                let mut ops = vec![Op::Update {
-                    key,
-                    value: encode(cluster.as_ref())?,
-                    expected: *revision,
-                }];
-                ops.extend(
-                    ctx.events()
-                        .record(
-                            CLUSTERS,
-                            &cluster.metadata,
-                            before
-                                .and_then(|before| connection_event(&before.status, &cluster.status))
-                                .as_slice(),
-                        )
-                        .await?,
-                );
-                ctx.commit(ops).await
+                let before = ctx.objects.api::<Cluster>().local().get_opt(cluster.name()).await?;
+                let event = before.and_then(|before| connection_event(&before.status, &cluster.status));
+                let ops = ctx.update_ops(key_of(cluster), cluster, *revision, event.as_slice());
+                ctx.commit(ops.await?).await
             }
             Step::Region(region, revision) => {
-                let key = ObjectRef::cluster_scoped(&region.metadata.name).key(REGIONS);
-                let before = ctx.objects.get_local(&key).await?;
-                let before = before.and_then(|stored| serde_json::from_slice::<Region>(&stored.value).ok());
-                let (value, expected) = (encode(region.as_ref())?, *revision);
-                let mut ops = vec![Op::Update { key, value, expected }];
-                ops.extend(
-                    ctx.events()
-                        .record(
-                            REGIONS,
-                            &region.metadata,
-                            before.and_then(|before| drain_event(&before)).as_slice(),
-                        )
-                        .await?,
-                );
-                ctx.commit(ops).await
+                let before = ctx.objects.api::<Region>().local().get_opt(region.name()).await?;
+                let event = before.and_then(|before| drain_event(&before));
+                let ops = ctx.update_ops(key_of(region), region, *revision, event.as_slice());
+                ctx.commit(ops.await?).await
             }
         }
     }
@@ -422,6 +394,8 @@ mod tests {
     use super::*;
     use crate::testing::{Fixture, START};
     use hanse_api::kinds::AGENT_KEYS;
+    use hanse_api::kinds::CLUSTERS;
+    use hanse_api::kinds::REGIONS;
     use hanse_api::resources::agent_key;
     use std::collections::BTreeSet;
 

@@ -12,15 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hanse_api::kinds::CLUSTERS;
 use hanse_api::kubernetes_version::Version;
 use hanse_api::resources::Cluster;
 use hanse_api::resources::cluster::{AGENT_UP_TO_DATE, AgentUpgrade};
 use hanse_api::version_skew::{ANNOTATION_IGNORE_AGENT, ANNOTATION_VERSION, Skew};
 use hanse_api::{Condition, Conditions, Timestamp};
-use hanse_controller::{ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, encode};
+use hanse_controller::{Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, key_of};
 use hanse_runtime::metrics::{self, Registry};
-use hanse_state::objects::Op;
 
 use crate::cache::{Change, ManagementCache};
 use crate::observation::ObservationSpec;
@@ -117,9 +115,7 @@ impl Reconciler for AgentUpgrades {
     }
 
     async fn step(&self, ctx: &StepCtx, (cluster, revision): &Self::Step) -> Result<StepOutcome, StepError> {
-        let key = ObjectRef::cluster_scoped(&cluster.metadata.name).key(CLUSTERS);
-        let (value, expected) = (encode(cluster)?, *revision);
-        ctx.commit(vec![Op::Update { key, value, expected }]).await
+        ctx.update(key_of(cluster), cluster, *revision).await
     }
 }
 
@@ -276,8 +272,10 @@ mod tests {
     use super::*;
     use crate::observation::OBSERVATIONS;
     use crate::testing::{Fixture, START, meta, object};
+    use hanse_api::kinds::CLUSTERS;
     use hanse_api::kinds::SERVERS;
     use hanse_api::resources::Server;
+    use hanse_controller::ObjectRef;
 
     /// Returns servers of 1.2.0, and the clusters a, b and c with agents of 1.1.0.
     fn fleet() -> Fixture {

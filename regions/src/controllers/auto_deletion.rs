@@ -20,10 +20,9 @@ use hanse_api::resources::VirtualClusterInstance;
 pub use hanse_api::resources::deletion::AUTO_DELETION_SCHEDULED;
 use hanse_api::sleep::last_activity;
 use hanse_api::{Condition, Conditions, Timestamp};
-use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, encode};
+use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
 use hanse_nodes::Inspector;
 use hanse_runtime::metrics::IntCounter;
-use hanse_state::objects::Op;
 
 use crate::audit::with_deletion_reason;
 use crate::cache::{Change, ManagementCache};
@@ -123,26 +122,20 @@ impl Reconciler for AutoDeletion {
     }
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        let key = step.object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
         if let Some(stored) = &step.at_risk {
             let work = self.inspector.loss(stored, Operation::Automatic).await?;
             if !work.is_empty() {
-                let key = step.object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
                 return ctx
                     .update(key, &postponed(stored, &work, ctx.clock.wall()), step.revision)
                     .await;
             }
         }
-        let mut ops = vec![Op::Update {
-            key: step.object_ref.key(VIRTUAL_CLUSTER_INSTANCES),
-            value: encode(step.tenant.as_ref())?,
-            expected: step.revision,
-        }];
-        let (about, warning) = (&step.tenant.metadata, step.warning.as_slice());
-        ops.extend(ctx.events().record(VIRTUAL_CLUSTER_INSTANCES, about, warning).await?);
+        let (tenant, warning) = (&step.tenant, step.warning.as_slice());
+        let ops = ctx.update_ops(key.clone(), tenant, step.revision, warning).await?;
         if step.tenant.metadata.deletion_timestamp.is_none() {
             return ctx.commit(ops).await;
         }
-        let key = step.object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
         let reason = format!("inactive since {}", last_activity(&step.tenant));
         let outcome = with_deletion_reason(ctx, &self.server, &key, &reason)
             .commit(ops)
@@ -173,10 +166,8 @@ fn apply(stage: &Stage, tenant: &mut VirtualClusterInstance, now: Timestamp) -> 
         Stage::FinalWarning { at } => scheduled("AutoDeletionImminent", at),
         Stage::Delete => {
             mark_for_deletion(tenant, now);
-            return Some((
-                "AutoDeleted",
-                format!("deleted because it has been inactive since {since}"),
-            ));
+            let message = format!("deleted because it has been inactive since {since}");
+            return Some(Notice::warning("AutoDeleted", message));
         }
     };
     let status = &mut tenant.status;

@@ -13,10 +13,10 @@ use hanse_api::kinds::{
     LOGIN_SESSIONS, OIDC_GRANTS, QUOTA_GUARDS, SPENT_LOGINS,
 };
 use hanse_api::limits::quota::Charge;
-use hanse_api::resources::{AccessKey, KeyActivity};
-use hanse_api::{ObjectMeta, Timestamp};
+use hanse_api::resources::{AccessKey, AccessKeySpec, KeyActivity};
+use hanse_api::{ObjectMeta, Timestamp, json};
 use hanse_controller::{NoCache, Plan, Reconciler, StepCtx, StepError, StepOutcome};
-use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Stored, StoredObject};
 use serde::Deserialize;
 
 /// Page size, and the maximum number of deletions per transaction.
@@ -126,7 +126,7 @@ impl ExpiryFields {
 /// Returns true if a stored object expired more than `retention` ago. Undecodable objects and those without an expiry
 /// never expire.
 fn is_expired(kind: &KindName, value: &[u8], retention: Duration, now: Timestamp) -> bool {
-    let object = serde_json::from_slice::<ExpiryFields>(value).ok();
+    let object = json::from_slice::<ExpiryFields>(value).ok();
     let expiry = object.and_then(|o| {
         if *kind == EVENTS {
             o.last_observed()
@@ -142,7 +142,7 @@ fn is_expired(kind: &KindName, value: &[u8], retention: Duration, now: Timestamp
 async fn should_delete(objects: &Objects, step: &DeleteExpired, stored: &StoredObject) -> Result<bool, ObjectError> {
     let DeleteExpired { kind, retention, now } = *step;
     if kind == CHARGES {
-        let Ok(charge) = serde_json::from_slice::<Charge>(&stored.value) else {
+        let Ok(charge) = json::from_slice::<Charge>(&stored.value) else {
             return Ok(true);
         };
         let value = objects.get_local_value(&charge.spec.key).await?;
@@ -157,22 +157,18 @@ async fn should_delete(objects: &Objects, step: &DeleteExpired, stored: &StoredO
         return Ok(objects.get_local(&key).await?.is_none());
     }
     if kind == ACCESS_KEYS
-        && let Some(end) = idle_expiry(objects, stored).await?
-        && end.plus(retention) < now
+        && let Ok(key) = Stored::<AccessKey>::decode(&kind, stored.clone())
     {
-        return Ok(true);
-    }
-    if kind == ACCESS_KEYS && is_orphaned(objects, stored).await? {
-        return Ok(true);
+        let idle_end = idle_expiry(objects, &key).await?;
+        if idle_end.is_some_and(|end| end.plus(retention) < now) || is_orphaned(objects, &key.spec).await? {
+            return Ok(true);
+        }
     }
     Ok(is_expired(&kind, &stored.value, retention, now))
 }
 
 /// Returns true if the owner, creator or parent of an access key was deleted.
-async fn is_orphaned(objects: &Objects, stored: &StoredObject) -> Result<bool, ObjectError> {
-    let spec = serde_json::from_slice::<AccessKey>(&stored.value)
-        .map(|key| key.spec)
-        .unwrap_or_default();
+async fn is_orphaned(objects: &Objects, spec: &AccessKeySpec) -> Result<bool, ObjectError> {
     let Some(binding) = &spec.binding else {
         return Ok(false);
     };
@@ -195,7 +191,7 @@ async fn is_orphaned(objects: &Objects, stored: &StoredObject) -> Result<bool, O
     );
     for (key, uid) in required {
         let is_replaced = |found: StoredObject| {
-            serde_json::from_slice::<ExpiryFields>(&found.value).is_ok_and(|object| object.metadata.uid != *uid)
+            json::from_slice::<ExpiryFields>(&found.value).is_ok_and(|object| object.metadata.uid != *uid)
         };
         if objects.get_local(&key).await?.is_none_or(is_replaced) {
             return Ok(true);
@@ -207,15 +203,11 @@ async fn is_orphaned(objects: &Objects, stored: &StoredObject) -> Result<bool, O
 /// Returns the time at which an access key expires from inactivity, if it has an idle timeout.
 ///
 /// The stored time of its last use lags by a few minutes, which is far less than the retention.
-async fn idle_expiry(objects: &Objects, stored: &StoredObject) -> Result<Option<Timestamp>, ObjectError> {
-    let key = serde_json::from_slice::<AccessKey>(&stored.value).ok();
-    let Some(key) = key.filter(|key| key.spec.idle_timeout().is_some()) else {
+async fn idle_expiry(objects: &Objects, key: &Stored<AccessKey>) -> Result<Option<Timestamp>, ObjectError> {
+    if key.spec.idle_timeout().is_none() {
         return Ok(None);
-    };
-    let activity = objects
-        .get_local(&ObjectKey::new(&KEY_ACTIVITIES, "", &stored.name))
-        .await?;
-    let activity = activity.and_then(|stored| serde_json::from_slice::<KeyActivity>(&stored.value).ok());
+    }
+    let activity = objects.api::<KeyActivity>().local().get_readable(&key.key.name).await?;
     let last_use = activity.map(|activity| activity.spec.last);
     Ok(key.spec.idle_expiry(key.metadata.creation_timestamp, last_use))
 }

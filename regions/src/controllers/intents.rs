@@ -26,7 +26,7 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::intent::{TenantIntent, TenantRole};
 use hanse_api::kinds::{ANNOTATION_SIMULATED_NODES, INTENTS};
-use hanse_api::meta::{Object, ObjectMeta};
+use hanse_api::meta::ObjectMeta;
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::internal::IntentSpec;
 use hanse_api::resources::virtual_cluster_instance::{DEFAULT_SIMULATED_NODES, simulated_gpus, simulated_nodes};
@@ -274,7 +274,8 @@ fn cluster_roles(cache: &ManagementCache, cluster: &str, before: &BTreeSet<Strin
 /// Management roles are excluded, because they apply only to the management API.
 fn role_definitions(
     cache: &ManagementCache,
-    (tenants, own): (&[TenantIntent], &BTreeSet<String>),
+    tenants: &[TenantIntent],
+    own: &BTreeSet<String>,
     before: &BTreeMap<String, TenantRole>,
 ) -> BTreeMap<String, TenantRole> {
     let referenced: BTreeSet<&String> = tenants.iter().flat_map(|tenant| &tenant.roles).chain(own).collect();
@@ -347,7 +348,7 @@ pub(crate) fn tenant_intent(
         objects_digest: config.objects_digest.clone(),
         ..TenantIntent::default()
     };
-    crate::upgrades::with_version(cache, object_ref, (tenant, store), intent)
+    crate::upgrades::with_version(cache, object_ref, tenant, store, intent)
 }
 
 /// Returns the number of fixed simulated nodes. A tenant with private nodes has them only if its annotation asks.
@@ -368,7 +369,7 @@ fn compile(cache: &ManagementCache, cluster: &str, before: &IntentSpec) -> Inten
         epoch: before.epoch,
         apps: cache.apps.tasks(cluster),
         spaces: cache.spaces.intents(&cache.projects, cluster),
-        roles: role_definitions(cache, (&tenants, &cluster_roles), &before.roles),
+        roles: role_definitions(cache, &tenants, &cluster_roles, &before.roles),
         tenants,
         cluster_roles,
         agent_version: upgrade.map(|upgrade| upgrade.version.clone()).unwrap_or_default(),
@@ -377,18 +378,7 @@ fn compile(cache: &ManagementCache, cluster: &str, before: &IntentSpec) -> Inten
 }
 
 fn new_intent(cluster: &str, spec: IntentSpec, now: Timestamp) -> IntentObject {
-    Object {
-        api_version: INTENTS.api_version(),
-        kind: INTENTS.kind.to_owned(),
-        metadata: ObjectMeta {
-            name: cluster.to_owned(),
-            generation: 1,
-            creation_timestamp: Some(now),
-            ..ObjectMeta::default()
-        },
-        spec,
-        status: (),
-    }
+    IntentObject::new(&INTENTS, "", cluster, spec).created(String::new(), now)
 }
 
 #[cfg(test)]

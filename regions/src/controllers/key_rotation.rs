@@ -18,12 +18,11 @@
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::intent::TenantIntent;
-use hanse_api::kinds::{REVOKED_KEYS, TENANT_STORES};
+use hanse_api::kinds::TENANT_STORES;
 use hanse_api::meta::ObjectMeta;
 use hanse_api::resources::{RevokedKey, TenantStore};
 use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_runtime::pki::generate_key_pair;
-use hanse_state::objects::Page;
 
 use crate::cache::{Change, ManagementCache};
 use crate::tenant_pki;
@@ -121,13 +120,7 @@ fn required_key_version(cache: &ManagementCache) -> usize {
 
 /// Reads the version of a key that is generated after this call.
 pub(crate) async fn read_key_version(ctx: &StepCtx) -> Result<usize, StepError> {
-    let revoked = ctx.objects.list(&REVOKED_KEYS, None, Page::default()).await;
-    let revoked = revoked?;
-    let keys = revoked
-        .items
-        .iter()
-        .filter_map(|stored| serde_json::from_slice::<RevokedKey>(&stored.value).ok());
-    Ok(keys.filter(is_marked).count())
+    Ok(ctx.objects.api::<RevokedKey>().select(is_marked).await?.len())
 }
 
 /// Returns the key version of a `TenantStore` or an intent, or 0 if it has none.
@@ -157,6 +150,7 @@ pub(crate) fn total_key_version(cache: &ManagementCache, tenants: &[TenantIntent
 mod tests {
     use super::*;
     use crate::testing::{Fixture, START, meta, object, tenant_ref, vci};
+    use hanse_api::kinds::REVOKED_KEYS;
     use hanse_api::resources::RevokedKeySpec;
 
     #[test]

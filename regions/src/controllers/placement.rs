@@ -22,12 +22,11 @@ use hanse_api::external::{ExternalRelease, is_external};
 use hanse_api::intent::BackingStore;
 use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, CLUSTERS, FINALIZER_TENANT, PROJECTS, TENANT_STORES};
 use hanse_api::limits::CLUSTER_TENANTS;
-use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::project_of_namespace;
 use hanse_api::placement::{Candidate, PlacementRequest, choose, full_clusters, only_revoked};
 use hanse_api::resources::{Cluster, Project, StoreLimits, TenantStore, TenantStoreSpec, VirtualClusterInstance};
 use hanse_api::{Condition, Conditions, Timestamp};
-use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, encode};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::Op;
 
 use crate::cache::{Change, ManagementCache};
@@ -237,7 +236,7 @@ fn find_host<'a>(
         reason: tenant_placement::INVALID_POLICY,
         message,
     })?;
-    let candidates = tenant_placement::candidates(cache, (object_ref, tenant), &project.object, &rules);
+    let candidates = tenant_placement::candidates(cache, object_ref, tenant, &project.object, &rules);
     let chosen = choose_host(cache, tenant, &request, &candidates)?;
     let vanished = || Unschedulable {
         reason: "NoClusterFits",
@@ -417,51 +416,32 @@ async fn assign_store(
         if tenant.status.encryption.is_some() {
             Box::pin(super::encryption::first_key(ctx, &tenant.metadata, &mut store.spec)).await?;
         }
-        return Ok(Op::Create {
-            key,
-            value: encode(&store)?,
-        });
+        return Ok(Op::put(key, &store, None)?);
     }
-    let stored = ctx.objects.get(&key).await?;
-    let stored = stored.and_then(|s| Some((serde_json::from_slice::<TenantStore>(&s.value).ok()?, s.revision)));
-    let (mut store, expected) = stored
-        .filter(|(store, _)| store.spec.tenant == *id && store.spec.cluster.is_empty())
+    let stores = ctx.objects.api::<TenantStore>().within(&key.namespace);
+    let stored = stores.get_opt(&key.name).await?;
+    let mut store = stored
+        .filter(|store| store.spec.tenant == *id && store.spec.cluster.is_empty())
         .ok_or_else(|| StepError::Conflict(format!("the TenantStore {object_ref}")))?;
     cluster.clone_into(&mut store.spec.cluster);
-    Ok(Op::Update {
-        key,
-        value: encode(&store)?,
-        expected,
-    })
+    Ok(store.update()?)
 }
 
 fn tenant_store(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, cluster: &str) -> Result<TenantStore, StepError> {
     let now = ctx.clock.wall();
     let pki = tenant_pki::generate(id, now)?;
-    Ok(Object {
-        api_version: TENANT_STORES.api_version(),
-        kind: TENANT_STORES.kind.to_owned(),
-        metadata: ObjectMeta {
-            name: object_ref.name.clone(),
-            namespace: Some(object_ref.namespace.clone()),
-            uid: ctx.rng.uuid(),
-            generation: 1,
-            creation_timestamp: Some(now),
-            ..ObjectMeta::default()
-        },
-        spec: TenantStoreSpec {
-            limits: StoreLimits::default(),
-            force_deletion: false,
-            staging: None,
-            ca_expires: Some(tenant_pki::ca_expiry(&pki)?),
-            encryption: None,
-            tenant: id.to_owned(),
-            cluster: cluster.to_owned(),
-            epoch: FIRST_EPOCH,
-            sealed_pki: tenant_pki::seal(&ctx.sealer, ctx.rng.as_ref(), id, &pki)?,
-        },
-        status: (),
-    })
+    let spec = TenantStoreSpec {
+        limits: StoreLimits::default(),
+        force_deletion: false,
+        staging: None,
+        ca_expires: Some(tenant_pki::ca_expiry(&pki)?),
+        encryption: None,
+        tenant: id.to_owned(),
+        cluster: cluster.to_owned(),
+        epoch: FIRST_EPOCH,
+        sealed_pki: tenant_pki::seal(&ctx.sealer, ctx.rng.as_ref(), id, &pki)?,
+    };
+    Ok(TenantStore::new(&TENANT_STORES, &object_ref.namespace, &object_ref.name, spec).created(ctx.rng.uuid(), now))
 }
 
 #[cfg(test)]

@@ -269,22 +269,18 @@ impl Retention {
         if record?.is_some() {
             return Ok(StepOutcome::Converged);
         }
-        let key = object_ref.key(RETAINED_STORES);
-        let stored = ctx.objects.get(&key).await?;
-        let Some(stored) = stored.filter(|stored| stored.revision == expected) else {
+        let stores = ctx.objects.api_of::<TenantStore>(&RETAINED_STORES);
+        let stored = stores.within(&object_ref.namespace).get_opt(&object_ref.name).await?;
+        let Some(store) = stored.filter(|stored| stored.revision == expected) else {
             return Ok(StepOutcome::Converged);
         };
-        let store: TenantStore = serde_json::from_slice(&stored.value).map_err(|source| StepError::Json {
-            what: format!("the retained store {object_ref}"),
-            source,
-        })?;
-        let staging = store.spec.staging.map(|staging| staging.id);
+        let staging = store.spec.staging.as_ref().map(|staging| staging.id.clone());
         for space in staging.into_iter().chain([store.spec.tenant.clone()]) {
             ctx.tenants.drop_space(&space).await.map_err(StepError::TenantStore)?;
         }
         // The host of a vCluster then deletes its namespace and its volumes.
         let mut ops = crate::intent_records::remove_tenant(ctx, &store.spec.tenant).await?;
-        ops.push(Op::Delete { key, expected });
+        ops.push(store.delete());
         let outcome = ctx.commit(ops).await?;
         self.metrics.dropped.inc();
         Ok(outcome)

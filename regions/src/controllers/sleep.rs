@@ -19,7 +19,7 @@ use hanse_api::loss::Operation;
 use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::sleep::{self, AutoSleep, SleepType, TimerOutcome};
-use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, SharedCache, StepCtx, StepError, StepOutcome, encode};
+use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, SharedCache, StepCtx, StepError, StepOutcome};
 use hanse_nodes::Inspector;
 use hanse_runtime::metrics::{Registry, collect, gauge_vec, register_callback};
 use hanse_state::objects::{AuditAuthor, ObjectError, Op};
@@ -106,11 +106,11 @@ impl Reconciler for Sleep {
             extra_ops.extend(step.warning(ctx, "InvalidSleepSchedule", &message).await?);
         }
         if outcome == TimerOutcome::Woken {
-            let update = [Op::Update {
-                key: step.object_ref.key(VIRTUAL_CLUSTER_INSTANCES),
-                value: encode(&tenant)?,
-                expected: step.revision,
-            }];
+            let update = [Op::put(
+                step.object_ref.key(VIRTUAL_CLUSTER_INSTANCES),
+                &tenant,
+                Some(step.revision),
+            )?];
             match hanse_quota::admit(&ctx.objects, &update).await {
                 Ok(ops) => extra_ops = ops,
                 Err(ObjectError::Rejected(status)) if status.code == 403 => {
@@ -118,10 +118,7 @@ impl Reconciler for Sleep {
                     let message = format!("the scheduled wake was skipped: {}", status.message);
                     extra_ops.extend(step.warning(ctx, "WakeSkipped", &message).await?);
                 }
-                Err(ObjectError::PreconditionFailed { .. }) => {
-                    return Err(StepError::Conflict(format!("tenant cluster {}", step.object_ref)));
-                }
-                Err(error) => return Err(StepError::Management(error)),
+                Err(error) => return Err(error.into()),
             }
         }
         let mut ctx = ctx.clone();

@@ -16,13 +16,13 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use hanse_api::event::Notice;
-use hanse_api::kinds::{VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES};
+use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::loss::{CONFIRMATION_REQUIRED, Operation, pools_digest};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::virtual_cluster_instance::template_name;
 use hanse_api::resources::{Cluster, VirtualClusterInstance, VirtualClusterTemplate};
-use hanse_api::{Condition, Conditions, Timestamp};
-use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, encode};
+use hanse_api::{Condition, Conditions, Timestamp, json};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, key_of};
 use hanse_nodes::Inspector;
 use hanse_state::objects::Op;
 use hanse_template::update::{Action, pattern};
@@ -241,17 +241,8 @@ async fn update_ops(
     expected: i64,
     event: Option<Notice>,
 ) -> Result<Vec<Op>, StepError> {
-    let mut ops = vec![Op::Update {
-        key: object_ref.key(VIRTUAL_CLUSTER_INSTANCES),
-        value: encode(tenant)?,
-        expected,
-    }];
-    ops.extend(
-        ctx.events()
-            .record(VIRTUAL_CLUSTER_INSTANCES, &tenant.metadata, event.as_slice())
-            .await?,
-    );
-    Ok(ops)
+    let key = object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
+    ctx.update_ops(key, tenant, expected, event.as_slice()).await
 }
 
 /// Calls `render` within the CPU share of the project of `instance`. A panic fails only this step.
@@ -335,11 +326,11 @@ impl Render {
     /// correct. A precondition on its revision would also fail for each update of the rollout's status.
     async fn require_current_template(&self, ctx: &StepCtx) -> Result<(), StepError> {
         let name = &self.template.object.metadata.name;
-        let key = ObjectRef::cluster_scoped(name).key(VIRTUAL_CLUSTER_TEMPLATES);
+        let key = key_of(&self.template.object);
         let stored = ctx.objects.get_local(&key).await?;
         let is_current = stored.is_some_and(|stored| {
             stored.revision == self.template.revision
-                || serde_json::from_slice::<VirtualClusterTemplate>(&stored.value)
+                || json::from_slice::<VirtualClusterTemplate>(&stored.value)
                     .is_ok_and(|template| template.spec == self.template.object.spec)
         });
         if is_current {

@@ -341,9 +341,9 @@ fn compute_status(
     tenant_sleep::explain(&host, tenant, &mut observed);
     let has_no_data = tenant_restore::observe(cache, spec, now, &mut tenant.status, &mut observed);
     let applied = match tenant.status.helm {
-        Some(_) => tenant_helm::observe(cache, object_ref, (&mut *tenant, &store.object), report),
+        Some(_) => tenant_helm::observe(cache, object_ref, tenant, &store.object, report),
         None if is_external(tenant) => None,
-        None => upgrades::observe(cache, object_ref, (&mut *tenant, &store.object), report),
+        None => upgrades::observe(cache, object_ref, tenant, &store.object, report),
     };
     match applied {
         Some(condition) => observed.push(condition),

@@ -14,7 +14,7 @@ use hanse_api::kinds::{
 use hanse_api::meta::Object;
 use hanse_api::resources::placement_policy::ANNOTATION_PLACEMENT_POLICY;
 use hanse_api::resources::{Cluster, Region, RegionLease, ServerSpec, TenantStore, VirtualClusterInstance};
-use hanse_controller::{ObjectRef, Scope, encode};
+use hanse_controller::{ObjectRef, Scope};
 use hanse_runtime::clock::testing::ManualClock;
 use hanse_runtime::clock::{Clock, SharedClock};
 use hanse_runtime::rng::{SeededRng, SharedRng};
@@ -506,10 +506,7 @@ impl Simulation {
                 .annotations
                 .insert(hanse_api::kinds::ANNOTATION_REQUESTED_REGION.into(), region.into());
         }
-        let op = Op::Create {
-            key: tenant_ref(name).key(VIRTUAL_CLUSTER_INSTANCES),
-            value: encode(&vci).unwrap(),
-        };
+        let op = Op::put(tenant_ref(name).key(VIRTUAL_CLUSTER_INSTANCES), &vci, None).unwrap();
         self.objects.commit(vec![op]).await.unwrap();
     }
 
@@ -526,11 +523,7 @@ impl Simulation {
             }
         } else {
             vci.metadata.deletion_timestamp = Some(self.clock.wall());
-            Op::Update {
-                key,
-                value: encode(&vci).unwrap(),
-                expected: revision,
-            }
+            Op::put(key, &vci, Some(revision)).unwrap()
         };
         self.objects.commit(vec![op]).await.unwrap();
     }

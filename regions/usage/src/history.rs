@@ -4,6 +4,7 @@ use crate::calendar::seconds;
 use crate::ledger::{Change, KINDS, Ledger, meter_key};
 use crate::storage::View;
 use crate::writer::Writer;
+use hanse_api::json;
 use hanse_api::kinds::{
     AUDIT_EVENTS, KindName, NODE_CLAIMS, PRICE_LISTS, PROJECTS, REGION_LEASES, SPACE_INSTANCES,
     VIRTUAL_CLUSTER_INSTANCES,
@@ -22,13 +23,19 @@ const REGISTRY: &[u8] = b"/registry/";
 const MAX_GAPS: usize = 16;
 
 /// Plans the changes for an object. The meters keep their state if it cannot be decoded.
-async fn observe(ledger: &mut Ledger, kind: KindName, name: (&str, &str), value: Option<&[u8]>) -> Vec<Change> {
+async fn observe(
+    ledger: &mut Ledger,
+    kind: KindName,
+    namespace: &str,
+    name: &str,
+    value: Option<&[u8]>,
+) -> Vec<Change> {
     let _definition = hanse_controller::reflector::parse_definition(kind, value.unwrap_or_default()).await;
-    ledger.observe(kind, name, value).unwrap_or_else(|error| {
+    ledger.observe(kind, namespace, name, value).unwrap_or_else(|error| {
         tracing::warn!(
             kind = kind.kind,
-            namespace = name.0,
-            name = name.1,
+            namespace,
+            name,
             error,
             "cannot meter an invalid object"
         );
@@ -56,7 +63,7 @@ async fn read_settings(ledger: &mut Ledger, view: View<'_>) -> Result<(), Object
         let mut scan = view.scan(kind, "");
         while let Some(page) = scan.next().await? {
             for stored in page {
-                observe(ledger, kind, ("", &stored.name), Some(&stored.value[..])).await;
+                observe(ledger, kind, "", &stored.name, Some(&stored.value[..])).await;
             }
         }
     }
@@ -72,7 +79,7 @@ fn write_time(event: &pb::Event) -> Option<i64> {
     }
     let kv = event.kv.as_ref()?;
     keys::split_object_key(&AUDIT_EVENTS, &kv.key).or_else(|| keys::split_object_key(&REGION_LEASES, &kv.key))?;
-    let dated: Dated = serde_json::from_slice(&kv.value).ok()?;
+    let dated: Dated = json::from_slice(&kv.value).ok()?;
     dated.metadata.creation_timestamp.map(seconds)
 }
 
@@ -101,8 +108,9 @@ pub(crate) async fn replay(writer: &mut Writer, ctx: &StepCtx, target: i64) -> R
             let is_put = event.r#type == i32::from(pb::event::EventType::Put);
             let kv = event.kv.unwrap_or_default();
             for kind in KINDS {
-                if let Some(name) = keys::split_object_key(&kind, &kv.key) {
-                    let changes = observe(&mut writer.ledger, kind, name, is_put.then_some(&kv.value[..])).await;
+                if let Some((namespace, name)) = keys::split_object_key(&kind, &kv.key) {
+                    let value = is_put.then_some(&kv.value[..]);
+                    let changes = observe(&mut writer.ledger, kind, namespace, name, value).await;
                     writer.apply(ctx, changes).await?;
                 }
             }
@@ -126,7 +134,7 @@ pub(crate) async fn relist(writer: &mut Writer, ctx: &StepCtx) -> Result<(), Ste
             for stored in page {
                 let (namespace, name) = (stored.namespace.as_str(), stored.name.as_str());
                 gone.remove(&meter_key(kind, namespace, name));
-                let changes = observe(&mut writer.ledger, kind, (namespace, name), Some(&stored.value[..])).await;
+                let changes = observe(&mut writer.ledger, kind, namespace, name, Some(&stored.value[..])).await;
                 writer.apply(ctx, changes).await?;
             }
         }

@@ -14,6 +14,7 @@ use hanse_api::name::project_of_namespace;
 use hanse_api::resources::price_list::{self, PriceList, PriceListSpec};
 use hanse_api::resources::{NodeClaim, Project, VirtualClusterInstance};
 use hanse_controller::ObjectRef;
+use hanse_runtime::BoxError;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -71,17 +72,15 @@ impl Ledger {
     pub(crate) fn observe(
         &mut self,
         kind: KindName,
-        (namespace, name): (&str, &str),
+        namespace: &str,
+        name: &str,
         value: Option<&[u8]>,
-    ) -> Result<Vec<Change>, String> {
-        fn decode<T: serde::de::DeserializeOwned>(value: &[u8]) -> Result<T, String> {
-            json::from_slice(value).map_err(|error| error.to_string())
-        }
+    ) -> Result<Vec<Change>, BoxError> {
         let key = meter_key(kind, namespace, name);
         let mut changes = match (kind, value) {
             (PROJECTS, Some(value)) => {
                 self.projects
-                    .insert(name.to_owned(), decode::<Project>(value)?.metadata.uid);
+                    .insert(name.to_owned(), json::from_slice::<Project>(value)?.metadata.uid);
                 Vec::new()
             }
             (PROJECTS, None) => {
@@ -89,16 +88,16 @@ impl Ledger {
                 Vec::new()
             }
             (PRICE_LISTS, Some(value)) => {
-                let list: PriceList = decode(value)?;
+                let list: PriceList = json::from_slice(value)?;
                 if let Some(cause) = price_list::validate(&list).pop() {
-                    return Err(format!("{}: {}", cause.field, cause.message));
+                    return Err(format!("{}: {}", cause.field, cause.message).into());
                 }
                 self.set_prices(list.spec)
             }
             (PRICE_LISTS, None) => self.set_prices(PriceListSpec::default()),
-            (NODE_CLAIMS, Some(value)) => self.observe_claim(&key, &decode(value)?),
+            (NODE_CLAIMS, Some(value)) => self.observe_claim(&key, &json::from_slice(value)?),
             (NODE_CLAIMS, None) => self.end_machine(&key, None),
-            (_, Some(value)) => self.observe_tenant(&key, &decode(value)?, kind == SPACE_INSTANCES),
+            (_, Some(value)) => self.observe_tenant(&key, &json::from_slice(value)?, kind == SPACE_INSTANCES),
             (_, None) => vec![self.change(&key, None, None)],
         };
         changes.retain(|change| self.meters.get(&change.key).map(|meter| &meter.state) != change.state.as_ref());

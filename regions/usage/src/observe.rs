@@ -3,10 +3,9 @@
 use crate::calendar::seconds;
 use crate::meter::{Activity, Machine, Requests};
 use hanse_api::Conditions;
-use hanse_api::access::ObjectAccess;
 use hanse_api::external::is_external;
 use hanse_api::intent::Runtime;
-use hanse_api::resources::node_claim::{LAUNCHED, REGISTERED};
+use hanse_api::resources::node_claim::REGISTERED;
 use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{NodeClaim, VirtualClusterInstance};
 use hanse_api::tenant_config::TenantConfig;
@@ -78,12 +77,8 @@ pub(crate) fn machine(claim: &NodeClaim) -> (Option<Machine>, Option<i64>) {
                 gpus: held.gpus,
                 is_released_by_sleep: release.is_some_and(|release| release.reason == "TenantAsleep"),
             };
-            // A claim of an earlier version has only the condition. The allocation stays until the machine is gone.
-            (
-                machine,
-                claim.status.billed_since.map(seconds).or(since(LAUNCHED)),
-                None,
-            )
+            // The allocation stays until the machine is gone.
+            (machine, claim.status.billed_since.map(seconds), None)
         }
         None if claim.spec.provider_ref.is_empty() => {
             let machine = Machine {

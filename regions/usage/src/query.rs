@@ -2,6 +2,7 @@
 
 use crate::calendar::{Resolution, timestamp};
 use hanse_api::cost::{CostAccount, CostGrouping};
+use hanse_api::{ApiResult, Reason, Status};
 use std::ops::Range;
 
 /// The start of the year 3000, which no period may exceed.
@@ -22,6 +23,10 @@ pub struct ReportQuery {
     pub(crate) limit: Option<usize>,
 }
 
+pub(crate) fn bad_request(message: String) -> Box<Status> {
+    Box::new(Status::new(Reason::BadRequest, message))
+}
+
 impl ReportQuery {
     /// Parses query parameters.
     ///
@@ -32,13 +37,13 @@ impl ReportQuery {
     pub fn parse<'a>(
         group_by: CostGrouping,
         parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
-    ) -> Result<Self, String> {
+    ) -> ApiResult<Self> {
         let mut query = Self {
             group_by,
             ..Self::default()
         };
         for (name, value) in parameters {
-            let invalid = |rule: &str| format!("invalid {name} {value:?}: must be {rule}");
+            let invalid = |rule: &str| bad_request(format!("invalid {name} {value:?}: must be {rule}"));
             let time = || {
                 let time = value.parse().ok().map(jiff::Timestamp::as_second);
                 let time = time.filter(|time| (0..=MAX_TIME).contains(time));
@@ -60,7 +65,9 @@ impl ReportQuery {
                 "timeout" | "pretty" => {}
                 _ => {
                     let known = "start, end, step, project, tenant, owner, currency and limit";
-                    return Err(format!("unknown parameter {name:?}: the parameters are {known}"));
+                    return Err(bad_request(format!(
+                        "unknown parameter {name:?}: the parameters are {known}"
+                    )));
                 }
             }
         }
@@ -75,29 +82,29 @@ impl ReportQuery {
     }
 
     /// Returns the period, widened to whole buckets of the resolutions that apply by `now`.
-    pub(crate) fn period(&self, now: i64) -> Result<Range<i64>, String> {
+    pub(crate) fn period(&self, now: i64) -> ApiResult<Range<i64>> {
         let last = self.end.map_or(now, |end| end - 1);
         let start = self.start.unwrap_or_else(|| Resolution::Month.floor(last));
         if start > last {
-            return Err(format!(
+            return Err(bad_request(format!(
                 "invalid start {}: must be before the end of the period",
                 timestamp(start)
-            ));
+            )));
         }
         let (Some(first_bucket), Some(last_bucket)) = (Resolution::at(start, now), Resolution::at(last, now)) else {
             let oldest = timestamp(Resolution::Month.oldest(now));
-            return Err(format!(
+            return Err(bad_request(format!(
                 "invalid start {}: usage is kept only since {oldest}",
                 timestamp(start)
-            ));
+            )));
         };
         if let Some(step) = self.step.filter(|step| *step < first_bucket) {
-            return Err(format!(
+            return Err(bad_request(format!(
                 "invalid step {:?}: it is available only since {}; use a later start, or the step {:?}",
                 step.name(),
                 timestamp(step.oldest(now)),
                 first_bucket.name()
-            ));
+            )));
         }
         Ok(first_bucket.floor(start)..last_bucket.end(last))
     }

@@ -7,12 +7,12 @@ use crate::query::ReportQuery;
 use crate::record::Records;
 use crate::storage::{View, cursor_key, decode};
 use crate::summary::Summary;
+use hanse_api::Timestamp;
 use hanse_api::cost::CostReport;
 use hanse_api::kinds::{PRICE_LISTS, USAGE_METERS, USAGE_RECORDS};
 use hanse_api::name::project_namespace;
 use hanse_api::resources::price_list::{PRICE_LIST_NAME, PriceList};
-use hanse_api::{Reason, Status, Timestamp};
-use hanse_state::objects::{ObjectError, ObjectKey, Objects};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Stored};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -26,10 +26,6 @@ pub enum Visibility {
     All,
     /// That of these projects, as UIDs by name.
     Projects(BTreeMap<String, String>),
-}
-
-fn bad_request(message: String) -> ObjectError {
-    ObjectError::Rejected(Box::new(Status::new(Reason::BadRequest, message)))
 }
 
 /// Computes a cost report. Any server can do so.
@@ -48,9 +44,10 @@ pub async fn report(
     let cursor = view.get(&cursor_key()).await?;
     let cursor: Cursor = cursor.as_ref().map(decode).transpose()?.unwrap_or_default();
     let prices = view.get(&ObjectKey::new(&PRICE_LISTS, "", PRICE_LIST_NAME)).await?;
-    let prices: PriceList = prices.as_ref().map(decode).transpose()?.unwrap_or_default();
+    let prices = prices.map(|stored| Stored::<PriceList>::decode(&PRICE_LISTS, stored));
+    let prices = prices.transpose()?.map(|stored| stored.object).unwrap_or_default();
     let now = seconds(now).max(cursor.now);
-    let period = query.period(now).map_err(bad_request)?;
+    let period = query.period(now)?;
     let currency = query.currency.as_ref().unwrap_or(&prices.spec.currency);
     let mut summary = Summary::new(query, period.clone(), currency, now);
     let mut partitions = view.partitions().await?;
@@ -66,7 +63,7 @@ pub async fn report(
             let mut scan = view.scan(USAGE_RECORDS, &format!("{}/{record_prefix}", partition.namespace()));
             while let Some(page) = scan.next().await? {
                 for stored in &page {
-                    summary.add(&decode(stored)?).map_err(bad_request)?;
+                    summary.add(&decode(stored)?)?;
                 }
             }
         }
@@ -80,7 +77,7 @@ pub async fn report(
                 }
             }
             for record in unrecorded.0.values() {
-                summary.add(record).map_err(bad_request)?;
+                summary.add(record)?;
             }
         }
     }

@@ -38,6 +38,7 @@ pub(crate) fn record_key(partition: Partition, labels: &Labels) -> ObjectKey {
     ObjectKey::new(&USAGE_RECORDS, partition.namespace(), name)
 }
 
+/// Decodes usage data. Its sums have 128 bits, which the shared decoder and [`Op::put`] cannot represent.
 pub(crate) fn decode<T: DeserializeOwned>(stored: &StoredObject) -> Result<T, ObjectError> {
     serde_json::from_slice(&stored.value).map_err(|error| {
         tracing::error!(?stored, %error, "cannot decode usage data");

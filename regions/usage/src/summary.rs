@@ -1,8 +1,9 @@
 //! Adds up records for a report. No I/O.
 
 use crate::calendar::{HOUR, timestamp};
-use crate::query::ReportQuery;
+use crate::query::{ReportQuery, bad_request};
 use crate::record::{Amount, Record};
+use hanse_api::ApiResult;
 use hanse_api::cost::{CostAccount, CostGrouping, CostItem, CostPoint, CostReport, CostRow, MeteredResource, Usage};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,7 +76,7 @@ impl<'a> Summary<'a> {
     }
 
     /// Adds the part of a record that the query selects. Fails if the report gets too many rows.
-    pub(crate) fn add(&mut self, Record { labels, usage, sleep }: &Record) -> Result<(), String> {
+    pub(crate) fn add(&mut self, Record { labels, usage, sleep }: &Record) -> ApiResult<()> {
         if !self.query.matches(&labels.account) {
             return Ok(());
         }
@@ -108,9 +109,9 @@ impl<'a> Summary<'a> {
             self.rows.entry(row).or_default().add(resource, name, sum);
         }
         if self.rows.len() > MAX_ROWS {
-            return Err(format!(
+            return Err(bad_request(format!(
                 "the report has more than {MAX_ROWS} rows; select one project or a shorter period"
-            ));
+            )));
         }
         Ok(())
     }

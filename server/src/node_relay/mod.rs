@@ -178,8 +178,8 @@ impl NodeRelay {
     }
 
     async fn enrol_node(&self, token: &EnrolmentToken, csr_pem: &str) -> Result<EnrolledNode, CredentialError> {
-        let keys = (&*self.ca, &self.sealer);
-        let enrolment = credentials::enrol(&self.objects, keys, token, csr_pem, self.clock.wall()).await?;
+        let (ca, sealer) = (&*self.ca, &self.sealer);
+        let enrolment = credentials::enrol(&self.objects, ca, sealer, token, csr_pem, self.clock.wall()).await?;
         let Some((sealed_pki, service_cidr)) = self.tenants.settings(&enrolment.tenant) else {
             return Err(CredentialError::NoTenant(enrolment.bootstrap.name));
         };

@@ -38,7 +38,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("apiserver", "meta api runtime state"),
     ("audit", "meta api runtime state apiserver"),
     ("auth", "meta api runtime state apiserver"),
-    ("argocd", "meta api runtime state tunnel k8s controller auth"),
+    ("argocd", "meta api runtime state tunnel k8s controller"),
     ("oidc", "meta api runtime state apiserver auth"),
     (
         "resources",

@@ -3,12 +3,11 @@
 //! Missing, empty and multiple credentials all yield `None`. There is no value for an anonymous caller, so one cannot
 //! be accepted by accident.
 
+use hanse_api::resources::access_key::ACCESS_KEY_PREFIX;
 use http::header::{AUTHORIZATION, HeaderMap};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Prefix of every access key, so that secret scanners can find leaked keys.
-pub const ACCESS_KEY_PREFIX: &str = "hak1";
 /// Prefix of every enrolment token.
 pub const ENROLMENT_TOKEN_PREFIX: &str = "het1";
 /// Prefix of every scoped token.
@@ -81,11 +80,6 @@ pub(crate) fn parse_access_key(token: &str) -> Option<PresentedKey> {
         id: id.to_owned(),
         secret: secret.to_owned(),
     })
-}
-
-/// Formats an access key as it is shown, once, to its owner.
-pub fn access_key(id: &str, secret: &str) -> String {
-    format!("{ACCESS_KEY_PREFIX}.{id}.{secret}")
 }
 
 /// Formats an enrolment token as it is shown, once, to its creator. The token pins the control plane's CA.

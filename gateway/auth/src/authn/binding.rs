@@ -8,6 +8,7 @@ use hanse_api::Timestamp;
 use hanse_api::access::{Action, Grantor, Owner, Principal, Roles, Scope, Target, decide};
 use hanse_api::kinds::{ACCESS_KEYS, KindName, USERS};
 use hanse_api::meta::Object;
+use hanse_api::resources::access_key::scope_uid;
 use hanse_api::resources::deletion::DeletionStatus;
 use hanse_api::resources::{AccessKey, KeyReference, RoleName, User};
 use hanse_api::sleep::annotations::IGNORE_ACTIVITY;
@@ -81,24 +82,6 @@ fn invalid(reason: impl Into<String>) -> Box<Status> {
 pub fn stored_uid(stored: &StoredObject) -> Option<String> {
     let object: Object<IgnoredAny, IgnoredAny> = serde_json::from_slice(&stored.value).ok()?;
     Some(object.metadata.uid)
-}
-
-/// Returns what identifies a stored object in the scope of a credential, or `None` if it cannot be decoded.
-///
-/// A restored tenant cluster keeps its UID, so the number of restores is appended. Credentials that ended with its
-/// deletion, which their owners had no reason to revoke, thus stay invalid.
-pub fn scope_uid(stored: &StoredObject) -> Option<String> {
-    let object: Object<IgnoredAny, Option<ScopeStatus>> = serde_json::from_slice(&stored.value).ok()?;
-    Some(match object.status.map_or(0, |status| status.deletion.restores) {
-        0 => object.metadata.uid,
-        restores => format!("{}/{restores}", object.metadata.uid),
-    })
-}
-
-#[derive(serde::Deserialize)]
-struct ScopeStatus {
-    #[serde(default)]
-    deletion: DeletionStatus,
 }
 
 impl Authenticator {
@@ -292,7 +275,7 @@ impl Authenticator {
                 Bound::ToUids(bound) => bound.get(&object.path()) == Some(uid),
                 Bound::ToRevision(revision) => stored.created <= revision,
             };
-            if let Some(uid) = scope_uid(&stored).filter(is_same) {
+            if let Some(uid) = scope_uid(&stored.value).filter(is_same) {
                 uids.insert(object.path(), uid);
             }
         }

@@ -17,8 +17,9 @@ mod scoped;
 pub mod service_account;
 pub mod sessions;
 
-pub use bearer::{ACCESS_KEY_PREFIX, ENROLMENT_TOKEN_PREFIX, SCOPED_TOKEN_PREFIX, access_key, enrolment_token};
+pub use bearer::{ENROLMENT_TOKEN_PREFIX, SCOPED_TOKEN_PREFIX, enrolment_token};
 pub(crate) use bearer::{PresentedKey, parse_access_key};
+pub use hanse_api::resources::access_key::{ACCESS_KEY_PREFIX, access_key};
 pub use scoped::ScopedToken;
 
 use crate::freshness::Freshness;

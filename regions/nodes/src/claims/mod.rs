@@ -8,22 +8,20 @@ mod tests;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hanse_api::kinds::{NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_TYPES};
+use hanse_api::kinds::{NODE_CLAIMS, NODE_ENVIRONMENTS};
 use hanse_api::name::project_of_namespace;
-use hanse_api::nodes::gpus;
-use hanse_api::nodes::labels::GPU_COUNT;
 use hanse_api::resources::node_claim::{Allocation, FINALIZER};
 use hanse_api::resources::{NodeClaim, NodeEnvironment, NodeType};
 use hanse_api::{ObjectMeta, Timestamp};
-use hanse_autoscaler::{Blocker, allocation, choose_type};
-use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_autoscaler::{Blocker, choose_type};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
 
 use crate::cache::{Change, NodesCache, tenant_of};
 use crate::calls::Verb;
 use crate::credentials;
 use crate::operations::{Action, Job, Operations, Task};
 use crate::release::{drain_deadline, is_releasing};
-use crate::writes::{self, LedgerGuard, Write, key_of, named};
+use crate::writes::{self, LedgerGuard, Write};
 use lifecycle::{Decision, Environment, Inputs, Node};
 
 /// Time for which a node type is not chosen after its provider had no capacity. It is Karpenter's.
@@ -126,7 +124,6 @@ impl Claims {
             ..inputs(cache, key, claim, now, &allocate)
         };
         let mut decision = lifecycle::decide(claim, &inputs);
-        count_divided_gpus(cache, &mut decision.claim);
         // The handover waits for the provider call, so that two coordinators never work on one machine.
         if let Some(region) = inputs
             .owner
@@ -162,19 +159,6 @@ impl Claims {
             Some(action) => Plan::one("the provider call changes", Step(Effect::Operate(key.clone(), action))),
             None => Plan::converged(),
         }
-    }
-}
-
-/// Completes an allocation of an earlier version, which counted only whole GPUs.
-fn count_divided_gpus(cache: &NodesCache, claim: &mut NodeClaim) {
-    if let Some(held) = &mut claim.status.allocation
-        && held.gpus == 0
-        && gpus::includes_gpu(&held.resources)
-        && let Some(cached) = cache.types.get_by_name(&held.node_type)
-        && cached.object.spec.properties.contains_key(GPU_COUNT)
-    {
-        let current = allocation(&cached.object, "");
-        (held.gpus, held.gpu_model) = (current.gpus, current.gpu_model);
     }
 }
 
@@ -248,10 +232,10 @@ fn writes_for(cache: &NodesCache, cached: &CachedObject<NodeClaim>, decision: &D
     let (before, after) = (cached.object.as_ref(), &decision.claim);
     let mut writes = Vec::new();
     if before != after {
-        writes.push(Write::put_or_remove(NODE_CLAIMS, after, cached.revision));
+        writes.push(Write::put_or_remove(after, cached.revision));
         writes.push(Write::events(NODE_CLAIMS, &after.metadata, &decision.events));
     } else if decision.needs_environment {
-        writes.push(Write::put(NODE_ENVIRONMENTS, &new_environment(after), None));
+        writes.push(Write::put(&new_environment(after), None));
     }
     if before.status.allocation.is_none() && after.status.allocation.is_some() {
         writes.push(LedgerGuard::new(cache).advance());
@@ -261,13 +245,12 @@ fn writes_for(cache: &NodesCache, cached: &CachedObject<NodeClaim>, decision: &D
         && let Some(environment) = cache.environment_of(after)
     {
         // Its controller must see this claim before it releases the environment.
-        let key = key_of(NODE_ENVIRONMENTS, &environment.object.metadata);
-        writes.push(Write::require(key, environment.revision));
+        writes.push(Write::require(key_of(&environment.object), environment.revision));
     }
     if let Some(cached) = (decision.exhausted_type.as_ref()).and_then(|name| cache.types.get_by_name(name))
         && let Some(node_type) = paused(cache, &cached.object, after, now)
     {
-        writes.push(Write::put(NODE_TYPES, &node_type, Some(cached.revision)));
+        writes.push(Write::put(&node_type, Some(cached.revision)));
     }
     writes
 }
@@ -300,7 +283,7 @@ fn new_environment(claim: &NodeClaim) -> NodeEnvironment {
         false => format!("{tenant}.{provider}"),
     };
     let namespace = claim.metadata.namespace.clone().unwrap_or_default();
-    let mut environment: NodeEnvironment = named(&ObjectRef::new(namespace, name));
+    let mut environment = NodeEnvironment::new(&NODE_ENVIRONMENTS, &namespace, name, Default::default());
     environment.spec.provider_ref.clone_from(provider);
     environment.spec.v_cluster_ref.clone_from(tenant);
     environment.spec.properties.clone_from(&claim.spec.properties);

@@ -3,8 +3,7 @@
 //! A token registers one key. That key may repeat the request, because the response may have been lost. The name in the
 //! certificate comes only from the token.
 
-use super::{CredentialError, key};
-use hanse_api::kinds::{NODE_CLAIMS, NODE_PROFILES};
+use super::CredentialError;
 use hanse_api::meta::Condition;
 use hanse_api::name::check_subdomain;
 use hanse_api::nodes::join::NodeBootstrap;
@@ -14,13 +13,11 @@ use hanse_api::resources::{NodeClaim, NodeCredential, NodeProfile};
 use hanse_api::{Conditions, Timestamp};
 use hanse_runtime::pki::{Ca, LeafSpec, csr_key_sha256, sha256_hex};
 use hanse_runtime::seal::Sealer;
-use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
+use hanse_state::objects::{Objects, Op, Stored, retry_on_conflict};
 use hanse_tunnel::{EnrolmentToken, Identity, NodeGrant};
 
 /// Lifetime of a node's certificate, in days, unless the CA has a lower limit. Servers renew it.
 const CERTIFICATE_DAYS: u32 = 365;
-/// Maximum number of attempts when the claim or the credential changes concurrently.
-const MAX_ATTEMPTS: usize = 5;
 
 /// The result of an enrolment. It has no `Debug`, because it contains a bootstrap token.
 pub struct Enrolment {
@@ -32,31 +29,26 @@ pub struct Enrolment {
     pub bootstrap: NodeBootstrap,
 }
 
-/// A credential and its claim, with their revisions.
+/// A credential and its claim.
 struct Records {
-    credential: NodeCredential,
-    credential_revision: i64,
-    claim: NodeClaim,
-    claim_revision: i64,
+    credential: Stored<NodeCredential>,
+    claim: Stored<NodeClaim>,
 }
 
 impl Records {
     /// Reads the records of the claim with this UID. Returns `None` unless both exist.
     async fn read(objects: &Objects, uid: &str, local: bool) -> Result<Option<Self>, CredentialError> {
-        let Some(stored_credential) = get(objects, &key(uid), local).await? else {
+        let (mut credentials, mut claims) = (objects.api::<NodeCredential>(), objects.api::<NodeClaim>());
+        if local {
+            (credentials, claims) = (credentials.local(), claims.local());
+        }
+        let Some(credential) = credentials.get_opt(uid).await? else {
             return Ok(None);
         };
-        let credential: NodeCredential = serde_json::from_slice(&stored_credential.value)?;
-        let Some(stored_claim) = get(objects, &claim_key(&credential), local).await? else {
-            return Ok(None);
-        };
-        let claim: NodeClaim = serde_json::from_slice(&stored_claim.value)?;
-        Ok((claim.metadata.uid == uid).then_some(Self {
-            credential,
-            credential_revision: stored_credential.revision,
-            claim,
-            claim_revision: stored_claim.revision,
-        }))
+        let spec = &credential.spec;
+        let claim = claims.within(&spec.claim_namespace).get_opt(&spec.claim_name).await?;
+        let claim = claim.filter(|claim| claim.metadata.uid == uid);
+        Ok(claim.map(|claim| Self { credential, claim }))
     }
 
     /// Returns the operations that register `key_sha256` for the claim's tenant.
@@ -69,20 +61,11 @@ impl Records {
             return Err(CredentialError::Expired(credential.spec.expires));
         }
         if self.claim.status.tenant_uid.is_empty() {
-            return Err(CredentialError::NoTenant(credential.spec.claim_name));
+            return Err(CredentialError::NoTenant(credential.object.spec.claim_name));
         }
         credential.spec.key_sha256 = key_sha256.to_owned();
         credential.spec.tenant_uid = self.claim.status.tenant_uid.clone();
-        let update = Op::Update {
-            key: key(&credential.metadata.name),
-            value: serde_json::to_vec(&credential)?.into(),
-            expected: self.credential_revision,
-        };
-        let claim_is_unchanged = Op::Require {
-            key: claim_key(&credential),
-            revision: self.claim_revision,
-        };
-        Ok(vec![update, claim_is_unchanged])
+        Ok(vec![credential.update()?, self.claim.require()])
     }
 
     /// Returns the operations that show a second use of the token on the claim. Only the first one is recorded, so that
@@ -95,27 +78,9 @@ impl Records {
         let message = "a second machine presented the join token of this claim and was rejected; create one token per \
                        machine with `hanse node token`, and delete this claim if the first machine is not yours";
         let reused = Condition::yes(TOKEN_REUSED, "UsedByAnotherMachine", message);
-        claim.status.conditions.set(reused, claim.metadata.generation, now);
-        claim.metadata.resource_version.clear();
-        Ok(vec![Op::Update {
-            key: claim_key(&self.credential),
-            value: serde_json::to_vec(&claim)?.into(),
-            expected: self.claim_revision,
-        }])
+        claim.status.conditions.set(reused, self.claim.metadata.generation, now);
+        Ok(vec![claim.update()?])
     }
-}
-
-async fn get(objects: &Objects, key: &ObjectKey, local: bool) -> Result<Option<StoredObject>, ObjectError> {
-    if local {
-        objects.get_local(key).await
-    } else {
-        objects.get(key).await
-    }
-}
-
-fn claim_key(credential: &NodeCredential) -> ObjectKey {
-    let spec = &credential.spec;
-    ObjectKey::new(&NODE_CLAIMS, spec.claim_namespace.as_str(), spec.claim_name.as_str())
 }
 
 /// Registers the key in `csr_pem` for the claim of `token`, and issues a certificate that names the claim's UID.
@@ -126,14 +91,15 @@ fn claim_key(credential: &NodeCredential) -> ObjectKey {
 /// store is unavailable.
 pub async fn enrol(
     objects: &Objects,
-    (ca, sealer): (&Ca, &Sealer),
+    ca: &Ca,
+    sealer: &Sealer,
     token: &EnrolmentToken,
     csr_pem: &str,
     now: Timestamp,
 ) -> Result<Enrolment, CredentialError> {
     let uid = token.id();
     check_subdomain(uid).map_err(|_| CredentialError::InvalidToken)?;
-    for _ in 0..MAX_ATTEMPTS {
+    retry_on_conflict(|| async {
         let records = Records::read(objects, uid, false).await?;
         // Comparing hashes means that timing reveals nothing about the secret.
         let records = records
@@ -159,37 +125,30 @@ pub async fn enrol(
             Vec::new()
         };
         if !ops.is_empty() {
-            match objects.commit(ops).await {
-                Ok(_) => {}
-                Err(ObjectError::PreconditionFailed { .. }) => continue,
-                Err(error) => return Err(error.into()),
-            }
+            objects.commit(ops).await?;
         }
         if is_reuse {
-            return Err(CredentialError::Used(records.claim.metadata.name));
+            return Err(CredentialError::Used(records.claim.key.name));
         }
         let bootstrap = NodeBootstrap {
             bootstrap_token: super::bootstrap_token(sealer, &records.credential)?,
             ..registration(&records.claim, profile(objects, &records.claim).await?)
         };
-        return Ok(Enrolment {
+        Ok(Enrolment {
             cert_pem,
-            tenant: records.claim.status.tenant_uid,
+            tenant: records.claim.object.status.tenant_uid,
             bootstrap,
-        });
-    }
-    Err(CredentialError::Conflict)
+        })
+    })
+    .await
 }
 
 async fn profile(objects: &Objects, claim: &NodeClaim) -> Result<NodeProfileSpec, CredentialError> {
     if claim.spec.profile_ref.is_empty() {
         return Ok(NodeProfileSpec::default());
     }
-    let key = ObjectKey::new(&NODE_PROFILES, "", claim.spec.profile_ref.as_str());
-    Ok(match objects.get(&key).await? {
-        Some(stored) => serde_json::from_slice::<NodeProfile>(&stored.value)?.spec,
-        None => NodeProfileSpec::default(),
-    })
+    let profile = objects.api::<NodeProfile>().get_opt(&claim.spec.profile_ref).await?;
+    Ok(profile.map(|profile| profile.object.spec).unwrap_or_default())
 }
 
 /// Returns the name, labels and taints that the node of `claim` registers with. The profile takes precedence.
@@ -235,10 +194,10 @@ pub async fn authorize(
     key_sha256: &str,
 ) -> Result<Option<NodeGrant>, CredentialError> {
     for local in [true, false] {
-        let Some(Records { credential, claim, .. }) = Records::read(objects, claim_uid, local).await? else {
+        let Some(Records { credential, claim }) = Records::read(objects, claim_uid, local).await? else {
             continue;
         };
-        let spec = credential.spec;
+        let spec = credential.object.spec;
         if !key_sha256.is_empty() && spec.key_sha256 == key_sha256 && spec.tenant_uid == claim.status.tenant_uid {
             return Ok(Some(NodeGrant {
                 tenant: spec.tenant_uid,

@@ -15,15 +15,14 @@ pub use script::Join;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::Timestamp;
-use hanse_api::kinds::{NODE_CREDENTIALS, SERVERS};
-use hanse_api::meta::{Object, ObjectMeta};
+use hanse_api::kinds::NODE_CREDENTIALS;
 use hanse_api::resources::node_credential::NodeCredentialSpec;
 use hanse_api::resources::{NodeClaim, NodeCredential, Server};
 use hanse_api::server_list::MAX_SERVERS;
 use hanse_runtime::pki::{PkiError, sha256_hex};
 use hanse_runtime::rng::{Rng, SharedRng};
 use hanse_runtime::seal::{SealError, Sealer};
-use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Page};
+use hanse_state::objects::{Conflict, ObjectError, ObjectKey, Objects, Op, Stored};
 use hanse_tunnel::{EnrolmentToken, TunnelError};
 use std::time::Duration;
 
@@ -71,10 +70,26 @@ pub enum CredentialError {
     Seal(#[from] SealError),
     /// The management group is unavailable.
     #[error("the management group is unavailable; check that a majority of servers is running, and try again")]
-    Management(#[from] ObjectError),
+    Management(#[source] ObjectError),
     /// A stored object could not be decoded or encoded.
     #[error("cannot decode the node's credential or claim")]
-    Json(#[from] serde_json::Error),
+    Json(#[source] ObjectError),
+}
+
+impl From<ObjectError> for CredentialError {
+    fn from(error: ObjectError) -> Self {
+        match error {
+            ObjectError::PreconditionFailed { .. } => Self::Conflict,
+            ObjectError::Json { .. } => Self::Json(error),
+            _ => Self::Management(error),
+        }
+    }
+}
+
+impl Conflict for CredentialError {
+    fn is_conflict(&self) -> bool {
+        matches!(self, Self::Conflict)
+    }
 }
 
 impl CredentialError {
@@ -128,8 +143,8 @@ impl Issuer {
         now: Timestamp,
     ) -> Result<(Join, Vec<Op>), CredentialError> {
         let uid = &claim.metadata.uid;
-        if let Some(stored) = objects.get(&key(uid)).await? {
-            return Ok((self.join(&serde_json::from_slice(&stored.value)?)?, Vec::new()));
+        if let Some(stored) = objects.api::<NodeCredential>().get_opt(uid).await? {
+            return Ok((self.join(&stored)?, Vec::new()));
         }
         let secret = self.rng.token();
         let spec = NodeCredentialSpec {
@@ -142,23 +157,8 @@ impl Issuer {
             expires: now.plus(lifetime),
             ..NodeCredentialSpec::default()
         };
-        let credential = Object {
-            api_version: NODE_CREDENTIALS.api_version(),
-            kind: NODE_CREDENTIALS.kind.to_owned(),
-            metadata: ObjectMeta {
-                name: uid.clone(),
-                uid: self.rng.uuid(),
-                generation: 1,
-                creation_timestamp: Some(now),
-                ..ObjectMeta::default()
-            },
-            spec,
-            status: (),
-        };
-        let create = Op::Create {
-            key: key(uid),
-            value: serde_json::to_vec(&credential)?.into(),
-        };
+        let credential = NodeCredential::new(&NODE_CREDENTIALS, "", uid, spec).created(self.rng.uuid(), now);
+        let create = Op::put(key(uid), &credential, None)?;
         Ok((self.join(&credential)?, vec![create]))
     }
 
@@ -231,8 +231,7 @@ fn new_bootstrap_token(rng: &dyn Rng) -> String {
 /// Returns each server's tunnel address, followed by its gateway's URL for machines whose UDP is blocked.
 async fn enrolment_addresses(objects: &Objects) -> Result<Vec<String>, CredentialError> {
     let mut addresses = Vec::new();
-    for stored in objects.list(&SERVERS, None, Page::default()).await?.items {
-        let server: Server = serde_json::from_slice(&stored.value)?;
+    for Stored { object: server, .. } in objects.api::<Server>().list().await? {
         if !server.spec.tunnel.is_empty() && addresses.len() < MAX_SERVERS {
             addresses.push(server.spec.tunnel);
             addresses.extend(Some(server.spec.gateway).filter(|url| !url.is_empty()));

@@ -1,13 +1,14 @@
 //! Tests of node credentials on an in-memory store.
 
 use super::*;
-use hanse_api::kinds::{NODE_CLAIMS, NODE_PROFILES};
+use hanse_api::kinds::{NODE_CLAIMS, NODE_PROFILES, SERVERS};
 use hanse_api::resources::node_credential::TOKEN_REUSED;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{Ca, csr_key_sha256, generate_csr, load_certs};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
+use hanse_state::objects::ObjectKey;
 use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
 use hanse_testkit::Run as _;
 use hanse_tunnel::{Identity, NodeGrant};
@@ -94,14 +95,7 @@ impl Fixture {
     }
 
     async fn enrol(&self, csr: &str, now: Timestamp) -> Result<Enrolment, CredentialError> {
-        enrol(
-            &self.objects,
-            (&self.ca, &self.issuer.sealer),
-            &self.join.token,
-            csr,
-            now,
-        )
-        .await
+        enrol(&self.objects, &self.ca, &self.issuer.sealer, &self.join.token, csr, now).await
     }
 
     async fn grant(&self, csr: &str) -> Option<NodeGrant> {
@@ -181,8 +175,8 @@ async fn second_machine_is_rejected_and_shown_on_the_claim_once() {
 async fn rejected_request_does_not_use_up_the_token() {
     let fixture = Fixture::new().await;
     let wrong = EnrolmentToken::compose(UID, "guess", &fixture.issuer.ca_sha256).unwrap();
-    let keys = (&fixture.ca, &fixture.issuer.sealer);
-    let guessed = enrol(&fixture.objects, keys, &wrong, &csr(), NOW).await;
+    let (ca, sealer) = (&fixture.ca, &fixture.issuer.sealer);
+    let guessed = enrol(&fixture.objects, ca, sealer, &wrong, &csr(), NOW).await;
     assert!(matches!(guessed, Err(CredentialError::InvalidToken)));
     let garbage = fixture.enrol("garbage", NOW).await;
     assert!(matches!(garbage, Err(CredentialError::InvalidCsr(_))));

@@ -2,7 +2,6 @@
 
 use super::{NAMESPACE, World, pod, put_pod};
 use crate::count::{FENCE_KEY, count, read};
-use crate::ledger::upsert;
 use crate::{InstanceQuotas, QuotaStore};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -175,7 +174,7 @@ async fn usage_follows_a_new_owner_and_a_restored_tenant_only_if_it_fits() {
     let objects = world.objects.with_hook(Arc::new(hook));
     let own = |name: &str, user: &str, revision: Option<i64>| {
         let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, NAMESPACE, name);
-        upsert(key, &json!({ "spec": { "owner": { "user": user } } }), revision)
+        Op::put(key, &json!({ "spec": { "owner": { "user": user } } }), revision).unwrap()
     };
     let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, NAMESPACE, "b");
     let revision = world.objects.get(&key).await.unwrap().map(|stored| stored.revision);
@@ -183,7 +182,7 @@ async fn usage_follows_a_new_owner_and_a_restored_tenant_only_if_it_fits() {
     assert!(error.to_string().contains("exceeded quota: user ann"), "{error}");
     objects.commit(vec![own("b", "cy", revision)]).await.unwrap();
     let key = ObjectKey::new(&TENANT_STORES, NAMESPACE, "again");
-    let store = upsert(key, &json!({ "spec": { "tenant": "deleted" } }), None);
+    let store = Op::put(key, &json!({ "spec": { "tenant": "deleted" } }), None).unwrap();
     let error = objects
         .commit(vec![own("again", "cy", None), store.clone()])
         .await

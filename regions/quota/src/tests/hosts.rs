@@ -3,13 +3,12 @@
 use super::{NAMESPACE, World, pod, put_pod};
 use crate::Hosted;
 use crate::count::count;
-use crate::ledger::upsert;
 use hanse_api::kinds::SPACE_INSTANCES;
 use hanse_api::quantity::Quantity;
 use hanse_api::quota::host::HostUsage;
 use hanse_api::resources::InstanceKind::{self, Space, Tenant};
 use hanse_runtime::clock::SystemClock;
-use hanse_state::objects::ObjectKey;
+use hanse_state::objects::{ObjectKey, Op};
 use hanse_state::{Access, Store};
 use serde_json::json;
 
@@ -106,7 +105,7 @@ async fn later_quota_counts_what_spaces_use_and_bounds_their_reservations() {
     for (name, reserved) in [("plain", json!({})), ("greedy", json!({ CPU: "100" }))] {
         let space =
             json!({ "kind": "SpaceInstance", "metadata": { "uid": name }, "status": { "reservedQuota": reserved } });
-        let op = upsert(ObjectKey::new(&SPACE_INSTANCES, NAMESPACE, name), &space, None);
+        let op = Op::put(ObjectKey::new(&SPACE_INSTANCES, NAMESPACE, name), &space, None).unwrap();
         world.objects.commit(vec![op]).await.unwrap();
     }
     assert_eq!(Agent::new(Space, "plain").report(&world, 3).await, "0");

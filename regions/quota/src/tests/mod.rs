@@ -6,7 +6,7 @@ mod simulation;
 mod usage;
 
 use crate::count::{has_revision, measure, txn};
-use crate::ledger::{Ledger, upsert};
+use crate::ledger::Ledger;
 use crate::usage::{Container, Entry, Envelope, MAGIC, Pod, PodSpec, Requirements, Text};
 use crate::{QuotaStore, Subject};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use hanse_runtime::metrics::Registry;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
-use hanse_state::objects::{ObjectKey, Objects};
+use hanse_state::objects::{ObjectKey, Objects, Op};
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::{Access, GroupId, LocalStore, LocalStoreDeps, Store};
 use prost::Message as _;
@@ -64,7 +64,7 @@ impl World {
     async fn put(&self, kind: &KindName, name: &str, spec: Value) {
         let key = ObjectKey::new(kind, if kind.namespaced { NAMESPACE } else { "" }, name);
         let revision = self.objects.get(&key).await.unwrap().map(|stored| stored.revision);
-        let op = upsert(key, &json!({ "spec": spec }), revision);
+        let op = Op::put(key, &json!({ "spec": spec }), revision).unwrap();
         self.objects.commit(vec![op]).await.unwrap();
     }
 

@@ -98,17 +98,26 @@ fn read_file(file: impl Read, chunks: &mpsc::Sender<Vec<KeyValue>>) -> Result<()
     Ok(())
 }
 
+/// The tenant that a snapshot was taken of.
+pub(super) struct Origin<'a> {
+    pub(super) tenant: &'a str,
+    /// True if the snapshot is restored into another tenant.
+    pub(super) is_clone: bool,
+}
+
 /// Fills `staging` with what `tenant` gets of `file`. The key space opens only if the whole file is intact.
 ///
 /// Secrets are converted from the keys that the tenant with the UID `origin` had to the active one in `store`.
 pub(super) async fn stage(
     ctx: &StepCtx,
     file: impl Stream<Item = Result<Bytes, String>> + Send + Unpin + 'static,
-    (staging, tenant): (&Access, &Access),
-    (origin, store): (&str, &TenantStoreSpec),
-    is_clone: bool,
+    staging: &Access,
+    tenant: &Access,
+    store: &TenantStoreSpec,
+    origin: Origin<'_>,
     progress: &Progress,
 ) -> Result<(), Failure> {
+    let is_clone = origin.is_clone;
     let (cipher, key_copies) = SecretCipher::of(&ctx.sealer, ctx.rng.as_ref(), store)?;
     let mut source = SecretCipher::default();
     let mut writer = Writer::begin(ctx, staging).await?;
@@ -128,7 +137,7 @@ pub(super) async fn stage(
                 .collect();
         }
         for stored in chunk {
-            let read = source.read(&ctx.sealer, origin, stored);
+            let read = source.read(&ctx.sealer, origin.tenant, stored);
             let Some(mut stored) = read.map_err(|error| Failure::Fatal(error.to_string()))? else {
                 continue;
             };
@@ -234,7 +243,8 @@ pub(super) async fn keep_machines(ctx: &StepCtx, staging: &Access, tenant: &Acce
 /// Replaces the contents of `tenant` with those of `staging`.
 pub(super) async fn replace(
     ctx: &StepCtx,
-    (staging, tenant): (&Access, &Access),
+    staging: &Access,
+    tenant: &Access,
     progress: &Progress,
 ) -> Result<(), StoreError> {
     let mut pages = Pages::new("\0", vec![0]);

@@ -5,7 +5,6 @@ use super::{Failure, Restores};
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use hanse_api::Reason;
-use hanse_api::kinds::{SNAPSHOTS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::internal::StagingSpace;
 use hanse_api::resources::restore::{RESTORED_KEY, RestorePhase, RestoreStatus};
 use hanse_api::resources::snapshot::{Snapshot, SnapshotPhase, SnapshotTrigger};
@@ -13,10 +12,9 @@ use hanse_api::resources::virtual_cluster_instance::{DEFAULT_STORE_LIMITS, store
 use hanse_api::resources::{TenantStore, VirtualClusterInstance};
 use hanse_api::snapshots::{self, check_version};
 use hanse_api::tenant_config::TenantConfig;
-use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, encode};
+use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, key_of};
 use hanse_state::Access;
-use hanse_state::objects::{ObjectError, ObjectKey, Op};
-use serde::de::DeserializeOwned;
+use hanse_state::objects::{ObjectError, Op, Stored, retry_on_conflict};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -28,17 +26,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Interval between updates of the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of attempts to change the status while other writers change the tenant cluster.
-const MAX_ATTEMPTS: usize = 8;
 
-/// Reads an object and its revision.
-async fn read<T: DeserializeOwned>(ctx: &StepCtx, key: ObjectKey) -> Result<Option<(T, i64)>, StepError> {
-    let Some(stored) = ctx.objects.get(&key).await? else {
-        return Ok(None);
-    };
-    let what = key.to_string();
-    let object = serde_json::from_slice(&stored.value).map_err(|source| StepError::Json { what, source })?;
-    Ok(Some((object, stored.revision)))
+impl From<ObjectError> for Failure {
+    fn from(error: ObjectError) -> Self {
+        Self::Retry(error.into())
+    }
 }
 
 fn staging_id(restore: &RestoreStatus) -> String {
@@ -47,22 +39,24 @@ fn staging_id(restore: &RestoreStatus) -> String {
 
 /// Takes the next step for the tenant cluster `key`.
 pub(super) async fn advance(restores: &Restores, ctx: &StepCtx, key: &ObjectRef) -> Result<StepOutcome, StepError> {
+    let stores = ctx.objects.api::<TenantStore>().within(&key.namespace);
+    let tenants = ctx.objects.api::<VirtualClusterInstance>().within(&key.namespace);
     // In this order, a staging key space without an active restore belongs to one that has ended.
-    let mut store = read::<TenantStore>(ctx, key.key(TENANT_STORES)).await?;
-    let tenant = read::<VirtualClusterInstance>(ctx, key.key(VIRTUAL_CLUSTER_INSTANCES)).await?;
-    let restore = tenant.as_ref().and_then(|(tenant, _)| tenant.status.restore.clone());
+    let mut store = stores.get_opt(&key.name).await?;
+    let tenant = tenants.get_opt(&key.name).await?.map(|tenant| tenant.object);
+    let restore = tenant.as_ref().and_then(|tenant| tenant.status.restore.clone());
     let restore = restore.filter(|restore| restore.is_active());
     let needed = restore.as_deref().map(staging_id);
-    if let Some((store, revision)) = &mut store
+    if let Some(store) = &mut store
         && let Some(unused) = store.spec.staging.take_if(|space| Some(&space.id) != needed.as_ref())
     {
         ctx.tenants
             .drop_space(&unused.id)
             .await
             .map_err(StepError::TenantStore)?;
-        return ctx.update(key.key(TENANT_STORES), store, *revision).await;
+        return ctx.commit(vec![store.update()?]).await;
     }
-    let Some(((tenant, _), restore)) = tenant.zip(restore) else {
+    let Some((tenant, restore)) = tenant.zip(restore) else {
         return Ok(StepOutcome::Converged);
     };
     let job = Box::new(Job {
@@ -71,7 +65,7 @@ pub(super) async fn advance(restores: &Restores, ctx: &StepCtx, key: &ObjectRef)
         key,
         staging: Access::tenant(staging_id(&restore)),
         target: Access::tenant(&*tenant.metadata.uid),
-        store: store.filter(|(store, _)| store.spec.tenant == tenant.metadata.uid),
+        store: store.filter(|store| store.spec.tenant == tenant.metadata.uid),
         tenant,
         restore,
     });
@@ -110,7 +104,7 @@ struct Job<'a> {
     tenant: VirtualClusterInstance,
     restore: Box<RestoreStatus>,
     /// `None` until a clone is placed.
-    store: Option<(TenantStore, i64)>,
+    store: Option<Stored<TenantStore>>,
     staging: Access,
     target: Access,
 }
@@ -118,13 +112,13 @@ struct Job<'a> {
 impl Job<'_> {
     async fn run_phase(&self) -> Result<StepOutcome, Failure> {
         self.check_abort(&self.tenant)?;
-        let Some((store, revision)) = self.store.clone() else {
+        let Some(store) = self.store.clone() else {
             return Ok(StepOutcome::Converged);
         };
         match self.restore.phase {
-            RestorePhase::Verifying => Box::pin(self.verify(store, revision)).await,
-            RestorePhase::Saving => Box::pin(self.commit(store, revision)).await,
-            RestorePhase::Replacing => Box::pin(self.replace(store, revision)).await,
+            RestorePhase::Verifying => Box::pin(self.verify(store)).await,
+            RestorePhase::Saving => Box::pin(self.commit(store)).await,
+            RestorePhase::Replacing => Box::pin(self.replace(store)).await,
             // The `tenant_lifecycle` controller ends the `Stopping` phase.
             RestorePhase::Stopping | RestorePhase::Completed | RestorePhase::Failed => Ok(StepOutcome::Converged),
         }
@@ -136,7 +130,7 @@ impl Job<'_> {
     }
 
     /// Reads the snapshot into the staging key space.
-    async fn verify(&self, mut store: TenantStore, revision: i64) -> Result<StepOutcome, Failure> {
+    async fn verify(&self, mut store: Stored<TenantStore>) -> Result<StepOutcome, Failure> {
         let (ctx, restore) = (self.ctx, &self.restore);
         let Some(_turn) = self.restores.take_turn(&self.key.namespace) else {
             return Ok(StepOutcome::Converged);
@@ -146,13 +140,14 @@ impl Job<'_> {
         let snapshot = snapshot.ok_or_else(|| Failure::Fatal("the snapshot was deleted".to_owned()))?;
         let (id, committed) = (staging_id(restore), false);
         store.spec.staging = Some(StagingSpace { id, committed });
-        let attempt = self.begin_attempt(&store, revision).await?;
+        let attempt = self.begin_attempt(&store).await?;
         let staging = self.staging.clone().with_epoch(attempt.cast_unsigned());
         let file = self.restores.files.read(&snapshot).await;
         let file = file.map_err(|error| Failure::Fatal(crate::transfers::message(&error)))?;
         let (file, progress) = (file.map_err(|error| error.to_string()), Progress::default());
-        let keys = (snapshot.spec.tenant_uid.as_str(), &store.spec);
-        let work = copy::stage(ctx, file, (&staging, &self.target), keys, restore.is_clone(), &progress);
+        let (tenant, is_clone) = (&snapshot.spec.tenant_uid, restore.is_clone());
+        let origin = copy::Origin { tenant, is_clone };
+        let work = copy::stage(ctx, file, &staging, &self.target, &store.spec, origin, &progress);
         self.with_progress(Box::pin(work), &progress, snapshot.status.bytes)
             .await??;
         // This early check saves the tenant a restart. The one that counts is in `commit`.
@@ -166,7 +161,7 @@ impl Job<'_> {
     }
 
     /// Waits for the safety snapshot, and then makes the staged data the tenant's.
-    async fn commit(&self, mut store: TenantStore, revision: i64) -> Result<StepOutcome, Failure> {
+    async fn commit(&self, mut store: Stored<TenantStore>) -> Result<StepOutcome, Failure> {
         if !Box::pin(self.is_saved()).await? {
             return Ok(StepOutcome::Converged);
         }
@@ -179,24 +174,25 @@ impl Job<'_> {
         };
         let (id, committed) = (staging_id(&self.restore), true);
         store.spec.staging = Some(StagingSpace { id, committed });
-        ops.push(self.update_store(&store, revision)?);
+        ops.push(store.update()?);
         Ok(self.enter(RestorePhase::Replacing, ops).await?)
     }
 
     /// Copies the staged data over the tenant's. A new host epoch fences earlier attempts and control planes.
-    async fn replace(&self, mut store: TenantStore, revision: i64) -> Result<StepOutcome, Failure> {
+    async fn replace(&self, mut store: Stored<TenantStore>) -> Result<StepOutcome, Failure> {
         store.spec.epoch = store.spec.epoch.saturating_add(1);
-        self.begin_attempt(&store, revision).await?;
+        self.begin_attempt(&store).await?;
         let (target, progress) = (self.target.clone().with_epoch(store.spec.epoch), Progress::default());
         let total = self.ctx.tenants.machine().usage(&self.staging)?.live_bytes;
-        let work = copy::replace(self.ctx, (&self.staging, &target), &progress);
+        let work = copy::replace(self.ctx, &self.staging, &target, &progress);
         self.with_progress(Box::pin(work), &progress, total).await??;
-        let current = read::<TenantStore>(self.ctx, self.key.key(TENANT_STORES)).await?;
-        let current = current.filter(|(current, _)| current.spec.epoch == store.spec.epoch);
-        let (mut store, revision) = current.ok_or_else(|| self.conflict())?;
+        let stores = self.ctx.objects.api::<TenantStore>().within(&self.key.namespace);
+        let current = stores.get_opt(&self.key.name).await?;
+        let current = current.filter(|current| current.spec.epoch == store.spec.epoch);
+        let mut store = current.ok_or_else(|| self.conflict())?;
         let (id, committed) = (staging_id(&self.restore), false);
         store.spec.staging = Some(StagingSpace { id, committed });
-        let ops = vec![self.update_store(&store, revision)?];
+        let ops = vec![store.update()?];
         let outcome = self.enter(RestorePhase::Completed, ops).await?;
         self.restores.results.with_label_values(&["completed"]).inc();
         let elapsed = self.ctx.clock.wall().since(self.restore.started_at);
@@ -221,8 +217,8 @@ impl Job<'_> {
     }
 
     async fn snapshot(&self, name: &str) -> Result<Option<Snapshot>, StepError> {
-        let found = read(self.ctx, ObjectKey::new(&SNAPSHOTS, &self.key.namespace, name)).await?;
-        Ok(found.map(|(snapshot, _)| snapshot))
+        let found = self.ctx.objects.api().within(&self.key.namespace).get_opt(name).await?;
+        Ok(found.map(|snapshot| snapshot.object))
     }
 
     /// Requests the safety snapshot if necessary. Returns true if it has completed, or if none is wanted.
@@ -237,11 +233,8 @@ impl Job<'_> {
             let mut snapshot = snapshots::request(&self.tenant, bucket, SnapshotTrigger::Restore, now, id.clone());
             snapshot.metadata.name.clone_from(name);
             snapshot.spec.description = format!("before restoring {}", self.restore.snapshot);
-            let (key, value) = (
-                ObjectKey::new(&SNAPSHOTS, &self.key.namespace, name),
-                encode(&snapshot)?,
-            );
-            self.ctx.commit(vec![Op::Create { key, value }]).await?;
+            let create = Op::put(key_of(&snapshot), &snapshot, None)?;
+            self.ctx.commit(vec![create]).await?;
             return Ok(false);
         };
         let problem = match snapshot.status.phase {
@@ -283,7 +276,7 @@ impl Job<'_> {
             Ok(ops) => Ok(Some(ops)),
             Err(ObjectError::Rejected(status)) if status.reason == Reason::TooManyRequests => Ok(None),
             Err(ObjectError::Rejected(status)) => Err(Failure::Fatal(status.message)),
-            Err(error) => Err(StepError::Management(error).into()),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -307,37 +300,31 @@ impl Job<'_> {
     }
 
     async fn report(&self, percent: u32) -> Result<(), Failure> {
-        let (mut tenant, revision) = self.reload().await?;
+        let mut tenant = self.reload().await?;
         self.check_abort(&tenant)?;
         if let Some(restore) = tenant.status.restore.as_mut().filter(|old| old.percent != percent) {
             restore.percent = percent;
-            self.ctx
-                .update(self.key.key(VIRTUAL_CLUSTER_INSTANCES), &tenant, revision)
-                .await?;
+            self.ctx.commit(vec![tenant.update()?]).await?;
         }
         Ok(())
     }
 
     /// Reads the tenant cluster again. Fails with a conflict unless this restore is still in the same phase.
-    async fn reload(&self) -> Result<(Box<VirtualClusterInstance>, i64), StepError> {
-        let found = read::<Box<VirtualClusterInstance>>(self.ctx, self.key.key(VIRTUAL_CLUSTER_INSTANCES)).await?;
+    async fn reload(&self) -> Result<Box<Stored<VirtualClusterInstance>>, StepError> {
+        let tenants = self.ctx.objects.api::<VirtualClusterInstance>();
+        let found = tenants.within(&self.key.namespace).get_opt(&self.key.name).await?;
         let is_same = |now: &RestoreStatus| now.id == self.restore.id && now.phase == self.restore.phase;
-        let found = found.filter(|(tenant, _)| tenant.status.restore.as_deref().is_some_and(is_same));
-        found.ok_or_else(|| self.conflict())
+        let found = found.filter(|tenant| tenant.status.restore.as_deref().is_some_and(is_same));
+        found.map(Box::new).ok_or_else(|| self.conflict())
     }
 
     fn conflict(&self) -> StepError {
         StepError::Conflict(format!("the restore of {}", self.key))
     }
 
-    fn update_store(&self, store: &TenantStore, expected: i64) -> Result<Op, StepError> {
-        let (key, value) = (self.key.key(TENANT_STORES), encode(store)?);
-        Ok(Op::Update { key, value, expected })
-    }
-
     /// Stores `store` and resets the progress. Returns the revision, which is higher than that of any earlier attempt.
-    async fn begin_attempt(&self, store: &TenantStore, revision: i64) -> Result<i64, StepError> {
-        let ops = vec![self.update_store(store, revision)?];
+    async fn begin_attempt(&self, store: &Stored<TenantStore>) -> Result<i64, StepError> {
+        let ops = vec![store.update()?];
         match self.update_status(&|restore| restore.percent = 0, ops).await? {
             StepOutcome::Committed(commit) => Ok(commit.revision),
             StepOutcome::Done | StepOutcome::Converged => Err(self.conflict()),
@@ -355,16 +342,23 @@ impl Job<'_> {
         change: &(dyn Fn(&mut RestoreStatus) + Sync),
         ops: Vec<Op>,
     ) -> Result<StepOutcome, StepError> {
-        for _ in 0..MAX_ATTEMPTS {
-            let (mut tenant, expected) = self.reload().await?;
+        let attempts = retry_on_conflict(|| async {
+            let mut tenant = match self.reload().await {
+                Ok(tenant) => tenant,
+                Err(error) => return Ok(Err(error)),
+            };
             change(tenant.status.restore.get_or_insert_default());
-            let (key, value) = (self.key.key(VIRTUAL_CLUSTER_INSTANCES), encode(&tenant)?);
-            let all = [ops.clone(), vec![Op::Update { key, value, expected }]].concat();
-            match self.ctx.commit(all).await {
-                Err(StepError::Conflict(_)) => {}
-                result => return result,
+            let result = self.ctx.commit([ops.clone(), vec![tenant.update()?]].concat()).await;
+            match result {
+                // Only a change of the tenant cluster is retried. Stale `ops` would fail every time.
+                Err(conflict @ StepError::Conflict(_))
+                    if self.reload().await.is_ok_and(|now| now.revision != tenant.revision) =>
+                {
+                    Err(conflict)
+                }
+                result => Ok(result),
             }
-        }
-        Err(self.conflict())
+        });
+        attempts.await?
     }
 }

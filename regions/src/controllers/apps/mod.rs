@@ -28,7 +28,9 @@ use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{AppInstance, VirtualClusterInstance};
 use hanse_api::tenant_config::TenantConfig;
 use hanse_api::{Condition, Conditions, ObjectMeta, Timestamp, sleep};
-use hanse_controller::{ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, encode};
+use hanse_controller::{
+    ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, key_of, update_or_remove,
+};
 use hanse_runtime::metrics::{Registry, collect, gauge_vec, register_callback};
 use hanse_state::objects::{ObjectError, Op};
 
@@ -176,11 +178,7 @@ impl Apps {
         sleep::wake(&mut tenant, WakeCause::Request, client, ctx.clock.wall());
         let key = object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
         let ctx = with_change_reason(ctx, &self.server, "update", &key, "woken to uninstall an app");
-        let update = [Op::Update {
-            key,
-            value: encode(&*tenant)?,
-            expected,
-        }];
+        let update = [Op::put(key, &*tenant, Some(expected))?];
         match hanse_quota::admit(&ctx.objects, &update).await {
             Ok(ops) => update_tenant(&ctx, object_ref, &tenant, expected, ops).await,
             // The project's quota is used up. The instance's status asks the user to wake the tenant cluster.
@@ -191,24 +189,12 @@ impl Apps {
 }
 
 fn write_op(ctx: &StepCtx, instance: &AppInstance, expected: i64) -> Result<Op, StepError> {
-    let meta = &instance.metadata;
-    let key = ObjectRef::new(meta.namespace.clone().unwrap_or_default(), &meta.name).key(APP_INSTANCES);
-    Ok(if expected == 0 {
-        let mut instance = instance.clone();
-        instance.metadata.uid = ctx.rng.uuid();
-        Op::Create {
-            key,
-            value: encode(&instance)?,
-        }
-    } else if meta.deletion_timestamp.is_some() && meta.finalizers.is_empty() {
-        Op::Delete { key, expected }
-    } else {
-        Op::Update {
-            key,
-            value: encode(instance)?,
-            expected,
-        }
-    })
+    if expected != 0 {
+        return Ok(update_or_remove(key_of(instance), instance, expected)?);
+    }
+    let mut instance = instance.clone();
+    instance.metadata.uid = ctx.rng.uuid();
+    Ok(Op::put(key_of(&instance), &instance, None)?)
 }
 
 fn instance_keys(cache: &ManagementCache, matches: impl Fn(&AppInstance) -> bool) -> Vec<Key> {
@@ -408,20 +394,9 @@ fn follow_entry(
 }
 
 fn new_instance(parent: &ObjectMeta, name: String, spec: AppInstanceSpec, now: Timestamp) -> AppInstance {
-    let mut instance = AppInstance {
-        api_version: APP_INSTANCES.api_version(),
-        kind: APP_INSTANCES.kind.to_owned(),
-        metadata: ObjectMeta {
-            name,
-            namespace: parent.namespace.clone(),
-            generation: 1,
-            creation_timestamp: Some(now),
-            finalizers: vec![FINALIZER_APP.to_owned()],
-            ..ObjectMeta::default()
-        },
-        spec,
-        ..AppInstance::default()
-    };
+    let namespace = parent.namespace.as_deref().unwrap_or_default();
+    let mut instance = AppInstance::new(&APP_INSTANCES, namespace, name, spec).created(String::new(), now);
+    instance.metadata.finalizers.push(FINALIZER_APP.to_owned());
     (instance.status.from_template, instance.status.destination_uid) = (true, parent.uid.clone());
     instance
 }

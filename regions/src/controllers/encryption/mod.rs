@@ -1,5 +1,5 @@
 //! The `encryption` controller: replaces the key with which a tenant's API server encrypts Secrets, and gives tenants
-//! from earlier versions their first one (docs/design/0049-key-rotation.md).
+//! that have none their first one (docs/design/0049-key-rotation.md).
 //!
 //! **Flow.** The new key first only decrypts, and then also encrypts. The agent confirms each of these steps. The
 //! controller then rewrites the stored Secrets in batches, and deletes the previous key.
@@ -57,8 +57,6 @@ enum Action {
     Rewrite,
     /// Records why the other actions keep failing.
     Report(String),
-    /// Records when the CA of a tenant from an earlier version expires.
-    RecordCaExpiry,
 }
 
 #[async_trait]
@@ -94,9 +92,6 @@ impl Reconciler for Encryption {
         };
         let (tenant, store) = (cached.object.as_ref(), &store.spec);
         let act = |reason, action| one(cache, key, reason, action);
-        if store.ca_expires.is_none() {
-            return act("the expiry of its CA is not known", Action::RecordCaExpiry);
-        }
         if !is_supported_by(cache, &store.cluster) {
             return Plan::converged();
         }

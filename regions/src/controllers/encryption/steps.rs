@@ -8,7 +8,7 @@ use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::meta::ObjectMeta;
 use hanse_api::resources::TenantStoreSpec;
 use hanse_controller::secret_cipher::{KEY_COPY_PREFIX, SECRETS_PREFIX, SecretCipher, key_copies};
-use hanse_controller::{StepCtx, StepError, StepOutcome, encode, tenant_pki};
+use hanse_controller::{StepCtx, StepError, StepOutcome, tenant_pki};
 use hanse_runtime::seal::Sealer;
 use hanse_state::mvcc::feature_level::ENCRYPTION_LEVEL;
 use hanse_state::objects::Op;
@@ -64,7 +64,6 @@ pub(super) async fn execute(ctx: &StepCtx, step: &Step) -> Result<StepOutcome, S
     let mut pki = tenant_pki::open(&ctx.sealer, &store.tenant, &store.sealed_pki)?;
     let generation = pki.encryption.generation;
     match (&step.action, store.encryption.as_deref_mut()) {
-        (Action::RecordCaExpiry, _) => store.ca_expires = Some(tenant_pki::ca_expiry(&pki)?),
         (Action::AddKey(request), _) if is_enabled(ctx) => {
             store.encryption = Some(add_key(ctx, &mut pki.encryption, request));
         }
@@ -103,11 +102,11 @@ pub(super) async fn execute(ctx: &StepCtx, step: &Step) -> Result<StepOutcome, S
     if pki.encryption.generation != generation {
         save_keys(ctx, store, &pki)?;
     }
-    ops.push(Op::Update {
-        key: step.key.key(TENANT_STORES),
-        value: encode(&object)?,
-        expected: step.store.revision,
-    });
+    ops.push(Op::put(
+        step.key.key(TENANT_STORES),
+        &object,
+        Some(step.store.revision),
+    )?);
     ctx.commit(ops).await
 }
 

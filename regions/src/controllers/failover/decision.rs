@@ -135,7 +135,7 @@ pub(super) fn decide(cache: &ManagementCache, subject: &Subject<'_>, now: Timest
     if may_wait && is_deferred(cache, subject, reason, now) {
         return wait;
     }
-    let mut candidates = tenant_placement::candidates(cache, (subject.key, &subject.tenant.object), project, &rules);
+    let mut candidates = tenant_placement::candidates(cache, subject.key, &subject.tenant.object, project, &rules);
     candidates.retain(|candidate| candidate.cluster != subject.host());
     for candidate in &mut candidates {
         // The status shows a loss only after a grace period.

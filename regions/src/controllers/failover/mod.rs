@@ -29,7 +29,7 @@ use hanse_api::meta::Condition;
 use hanse_api::resources::placement_status::MAX_HOST_CHANGES;
 use hanse_api::resources::{HostChange, HostChangeReason, TenantStore, VciStatus, VirtualClusterInstance};
 use hanse_api::{Conditions, Timestamp};
-use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, encode};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_nodes::Inspector;
 use hanse_state::objects::Op;
 
@@ -132,16 +132,8 @@ impl Reconciler for Failover {
             return Ok(StepOutcome::Converged);
         };
         let key = step.key.key(VIRTUAL_CLUSTER_INSTANCES);
-        let mut ops = vec![Op::Update {
-            key: key.clone(),
-            value: encode(step.tenant.as_ref())?,
-            expected: step.revision,
-        }];
-        ops.extend(
-            ctx.events()
-                .record(VIRTUAL_CLUSTER_INSTANCES, &step.tenant.metadata, step.event.as_slice())
-                .await?,
-        );
+        let (tenant, event) = (&step.tenant, step.event.as_slice());
+        let mut ops = ctx.update_ops(key.clone(), tenant, step.revision, event).await?;
         let Some(handover) = &step.handover else {
             return ctx.commit(ops).await;
         };
@@ -177,8 +169,7 @@ async fn fence(ctx: &StepCtx, step: &Step, cached: &CachedObject<TenantStore>) -
     store.metadata.annotations.remove(ANNOTATION_NEXT_EPOCH);
     store.spec.cluster.clone_from(&placement.cluster);
     store.spec.epoch = placement.epoch;
-    let value = encode(&store)?;
-    Ok(Op::Update { key, value, expected })
+    Ok(Op::put(key, &store, Some(expected))?)
 }
 
 /// Returns the epoch that was announced and that no host has yet.

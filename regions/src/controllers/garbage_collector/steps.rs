@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use hanse_api::deletion::project;
+use hanse_api::json;
 use hanse_api::kinds::{DELETED_PROJECTS, FINALIZER_CONTENTS, InProject, PROJECTS};
 use hanse_api::limits::UNDELETE_SECONDS;
 use hanse_api::name::{project_namespace, project_of_namespace};
@@ -15,7 +16,7 @@ use hanse_api::ownership::{
 };
 use hanse_api::status::Reason;
 use hanse_controller::limits::project_limits;
-use hanse_controller::{StepCtx, StepError, StepOutcome, encode};
+use hanse_controller::{StepCtx, StepError, StepOutcome};
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::Value;
 
@@ -124,10 +125,7 @@ async fn empty_project(
     let (mut ops, key) = (vec![object.into_op()], ObjectKey::new(&DELETED_PROJECTS, "", name));
     // The record exists if another finalizer has held the project, and it was deleted again.
     if is_kept && JsonObject::read(ctx, &key).await?.is_none() {
-        ops.push(Op::Create {
-            key,
-            value: encode(&record)?,
-        });
+        ops.push(Op::put(key, &record, None)?);
     }
     ctx.commit(ops).await
 }
@@ -188,7 +186,7 @@ async fn owner_state(
         Ok(None) | Err(ObjectError::InvalidKey(_)) => return Ok(OwnerState::Absent),
         Err(error) => return Err(StepError::Management(error)),
     };
-    let Ok(owner) = serde_json::from_slice::<PartialObject>(&stored.value) else {
+    let Ok(owner) = json::from_slice::<PartialObject>(&stored.value) else {
         return Ok(OwnerState::Unknown);
     };
     Ok(match owner.metadata.state() {

@@ -19,13 +19,11 @@ mod tests;
 
 use async_trait::async_trait;
 use hanse_api::event::Notice;
-use hanse_api::kinds::VIRTUAL_CLUSTER_TEMPLATES;
 use hanse_api::resources::VirtualClusterTemplate;
 use hanse_api::resources::rollout::{ROLLED_OUT, RolloutPhase, RolloutPolicy, RolloutStatus};
 use hanse_api::resources::virtual_cluster_instance::template_name;
 use hanse_api::{Condition, Conditions, Timestamp};
-use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, encode};
-use hanse_state::objects::Op;
+use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
 use hanse_template::update::pattern;
 
 use self::health::CachedTenants;
@@ -106,17 +104,8 @@ impl Reconciler for Rollouts {
     }
 
     async fn step(&self, ctx: &StepCtx, step: &WriteStatus) -> Result<StepOutcome, StepError> {
-        let meta = &step.template.metadata;
-        let mut ops = vec![Op::Update {
-            key: ObjectRef::cluster_scoped(&meta.name).key(VIRTUAL_CLUSTER_TEMPLATES),
-            value: encode(step.template.as_ref())?,
-            expected: step.revision,
-        }];
-        ops.extend(
-            ctx.events()
-                .record(VIRTUAL_CLUSTER_TEMPLATES, meta, step.event.as_slice())
-                .await?,
-        );
+        let (template, event) = (&step.template, step.event.as_slice());
+        let ops = ctx.update_ops(key_of(template), template, step.revision, event).await?;
         ctx.commit(ops).await
     }
 }

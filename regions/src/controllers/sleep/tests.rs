@@ -7,7 +7,6 @@ use hanse_api::resources::{Phase, VirtualClusterInstance};
 use hanse_api::sleep::annotations::{FORCE, SLEEP_AFTER, SLEEP_SCHEDULE, WAKEUP_SCHEDULE};
 use hanse_api::sleep::apply_commands;
 use hanse_api::sleep::{AUTO_SLEEP_BLOCKED, Client, SleepTransition, SleepType, WakeCause};
-use hanse_controller::encode;
 use hanse_runtime::clock::Clock as _;
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
@@ -23,11 +22,7 @@ async fn annotate(sim: &Simulation, key: &str, value: &str) {
         let old = vci.metadata.annotations.clone();
         vci.metadata.annotations.insert(key.into(), value.into());
         apply_commands(&old, &mut vci, Client::default(), sim.clock.wall());
-        let op = Op::Update {
-            key: tenant_ref("dev").key(VIRTUAL_CLUSTER_INSTANCES),
-            value: encode(&vci).unwrap(),
-            expected,
-        };
+        let op = Op::put(tenant_ref("dev").key(VIRTUAL_CLUSTER_INSTANCES), &vci, Some(expected)).unwrap();
         if sim.objects.commit(vec![op]).await.is_ok() {
             return;
         }

@@ -23,7 +23,7 @@ use hanse_api::resources::{Cluster, Phase, SpaceInstance};
 use hanse_api::sleep::{self, AutoSleep, TimerOutcome};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{
-    CachedObject, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, encode,
+    CachedObject, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, update_or_remove,
 };
 use hanse_nodes::Inspector;
 use hanse_runtime::metrics::{Registry, collect, gauge_vec, register_callback};
@@ -205,11 +205,11 @@ fn apply_template(space: &mut SpaceInstance, template: &CachedTemplate, cluster:
 
 impl Step {
     fn update(&self, space: &SpaceInstance) -> Result<Op, StepError> {
-        Ok(Op::Update {
-            key: self.key.key(SPACE_INSTANCES),
-            value: encode(space)?,
-            expected: self.stored.revision,
-        })
+        Ok(Op::put(
+            self.key.key(SPACE_INSTANCES),
+            space,
+            Some(self.stored.revision),
+        )?)
     }
 
     /// Returns the operations that write `space` within its project's quotas, or the quota that it exceeds.
@@ -287,24 +287,16 @@ impl Step {
                 return ctx.commit(ops).await;
             }
         };
-        let warning = Notice::warning(reason, message);
-        let warning = ctx
-            .events()
-            .record(SPACE_INSTANCES, &space.metadata, &[warning])
-            .await?;
-        ctx.commit([vec![self.update(&run(false).0)?], warning].concat()).await
+        let (key, warning) = (self.key.key(SPACE_INSTANCES), [Notice::warning(reason, message)]);
+        let (space, _) = run(false);
+        let ops = ctx.update_ops(key, &space, self.stored.revision, &warning).await?;
+        ctx.commit(ops).await
     }
 
     async fn release(&self, ctx: &StepCtx) -> Result<StepOutcome, StepError> {
         let mut space = self.space.clone();
         space.metadata.finalizers.retain(|name| name != FINALIZER_SPACE);
-        let op = match space.metadata.finalizers.is_empty() {
-            true => Op::Delete {
-                key: self.key.key(SPACE_INSTANCES),
-                expected: self.stored.revision,
-            },
-            false => self.update(&space)?,
-        };
+        let op = update_or_remove(self.key.key(SPACE_INSTANCES), &space, self.stored.revision)?;
         ctx.commit(vec![op]).await
     }
 }

@@ -17,7 +17,7 @@ use hanse_api::name::project_of_namespace;
 use hanse_api::resources::{DeletedVirtualCluster, TenantStore, VirtualClusterInstance};
 use hanse_api::{Condition, Timestamp};
 use hanse_controller::limits::project_limits;
-use hanse_controller::{CachedObject, ObjectRef, Plan, StepCtx, StepError, StepOutcome, encode};
+use hanse_controller::{CachedObject, ObjectRef, Plan, StepCtx, StepError, StepOutcome, update_or_remove};
 use hanse_state::StoreError;
 use hanse_state::objects::Op;
 
@@ -196,7 +196,7 @@ async fn retire(
     spec.force_deletion = false;
     // A removed host may still be running. The fence rejects its late writes.
     match ctx.tenants.set_fence(&spec.tenant, spec.epoch).await {
-        // An earlier version has already dropped the key space.
+        // The key space may be dropped already, for example in a restored backup.
         Ok(()) | Err(StoreError::Fenced { .. }) => {}
         Err(error) => return Err(StepError::TenantStore(error)),
     }
@@ -211,10 +211,7 @@ async fn retire(
             key: object_ref.key(TENANT_STORES),
             expected: store.revision,
         },
-        Op::Create {
-            key: target.key(RETAINED_STORES),
-            value: encode(&retained)?,
-        },
+        Op::put(target.key(RETAINED_STORES), &retained, None)?,
     ];
     let record = if let Some(tenant) = tenant {
         ops.push(Op::Require {
@@ -227,10 +224,7 @@ async fn retire(
     };
     if let Some(mut record) = record {
         record.metadata.uid = ctx.rng.uuid();
-        ops.push(Op::Create {
-            key: target.key(DELETED_VIRTUAL_CLUSTERS),
-            value: encode(&record)?,
-        });
+        ops.push(Op::put(target.key(DELETED_VIRTUAL_CLUSTERS), &record, None)?);
     }
     ctx.commit(ops).await
 }
@@ -238,15 +232,15 @@ async fn retire(
 /// Verifies with a linearizable read that the tenant `id` is gone or, if the plan has seen its object, terminating. The
 /// cache may show a restored tenant's `TenantStore` before its object, and a fence cannot be lowered again.
 async fn check_deleted(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, is_cached: bool) -> Result<(), StepError> {
-    let stored = ctx.objects.get(&object_ref.key(VIRTUAL_CLUSTER_INSTANCES)).await;
-    let Some(stored) = stored? else {
-        return Ok(());
-    };
-    let what = || format!("tenant cluster {object_ref}");
-    let object: VirtualClusterInstance =
-        serde_json::from_slice(&stored.value).map_err(|source| StepError::Json { what: what(), source })?;
-    if object.metadata.uid == id && !(is_cached && object.metadata.deletion_timestamp.is_some()) {
-        return Err(StepError::Conflict(what()));
+    let tenants = ctx
+        .objects
+        .api::<VirtualClusterInstance>()
+        .within(&object_ref.namespace);
+    if let Some(tenant) = tenants.get_opt(&object_ref.name).await?
+        && tenant.metadata.uid == id
+        && !(is_cached && tenant.metadata.deletion_timestamp.is_some())
+    {
+        return Err(StepError::Conflict(format!("tenant cluster {object_ref}")));
     }
     Ok(())
 }
@@ -286,15 +280,7 @@ async fn finalize(
     let (key, expected) = (object_ref.key(VIRTUAL_CLUSTER_INSTANCES), cached.revision);
     let mut tenant = VirtualClusterInstance::clone(&cached.object);
     tenant.metadata.finalizers.retain(|f| f != FINALIZER_TENANT);
-    let op = if tenant.metadata.finalizers.is_empty() {
-        Op::Delete { key, expected }
-    } else {
-        Op::Update {
-            key,
-            value: encode(&tenant)?,
-            expected,
-        }
-    };
+    let op = update_or_remove(key, &tenant, expected)?;
     // The cache may not show a new `TenantStore` yet.
     let ops = vec![
         op,

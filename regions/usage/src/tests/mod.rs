@@ -42,7 +42,7 @@ fn claim(launched: i64) -> Value {
     let allocation = json!({ "nodeType": "dc.big", "cost": 36_000, "gpuModel": "h100", "gpus": 8 });
     json!({
         "metadata": { "uid": "node" }, "spec": { "providerRef": "dc", "vClusterRef": "dev" },
-        "status": { "tenantUID": "dev", "allocation": allocation, "conditions": [condition("Launched", launched)] },
+        "status": { "tenantUID": "dev", "allocation": allocation, "billedSince": timestamp(launched) },
     })
 }
 

@@ -88,7 +88,7 @@ fn malformed_prices_and_queries_are_rejected() {
         ("projekt", "a"),
     ] {
         let period = ReportQuery::parse(CostGrouping::Tenant, [(name, value)]).and_then(|query| query.period(now));
-        assert!(period.unwrap_err().contains(name), "{name}");
+        assert!(period.unwrap_err().message.contains(name), "{name}");
     }
 }
 
@@ -131,7 +131,7 @@ proptest! {
             dev["status"]["sleep"] = json!({ "sleepingSince": is_asleep.then_some(time), "lastWake": { "time": time } });
             let value = dev.to_string();
             let observe = |ledger: &mut Ledger| {
-                ledger.observe(VIRTUAL_CLUSTER_INSTANCES, ("p-lab", "dev"), Some(value.as_bytes())).unwrap()
+                ledger.observe(VIRTUAL_CLUSTER_INSTANCES, "p-lab", "dev", Some(value.as_bytes())).unwrap()
             };
             for change in observe(&mut ledger) {
                 ledger.apply(change, &mut records);

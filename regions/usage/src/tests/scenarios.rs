@@ -88,8 +88,6 @@ async fn pods_on_shared_nodes_are_billed_until_their_host_has_stopped_them() {
 async fn machine_is_billed_from_the_providers_call_until_it_is_gone() {
     let (world, mut node) = (World::new().await, claim(START));
     world.set(TENANTS, "dev", &tenant("dev", START)).await;
-    node["status"]["conditions"] = json!([]);
-    node["status"]["billedSince"] = json!(timestamp(START));
     world.set(NODE_CLAIMS, "node", &node).await;
     world.go_to(60).await;
     world.set(TENANTS, "dev", &Value::Null).await;

@@ -5,9 +5,10 @@ use super::create::invalid;
 use crate::admission::AuthzContext;
 use crate::context::Context;
 use hanse_api::access::{GROUP_TEAM_PREFIX, Grantor, Owner, Principal, Scope};
+use hanse_api::resources::access_key::scope_uid;
 use hanse_api::status::ApiResult;
 use hanse_auth::authn::Identity;
-use hanse_auth::authn::binding::{MAX_SCOPE_OBJECTS, scope_uid};
+use hanse_auth::authn::binding::MAX_SCOPE_OBJECTS;
 use hanse_state::objects::{ObjectError, ObjectKey};
 use std::collections::BTreeMap;
 
@@ -59,7 +60,11 @@ pub(crate) async fn scope_uids(
         let name = (object.namespace.as_str(), Some(object.name.as_str()));
         let is_visible = authz_context.require("get", object.kind, None, name).await.is_ok()
             || authz_context.require("use", object.kind, None, name).await.is_ok();
-        let Some(uid) = stored.as_ref().and_then(scope_uid).filter(|_| is_visible) else {
+        let Some(uid) = stored
+            .as_ref()
+            .and_then(|stored| scope_uid(&stored.value))
+            .filter(|_| is_visible)
+        else {
             let message = format!(
                 "Invalid value: {:?} does not exist, or you have no access to it",
                 object.path()
