@@ -97,12 +97,7 @@ impl Grantors {
         )
     }
 
-    /// Replaces the annotation of `object`, whose metadata must match its schema.
-    ///
-    /// # Errors
-    ///
-    /// Returns 403 if there are too many records.
-    pub fn write_to(&self, object: &mut Value) -> ApiResult<()> {
+    fn to_text(&self) -> ApiResult<String> {
         let text = serde_json::json!(self.0).to_string();
         if text.len() > MAX_BYTES {
             let message = format!(
@@ -111,8 +106,27 @@ impl Grantors {
             );
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
+        Ok(text)
+    }
+
+    /// Sets the annotation in `meta`.
+    ///
+    /// # Errors
+    ///
+    /// Returns 403 if there are too many records.
+    pub fn write_to_meta(&self, meta: &mut ObjectMeta) -> ApiResult<()> {
+        meta.annotations.insert(ANNOTATION_GRANTORS.to_owned(), self.to_text()?);
+        Ok(())
+    }
+
+    /// Replaces the annotation of `object`, whose metadata must match its schema.
+    ///
+    /// # Errors
+    ///
+    /// Returns 403 if there are too many records.
+    pub fn write_to(&self, object: &mut Value) -> ApiResult<()> {
         if !self.0.is_empty() {
-            object["metadata"]["annotations"][ANNOTATION_GRANTORS] = text.into();
+            object["metadata"]["annotations"][ANNOTATION_GRANTORS] = self.to_text()?.into();
         } else if let Some(annotations) = object
             .pointer_mut("/metadata/annotations")
             .and_then(Value::as_object_mut)

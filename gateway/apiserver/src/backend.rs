@@ -14,6 +14,7 @@ use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 use hanse_state::objects::{AuditAuthor, ObjectKey, Objects, StoredObject};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,6 +89,17 @@ impl Backend {
     /// Returns 500 if a sealed field cannot be opened.
     pub fn present(&self, kind: &dyn Kind, parsed: Value) -> ApiResult<Value> {
         secret_fields::open(self, kind, parsed).map(|object| kind.present(object))
+    }
+
+    /// Decodes a stored object of `kind` with its sealed field. It checks no permissions.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the kind is not served, or the object cannot be decoded or unsealed.
+    pub fn unseal<T: DeserializeOwned>(&self, kind: &KindName, stored: &StoredObject) -> ApiResult<T> {
+        let served = self.registry.find(kind.group, kind.version, kind.plural);
+        let served = served.ok_or_else(|| Status::not_found(kind.group, kind.plural, &stored.name))?;
+        json::decode(&self.present(served, Self::parse(stored)?)?).map_err(|error| Self::decode_error(stored, &error))
     }
 
     /// Encodes an object for storage. An alias is converted to its stored kind.

@@ -296,7 +296,7 @@ pub(crate) fn validate_finalizer_update(old: &Value, new: &Value) -> Vec<Cause> 
 }
 
 /// Removes null members recursively. Kubernetes treats them as absent, and Go clients send many.
-pub(crate) fn drop_nulls(value: &mut Value) {
+pub fn drop_nulls(value: &mut Value) {
     match value {
         Value::Object(map) => {
             map.retain(|_, v| !v.is_null());

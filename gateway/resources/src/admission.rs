@@ -3,9 +3,10 @@
 use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::access::{PolicyRule, Principal, Roles, Target};
-use hanse_api::json;
 use hanse_api::kinds::KindName;
+use hanse_api::name::check_subdomain;
 use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::{Resource, json};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan, Statuses};
 use hanse_apiserver::kind::Kind;
@@ -13,7 +14,7 @@ use hanse_auth::authz::roles::RoleCache;
 use hanse_auth::authz::{self, Authorizer};
 use hanse_oidc::config::Oidc;
 use hanse_runtime::http_client::Guard;
-use hanse_state::objects::Op;
+use hanse_state::objects::{Api, Op, Stored};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -89,6 +90,14 @@ impl<T: DeserializeOwned + Default> TypedChange<T> {
             old: old.and_then(|old| json::decode(old).ok()).unwrap_or_default(),
             new: json::decode(new).map_err(invalid)?,
         })
+    }
+}
+
+/// Reads an object whose name comes from a client. There is none with an invalid name.
+pub(crate) async fn find<K: Resource>(api: Api<'_, K>, name: &str) -> ApiResult<Option<Stored<K>>> {
+    match check_subdomain(name) {
+        Ok(()) => Ok(api.get_opt(name).await?),
+        Err(_) => Ok(None),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::cluster_status::ClusterStatus;
 use crate::template_metrics::TemplateMetrics;
+use hanse_api::Resource;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::server::Caches;
 use hanse_auth::authn::Authenticator;
@@ -10,7 +11,7 @@ use hanse_auth::authz::Authorizer;
 use hanse_auth::passwords::Passwords;
 use hanse_oidc::config::Oidc;
 use hanse_runtime::http_client::Guard;
-use hanse_state::objects::AuditAuthor;
+use hanse_state::objects::{Api, AuditAuthor};
 use std::sync::Arc;
 
 pub use hanse_nodes::Inspector;
@@ -52,6 +53,11 @@ pub struct Context {
 pub type PublicNames = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 impl Context {
+    /// Returns the stored objects of type `K`.
+    pub(crate) fn api<K: Resource>(&self) -> Api<'_, K> {
+        self.backend.objects.api()
+    }
+
     /// Returns a context whose writes carry audit events from `author`.
     #[must_use]
     pub fn with_author(&self, author: Arc<dyn AuditAuthor>) -> Self {

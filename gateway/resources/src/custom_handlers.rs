@@ -1,15 +1,16 @@
 //! Resources with custom handlers instead of stored objects: reviews, creation of keys and tokens, and subresources.
 
+use crate::admission::AuthzContext;
 use crate::context::Context;
-use crate::kinds::access_key::create::{self, KeyResource};
+use crate::kinds::access_key::create::{self};
 use crate::kinds::access_key::rotate;
 use crate::kinds::cluster::agent_revocation;
-use crate::kinds::confirmation::{DELETION_PLAN, deletion_plan};
+use crate::kinds::confirmation::deletion_plan;
 use crate::kinds::cost;
 use crate::kinds::credentials::{self, TenantRef};
 use crate::kinds::deleted_project;
 use crate::kinds::deleted_virtual_cluster::{is_restore, restore};
-use crate::kinds::nodes::token::{self, NODE_TOKEN};
+use crate::kinds::nodes::token::{self};
 use crate::kinds::nodes::views;
 use crate::kinds::placement::{drain, moves};
 use crate::kinds::project::invitations;
@@ -19,22 +20,19 @@ use crate::kinds::special::ALL;
 use crate::kinds::template_preview;
 use crate::kinds::{access_review, force_deletion, installation, members, scoped_token, self_review, server, user};
 use crate::request::{ManagementRequest, SpecialRequest};
-use crate::request_schemas;
+use crate::request_schemas::Empty;
 use hanse_api::access::Principal;
-use hanse_api::kinds::{LOFT_GROUP, STORAGE_GROUP, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{LOFT_GROUP, SNAPSHOTS, STORAGE_GROUP, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::status::ApiResult;
 use hanse_apiserver::authorization::target;
 use hanse_apiserver::errors::{method_not_allowed, unknown_path};
-use hanse_apiserver::handlers::ApiRequest;
-use hanse_apiserver::negotiation::decode;
 use hanse_apiserver::registry::SpecialResource;
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_apiserver::{body, response};
-use hanse_auth::authn::Identity;
-use hanse_auth::authn::derive::Purpose;
 use hanse_oidc::login::test_login::{is_provider_test, test_provider};
-use http::{HeaderMap, Method, StatusCode, Uri};
-use serde_json::{Value, json};
+use http::{Method, StatusCode};
+use serde_json::Value;
+use std::pin::Pin;
 
 fn find(info: &RequestInfo) -> Option<&'static SpecialResource> {
     ALL.iter()
@@ -107,35 +105,12 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
         source,
     } = request;
     let info = request.info;
-    if snapshot_restore::handles(info) && !info.namespace.is_empty() {
-        return Box::pin(snapshot_restore::serve(context, request)).await;
-    }
     let is_tenant_request = info.resource == VIRTUAL_CLUSTER_INSTANCES.plural;
-    let is_namespaced = is_tenant_request || is_restore(info) || views::is_log(info);
+    let is_namespaced = is_tenant_request || is_restore(info) || views::is_log(info) || snapshot_restore::handles(info);
     if info.namespace.is_empty() == is_namespaced || (find(info).is_some() && !info.subresource.is_empty()) {
         return Err(unknown_path());
     }
-    if is_tenant_request && info.subresource == force_deletion::SUBRESOURCE {
-        if request.method != Method::POST {
-            return Err(method_not_allowed());
-        }
-        let created = force_deletion::create(context, request.principal, &info.namespace, &info.name).await?;
-        return Ok(response::json(StatusCode::CREATED, &created));
-    }
-    if is_tenant_request && info.subresource == DELETION_PLAN.name {
-        let plan = Box::pin(deletion_plan(context, request.principal, info)).await?;
-        return Ok(response::json(StatusCode::OK, &plan));
-    }
-    if is_tenant_request && info.subresource == moves::MOVE.name {
-        return Box::pin(moves::serve(context, request)).await;
-    }
-    if is_tenant_request && info.subresource != NODE_TOKEN.name {
-        return tenant_credentials(context, request, identity, uri).await;
-    }
-    context
-        .authorizer
-        .authorize(request.principal, &[info.verb.as_str()], &target(info))
-        .await?;
+    authorize(context, request.principal, info).await?;
     if views::is_log(info) {
         return views::log(&context.backend, info).await;
     }
@@ -162,124 +137,83 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
     Ok(response::json(code, &value))
 }
 
+/// Authorizes a request before its body is read. Most subresources of a tenant cluster need a permission on the tenant
+/// cluster itself.
+async fn authorize(context: &Context, principal: &Principal, info: &RequestInfo) -> ApiResult<()> {
+    let (authz, tenants) = (AuthzContext::new(context, principal), &VIRTUAL_CLUSTER_INSTANCES);
+    let (authorizer, namespace) = (&context.authorizer, info.namespace.as_str());
+    let (verb, kind) = match (info.resource.as_str(), info.subresource.as_str()) {
+        ("virtualclusterinstances", "move" | "restore") => ("update", tenants),
+        ("virtualclusterinstances", "deletionplan") => ("delete", tenants),
+        ("virtualclusterinstances", subresource @ force_deletion::SUBRESOURCE) => {
+            if info.verb != "create" {
+                return Err(method_not_allowed());
+            }
+            // Without a name, neither ownership nor the access list grants the permission. The owner controls both.
+            authz
+                .require("create", tenants, Some(subresource), (namespace, None))
+                .await?;
+            ("delete", tenants)
+        }
+        ("virtualclusterinstances", subresource @ ("accesskey" | "kubeconfig")) => {
+            let tenant = TenantRef::new(namespace, &info.name)?;
+            if subresource == "accesskey" {
+                authorizer.authorize(principal, &["get"], &target(info)).await?;
+            }
+            return tenant.authorize(context, principal).await;
+        }
+        ("virtualclustersnapshots", "restore") => ("get", &SNAPSHOTS),
+        _ => return authorizer.authorize(principal, &[&info.verb], &target(info)).await,
+    };
+    authz.require(verb, kind, None, (namespace, Some(&info.name))).await
+}
+
+/// Calls the handler of an authorized request.
 async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let SpecialRequest { info, principal, .. } = *request;
-    match (info.resource.as_str(), info.subresource.as_str(), info.verb.as_str()) {
-        ("deletedprojects", "restore", "create") => Box::pin(deleted_project::restore(context, request)).await,
-        _ if is_restore(info) => restore(context, request).await,
-        ("virtualclusterinstances", "nodetoken", _) => Box::pin(token::create(context, request)).await,
-        _ if drain::is_drain_plan(info) => Box::pin(drain::plan(context, principal, info)).await,
-        ("costreports", _, _) => Box::pin(cost::report(context, request)).await,
-        ("gpucapacities", _, _) => views::gpu_capacities(context, principal, info).await,
-        ("projectinvitations", _, _) => Box::pin(invitations::serve(context, request)).await,
-        ("selves", _, _) => self_review::serve(context, request).await,
-        ("users" | "teams", _, _) => user::subresources::serve(context, request).await,
-        (
-            "selfsubjectreviews"
-            | "selfsubjectaccessreviews"
-            | "selfsubjectrulesreviews"
-            | "subjectaccessreviews"
-            | "whocanreviews",
-            _,
-            _,
-        ) => access_review::serve(context, request).await,
-        ("rendervirtualclustertemplates", _, _) => template_preview::create(&request.json()?),
-        ("scopedtokens", _, _) => scoped_token::create(context, request.identity, &request.json()?).await,
-        ("configs" | "features" | "licenses" | "announcements", _, _) => installation::serve(context, request).await,
-        ("accesskeys" | "ownedaccesskeys", "rotate", "create") => {
-            let key_ref = (KeyResource::from_plural(&info.resource), info.name.as_str());
-            rotate::rotate(context, request.identity, key_ref, &request.json()?).await
+    let route = [&info.resource, &info.subresource, &info.verb].map(String::as_str);
+    let response: Pin<Box<dyn Future<Output = ApiResult<Value>> + Send + '_>> = match route {
+        ["virtualclusterinstances", "accesskey", "get"] => Box::pin(credentials::instance_key(context, request)),
+        ["virtualclusterinstances", "deletionplan", "get"] => Box::pin(deletion_plan(context, request)),
+        ["virtualclusterinstances", "forcedeletion", "create"] => Box::pin(force_deletion::create(context, request)),
+        ["virtualclusterinstances", "kubeconfig", "create"] => Box::pin(credentials::kubeconfig(context, request)),
+        ["virtualclusterinstances", "move", "create"] => Box::pin(moves::serve(context, request)),
+        ["virtualclusterinstances", "nodetoken", "create"] => Box::pin(token::create(context, request)),
+        [_, _, "create"] if snapshot_restore::handles(info) => Box::pin(snapshot_restore::serve(context, request)),
+        ["deletedprojects", "restore", "create"] => Box::pin(deleted_project::restore(context, request)),
+        ["deletedvirtualclusters", "restore", "create"] => Box::pin(restore(context, request)),
+        ["projects", "clusters", "get"] => Box::pin(project_clusters(context, request)),
+        ["projects", "members", "get"] => Box::pin(members::of_project(context, request)),
+        ["projects", "nodetypes", "get"] => Box::pin(views::project_node_types(context, request)),
+        ["projects", "templates", "get"] => Box::pin(project_templates(context, request)),
+        ["projectinvitations", ..] => Box::pin(invitations::serve(context, request)),
+        ["clusters", "accesskey", "get"] => Box::pin(credentials::cluster_key(context, request)),
+        ["clusters", "agentconfig", "get"] => Box::pin(credentials::agent_config(context, request)),
+        ["clusters", "agentrevocation", "create"] => Box::pin(agent_revocation::revoke(context, request)),
+        ["clusters", "enrolmenttoken", "create"] => Box::pin(credentials::enrolment_token(context, request)),
+        ["clusters", "members", "get"] => Box::pin(members::of_cluster(context, request)),
+        ["regions", "drainplan", "get"] => Box::pin(drain::plan(context, request)),
+        ["costreports", ..] => Box::pin(cost::report(context, request)),
+        ["gpucapacities", ..] => Box::pin(views::gpu_capacities(context, request)),
+        ["selves", ..] => Box::pin(self_review::serve(context, request)),
+        ["users" | "teams", ..] => Box::pin(user::subresources::serve(context, request)),
+        [review, ..] if review.ends_with("reviews") => Box::pin(access_review::serve(context, request)),
+        ["rendervirtualclustertemplates", ..] => return template_preview::create(request),
+        ["scopedtokens", ..] => Box::pin(scoped_token::create(context, request)),
+        ["configs" | "features" | "licenses" | "announcements", ..] => Box::pin(installation::serve(context, request)),
+        ["accesskeys" | "ownedaccesskeys", "rotate", "create"] => Box::pin(rotate::rotate(context, request)),
+        ["accesskeys" | "ownedaccesskeys" | "resetaccesskeys", "", "create"] if info.name.is_empty() => {
+            Box::pin(create::serve(context, request))
         }
-        ("accesskeys" | "ownedaccesskeys" | "resetaccesskeys", "", "create") if info.name.is_empty() => {
-            create::create_key(
-                context,
-                (request.identity, Purpose::Standalone),
-                KeyResource::from_plural(&info.resource),
-                &request.json()?,
-            )
-            .await
+        [_, _, "create"] if server::subresources::handles(info) => {
+            Box::pin(server::subresources::serve(context, request))
         }
-        ("projects" | "clusters", _, "get") => {
-            get_subresource(context, principal, info, (request.headers, request.uri)).await
+        [_, _, "create"] if is_provider_test(info) => {
+            request.lenient_spec::<Empty>()?;
+            let oidc = context.oidc.as_deref();
+            Box::pin(test_provider(&context.backend, oidc, principal, &info.name))
         }
-        ("clusters", "agentrevocation", "create") => agent_revocation::revoke(&context.backend, &info.name).await,
-        ("clusters", "enrolmenttoken", "create") => {
-            create::create_enrolment_token(context, &info.name, &request.json()?).await
-        }
-        _ if server::subresources::handles(info) || is_provider_test(info) => admin_action(context, request).await,
-        _ => Err(method_not_allowed()),
-    }
-}
-
-/// Handles administrative actions on Hanse's own kinds.
-async fn admin_action(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let SpecialRequest { info, principal, .. } = *request;
-    let body = request.json()?;
-    match info.verb.as_str() {
-        "create" if is_provider_test(info) => {
-            test_provider(&context.backend, context.oidc.as_deref(), principal, &info.name).await
-        }
-        _ if is_provider_test(info) => Err(method_not_allowed()),
-        _ => server::subresources::serve(context, (principal, request.identity), info, &body).await,
-    }
-}
-
-/// Handles `GET` on a subresource of a project or connected cluster.
-async fn get_subresource(
-    context: &Context,
-    principal: &Principal,
-    info: &RequestInfo,
-    origin: (&HeaderMap, &Uri),
-) -> ApiResult<Value> {
-    let name = info.name.as_str();
-    let address = || credentials::request_base_url(origin.0, origin.1);
-    match (info.resource.as_str(), info.subresource.as_str()) {
-        ("projects", "clusters") => project_clusters(&context.backend, name).await,
-        ("projects", "members") => members::of_project(context, name).await,
-        ("projects", "nodetypes") => views::project_node_types(context, principal, name).await,
-        ("projects", "templates") => project_templates(&context.backend, name).await,
-        ("clusters", "members") => members::of_cluster(context, name).await,
-        ("clusters", "accesskey") => credentials::cluster_key(context, name, &address()?).await,
-        ("clusters", "agentconfig") => credentials::agent_config(context, name, &address()?).await,
-        _ => Err(method_not_allowed()),
-    }
-}
-
-/// Issues credentials for a tenant cluster. A kubeconfig requires `use` on it; an access key also requires `get` on the
-/// subresource.
-async fn tenant_credentials(
-    context: &Context,
-    request: ApiRequest<'_>,
-    identity: &Identity,
-    uri: &Uri,
-) -> ApiResult<body::Response> {
-    let info = request.info;
-    let tenant = TenantRef::new(&info.namespace, &info.name)?;
-    let is_key = info.subresource == "accesskey";
-    if is_key {
-        context
-            .authorizer
-            .authorize(request.principal, &["get"], &target(info))
-            .await?;
-    }
-    tenant.authorize(context, request.principal).await?;
-    match (is_key, request.method) {
-        (true, &Method::GET) => {
-            let created = credentials::instance_key(context, identity, tenant).await?;
-            Ok(response::json(StatusCode::OK, &created))
-        }
-        (false, &Method::POST) => {
-            let body = body::read(request.headers, request.body, request.body_limit).await?;
-            let body_json = if body.is_empty() {
-                json!({})
-            } else {
-                decode(request.headers, &body)?
-            };
-            request_schemas::check(info, &body_json)?;
-            let address = credentials::request_base_url(request.headers, uri)?;
-            let created = credentials::kubeconfig(context, identity, tenant, &address, &body_json).await?;
-            Ok(response::json(StatusCode::CREATED, &created))
-        }
-        _ => Err(method_not_allowed()),
-    }
+        _ => return Err(method_not_allowed()),
+    };
+    response.await
 }

@@ -3,37 +3,71 @@
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use hanse_api::access::{self, Action, Decision, GROUP_ADMINS, Owner, Principal, Target};
-use hanse_api::kinds::USERS;
+use hanse_api::requests::AllowedSubject;
 use hanse_api::resources::User;
 use hanse_api::status::{ApiResult, Reason, Status};
+use schemars::JsonSchema;
+use serde::Deserialize;
 use serde_json::{Value, json};
+
+/// The `spec` of all kinds of reviews.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+struct ReviewSpec {
+    user: String,
+    #[serde(rename = "uid")]
+    _uid: String,
+    groups: Vec<String>,
+    namespace: String,
+    resource_attributes: Option<ResourceAttributes>,
+    non_resource_attributes: Option<PathAttributes>,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct ResourceAttributes {
+    verb: String,
+    group: String,
+    #[serde(rename = "version")]
+    _version: String,
+    resource: String,
+    subresource: String,
+    namespace: String,
+    name: String,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct PathAttributes {
+    verb: String,
+    path: String,
+}
 
 /// Handles a review.
 pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (info, principal) = (request.info, request.principal);
-    let spec = || {
-        let mut body = request.json()?;
-        Ok::<_, Box<Status>>(body.get_mut("spec").map(Value::take).unwrap_or_default())
-    };
-    match info.resource.as_str() {
-        "selfsubjectreviews" => Ok(self_review(principal)),
-        "selfsubjectaccessreviews" => Ok(access_review(context, &info.group, principal, spec()?).await),
-        "selfsubjectrulesreviews" => {
-            let spec = spec()?;
-            let namespace = spec["namespace"].as_str().unwrap_or_default();
-            Ok(rules_review(context, principal, namespace).await)
-        }
-        "whocanreviews" => who_can(context, spec()?).await,
-        _ => subject_review(context, &info.group, &spec()?).await,
+    let (resource, caller) = (request.info.resource.as_str(), request.principal);
+    if resource == "selfsubjectreviews" {
+        let info =
+            json!({ "username": caller.user, "uid": caller.uid, "groups": caller.groups, "extra": caller.extra });
+        return Ok(request.response("SelfSubjectReview", json!({ "status": { "userInfo": info } })));
     }
-}
-
-fn self_review(principal: &Principal) -> Value {
-    let info = json!({ "username": principal.user, "uid": principal.uid, "groups": principal.groups, "extra": principal.extra });
-    json!({
-        "kind": "SelfSubjectReview", "apiVersion": "authentication.k8s.io/v1", "metadata": {},
-        "status": { "userInfo": info },
-    })
+    let (spec, sent) = request.lenient_spec::<ReviewSpec>()?;
+    let (kind, principal) = match resource {
+        "selfsubjectrulesreviews" => {
+            let status = rules_review(context, caller, &spec.namespace).await;
+            return Ok(request.response("SelfSubjectRulesReview", json!({ "spec": {}, "status": status })));
+        }
+        "whocanreviews" => {
+            let allowed = who_can(context, &spec).await?;
+            let review = json!({ "spec": sent, "status": { "allowed": allowed } });
+            return Ok(request.response("WhoCanReview", review));
+        }
+        "selfsubjectaccessreviews" => ("SelfSubjectAccessReview", caller.clone()),
+        _ => ("SubjectAccessReview", subject(context, &spec).await?),
+    };
+    let decision = evaluate(context, &principal, &spec).await;
+    let status = json!({ "allowed": decision.allowed, "reason": decision.reason });
+    Ok(request.response(kind, json!({ "spec": sent, "status": status })))
 }
 
 async fn rules_review(context: &Context, principal: &Principal, namespace: &str) -> Value {
@@ -52,113 +86,63 @@ async fn rules_review(context: &Context, principal: &Principal, namespace: &str)
     }
     // The rules omit permissions that individual objects grant, and the restrictions of a key's scope.
     let incomplete = !principal.is_in(GROUP_ADMINS) || !principal.scope.is_everything();
-    json!({
-        "kind": "SelfSubjectRulesReview",
-        "apiVersion": "authorization.k8s.io/v1",
-        "metadata": {},
-        "spec": {},
-        "status": { "resourceRules": resource_rules, "nonResourceRules": path_rules, "incomplete": incomplete },
-    })
+    json!({ "resourceRules": resource_rules, "nonResourceRules": path_rules, "incomplete": incomplete })
 }
 
-async fn access_review(context: &Context, group: &str, principal: &Principal, spec: Value) -> Value {
-    let decision = evaluate(context, principal, &spec).await;
-    review_response("SelfSubjectAccessReview", group, spec, &decision)
-}
-
-/// Reviews another user's access. A known user keeps their own groups in addition to those in `spec`.
-async fn subject_review(context: &Context, group: &str, spec: &Value) -> ApiResult<Value> {
-    let user = spec["user"].as_str().unwrap_or_default();
-    let groups = spec["groups"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let groups: Vec<String> = groups.iter().filter_map(|g| g.as_str().map(str::to_owned)).collect();
-    if user.is_empty() && groups.is_empty() {
+/// Returns the subject of a review. A known user keeps their own groups in addition to those in `spec`.
+async fn subject(context: &Context, spec: &ReviewSpec) -> ApiResult<Principal> {
+    if spec.user.is_empty() && spec.groups.is_empty() {
         let message = "a review needs spec.user or spec.groups";
         return Err(Box::new(Status::new(Reason::BadRequest, message)));
     }
-    let owner = Owner {
-        user: user.to_owned(),
-        ..Owner::default()
-    };
-    let mut principal = context
-        .authorizer
-        .rbac()
-        .principal_of(&owner)
-        .await
-        .unwrap_or_else(|_| Principal {
-            user: user.to_owned(),
-            ..Principal::default()
-        });
-    principal.groups.extend(groups);
-    let decision = evaluate(context, &principal, spec).await;
-    Ok(review_response("SubjectAccessReview", group, spec.clone(), &decision))
-}
-
-fn review_response(kind: &str, group: &str, spec: Value, decision: &Decision) -> Value {
-    json!({
-        "kind": kind,
-        "apiVersion": format!("{group}/v1"),
-        "metadata": {},
-        "spec": spec,
-        "status": { "allowed": decision.allowed, "reason": decision.reason },
-    })
+    let known = context.authorizer.rbac().principal_of(&Owner::user(&spec.user)).await;
+    let mut principal = known.unwrap_or_else(|_| Principal {
+        user: spec.user.clone(),
+        ..Principal::default()
+    });
+    principal.groups.extend(spec.groups.clone());
+    Ok(principal)
 }
 
 /// Decides the action that a review describes. Access to a tenant cluster is the verb `use` on its object.
-async fn evaluate(context: &Context, principal: &Principal, spec: &Value) -> Decision {
-    let text = |pointer: &str| spec.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
-    let non_empty = |pointer: &str| Some(text(pointer)).filter(|t| !t.is_empty());
-    let path = text("/nonResourceAttributes/path");
-    let (verb, target) = if path.is_empty() {
-        let target = Target::Resource {
-            group: text("/resourceAttributes/group"),
-            resource: text("/resourceAttributes/resource"),
-            subresource: non_empty("/resourceAttributes/subresource"),
-            namespace: non_empty("/resourceAttributes/namespace"),
-            name: non_empty("/resourceAttributes/name"),
-        };
-        (text("/resourceAttributes/verb"), target)
-    } else {
-        (text("/nonResourceAttributes/verb"), Target::Path(path))
+async fn evaluate(context: &Context, principal: &Principal, spec: &ReviewSpec) -> Decision {
+    let none = ResourceAttributes::default();
+    let on = spec.resource_attributes.as_ref().unwrap_or(&none);
+    let [subresource, namespace, name] =
+        [&on.subresource, &on.namespace, &on.name].map(|text| (!text.is_empty()).then_some(text.as_str()));
+    let resource = Target::Resource {
+        group: &on.group,
+        resource: &on.resource,
+        subresource,
+        namespace,
+        name,
+    };
+    let (verb, target) = match &spec.non_resource_attributes {
+        Some(PathAttributes { verb, path }) if !path.is_empty() => (verb, Target::Path(path)),
+        _ => (&on.verb, resource),
     };
     context.authorizer.decision(principal, &Action { verb }, &target).await
 }
 
 /// Returns every user and team that is allowed the action, with the reason.
-async fn who_can(context: &Context, spec: Value) -> ApiResult<Value> {
-    if attributes(&spec).is_none() {
+async fn who_can(context: &Context, spec: &ReviewSpec) -> ApiResult<Vec<AllowedSubject>> {
+    if spec.resource_attributes.is_none() && spec.non_resource_attributes.is_none() {
         let message = "a review needs spec.resourceAttributes or spec.nonResourceAttributes";
         return Err(Box::new(Status::new(Reason::BadRequest, message)));
     }
     let rbac = context.authorizer.rbac().snapshot().await?;
     let mut allowed = Vec::new();
+    let mut record = |kind: &str, name: String, decision: Decision| {
+        let (kind, reason) = (kind.to_owned(), decision.reason);
+        allowed.extend(decision.allowed.then_some(AllowedSubject { kind, name, reason }));
+    };
     for name in rbac.team_names() {
-        let decision = evaluate(context, &rbac.team_principal(name), &spec).await;
-        if decision.allowed {
-            allowed.push(json!({ "kind": "Team", "name": name, "reason": decision.reason }));
-        }
+        let decision = evaluate(context, &rbac.team_principal(name), spec).await;
+        record("Team", name.to_owned(), decision);
     }
-    let mut pages = context.backend.objects.pager(&USERS, None).local();
-    while let Some(list) = pages.next().await? {
-        for stored in &list.items {
-            // Undecodable and disabled users have no permissions.
-            let Ok(user) = hanse_api::json::from_slice::<User>(&stored.value) else {
-                continue;
-            };
-            if user.spec.disabled {
-                continue;
-            }
-            let decision = evaluate(context, &rbac.user_principal(user), &spec).await;
-            if decision.allowed {
-                allowed.push(json!({ "kind": "User", "name": stored.name, "reason": decision.reason }));
-            }
-        }
+    for user in context.api::<User>().local().select(|user| !user.spec.disabled).await? {
+        let decision = evaluate(context, &rbac.user_principal(user.object), spec).await;
+        record("User", user.key.name, decision);
     }
-    Ok(json!({
-        "kind": "WhoCanReview", "apiVersion": "hanse.dev/v1", "metadata": {}, "spec": spec, "status": { "allowed": allowed },
-    }))
-}
-
-fn attributes(spec: &Value) -> Option<&Value> {
-    let part = |field: &str| spec.get(field).filter(|part| part.is_object());
-    part("resourceAttributes").or_else(|| part("nonResourceAttributes"))
+    Ok(allowed)
 }

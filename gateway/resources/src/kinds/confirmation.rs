@@ -2,21 +2,19 @@
 //! `deletionplan` subresource. [`hanse_api::loss`] has the rules.
 
 use super::deletion_protection::check_deletion_protection;
-use super::nodes::find;
 use super::tenant_deletion::undelete_notice;
-use crate::admission::{AuthzContext, TypedChange};
+use crate::admission::TypedChange;
 use crate::context::Context;
-use hanse_api::access::Principal;
+use crate::request::SpecialRequest;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::loss::{ANNOTATION_CONFIRM, Operation, pools_digest};
 use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::resources::virtual_cluster_instance::{definition, host, template_name};
-use hanse_api::sleep::{Client, annotations};
-use hanse_api::status::{ApiResult, Status};
-use hanse_apiserver::errors::method_not_allowed;
+use hanse_api::sleep::Client;
+use hanse_api::status::ApiResult;
 use hanse_apiserver::kind::Subresource;
 use hanse_apiserver::object;
-use hanse_apiserver::request_info::RequestInfo;
+use hanse_state::objects::Stored;
 use serde_json::{Value, json};
 
 /// Discovery information of the subresource.
@@ -28,16 +26,16 @@ pub(crate) const DELETION_PLAN: Subresource = Subresource {
          `delete` on this tenant cluster.",
 };
 
-/// Fails unless `operation` loses nothing, or the code in `confirmation` accepts the loss. Returns true if it does.
+/// Fails unless `operation` loses nothing, or the `code` from `place` accepts the loss. Returns true if it does.
 pub(super) async fn require(
     context: &Context,
     instance: &VirtualClusterInstance,
     operation: Operation<'_>,
-    confirmation: (&str, &str),
+    place: &str,
+    code: &str,
 ) -> ApiResult<bool> {
-    let loss = Box::pin(context.inspector.loss(instance, operation)).await;
-    let loss = loss?;
-    loss.require_confirmation(instance, operation, confirmation)?;
+    let loss = Box::pin(context.inspector.loss(instance, operation)).await?;
+    loss.require_confirmation(instance, operation, (place, code))?;
     Ok(!loss.is_empty())
 }
 
@@ -90,7 +88,7 @@ pub(super) async fn admit_update(
         false => return Ok(()),
     };
     let place = format!("the annotation {ANNOTATION_CONFIRM}");
-    let is_confirmed = require(context, before, operation, (&place, code)).await?;
+    let is_confirmed = require(context, before, operation, &place, code).await?;
     if is_confirmed && is_redefined && template_name(after).is_some() && after.kind == VIRTUAL_CLUSTER_INSTANCES.kind {
         let digest = pools_digest(after.metadata.generation, after);
         object::member_mut(new, "status").insert("confirmedPools".into(), digest.into());
@@ -98,22 +96,14 @@ pub(super) async fn admit_update(
     Ok(())
 }
 
-/// Authorizes and handles a request for the subresource.
-pub(crate) async fn deletion_plan(context: &Context, principal: &Principal, info: &RequestInfo) -> ApiResult<Value> {
-    let kind = &VIRTUAL_CLUSTER_INSTANCES;
-    AuthzContext::new(context, principal)
-        .require("delete", kind, None, (&info.namespace, Some(&info.name)))
-        .await?;
-    if info.verb != "get" {
-        return Err(method_not_allowed());
-    }
-    let found = find::<Value>(&context.backend, kind, &info.namespace, &info.name).await?;
-    let (object, _) = found.ok_or_else(|| Status::not_found(kind.group, kind.plural, &info.name))?;
+/// Handles an authorized request for the subresource.
+pub(crate) async fn deletion_plan(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let (info, kind) = (request.info, &VIRTUAL_CLUSTER_INSTANCES);
+    let tenant: Stored<VirtualClusterInstance> = context.api().within(&info.namespace).get(&info.name).await?;
+    let object = json!(tenant.object);
     check_deletion_protection(kind, &object)?;
-    let tenant = Box::new(TypedChange::<VirtualClusterInstance>::decode(None, &object)?.new);
-    let loss = context.inspector.loss(&tenant, Operation::Delete).await;
-    let losses = loss?.lines();
+    let losses = context.inspector.loss(&tenant, Operation::Delete).await?.lines();
     let notice = undelete_notice(&context.backend, &object).await?;
     let notice = notice.as_deref().unwrap_or("it cannot be restored");
-    Ok(json!({ "apiVersion": kind.api_version(), "kind": DELETION_PLAN.kind, "losses": losses, "notice": notice }))
+    Ok(request.flat_response(DELETION_PLAN.kind, json!({ "losses": losses, "notice": notice })))
 }

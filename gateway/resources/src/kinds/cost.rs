@@ -1,13 +1,13 @@
 //! The price list and cost reports (docs/design/0062-usage.md).
 
+use super::nodes::declared_types;
 use super::nodes::views::may_list;
-use super::nodes::{declared_types, find, list};
-use crate::admission::KindHooks;
+use crate::admission::{KindHooks, find};
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use hanse_api::access::Principal;
 use hanse_api::cost::CostGrouping;
-use hanse_api::kinds::{COST_REPORTS, KindName, PRICE_LISTS, PROJECTS, USAGE_RECORDS};
+use hanse_api::kinds::{COST_REPORTS, KindName, PRICE_LISTS, USAGE_RECORDS};
 use hanse_api::nodes::gpus::SHARED_MODEL;
 use hanse_api::resources::Project;
 use hanse_api::resources::price_list::{self, PRICE_LIST_NAME, PriceListSpec};
@@ -17,6 +17,7 @@ use hanse_apiserver::kind::{Column, Kind, check, column};
 use hanse_apiserver::query::Query;
 use hanse_auth::authz::roles::RoleCache;
 use hanse_autoscaler::allocation;
+use hanse_state::objects::Stored;
 use hanse_usage::{ReportQuery, Visibility};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -87,7 +88,7 @@ impl KindHooks for PriceLists {}
 /// Handles `get` of a cost report, whose name is its grouping.
 pub(crate) async fn report(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let (name, backend) = (request.info.name.as_str(), &context.backend);
-    let group_by: CostGrouping = serde_json::from_value(name.into()).map_err(|_| {
+    let group_by: CostGrouping = hanse_api::json::decode(&name.into()).map_err(|_| {
         let message = format!("there is no cost report {name:?}; the reports are tenant, project and owner");
         Status::new(Reason::NotFound, message)
     })?;
@@ -95,16 +96,11 @@ pub(crate) async fn report(context: &Context, request: &SpecialRequest<'_>) -> A
         .map_err(|message| Status::new(Reason::BadRequest, message))?;
     let query = ReportQuery::parse(group_by, parameters.pairs())?;
     let visibility = visibility(context, request.principal, query.project.as_deref()).await?;
-    let report = hanse_usage::report(&backend.objects, &query, &visibility, backend.clock.wall()).await;
-    let mut report = report?;
+    let mut report = hanse_usage::report(&backend.objects, &query, &visibility, backend.clock.wall()).await?;
     if matches!(visibility, Visibility::All) && !report.prices.gpu_hour.is_empty() {
         report.warnings.extend(unknown_models(context, &report.prices).await?);
     }
-    let mut object = json!(report);
-    object["apiVersion"] = COST_REPORTS.api_version().into();
-    object["kind"] = COST_REPORTS.kind.into();
-    object["metadata"] = json!({ "name": name });
-    Ok(object)
+    Ok(request.response(COST_REPORTS.kind, report))
 }
 
 /// Returns a warning for each GPU price that applies to no node type. Admission accepts those, because a price may have
@@ -120,18 +116,18 @@ async fn unknown_models(context: &Context, prices: &PriceListSpec) -> ApiResult<
 
 /// Returns the projects in which the caller may list `usagerecords`. Fails if they do not include the `selected` one.
 async fn visibility(context: &Context, principal: &Principal, selected: Option<&str>) -> ApiResult<Visibility> {
-    let (backend, mut cache) = (&context.backend, RoleCache::new(&context.authorizer, principal));
+    let mut cache = RoleCache::new(&context.authorizer, principal);
     if may_list(&mut cache, principal, &USAGE_RECORDS, None).await {
         return Ok(Visibility::All);
     }
-    let projects: Vec<Project> = match selected {
-        Some(name) => Vec::from_iter(find(backend, &PROJECTS, "", name).await?.map(|(project, _)| project)),
-        None => list(backend, &PROJECTS, None).await?,
+    let projects: Vec<Stored<Project>> = match selected {
+        Some(name) => Vec::from_iter(find(context.api(), name).await?),
+        None => context.api().select(|_| true).await?,
     };
     let mut visible = BTreeMap::new();
-    for Project { metadata, .. } in projects {
-        if may_list(&mut cache, principal, &USAGE_RECORDS, Some(&metadata.name)).await {
-            visible.insert(metadata.name, metadata.uid);
+    for project in projects {
+        if may_list(&mut cache, principal, &USAGE_RECORDS, Some(project.name())).await {
+            visible.insert(project.key.name, project.object.metadata.uid);
         }
     }
     if let Some(name) = selected.filter(|_| visible.is_empty()) {

@@ -1,30 +1,44 @@
 //! Credentials for one tenant cluster or connected cluster. They are created on request, shown once and stored as
 //! hashes. They never grant more than the caller has.
 
-use super::access_key::create::{self, KeyResource, MAX_KEY_TTL};
+use super::access_key::create::{self, KeyRequest, KeyResource, MAX_KEY_TTL, invalid};
 use crate::context::Context;
+use crate::request::SpecialRequest;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hanse_api::access::{Principal, Target};
-use hanse_api::kinds::{CLUSTERS, LOFT_GROUP, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::access::{Principal, Scope, ScopeRole, ScopeVirtualCluster, Target};
 use hanse_api::name::{PROJECT_NAMESPACE_PREFIX, project_of_namespace};
-use hanse_api::resources::Cluster;
-use hanse_api::status::{ApiResult, Cause, Reason, Status};
-use hanse_apiserver::backend::Backend;
+use hanse_api::requests::TokenSpec;
+use hanse_api::resources::{Cluster, VirtualClusterInstance};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::errors::unknown_path;
-use hanse_apiserver::object;
 use hanse_auth::authn::Identity;
 use hanse_auth::authn::derive::Purpose;
-use hanse_state::objects::ObjectKey;
 use http::Uri;
 use http::header::{HOST, HeaderMap};
 use http::uri::Authority;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// Default TTL in seconds of the key in a kubeconfig.
 const KUBECONFIG_TTL: i64 = 24 * 3600;
 /// TTL in seconds of the key for a tenant cluster's own components.
 const INSTANCE_KEY_TTL: i64 = 30 * 24 * 3600;
+
+const KUBECONFIG: &str = "VirtualClusterInstanceKubeConfig";
+
+/// The `spec` of a request for a kubeconfig.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct KubeconfigSpec {
+    #[serde(rename = "certificateTTL", skip_serializing_if = "Option::is_none")]
+    certificate_ttl: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    client_cert: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    server: Option<String>,
+}
 
 /// The tenant cluster that credentials are issued for.
 #[derive(Clone, Copy, Debug)]
@@ -60,12 +74,9 @@ impl<'a> TenantRef<'a> {
         Err(Box::new(Status::new(Reason::Forbidden, message)))
     }
 
-    async fn ensure_exists(&self, backend: &Backend) -> ApiResult<()> {
-        let kind = &VIRTUAL_CLUSTER_INSTANCES;
-        let key = ObjectKey::new(kind, self.namespace, self.name);
-        let stored = backend.objects.get(&key).await?;
-        let stored = stored.ok_or_else(|| Box::new(Status::not_found(kind.group, kind.plural, self.name)))?;
-        if object::is_terminating(&Backend::parse(&stored)?) {
+    async fn ensure_exists(&self, context: &Context) -> ApiResult<()> {
+        let tenants = context.api::<VirtualClusterInstance>().within(self.namespace);
+        if tenants.get(self.name).await?.metadata.deletion_timestamp.is_some() {
             let message = format!(
                 "tenant cluster {:?} is being deleted; cannot issue credentials for it",
                 self.name
@@ -75,37 +86,31 @@ impl<'a> TenantRef<'a> {
         Ok(())
     }
 
-    /// Creates an access key for the caller, scoped to this tenant cluster. Without roles, it is not valid for the
+    /// Creates an access key for the caller, scoped to this tenant cluster. Without a role, it is not valid for the
     /// management API.
     async fn create_key(
         &self,
         context: &Context,
         caller: &Identity,
-        (purpose, ttl, roles): (&str, i64, &[&str]),
-    ) -> ApiResult<Value> {
-        let roles: Vec<Value> = roles.iter().map(|role| json!({ "role": role })).collect();
-        let request = json!({ "spec": {
-            "displayName": format!("{purpose} of {}/{}", self.project, self.name),
-            "ttl": ttl,
-            "scope": {
-                "proxyOnly": roles.is_empty(),
-                "roles": roles,
-                "virtualClusters": [{ "project": self.project, "virtualCluster": self.name }],
-            },
-        }});
-        let mut created = create::create_key(context, (caller, Purpose::Session), KeyResource::Owned, &request).await?;
-        Ok(created["spec"]["key"].take())
+        purpose: &str,
+        ttl: i64,
+        role: Option<&str>,
+    ) -> ApiResult<Option<String>> {
+        let mut request = KeyRequest::default();
+        request.spec.display_name = format!("{purpose} of {}/{}", self.project, self.name);
+        request.spec.ttl = ttl;
+        request.spec.scope = Scope {
+            proxy_only: role.is_none(),
+            roles: Vec::from_iter(role.map(|role| ScopeRole { role: role.into() })),
+            virtual_clusters: vec![ScopeVirtualCluster {
+                project: self.project.into(),
+                virtual_cluster: self.name.into(),
+            }],
+            ..Scope::default()
+        };
+        let (_, text) = create::create_key(context, caller, Purpose::Session, KeyResource::Owned, request).await?;
+        Ok(text)
     }
-}
-
-fn invalid_spec(field: &str, message: String) -> Box<Status> {
-    let cause = Cause::invalid(format!("spec.{field}"), message);
-    Box::new(Status::invalid(
-        LOFT_GROUP,
-        "VirtualClusterInstanceKubeConfig",
-        "",
-        vec![cause],
-    ))
 }
 
 /// Returns the base URL by which the client reached this server.
@@ -124,24 +129,21 @@ pub(crate) fn request_base_url(headers: &HeaderMap, uri: &Uri) -> ApiResult<Stri
 }
 
 /// Parses `spec` into the key's TTL and the server URL for the kubeconfig.
-fn parse_kubeconfig_spec(tenant: &TenantRef<'_>, address: &str, spec: &Value) -> ApiResult<(i64, String)> {
-    if spec["clientCert"] == true {
+fn parse_kubeconfig_spec(tenant: &TenantRef<'_>, address: &str, spec: &KubeconfigSpec) -> ApiResult<(i64, String)> {
+    if spec.client_cert == Some(true) {
         let message = "Invalid value: true: client certificates are not supported for tenant clusters; omit the field to get \
              a token";
-        return Err(invalid_spec("clientCert", message.into()));
+        return Err(invalid(KUBECONFIG, "", "spec.clientCert", message.into()));
     }
-    let ttl = match &spec["certificateTTL"] {
-        Value::Null => KUBECONFIG_TTL,
-        value => match value.as_i64() {
-            Some(0) => KUBECONFIG_TTL,
-            Some(seconds) if (1..=MAX_KEY_TTL).contains(&seconds) => seconds,
-            _ => {
-                let message = format!("Invalid value: {value}: must be from 0 to {MAX_KEY_TTL} seconds");
-                return Err(invalid_spec("certificateTTL", message));
-            }
-        },
+    let ttl = match spec.certificate_ttl {
+        None | Some(0) => KUBECONFIG_TTL,
+        Some(seconds @ 1..=MAX_KEY_TTL) => seconds,
+        Some(seconds) => {
+            let message = format!("Invalid value: {seconds}: must be from 0 to {MAX_KEY_TTL} seconds");
+            return Err(invalid(KUBECONFIG, "", "spec.certificateTTL", message));
+        }
     };
-    let server = spec["server"].as_str().unwrap_or_default();
+    let server = spec.server.as_deref().unwrap_or_default();
     if server.is_empty() {
         let TenantRef { project, name, .. } = tenant;
         return Ok((
@@ -157,21 +159,20 @@ fn parse_kubeconfig_spec(tenant: &TenantRef<'_>, address: &str, spec: &Value) ->
         Ok((ttl, server.to_owned()))
     } else {
         let message = format!("Invalid value: {server:?}: must be an https URL without user info or query");
-        Err(invalid_spec("server", message))
+        Err(invalid(KUBECONFIG, "", "spec.server", message))
     }
 }
 
 /// Returns a kubeconfig that authenticates as the caller, for this tenant cluster only.
-pub(crate) async fn kubeconfig(
-    context: &Context,
-    caller: &Identity,
-    tenant: TenantRef<'_>,
-    address: &str,
-    request: &Value,
-) -> ApiResult<Value> {
-    tenant.ensure_exists(&context.backend).await?;
-    let (ttl, server) = parse_kubeconfig_spec(&tenant, address, &request["spec"])?;
-    let key = tenant.create_key(context, caller, ("kubeconfig", ttl, &[])).await?;
+pub(crate) async fn kubeconfig(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let (tenant, caller) = (
+        TenantRef::new(&request.info.namespace, &request.info.name)?,
+        request.identity,
+    );
+    let (spec, address) = (request.spec()?, request_base_url(request.headers, request.uri)?);
+    tenant.ensure_exists(context).await?;
+    let (ttl, server) = parse_kubeconfig_spec(&tenant, &address, &spec)?;
+    let key = tenant.create_key(context, caller, "kubeconfig", ttl, None).await?;
     let name = format!("hanse_{}_{}", tenant.project, tenant.name);
     let mut cluster = json!({ "server": server });
     // Without a CA, kubectl verifies a public certificate against the system trust store.
@@ -187,61 +188,55 @@ pub(crate) async fn kubeconfig(
         "contexts": [{ "name": name, "context": { "cluster": name, "user": name } }],
         "current-context": name,
     });
-    Ok(json!({
-        "kind": "VirtualClusterInstanceKubeConfig",
-        "apiVersion": "management.loft.sh/v1",
-        "metadata": { "name": tenant.name, "namespace": tenant.namespace },
-        "spec": request.get("spec").cloned().unwrap_or_else(|| json!({})),
-        // JSON is valid YAML.
-        "status": { "kubeConfig": format!("{config:#}\n") },
-    }))
+    // JSON is valid YAML.
+    let status = json!({ "kubeConfig": format!("{config:#}\n") });
+    Ok(request.response(KUBECONFIG, json!({ "spec": spec, "status": status })))
 }
 
 /// Returns an access key for a tenant cluster's own components, or the registration token of an external one.
-pub(crate) async fn instance_key(context: &Context, caller: &Identity, tenant: TenantRef<'_>) -> ApiResult<Value> {
-    tenant.ensure_exists(&context.backend).await?;
-    let params = ("access key", INSTANCE_KEY_TTL, &["vcluster"][..]);
-    let token = super::external_tenant::issue_token(context, &caller.principal, tenant.namespace, tenant.name);
-    let key = match Box::pin(token).await? {
-        Some(token) => token.into(),
-        None => tenant.create_key(context, caller, params).await?,
-    };
-    Ok(json!({
-        "kind": "VirtualClusterAccessKey",
-        "apiVersion": "management.loft.sh/v1",
-        "metadata": { "name": tenant.name, "namespace": tenant.namespace },
-        "accessKey": key,
-    }))
+pub(crate) async fn instance_key(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let (tenant, caller) = (
+        TenantRef::new(&request.info.namespace, &request.info.name)?,
+        request.identity,
+    );
+    tenant.ensure_exists(context).await?;
+    let mut key =
+        super::external_tenant::issue_token(context, &caller.principal, tenant.namespace, tenant.name).await?;
+    if key.is_none() {
+        key = tenant
+            .create_key(context, caller, "access key", INSTANCE_KEY_TTL, Some("vcluster"))
+            .await?;
+    }
+    Ok(request.response("VirtualClusterAccessKey", json!({ "accessKey": key })))
+}
+
+/// Returns the one-time token with which an agent enrols for a connected cluster.
+pub(crate) async fn enrolment_token(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let status = create::create_enrolment_token(context, &request.info.name, &request.spec()?).await?;
+    Ok(request.response("EnrolmentToken", json!({ "status": status })))
 }
 
 /// Returns the one-time token and the settings that an agent needs to enrol for a connected cluster.
-pub(crate) async fn cluster_key(context: &Context, cluster: &str, address: &str) -> ApiResult<Value> {
-    let mut created = create::create_enrolment_token(context, cluster, &json!({})).await?;
-    Ok(json!({
-        "kind": "ClusterAccessKey",
-        "apiVersion": "management.loft.sh/v1",
-        "metadata": { "name": cluster },
-        "accessKey": created["status"]["token"].take(),
-        "loftHost": address,
-        "insecure": false,
-        "caCert": STANDARD.encode(context.ca_pem.as_bytes()),
-    }))
+pub(crate) async fn cluster_key(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let address = request_base_url(request.headers, request.uri)?;
+    let created = create::create_enrolment_token(context, &request.info.name, &TokenSpec::default()).await?;
+    let ca = STANDARD.encode(context.ca_pem.as_bytes());
+    let key = json!({ "accessKey": created.token, "loftHost": address, "insecure": false, "caCert": ca });
+    Ok(request.response("ClusterAccessKey", key))
 }
 
 /// Returns the installation's settings for an agent. They contain no secrets.
-pub(crate) async fn agent_config(context: &Context, cluster: &str, address: &str) -> ApiResult<Value> {
-    let stored_cluster: Cluster = hanse_apiserver::backend::get_typed(&context.backend, &CLUSTERS, cluster).await?;
-    Ok(json!({
-        "kind": "ClusterAgentConfig",
-        "apiVersion": "management.loft.sh/v1",
-        "metadata": { "name": cluster },
-        "cluster": stored_cluster.metadata.name,
-        "loftHost": address,
+pub(crate) async fn agent_config(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let cluster = context.api::<Cluster>().get(&request.info.name).await?;
+    let config = json!({
+        "cluster": cluster.name(),
+        "loftHost": request_base_url(request.headers, request.uri)?,
         "projectNamespacePrefix": PROJECT_NAMESPACE_PREFIX,
         "tokenCaCert": STANDARD.encode(context.ca_pem.as_bytes()),
         "analyticsSpec": {},
         "authenticateVersionEndpoint": false,
-    }))
+    });
+    Ok(request.response("ClusterAgentConfig", config))
 }
 
 #[cfg(test)]
@@ -254,8 +249,10 @@ mod tests {
 
     #[test]
     fn kubeconfig_spec_is_validated() {
-        let parse_kubeconfig_spec =
-            |spec: Value| parse_kubeconfig_spec(&demo(), "https://h:1", &spec).map_err(|e| e.message);
+        let parse_kubeconfig_spec = |spec: Value| {
+            let spec = hanse_api::json::decode(&spec).map_err(|e| format!("spec.{e}"))?;
+            parse_kubeconfig_spec(&demo(), "https://h:1", &spec).map_err(|e| e.message)
+        };
         let default_server = "https://h:1/kubernetes/project/default/virtualcluster/demo".to_owned();
         assert_eq!(
             parse_kubeconfig_spec(json!({})),

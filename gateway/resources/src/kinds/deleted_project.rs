@@ -7,19 +7,20 @@ use super::deleted_virtual_cluster;
 use crate::admission::{AuthzContext, KindHooks};
 use crate::context::Context;
 use crate::request::SpecialRequest;
+use crate::request_schemas::Empty;
 use async_trait::async_trait;
 use hanse_api::deletion::project;
-use hanse_api::json;
-use hanse_api::kinds::{DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, KindName, PROJECTS};
+use hanse_api::kinds::{DELETED_PROJECTS, KindName, PROJECTS};
 use hanse_api::name::project_namespace;
+use hanse_api::requests::RestoredTenant;
 use hanse_api::resources::{DeletedProject, DeletedProjectSpec, DeletedVirtualCluster};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
-use hanse_apiserver::backend::{Backend, stored_json};
+use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, column};
 use hanse_apiserver::request_info::RequestInfo;
-use hanse_state::objects::{ObjectError, ObjectKey, Op};
+use hanse_state::objects::{ObjectKey, Op};
 use serde_json::Value;
 
 const KIND: &KindName = &DELETED_PROJECTS;
@@ -122,11 +123,9 @@ pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> 
     AuthzContext::new(context, request.principal)
         .require("create", &PROJECTS, None, ("", None))
         .await?;
-    request.json()?;
-    let (key, project_key) = (ObjectKey::new(KIND, "", name), ObjectKey::new(&PROJECTS, "", name));
-    let stored = backend.objects.get(&key).await?;
-    let stored = stored.ok_or_else(|| Box::new(Status::not_found(KIND.group, KIND.plural, name)))?;
-    let record: DeletedProject = json::from_slice(&stored.value).map_err(|e| Backend::decode_error(&stored, &e))?;
+    request.spec::<Empty>()?;
+    let record = context.api::<DeletedProject>().get(name).await?;
+    let project_key = ObjectKey::new(&PROJECTS, "", name);
     let refuse = |reason: &str| Box::new(Status::new(Reason::Conflict, format!("project {name:?} {reason}")));
     if record.metadata.deletion_timestamp.is_some() || record.spec.expires <= backend.clock.wall() {
         return Err(refuse("is being purged, and can no longer be restored"));
@@ -137,74 +136,36 @@ pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> 
         ));
     }
     let restored = project::restored(&record).ok_or_else(|| refuse("cannot be read; restore a backup instead"))?;
-    let tenants = renew_tenants(backend, &record).await?;
-    let ops = vec![
-        Op::Create {
-            key: project_key,
-            value: stored_json(&restored)?,
-        },
-        Op::Delete {
-            key,
-            expected: stored.revision,
-        },
-    ];
-    commit(backend, name, ops).await?;
-    let mut results = Vec::new();
-    for (id, tenant) in tenants {
-        let mut result = serde_json::json!({ "id": id, "name": tenant });
-        let info = RequestInfo {
-            namespace: project_namespace(name),
-            name: id,
-            ..request.info.clone()
-        };
-        let request = SpecialRequest {
-            info: &info,
-            body: &[],
-            ..*request
-        };
-        // After a dry run, there is no project to admit it to.
-        if !backend.objects.is_dry_run()
-            && let Err(status) = deleted_virtual_cluster::restore(context, &request).await
-        {
-            result["error"] = status.message.into();
+    let mut tenants = renew_tenants(backend, &record).await?;
+    let ops = vec![Op::put(project_key, &restored, None)?, record.delete()];
+    backend.objects.commit(ops).await?;
+    // After a dry run, there is no project to admit them to.
+    if !backend.objects.is_dry_run() {
+        let namespace = project_namespace(name);
+        for tenant in &mut tenants {
+            let result =
+                deleted_virtual_cluster::undelete(context, request.principal, &namespace, &tenant.id, "").await;
+            tenant.error = result.err().map(|status| status.message);
         }
-        results.push(result);
     }
-    Ok(serde_json::json!({
-        "kind": RESTORE.kind, "apiVersion": KIND.api_version(),
-        "metadata": { "name": name }, "status": { "tenants": results },
-    }))
+    Ok(request.response(RESTORE.kind, serde_json::json!({ "status": { "tenants": tenants } })))
 }
 
 /// Starts the retention of the tenant clusters that were deleted with a project again, so that there is time to restore
-/// those that fail. Returns their IDs and names.
-async fn renew_tenants(backend: &Backend, project: &DeletedProject) -> ApiResult<Vec<(String, String)>> {
+/// those that fail.
+async fn renew_tenants(backend: &Backend, project: &DeletedProject) -> ApiResult<Vec<RestoredTenant>> {
     let (name, now) = (&project.metadata.name, backend.clock.wall());
     let period = project
         .spec
         .expires
         .since(project.metadata.creation_timestamp.unwrap_or(now));
     let (namespace, mut tenants) = (project_namespace(name), Vec::new());
-    let mut pages = backend.objects.pager(&DELETED_VIRTUAL_CLUSTERS, Some(&namespace));
-    while let Some(list) = pages.next().await? {
-        for stored in list.items {
-            let record = json::from_slice::<DeletedVirtualCluster>(&stored.value).ok();
-            if let Some(mut record) = record.filter(|record| record.spec.with_project) {
-                record.spec.expires = Some(now.plus(period));
-                let key = ObjectKey::new(&DELETED_VIRTUAL_CLUSTERS, &namespace, &stored.name);
-                let (value, expected) = (stored_json(&record)?, stored.revision);
-                commit(backend, name, vec![Op::Update { key, value, expected }]).await?;
-                tenants.push((stored.name, record.spec.name));
-            }
-        }
+    let records = backend.objects.api::<DeletedVirtualCluster>().within(&namespace);
+    for mut record in records.select(|record| record.spec.with_project).await? {
+        record.spec.expires = Some(now.plus(period));
+        backend.objects.commit(vec![record.update()?]).await?;
+        let (id, name) = (record.key.name, record.object.spec.name);
+        tenants.push(RestoredTenant { id, name, error: None });
     }
     Ok(tenants)
-}
-
-async fn commit(backend: &Backend, name: &str, ops: Vec<Op>) -> ApiResult<()> {
-    match backend.objects.commit(ops).await {
-        Ok(_) => Ok(()),
-        Err(ObjectError::PreconditionFailed { .. }) => Err(Box::new(Status::conflict(KIND.group, KIND.plural, name))),
-        Err(error) => Err(error.into()),
-    }
 }

@@ -9,31 +9,29 @@ use crate::admission::{AuthzContext, KindHooks};
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use async_trait::async_trait;
+use hanse_api::access::Principal;
 use hanse_api::deletion::retention;
 use hanse_api::kinds::{
-    DELETED_VIRTUAL_CLUSTERS, HANSE_GROUP, KindName, PROJECTS, RETAINED_STORES, TENANT_STORES,
-    VIRTUAL_CLUSTER_INSTANCES,
+    DELETED_VIRTUAL_CLUSTERS, HANSE_GROUP, KindName, RETAINED_STORES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::{DeletedVirtualCluster, DeletedVirtualClusterSpec, Project, TenantStore};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
-use hanse_apiserver::backend::{Backend, get_typed, stored_json};
-use hanse_apiserver::errors::method_not_allowed;
+use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{DeletePlan, Hooks};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, column, wide_column};
 use hanse_apiserver::object;
 use hanse_apiserver::request_info::RequestInfo;
-use hanse_state::objects::{ObjectError, ObjectKey, Op};
-use serde::de::DeserializeOwned;
+use hanse_state::objects::{ObjectError, ObjectKey, Op, Stored, retry_on_conflict};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 const KIND: &KindName = &DELETED_VIRTUAL_CLUSTERS;
 const TENANTS: &KindName = &VIRTUAL_CLUSTER_INSTANCES;
 /// Name of the subresource that restores a tenant cluster.
 const RESTORE: &str = "restore";
-/// Maximum number of attempts when the record or the project changes concurrently.
-const MAX_ATTEMPTS: usize = 8;
 
 pub(super) struct DeletedVirtualClusters;
 
@@ -144,97 +142,88 @@ pub(crate) fn is_restore(info: &RequestInfo) -> bool {
         && (info.resource.as_str(), info.subresource.as_str()) == (KIND.plural, RESTORE)
 }
 
-/// Handles an authorized request to restore a tenant cluster.
-pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let info = request.info;
-    if info.verb != "create" {
-        return Err(method_not_allowed());
-    }
-    let authz_context = AuthzContext::new(context, request.principal);
-    authz_context
-        .require("create", TENANTS, None, (&info.namespace, None))
-        .await?;
-    let body = request.json()?;
-    let requested = body["spec"]["name"].as_str().filter(|name| !name.is_empty());
-    for _ in 0..MAX_ATTEMPTS {
-        let (tenant, ops) = Box::pin(prepare(context, request, requested)).await?;
-        match context.backend.objects.commit(ops).await {
-            Ok(_) => {
-                return Ok(json!({
-                    "kind": "VirtualClusterRestore", "apiVersion": KIND.api_version(),
-                    "metadata": { "name": info.name, "namespace": info.namespace },
-                    "spec": { "name": object::name(&tenant) },
-                }));
-            }
-            Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Err(Box::new(Status::conflict(KIND.group, KIND.plural, &info.name)))
+/// The `spec` of a VirtualClusterRestore.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+struct RestoreSpec {
+    name: String,
 }
 
-/// Admits a restore like the creation of the tenant cluster. Returns it, and the operations that restore it.
-async fn prepare(
+/// Handles an authorized request to restore a tenant cluster.
+pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let (info, RestoreSpec { name }) = (request.info, request.spec()?);
+    let name = undelete(context, request.principal, &info.namespace, &info.name, &name).await?;
+    Ok(request.response("VirtualClusterRestore", json!({ "spec": RestoreSpec { name } })))
+}
+
+/// Restores the record `id` as `name`, or under its former name if that is empty. Returns the name.
+pub(super) async fn undelete(
     context: &Context,
-    request: &SpecialRequest<'_>,
-    requested: Option<&str>,
-) -> ApiResult<(Value, Vec<Op>)> {
-    let (backend, info) = (&context.backend, request.info);
-    let key = |kind: &KindName, name: &str| ObjectKey::new(kind, &info.namespace, name);
-    let (record_key, retained_key) = (key(KIND, &info.name), key(&RETAINED_STORES, &info.name));
-    let (record, record_revision) = read::<DeletedVirtualCluster>(backend, &record_key).await?;
-    let (mut store, store_revision) = read::<TenantStore>(backend, &retained_key).await?;
+    principal: &Principal,
+    namespace: &str,
+    id: &str,
+    name: &str,
+) -> ApiResult<String> {
+    let authz = AuthzContext::new(context, principal);
+    authz.require("create", TENANTS, None, (namespace, None)).await?;
+    Ok(retry_on_conflict(|| Box::pin(try_undelete(context, principal, namespace, id, name))).await?)
+}
+
+/// Admits a restore like the creation of the tenant cluster, and commits it.
+async fn try_undelete(
+    context: &Context,
+    principal: &Principal,
+    namespace: &str,
+    id: &str,
+    name: &str,
+) -> Result<String, ObjectError> {
+    let (backend, objects) = (&context.backend, &context.backend.objects);
+    let key = |kind: &KindName, name: &str| ObjectKey::new(kind, namespace, name);
+    let record = objects.api::<DeletedVirtualCluster>().within(namespace).get(id).await?;
+    let store = objects.api_of(&RETAINED_STORES).within(namespace).get_opt(id).await?;
+    let mut store: Stored<TenantStore> = store.ok_or_else(|| Status::not_found(KIND.group, KIND.plural, id))?;
     if record.spec.orphaned {
-        admit_orphan(AuthzContext::new(context, request.principal), &info.name)?;
+        admit_orphan(AuthzContext::new(context, principal), id)?;
     }
-    check_record(backend, &record, &info.namespace).await?;
-    let name = requested.unwrap_or(&record.spec.name);
-    let tenant = retention::restored(&record, name, backend.clock.wall()).map_err(|_| unreadable(&info.name))?;
+    check_record(backend, &record, namespace).await?;
+    let name = if name.is_empty() { &record.spec.name } else { name };
+    let tenant = retention::restored(&record, name, backend.clock.wall()).map_err(|_| {
+        let message = format!("the deleted tenant cluster {id:?} cannot be read");
+        Status::new(Reason::InternalError, message)
+    })?;
     let tenant = json!(tenant);
     let kind = &VirtualClusterInstances;
     let errors = kind.validate(&tenant);
     if !errors.is_empty() {
-        return Err(Box::new(Status::invalid(TENANTS.group, TENANTS.kind, name, errors)));
+        return Err(Status::invalid(TENANTS.group, TENANTS.kind, name, errors).into());
     }
-    template_admission::admit_restore(context, request.principal, &tenant).await?;
-    Hooks::admit_change(context, kind, request.principal, None, &tenant).await?;
+    template_admission::admit_restore(context, principal, &tenant).await?;
+    Hooks::admit_change(context, kind, principal, None, &tenant).await?;
     let guards = Hooks::admit_create(context, kind, &tenant).await?;
     let (tenant_key, store_key) = (key(TENANTS, name), key(&TENANT_STORES, name));
     for key in [&tenant_key, &store_key] {
         if backend.objects.get(key).await?.is_some() {
             let mut status = Status::already_exists(TENANTS.group, TENANTS.plural, name);
             status.message.push_str("; restore it under another name");
-            return Err(Box::new(status));
+            return Err(status.into());
         }
     }
     store.kind = TENANT_STORES.kind.to_owned();
     store.metadata.name = name.to_owned();
-    let mut ops = vec![
-        Op::Create {
-            key: tenant_key,
-            value: stored_json(&tenant)?,
-        },
-        Op::Create {
-            key: store_key,
-            value: stored_json(&store)?,
-        },
-        Op::Delete {
-            key: record_key,
-            expected: record_revision,
-        },
-        Op::Delete {
-            key: retained_key,
-            expected: store_revision,
-        },
+    let ops = vec![
+        Op::put(tenant_key, &tenant, None)?,
+        Op::put(store_key, &store.object, None)?,
+        record.delete(),
+        store.delete(),
     ];
-    ops.extend(guards);
-    Ok((tenant, ops))
+    objects.commit([ops, guards].concat()).await?;
+    Ok(name.to_owned())
 }
 
 /// Fails unless the record is still valid and its tenant cluster's object is gone.
 async fn check_record(backend: &Backend, record: &DeletedVirtualCluster, namespace: &str) -> ApiResult<()> {
-    let spec = &record.spec;
-    let project: Project = get_typed(backend, &PROJECTS, project_of_namespace(namespace).unwrap_or_default()).await?;
+    let (spec, project) = (&record.spec, project_of_namespace(namespace).unwrap_or_default());
+    let project = backend.objects.api::<Project>().get(project).await?;
     let has_expired = spec.expires.is_some_and(|expires| expires <= backend.clock.wall());
     if has_expired || !spec.orphaned && spec.project_uid != project.metadata.uid {
         let mut status = Status::not_found(KIND.group, KIND.plural, &record.metadata.name);
@@ -260,17 +249,4 @@ async fn check_record(backend: &Backend, record: &DeletedVirtualCluster, namespa
         // If it is live, a concurrent restore has deleted the record, and the commit fails.
         Some(_) | None => Ok(()),
     }
-}
-
-/// Reads a record or its retained store, with its revision. Fails with the 404 of the record if it does not exist.
-async fn read<T: DeserializeOwned>(backend: &Backend, key: &ObjectKey) -> ApiResult<(T, i64)> {
-    let stored = backend.objects.get(key).await?;
-    let stored = stored.ok_or_else(|| Box::new(Status::not_found(KIND.group, KIND.plural, &key.name)))?;
-    let decoded = hanse_api::json::from_slice(&stored.value).map_err(|_| unreadable(&key.name))?;
-    Ok((decoded, stored.revision))
-}
-
-fn unreadable(name: &str) -> Box<Status> {
-    let message = format!("the deleted tenant cluster {name:?} cannot be read");
-    Box::new(Status::new(Reason::InternalError, message))
 }

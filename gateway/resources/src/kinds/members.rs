@@ -2,8 +2,9 @@
 
 use crate::admission::{AuthzContext, TypedChange, added};
 use crate::context::Context;
-use hanse_api::access::{ObjectAccess, Subject};
-use hanse_api::kinds::{CLUSTERS, KindName, PROJECTS, TEAMS, USERS};
+use crate::request::SpecialRequest;
+use hanse_api::access::{ObjectAccess, Owner, Subject};
+use hanse_api::kinds::{KindName, PROJECTS, TEAMS};
 use hanse_api::name::{check_subdomain, project_of_namespace};
 use hanse_api::resources::{Cluster, EntityInfo, Project, Team, User};
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -21,11 +22,10 @@ struct Members {
 }
 
 impl Members {
-    fn add_owner(&mut self, owner: Option<&hanse_api::access::Owner>) {
-        self.users
-            .extend(owner.map(|owner| owner.user.clone()).filter(|name| !name.is_empty()));
-        self.teams
-            .extend(owner.map(|owner| owner.team.clone()).filter(|name| !name.is_empty()));
+    fn add_owner(&mut self, owner: Option<&Owner>) {
+        let Owner { user, team } = owner.cloned().unwrap_or_default();
+        self.users.extend((!user.is_empty()).then_some(user));
+        self.teams.extend((!team.is_empty()).then_some(team));
     }
 
     /// Adds a project's members and its owner.
@@ -41,12 +41,12 @@ impl Members {
     }
 
     /// Converts the members into the API response.
-    async fn to_json(&self, context: &Context, kind: &str, name: &str) -> ApiResult<Value> {
+    async fn to_json(&self, context: &Context) -> ApiResult<Value> {
         let rbac = context.authorizer.rbac().snapshot().await?;
         let mut users = Vec::with_capacity(self.users.len());
         for user in &self.users {
-            let stored = get_typed::<User>(&context.backend, &USERS, user).await;
-            let spec = stored.map(|u| u.spec).unwrap_or_default();
+            let stored = context.api::<User>().get(user).await;
+            let spec = stored.map(|user| user.object.spec).unwrap_or_default();
             let info = EntityInfo {
                 name: user.clone(),
                 display_name: spec.display_name,
@@ -56,39 +56,30 @@ impl Members {
         }
         let team = |team: &String| json!({ "info": rbac.entity(team) });
         let teams: Vec<Value> = self.teams.iter().map(team).collect();
-        Ok(json!({
-            "kind": kind, "apiVersion": "management.loft.sh/v1", "metadata": { "name": name },
-            "users": users, "teams": teams,
-        }))
+        Ok(json!({ "users": users, "teams": teams }))
     }
 }
 
 /// Returns a project's members and its owner. Global administrators are not included.
-pub(crate) async fn of_project(context: &Context, name: &str) -> ApiResult<Value> {
+pub(crate) async fn of_project(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let mut members = Members::default();
-    members.add_project(&get_typed(&context.backend, &PROJECTS, name).await?);
-    members.to_json(context, "ProjectMembers", name).await
+    members.add_project(&context.api().get(&request.info.name).await?.object);
+    Ok(request.response("ProjectMembers", members.to_json(context).await?))
 }
 
 /// Returns the owner and access list of a connected cluster, plus the members of every project that may use it.
-pub(crate) async fn of_cluster(context: &Context, name: &str) -> ApiResult<Value> {
-    let cluster: Cluster = get_typed(&context.backend, &CLUSTERS, name).await?;
+pub(crate) async fn of_cluster(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let (name, projects) = (&request.info.name, context.api::<Project>());
+    let cluster = context.api::<Cluster>().get(name).await?;
     let mut members = Members::default();
     members.add_owner(cluster.spec.owner.as_ref());
     let (users, teams) = ObjectAccess::listed_subjects(&cluster.spec.access);
     members.users.extend(users);
     members.teams.extend(teams);
-    let mut pages = context.backend.objects.pager(&PROJECTS, None);
-    while let Some(list) = pages.next().await? {
-        for stored in &list.items {
-            match hanse_api::json::from_slice::<Project>(&stored.value) {
-                Ok(project) if project.spec.allows_cluster(name) => members.add_project(&project),
-                Ok(_) => {}
-                Err(error) => tracing::error!(%error, name = stored.name, "cannot decode stored project"),
-            }
-        }
+    for project in projects.select(|project| project.spec.allows_cluster(name)).await? {
+        members.add_project(&project);
     }
-    members.to_json(context, "ClusterMembers", name).await
+    Ok(request.response("ClusterMembers", members.to_json(context).await?))
 }
 
 /// Rejects a write that names a further user or team, unless the project or the caller can already see it. The error is
@@ -174,9 +165,8 @@ async fn is_among(authz_context: AuthzContext<'_>, subject: &Subject, visible: &
         return Ok(name != "*" && visible.contains(subject));
     }
     // One linearizable read, which takes equally long for a user who does not exist.
-    let user: User = match get_typed(authz_context.backend, &USERS, name).await {
-        Err(status) if status.reason == Reason::NotFound => return Ok(false),
-        result => result?,
+    let Some(user) = authz_context.backend.objects.api::<User>().get_opt(name).await? else {
+        return Ok(false);
     };
     let rbac = authz_context.authorizer.rbac().snapshot().await?;
     let teams = rbac.teams_of(name, &user.spec.own_groups());
@@ -187,21 +177,10 @@ async fn is_among(authz_context: AuthzContext<'_>, subject: &Subject, visible: &
 
 /// Returns the subjects of all projects that name the caller or one of the caller's teams.
 async fn fellow_members(authz_context: AuthzContext<'_>) -> ApiResult<BTreeSet<Subject>> {
-    let (mut own, mut all) = (Subject::for_principal(authz_context.principal), BTreeSet::new());
+    let mut own = Subject::for_principal(authz_context.principal);
     own.retain(|subject| *subject != everyone());
-    let mut pages = authz_context.backend.objects.pager(&PROJECTS, None);
-    while let Some(list) = pages.next().await? {
-        // An undecodable project has no members.
-        let projects = list
-            .items
-            .iter()
-            .filter_map(|stored| hanse_api::json::from_slice::<Project>(&stored.value).ok());
-        let subjects = projects.map(|project| Subject::in_project(&project.spec));
-        all.extend(
-            subjects
-                .filter(|named| own.iter().any(|subject| named.contains(subject)))
-                .flatten(),
-        );
-    }
-    Ok(all)
+    let subjects = |project: &Project| Subject::in_project(&project.spec);
+    let is_own = |project: &Project| subjects(project).iter().any(|subject| own.contains(subject));
+    let projects = authz_context.backend.objects.api().select(is_own).await?;
+    Ok(projects.iter().flat_map(|project| subjects(project)).collect())
 }

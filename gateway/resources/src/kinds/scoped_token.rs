@@ -3,10 +3,13 @@
 use super::access_key::binding::scope_uids;
 use super::access_key::create::{invalid, scope_error};
 use crate::context::Context;
+use crate::request::SpecialRequest;
+use crate::request_schemas::strict;
 use hanse_api::access::Scope;
 use hanse_api::kinds::SCOPED_TOKENS;
+use hanse_api::requests::{ScopedTokenSpec, ScopedTokenStatus};
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_auth::authn::{Identity, SCOPED_TOKEN_PREFIX, ScopedToken};
+use hanse_auth::authn::{SCOPED_TOKEN_PREFIX, ScopedToken};
 use hanse_auth::sealed::{MAX_SEALED_LEN, Sealed as _, seal};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -23,7 +26,12 @@ fn parse_spec(spec: &Value) -> ApiResult<(Scope, Duration)> {
     if let Some(reason) = scope_error(&spec["scope"]) {
         return Err(field_error("spec.scope", reason));
     }
-    let scope: Scope = serde_json::from_value(spec["scope"].clone()).unwrap_or_default();
+    let spec: Option<ScopedTokenSpec> =
+        hanse_api::json::decode(spec).map_err(|error| field_error(&format!("spec.{}", error.path), error.message))?;
+    let ScopedTokenSpec {
+        scope,
+        expiration_seconds,
+    } = spec.unwrap_or_default();
     if scope.is_everything() {
         let message = "Required value: a token must have a scope; use an access key for unrestricted access";
         return Err(field_error("spec.scope", message.into()));
@@ -34,11 +42,10 @@ fn parse_spec(spec: &Value) -> ApiResult<(Scope, Duration)> {
         ScopedToken::TTL
     }
     .as_secs();
-    let seconds = &spec["expirationSeconds"];
-    match (seconds, seconds.as_u64()) {
-        (Value::Null, _) => Ok((scope, ScopedToken::TTL)),
-        (_, Some(seconds)) if (MIN_TTL..=max).contains(&seconds) => Ok((scope, Duration::from_secs(seconds))),
-        _ => {
+    match expiration_seconds.map(|seconds| (seconds, u64::try_from(seconds))) {
+        None => Ok((scope, ScopedToken::TTL)),
+        Some((_, Ok(seconds))) if (MIN_TTL..=max).contains(&seconds) => Ok((scope, Duration::from_secs(seconds))),
+        Some((seconds, _)) => {
             let message = format!("Invalid value: {seconds}: must be from {MIN_TTL} to {max} seconds");
             Err(field_error("spec.expirationSeconds", message))
         }
@@ -46,13 +53,14 @@ fn parse_spec(spec: &Value) -> ApiResult<(Scope, Duration)> {
 }
 
 /// Creates a token for a caller who authenticated with an access key. It expires with that key at the latest.
-pub(crate) async fn create(context: &Context, caller: &Identity, request: &Value) -> ApiResult<Value> {
-    let backend = &context.backend;
+pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let (backend, caller) = (&context.backend, request.identity);
+    let body = request.document(&strict::<ScopedTokenSpec>())?;
     let forbidden = |message: &str| Box::new(Status::new(Reason::Forbidden, message));
     if caller.impersonation.is_some() {
         return Err(forbidden("tokens cannot be created while impersonating"));
     }
-    let (scope, ttl) = parse_spec(&request["spec"])?;
+    let (scope, ttl) = parse_spec(&body["spec"])?;
     let not_allowed =
         || forbidden("a token needs an unscoped access key, or spec.scope.proxyOnly and a key with that scope");
     if !caller.principal.scope.may_derive(&scope) {
@@ -70,11 +78,15 @@ pub(crate) async fn create(context: &Context, caller: &Identity, request: &Value
         let message = "Too many: the scope does not fit in a token; name fewer objects, or use an access key";
         return Err(field_error("spec.scope", message.into()));
     }
-    Ok(json!({
-        "kind": SCOPED_TOKENS.kind, "apiVersion": SCOPED_TOKENS.api_version(), "metadata": {},
-        "spec": { "scope": scope, "expirationSeconds": ttl.as_secs() },
-        "status": { "token": format!("{SCOPED_TOKEN_PREFIX}.{sealed}"), "expirationTimestamp": expires },
-    }))
+    let status = ScopedTokenStatus {
+        token: format!("{SCOPED_TOKEN_PREFIX}.{sealed}"),
+        expiration_timestamp: expires,
+    };
+    let spec = ScopedTokenSpec {
+        scope,
+        expiration_seconds: ttl.as_secs().try_into().ok(),
+    };
+    Ok(request.response(SCOPED_TOKENS.kind, json!({ "spec": spec, "status": status })))
 }
 
 #[cfg(test)]

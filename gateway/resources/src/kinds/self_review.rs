@@ -5,41 +5,37 @@ use super::credentials::request_base_url;
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use hanse_api::access::{GROUP_TEAM_PREFIX, Principal};
-use hanse_api::kinds::USERS;
 use hanse_api::name::PROJECT_NAMESPACE_PREFIX;
-use hanse_api::resources::{EntityInfo, User};
+use hanse_api::requests::{SelfStatus, SelfUser};
+use hanse_api::resources::User;
 use hanse_api::status::{ApiResult, Reason};
-use hanse_apiserver::backend::get_typed;
 use hanse_auth::authn::Identity;
+use schemars::JsonSchema;
+use serde::Deserialize;
 use serde_json::{Value, json};
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+struct SelfSpec {
+    access_key: String,
+}
 
 /// Describes the caller, or the owner of the access key in `spec.accessKey`. Services use the latter to authenticate
 /// their own clients.
 pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let body = request.json()?;
-    let other_key = body["spec"]["accessKey"].as_str().filter(|key| !key.is_empty());
-    let status = match other_key {
-        None => status(context, request, request.identity, request.principal).await?,
-        Some(key) => {
-            let identity = context
-                .authenticator
-                .authenticate_key_text(key)
-                .await
-                .map_err(|error| match error.reason {
-                    Reason::Unauthorized => invalid(
-                        "Self",
-                        "",
-                        "spec.accessKey",
-                        "Invalid value: not a valid access key".into(),
-                    ),
-                    _ => error,
-                })?;
+    let status = match request.lenient_spec::<SelfSpec>()?.0.access_key.as_str() {
+        "" => status(context, request, request.identity, request.principal).await?,
+        key => {
+            let identity = context.authenticator.authenticate_key_text(key).await;
+            let message = "Invalid value: not a valid access key";
+            let identity = identity.map_err(|error| match error.reason {
+                Reason::Unauthorized => invalid("Self", "", "spec.accessKey", message.into()),
+                _ => error,
+            })?;
             status(context, request, &identity, &identity.principal).await?
         }
     };
-    Ok(json!({
-        "kind": "Self", "apiVersion": "management.loft.sh/v1", "metadata": {}, "spec": {}, "status": status,
-    }))
+    Ok(request.response("Self", json!({ "spec": {}, "status": status })))
 }
 
 async fn status(
@@ -47,34 +43,31 @@ async fn status(
     request: &SpecialRequest<'_>,
     identity: &Identity,
     principal: &Principal,
-) -> ApiResult<Value> {
+) -> ApiResult<SelfStatus> {
     let rbac = context.authorizer.rbac().snapshot().await?;
-    let mut status = json!({
-        "subject": principal.user,
-        "uid": principal.uid,
-        "groups": principal.groups,
-        "accessKey": identity.key,
-        "accessKeyType": if identity.kind.is_empty() { "User" } else { &identity.kind },
-        "projectNamespacePrefix": PROJECT_NAMESPACE_PREFIX,
-        // Identical on all servers, and unique to the installation.
-        "instanceID": context.ca_sha256.get(..32).unwrap_or_default(),
-        "loftHost": request_base_url(request.headers, request.uri)?,
-    });
-    if !principal.scope.is_everything() {
-        status["accessKeyScope"] = json!(principal.scope);
-    }
-    if let Some(team) = principal.user.strip_prefix(GROUP_TEAM_PREFIX) {
-        status["team"] = json!(rbac.entity(team));
-    } else {
-        let user: User = get_typed(&context.backend, &USERS, &principal.user).await?;
-        let teams: Vec<EntityInfo> = principal.teams().map(|t| rbac.entity(t)).collect();
-        status["user"] = json!({
-            "name": user.metadata.name, "username": user.spec.username, "displayName": user.spec.display_name,
-            "email": user.spec.email, "teams": teams,
-        });
-        if !user.spec.icon.is_empty() {
-            status["user"]["icon"] = user.spec.icon.as_str().into();
-        }
-    }
-    Ok(status)
+    let (team, kind) = (principal.user.strip_prefix(GROUP_TEAM_PREFIX), &identity.kind);
+    let user = match team {
+        Some(_) => None,
+        None => Some(context.api::<User>().get(&principal.user).await?.object),
+    };
+    Ok(SelfStatus {
+        subject: principal.user.clone(),
+        uid: principal.uid.clone(),
+        groups: principal.groups.clone(),
+        access_key: identity.key.clone(),
+        access_key_type: if kind.is_empty() { "User" } else { kind }.to_owned(),
+        access_key_scope: principal.scope.clone(),
+        project_namespace_prefix: PROJECT_NAMESPACE_PREFIX.to_owned(),
+        instance_id: context.ca_sha256.get(..32).unwrap_or_default().to_owned(),
+        loft_host: request_base_url(request.headers, request.uri)?,
+        team: team.map(|team| rbac.entity(team)),
+        user: user.map(|User { metadata, spec, .. }| SelfUser {
+            name: metadata.name,
+            username: spec.username,
+            display_name: spec.display_name,
+            email: spec.email,
+            icon: spec.icon,
+            teams: principal.teams().map(|team| rbac.entity(team)).collect(),
+        }),
+    })
 }

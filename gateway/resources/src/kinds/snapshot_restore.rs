@@ -1,11 +1,11 @@
 //! The `restore` subresource of tenant clusters and snapshots (docs/design/0061-restore.md). It records the request in
 //! the status of the tenant cluster, or of a new clone, and a controller restores the data.
 
-use super::nodes::find;
 use super::snapshot::{require_control, require_tenant_control};
 use super::virtual_cluster_instance::VirtualClusterInstances;
-use crate::admission::AuthzContext;
+use crate::admission::{AuthzContext, find};
 use crate::context::Context;
+use crate::request::SpecialRequest;
 use hanse_api::access::Principal;
 use hanse_api::intent::Runtime;
 use hanse_api::kinds::{self, KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
@@ -17,17 +17,12 @@ use hanse_api::resources::snapshot::{Snapshot, SnapshotTrigger};
 use hanse_api::snapshots::{self, check_version};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenant_config::TenantConfig;
-use hanse_apiserver::backend::{Backend, stored_json};
-use hanse_apiserver::body::{self, Response};
-use hanse_apiserver::errors::method_not_allowed;
-use hanse_apiserver::handlers::ApiRequest;
+use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::Hooks;
 use hanse_apiserver::kind::{Kind, Subresource, WriteInfo, typed};
-use hanse_apiserver::negotiation::decode;
+use hanse_apiserver::object;
 use hanse_apiserver::request_info::RequestInfo;
-use hanse_apiserver::{object, response};
-use hanse_state::objects::{ObjectError, ObjectKey, Op};
-use http::{Method, StatusCode};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, Stored, retry_on_conflict};
 use serde_json::{Value, json};
 
 const TENANTS: &KindName = &VIRTUAL_CLUSTER_INSTANCES;
@@ -57,8 +52,6 @@ const CLONED_ANNOTATIONS: [&str; 8] = [
     kinds::ANNOTATION_STORE_KEYS,
     kinds::ANNOTATION_STORE_WRITES,
 ];
-/// Maximum number of attempts when the objects change concurrently.
-const MAX_ATTEMPTS: usize = 10;
 
 /// Returns true if the request is for either subresource.
 pub(crate) fn handles(info: &RequestInfo) -> bool {
@@ -66,23 +59,11 @@ pub(crate) fn handles(info: &RequestInfo) -> bool {
     info.subresource == RESTORE.name && (is_for(TENANTS) || is_for(&SNAPSHOTS))
 }
 
-/// Authorizes and handles a request for either subresource.
-pub(crate) async fn serve(context: &Context, request: ApiRequest<'_>) -> ApiResult<Response> {
+/// Handles an authorized request for either subresource.
+pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let (info, principal) = (request.info, request.principal);
-    let (verb, kind) = if info.resource == TENANTS.plural {
-        ("update", TENANTS)
-    } else {
-        ("get", &SNAPSHOTS)
-    };
-    AuthzContext::new(context, principal)
-        .require(verb, kind, None, (&info.namespace, Some(&info.name)))
-        .await?;
-    if request.method != Method::POST {
-        return Err(method_not_allowed());
-    }
-    let bytes = body::read(request.headers, request.body, request.body_limit).await?;
-    let sent: Value = decode(request.headers, &bytes)?;
-    crate::request_schemas::check(info, &sent)?;
+    // A null is rejected here, because the absence of `into` or `snapshot` replaces data.
+    let sent = request.flat_document::<RestoreRequest>()?;
     let sent = hanse_api::json::decode(&sent).map_err(|error| Status::new(Reason::BadRequest, error.to_string()))?;
     let call = Call {
         context,
@@ -90,31 +71,22 @@ pub(crate) async fn serve(context: &Context, request: ApiRequest<'_>) -> ApiResu
         info,
         sent,
     };
-    for _ in 0..MAX_ATTEMPTS {
-        let (RestoreStatus { snapshot, id, .. }, ops) = Box::pin(call.prepare()).await?;
+    let RestoreStatus { snapshot, id, .. } = retry_on_conflict(|| async {
+        let (restore, ops) = Box::pin(call.prepare()).await?;
         match context.backend.objects.commit(ops).await {
-            Ok(_) => {
-                let mut accepted = json!(RestoreRequest {
-                    snapshot,
-                    id,
-                    ..call.sent
-                });
-                accepted["apiVersion"] = kind.api_version().into();
-                accepted["kind"] = RESTORE.kind.into();
-                return Ok(response::json(StatusCode::CREATED, &accepted));
-            }
             Err(ObjectError::PreconditionFailed { index: 0, .. }) if !call.sent.into.is_empty() => {
-                return Err(Box::new(Status::already_exists(
-                    TENANTS.group,
-                    TENANTS.plural,
-                    &call.sent.into,
-                )));
+                Err(Status::already_exists(TENANTS.group, TENANTS.plural, &call.sent.into).into())
             }
-            Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(error.into()),
+            result => result.map(|_| restore),
         }
-    }
-    Err(Box::new(Status::conflict(kind.group, kind.plural, &info.name)))
+    })
+    .await?;
+    let accepted = RestoreRequest {
+        snapshot,
+        id,
+        ..call.sent
+    };
+    Ok(request.flat_response(RESTORE.kind, accepted))
 }
 
 /// One request.
@@ -147,26 +119,25 @@ impl Call<'_> {
             if !self.sent.snapshot.is_empty() && self.sent.snapshot != info.name {
                 return Err(self.invalid("snapshot", "must be empty, or the name in the URL"));
             }
-            let (snapshot, unchanged) = self.snapshot(&info.name, None).await?;
+            let snapshot = self.snapshot(&info.name, None).await?;
             require_control(authz_context, &snapshot).await?;
-            return Box::pin(self.prepare_clone(&snapshot, unchanged, &Value::Null)).await;
+            return Box::pin(self.prepare_clone(&snapshot, &Value::Null)).await;
         }
         let key = ObjectKey::new(TENANTS, &info.namespace, &info.name);
         let stored = backend.objects.get(&key).await?;
         let stored = stored.ok_or_else(|| Status::not_found(TENANTS.group, TENANTS.plural, &info.name))?;
-        let mut value = Backend::parse(&stored)?;
+        let value = Backend::parse(&stored)?;
+        let mut tenant = Stored::<VirtualClusterInstance>::decode(TENANTS, stored)?;
         require_tenant_control(authz_context, &value).await?;
-        let uid = object::meta_str(&value, "uid");
+        let uid = &tenant.metadata.uid;
         let name = match self.sent.snapshot.as_str() {
             "" => self.latest(uid).await?,
             name => name.to_owned(),
         };
-        let (snapshot, unchanged) = self.snapshot(&name, Some(uid)).await?;
+        let snapshot = self.snapshot(&name, Some(uid)).await?;
         if !self.sent.into.is_empty() {
-            return Box::pin(self.prepare_clone(&snapshot, unchanged, &value)).await;
+            return Box::pin(self.prepare_clone(&snapshot, &value)).await;
         }
-        let tenant: VirtualClusterInstance =
-            hanse_api::json::decode(&value).map_err(|error| Backend::decode_error(&stored, &error))?;
         let is_busy = tenant.status.restore.as_ref().is_some_and(|other| other.is_active());
         let busy = is_busy.then_some("another restore is in progress; wait until it has ended");
         if let Some(problem) = busy.or_else(|| snapshots::blocker(&tenant)) {
@@ -174,36 +145,26 @@ impl Call<'_> {
             return Err(Box::new(Status::new(Reason::Conflict, message)));
         }
         let mut restore = self.new_restore(&snapshot, &tenant.status.kubernetes_version)?;
-        let code = (FIELD_CONFIRM, self.sent.confirm_loss.as_str());
-        super::confirmation::require(self.context, &tenant, Operation::Restore, code).await?;
+        let code = &self.sent.confirm_loss;
+        super::confirmation::require(self.context, &tenant, Operation::Restore, FIELD_CONFIRM, code).await?;
         if !self.sent.skip_safety_snapshot {
             let prefix = snapshots::name_prefix(&info.name, restore.started_at);
             restore.safety_snapshot = format!("{prefix}{:.5}", restore.id);
         }
-        object::meta_mut(&mut value).remove("resourceVersion");
-        object::member_mut(&mut value, "status").insert("restore".into(), json!(restore));
-        let (value, expected) = (stored_json(&value)?, stored.revision);
-        Ok((restore, vec![Op::Update { key, value, expected }, unchanged]))
+        tenant.status.restore = Some(Box::new(restore.clone()));
+        Ok((restore, vec![tenant.update()?, snapshot.require()]))
     }
 
     /// Returns the name of a tenant cluster's latest snapshot. Safety snapshots do not count, or repeating a restore
     /// would undo it.
     async fn latest(&self, uid: &str) -> ApiResult<String> {
-        let mut pages = self
-            .context
-            .backend
-            .objects
-            .pager(&SNAPSHOTS, Some(&self.info.namespace));
-        let mut latest = None;
-        while let Some(list) = pages.next().await? {
-            let all = list
-                .items
-                .iter()
-                .filter_map(|stored| serde_json::from_slice::<Snapshot>(&stored.value).ok());
-            let own = all.filter(|found| found.spec.tenant_uid == uid && snapshots::is_restorable(found));
-            let regular = own.filter(|found| found.status.trigger != SnapshotTrigger::Restore);
-            latest = latest.max(regular.map(|found| (found.status.sequence, found.metadata.name)).max());
-        }
+        let is_candidate = |found: &Snapshot| {
+            let is_regular = found.status.trigger != SnapshotTrigger::Restore;
+            found.spec.tenant_uid == uid && snapshots::is_restorable(found) && is_regular
+        };
+        let all = self.context.api().within(&self.info.namespace);
+        let candidates = all.select(is_candidate).await?.into_iter();
+        let latest = candidates.map(|found| (found.status.sequence, found.key.name)).max();
         latest.map(|(_, name)| name).ok_or_else(|| {
             let name = &self.info.name;
             let message = format!(
@@ -213,16 +174,15 @@ impl Call<'_> {
         })
     }
 
-    /// Returns a snapshot that can be restored, and the precondition that it has not changed. One of another tenant
-    /// cluster than `uid` is treated as missing.
-    async fn snapshot(&self, name: &str, uid: Option<&str>) -> ApiResult<(Snapshot, Op)> {
-        let found = find::<Snapshot>(&self.context.backend, &SNAPSHOTS, &self.info.namespace, name).await?;
-        let found = found.filter(|(snapshot, _)| uid.is_none_or(|uid| snapshot.spec.tenant_uid == uid));
+    /// Returns a snapshot that can be restored. One of another tenant cluster than `uid` is treated as missing.
+    async fn snapshot(&self, name: &str, uid: Option<&str>) -> ApiResult<Stored<Snapshot>> {
+        let found = find(self.context.api::<Snapshot>().within(&self.info.namespace), name).await?;
+        let found = found.filter(|snapshot| uid.is_none_or(|uid| snapshot.spec.tenant_uid == uid));
         let found = found.ok_or_else(|| {
             let message = format!("the tenant cluster has no snapshot {name:?}; see `hanse snapshot list`");
             Status::new(Reason::NotFound, message)
         })?;
-        if !snapshots::is_restorable(&found.0) {
+        if !snapshots::is_restorable(&found) {
             let problem = format!("{name:?}: it has not completed, or is being deleted; choose another snapshot");
             return Err(self.invalid("snapshot", &problem));
         }
@@ -247,12 +207,7 @@ impl Call<'_> {
 
     /// Admits a clone like any new tenant cluster. It has the definition that the snapshot recorded, or else that of
     /// the `current` tenant cluster.
-    async fn prepare_clone(
-        &self,
-        snapshot: &Snapshot,
-        unchanged: Op,
-        current: &Value,
-    ) -> ApiResult<(RestoreStatus, Vec<Op>)> {
+    async fn prepare_clone(&self, snapshot: &Stored<Snapshot>, current: &Value) -> ApiResult<(RestoreStatus, Vec<Op>)> {
         let (context, principal, kind) = (self.context, self.principal, &VirtualClusterInstances);
         let (namespace, name, source) = (&self.info.namespace, &self.sent.into, &snapshot.status);
         AuthzContext::new(context, principal)
@@ -281,13 +236,16 @@ impl Call<'_> {
         }
         let mut restore = self.new_restore(snapshot, &version)?;
         restore.cloned_from.clone_from(&snapshot.spec.tenant);
-        tenant["status"]["restore"] = json!(restore);
-        tenant["status"]["runtime"] = json!(source.runtime.unwrap_or_default());
-        tenant["status"]["serviceCIDR"] = json!(source.service_cidr);
+        let mut clone: VirtualClusterInstance = typed(&tenant).map_err(|error| reject(vec![error]))?;
+        clone.status.restore = Some(Box::new(restore.clone()));
+        clone.status.runtime = Some(source.runtime.unwrap_or_default());
+        clone.status.service_cidr.clone_from(&source.service_cidr);
+        let tenant = hanse_api::json::encode_over(&tenant, &clone)
+            .map_err(|error| Status::new(Reason::InternalError, error.to_string()))?;
         Hooks::admit_change(context, kind, principal, None, &tenant).await?;
         let guards = Hooks::admit_create(context, kind, &tenant).await?;
-        let (key, value) = (ObjectKey::new(TENANTS, namespace, name), stored_json(&tenant)?);
-        Ok((restore, [vec![Op::Create { key, value }, unchanged], guards].concat()))
+        let create = Op::put(ObjectKey::new(TENANTS, namespace, name), &tenant, None)?;
+        Ok((restore, [vec![create, snapshot.require()], guards].concat()))
     }
 }
 

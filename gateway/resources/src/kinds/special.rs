@@ -10,7 +10,7 @@ const AUTHENTICATION: &str = "authentication.k8s.io";
 /// Describes a create-only resource, which takes a request and returns a result.
 const fn create_only(
     group: &'static str,
-    (plural, singular, kind): (&'static str, &'static str, &'static str),
+    [plural, singular, kind]: [&'static str; 3],
     description: &'static str,
     example: &'static str,
 ) -> SpecialResource {
@@ -26,10 +26,7 @@ const fn create_only(
 }
 
 /// Describes a read-only resource with information about the installation.
-const fn read_only(
-    (plural, singular, kind): (&'static str, &'static str, &'static str),
-    description: &'static str,
-) -> SpecialResource {
+const fn read_only([plural, singular, kind]: [&'static str; 3], description: &'static str) -> SpecialResource {
     SpecialResource {
         group: LOFT_GROUP,
         plural,
@@ -41,13 +38,13 @@ const fn read_only(
     }
 }
 
-const SELF_REVIEW: (&str, &str, &str) = (
+const SELF_REVIEW: [&str; 3] = [
     "selfsubjectaccessreviews",
     "selfsubjectaccessreview",
     "SelfSubjectAccessReview",
-);
+];
 
-const REVIEW: (&str, &str, &str) = ("subjectaccessreviews", "subjectaccessreview", "SubjectAccessReview");
+const REVIEW: [&str; 3] = ["subjectaccessreviews", "subjectaccessreview", "SubjectAccessReview"];
 
 const SELF_REVIEW_EXAMPLE: &str =
     r#"{ "resourceAttributes": { "group": "management.loft.sh", "resource": "projects", "verb": "list" } }"#;
@@ -58,13 +55,13 @@ const REVIEW_EXAMPLE: &str = r#"{ "user": "ann", "resourceAttributes": { "group"
 pub(crate) static ALL: &[SpecialResource] = &[
     create_only(
         LOFT_GROUP,
-        ("selves", "self", "Self"),
+        ["selves", "self", "Self"],
         "Describes the caller and the caller's user or team, or the owner of the access key in `spec.accessKey`.",
         "{}",
     ),
     create_only(
         LOFT_GROUP,
-        ("resetaccesskeys", "resetaccesskey", "ResetAccessKey"),
+        ["resetaccesskeys", "resetaccesskey", "ResetAccessKey"],
         "A one-time code with which a user sets a password at `/login/reset`. It is returned in `spec.key` and is \
          valid for `spec.ttl` seconds (one hour by default).",
         r#"{ "user": "ann" }"#,
@@ -83,41 +80,41 @@ pub(crate) static ALL: &[SpecialResource] = &[
     ),
     create_only(
         LOFT_GROUP,
-        (
+        [
             "rendervirtualclustertemplates",
             "rendervirtualclustertemplate",
             "RenderVirtualClusterTemplate",
-        ),
+        ],
         "A preview of a template's text. It renders `spec.values` with the YAML in `spec.parameters` and the built-in \
          values in `spec.loft`, and returns the result in `status.values`. It reads no stored object.",
         r#"{ "values": "team: {{ .Values.team | quote }}", "parameters": "team: blue", "loft": { "name": "dev" } }"#,
     ),
     read_only(
-        ("configs", "config", "Config"),
+        ["configs", "config", "Config"],
         "The installation's configuration, without secrets. To change it, edit the servers' configuration files.",
     ),
     read_only(
-        ("features", "feature", "Feature"),
+        ["features", "feature", "Feature"],
         "The features of this version, under their vCluster Platform names. All of them are available to all users.",
     ),
     read_only(
-        ("licenses", "license", "License"),
+        ["licenses", "license", "License"],
         "The licence and current usage. There is nothing to buy, and no usage is reported.",
     ),
     read_only(
-        ("announcements", "announcement", "Announcement"),
+        ["announcements", "announcement", "Announcement"],
         "Vendor announcements. Always empty, because Hanse does not fetch any.",
     ),
     create_only(
         HANSE_GROUP,
-        ("scopedtokens", "scopedtoken", "ScopedToken"),
+        ["scopedtokens", "scopedtoken", "ScopedToken"],
         "A token derived from the caller's access key, returned in `status.token`. It is limited to `spec.scope` \
          and to `spec.expirationSeconds` (at most one hour). It is not stored, and becomes invalid with the key.",
         r#"{ "scope": { "virtualClusters": [{ "project": "default", "virtualCluster": "demo" }] }, "expirationSeconds": 600 }"#,
     ),
     create_only(
         HANSE_GROUP,
-        ("whocanreviews", "whocanreview", "WhoCanReview"),
+        ["whocanreviews", "whocanreview", "WhoCanReview"],
         "Lists the users and teams that may perform an action, each with the rule that allows it.",
         SELF_REVIEW_EXAMPLE,
     ),
@@ -125,7 +122,7 @@ pub(crate) static ALL: &[SpecialResource] = &[
         group: HANSE_GROUP,
         verbs: &["delete", "list", "update"],
         ..read_only(
-            ("projectinvitations", "projectinvitation", "ProjectInvitation"),
+            ["projectinvitations", "projectinvitation", "ProjectInvitation"],
             "An entry in a project's `spec.invitations` for the caller, named `PROJECT`, or for one of the caller's \
              teams, named `PROJECT.TEAM`. `PUT` accepts it, and `DELETE` declines it.",
         )
@@ -134,7 +131,7 @@ pub(crate) static ALL: &[SpecialResource] = &[
         group: HANSE_GROUP,
         verbs: &["get"],
         ..read_only(
-            ("costreports", "costreport", "CostReport"),
+            ["costreports", "costreport", "CostReport"],
             "Usage and cost of the caller's projects. The name is the grouping: `tenant`, `project` or `owner`. The \
              optional query parameters are `start` and `end` (RFC 3339), `step` (`hour`, `day` or `month`), \
              `project`, `tenant`, `owner`, `currency` and `limit`.",
@@ -143,7 +140,7 @@ pub(crate) static ALL: &[SpecialResource] = &[
     SpecialResource {
         group: HANSE_GROUP,
         ..read_only(
-            ("gpucapacities", "gpucapacity", "GpuCapacity"),
+            ["gpucapacities", "gpucapacity", "GpuCapacity"],
             "The capacity, allocation, use, reservations and quotas of the GPUs of one model, by region and project. \
              It lists the projects whose node claims the caller may list, and the models that those may use.",
         )
@@ -162,17 +159,17 @@ pub(crate) static ALL: &[SpecialResource] = &[
     ),
     create_only(
         AUTHORIZATION,
-        (
+        [
             "selfsubjectrulesreviews",
             "selfsubjectrulesreview",
             "SelfSubjectRulesReview",
-        ),
+        ],
         "Lists the actions that the caller may perform (`kubectl auth can-i --list`).",
         r#"{ "namespace": "p-default" }"#,
     ),
     create_only(
         AUTHENTICATION,
-        ("selfsubjectreviews", "selfsubjectreview", "SelfSubjectReview"),
+        ["selfsubjectreviews", "selfsubjectreview", "SelfSubjectReview"],
         "Describes the caller (`kubectl auth whoami`).",
         "{}",
     ),

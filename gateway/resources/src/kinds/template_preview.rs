@@ -2,36 +2,48 @@
 //!
 //! Every user may call it. It reads no stored object, so the result depends only on the request.
 
+use crate::request::SpecialRequest;
 use hanse_api::kinds::LOFT_GROUP;
 use hanse_api::status::{ApiResult, Status};
-use hanse_template::{BuiltIns, TemplateError};
+use hanse_template::BuiltIns;
+use schemars::JsonSchema;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 const KIND: &str = "RenderVirtualClusterTemplate";
 
-/// Renders the request. The response does not repeat `spec`, whose parameters may contain passwords.
-pub(crate) fn create(request: &Value) -> ApiResult<Value> {
-    let rendered = render(&request["spec"]);
-    let values = rendered.map_err(|error| Box::new(Status::invalid(LOFT_GROUP, KIND, "", error.causes)))?;
-    Ok(json!({
-        "kind": KIND, "apiVersion": "management.loft.sh/v1", "metadata": {}, "spec": {}, "status": { "values": values },
-    }))
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct PreviewSpec {
+    values: String,
+    parameters: String,
+    loft: BuiltInValues,
 }
 
-fn render(spec: &Value) -> Result<String, TemplateError> {
-    let loft = &spec["loft"];
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct BuiltInValues {
+    name: String,
+    project: String,
+    cluster: String,
+    namespace: String,
+    user: String,
+    team: String,
+}
+
+/// Renders the request. The response does not repeat `spec`, whose parameters may contain passwords.
+pub(crate) fn create(request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let spec: PreviewSpec = request.spec()?;
     let built_ins = BuiltIns {
-        name: text(&loft["name"]),
-        project: text(&loft["project"]),
-        cluster: text(&loft["cluster"]),
-        namespace: text(&loft["namespace"]),
-        user: text(&loft["user"]),
-        team: text(&loft["team"]),
+        name: &spec.loft.name,
+        project: &spec.loft.project,
+        cluster: &spec.loft.cluster,
+        namespace: &spec.loft.namespace,
+        user: &spec.loft.user,
+        team: &spec.loft.team,
         ..BuiltIns::default()
     };
-    hanse_template::preview(text(&spec["values"]), text(&spec["parameters"]), built_ins)
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+    let rendered = hanse_template::preview(&spec.values, &spec.parameters, built_ins);
+    let values = rendered.map_err(|error| Status::invalid(LOFT_GROUP, KIND, "", error.causes))?;
+    Ok(request.response(KIND, json!({ "spec": {}, "status": { "values": values } })))
 }

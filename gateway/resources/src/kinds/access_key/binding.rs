@@ -4,7 +4,7 @@
 use super::create::invalid;
 use crate::admission::AuthzContext;
 use crate::context::Context;
-use hanse_api::access::{GROUP_TEAM_PREFIX, Grantor, Owner, Principal, Scope};
+use hanse_api::access::{Grantor, Owner, Principal, Scope};
 use hanse_api::resources::access_key::scope_uid;
 use hanse_api::status::ApiResult;
 use hanse_auth::authn::Identity;
@@ -17,11 +17,7 @@ use std::collections::BTreeMap;
 /// If the caller authenticates as that owner, it is the creator of the caller's own key, if any. A member's second team
 /// key thus ends with their membership even after another member has taken over the first.
 pub(super) fn creator(caller: &Identity, owner: &Owner) -> Option<Grantor> {
-    let name = &caller.principal.user;
-    let (user, team) = match name.strip_prefix(GROUP_TEAM_PREFIX) {
-        Some(team) => (String::new(), team.to_owned()),
-        None => (name.clone(), String::new()),
-    };
+    let Owner { user, team } = Owner::of(&caller.principal);
     let uid = caller.owner_uid().to_owned();
     let creator = Grantor { user, team, uid };
     if creator.subject() == *owner {

@@ -4,20 +4,21 @@
 use super::binding;
 use crate::admission::AuthzContext;
 use crate::context::Context;
-use hanse_api::Timestamp;
-use hanse_api::access::{GROUP_TEAM_PREFIX, Owner, Principal, SCOPE_ROLES, Scope};
+use crate::request::SpecialRequest;
+use crate::request_schemas::{closed, envelope, of};
+use hanse_api::access::{Owner, Principal, SCOPE_ROLES, Scope};
 use hanse_api::kinds::{
-    ACCESS_KEYS, CLUSTERS, ENROLMENT_TOKENS, JOIN_TOKENS, KindName, LOFT_GROUP, OWNED_ACCESS_KEYS, RESET_ACCESS_KEYS,
-    STORAGE_ACCESS_KEYS, TEAMS, USERS,
+    ACCESS_KEYS, KindName, LOFT_GROUP, OWNED_ACCESS_KEYS, RESET_ACCESS_KEYS, STORAGE_ACCESS_KEYS, TEAMS, USERS,
 };
-use hanse_api::meta::ObjectMeta;
+use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::check_label;
+use hanse_api::requests::{NewKeySpec, TokenSpec, TokenStatus};
 use hanse_api::resources::{
-    AccessKey, AccessKeySpec, Cluster, EnrolmentToken, EnrolmentTokenSpec, JoinToken, JoinTokenSpec, KeyBinding, Team,
-    User,
+    AccessKey, AccessKeySpec, Cluster, EnrolmentTokenSpec, JoinTokenSpec, KeyBinding, Team, User,
 };
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
-use hanse_apiserver::backend::{Backend, get_typed, new_meta, stored_json};
+use hanse_api::{Resource, Timestamp};
+use hanse_apiserver::backend::{Backend, new_object};
 use hanse_apiserver::object;
 use hanse_auth::authn::activity::MIN_IDLE_TIMEOUT;
 use hanse_auth::authn::derive::Purpose;
@@ -26,12 +27,13 @@ use hanse_auth::authn::{Identity, RESET_KEY_TYPE, access_key, enrolment_token};
 use hanse_auth::authz::is_admin;
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Default and maximum TTL of a one-time token.
 const TOKEN_TTL: Duration = Duration::from_secs(3600);
-const MAX_TOKEN_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
+const MAX_TOKEN_SECONDS: i64 = 7 * 24 * 3600;
 /// Maximum TTL of an access key, in seconds.
 pub(crate) const MAX_KEY_TTL: i64 = 10 * 365 * 24 * 3600;
 
@@ -73,8 +75,6 @@ impl KeyResource {
 /// Default and maximum TTL of a password reset code.
 const RESET_TTL: Duration = Duration::from_secs(3600);
 const MAX_RESET_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Key types that clients may request.
-const KEY_TYPES: &[&str] = &["", "User", "Login"];
 /// Fields of `spec` that a request may set. Others would be dropped silently, so they are rejected.
 const SUPPORTED_SPEC_FIELDS: &[&str] = &[
     "description",
@@ -89,73 +89,75 @@ const SUPPORTED_SPEC_FIELDS: &[&str] = &[
     "user",
 ];
 
+/// A request for an access key.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct KeyRequest {
+    metadata: ObjectMeta,
+    pub(crate) spec: NewKeySpec,
+}
+
+/// Handles an authorized request that creates a key. The response is the only place where its secret ever appears.
+pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let resource = KeyResource::from_plural(&request.info.resource);
+    let body = request.document(&closed(envelope(&of::<AccessKeySpec>())))?;
+    if let Some(Cause { field, message, .. }) = find_unsupported_field(&body) {
+        return Err(invalid(resource.names().kind, object::name(&body), &field, message));
+    }
+    let sent = request.decode(body)?;
+    let (key, text) = create_key(context, request.identity, Purpose::Standalone, resource, sent).await?;
+    Ok(present(&key, resource, text))
+}
+
 /// Validates a request and builds the access key, without its secret.
-fn build_key(backend: &Backend, principal: &Principal, resource: KeyResource, request: &Value) -> ApiResult<AccessKey> {
-    let name = match object::name(request) {
-        "" => new_id(backend),
-        name => name.to_owned(),
-    };
-    let field_error = |(field, message): (&str, String)| invalid(resource.names().kind, &name, field, message);
-    if let Err(reason) = hanse_api::name::check_label(&name) {
-        return Err(field_error((
-            "metadata.name",
-            format!("Invalid value: {name:?}: {reason}"),
-        )));
-    }
-    let spec = &request["spec"];
-    let owner = requested_owner(principal, resource, spec).map_err(field_error)?;
-    let (ttl, idle_timeout) = requested_ttl(spec).map_err(field_error)?;
-    if let Some((field, reason)) = find_unsupported_field(resource, request) {
-        return Err(field_error((&field, reason)));
-    }
-    let text = |field: &str| spec[field].as_str().unwrap_or_default().to_owned();
-    let kind = match (resource, text("type")) {
-        (KeyResource::Reset, _) => RESET_KEY_TYPE.to_owned(),
-        (_, kind) if kind.is_empty() => "User".to_owned(),
-        (_, kind) => kind,
-    };
+fn build_key(
+    backend: &Backend,
+    principal: &Principal,
+    resource: KeyResource,
+    name: &str,
+    request: KeyRequest,
+) -> Result<AccessKey, Cause> {
+    let KeyRequest { metadata, spec } = request;
+    check_label(name)
+        .map_err(|reason| Cause::invalid("metadata.name", format!("Invalid value: {name:?}: {reason}")))?;
+    let Owner { user, team } = requested_owner(principal, resource, &spec)?;
+    let ttl = requested_limit("spec.ttl", spec.ttl, 1)?;
+    let min_idle = i64::try_from(MIN_IDLE_TIMEOUT.as_secs()).unwrap_or(i64::MAX);
+    requested_limit("spec.ttlAfterLastActivity", spec.ttl_after_last_activity, min_idle)?;
     let ttl = match resource {
         KeyResource::Reset => Some(ttl.unwrap_or(RESET_TTL).min(MAX_RESET_TTL)),
         KeyResource::Owned | KeyResource::Administered => ttl,
     };
-    let string_map = |part: &str| serde_json::from_value(request["metadata"][part].clone()).unwrap_or_default();
-    Ok(AccessKey {
-        api_version: ACCESS_KEYS.api_version(),
-        kind: ACCESS_KEYS.kind.into(),
-        metadata: ObjectMeta {
-            labels: string_map("labels"),
-            annotations: string_map("annotations"),
-            ..new_meta(backend, &name)
-        },
-        spec: AccessKeySpec {
-            display_name: text("displayName"),
-            description: text("description"),
-            disabled: spec["disabled"] == true,
-            disabled_by_owner: spec["disabled"] == true && resource == KeyResource::Owned && !is_admin(principal),
-            user: owner.user,
-            team: owner.team,
-            kind,
-            scope: serde_json::from_value(spec["scope"].clone()).unwrap_or_default(),
-            expires: ttl.map(|ttl| backend.clock.wall().plus(ttl)),
-            ttl_after_last_activity: idle_timeout,
-            ..AccessKeySpec::default()
-        },
-        status: (),
-    })
+    let spec = AccessKeySpec {
+        kind: requested_type(resource, &spec)?.to_owned(),
+        display_name: spec.display_name,
+        description: spec.description,
+        disabled: spec.disabled,
+        disabled_by_owner: spec.disabled && resource == KeyResource::Owned && !is_admin(principal),
+        user,
+        team,
+        scope: spec.scope,
+        expires: ttl.map(|ttl| backend.clock.wall().plus(ttl)),
+        ttl_after_last_activity: spec.ttl_after_last_activity,
+        ..AccessKeySpec::default()
+    };
+    let mut key = new_object(backend, name, spec);
+    (key.metadata.labels, key.metadata.annotations) = (metadata.labels, metadata.annotations);
+    Ok(key)
 }
 
-/// Returns the path and the error message of the first unsupported field in a request.
-fn find_unsupported_field(resource: KeyResource, request: &Value) -> Option<(String, String)> {
+/// Returns the first field of a request that [`KeyRequest`] would drop.
+fn find_unsupported_field(request: &Value) -> Option<Cause> {
     let (meta, spec) = (&request["metadata"], &request["spec"]);
     if let Some(error) = object::validate_metadata(request).into_iter().next() {
-        return Some((error.field, error.message));
+        return Some(error);
     }
     let unsupported = ["finalizers", "ownerReferences"]
         .into_iter()
         .find(|field| is_set(&meta[*field]));
     if let Some(field) = unsupported {
         let reason = "Invalid value: cannot be set when a key is created; add it afterwards";
-        return Some((format!("metadata.{field}"), reason.into()));
+        return Some(Cause::invalid(format!("metadata.{field}"), reason));
     }
     let mut fields = spec.as_object().into_iter().flatten();
     if let Some((field, _)) =
@@ -165,32 +167,34 @@ fn find_unsupported_field(resource: KeyResource, request: &Value) -> Option<(Str
             "Invalid value: is not supported; supported fields: {}",
             SUPPORTED_SPEC_FIELDS.join(", ")
         );
-        return Some((format!("spec.{field}"), reason));
+        return Some(Cause::invalid(format!("spec.{field}"), reason));
     }
     if is_set(&spec["key"]) {
         // Only a server-generated key is known to be random.
-        return Some((
-            "spec.key".into(),
-            "Invalid value: the key is generated by the server".into(),
-        ));
-    }
-    let kind = spec["type"].as_str().unwrap_or_default();
-    if resource == KeyResource::Reset {
-        let irrelevant = ["scope", "team", "ttlAfterLastActivity"]
-            .into_iter()
-            .find(|field| is_set(&spec[*field]));
-        let other = (!matches!(kind, "" | RESET_KEY_TYPE)).then_some("type");
-        let reason = "Invalid value: does not apply to a password reset code";
-        return irrelevant
-            .or(other)
-            .map(|field| (format!("spec.{field}"), reason.into()));
-    }
-    if !KEY_TYPES.contains(&kind) {
-        let reason = format!("Unsupported value: {kind:?}: supported values: \"User\", \"Login\"");
-        return Some(("spec.type".into(), reason));
+        let reason = "Invalid value: the key is generated by the server";
+        return Some(Cause::invalid("spec.key", reason));
     }
     // Reject an unsupported scope rather than issue a key that allows more than was requested.
-    scope_error(&spec["scope"]).map(|reason| ("spec.scope".into(), reason))
+    scope_error(&spec["scope"]).map(|reason| Cause::invalid("spec.scope", reason))
+}
+
+/// Returns the type of the requested key.
+fn requested_type(resource: KeyResource, spec: &NewKeySpec) -> Result<&'static str, Cause> {
+    let irrelevant = match (resource, spec.kind.as_str()) {
+        (KeyResource::Reset, _) if !spec.scope.is_everything() => "spec.scope",
+        (KeyResource::Reset, _) if !spec.team.is_empty() => "spec.team",
+        (KeyResource::Reset, _) if spec.ttl_after_last_activity != 0 => "spec.ttlAfterLastActivity",
+        (KeyResource::Reset, "" | RESET_KEY_TYPE) => return Ok(RESET_KEY_TYPE),
+        (KeyResource::Reset, _) => "spec.type",
+        (_, "" | "User") => return Ok("User"),
+        (_, "Login") => return Ok("Login"),
+        (_, kind) => {
+            let reason = format!("Unsupported value: {kind:?}: supported values: \"User\", \"Login\"");
+            return Err(Cause::invalid("spec.type", reason));
+        }
+    };
+    let reason = "Invalid value: does not apply to a password reset code";
+    Err(Cause::invalid(irrelevant, reason))
 }
 
 /// Returns true if a field has a non-zero value. Go clients send many zero values.
@@ -206,54 +210,30 @@ fn is_set(value: &Value) -> bool {
 }
 
 /// Returns the requested owner of the key, which defaults to the caller.
-fn requested_owner(
-    principal: &Principal,
-    resource: KeyResource,
-    spec: &Value,
-) -> Result<Owner, (&'static str, String)> {
-    let text = |field: &str| spec[field].as_str().unwrap_or_default().to_owned();
-    let mut owner = Owner {
-        user: text("user"),
-        team: text("team"),
-    };
-    if owner == Owner::default() {
-        match principal.user.strip_prefix(GROUP_TEAM_PREFIX) {
-            Some(team) => team.clone_into(&mut owner.team),
-            None => owner.user.clone_from(&principal.user),
+fn requested_owner(principal: &Principal, resource: KeyResource, spec: &NewKeySpec) -> Result<Owner, Cause> {
+    let (field, name, owner) = match (spec.user.as_str(), spec.team.as_str()) {
+        ("", "") => return Ok(Owner::of(principal)),
+        (user, "") => ("spec.user", user, Owner::user(user)),
+        ("", team) => ("spec.team", team, Owner::team(team)),
+        _ => {
+            let message = "Invalid value: a key belongs to a user or a team, not both";
+            return Err(Cause::invalid("spec.team", message));
         }
-    }
-    if !owner.user.is_empty() && !owner.team.is_empty() {
-        let message = "Invalid value: a key belongs to a user or a team, not both";
-        return Err(("spec.team", message.into()));
-    }
+    };
     if resource == KeyResource::Owned && !owner.is(principal) {
-        let (field, name) = match owner.team.as_str() {
-            "" => ("spec.user", owner.user),
-            _ => ("spec.team", owner.team),
-        };
         let message = format!("Invalid value: {name:?}: you can create keys only for yourself or your own teams");
-        return Err((field, message));
+        return Err(Cause::invalid(field, message));
     }
     Ok(owner)
 }
 
-/// Returns the requested TTL, and the idle timeout in seconds. `None` and 0 mean no limit.
-fn requested_ttl(spec: &Value) -> Result<(Option<Duration>, i64), (&'static str, String)> {
-    let seconds = |field: &'static str, min: i64| {
-        let value = &spec[&field["spec.".len()..]];
-        match value.as_i64() {
-            Some(0) => Ok(0),
-            Some(seconds) if (min..=MAX_KEY_TTL).contains(&seconds) => Ok(seconds),
-            None if value.is_null() => Ok(0),
-            _ => {
-                let message = format!("Invalid value: {value}: must be 0, or from {min} to {MAX_KEY_TTL} seconds");
-                Err((field, message))
-            }
-        }
-    };
-    let min = i64::try_from(MIN_IDLE_TIMEOUT.as_secs()).unwrap_or(i64::MAX);
-    let (ttl, idle_timeout) = (seconds("spec.ttl", 1)?, seconds("spec.ttlAfterLastActivity", min)?);
-    Ok(((ttl > 0).then(|| Duration::from_secs(ttl.unsigned_abs())), idle_timeout))
+/// Returns a requested TTL or idle timeout, of which 0 means none.
+fn requested_limit(field: &str, seconds: i64, min: i64) -> Result<Option<Duration>, Cause> {
+    if seconds != 0 && !(min..=MAX_KEY_TTL).contains(&seconds) {
+        let message = format!("Invalid value: {seconds}: must be 0, or from {min} to {MAX_KEY_TTL} seconds");
+        return Err(Cause::invalid(field, message));
+    }
+    Ok((seconds > 0).then(|| Duration::from_secs(seconds.unsigned_abs())))
 }
 
 /// Validates a scope. Unknown fields are errors, because they would not restrict anything.
@@ -279,7 +259,7 @@ pub(crate) fn scope_error(scope: &Value) -> Option<String> {
             supported.join(", ")
         ));
     }
-    let parsed: Scope = match serde_json::from_value(scope.clone()) {
+    let parsed: Scope = match hanse_api::json::decode(scope) {
         Ok(parsed) => parsed,
         Err(error) => return Some(format!("Invalid value: {error}")),
     };
@@ -300,11 +280,7 @@ pub(crate) fn scope_error(scope: &Value) -> Option<String> {
 /// Fails unless the caller is the key's owner or may impersonate the owner. Holding a key is equivalent to being its
 /// owner.
 pub(crate) async fn authorize_as_owner(authz_context: AuthzContext<'_>, key: &AccessKeySpec) -> ApiResult<()> {
-    let owner = Owner {
-        user: key.user.clone(),
-        team: key.team.clone(),
-    };
-    if owner.is(authz_context.principal) {
+    if key.owner().is(authz_context.principal) {
         return Ok(());
     }
     let (kind, name) = match key.team.as_str() {
@@ -317,11 +293,12 @@ pub(crate) async fn authorize_as_owner(authz_context: AuthzContext<'_>, key: &Ac
 /// Binds a new key to its owner, its scope and the caller, and limits its lifetime to what the caller may grant.
 async fn bind_key(
     context: &Context,
-    (caller, purpose): (&Identity, Purpose),
+    caller: &Identity,
+    purpose: Purpose,
     resource: KeyResource,
     key: &mut AccessKeySpec,
 ) -> ApiResult<()> {
-    let (backend, now) = (&context.backend, context.backend.clock.wall());
+    let now = context.backend.clock.wall();
     let derived = caller.derive_key(purpose, key.expires, now)?;
     if resource == KeyResource::Reset && !caller.is_recent_login(now) && !caller.is_permanent(now) {
         let message = "a password outlives the caller's key, so a reset code needs a recent login or a key that does \
@@ -331,8 +308,8 @@ async fn bind_key(
     let creator = binding::creator(caller, &key.owner());
     let owner_uid = match (&creator, key.team.as_str()) {
         (None, _) => caller.owner_uid().to_owned(),
-        (Some(_), "") => get_typed::<User>(backend, &USERS, &key.user).await?.metadata.uid,
-        (Some(_), team) => get_typed::<Team>(backend, &TEAMS, team).await?.metadata.uid,
+        (Some(_), "") => context.api::<User>().get(&key.user).await?.object.metadata.uid,
+        (Some(_), team) => context.api::<Team>().get(team).await?.object.metadata.uid,
     };
     key.expires = derived.expires;
     key.binding = Some(KeyBinding {
@@ -346,53 +323,55 @@ async fn bind_key(
     Ok(())
 }
 
-/// Creates an access key. The response is the only place where its secret ever appears.
+/// Creates an access key. Returns it with the result of [`new_secret`].
 pub(crate) async fn create_key(
     context: &Context,
-    (caller, purpose): (&Identity, Purpose),
+    caller: &Identity,
+    purpose: Purpose,
     resource: KeyResource,
-    request: &Value,
-) -> ApiResult<Value> {
-    let principal = &caller.principal;
-    let mut key = build_key(&context.backend, principal, resource, request)?;
+    request: KeyRequest,
+) -> ApiResult<(AccessKey, Option<String>)> {
+    let (backend, principal) = (&context.backend, &caller.principal);
+    let name = match request.metadata.name.as_str() {
+        "" => new_id(backend),
+        name => name.to_owned(),
+    };
+    let mut key = build_key(backend, principal, resource, &name, request)
+        .map_err(|cause| invalid(resource.names().kind, &name, &cause.field, cause.message))?;
     if resource != KeyResource::Owned {
         authorize_as_owner(AuthzContext::new(context, principal), &key.spec).await?;
     }
-    bind_key(context, (caller, purpose), resource, &mut key.spec).await?;
-    let (name, secret) = (key.metadata.name.clone(), context.backend.rng.token());
-    key.spec.secret_sha256 = sha256_hex(secret.as_bytes());
-    let op = Op::Create {
-        key: ObjectKey::new(&ACCESS_KEYS, "", &name),
-        value: stored_json(&key)?,
-    };
-    commit_new(&context.backend, op, resource.names().plural, &name).await?;
-    let mut created = redacted(&key, resource);
-    // A dry run creates no key, so it must not return something that looks like one.
-    if !context.backend.objects.is_dry_run() {
-        created["spec"]["key"] = access_key(&name, &secret).into();
+    bind_key(context, caller, purpose, resource, &mut key.spec).await?;
+    let text = new_secret(backend, &mut key);
+    let op = Op::put(ObjectKey::new(&ACCESS_KEYS, "", &name), &key, None)?;
+    match backend.objects.commit(vec![op]).await {
+        Err(ObjectError::PreconditionFailed { .. }) => {
+            Err(Status::already_exists(LOFT_GROUP, resource.names().plural, &name).into())
+        }
+        result => Ok(result.map(|_| (key, text))?),
     }
-    Ok(created)
+}
+
+/// Gives a key a new secret, and returns the text that authenticates. A dry run creates no key, so it must not return
+/// something that looks like one.
+pub(super) fn new_secret(backend: &Backend, key: &mut AccessKey) -> Option<String> {
+    let secret = backend.rng.token();
+    key.spec.secret_sha256 = sha256_hex(secret.as_bytes());
+    (!backend.objects.is_dry_run()).then(|| access_key(key.name(), &secret))
 }
 
 /// Fields of a stored key that are never returned to clients.
 pub(crate) const SECRET_FIELDS: [&str; 2] = ["secretSha256", "previousSecret"];
 
-/// Returns a key without its secret fields.
-pub(crate) fn redacted(key: &AccessKey, resource: KeyResource) -> Value {
-    let mut spec = serde_json::to_value(&key.spec).unwrap_or_default();
+/// Returns a key without its hashes, and with `text` in `spec.key`.
+pub(super) fn present(key: &AccessKey, resource: KeyResource, text: Option<String>) -> Value {
+    let mut spec = json!(key.spec);
     if let Some(spec) = spec.as_object_mut() {
         spec.retain(|field, _| !SECRET_FIELDS.contains(&field.as_str()));
+        spec.extend(text.map(|text| ("key".to_owned(), text.into())));
     }
     let names = resource.names();
     json!({ "kind": names.kind, "apiVersion": names.api_version(), "metadata": key.metadata, "spec": spec })
-}
-
-async fn commit_new(backend: &Backend, op: Op, plural: &str, name: &str) -> ApiResult<()> {
-    match backend.objects.commit(vec![op]).await {
-        Ok(_) => Ok(()),
-        Err(ObjectError::PreconditionFailed { .. }) => Err(Box::new(Status::already_exists(LOFT_GROUP, plural, name))),
-        Err(error) => Err(error.into()),
-    }
 }
 
 /// A new one-time token: its stored hash, and the plain text that is shown once.
@@ -404,18 +383,13 @@ struct OneTimeToken {
 }
 
 impl OneTimeToken {
-    /// Generates a token with the TTL from `request`. `kind` and `subject` identify it in errors.
-    fn new(context: &Context, kind: &str, subject: &str, request: &Value) -> ApiResult<Self> {
-        let ttl = match request["spec"]["ttlSeconds"].as_i64() {
-            None | Some(0) => TOKEN_TTL,
-            Some(seconds) if seconds > 0 && seconds.unsigned_abs() <= MAX_TOKEN_TTL.as_secs() => {
-                Duration::from_secs(seconds.unsigned_abs())
-            }
-            Some(seconds) => {
-                let message = format!(
-                    "Invalid value: {seconds}: must be from 1 to {}",
-                    MAX_TOKEN_TTL.as_secs()
-                );
+    /// Generates a token with the TTL from `spec`. `kind` and `subject` identify it in errors.
+    fn new(context: &Context, kind: &str, subject: &str, spec: &TokenSpec) -> ApiResult<Self> {
+        let ttl = match spec.ttl_seconds {
+            0 => TOKEN_TTL,
+            seconds @ 1..=MAX_TOKEN_SECONDS => Duration::from_secs(seconds.unsigned_abs()),
+            seconds => {
+                let message = format!("Invalid value: {seconds}: must be from 1 to {MAX_TOKEN_SECONDS}");
                 return Err(invalid(kind, subject, "spec.ttlSeconds", message));
             }
         };
@@ -431,11 +405,27 @@ impl OneTimeToken {
             id,
         })
     }
+
+    /// Stores the token as an object with this `spec`.
+    async fn store<S: Serialize>(&self, backend: &Backend, spec: S) -> ApiResult<TokenStatus>
+    where
+        Object<S, ()>: Resource,
+    {
+        let key = ObjectKey::new(&Object::<S, ()>::KIND, "", &self.id);
+        let op = Op::put(key, &new_object(backend, &self.id, spec), None)?;
+        backend.objects.commit(vec![op]).await?;
+        let (token, expires) = (self.plain_text.clone(), self.expires);
+        Ok(TokenStatus { token, expires })
+    }
 }
 
 /// Creates a one-time token with which the agent of `cluster` obtains its certificate.
-pub(crate) async fn create_enrolment_token(context: &Context, cluster: &str, request: &Value) -> ApiResult<Value> {
-    let stored_cluster: Cluster = get_typed(&context.backend, &CLUSTERS, cluster).await?;
+pub(crate) async fn create_enrolment_token(
+    context: &Context,
+    cluster: &str,
+    request: &TokenSpec,
+) -> ApiResult<TokenStatus> {
+    let stored_cluster = context.api::<Cluster>().get(cluster).await?;
     if stored_cluster.metadata.deletion_timestamp.is_some() {
         return Err(Box::new(Status::new(
             Reason::Conflict,
@@ -443,29 +433,13 @@ pub(crate) async fn create_enrolment_token(context: &Context, cluster: &str, req
         )));
     }
     let one_time = OneTimeToken::new(context, "EnrolmentToken", cluster, request)?;
-    let token = EnrolmentToken {
-        api_version: ENROLMENT_TOKENS.api_version(),
-        kind: ENROLMENT_TOKENS.kind.into(),
-        metadata: new_meta(&context.backend, &one_time.id),
-        spec: EnrolmentTokenSpec {
-            cluster: cluster.to_owned(),
-            secret_sha256: one_time.secret_sha256,
-            expires: one_time.expires,
-            used_by_key_sha256: None,
-        },
-        status: (),
+    let spec = EnrolmentTokenSpec {
+        cluster: cluster.to_owned(),
+        secret_sha256: one_time.secret_sha256.clone(),
+        expires: one_time.expires,
+        used_by_key_sha256: None,
     };
-    let op = Op::Create {
-        key: ObjectKey::new(&ENROLMENT_TOKENS, "", &one_time.id),
-        value: stored_json(&token)?,
-    };
-    commit_new(&context.backend, op, "enrolmenttokens", &one_time.id).await?;
-    Ok(json!({
-        "kind": "EnrolmentToken",
-        "apiVersion": "management.loft.sh/v1",
-        "metadata": { "name": cluster },
-        "status": { "token": one_time.plain_text, "expires": one_time.expires },
-    }))
+    one_time.store(&context.backend, spec).await
 }
 
 /// Creates a one-time token with which a server joins `region`, which may be a new region. The request must already be
@@ -476,15 +450,11 @@ pub(crate) async fn create_join_token(
     context: &Context,
     caller: &Identity,
     region: &str,
-    request: &Value,
-) -> ApiResult<Value> {
+    request: &TokenSpec,
+) -> ApiResult<TokenStatus> {
     if let Err(reason) = check_label(region) {
-        return Err(invalid(
-            "JoinToken",
-            region,
-            "metadata.name",
-            format!("Invalid value: {region:?}: {reason}"),
-        ));
+        let message = format!("Invalid value: {region:?}: {reason}");
+        return Err(invalid("JoinToken", region, "metadata.name", message));
     }
     let one_time = OneTimeToken::new(context, "JoinToken", region, request)?;
     let now = context.backend.clock.wall();
@@ -493,35 +463,33 @@ pub(crate) async fn create_join_token(
                        access key that does not expire, without impersonation; log in again";
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
     }
-    let parent = caller.derive_key(Purpose::Session, None, now)?.parent;
-    let token = JoinToken {
-        api_version: JOIN_TOKENS.api_version(),
-        kind: JOIN_TOKENS.kind.into(),
-        metadata: new_meta(&context.backend, &one_time.id),
-        spec: JoinTokenSpec {
-            region: region.to_owned(),
-            secret_sha256: one_time.secret_sha256,
-            expires: one_time.expires,
-            used: None,
-            parent,
-        },
-        status: (),
+    let spec = JoinTokenSpec {
+        region: region.to_owned(),
+        secret_sha256: one_time.secret_sha256.clone(),
+        expires: one_time.expires,
+        used: None,
+        parent: caller.derive_key(Purpose::Session, None, now)?.parent,
     };
-    let op = Op::Create {
-        key: ObjectKey::new(&JOIN_TOKENS, "", &one_time.id),
-        value: stored_json(&token)?,
-    };
-    commit_new(&context.backend, op, "jointokens", &one_time.id).await?;
-    tracing::info!(
-        user = caller.principal.user,
-        region,
-        token_id = one_time.id,
-        "created join token"
-    );
-    Ok(json!({
-        "kind": "JoinToken",
-        "apiVersion": JOIN_TOKENS.api_version(),
-        "metadata": { "name": region },
-        "status": { "token": one_time.plain_text, "expires": one_time.expires },
-    }))
+    let (status, user) = (one_time.store(&context.backend, spec).await?, &caller.principal.user);
+    tracing::info!(user, region, token_id = one_time.id, "created join token");
+    Ok(status)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn malformed_scope_never_decodes_as_unrestricted() {
+        for scope in [
+            json!([]),
+            json!("all"),
+            json!({ "projects": null }),
+            json!({ "projects": ["a"] }),
+        ] {
+            let body = json!({ "spec": { "scope": scope } });
+            assert_eq!(find_unsupported_field(&body).unwrap().field, "spec.scope");
+            assert!(hanse_api::json::decode::<KeyRequest>(&body).is_err(), "{body}");
+        }
+    }
 }

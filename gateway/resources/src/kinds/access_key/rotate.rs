@@ -1,47 +1,25 @@
 //! Access key rotation. The old secret stays valid for a grace period, so that clients can switch to the new one.
 
 use super::binding;
-use super::create::{KeyResource, SECRET_FIELDS, authorize_as_owner, invalid, redacted};
+use super::create::{KeyResource, authorize_as_owner, invalid, new_secret, present};
 use crate::admission::AuthzContext;
 use crate::context::Context;
+use crate::request::SpecialRequest;
 use hanse_api::kinds::ACCESS_KEYS;
+use hanse_api::requests::RotationSpec;
 use hanse_api::resources::{AccessKey, KeyBinding, KeyReference, PreviousSecret};
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_apiserver::backend::stored_json;
 use hanse_apiserver::object;
 use hanse_auth::authn::derive::Purpose;
-use hanse_auth::authn::{Identity, RESET_KEY_TYPE, access_key};
-use hanse_runtime::pki::sha256_hex;
-use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
+use hanse_auth::authn::{Identity, RESET_KEY_TYPE};
+use hanse_state::objects::{ObjectKey, Stored, StoredObject};
 use serde_json::Value;
 use std::time::Duration;
 
 /// Default grace period of the old secret.
 const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(3600);
-/// Maximum grace period.
-const MAX_GRACE_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Request field with the grace period in seconds.
-pub(crate) const GRACE_PERIOD_FIELD: &str = "gracePeriodSeconds";
-
-fn requested_grace_period(resource: KeyResource, name: &str, request: &Value) -> ApiResult<Duration> {
-    let value = &request["spec"][GRACE_PERIOD_FIELD];
-    match value.as_u64() {
-        None if value.is_null() => Ok(DEFAULT_GRACE_PERIOD),
-        Some(seconds) if seconds <= MAX_GRACE_PERIOD.as_secs() => Ok(Duration::from_secs(seconds)),
-        _ => {
-            let message = format!(
-                "Invalid value: {value}: must be from 0 to {} seconds",
-                MAX_GRACE_PERIOD.as_secs()
-            );
-            Err(invalid(
-                resource.names().kind,
-                name,
-                &format!("spec.{GRACE_PERIOD_FIELD}"),
-                message,
-            ))
-        }
-    }
-}
+/// Maximum grace period in seconds.
+const MAX_GRACE_SECONDS: i64 = 30 * 24 * 3600;
 
 /// Checks that a key may be rotated, and updates its binding.
 ///
@@ -93,26 +71,23 @@ async fn rebind(context: &Context, caller: &Identity, stored: &StoredObject, key
     Ok(())
 }
 
-/// Gives the key `name` a new secret and returns it. The old secret stays valid for the grace period; any earlier one
+/// Gives a key a new secret and returns it. The old secret stays valid for the grace period; any earlier one
 /// is invalidated immediately.
-pub(crate) async fn rotate(
-    context: &Context,
-    caller: &Identity,
-    (resource, name): (KeyResource, &str),
-    request: &Value,
-) -> ApiResult<Value> {
-    let grace_period = requested_grace_period(resource, name, request)?;
+pub(crate) async fn rotate(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let (objects, caller, name) = (&context.backend.objects, request.identity, &request.info.name);
+    let resource = KeyResource::from_plural(&request.info.resource);
+    let grace_period = match request.spec::<RotationSpec>()?.grace_period_seconds {
+        None => DEFAULT_GRACE_PERIOD,
+        Some(seconds @ 0..=MAX_GRACE_SECONDS) => Duration::from_secs(seconds.unsigned_abs()),
+        Some(seconds) => {
+            let message = format!("Invalid value: {seconds}: must be from 0 to {MAX_GRACE_SECONDS} seconds");
+            return Err(invalid(resource.names().kind, name, "spec.gracePeriodSeconds", message));
+        }
+    };
     let missing = || Box::new(Status::not_found(resource.names().group, resource.names().plural, name));
-    let object_key = ObjectKey::new(&ACCESS_KEYS, "", name);
-    let stored = context.backend.objects.get(&object_key).await;
-    let stored = stored?.ok_or_else(missing)?;
-    let mut key: AccessKey = hanse_api::json::from_slice(&stored.value).map_err(|error| {
-        tracing::error!(%error, name, "cannot decode stored access key");
-        Box::new(Status::new(
-            Reason::InternalError,
-            format!("the access key {name:?} cannot be read"),
-        ))
-    })?;
+    let stored = objects.get(&ObjectKey::new(&ACCESS_KEYS, "", name)).await?;
+    let stored = stored.ok_or_else(missing)?;
+    let mut key = Stored::<AccessKey>::decode(&ACCESS_KEYS, stored.clone())?;
     let (owner, principal) = (key.spec.owner(), &caller.principal);
     match resource {
         // Do not reveal that another user's key exists.
@@ -124,37 +99,17 @@ pub(crate) async fn rotate(
     }
     let now = context.backend.clock.wall();
     rebind(context, caller, &stored, &mut key).await?;
-    let secret = context.backend.rng.token();
-    let old = std::mem::replace(&mut key.spec.secret_sha256, sha256_hex(secret.as_bytes()));
     key.spec.previous_secret = (!grace_period.is_zero()).then(|| PreviousSecret {
-        sha256: old,
+        sha256: key.spec.secret_sha256.clone(),
         expires: now.plus(grace_period),
     });
     key.spec.rotated = Some(now);
     key.metadata.generation += 1;
-    let op = Op::Update {
-        key: object_key,
-        value: stored_json(&key)?,
-        expected: stored.revision,
-    };
-    match context.backend.objects.commit(vec![op]).await {
-        Ok(revision) => key.metadata.resource_version = revision.to_string(),
-        Err(ObjectError::PreconditionFailed { .. }) => {
-            return Err(Box::new(Status::conflict(
-                resource.names().group,
-                resource.names().plural,
-                name,
-            )));
-        }
-        Err(error) => return Err(error.into()),
-    }
-    let mut response = redacted(&key, resource);
-    if !context.backend.objects.is_dry_run() {
-        response["spec"]["key"] = access_key(name, &secret).into();
-    }
+    let text = new_secret(&context.backend, &mut key);
+    key.metadata.resource_version = objects.commit(vec![key.update()?]).await?.to_string();
+    let mut response = present(&key, resource, text);
     if let Some(old) = &key.spec.previous_secret {
         object::member_mut(&mut response, "status").insert("previousExpires".into(), old.expires.to_string().into());
     }
-    debug_assert!(SECRET_FIELDS.iter().all(|field| response["spec"].get(field).is_none()));
     Ok(response)
 }

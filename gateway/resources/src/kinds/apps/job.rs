@@ -8,7 +8,9 @@ use hanse_api::access::{CLUSTER_ADMIN, GROUP_TENANT_ADMINS, GROUP_TENANT_ROLE_PR
 use hanse_api::apps::protocol::{AppContent, AppJob};
 use hanse_api::apps::validation::timeout;
 use hanse_api::kinds::{APPS, PROJECT_SECRETS};
+use hanse_api::meta::Object;
 use hanse_api::name::project_namespace;
+use hanse_api::resources::ProjectSecret;
 use hanse_api::resources::app::{App, ProjectSecretRef};
 use hanse_api::resources::app_instance::{AppInstance, AppResult, release_name};
 use hanse_api::space;
@@ -52,9 +54,9 @@ async fn destination<'a>(context: &Context, instance: &'a AppInstance) -> Result
     let (kind, to) = instance.spec.destination.get().ok_or_else(gone)?;
     let kind = kind.names();
     let namespace = instance.metadata.namespace.as_deref().filter(|_| kind.namespaced);
-    let found = read::<Value>(&context.backend, &kind, namespace.unwrap_or_default(), &to.name).await;
+    let found = read::<Object<Value, Value>>(&context.backend, &kind, namespace.unwrap_or_default(), &to.name).await;
     let found = found.map_err(failure("DeployFailed"))?;
-    let is_same = found.is_some_and(|found| found["metadata"]["uid"] == instance.status.destination_uid);
+    let is_same = found.is_some_and(|found| found.metadata.uid == instance.status.destination_uid);
     target(instance).filter(|_| is_same).ok_or_else(gone)
 }
 
@@ -116,7 +118,7 @@ async fn content(context: &Context, instance: &AppInstance) -> Result<AppContent
         None => None,
     };
     let copy = Box::new(instance.clone());
-    let customer = instance.metadata.namespace.as_deref().unwrap_or_default();
+    let customer = instance.namespace();
     let rendered = hanse_runtime::cpu_shares::run(customer, Box::pin(async move { render(&copy, app.as_ref()) })).await;
     let rendered = rendered.map_err(|error| AppResult::failure("DeployFailed", error.to_string()))?;
     let invalid = |error: TemplateError| AppResult {
@@ -172,15 +174,13 @@ pub(super) fn render(instance: &AppInstance, app: Option<&App>) -> Result<Option
 
 async fn secret_value(context: &Context, reference: &ProjectSecretRef) -> Result<String, AppResult> {
     let ProjectSecretRef { project, name, key } = reference;
-    let secret = read::<Value>(&context.backend, &PROJECT_SECRETS, &project_namespace(project), name).await;
-    let secret = secret.map_err(failure("DeployFailed"))?.unwrap_or_default();
-    let value = secret["spec"]["data"]
-        .as_object()
-        .and_then(|data| match (key.as_str(), data.len()) {
-            ("", 1) => data.values().next(),
-            (key, _) => data.get(key),
-        });
-    let text = value.and_then(|value| String::from_utf8(STANDARD.decode(value.as_str()?).ok()?).ok());
+    let secret = read::<ProjectSecret>(&context.backend, &PROJECT_SECRETS, &project_namespace(project), name).await;
+    let data = secret.map_err(failure("DeployFailed"))?.unwrap_or_default().spec.data;
+    let value = match (key.as_str(), data.len()) {
+        ("", 1) => data.values().next(),
+        (key, _) => data.get(key),
+    };
+    let text = value.and_then(|value| String::from_utf8(STANDARD.decode(value).ok()?).ok());
     let message = format!("project {project} has no secret {name} with text under the key {key:?}; create it");
     text.ok_or_else(|| AppResult::failure("SecretNotFound", message))
 }

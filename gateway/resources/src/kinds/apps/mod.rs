@@ -14,18 +14,13 @@ use hanse_api::kinds::{KindName, PROJECT_SECRETS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::AppInstance;
 use hanse_api::resources::app_instance::DestinationKind;
-use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::Backend;
 use hanse_state::objects::ObjectKey;
 use serde::de::DeserializeOwned;
 
 fn project(instance: &AppInstance) -> &str {
-    instance
-        .metadata
-        .namespace
-        .as_deref()
-        .and_then(project_of_namespace)
-        .unwrap_or_default()
+    project_of_namespace(instance.namespace()).unwrap_or_default()
 }
 
 /// Returns the destination of `instance` as the target of an access decision.
@@ -57,17 +52,6 @@ async fn read<T: DeserializeOwned>(
     namespace: &str,
     name: &str,
 ) -> ApiResult<Option<T>> {
-    let stored = backend.objects.get(&ObjectKey::new(kind, namespace, name)).await;
-    let stored = stored?;
-    let Some((stored, served)) = stored.zip(backend.registry.find(kind.group, kind.version, kind.plural)) else {
-        return Ok(None);
-    };
-    let object = backend.present(served, Backend::parse(&stored)?)?;
-    let undecodable = |_| {
-        Box::new(Status::new(
-            Reason::InternalError,
-            format!("{} {name} cannot be decoded", kind.kind),
-        ))
-    };
-    hanse_api::json::decode(&object).map(Some).map_err(undecodable)
+    let stored = backend.objects.get(&ObjectKey::new(kind, namespace, name)).await?;
+    stored.map(|stored| backend.unseal(kind, &stored)).transpose()
 }

@@ -1,7 +1,7 @@
 //! Events, served as both `v1` and `events.k8s.io/v1` and stored as `v1`. They are deleted an hour after they were last
 //! observed, by the `expiry` controller.
 
-use super::{BuiltinKind, Conversion, field_error, invalid, required};
+use super::{BuiltinKind, Conversion, invalid, required};
 use hanse_api::kinds::{EVENTS, KindName};
 use hanse_api::name::qualified_name_errors;
 use hanse_api::status::Cause;
@@ -330,11 +330,7 @@ fn validate_events_api(old: Option<&Value>, event: &Value) -> Vec<Cause> {
     let changed = fields.filter(|name| old.get(*name) != event.get(*name));
     all.extend(changed.map(|name| {
         let new_value = event.get(name).map_or_else(|| "null".to_owned(), Value::to_string);
-        field_error(
-            "FieldValueInvalid",
-            name,
-            format!("Invalid value: {new_value}: field is immutable"),
-        )
+        Cause::invalid(name, format!("Invalid value: {new_value}: field is immutable"))
     }));
     all
 }

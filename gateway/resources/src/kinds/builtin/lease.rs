@@ -1,7 +1,7 @@
 //! Leases, which controllers use for leader election. Region coordinators use a separate kind that clients cannot
 //! write.
 
-use super::{BuiltinKind, field_error};
+use super::BuiltinKind;
 use hanse_api::kinds::LEASES;
 use hanse_api::status::Cause;
 use hanse_apiserver::kind::{BuiltinTraits, cell, column};
@@ -74,7 +74,7 @@ fn faults(_old: Option<&Value>, lease: &Value) -> Vec<Cause> {
     let too_small = min.into_iter().filter_map(|(field, min, requirement)| {
         let value = lease["spec"][field].as_i64().filter(|value| *value < min)?;
         let message = format!("Invalid value: {value}: must be {requirement}");
-        Some(field_error("FieldValueInvalid", format!("spec.{field}"), message))
+        Some(Cause::invalid(format!("spec.{field}"), message))
     });
     too_small.collect()
 }

@@ -57,28 +57,16 @@ pub(super) struct Conversion {
     from_stored: fn(Value) -> Value,
 }
 
-fn field_error(reason: &str, field: impl Into<String>, message: impl Into<String>) -> Cause {
-    Cause {
-        reason: reason.into(),
-        message: message.into(),
-        field: field.into(),
-    }
-}
-
 fn invalid(field: impl Into<String>, value: &str, reason: &str) -> Cause {
-    field_error(
-        "FieldValueInvalid",
-        field,
-        format!("Invalid value: {value:?}: {reason}"),
-    )
+    Cause::invalid(field, format!("Invalid value: {value:?}: {reason}"))
 }
 
 fn required(field: impl Into<String>) -> Cause {
-    field_error("FieldValueRequired", field, "Required value")
+    Cause::required(field, "Required value")
 }
 
 fn forbidden(field: impl Into<String>, reason: &str) -> Cause {
-    field_error("FieldValueForbidden", field, format!("Forbidden: {reason}"))
+    Cause::forbidden(field, format!("Forbidden: {reason}"))
 }
 
 /// Normalizes all fields of an object except `apiVersion`, `kind` and `metadata`.

@@ -7,18 +7,17 @@
 use crate::admission::KindHooks;
 use async_trait::async_trait;
 use hanse_api::access::{
-    self, GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_TEAM_PREFIX, Membership, ObjectAccess, PROJECT_ADMIN, PROJECT_USER,
+    self, GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_TEAM_PREFIX, Membership, PROJECT_ADMIN, PROJECT_USER,
     PROJECT_VIEWER, PolicyRule, Principal, ProjectRole, Roles,
 };
-use hanse_api::kinds::{self, CLUSTER_ROLE_TEMPLATES, KindName, PROJECTS, RBAC_GROUP, TEAMS, USERS};
+use hanse_api::kinds::{self, KindName, RBAC_GROUP};
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::resources::user::MANAGEMENT_ADMIN;
 use hanse_api::resources::{ClusterRoleTemplate, Project, Team, User};
 use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::kind::{BuiltinTraits, Column, Kind, VirtualStorage, cell, column, wide_column};
 use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, field, message};
-use hanse_state::objects::Objects;
-use serde::de::DeserializeOwned;
+use hanse_state::objects::{Objects, Stored};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -197,35 +196,13 @@ impl VirtualStorage for Rbac {
             RbacResource::ClusterRoleBindings => cluster_bindings(objects).await,
             RbacResource::Roles => Ok(Vec::new()),
             RbacResource::RoleBindings => {
-                let mut all = Vec::new();
-                for project in list_all::<Project>(objects, &PROJECTS).await? {
-                    let name = project.metadata.name.as_str();
-                    if namespace.is_empty() || project_of_namespace(namespace) == Some(name) {
-                        all.extend(project_bindings(&project));
-                    }
-                }
-                Ok(all)
+                let selected = project_of_namespace(namespace);
+                let is_selected = |project: &Project| namespace.is_empty() || selected == Some(project.name());
+                let projects = objects.api().local().select(is_selected).await?;
+                Ok(projects.iter().flat_map(|project| project_bindings(project)).collect())
             }
         }
     }
-}
-
-/// Lists all objects of a kind from the local replica.
-async fn list_all<T: DeserializeOwned>(store: &Objects, kind: &KindName) -> ApiResult<Vec<T>> {
-    let mut objects = Vec::new();
-    let mut pages = store.pager(kind, None).local();
-    while let Some(list) = pages.next().await? {
-        for stored in &list.items {
-            match hanse_api::json::from_slice(&stored.value) {
-                Ok(object) => objects.push(object),
-                // An undecodable object grants no permissions.
-                Err(error) => {
-                    tracing::error!(%error, kind = kind.kind, name = stored.name, "cannot decode object; it grants no permissions")
-                }
-            }
-        }
-    }
-    Ok(objects)
 }
 
 fn role(name: &str, rules: &[PolicyRule]) -> Value {
@@ -255,14 +232,11 @@ async fn cluster_roles(objects: &Objects) -> ApiResult<Vec<Value>> {
             role(PROJECT_VIEWER, &project_rules(ProjectRole::Viewer)),
         ),
     ]);
-    for template in list_all::<ClusterRoleTemplate>(objects, &CLUSTER_ROLE_TEMPLATES).await? {
-        let is_terminating = template.metadata.deletion_timestamp.is_some();
-        let name = template.metadata.name;
-        // The other templates are roles inside tenant clusters.
-        if template.spec.management && !is_terminating && !all.contains_key(&name) {
-            let role = role(&name, &template.spec.cluster_role_template.rules);
-            all.insert(name, role);
-        }
+    // The other templates are roles inside tenant clusters.
+    let applies = |role: &ClusterRoleTemplate| role.spec.management && role.metadata.deletion_timestamp.is_none();
+    for template in objects.api().local().select(applies).await? {
+        let role = role(template.name(), &template.spec.cluster_role_template.rules);
+        all.entry(template.key.name).or_insert(role);
     }
     Ok(all.into_values().collect())
 }
@@ -306,20 +280,15 @@ fn binding(role: &str, subjects: &[Value]) -> Value {
 async fn cluster_bindings(objects: &Objects) -> ApiResult<Vec<Value>> {
     let admins = (MANAGEMENT_ADMIN.to_owned(), vec![subject("Group", GROUP_ADMINS)]);
     let mut by_role = BTreeMap::from([admins]);
-    for user in list_all::<User>(objects, &USERS).await? {
-        for role in user.spec.cluster_roles {
-            by_role
-                .entry(role.name)
-                .or_default()
-                .push(subject("User", &user.metadata.name));
+    let mut bind = |role: String, subject| by_role.entry(role).or_default().push(subject);
+    for Stored { key, object, .. } in objects.api::<User>().local().select(|_| true).await? {
+        for role in object.spec.cluster_roles {
+            bind(role.name, subject("User", &key.name));
         }
     }
-    for team_object in list_all::<Team>(objects, &TEAMS).await? {
-        for role in team_object.spec.cluster_roles {
-            by_role
-                .entry(role.name)
-                .or_default()
-                .push(team(&team_object.metadata.name));
+    for Stored { key, object, .. } in objects.api::<Team>().local().select(|_| true).await? {
+        for role in object.spec.cluster_roles {
+            bind(role.name, team(&key.name));
         }
     }
     Ok(by_role.iter().map(|(role, subjects)| binding(role, subjects)).collect())

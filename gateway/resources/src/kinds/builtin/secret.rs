@@ -1,6 +1,6 @@
 //! Core Secrets. Their data is stored sealed, and `stringData` is a write-only alternative to `data`.
 
-use super::{BuiltinKind, field_error, forbidden, invalid, required};
+use super::{BuiltinKind, forbidden, invalid, required};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::resources::secret::MAX_SECRET_BYTES;
@@ -116,7 +116,7 @@ pub(super) fn validate_key(field: &str, key: &str) -> Vec<Cause> {
 
 pub(super) fn too_long(field: &str) -> Cause {
     let message = format!("Too long: may not be more than {MAX_SECRET_BYTES} bytes");
-    field_error("FieldValueTooLong", field, message)
+    Cause::too_long(field, message)
 }
 
 /// If the old object is immutable, forbids clearing `immutable` and changing any of `fields`.

@@ -7,14 +7,15 @@ use crate::context::Context;
 use crate::kinds::credentials::TenantRef;
 use crate::request::SpecialRequest;
 use hanse_api::kinds::{KindName, NODE_CLAIMS};
+use hanse_api::requests::{NodeTokenSpec, NodeTokenStatus};
 use hanse_api::resources::NodeClaim;
+use hanse_api::resources::node_claim::NodeClaimSpec;
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_apiserver::backend::{new_meta, stored_json};
-use hanse_apiserver::errors::method_not_allowed;
+use hanse_apiserver::backend::new_meta;
 use hanse_apiserver::kind::{Kind, Subresource};
 use hanse_apiserver::object;
 use hanse_nodes::credentials::{CredentialError, Issuer, MANUAL_TOKEN_LIFETIME};
-use hanse_state::objects::{ObjectError, ObjectKey, Op};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, retry_on_conflict};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -31,16 +32,11 @@ pub(crate) const NODE_TOKEN: Subresource = Subresource {
 
 const KIND: &KindName = &NODE_CLAIMS;
 /// Maximum lifetime of a token in seconds.
-const MAX_TTL_SECONDS: u64 = 24 * 3600;
-/// Maximum number of attempts when the project or the profile changes concurrently.
-const MAX_ATTEMPTS: usize = 8;
+const MAX_TTL_SECONDS: i64 = 24 * 3600;
 
 /// Handles an authorized request for a token.
 pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let (info, backend) = (request.info, &context.backend);
-    if info.verb != "create" {
-        return Err(method_not_allowed());
-    }
     let authz_context = AuthzContext::new(context, request.principal);
     TenantRef::new(&info.namespace, &info.name)?
         .authorize(context, request.principal)
@@ -48,9 +44,18 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
     authz_context
         .require("create", KIND, None, (&info.namespace, None))
         .await?;
-    let body = request.json()?;
-    let mut claim = new_claim(context, request, &body["spec"]);
-    let lifetime = lifetime(&claim, &body["spec"]["ttlSeconds"])?;
+    let spec: NodeTokenSpec = request.spec()?;
+    let ttl = spec.ttl_seconds;
+    let mut claim = json!(new_claim(context, request, spec));
+    NodeClaims.prepare(&mut claim, request.principal);
+    let lifetime = match ttl {
+        None => MANUAL_TOKEN_LIFETIME,
+        Some(seconds @ 1..=MAX_TTL_SECONDS) => Duration::from_secs(seconds.unsigned_abs()),
+        Some(seconds) => {
+            let problem = format!("{seconds}: must be from 1 to {MAX_TTL_SECONDS}");
+            return Err(invalid(KIND, &claim, "spec.ttlSeconds", &problem));
+        }
+    };
     bind_to_tenant(authz_context, &mut claim).await?;
     let (name, errors) = (object::name(&claim), NodeClaims.validate(&claim));
     if !errors.is_empty() {
@@ -66,58 +71,44 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
         .issue(&backend.objects, &typed, lifetime, backend.clock.wall())
         .await;
     let (join, credential) = issued.map_err(|error| credential_error(&error))?;
-    for _ in 0..MAX_ATTEMPTS {
-        let (key, value) = (ObjectKey::new(KIND, &info.namespace, name), stored_json(&typed)?);
-        let mut ops = vec![Op::Create { key, value }];
+    retry_on_conflict(|| async {
+        let mut ops = vec![Op::put(ObjectKey::new(KIND, &info.namespace, name), &typed, None)?];
         ops.extend(NodeClaims.admit_create(backend, &claim).await?);
         ops.extend(credential.iter().cloned());
-        match backend.objects.commit(ops).await {
-            Ok(_) => {
-                let command = (!backend.objects.is_dry_run()).then(|| join.command());
-                return Ok(json!({
-                    "kind": NODE_TOKEN.kind, "apiVersion": KIND.api_version(),
-                    "metadata": { "name": info.name, "namespace": info.namespace },
-                    "status": { "claim": name, "command": command.unwrap_or_default(), "expires": join.expires },
-                }));
+        backend.objects.commit(ops).await.map_err(|error| match error {
+            ObjectError::PreconditionFailed { index: 0, .. } => {
+                Status::already_exists(KIND.group, KIND.plural, name).into()
             }
-            Err(ObjectError::PreconditionFailed { index: 0, .. }) => {
-                return Err(Box::new(Status::already_exists(KIND.group, KIND.plural, name)));
-            }
-            Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Err(Box::new(Status::conflict(KIND.group, KIND.plural, name)))
+            error => error,
+        })
+    })
+    .await?;
+    let command = (!backend.objects.is_dry_run()).then(|| join.command());
+    let status = NodeTokenStatus {
+        claim: name.to_owned(),
+        command: command.unwrap_or_default(),
+        expires: join.expires,
+    };
+    Ok(request.response(NODE_TOKEN.kind, json!({ "status": status })))
 }
 
 /// Returns the claim that the `spec` of a request asks for.
-fn new_claim(context: &Context, request: &SpecialRequest<'_>, spec: &Value) -> Value {
-    let mut metadata = new_meta(&context.backend, spec["nodeName"].as_str().unwrap_or_default());
+fn new_claim(context: &Context, request: &SpecialRequest<'_>, spec: NodeTokenSpec) -> NodeClaim {
+    let mut metadata = new_meta(&context.backend, &spec.node_name);
     if metadata.name.is_empty() {
         metadata.name = format!("node-{}", metadata.uid.split('-').next().unwrap_or_default());
     }
     metadata.namespace = Some(request.info.namespace.clone());
-    let mut claim = json!({
-        "apiVersion": KIND.api_version(), "kind": KIND.kind, "metadata": metadata,
-        "spec": { "vClusterRef": request.info.name },
-    });
-    for field in ["profileRef", "nodeLabels", "taints"] {
-        if !spec[field].is_null() {
-            claim["spec"][field] = spec[field].clone();
-        }
-    }
-    NodeClaims.prepare(&mut claim, request.principal);
-    claim
-}
-
-fn lifetime(claim: &Value, seconds: &Value) -> ApiResult<Duration> {
-    match seconds.as_u64() {
-        _ if seconds.is_null() => Ok(MANUAL_TOKEN_LIFETIME),
-        Some(seconds @ 1..=MAX_TTL_SECONDS) => Ok(Duration::from_secs(seconds)),
-        _ => {
-            let problem = format!("{seconds}: must be from 1 to {MAX_TTL_SECONDS}");
-            Err(invalid(KIND, claim, "spec.ttlSeconds", &problem))
-        }
+    let spec = NodeClaimSpec {
+        v_cluster_ref: request.info.name.clone(),
+        profile_ref: spec.profile_ref,
+        node_labels: spec.node_labels,
+        taints: spec.taints,
+        ..NodeClaimSpec::default()
+    };
+    NodeClaim {
+        metadata,
+        ..NodeClaim::new(KIND, "", "", spec)
     }
 }
 

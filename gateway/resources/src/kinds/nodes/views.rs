@@ -1,19 +1,19 @@
 //! What is computed for each request: provisioning logs, a project's node types, and the GPU capacity report.
 
-use super::{declared_types, find, list};
+use super::declared_types;
+use crate::admission::find;
 use crate::context::Context;
+use crate::request::SpecialRequest;
 use hanse_api::access::{Action, Principal, Target, decide};
-use hanse_api::kinds::{
-    GPU_RESERVATIONS, HANSE_GROUP, KindName, LOFT_GROUP, NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_LOGS, NODE_PROFILES,
-    NODE_TYPES, PROJECTS,
-};
+use hanse_api::kinds::{KindName, LOFT_GROUP, NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_PROFILES, NODE_TYPES};
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::nodes::capacity::GpuCapacity;
+use hanse_api::requests::ProjectNodeTypes;
 use hanse_api::resources::node_type::NodeTypeCapacity;
 use hanse_api::resources::{GpuReservation, NodeClaim, NodeLog, NodeProfile, NodeType, Project};
-use hanse_api::status::{ApiResult, Status};
-use hanse_apiserver::backend::{Backend, get_typed};
+use hanse_api::status::ApiResult;
+use hanse_apiserver::backend::Backend;
 use hanse_apiserver::body::Response;
 use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::kind::Subresource;
@@ -21,8 +21,9 @@ use hanse_apiserver::request_info::RequestInfo;
 use hanse_apiserver::response;
 use hanse_auth::authz::roles::RoleCache;
 use hanse_autoscaler::{allocation, capacity_report};
+use hanse_state::objects::Stored;
 use http::StatusCode;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// Discovery information of the log of a claim or an environment.
@@ -46,10 +47,10 @@ pub(crate) async fn log(backend: &Backend, info: &RequestInfo) -> ApiResult<Resp
     }
     let is_claim = info.resource == NODE_CLAIMS.plural;
     let kind = if is_claim { &NODE_CLAIMS } else { &NODE_ENVIRONMENTS };
-    let found = find::<Object<Value, Value>>(backend, kind, &info.namespace, &info.name).await?;
-    let (owner, _) = found.ok_or_else(|| Status::not_found(kind.group, kind.plural, &info.name))?;
-    let log = find::<NodeLog>(backend, &NODE_LOGS, &info.namespace, &owner.metadata.uid).await?;
-    let text = log.map(|(log, _)| log.spec.text()).unwrap_or_default();
+    let (objects, namespace) = (&backend.objects, &info.namespace);
+    let owner: Stored<Object<Value, Value>> = objects.api_of(kind).within(namespace).get(&info.name).await?;
+    let log = find(objects.api::<NodeLog>().within(namespace), &owner.metadata.uid).await?;
+    let text = log.map(|log| log.spec.text()).unwrap_or_default();
     Ok(response::text_response(
         StatusCode::OK,
         "text/plain; charset=utf-8",
@@ -58,11 +59,12 @@ pub(crate) async fn log(backend: &Backend, info: &RequestInfo) -> ApiResult<Resp
 }
 
 /// Returns the node types and profiles that a project allows. This is how its members see them.
-pub(crate) async fn project_node_types(context: &Context, principal: &Principal, name: &str) -> ApiResult<Value> {
-    let backend = &context.backend;
-    let project: Project = get_typed(backend, &PROJECTS, name).await?;
-    let mut types: Vec<NodeType> = list(backend, &NODE_TYPES, None).await?;
-    types.retain(|node_type| project.spec.allows_node_type(&node_type.metadata.name));
+pub(crate) async fn project_node_types(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let (principal, name) = (request.principal, &request.info.name);
+    let project = context.api::<Project>().get(name).await?.object.spec;
+    let is_allowed = |node_type: &NodeType| project.allows_node_type(node_type.name());
+    let types = context.api().select(is_allowed).await?;
+    let mut types = Vec::from_iter(types.into_iter().map(|node_type| node_type.object));
     for NodeType { status, .. } in &mut types {
         // Members do not learn the names of other projects.
         status.unavailable_until = status.unavailable_for(name);
@@ -70,26 +72,23 @@ pub(crate) async fn project_node_types(context: &Context, principal: &Principal,
     }
     let mut roles = RoleCache::new(&context.authorizer, principal);
     if !may_list(&mut roles, principal, &NODE_TYPES, None).await {
-        let claims: Vec<NodeClaim> = list(backend, &NODE_CLAIMS, Some(&project_namespace(name))).await?;
+        let claims = context.api().within(&project_namespace(name)).select(|_| true).await?;
         types.iter_mut().for_each(|node_type| hide_totals(node_type, &claims));
     }
-    let mut profiles: Vec<NodeProfile> = list(backend, &NODE_PROFILES, None).await?;
-    profiles.retain(|profile| project.spec.allows_node_profile(&profile.metadata.name));
-    for profile in &mut profiles {
-        // The rest of the metadata names its authors.
-        profile.metadata = ObjectMeta {
-            name: std::mem::take(&mut profile.metadata.name),
-            ..ObjectMeta::default()
-        };
-    }
-    Ok(json!({
-        "kind": "ProjectNodeTypes", "apiVersion": PROJECTS.api_version(), "metadata": { "name": name },
-        "nodeTypes": types, "nodeProfiles": profiles, "defaultNodeProfile": project.spec.default_node_profile,
-    }))
+    let is_allowed = |profile: &NodeProfile| project.allows_node_profile(profile.name());
+    let profiles = context.api().select(is_allowed).await?.into_iter();
+    // The rest of the metadata names its authors.
+    let profiles = profiles.map(|profile| NodeProfile::new(&NODE_PROFILES, "", profile.key.name, profile.object.spec));
+    let allowed = ProjectNodeTypes {
+        node_types: types,
+        node_profiles: profiles.collect(),
+        default_node_profile: project.default_node_profile,
+    };
+    Ok(request.response("ProjectNodeTypes", allowed))
 }
 
 /// Makes a node type count only `own` claims. It still shows whether a machine is left, as a new claim would.
-fn hide_totals(node_type: &mut NodeType, own: &[NodeClaim]) {
+fn hide_totals(node_type: &mut NodeType, own: &[Stored<NodeClaim>]) {
     let name = std::mem::take(&mut node_type.metadata.name);
     let machines = own.iter().filter_map(|claim| claim.status.allocation.as_ref());
     let claimed = machines
@@ -106,24 +105,9 @@ fn hide_totals(node_type: &mut NodeType, own: &[NodeClaim]) {
 }
 
 /// Handles `get` and `list` of the GPU capacity report, which has one item per model.
-pub(crate) async fn gpu_capacities(context: &Context, principal: &Principal, info: &RequestInfo) -> ApiResult<Value> {
-    let api_version = format!("{HANSE_GROUP}/v1");
-    let present = |capacity: GpuCapacity| {
-        let mut item = json!(capacity);
-        item["apiVersion"] = api_version.as_str().into();
-        item["kind"] = "GpuCapacity".into();
-        item["metadata"] = json!({ "name": capacity.model });
-        item
-    };
-    let mut report = visible_capacities(context, principal).await?.into_iter();
-    if info.verb == "get" {
-        let found = report.find(|capacity| capacity.model == info.name);
-        return found
-            .map(present)
-            .ok_or_else(|| Box::new(Status::not_found(HANSE_GROUP, &info.resource, &info.name)));
-    }
-    let items: Vec<Value> = report.map(present).collect();
-    Ok(json!({ "kind": "GpuCapacityList", "apiVersion": api_version, "metadata": {}, "items": items }))
+pub(crate) async fn gpu_capacities(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let report = visible_capacities(context, request.principal).await?.into_iter();
+    request.get_or_list("GpuCapacity", report.map(|capacity| (capacity.model.clone(), capacity)))
 }
 
 /// Returns the report for the projects whose claims the caller may list, with the models that those may use or hold.
@@ -132,30 +116,26 @@ async fn visible_capacities(context: &Context, principal: &Principal) -> ApiResu
     let mut cache = RoleCache::new(&context.authorizer, principal);
     let sees_all = may_list(&mut cache, principal, &NODE_CLAIMS, None).await;
     let mut projects = Vec::new();
-    for project in list::<Project>(backend, &PROJECTS, None).await? {
+    for project in context.api::<Project>().select(|_| true).await? {
         if sees_all || may_list(&mut cache, principal, &NODE_CLAIMS, Some(&project.metadata.name)).await {
-            projects.push(project);
+            projects.push(project.object);
         }
     }
     if projects.is_empty() && !sees_all {
         return Ok(Vec::new());
     }
     let types = declared_types(backend).await?;
-    let mut claims: Vec<NodeClaim> = list(backend, &NODE_CLAIMS, None).await?;
-    let mut reservations: Vec<GpuReservation> = list(backend, &GPU_RESERVATIONS, None).await?;
-    if !sees_all {
-        let own = BTreeSet::from_iter(projects.iter().map(|project| project.metadata.name.as_str()));
-        claims.retain(|claim| {
-            let project = claim.metadata.namespace.as_deref().and_then(project_of_namespace);
-            project.is_some_and(|project| own.contains(project))
-        });
-        reservations.retain(|reservation| own.contains(reservation.spec.project.as_str()));
-    }
+    let own = BTreeSet::from_iter(projects.iter().map(Project::name));
+    let is_visible = |project: &str| sees_all || own.contains(project);
+    let shows_claim = |claim: &NodeClaim| is_visible(project_of_namespace(claim.namespace()).unwrap_or_default());
+    let shows_reservation = |reservation: &GpuReservation| is_visible(&reservation.spec.project);
+    let claims = context.api().select(shows_claim).await?;
+    let reservations = context.api().select(shows_reservation).await?;
     let mut report = capacity_report(
         backend.clock.wall(),
         &Vec::from_iter(&types),
-        &Vec::from_iter(&claims),
-        &Vec::from_iter(&reservations),
+        &Vec::from_iter(claims.iter().map(|claim| &claim.object)),
+        &Vec::from_iter(reservations.iter().map(|reservation| &reservation.object)),
         &Vec::from_iter(&projects),
     );
     let is_allowed = |t: &&NodeType| {

@@ -2,9 +2,9 @@
 
 use super::inventory::{Inventory, drained_regions, region_of};
 use crate::context::Context;
-use crate::kinds::nodes::{invalid, list};
-use hanse_api::access::Principal;
-use hanse_api::kinds::{DRILLS, PROJECTS, REGION_LEASES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use crate::kinds::nodes::invalid;
+use crate::request::SpecialRequest;
+use hanse_api::kinds::REGIONS;
 use hanse_api::loss::WORK_IN_PROGRESS;
 use hanse_api::name::project_of_namespace;
 use hanse_api::placement::{HAS_VOLUMES, PlacementRequest, choose};
@@ -15,13 +15,13 @@ use hanse_api::resources::{
     Drill, Project, RaftGroupName, Region, RegionLease, Server, TenantStore, VirtualClusterInstance,
 };
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_apiserver::backend::{Backend, get_typed};
-use hanse_apiserver::errors::method_not_allowed;
+use hanse_apiserver::backend::Backend;
 use hanse_apiserver::kind::Subresource;
 use hanse_apiserver::object;
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_auth::authz::is_admin;
-use serde_json::{Value, json};
+use hanse_state::objects::Objects;
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Discovery information of the subresource.
@@ -56,18 +56,16 @@ pub(in crate::kinds) async fn admit(context: &Context, old: Option<&Value>, new:
 
 /// Returns the reason why a drain of `region` would put the quorum at risk.
 async fn refusal(backend: &Backend, region: &str, servers: &[Server]) -> ApiResult<Option<String>> {
-    let mut also_lost = drained_regions(backend).await?;
-    let drills: Vec<Drill> = list(backend, &DRILLS, None).await?;
-    let running = drills.into_iter().filter(|drill| !drill.status.phase.is_finished());
-    also_lost.extend(running.map(|drill| drill.spec.region));
+    let mut also_lost = drained_regions(&backend.objects).await?;
+    let is_running = |drill: &Drill| !drill.status.phase.is_finished();
+    let running = backend.objects.api().select(is_running).await?;
+    also_lost.extend(running.into_iter().map(|drill| drill.object.spec.region));
     Ok(check_region_loss(region, servers, &also_lost).err())
 }
 
 /// Handles an authorized request for the subresource. It names the tenant clusters of all projects.
-pub(crate) async fn plan(context: &Context, principal: &Principal, info: &RequestInfo) -> ApiResult<Value> {
-    if info.verb != "get" {
-        return Err(method_not_allowed());
-    }
+pub(crate) async fn plan(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let SpecialRequest { info, principal, .. } = *request;
     if !is_admin(principal) {
         let message = format!(
             "only administrators can read a drain plan, and user {:?} is not one",
@@ -76,28 +74,24 @@ pub(crate) async fn plan(context: &Context, principal: &Principal, info: &Reques
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
     }
     let (backend, name) = (&context.backend, info.name.as_str());
-    let region: Region = get_typed(backend, &REGIONS, name).await?;
+    let region = context.api::<Region>().get(name).await?;
     let mut servers = context.cluster_status.servers().await;
     let refusal = match region.spec.drain {
         true => None,
         false => refusal(backend, name, &servers).await?,
     };
     servers.retain(|server| server.spec.region == name);
-    let mut leases: Vec<RegionLease> = list(backend, &REGION_LEASES, None).await?;
-    leases.retain(|lease| {
-        let is_held_here = servers.iter().any(|server| server.metadata.name == lease.spec.holder);
-        is_held_here && !lease.metadata.name.ends_with(RENEWAL_SUFFIX)
-    });
-    let tenants = plan_tenants(backend, name).await?;
-    let mut plan = json!(DrainPlan {
+    let is_held_here = |lease: &RegionLease| {
+        servers.iter().any(|server| server.name() == lease.spec.holder) && !lease.name().ends_with(RENEWAL_SUFFIX)
+    };
+    let leases = context.api().select(is_held_here).await?;
+    let plan = DrainPlan {
         refusal: refusal.unwrap_or_default(),
         leaders: leaders(&servers),
-        leases: leases.into_iter().map(|lease| lease.metadata.name).collect(),
-        tenants,
-    });
-    plan["apiVersion"] = REGIONS.api_version().into();
-    plan["kind"] = DRAIN_PLAN.kind.into();
-    Ok(plan)
+        leases: leases.into_iter().map(|lease| lease.key.name).collect(),
+        tenants: plan_tenants(&backend.objects, name).await?,
+    };
+    Ok(request.flat_response(DRAIN_PLAN.kind, plan))
 }
 
 /// Returns the Raft groups that one of `servers` leads.
@@ -115,30 +109,26 @@ fn leaders(servers: &[Server]) -> Vec<RaftGroupName> {
 }
 
 /// Plans a move for each tenant cluster in `region`. Each move uses up capacity for the later ones.
-async fn plan_tenants(backend: &Backend, region: &str) -> ApiResult<Vec<PlannedMove>> {
-    let mut tenants: Vec<VirtualClusterInstance> = list(backend, &VIRTUAL_CLUSTER_INSTANCES, None).await?;
-    let stores: Vec<TenantStore> = list(backend, &TENANT_STORES, None).await?;
-    let projects: Vec<Project> = list(backend, &PROJECTS, None).await?;
-    let mut inventory = Inventory::read(backend, &tenants).await?;
-    let projects: BTreeMap<&str, &Project> = projects.iter().map(|p| (p.metadata.name.as_str(), p)).collect();
+async fn plan_tenants(objects: &Objects, region: &str) -> ApiResult<Vec<PlannedMove>> {
+    let is_live = |tenant: &VirtualClusterInstance| tenant.metadata.deletion_timestamp.is_none();
+    let mut tenants = objects.api().select(is_live).await?;
     // A tenant cluster that asks for a host in the region is not there until it has a store.
-    let placed = stores.iter().filter(|store| !store.spec.cluster.is_empty());
-    let placed: BTreeSet<_> = placed
-        .map(|store| (store.metadata.namespace.clone(), store.metadata.name.clone()))
-        .collect();
+    let has_host = |store: &TenantStore| !store.spec.cluster.is_empty();
+    let stores = objects.api().select(has_host).await?;
+    let projects = objects.api::<Project>().select(|_| true).await?;
+    let mut inventory = Inventory::read(objects).await?;
+    tenants.iter().for_each(|tenant| inventory.add(host(tenant), tenant));
+    let projects: BTreeMap<&str, &Project> = projects.iter().map(|p| (p.name(), &p.object)).collect();
+    let placed: BTreeSet<_> = stores.iter().map(|store| (store.namespace(), store.name())).collect();
     let hosts = inventory.clusters.iter().filter(|cluster| region_of(cluster) == region);
     let hosts: BTreeSet<String> = hosts.map(|cluster| cluster.metadata.name.clone()).collect();
     tenants.retain(|tenant| {
-        let meta = &tenant.metadata;
-        let is_here = hosts.contains(host(tenant)) && meta.deletion_timestamp.is_none();
-        is_here
-            && !hanse_api::external::is_external(tenant)
-            && placed.contains(&(meta.namespace.clone(), meta.name.clone()))
+        let is_here = hosts.contains(host(tenant)) && placed.contains(&(tenant.namespace(), tenant.name()));
+        is_here && !hanse_api::external::is_external(tenant)
     });
     let mut moves = Vec::new();
     for tenant in &tenants {
-        let project =
-            project_of_namespace(tenant.metadata.namespace.as_deref().unwrap_or_default()).unwrap_or_default();
+        let project = project_of_namespace(tenant.namespace()).unwrap_or_default();
         let mut planned = PlannedMove {
             project: project.to_owned(),
             name: tenant.metadata.name.clone(),

@@ -1,15 +1,14 @@
 //! The connected clusters and their load, from which the candidates for a tenant cluster are computed.
 
-use crate::kinds::nodes::{find, list};
+use crate::admission::find;
 use hanse_api::ObjectMeta;
-use hanse_api::kinds::{AGENT_KEYS, ANNOTATION_REGION, CLUSTERS, INTENTS, PLACEMENT_POLICIES, REGIONS};
+use hanse_api::kinds::ANNOTATION_REGION;
 use hanse_api::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
 use hanse_api::placement::{self, Candidate, HostFacts, Rules, required_version};
-use hanse_api::resources::virtual_cluster_instance::host;
 use hanse_api::resources::{AgentKey, Cluster, IntentObject, PlacementPolicy, Project, Region, VirtualClusterInstance};
 use hanse_api::status::ApiResult;
 use hanse_api::tenant_config::TenantConfig;
-use hanse_apiserver::backend::Backend;
+use hanse_state::objects::{Objects, Stored};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the region of a connected cluster, or an empty string if it has none.
@@ -19,10 +18,9 @@ pub(super) fn region_of(cluster: &Cluster) -> &str {
 }
 
 /// Returns the names of the regions that are drained.
-pub(super) async fn drained_regions(backend: &Backend) -> ApiResult<Vec<String>> {
-    let regions: Vec<Region> = list(backend, &REGIONS, None).await?;
-    let drained = regions.into_iter().filter(|region| region.spec.drain);
-    Ok(drained.map(|region| region.metadata.name).collect())
+pub(super) async fn drained_regions(objects: &Objects) -> ApiResult<Vec<String>> {
+    let drained = objects.api::<Region>().select(|region| region.spec.drain).await?;
+    Ok(drained.into_iter().map(|region| region.key.name).collect())
 }
 
 /// Returns the rules that a project and a tenant cluster select among `policies`, or the reason why there are none.
@@ -42,7 +40,7 @@ struct Load {
 
 /// Everything that decides whether a connected cluster can take a tenant cluster.
 pub(super) struct Inventory {
-    pub(super) clusters: Vec<Cluster>,
+    pub(super) clusters: Vec<Stored<Cluster>>,
     policies: Vec<PlacementPolicy>,
     drained_regions: Vec<String>,
     revoked_clusters: BTreeSet<String>,
@@ -50,30 +48,25 @@ pub(super) struct Inventory {
 }
 
 impl Inventory {
-    /// Reads the inventory. `tenants` are all tenant clusters of the installation.
-    pub(super) async fn read(backend: &Backend, tenants: &[VirtualClusterInstance]) -> ApiResult<Self> {
-        let keys: Vec<AgentKey> = list(backend, &AGENT_KEYS, None).await?;
-        let revoked = keys.into_iter().filter(|key| key.spec.is_revoked());
-        let revoked_clusters = revoked.map(|key| key.metadata.name).collect();
-        let mut inventory = Self {
-            clusters: list(backend, &CLUSTERS, None).await?,
-            policies: list(backend, &PLACEMENT_POLICIES, None).await?,
-            drained_regions: drained_regions(backend).await?,
-            revoked_clusters,
+    /// Reads the inventory, without any load.
+    pub(super) async fn read(objects: &Objects) -> ApiResult<Self> {
+        let revoked = objects.api::<AgentKey>().select(|key| key.spec.is_revoked()).await?;
+        let policies = objects.api().select(|_| true).await?;
+        Ok(Self {
+            clusters: objects.api().select(|_| true).await?,
+            drained_regions: drained_regions(objects).await?,
+            policies: policies.into_iter().map(|policy| policy.object).collect(),
+            revoked_clusters: revoked.into_iter().map(|key| key.key.name).collect(),
             loads: BTreeMap::new(),
-        };
-        for tenant in tenants.iter().filter(|t| t.metadata.deletion_timestamp.is_none()) {
-            inventory.add(host(tenant), tenant);
-        }
-        Ok(inventory)
+        })
     }
 
     /// Reads the inventory with only the load of `cluster`, from its intent. Members can cause this at will, so its
     /// cost must not grow with the number of tenant clusters in the installation.
-    pub(super) async fn read_for_target(backend: &Backend, cluster: &str) -> ApiResult<Self> {
-        let mut inventory = Self::read(backend, &[]).await?;
-        let intent = find::<IntentObject>(backend, &INTENTS, "", cluster).await?;
-        let awake = intent.map_or(0, |(intent, _)| intent.spec.tenant_ids().count());
+    pub(super) async fn read_for_target(objects: &Objects, cluster: &str) -> ApiResult<Self> {
+        let mut inventory = Self::read(objects).await?;
+        let intent = find(objects.api::<IntentObject>(), cluster).await?;
+        let awake = intent.map_or(0, |intent| intent.spec.tenant_ids().count());
         inventory.loads.insert(cluster.to_owned(), Load { all: awake, awake });
         Ok(inventory)
     }
@@ -94,7 +87,7 @@ impl Inventory {
         let rules = rules(&self.policies, &project.metadata, &tenant.metadata)?;
         let config = TenantConfig::of(tenant);
         let version = required_version(tenant, config.requested_version(&tenant.metadata));
-        let candidate = |cluster: &Cluster| {
+        let candidate = |cluster: &Stored<Cluster>| {
             let load = self.loads.get(&cluster.metadata.name).copied().unwrap_or_default();
             let (tenants, capacity) = match tenant.status.is_asleep() {
                 _ if tenant.status.helm.is_some() => (load.all, capacity(cluster)),

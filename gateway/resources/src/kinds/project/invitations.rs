@@ -3,116 +3,89 @@
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use hanse_api::access::grantors::Grantors;
-use hanse_api::access::{Member, Principal, Subject, Target};
+use hanse_api::access::{Member, Subject, Target};
 use hanse_api::kinds::{KindName, PROJECT_INVITATIONS, PROJECTS};
 use hanse_api::name::check_label;
+use hanse_api::requests::InvitationSpec;
 use hanse_api::resources::Project;
 use hanse_api::status::{ApiResult, Status};
-use hanse_apiserver::backend::{Backend, stored_json};
-use hanse_apiserver::object;
-use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
+use hanse_state::objects::retry_on_conflict;
 use serde_json::{Value, json};
 
 const KIND: &KindName = &PROJECT_INVITATIONS;
-/// Maximum number of attempts when the project changes concurrently.
-const MAX_ATTEMPTS: usize = 10;
 /// Maximum number of invitations in a list. The others follow once these are answered.
 const MAX_LISTED: usize = 500;
 
 /// Lists the caller's invitations, or accepts (`update`) or declines (`delete`) one.
 pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (info, objects) = (request.info, &context.backend.objects);
+    let (info, projects) = (request.info, context.api::<Project>());
+    let own = Subject::for_principal(request.principal);
     if info.verb == "list" {
-        let (mut pages, mut items) = (objects.pager(&PROJECTS, None), Vec::new());
-        while let Some(list) = pages.next().await? {
-            for stored in &list.items {
-                items.extend(
-                    pending(context, request.principal, stored)
-                        .await?
-                        .into_iter()
-                        .map(|(_, item)| item),
-                );
-            }
+        let (is_own, mut items) = (|entry: &Member| own.contains(&Subject::from(entry)), Vec::new());
+        for project in projects.select(|p| p.spec.invitations.iter().any(is_own)).await? {
+            items.extend(pending(context, &own, &project).await);
             items.truncate(MAX_LISTED);
         }
-        let kind = format!("{}List", KIND.kind);
-        return Ok(json!({ "apiVersion": KIND.api_version(), "kind": kind, "metadata": {}, "items": items }));
+        let items = items.into_iter().map(|(name, spec)| (name, json!({ "spec": spec })));
+        return request.get_or_list(KIND.kind, items);
     }
     let not_found = || Box::new(Status::not_found(KIND.group, KIND.plural, &info.name));
-    let project = info
-        .name
-        .split('.')
-        .next()
-        .filter(|name| check_label(name).is_ok())
-        .ok_or_else(not_found)?;
-    for _ in 0..MAX_ATTEMPTS {
-        let key = ObjectKey::new(&PROJECTS, "", project);
-        let stored = objects.get(&key).await?.ok_or_else(not_found)?;
-        let mut all = pending(context, request.principal, &stored).await?.into_iter();
-        let (member, item) = all
-            .find(|(_, item)| object::name(item) == info.name)
-            .ok_or_else(not_found)?;
-        let mut project = Backend::parse(&stored)?;
-        answer(&mut project, &member, info.verb == "update");
-        let (value, expected) = (stored_json(&project)?, stored.revision);
-        match objects.commit(vec![Op::Update { key, value, expected }]).await {
-            Ok(_) => return Ok(item),
-            Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Err(Box::new(Status::conflict(KIND.group, KIND.plural, &info.name)))
+    let project = info.name.split('.').next().unwrap_or_default();
+    check_label(project).map_err(|_| not_found())?;
+    let spec = retry_on_conflict(|| async {
+        let mut project = projects.get_readable(project).await?.ok_or_else(not_found)?;
+        let mut all = pending(context, &own, &project).await.into_iter();
+        let (_, spec) = all.find(|(name, _)| *name == info.name).ok_or_else(not_found)?;
+        answer(&mut project, &spec.member, info.verb == "update");
+        let ops = vec![project.update()?];
+        context.backend.objects.commit(ops).await.map(|_| spec)
+    })
+    .await?;
+    Ok(request.response(KIND.kind, json!({ "spec": spec })))
 }
 
-/// Returns a project's invitations for the caller and the caller's teams whose grantor may still change its members.
-async fn pending(context: &Context, caller: &Principal, stored: &StoredObject) -> ApiResult<Vec<(Member, Value)>> {
-    // An undecodable project grants nothing.
-    let project: Project = hanse_api::json::from_slice(&stored.value).unwrap_or_default();
-    let (own, mut entries, mut found) = (Subject::for_principal(caller), project.spec.invitations, Vec::new());
-    entries.retain(|entry| own.contains(&Subject::from(entry)));
-    if entries.is_empty() || project.metadata.deletion_timestamp.is_some() {
-        return Ok(found);
+/// Returns, by name, a project's invitations for the `own` subjects whose grantor may still change its members.
+async fn pending(context: &Context, own: &[Subject], project: &Project) -> Vec<(String, InvitationSpec)> {
+    if project.metadata.deletion_timestamp.is_some() {
+        return Vec::new();
     }
-    let (grantors, authorizer) = (Grantors::of(&Backend::parse(stored)?), &context.authorizer);
+    let (grantors, authorizer, mut found) = (Grantors::from_meta(&project.metadata), &context.authorizer, Vec::new());
     let target = Target::Resource {
         group: PROJECTS.group,
         resource: PROJECTS.plural,
         subresource: None,
         namespace: None,
-        name: Some(&stored.name),
+        name: Some(project.name()),
     };
-    for member in entries {
-        let subject = Subject::from(&member);
-        if let Some(by) = grantors.get(&subject.to_string())
+    for member in &project.spec.invitations {
+        let subject = Subject::from(member);
+        if own.contains(&subject)
+            && let Some(by) = grantors.get(&subject.to_string())
             && (authorizer.grantor_may(by, "update", &target).await
                 || authorizer.grantor_may(by, "patch", &target).await)
         {
             let name = match subject {
-                Subject::User(_) => stored.name.clone(),
-                Subject::Team(team) => format!("{}.{team}", stored.name),
+                Subject::User(_) => project.metadata.name.clone(),
+                Subject::Team(team) => format!("{}.{team}", project.metadata.name),
             };
-            let item = json!({
-                "apiVersion": KIND.api_version(), "kind": KIND.kind, "metadata": { "name": name },
-                "spec": { "project": stored.name, "member": member, "invitedBy": by.name() },
-            });
-            found.push((member, item));
+            let spec = InvitationSpec {
+                project: project.name().to_owned(),
+                member: member.clone(),
+                invited_by: by.name().to_owned(),
+            };
+            found.push((name, spec));
         }
     }
-    Ok(found)
+    found
 }
 
 /// Removes the invitation of `member`. If it is accepted, its role replaces any that the member has.
-fn answer(project: &mut Value, member: &Member, is_accepted: bool) {
-    let mut replace = |list: &str, entry: Option<Value>| {
-        let others = project["spec"][list].as_array().into_iter().flatten();
-        let others = others.filter(|other| other["kind"] != member.kind || other["name"] != member.name);
-        let entries: Value = others.cloned().chain(entry).collect();
-        project["spec"][list] = entries;
-    };
-    replace("invitations", None);
+fn answer(project: &mut Project, member: &Member, is_accepted: bool) {
+    let is_other = |other: &Member| other.kind != member.kind || other.name != member.name;
+    project.spec.invitations.retain(is_other);
     if is_accepted {
-        replace("members", Some(json!(member)));
+        project.spec.members.retain(is_other);
+        project.spec.members.push(member.clone());
     }
-    object::meta_mut(project).remove("resourceVersion");
-    object::bump_generation(project);
+    project.metadata.generation += 1;
 }

@@ -4,23 +4,32 @@
 use crate::cluster_status::MembershipError;
 use crate::context::Context;
 use crate::kinds::access_key::create::{create_join_token, invalid};
+use crate::request::SpecialRequest;
+use crate::request_schemas::Empty;
 use hanse_api::access::Principal;
-use hanse_api::kinds::{REVOKED_KEYS, SERVERS};
+use hanse_api::kinds::SERVERS;
 use hanse_api::resources::{RevokedKey, Server};
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_apiserver::backend::{get_typed, stored_json};
-use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::request_info::RequestInfo;
-use hanse_auth::authn::Identity;
 use hanse_auth::authn::service_account::ANNOTATION_ROTATE_KEYS;
 use hanse_auth::authz::is_admin;
-use hanse_state::objects::{ObjectError, ObjectKey, Op, Page};
+use hanse_state::objects::ObjectError;
+use schemars::JsonSchema;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// Name in the path of a key rotation, which applies to all removed servers.
 const REMOVED_SERVERS: &str = "removed";
 /// Maximum number of `RevokedKey` objects that one transaction marks. Any others follow in further transactions.
 const MAX_MARKS_PER_COMMIT: usize = 64;
+
+/// The `spec` of a ServerMove.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct MoveSpec {
+    /// The new peer address.
+    raft: String,
+}
 
 /// Returns true if this module handles the request.
 pub(crate) fn handles(info: &RequestInfo) -> bool {
@@ -30,15 +39,8 @@ pub(crate) fn handles(info: &RequestInfo) -> bool {
 }
 
 /// Handles the request. It is for administrators only, because control over membership gives control over everything.
-pub(crate) async fn serve(
-    context: &Context,
-    (principal, caller): (&Principal, &Identity),
-    info: &RequestInfo,
-    request: &Value,
-) -> ApiResult<Value> {
-    if info.verb != "create" {
-        return Err(method_not_allowed());
-    }
+pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let (principal, name) = (request.principal, &request.info.name);
     if !is_admin(principal) {
         let message = format!(
             "only administrators can change server membership, and user {:?} is not an administrator",
@@ -46,21 +48,27 @@ pub(crate) async fn serve(
         );
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
     }
-    match info.subresource.as_str() {
-        "keyrotation" => rotate_keys(context, principal, &info.name).await,
-        "jointoken" => create_join_token(context, caller, &info.name, request).await,
-        _ => update_peer_address(context, principal, &info.name, request).await,
-    }
+    let (kind, status) = match request.info.subresource.as_str() {
+        "keyrotation" => {
+            request.spec::<Empty>()?;
+            let count = rotate_keys(context, principal, name).await?;
+            ("ServerKeyRotation", json!({ "removedServers": count }))
+        }
+        "jointoken" => {
+            let token = create_join_token(context, request.identity, name, &request.spec()?).await?;
+            ("JoinToken", json!(token))
+        }
+        _ => {
+            let MoveSpec { raft } = request.spec()?;
+            update_peer_address(context, principal, name, &raft).await?;
+            ("ServerMove", json!({ "address": raft }))
+        }
+    };
+    Ok(request.response(kind, json!({ "status": status })))
 }
 
-async fn update_peer_address(
-    context: &Context,
-    principal: &Principal,
-    name: &str,
-    request: &Value,
-) -> ApiResult<Value> {
-    let server: Server = get_typed(&context.backend, &SERVERS, name).await?;
-    let address = request["spec"]["raft"].as_str().unwrap_or_default();
+async fn update_peer_address(context: &Context, principal: &Principal, name: &str, address: &str) -> ApiResult<()> {
+    let server = context.api::<Server>().get(name).await?;
     let is_address = address
         .rsplit_once(':')
         .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0));
@@ -78,39 +86,21 @@ async fn update_peer_address(
             .map_err(|error| membership_error(&format!("cannot change the peer address of server {name:?}"), &error))?;
         tracing::info!(user = principal.user, name, address, "changed server peer address");
     }
-    Ok(json!({
-        "kind": "ServerMove",
-        "apiVersion": SERVERS.api_version(),
-        "metadata": { "name": name },
-        "status": { "address": address },
-    }))
+    Ok(())
 }
 
 /// Marks every `RevokedKey` that is not marked yet, so that the `key_rotation` controller replaces the tenants' keys.
-async fn rotate_keys(context: &Context, principal: &Principal, name: &str) -> ApiResult<Value> {
+async fn rotate_keys(context: &Context, principal: &Principal, name: &str) -> ApiResult<usize> {
     if name != REMOVED_SERVERS {
         let message = format!("a key rotation applies to all removed servers; use the name {REMOVED_SERVERS:?}");
         return Err(Box::new(Status::new(Reason::NotFound, message)));
     }
     let objects = &context.backend.objects;
-    let revoked = objects.list(&REVOKED_KEYS, None, Page::default()).await;
-    let revoked = revoked?;
     let mut ops = Vec::new();
-    for stored in &revoked.items {
-        let mut key: RevokedKey = serde_json::from_slice(&stored.value).map_err(|_| {
-            let message = format!("the revoked key {:?} cannot be read", stored.name);
-            Box::new(Status::new(Reason::InternalError, message))
-        })?;
-        let annotations = &mut key.metadata.annotations;
-        if annotations
-            .insert(ANNOTATION_ROTATE_KEYS.to_owned(), "true".to_owned())
-            .is_none()
-        {
-            ops.push(Op::Update {
-                key: ObjectKey::new(&REVOKED_KEYS, "", stored.name.as_str()),
-                value: stored_json(&key)?,
-                expected: stored.revision,
-            });
+    for mut key in objects.api::<RevokedKey>().list().await? {
+        let marks = &mut key.metadata.annotations;
+        if marks.insert(ANNOTATION_ROTATE_KEYS.into(), "true".into()).is_none() {
+            ops.push(key.update()?);
         }
     }
     let count = ops.len();
@@ -126,12 +116,7 @@ async fn rotate_keys(context: &Context, principal: &Principal, name: &str) -> Ap
             "requested new tenant keys"
         );
     }
-    Ok(json!({
-        "kind": "ServerKeyRotation",
-        "apiVersion": SERVERS.api_version(),
-        "metadata": { "name": name },
-        "status": { "removedServers": count },
-    }))
+    Ok(count)
 }
 
 /// Converts a membership error into an API error.

@@ -12,25 +12,11 @@ use serde_json::{Value, json};
 
 /// Returns the principal of the user or team that the request is about.
 async fn subject(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Principal> {
-    let name = request.info.name.clone();
-    let mut owner = Owner::default();
-    match request.info.resource == USERS.plural {
-        true => owner.user = name,
-        false => owner.team = name,
-    }
-    context.authorizer.rbac().principal_of(&owner).await
-}
-
-fn build_response(request: &SpecialRequest<'_>, kind: &str, field: &str, items: Vec<Value>) -> Value {
-    let kind_prefix = if request.info.resource == USERS.plural {
-        "User"
-    } else {
-        "Team"
+    let owner = match request.info.resource == USERS.plural {
+        true => Owner::user(&request.info.name),
+        false => Owner::team(&request.info.name),
     };
-    json!({
-        "kind": format!("{kind_prefix}{kind}"), "apiVersion": "management.loft.sh/v1",
-        "metadata": { "name": request.info.name }, field: items,
-    })
+    context.authorizer.rbac().principal_of(&owner).await
 }
 
 /// Returns the connected clusters that the subject may use and the caller may get.
@@ -49,16 +35,9 @@ pub(crate) async fn clusters(context: &Context, request: &SpecialRequest<'_>) ->
                 name: Some(name),
             };
             let (use_action, get_action) = (Action { verb: "use" }, Action { verb: "get" });
-            if context
-                .authorizer
-                .decision(&principal, &use_action, &Target::Cluster { name })
-                .await
-                .allowed
-                && context
-                    .authorizer
-                    .decision(request.principal, &get_action, &object)
-                    .await
-                    .allowed
+            let (authorizer, api, caller) = (&context.authorizer, Target::Cluster { name }, request.principal);
+            if authorizer.decision(&principal, &use_action, &api).await.allowed
+                && authorizer.decision(caller, &get_action, &object).await.allowed
             {
                 let mut cluster = parse_or_placeholder(&CLUSTERS, stored);
                 cluster["apiVersion"] = format!("{STORAGE_GROUP}/v1").into();
@@ -66,7 +45,7 @@ pub(crate) async fn clusters(context: &Context, request: &SpecialRequest<'_>) ->
             }
         }
     }
-    Ok(build_response(request, "Clusters", "clusters", items))
+    Ok(json!({ "clusters": items }))
 }
 
 /// Returns the objects whose owner or access list names the subject, with the verbs that this grants.
@@ -92,5 +71,5 @@ pub(crate) async fn object_permissions(context: &Context, request: &SpecialReque
             }
         }
     }
-    Ok(build_response(request, "ObjectPermissions", "objectPermissions", items))
+    Ok(json!({ "objectPermissions": items }))
 }

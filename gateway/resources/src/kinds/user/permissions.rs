@@ -4,18 +4,18 @@
 use crate::context::Context;
 use crate::kinds::REGISTRY;
 use crate::kinds::dispatch::api_server;
+use crate::request_schemas::merged;
 use hanse_api::access::{
-    GROUP_ADMINS, Membership, ObjectAccess, PolicyRule, Principal, ProjectRole, Roles, Subject, Target, tenant_roles,
+    GROUP_ADMINS, Membership, PolicyRule, Principal, ProjectRole, Roles, Subject, Target, tenant_roles,
 };
-use hanse_api::kinds::{PROJECTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::resources::user::MANAGEMENT_ADMIN;
-use hanse_api::resources::{Project, Team, TeamSpec, User};
+use hanse_api::resources::virtual_cluster_instance::access;
+use hanse_api::resources::{Project, Team, User, VirtualClusterInstance};
 use hanse_api::status::ApiResult;
-use hanse_apiserver::backend::{Backend, get_typed};
 use hanse_apiserver::handlers::list::{ListScope, collect};
 use hanse_apiserver::hooks::Caller;
-use hanse_apiserver::object;
 use hanse_apiserver::options::ListOptions;
 use hanse_apiserver::query::Query;
 use hanse_auth::rbac_cache::RbacSnapshot;
@@ -34,7 +34,7 @@ fn assigned_via(user: &str, team: &str, owner: bool) -> Value {
 
 /// Returns the permissions of a user.
 pub(crate) async fn of_user(context: &Context, name: &str) -> ApiResult<Value> {
-    let user: User = get_typed(&context.backend, &USERS, name).await?;
+    let user = context.api::<User>().get(name).await?.object;
     let rbac = context.authorizer.rbac().snapshot().await?;
     let direct_roles: Vec<String> = user.spec.cluster_roles.iter().map(|role| role.name.clone()).collect();
     let principal = rbac.user_principal(user);
@@ -42,39 +42,19 @@ pub(crate) async fn of_user(context: &Context, name: &str) -> ApiResult<Value> {
         .teams()
         .map(|team| json!({ "name": team, "displayName": rbac.entity(team).display_name }))
         .collect();
-    let mut response = common_permissions(context, &rbac, &principal, &direct_roles).await?;
-    response["kind"] = "UserPermissions".into();
-    response["metadata"] = json!({ "name": name });
-    response["teamMemberships"] = teams.into();
-    Ok(response)
+    let common = common_permissions(context, &rbac, &principal, &direct_roles).await?;
+    Ok(merged(common, json!({ "teamMemberships": teams })))
 }
 
 /// Returns the permissions that a team grants its members, and those members.
 pub(crate) async fn of_team(context: &Context, name: &str) -> ApiResult<Value> {
-    let team: Team = get_typed(&context.backend, &TEAMS, name).await?;
+    let team = context.api::<Team>().get(name).await?;
     let rbac = context.authorizer.rbac().snapshot().await?;
-    let mut response = common_permissions(context, &rbac, &rbac.team_principal(name), &[]).await?;
-    response["kind"] = "TeamPermissions".into();
-    response["metadata"] = json!({ "name": name });
-    response["members"] = members(&context.backend, &team.spec).await?.into();
-    Ok(response)
-}
-
-/// Returns the users that a team names or that belong to one of its groups.
-async fn members(backend: &Backend, team: &TeamSpec) -> ApiResult<Vec<Value>> {
-    let mut members = Vec::new();
-    let mut pages = backend.objects.pager(&USERS, None).local();
-    while let Some(list) = pages.next().await? {
-        for stored in &list.items {
-            // An undecodable user belongs to no team.
-            let user = hanse_api::json::from_slice::<User>(&stored.value).ok();
-            let spec = user.map(|user| user.spec);
-            if let Some(spec) = spec.filter(|spec| team.has_member(&stored.name, &spec.own_groups())) {
-                members.push(json!({ "name": stored.name, "displayName": spec.display_name }));
-            }
-        }
-    }
-    Ok(members)
+    let common = common_permissions(context, &rbac, &rbac.team_principal(name), &[]).await?;
+    let is_member = |user: &User| team.spec.has_member(user.name(), &user.spec.own_groups());
+    let members = context.api().local().select(is_member).await?.into_iter();
+    let members = members.map(|user| json!({ "name": user.name(), "displayName": user.spec.display_name }));
+    Ok(merged(common, json!({ "members": Vec::from_iter(members) })))
 }
 
 /// Builds the fields common to users and teams. `direct_roles` are the roles assigned to the user directly.
@@ -87,7 +67,6 @@ async fn common_permissions(
     let (cluster_roles, management_roles) = management_roles(rbac, principal, direct_roles);
     let projects = memberships(context, principal).await?;
     Ok(json!({
-        "apiVersion": "management.loft.sh/v1",
         "clusterRoles": cluster_roles,
         "namespaceRoles": projects.iter().flat_map(ProjectMembership::rules).collect::<Vec<Value>>(),
         "projectMemberships": projects.iter().flat_map(|entry| entry.to_json(principal)).collect::<Vec<Value>>(),
@@ -191,25 +170,15 @@ impl ProjectMembership {
 /// Returns the projects in which the principal has a role.
 async fn memberships(context: &Context, principal: &Principal) -> ApiResult<Vec<ProjectMembership>> {
     let mut projects = Vec::new();
-    let mut pages = context.backend.objects.pager(&PROJECTS, None).local();
-    while let Some(list) = pages.next().await? {
-        for stored in &list.items {
-            let Ok(project) = hanse_api::json::from_slice::<Project>(&stored.value) else {
-                // An undecodable project grants no permissions.
-                continue;
-            };
-            let membership = context
-                .authorizer
-                .membership(principal, &stored.name, &project.spec)
-                .await;
-            if membership.is_member() {
-                let owner = json!({ "owner": project.spec.owner });
-                projects.push(ProjectMembership {
-                    membership,
-                    is_owner: ObjectAccess::from_spec(&owner).owner.is(principal),
-                    display_name: project.spec.display_name,
-                });
-            }
+    for project in context.api::<Project>().local().select(|_| true).await? {
+        let Project { metadata, spec, .. } = project.object;
+        let membership = context.authorizer.membership(principal, &metadata.name, &spec).await;
+        if membership.is_member() {
+            projects.push(ProjectMembership {
+                membership,
+                is_owner: spec.owner.is_some_and(|owner| owner.is(principal)),
+                display_name: spec.display_name,
+            });
         }
     }
     Ok(projects)
@@ -248,10 +217,13 @@ async fn tenant_cluster_roles(
     .await?;
     let mut entries = Vec::new();
     for item in visible.items {
-        let tenant = item.value()?;
-        let (namespace, name) = (object::meta_str(&tenant, "namespace"), object::name(&tenant));
+        // An undecodable tenant cluster grants nothing.
+        let Ok(tenant) = hanse_api::json::decode::<VirtualClusterInstance>(&item.value()?) else {
+            continue;
+        };
+        let (namespace, name) = (tenant.namespace(), tenant.name());
         let project = project_of_namespace(namespace).unwrap_or_default();
-        let object = ObjectAccess::from_object(&tenant);
+        let object = access(&tenant);
         let project_entry = projects.iter().find(|entry| entry.membership.project == project);
         let membership = project_entry.map(|entry| entry.membership.clone()).unwrap_or_default();
         let source = if let Some(subject) = Subject::first_match(&object, principal) {

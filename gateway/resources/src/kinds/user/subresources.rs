@@ -4,55 +4,49 @@ use super::{clusters, permissions, profile};
 use crate::context::Context;
 use crate::kinds::hooks_of;
 use crate::request::SpecialRequest;
-use hanse_api::kinds::{ACCESS_KEYS, KindName, OWNED_ACCESS_KEYS, TEAMS, USERS};
-use hanse_api::resources::{Team, User};
+use hanse_api::kinds::{KindName, OWNED_ACCESS_KEYS, TEAMS, USERS};
+use hanse_api::resources::{AccessKey, Team, User};
 use hanse_api::status::ApiResult;
-use hanse_apiserver::backend::get_typed;
 use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::hooks::Caller;
-use hanse_apiserver::undecodable::parse_or_placeholder;
 use serde_json::{Value, json};
 
 /// Dispatches an authorized request to its subresource.
 pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let (info, name) = (request.info, request.info.name.as_str());
-    match (info.resource.as_str(), info.subresource.as_str(), info.verb.as_str()) {
-        ("users", "profile", "get") => profile::profile(&context.backend, name).await,
-        ("users", "profile", "create") => profile::update_profile(context, request, name).await,
-        ("users", "signout", "create") => profile::sign_out(&context.backend, request, name).await,
-        ("users", "permissions", "get") => permissions::of_user(context, name).await,
-        ("teams", "permissions", "get") => permissions::of_team(context, name).await,
-        ("users", "accesskeys", "get") => {
-            let _: User = get_typed(&context.backend, &USERS, name).await?;
-            access_keys(context, request, ("UserAccessKeys", "user")).await
-        }
-        ("teams", "accesskeys", "get") => {
-            let _: Team = get_typed(&context.backend, &TEAMS, name).await?;
-            access_keys(context, request, ("TeamAccessKeys", "team")).await
-        }
-        (_, "clusters", "get") => clusters::clusters(context, request).await,
-        (_, "object-permissions", "get") => clusters::object_permissions(context, request).await,
-        _ => Err(method_not_allowed()),
-    }
+    let is_user = info.resource == USERS.plural;
+    let (kind, fields) = match (is_user, info.subresource.as_str(), info.verb.as_str()) {
+        (true, "profile", "get") => ("Profile", profile::profile(context, name).await?),
+        (true, "profile", "create") => ("Profile", profile::update_profile(context, request, name).await?),
+        (true, "signout", "create") => ("SignOut", profile::sign_out(&context.backend, request, name).await?),
+        (true, "permissions", "get") => ("Permissions", permissions::of_user(context, name).await?),
+        (false, "permissions", "get") => ("Permissions", permissions::of_team(context, name).await?),
+        (_, "accesskeys", "get") => ("AccessKeys", access_keys(context, request, is_user).await?),
+        (_, "clusters", "get") => ("Clusters", clusters::clusters(context, request).await?),
+        (_, "object-permissions", "get") => (
+            "ObjectPermissions",
+            clusters::object_permissions(context, request).await?,
+        ),
+        _ => return Err(method_not_allowed()),
+    };
+    let prefix = if is_user { USERS.kind } else { TEAMS.kind };
+    Ok(request.response(&format!("{prefix}{kind}"), fields))
 }
 
-/// Returns the access keys whose `spec.<field>` is the requested user or team, without their secret fields.
-async fn access_keys(
-    context: &Context,
-    request: &SpecialRequest<'_>,
-    (response_kind, field): (&str, &str),
-) -> ApiResult<Value> {
+/// Returns the access keys of the requested user or team, without their secret fields.
+async fn access_keys(context: &Context, request: &SpecialRequest<'_>, is_user: bool) -> ApiResult<Value> {
     const KEY_KIND: &KindName = &OWNED_ACCESS_KEYS;
     let name = request.info.name.as_str();
+    match is_user {
+        true => drop(context.api::<User>().get(name).await?),
+        false => drop(context.api::<Team>().get(name).await?),
+    }
+    let is_own = |key: &AccessKey| name == if is_user { &key.spec.user } else { &key.spec.team };
     let mut keys = Vec::new();
-    let mut pages = context.backend.objects.pager(&ACCESS_KEYS, None);
-    while let Some(list) = pages.next().await? {
-        for stored in &list.items {
-            let key = parse_or_placeholder(&ACCESS_KEYS, stored);
-            if key["spec"][field] == name {
-                keys.push(key);
-            }
-        }
+    for mut key in context.api().select(is_own).await? {
+        key.metadata.resource_version = key.revision.to_string();
+        (key.api_version, key.kind) = (KEY_KIND.api_version(), KEY_KIND.kind.to_owned());
+        keys.push(json!(key.object));
     }
     if let Some(kind) = hooks_of(KEY_KIND) {
         let caller = Caller {
@@ -60,13 +54,7 @@ async fn access_keys(
             extended: false,
         };
         kind.decorate(context, caller, &mut keys).await;
-        for key in &mut keys {
-            kind.redact(key);
-            key["apiVersion"] = KEY_KIND.api_version().into();
-            key["kind"] = KEY_KIND.kind.into();
-        }
+        keys.iter_mut().for_each(|key| kind.redact(key));
     }
-    Ok(json!({
-        "kind": response_kind, "apiVersion": "management.loft.sh/v1", "metadata": { "name": name }, "accessKeys": keys,
-    }))
+    Ok(json!({ "accessKeys": keys }))
 }
