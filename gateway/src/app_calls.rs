@@ -8,9 +8,8 @@ use hanse_api::kinds::APP_INSTANCES;
 use hanse_api::name::check_subdomain;
 use hanse_api::resources::AppInstance;
 use hanse_resources::kinds::build_app_job;
-use hanse_state::objects::{ObjectError, ObjectKey, Op};
+use hanse_state::objects::ObjectError;
 use http::StatusCode;
-use serde_json::json;
 
 fn unavailable(error: ObjectError) -> StatusCode {
     tracing::debug!(%error, "cannot answer a call about an app");
@@ -32,12 +31,11 @@ impl Gateway {
         {
             return Ok(None);
         }
-        let key = ObjectKey::new(&APP_INSTANCES, &task.namespace, &task.name);
+        let instances = deps.objects.api::<AppInstance>().within(&task.namespace);
         // The read is linearizable, so the permissions that are then read from the local replica are current too.
-        let Some(stored) = deps.objects.get(&key).await.map_err(unavailable)? else {
+        let Some(mut instance) = instances.get_readable(&task.name).await.map_err(unavailable)? else {
             return Ok(None);
         };
-        let mut instance: AppInstance = hanse_api::json::from_slice(&stored.value).unwrap_or_default();
         let operation = instance.status.operation.as_ref();
         let Some(operation) = operation.filter(|operation| operation.id == task.id && operation.cluster == cluster)
         else {
@@ -58,11 +56,8 @@ impl Gateway {
         };
         let outcome = if result.is_success() { "success" } else { "failure" };
         record_result(&mut instance.status, result, deps.clock.wall());
-        let (value, expected) = (json!(instance).to_string().into(), stored.revision);
-        deps.objects
-            .commit(vec![Op::Update { key, value, expected }])
-            .await
-            .map_err(unavailable)?;
+        let update = instance.update().map_err(unavailable)?;
+        deps.objects.commit(vec![update]).await.map_err(unavailable)?;
         self.state
             .metrics
             .app_operations

@@ -119,7 +119,9 @@ pub(crate) async fn serve(
                     router,
                     tls,
                     stream,
-                    (peer.ip(), lane_connection.clone(), Arc::clone(&slot.connection)),
+                    peer.ip(),
+                    lane_connection.clone(),
+                    Arc::clone(&slot.connection),
                 );
                 let close = slot.close.clone();
                 let serving = async move {
@@ -141,7 +143,9 @@ async fn serve_connection(
     router: Router,
     tls: Arc<ServerConfig>,
     stream: TcpStream,
-    (peer, lane_connection, connection): (IpAddr, ConnectionAccount, Arc<Connection>),
+    peer: IpAddr,
+    lane_connection: ConnectionAccount,
+    connection: Arc<Connection>,
 ) -> Result<(), String> {
     let accepted = Box::pin(accept_tls(&state, tls, stream, peer)).await;
     let Some((stream, peer)) = accepted.map_err(|e| e.to_string())? else {

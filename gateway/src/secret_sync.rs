@@ -13,17 +13,16 @@ use crate::state::GatewayState;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use hanse_api::access::grantors::REGISTRATION;
-use hanse_api::access::{ObjectAccess, Owner, Target};
+use hanse_api::access::{Owner, Target};
 use hanse_api::audit_event::{AuditEvent, AuditUser, ObjectReference};
 use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, SHARED_SECRETS};
 use hanse_api::name::{check_subdomain, project_of_namespace};
-use hanse_api::resources::InstanceKind;
+use hanse_api::resources::virtual_cluster_instance::access;
+use hanse_api::resources::{InstanceKind, ProjectSecret};
 use hanse_api::secret_sync::{MAX_REQUESTED_SECRETS, SecretSyncRequest, SecretUpdate};
-use hanse_apiserver::backend::Backend;
 use hanse_auth::permission_changes::PermissionChanges;
 use hanse_runtime::clock::timeout;
 use hanse_state::objects::ObjectKey;
-use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,7 +62,7 @@ impl Gateway {
         &self,
         cluster: &str,
         kind: InstanceKind,
-        (namespace, tenant): (String, String),
+        instance: ObjectKey,
         request: SecretSyncRequest,
         is_hosted: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Option<BoxStream<'static, Bytes>> {
@@ -76,8 +75,8 @@ impl Gateway {
             is_hosted: Box::new(is_hosted),
             _permit: permit,
             cluster: cluster.to_owned(),
-            namespace,
-            tenant,
+            namespace: instance.namespace,
+            tenant: instance.name,
             kind,
             shared: request.shared && kind == InstanceKind::Space,
             requested: valid_names.take(MAX_REQUESTED_SECRETS).collect(),
@@ -115,7 +114,8 @@ impl Subscription {
                 self.pending = self.requested.iter().cloned().collect();
             }
             while let Some(secret) = self.pending.pop() {
-                let (revision, data) = self.read(&secret).await;
+                let (revision, data) = self.read(&secret).await.unzip();
+                let revision = revision.unwrap_or(0);
                 if self.sent_revisions.get(&secret) == Some(&revision) {
                     continue;
                 }
@@ -193,10 +193,9 @@ impl Subscription {
 
     /// Returns the owner of the tenant cluster, unless it is external and its registration has ended.
     async fn owner(&self) -> Option<Owner> {
-        let key = ObjectKey::new(self.kind.instances(), &self.namespace, &self.tenant);
-        let stored = self.state.context.backend.objects.get_local(&key).await.ok()??;
-        let object = hanse_api::stored::parse(&key.kind, &stored.value).ok()?;
-        let (access, authorizer) = (ObjectAccess::from_object(&object), &self.state.context.authorizer);
+        let instances = self.state.context.backend.objects.api_of(self.kind.instances());
+        let instance = instances.local().within(&self.namespace).get(&self.tenant).await.ok()?;
+        let (access, authorizer) = (access(&instance.object), &self.state.context.authorizer);
         if let Some(grantor) = access.grantors.get(REGISTRATION) {
             authorizer
                 .grantor_in(grantor, project_of_namespace(&self.namespace)?)
@@ -205,15 +204,8 @@ impl Subscription {
         Some(access.owner)
     }
 
-    /// Returns the revision and data of a secret, or `(0, None)` unless the owner and the project may use it.
-    async fn read(&self, secret: &str) -> (i64, Option<BTreeMap<String, String>>) {
-        match self.read_if_allowed(secret).await {
-            Some((revision, data)) => (revision, Some(data)),
-            None => (0, None),
-        }
-    }
-
-    async fn read_if_allowed(&self, secret: &str) -> Option<(i64, BTreeMap<String, String>)> {
+    /// Returns the revision and data of a secret, if the owner and the project may use it.
+    async fn read(&self, secret: &str) -> Option<(i64, BTreeMap<String, String>)> {
         let (backend, (kind, namespace)) = (&self.state.context.backend, self.source());
         let target = Target::Resource {
             group: kind.group,
@@ -229,15 +221,8 @@ impl Subscription {
             .ok()?;
         let key = ObjectKey::new(kind, namespace, secret);
         let stored = backend.objects.get_local(&key).await.ok()??;
-        let served_kind = backend.registry.find(kind.group, kind.version, kind.plural)?;
-        let mut object = backend.present(served_kind, Backend::parse(&stored).ok()?).ok()?;
-        if object["metadata"].get("deletionTimestamp").is_some() {
-            return None;
-        }
-        let data = match object["spec"]["data"].take() {
-            Value::Null => BTreeMap::new(),
-            data => serde_json::from_value(data).ok()?,
-        };
-        Some((stored.revision, data))
+        let ProjectSecret { metadata, spec, .. } = backend.unseal(kind, &stored).ok()?;
+        let is_live = metadata.deletion_timestamp.is_none();
+        is_live.then_some((stored.revision, spec.data))
     }
 }

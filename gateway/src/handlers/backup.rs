@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use hanse_api::access::Target;
-use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::{check_label, project_namespace};
 use hanse_api::resources::{TenantStore, VirtualClusterInstance};
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -22,7 +22,7 @@ use hanse_auth::authz::long_running::{Grant, OwnedTarget};
 use hanse_auth::authz::{forbidden, is_admin};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
-use hanse_state::objects::{ObjectError, ObjectKey};
+use hanse_state::objects::{ObjectError, Stored};
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::request::Parts;
 use http::{Method, StatusCode};
@@ -98,22 +98,19 @@ async fn requested_scope(state: &GatewayState, query: &Query) -> ApiResult<Backu
 
 /// Returns the ID of a tenant cluster's key space. Fails if its state is elsewhere, because a backup would be empty.
 pub(crate) async fn tenant_key_space_id(state: &GatewayState, project: &str, name: &str) -> ApiResult<String> {
-    let key = ObjectKey::new(&TENANT_STORES, project_namespace(project), name);
-    let stored = state.deps.objects.get(&key).await?;
-    let kind = VIRTUAL_CLUSTER_INSTANCES;
-    let stored = stored.ok_or_else(|| Box::new(Status::not_found(kind.group, kind.plural, name)))?;
-    let store: TenantStore = serde_json::from_slice(&stored.value).map_err(|error| {
-        tracing::error!(project, name, %error, "cannot decode TenantStore object");
-        Box::new(Status::new(Reason::InternalError, "the tenant's store cannot be read"))
-    })?;
-    let key = ObjectKey::new(&kind, project_namespace(project), name);
-    let instance = state.deps.objects.get(&key).await?;
-    let instance = instance.and_then(|stored| serde_json::from_slice::<VirtualClusterInstance>(&stored.value).ok());
+    let (objects, namespace, kind) = (
+        &state.deps.objects,
+        &project_namespace(project),
+        VIRTUAL_CLUSTER_INSTANCES,
+    );
+    let store = objects.api::<TenantStore>().within(namespace).get_opt(name).await?;
+    let store = store.ok_or_else(|| Status::not_found(kind.group, kind.plural, name))?;
+    let instance: Option<Stored<VirtualClusterInstance>> = objects.api().within(namespace).get_readable(name).await?;
     if instance.is_some_and(|instance| instance.status.has_state_in_cluster()) {
         let message = format!("the state of tenant cluster {name:?} is in its host cluster; use `vcluster snapshot`");
         return Err(Box::new(Status::new(Reason::BadRequest, message)));
     }
-    Ok(store.spec.tenant)
+    Ok(store.object.spec.tenant)
 }
 
 /// A response stream that continues only while the caller remains authorized.

@@ -17,6 +17,7 @@ use hanse_api::access::Target;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::{check_label, project_namespace};
 use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_apiserver::backend::Backend;
 use hanse_apiserver::body::{Body, Response};
 use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::object::is_terminating;
@@ -122,9 +123,8 @@ async fn restore(state: Arc<GatewayState>, caller: Authenticated, request: Reque
 /// Rejects the restore of a tenant cluster that is being deleted, whose data would be removed again.
 async fn reject_if_terminating(state: &GatewayState, project: &str, name: &str) -> ApiResult<()> {
     let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, project_namespace(project), name);
-    let stored = state.deps.objects.get(&key).await;
-    let stored = stored?;
-    let instance = stored.and_then(|stored| serde_json::from_slice::<Value>(&stored.value).ok());
+    let stored = state.deps.objects.get(&key).await?;
+    let instance = stored.and_then(|stored| Backend::parse(&stored).ok());
     if instance.is_some_and(|instance| is_terminating(&instance)) {
         let message = format!("tenant cluster {name} is being deleted, so it cannot be restored");
         return Err(Box::new(Status::new(Reason::Conflict, message)));

@@ -125,7 +125,7 @@ impl SessionRequest {
         }
         let bytes = body::read(&self.head.headers, body, MAX_BODY_BYTES).await?;
         // The parser's error message could quote a secret.
-        let sent: SignIn = serde_json::from_slice(&bytes).map_err(|_| bad_request())?;
+        let sent: SignIn = hanse_api::json::from_slice(&bytes).map_err(|_| bad_request())?;
         let state = Arc::clone(&self.state);
         let (method, response) = match (sent.username, sent.access_key, sent.code) {
             (Some(_), None, None) => ("password", self.with_password(body::full(bytes)).await?),
@@ -219,8 +219,7 @@ impl SessionRequest {
         let key = ObjectKey::new(&ACCESS_KEYS, "", &session.key);
         if let Some(stored) = objects.get(&key).await? {
             let expected = stored.revision;
-            let deleted = objects.commit(vec![Op::Delete { key, expected }]).await;
-            deleted?;
+            objects.commit(vec![Op::Delete { key, expected }]).await?;
         }
         Ok(())
     }

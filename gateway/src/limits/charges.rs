@@ -3,7 +3,6 @@
 //! A write that creates or grows an object also writes a [`Charge`]. Deleting and shrinking write none, so charges only
 //! overstate usage. They are compared with their objects when a write would otherwise be rejected.
 
-use bytes::Bytes;
 use hanse_api::kinds::{CHARGES, KindName};
 use hanse_api::limits::LimitValues;
 use hanse_api::limits::quota::{Charge, ChargeSpec, Exceeded, Quota, Usage};
@@ -32,14 +31,6 @@ pub(super) fn hashed_name(text: &str) -> String {
     sha256_hex(text.as_bytes()).chars().take(32).collect()
 }
 
-/// Returns the operation that writes `value` over the object at `revision`, or creates it.
-pub(super) fn upsert(key: ObjectKey, value: Bytes, revision: Option<i64>) -> Op {
-    match revision {
-        Some(expected) => Op::Update { key, value, expected },
-        None => Op::Create { key, value },
-    }
-}
-
 struct StoredCharge {
     key: ObjectKey,
     revision: i64,
@@ -62,11 +53,15 @@ impl Charges {
         let mut charges = Vec::new();
         let mut pages = objects.pager(&CHARGES, Some(&namespace)).local();
         while let Some(list) = pages.next().await? {
-            charges.extend(list.items.into_iter().map(|stored| StoredCharge {
-                spec: serde_json::from_slice::<Charge>(&stored.value).ok().map(|c| c.spec),
-                revision: stored.revision,
-                created: stored.created,
-                key: ObjectKey::new(&CHARGES, stored.namespace, stored.name),
+            charges.extend(list.items.into_iter().map(|stored| {
+                StoredCharge {
+                    spec: hanse_api::json::from_slice::<Charge>(&stored.value)
+                        .ok()
+                        .map(|c| c.spec),
+                    revision: stored.revision,
+                    created: stored.created,
+                    key: ObjectKey::new(&CHARGES, stored.namespace, stored.name),
+                }
             }));
         }
         charges.sort_by_key(|charge| charge.created);
@@ -120,7 +115,7 @@ impl Charges {
     }
 
     /// Returns the operations that record `growths` and delete obsolete charges.
-    pub(super) fn record(mut self, growths: &[&Growth]) -> Vec<Op> {
+    pub(super) fn record(mut self, growths: &[&Growth]) -> Result<Vec<Op>, ObjectError> {
         let mut ops = Vec::new();
         for growth in growths {
             let storage_key = growth.key.storage_key();
@@ -136,13 +131,13 @@ impl Charges {
                 created: previous.created || growth.added.objects > 0,
                 bytes: (previous.bytes + growth.added.bytes).min(growth.size),
             };
-            ops.push(upsert(key, json!({ "spec": spec }).to_string().into(), revision));
+            ops.push(Op::put(key, &json!({ "spec": spec }), revision)?);
         }
         let obsolete = self.charges.into_iter().filter(|charge| charge.spec.is_none());
         ops.extend(obsolete.take(MAX_CLEANUP).map(|charge| Op::Delete {
             key: charge.key,
             expected: charge.revision,
         }));
-        ops
+        Ok(ops)
     }
 }

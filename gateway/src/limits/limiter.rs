@@ -4,8 +4,9 @@
 use super::responses::{CHECK_INTERVAL, Delivery, Responses};
 use crate::deps::GatewayDeps;
 use hanse_api::access::{GROUP_ADMINS, GROUP_TEAM_PREFIX, Owner, Principal};
-use hanse_api::kinds::{ACCESS_KEYS, PROJECTS, TEAMS, USERS};
+use hanse_api::kinds::{PROJECTS, TEAMS, USERS};
 use hanse_api::limits::{AUDIT_EVENTS_PER_MINUTE, Limit, LimitValues, REQUEST_BYTES, RESPONSE_BYTES, STREAMS};
+use hanse_api::resources::AccessKey;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::body::Response;
 use hanse_audit::budget::{EventBudget, Priority};
@@ -17,11 +18,10 @@ use hanse_auth::throttle::network;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{IntCounterVec, counter_vec, register};
-use hanse_state::objects::{ObjectError, ObjectKey, Objects};
+use hanse_state::objects::{ObjectError, Objects};
 use hanse_tunnel::TunnelIo;
 use http::Version;
 use parking_lot::Mutex;
-use serde_json::Value;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -275,22 +275,18 @@ impl Limiter {
     async fn creator_of_team_key(&self, key: &str) -> ApiResult<Option<String>> {
         let mut name = key.to_owned();
         for _ in 0..MAX_KEY_CHAIN {
-            let stored = self.objects.get_local(&ObjectKey::new(&ACCESS_KEYS, "", name)).await;
-            let stored = stored?;
-            let key: Option<Value> = stored.and_then(|stored| serde_json::from_slice(&stored.value).ok());
-            let text = |pointer| Some(key.as_ref()?.pointer(pointer)?.as_str()?.to_owned());
-            if let Some(user) = text("/spec/binding/creator/user").or_else(|| text("/spec/user")) {
-                let owner = Owner {
-                    user,
-                    ..Owner::default()
-                };
+            let Some(key) = self.objects.api::<AccessKey>().local().get_opt(&name).await? else {
+                break;
+            };
+            let binding = key.object.spec.binding.unwrap_or_default();
+            let users = [binding.creator.unwrap_or_default().user, key.object.spec.user];
+            if let Some(user) = users.iter().find(|user| !user.is_empty()) {
+                let owner = Owner::user(user);
                 let is_admin = self.rbac.principal_of(&owner).await?.is_in(GROUP_ADMINS);
                 return Ok((!is_admin).then_some(owner.user));
             }
-            match text("/spec/binding/parent/name") {
-                Some(parent) => name = parent,
-                None => break,
-            }
+            let Some(parent) = binding.parent else { break };
+            name = parent.name;
         }
         Ok(None)
     }

@@ -4,23 +4,24 @@
 //! project, at the revision that was read before counting. Of two writes that counted the same usage, on any servers,
 //! one therefore fails and counts again.
 
-use super::charges::{Charges, Growth, hashed_name, upsert};
+use super::charges::{Charges, Growth, hashed_name};
 use super::limiter::{Account, Limiter, describe, load_limits};
 use async_trait::async_trait;
 use hanse_api::kinds::{ACCESS_KEYS, LOGIN_GRANTS, LOGIN_SESSIONS, OIDC_GRANTS, PROJECTS, QUOTA_GUARDS};
 use hanse_api::limits::quota::{Exceeded, GRANTS, Quota, SESSIONS, Usage, stored_uid};
 use hanse_api::limits::{LOGINS_PER_MINUTE, LimitValues, MAX_OBJECT_SIZE};
+use hanse_api::meta::Object;
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{Reason, Status};
 use hanse_audit::budget::Priority;
-use hanse_state::objects::{CommitHook, ObjectError, ObjectKey, Objects, Op};
-use serde_json::{Value, json};
+use hanse_state::objects::{CommitHook, ObjectError, ObjectKey, Objects, Op, retry_on_conflict};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum number of attempts while other servers write to the same quota.
-const MAX_ATTEMPTS: usize = 32;
 /// Time after its last use at which a guard is deleted. It is far longer than a request, which therefore cannot miss
 /// that a guard was created and deleted again.
 const GUARD_TTL: Duration = Duration::from_secs(3600);
@@ -75,6 +76,13 @@ impl CommitHook for RequestHooks {
     }
 }
 
+/// What keys, grants and sessions have in common.
+#[derive(Default, Deserialize)]
+struct SessionSpec {
+    user: Option<String>,
+    ended: Option<IgnoredAny>,
+}
+
 /// Returns the user for whom an operation starts or extends a session, and the name of that activity.
 fn login_activity(op: &Op) -> Option<(String, &'static str)> {
     let (value, activity) = match op {
@@ -85,10 +93,8 @@ fn login_activity(op: &Op) -> Option<(String, &'static str)> {
         }
         _ => return None,
     };
-    let object: Value = serde_json::from_slice(value).ok()?;
-    let is_logout = !object["spec"]["ended"].is_null();
-    let user = object["spec"]["user"].as_str().filter(|_| !is_logout)?;
-    Some((user.to_owned(), activity))
+    let Object::<SessionSpec, IgnoredAny> { spec, .. } = hanse_api::json::from_slice(value).ok()?;
+    Some((spec.user.filter(|_| spec.ended.is_none())?, activity))
 }
 
 impl QuotaHook {
@@ -113,16 +119,19 @@ impl QuotaHook {
     }
 
     async fn commit_within_quota(&self, objects: &Objects, account: &str, ops: Vec<Op>) -> Result<i64, ObjectError> {
-        for _ in 0..MAX_ATTEMPTS {
+        // An outer conflict is one between users of the quota. The inner result is that of the caller's operations.
+        let result = retry_on_conflict(|| async {
             let Some(mut growths) = measure(objects, &ops).await? else {
                 // Report the caller's own conflict. If there is none, the local replica was behind and has caught up.
-                objects.dry_run().commit(ops.clone()).await?;
-                continue;
+                return match objects.dry_run().commit(ops.clone()).await {
+                    Ok(_) => Err(ObjectError::PreconditionFailed { index: 0, found: None }),
+                    failed => Ok(failed),
+                };
             };
             let is_session = |growth: &Growth| [SESSIONS, GRANTS].contains(&growth.quota) && growth.added.objects > 0;
             growths.retain(|growth| !self.is_login() || is_session(growth));
             if growths.is_empty() {
-                return objects.commit(ops).await;
+                return Ok(objects.commit(ops.clone()).await);
             }
             // All requests lock in this order.
             let guards = guard_names(account, &growths);
@@ -140,20 +149,24 @@ impl QuotaHook {
             self.check_projects(objects, &growths).await?;
             all.extend(self.charge_identity(objects, account, &growths).await?);
             match objects.commit(all).await {
-                Err(ObjectError::PreconditionFailed { index, .. }) if index >= ops.len() => {}
-                result => return result,
+                Err(error @ ObjectError::PreconditionFailed { index, .. }) if index >= ops.len() => Err(error),
+                result => Ok(result),
             }
-        }
+        });
         let message = "too many concurrent requests use the same quota; try again";
-        let status = Status::new(Reason::TooManyRequests, message).retry_after(1);
-        Err(ObjectError::Rejected(Box::new(status)))
+        result.await.map_err(|error| match error {
+            ObjectError::PreconditionFailed { .. } => {
+                Status::new(Reason::TooManyRequests, message).retry_after(1).into()
+            }
+            error => error,
+        })?
     }
 
     async fn guard_op(&self, objects: &Objects, name: &str) -> Result<Op, ObjectError> {
         let key = ObjectKey::new(&QUOTA_GUARDS, "", name);
         let revision = objects.get_local(&key).await?.map(|stored| stored.revision);
         let value = json!({ "spec": { "expires": self.limiter.clock.wall().plus(GUARD_TTL) } });
-        Ok(upsert(key, value.to_string().into(), revision))
+        Op::put(key, &value, revision)
     }
 
     /// Checks the quotas of the projects that the objects belong to.
@@ -206,7 +219,7 @@ impl QuotaHook {
             } else if let Err(exceeded) = charges.check(&limits, added) {
                 return Err(self.rejection(&first.key, &describe(account), exceeded));
             }
-            ops.extend(charges.record(&group));
+            ops.extend(charges.record(&group)?);
         }
         Ok(ops)
     }
@@ -243,8 +256,7 @@ impl QuotaHook {
              an administrator to raise the limit",
             limit.annotation()
         );
-        let status = Status::forbidden(key.kind.group, key.kind.plural, &key.name, &reason);
-        ObjectError::Rejected(Box::new(status))
+        Status::forbidden(key.kind.group, key.kind.plural, &key.name, &reason).into()
     }
 }
 

@@ -71,18 +71,20 @@ fn required_attributes(requested: &Principal) -> Vec<Attributes<'_>> {
     all
 }
 
-/// Checks that the tenant cluster at `destination` allows `caller` to impersonate `requested`. Fails with 403 if it
+/// Checks that the tenant cluster `target` allows `caller` to impersonate `requested`. Fails with 403 if it
 /// does not, and with 503 if it cannot be asked.
 pub(super) async fn review(
     state: &GatewayState,
     request_id: &str,
-    (caller, requested): (&Principal, &Principal),
-    destination: (&str, &Target),
+    caller: &Principal,
+    requested: &Principal,
+    cluster: &str,
+    target: &Target,
 ) -> ApiResult<()> {
     let head = RequestHead {
         request_id: request_id.to_owned(),
-        target: destination.1.clone(),
-        assertion: sign_assertion(&state.deps, request_id, caller.clone(), destination)?,
+        target: target.clone(),
+        assertion: sign_assertion(&state.deps, request_id, caller.clone(), cluster, target)?,
         method: Method::POST,
         path_and_query: PathAndQuery::from_static(REVIEWS),
         headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
@@ -90,7 +92,7 @@ pub(super) async fn review(
     };
     let reviews = async {
         for attributes in required_attributes(requested) {
-            let allowed = is_allowed(state, destination.0, head.clone(), &attributes).await;
+            let allowed = is_allowed(state, cluster, head.clone(), &attributes).await;
             if !allowed.ok_or_else(unavailable)? {
                 return Err(forbidden(caller, &attributes));
             }
@@ -122,7 +124,7 @@ async fn is_allowed(
     }
     let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES);
     let body = body.collect().await.ok()?.to_bytes();
-    let result: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let result: Value = hanse_api::json::parse(&body).unwrap_or_default();
     Some(status.is_success() && result["status"]["allowed"] == true)
 }
 

@@ -30,7 +30,7 @@ use axum::response::IntoResponse as _;
 use futures::FutureExt as _;
 use hanse_api::access::Principal;
 use hanse_api::access::grantors::Tokens;
-use hanse_api::kinds::{CLUSTERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{CLUSTERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
 use hanse_api::resources::TenantStore;
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -44,7 +44,7 @@ use hanse_auth::authn::impersonation_headers::parse_headers;
 use hanse_auth::authz::long_running::{Grant, OwnedTarget, ProxyAuthorization};
 use hanse_auth::authz::record_original_user;
 use hanse_runtime::traces::Span;
-use hanse_state::objects::{ObjectKey, StoredObject};
+use hanse_state::objects::{ObjectKey, Stored, StoredObject};
 use hanse_tunnel::assertion::Claims;
 use hanse_tunnel::{RequestHead, Target};
 use http::header::{ACCEPT_ENCODING, HeaderValue, WARNING};
@@ -136,9 +136,7 @@ pub(crate) fn bad_request(message: impl Into<String>) -> Box<Status> {
 
 /// Returns true if the request is a protocol upgrade. Returns 400 if its upgrade headers are ambiguous.
 pub(crate) fn wants_upgrade(headers: &HeaderMap, version: Version) -> ApiResult<bool> {
-    upgrade::requested_protocol(headers, version)
-        .map(|p| p.is_some())
-        .map_err(bad_request)
+    Ok(upgrade::requested_protocol(headers, version)?.is_some())
 }
 
 /// Handles a request to a tenant cluster or a connected cluster.
@@ -188,7 +186,7 @@ pub(crate) async fn forward(
     let mut seat = state
         .acquire_seat(&state.proxy_flow, &account.name, 1, in_flight)
         .await?;
-    let protocol = upgrade::requested_protocol(request.headers(), request.version()).map_err(bad_request)?;
+    let protocol = upgrade::requested_protocol(request.headers(), request.version())?;
     let info = parse_request(path, &request)?;
     let authorizer = &state.context.authorizer;
     let mut authorized = authorizer
@@ -196,7 +194,7 @@ pub(crate) async fn forward(
         .await?;
     let (mut cluster, mut target) = locate(&state, &upstream, &info, &mut authorized.upstream_identity).await?;
     let (identity, headers) = (authorized.grant.identity(), request.headers());
-    let (tracked, hold) = wake::check(&state, (&upstream, &cluster), identity, (&info, headers)).await?;
+    let (tracked, hold) = wake::check(&state, &upstream, &cluster, identity, &info, headers).await?;
     let mut _resume_permit = None;
     if let Some(hold) = hold {
         let _span = Span::internal("wait for tenant", headers);
@@ -211,7 +209,7 @@ pub(crate) async fn forward(
     }
     let mut principal = authorized.upstream_identity;
     if let Some(mut requested) = authorized.needs_review {
-        let review = impersonation::review(&state, &audit.id, (&principal, &requested), (&cluster, &target));
+        let review = impersonation::review(&state, &audit.id, &principal, &requested, &cluster, &target);
         review.boxed().await?;
         record_original_user(&mut requested, &principal);
         principal = requested;
@@ -310,10 +308,16 @@ async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: 
         headers.remove(ACCEPT_ENCODING);
     }
     let span = Span::client("tunnel", &mut headers).with("hanse.cluster", &admitted.cluster);
-    let destination = (admitted.cluster.as_str(), &admitted.target);
+
     let head = RequestHead {
         request_id: audit.id.clone(),
-        assertion: sign_assertion(&state.deps, &audit.id, admitted.principal, destination)?,
+        assertion: sign_assertion(
+            &state.deps,
+            &audit.id,
+            admitted.principal,
+            &admitted.cluster,
+            &admitted.target,
+        )?,
         target: admitted.target,
         method: request.method().clone(),
         path_and_query: path_and_query(&info, request.uri().query())?,
@@ -358,16 +362,17 @@ fn sign_assertion(
     deps: &GatewayDeps,
     request_id: &str,
     principal: Principal,
-    destination: (&str, &Target),
+    cluster: &str,
+    target: &Target,
 ) -> ApiResult<Vec<u8>> {
     let now = deps.clock.wall();
-    let signed = if deps.hub.shares_assertions(destination.0) {
-        deps.signer.sign_shared(principal, destination.0, destination.1, now)
+    let signed = if deps.hub.shares_assertions(cluster) {
+        deps.signer.sign_shared(principal, cluster, target, now)
     } else {
         deps.signer.sign(&Claims {
             principal,
-            cluster: destination.0.to_owned(),
-            target: destination.1.clone(),
+            cluster: cluster.to_owned(),
+            target: target.clone(),
             request_id: request_id.to_owned(),
             not_after: now.plus(ASSERTION_TTL),
         })
@@ -448,7 +453,7 @@ async fn locate(
 ) -> ApiResult<(String, Target)> {
     match upstream {
         Upstream::Space { project, name } => {
-            let cluster = space::confine(state, (project, name), info, identity).boxed().await?;
+            let cluster = space::confine(state, project, name, info, identity).boxed().await?;
             Ok((cluster, Target::Cluster))
         }
         Upstream::Cluster { name } => {
@@ -478,25 +483,16 @@ async fn find_host(state: &GatewayState, project: &str, name: &str) -> ApiResult
         return Ok(host);
     }
     let namespace = project_namespace(project);
-    let key = ObjectKey::new(&TENANT_STORES, &namespace, name);
-    let stored = backend.objects.get_local(&key).await?;
-    if let Some(host) = stored.as_ref().map(decode_host).transpose()?.flatten() {
+    if let Some(host) = host_in(backend.objects.api().local().within(&namespace).get_opt(name).await?) {
         hosts.put(cache_key, version, host.clone());
         return Ok(host);
     }
     find_host_linearizable(backend, &namespace, name).boxed().await
 }
 
-fn decode_host(stored: &StoredObject) -> ApiResult<Option<(String, String)>> {
-    let store: TenantStore = serde_json::from_slice(&stored.value).map_err(|error| {
-        tracing::error!(%error, name = stored.name, "failed to decode a stored TenantStore");
-        Box::new(Status::new(
-            Reason::InternalError,
-            "failed to read the tenant cluster's placement",
-        ))
-    })?;
-    let spec = store.spec;
-    Ok(Some((spec.cluster, spec.tenant)).filter(|(cluster, _)| !cluster.is_empty()))
+fn host_in(store: Option<Stored<TenantStore>>) -> Option<(String, String)> {
+    let spec = store?.object.spec;
+    (!spec.cluster.is_empty()).then_some((spec.cluster, spec.tenant))
 }
 
 /// Handles a tenant cluster that has no host in the local replica.
@@ -509,9 +505,7 @@ async fn find_host_linearizable(backend: &Backend, namespace: &str, name: &str) 
     if backend.objects.get(&key).await?.is_none() {
         return Err(Box::new(Status::not_found(kind.group, kind.plural, name)));
     }
-    let key = ObjectKey::new(&TENANT_STORES, namespace, name);
-    let stored = backend.objects.get(&key).await?;
-    stored.as_ref().map(decode_host).transpose()?.flatten().ok_or_else(|| {
+    host_in(backend.objects.api().within(namespace).get_opt(name).await?).ok_or_else(|| {
         let message = format!("tenant cluster {name:?} has no host yet; try again");
         Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1))
     })

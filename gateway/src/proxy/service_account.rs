@@ -4,7 +4,7 @@
 //! adds an identity or credentials. Every other request goes on to the usual authentication, so a token that the tenant
 //! has not signed gets the same 401 as on any other path.
 
-use super::{AdmittedRequest, Credential, Upstream, bad_request, dispatch, parse_request, upgrade, wake};
+use super::{AdmittedRequest, Credential, Upstream, dispatch, parse_request, upgrade, wake};
 use crate::limits::Connection;
 use crate::middleware::{ApiError, Observed, admit_account, request_body, take};
 use crate::route::Route;
@@ -76,15 +76,15 @@ async fn serve(
         .authorize_tenant_token(&project, &name, &caller.token)
         .await?;
     let (info, headers) = (parse_request(&rest, &request)?, request.headers());
-    let tenant = (project.as_str(), name.as_str(), caller.cluster.as_str());
-    let (tracked, hold) = wake::check_token(&state, tenant, &caller.principal, (&info, headers)).await?;
+    let (host, principal) = (&caller.cluster, &caller.principal);
+    let (tracked, hold) = wake::check_token(&state, &project, &name, host, principal, &info, headers).await?;
     let mut _resume_permit = None;
     if let Some(hold) = hold {
         (seat, _resume_permit) = hold.wait(&state, &account, seat).boxed().await?;
         caller = verify_again(&state, headers, &project, &name).boxed().await?;
     }
     let admitted = AdmittedRequest {
-        protocol: upgrade::requested_protocol(request.headers(), request.version()).map_err(bad_request)?,
+        protocol: upgrade::requested_protocol(request.headers(), request.version())?,
         info,
         audit,
         account,

@@ -27,7 +27,8 @@ const DISCOVERY: [&str; 7] = ["api", "apis", "openapi", "version", "healthz", "l
 /// name of that cluster.
 pub(super) async fn confine(
     state: &GatewayState,
-    (project, name): (&str, &str),
+    project: &str,
+    name: &str,
     info: &RequestInfo,
     identity: &mut Principal,
 ) -> ApiResult<String> {

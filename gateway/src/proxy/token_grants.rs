@@ -10,18 +10,14 @@ use hanse_api::access::GROUP_ADMINS;
 use hanse_api::access::grantors::{Grantors, Tokens};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::{check_label, project_namespace};
-use hanse_api::status::{ApiResult, Status};
-use hanse_apiserver::backend::{Backend, stored_json};
+use hanse_api::resources::VirtualClusterInstance;
+use hanse_api::status::ApiResult;
 use hanse_apiserver::body::Response;
-use hanse_apiserver::object;
-use hanse_state::objects::{ObjectError, ObjectKey, Op};
+use hanse_state::objects::{ObjectError, ObjectKey, Stored, retry_on_conflict};
 use http::HeaderMap;
 use http::header::DATE;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
-
-/// Maximum number of attempts when the tenant cluster changes concurrently.
-const MAX_ATTEMPTS: usize = 10;
 
 /// A request whose response may contain tokens.
 pub(super) struct TokenRequest {
@@ -65,41 +61,35 @@ impl TokenRequest {
         if response.status().as_u16() >= 300 {
             return Ok(response);
         }
-        let (tokens, context, key) = (self.tokens(response.headers()), &self.state.context, &self.tenant);
-        let objects = &context.backend.objects;
-        let mut current = match (&self.credential, &self.account) {
-            // The local replica may not have the grantors of a new token yet.
-            (Credential::Token(_), Some(_)) => objects.get(key).await?,
-            _ => super::get_local_first(&context.backend, key).await?,
-        };
-        for _ in 0..MAX_ATTEMPTS {
-            let stored = current.ok_or_else(|| Status::not_found(key.kind.group, key.kind.plural, &key.name))?;
-            let mut tenant = Backend::parse(&stored)?;
-            let (before, mut after) = (Grantors::of(&tenant), Grantors::of(&tenant));
-            let holders = match &self.credential {
-                Credential::User(grant) => vec![context.authorizer.grantor(&grant.identity().principal).await?],
-                Credential::Token(token) => before.of_tokens(token),
-            };
-            for holder in &holders {
-                after.add_tokens(&tokens, holder);
-            }
-            if after == before {
-                return Ok(response);
-            }
-            after.write_to(&mut tenant)?;
-            object::meta_mut(&mut tenant).remove("resourceVersion");
-            let update = Op::Update {
-                key: key.clone(),
-                value: stored_json(&tenant)?,
-                expected: stored.revision,
-            };
-            match objects.commit(vec![update]).await {
-                Ok(_) => return Ok(response),
-                Err(ObjectError::PreconditionFailed { found, .. }) => current = found,
-                Err(error) => return Err(error.into()),
+        let (tokens, ObjectKey { namespace, name, .. }) = (self.tokens(response.headers()), &self.tenant);
+        let tenants = || self.state.context.backend.objects.api().within(namespace);
+        // The local replica may not have the grantors of a new token yet.
+        let passes_on = matches!((&self.credential, &self.account), (Credential::Token(_), Some(_)));
+        if !passes_on && let Some(tenant) = tenants().local().get_opt(name).await? {
+            match self.record_in(tenant, &tokens).await {
+                Err(ObjectError::PreconditionFailed { .. }) => {}
+                result => return Ok(result.map(|()| response)?),
             }
         }
-        Err(Box::new(Status::conflict(key.kind.group, key.kind.plural, &key.name)))
+        retry_on_conflict(|| async { self.record_in(tenants().get(name).await?, &tokens).await }).await?;
+        Ok(response)
+    }
+
+    async fn record_in(&self, mut tenant: Stored<VirtualClusterInstance>, tokens: &Tokens) -> Result<(), ObjectError> {
+        let (context, before) = (&self.state.context, Grantors::from_meta(&tenant.metadata));
+        let mut after = before.clone();
+        let holders = match &self.credential {
+            Credential::User(grant) => vec![context.authorizer.grantor(&grant.identity().principal).await?],
+            Credential::Token(token) => before.of_tokens(token),
+        };
+        for holder in &holders {
+            after.add_tokens(tokens, holder);
+        }
+        if after != before {
+            after.write_to_meta(&mut tenant.metadata)?;
+            context.backend.objects.commit(vec![tenant.update()?]).await?;
+        }
+        Ok(())
     }
 
     fn tokens(&self, headers: &HeaderMap) -> Tokens {

@@ -3,6 +3,7 @@
 //! Detection is broad: any upgrade-related header counts. Acceptance is narrow: exactly one of two protocols, over
 //! HTTP/1.1, with exact tokens. Everything in between is rejected, because two HTTP parsers might disagree about it.
 
+use hanse_api::status::{ApiResult, Reason, Status};
 use http::header::{CONNECTION, HeaderMap, UPGRADE};
 use http::{StatusCode, Version};
 
@@ -35,8 +36,12 @@ impl Protocol {
 /// request.
 const CONNECTION_TOKENS: [&str; 5] = ["close", "keep-alive", "upgrade", "te", "http2-settings"];
 
-/// Returns the protocol that a request wants to upgrade to, if any, or the reason why the request is rejected.
-pub(crate) fn requested_protocol(headers: &HeaderMap, version: Version) -> Result<Option<Protocol>, String> {
+/// Returns the protocol that a request wants to upgrade to, if any. Fails with 400 if the request is malformed.
+pub(crate) fn requested_protocol(headers: &HeaderMap, version: Version) -> ApiResult<Option<Protocol>> {
+    parse_upgrade(headers, version).map_err(|reason| Status::new(Reason::BadRequest, reason).into())
+}
+
+fn parse_upgrade(headers: &HeaderMap, version: Version) -> Result<Option<Protocol>, String> {
     let connection = tokens(headers, &CONNECTION)?;
     if let Some(unexpected) = connection.iter().find(|t| !CONNECTION_TOKENS.contains(&t.as_str())) {
         return Err(format!(
@@ -130,7 +135,7 @@ mod tests {
             &headers(&[("connection", "Upgrade"), ("upgrade", "websocket")]),
             Version::HTTP_2,
         );
-        assert!(h2.unwrap_err().contains("HTTP/1.1"));
+        assert!(h2.unwrap_err().message.contains("HTTP/1.1"));
     }
 
     #[test]

@@ -74,17 +74,18 @@ fn reject_passive(state: &GatewayState, tenant: &TrackedTenant, what: &str) -> B
 /// Checks a request of a user. Returns how it is tracked, and a hold unless it can be forwarded at once.
 pub(super) async fn check(
     state: &GatewayState,
-    (upstream, host): (&Upstream, &str),
+    upstream: &Upstream,
+    host: &str,
     identity: &Identity,
-    (info, headers): (&RequestInfo, &HeaderMap),
+    info: &RequestInfo,
+    headers: &HeaderMap,
 ) -> ApiResult<(Option<TrackedRequest>, Option<Hold>)> {
     let (kind, project, name) = match upstream {
         Upstream::Tenant { project, name } | Upstream::Logs { project, name } => (InstanceKind::Tenant, project, name),
         Upstream::Space { project, name } => (InstanceKind::Space, project, name),
         Upstream::Cluster { .. } => return Ok((None, None)),
     };
-    let tenant = state.sleep.tenant_on(kind, project, name, host).await;
-    let tenant = tenant?;
+    let tenant = state.sleep.tenant_on(kind, project, name, host).await?;
     let current = tenant.state();
     if matches!(upstream, Upstream::Logs { .. }) {
         if !current.sleep.is_stopped() {
@@ -124,12 +125,14 @@ pub(super) async fn check(
 /// so it never wakes it, and is activity only if the tenant cluster accepts it. It is held during a change of host.
 pub(super) async fn check_token(
     state: &GatewayState,
-    (project, name, host): (&str, &str, &str),
+    project: &str,
+    name: &str,
+    host: &str,
     principal: &Principal,
-    (info, headers): (&RequestInfo, &HeaderMap),
+    info: &RequestInfo,
+    headers: &HeaderMap,
 ) -> ApiResult<(TrackedRequest, Option<Hold>)> {
-    let tenant = state.sleep.tenant_on(InstanceKind::Tenant, project, name, host).await;
-    let tenant = tenant?;
+    let tenant = state.sleep.tenant_on(InstanceKind::Tenant, project, name, host).await?;
     if tenant.state().is_asleep() {
         return Err(reject_passive(state, &tenant, "service account tokens never wake it"));
     }

@@ -10,7 +10,7 @@ use hanse_api::sleep::{self, ActivityInfo};
 use hanse_runtime::BoxError;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::timeout;
-use hanse_state::objects::{ObjectError, ObjectEvent, Op};
+use hanse_state::objects::{ObjectError, ObjectEvent, ObjectKey};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -125,11 +125,10 @@ impl SleepTracker {
         tenant: &TrackedTenant,
         activity: Option<(Timestamp, ActivityInfo)>,
         watchers: &[String],
-    ) -> Result<(), BoxError> {
-        let Some(stored) = self.objects.get_local(&tenant.key).await? else {
-            return Ok(());
-        };
-        let vci = serde_json::from_slice::<VirtualClusterInstance>(&stored.value).ok();
+    ) -> Result<(), ObjectError> {
+        let ObjectKey { kind, namespace, name } = &tenant.key;
+        let instances = self.objects.api_of::<VirtualClusterInstance>(kind);
+        let vci = instances.local().within(namespace).get_readable(name).await?;
         let Some(mut vci) = vci.filter(|vci| vci.metadata.uid == tenant.state().uid) else {
             return Ok(());
         };
@@ -139,12 +138,7 @@ impl SleepTracker {
         }
         sleep::add_watchers(&mut vci.status.sleep, watchers);
         if vci.status.sleep != before {
-            let op = Op::Update {
-                key: tenant.key.clone(),
-                value: serde_json::to_vec(&vci)?.into(),
-                expected: stored.revision,
-            };
-            self.objects.commit(vec![op]).await?;
+            self.objects.commit(vec![vci.update()?]).await?;
             self.metrics.records.inc();
         }
         Ok(())

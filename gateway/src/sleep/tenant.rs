@@ -46,7 +46,7 @@ pub(crate) struct SleepState {
 
 impl SleepState {
     pub(super) fn decode(revision: i64, value: &[u8]) -> Self {
-        let vci = serde_json::from_slice::<VirtualClusterInstance>(value).ok();
+        let vci = hanse_api::json::from_slice::<VirtualClusterInstance>(value).ok();
         let Some(vci) = vci.filter(|vci| vci.metadata.deletion_timestamp.is_none()) else {
             return Self {
                 revision,

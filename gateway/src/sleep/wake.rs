@@ -9,11 +9,8 @@ use hanse_api::name::project_of_namespace;
 use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::sleep::{self, ActivityInfo, Client, WakeCause};
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_state::objects::{AuditAuthor, ObjectError, Op};
+use hanse_state::objects::{AuditAuthor, ObjectError, Op, Stored, retry_on_conflict};
 use std::sync::Arc;
-
-/// Maximum number of attempts while other writes change the tenant cluster.
-const MAX_ATTEMPTS: usize = 8;
 
 /// A request that may wake a tenant cluster.
 pub(crate) struct WakeRequest {
@@ -59,17 +56,13 @@ impl SleepTracker {
             return Err(status.clone());
         }
         let message = "the tenant cluster kept changing while it was being woken; try again";
-        let mut failure = Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1));
-        for _ in 0..MAX_ATTEMPTS {
-            match self.try_wake(tenant, request).await {
-                Ok(()) => return Ok(()),
-                Err(ObjectError::PreconditionFailed { .. }) => {}
-                Err(error) => {
-                    failure = error.into();
-                    break;
-                }
+        let failure = match retry_on_conflict(|| self.try_wake(tenant, request)).await {
+            Ok(()) => return Ok(()),
+            Err(ObjectError::PreconditionFailed { .. }) => {
+                Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1))
             }
-        }
+            Err(error) => error.into(),
+        };
         *last_failure = Some((self.clock.mono(), failure.clone()));
         Err(failure)
     }
@@ -84,7 +77,7 @@ impl SleepTracker {
         self.update(tenant, stored.revision, &stored.value).await;
         // If the entry is newer than the object that was read, the commit fails.
         let may_wake = tenant.state().is_asleep() && self.wake_denial(tenant, &request.client).is_none();
-        let vci = serde_json::from_slice::<VirtualClusterInstance>(&stored.value).ok();
+        let vci = Stored::<VirtualClusterInstance>::decode(&tenant.key.kind, stored).ok();
         let Some(mut vci) = vci.filter(|vci| may_wake && vci.status.is_asleep()) else {
             return Ok(());
         };
@@ -95,12 +88,7 @@ impl SleepTracker {
         let now = self.clock.wall();
         sleep::wake(&mut vci, WakeCause::Request, client, now);
         sleep::record_activity(&mut vci.status.sleep, now, request.activity.clone());
-        let value = serde_json::json!(vci).to_string();
-        let op = Op::Update {
-            key: tenant.key.clone(),
-            value: value.clone().into(),
-            expected: stored.revision,
-        };
+        let (op, value) = (vci.update()?, serde_json::json!(vci.object).to_string());
         let event = sleep::audit_event(&vci, &request.user, &self.rng.uuid(), now);
         let objects = self.objects.with_author(Arc::new(WakeAuthor(event)));
         let revision = hanse_quota::commit(&objects, vec![op]).await?;

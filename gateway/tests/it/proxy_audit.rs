@@ -6,7 +6,7 @@ use hanse_api::kinds::{AUDIT_EVENTS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::InstanceKind;
 use hanse_api::secret_sync::SecretSyncRequest;
 use hanse_gateway::AuditSettings;
-use hanse_state::objects::Page;
+use hanse_state::objects::{ObjectKey, Page};
 use hanse_testkit::eventually;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
@@ -165,7 +165,7 @@ async fn secret_is_audited_before_each_delivery_to_an_agent() {
         admin.post(&secrets, &secret).await.ok();
     }
     let request: SecretSyncRequest = serde_json::from_value(json!({ "secrets": ["a", "b"] })).unwrap();
-    let tenant = ("p-default".to_owned(), "demo".to_owned());
+    let tenant = ObjectKey::new(InstanceKind::Tenant.instances(), "p-default", "demo");
     let mut lines = gateway
         .watch_secrets(CLUSTER, InstanceKind::Tenant, tenant, request, || true)
         .unwrap();

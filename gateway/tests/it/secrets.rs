@@ -195,7 +195,7 @@ async fn shared_secret_reaches_only_the_project_with_the_granted_uid() {
         .await;
     let is_delivered = async || {
         let request = serde_json::from_value(json!({ "secrets": ["cloud"], "shared": true })).unwrap();
-        let space = ("p-default".to_owned(), "dev".to_owned());
+        let space = ObjectKey::new(InstanceKind::Space.instances(), "p-default", "dev");
         let mut lines = gateway
             .watch_secrets(CLUSTER, InstanceKind::Space, space, request, || true)
             .unwrap();
