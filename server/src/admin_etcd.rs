@@ -14,14 +14,13 @@ use crate::keyring::Keyring;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::intent::KeyPair;
-use hanse_api::kinds::TENANT_STORES;
 use hanse_api::name::project_namespace;
 use hanse_api::resources::TenantStore;
 use hanse_etcd::{AccessPolicy, ClientAuthorizer, EtcdListener, ListenerSettings, ListenerTls};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::pki::{self, Ca, LeafSpec, PkiError};
 use hanse_runtime::supervisor::{Supervisor, error_chain};
-use hanse_state::objects::{ObjectKey, Objects};
+use hanse_state::objects::Objects;
 use hanse_state::{Access, Store};
 use hanse_tunnel::identity::Identity;
 use rustls::pki_types::CertificateDer;
@@ -40,8 +39,10 @@ pub(crate) fn open(
     config: &ServerConfig,
     listener: TcpListener,
     tls: ListenerTls,
-    (store, objects): (Arc<dyn Store>, Objects),
-    (supervisor, clock): (&Supervisor, &SharedClock),
+    store: Arc<dyn Store>,
+    objects: Objects,
+    supervisor: &Supervisor,
+    clock: &SharedClock,
 ) {
     let server_key = tls.key.clone();
     let etcd_listener = EtcdListener {
@@ -54,7 +55,7 @@ pub(crate) fn open(
             ..ListenerSettings::default()
         },
     };
-    etcd_listener::spawn_listener((etcd_listener, store), "admin etcd endpoint", (supervisor, clock));
+    etcd_listener::spawn_listener(etcd_listener, store, "admin etcd endpoint", supervisor, clock);
 }
 
 /// Authorizes a client for the key space of the tenant cluster that its certificate names.
@@ -114,27 +115,23 @@ impl ClientAuthorizer for TenantCertAuthorizer {
                 "the certificate was not issued for this server: run `hanse server etcd-cert` on its host".into(),
             );
         }
-        let key = ObjectKey::new(&TENANT_STORES, project_namespace(project), tenant);
+        let namespace = project_namespace(project);
+        let stores = || self.objects.api::<TenantStore>().within(&namespace);
         // Read locally first, because an emergency endpoint must work without a quorum. A store that was just created
         // needs a linearizable read.
-        let found = match self
-            .objects
-            .get_local(&key)
-            .await
-            .map_err(|error| error_chain(&error))?
-        {
-            Some(found) => Some(found),
-            None => self.objects.get(&key).await.map_err(|error| error_chain(&error))?,
+        let found = match stores().local().get_opt(tenant).await {
+            Ok(None) => stores().get_opt(tenant).await,
+            found => found,
         };
-        let found = found.ok_or_else(|| format!("tenant cluster {project}/{tenant} has no store"))?;
-        let store: TenantStore = serde_json::from_slice(&found.value).map_err(|error| error.to_string())?;
+        let found = found.map_err(|error| error_chain(&error))?;
+        let store = found.ok_or_else(|| format!("tenant cluster {project}/{tenant} has no store"))?;
         if predates(certificate, store.metadata.creation_timestamp)? {
             return Err(format!(
                 "the certificate is older than tenant cluster {project}/{tenant}; issue a new one"
             ));
         }
         tracing::info!(project, tenant, "an administrator connected to a tenant's store");
-        Ok(Access::tenant(store.spec.tenant))
+        Ok(Access::tenant(store.object.spec.tenant))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Watches the registry (the stored management objects) to publish the server list to agents, and to update the
 //! accepted agent keys and revoked server keys. It reads the local replica, so it works without a quorum.
 
+use crate::changes::Changes;
 use hanse_api::kinds::{AGENT_KEYS, KindName, REVOKED_KEYS, SERVERS};
 use hanse_api::resources::{AgentKey, Server};
 use hanse_api::server_list::{MAX_REVOKED_KEYS, ServerEndpoint, ServerList, authority};
@@ -9,9 +10,8 @@ use hanse_runtime::BoxError;
 use hanse_runtime::address::Host;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::http_client::Guard;
-use hanse_state::objects::{List, ObjectError, ObjectEvent, ObjectWatch, Objects, Page, StoredObject};
+use hanse_state::objects::{List, ObjectError, Objects, Page, Stored};
 use hanse_tunnel::Hub;
-use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Delay after a change, so that a burst of changes is handled once.
 const DEBOUNCE: Duration = Duration::from_millis(20);
-/// Delay before the watches are restarted.
+/// Delay after a failed read.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A task that keeps one kind of in-memory state in sync with the registry.
@@ -40,18 +40,18 @@ impl RegistrySync {
         clock: SharedClock,
         stop: CancellationToken,
     ) -> Result<(), BoxError> {
+        let mut changes = Changes::new(&objects, &clock, self.kinds());
         let work = async {
             loop {
-                if let Err(error) = self.watch(&objects, &clock).await {
+                while let Err(error) = self.sync(&objects).await {
                     tracing::debug!(%error, "cannot sync keys and servers from the registry; will retry");
+                    clock.sleep(RETRY_INTERVAL).await;
                 }
-                clock.sleep(RETRY_INTERVAL).await;
+                changes.next().await;
+                clock.sleep(DEBOUNCE).await;
             }
         };
-        tokio::select! {
-            () = stop.cancelled() => Ok(()),
-            () = work => Ok(()),
-        }
+        stop.run_until_cancelled(work).await.unwrap_or(Ok(()))
     }
 
     const fn kinds(&self) -> &'static [KindName] {
@@ -59,23 +59,6 @@ impl RegistrySync {
             Self::Servers(..) => &[SERVERS, REVOKED_KEYS],
             Self::Agents(_) => &[AGENT_KEYS],
             Self::Outbound(..) => &[SERVERS],
-        }
-    }
-
-    /// Syncs now and after each change, until a watch ends.
-    async fn watch(&self, objects: &Objects, clock: &SharedClock) -> Result<(), ObjectError> {
-        // Sync once before starting the watches, so that the current state does not wait for them.
-        self.sync(objects).await?;
-        let mut watches = Vec::new();
-        for kind in self.kinds() {
-            watches.push(objects.watch(kind, None, 0).await?);
-        }
-        loop {
-            self.sync(objects).await?;
-            if !wait_for_any_change(&mut watches).await {
-                return Ok(());
-            }
-            clock.sleep(DEBOUNCE).await;
         }
     }
 
@@ -93,26 +76,23 @@ impl RegistrySync {
                 }
             }
             Self::Outbound(guard, configured) => {
-                let servers = list_local(objects, &SERVERS).await?;
-                let servers = servers.items.iter().filter_map(decode::<Server>);
+                let servers = objects.api().local().select(|_| true).await?;
+                let servers = servers.into_iter().map(|server| server.object);
                 let endpoints = servers.flat_map(|Server { spec, .. }| [spec.gateway, spec.raft, spec.tunnel]);
                 let mut hosts = configured.clone();
                 hosts.extend(endpoints.filter_map(|endpoint| crate::outbound::host_of(&endpoint)));
                 guard.set_servers(&hosts);
             }
             Self::Agents(hub) => {
-                let keys = list_local(objects, &AGENT_KEYS).await?;
-                let key = |stored: &StoredObject| {
-                    let key: AgentKey = decode(stored)?;
-                    Some((stored.name.clone(), key.spec.key_sha256))
-                };
-                hub.set_agent_keys(keys.items.iter().filter_map(key).collect());
+                let keys = objects.api::<AgentKey>().local().select(|_| true).await?.into_iter();
+                hub.set_agent_keys(keys.map(|key| (key.key.name, key.object.spec.key_sha256)).collect());
             }
         }
         Ok(())
     }
 }
 
+/// Lists objects without decoding them, for a caller to which the name of an undecodable one still matters.
 pub(crate) async fn list_local(objects: &Objects, kind: &KindName) -> Result<List, ObjectError> {
     let page = Page {
         local: true,
@@ -121,54 +101,29 @@ pub(crate) async fn list_local(objects: &Objects, kind: &KindName) -> Result<Lis
     objects.list(kind, None, page).await
 }
 
-/// Waits for the next change. Returns false if one of the watches has ended.
-async fn wait_for_any_change(watches: &mut [ObjectWatch]) -> bool {
-    let all = watches.iter_mut().map(|watch| Box::pin(wait_for_change(watch)));
-    futures::future::select_all(all).await.0
-}
-
-async fn wait_for_change(watch: &mut ObjectWatch) -> bool {
-    loop {
-        match watch.next().await {
-            Some(Ok(ObjectEvent::Progress { .. })) => {}
-            Some(Ok(ObjectEvent::Put { .. } | ObjectEvent::Deleted { .. })) => return true,
-            Some(Ok(ObjectEvent::Expired { .. }) | Err(_)) | None => return false,
-        }
-    }
-}
-
-pub(crate) fn decode<T: DeserializeOwned>(stored: &StoredObject) -> Option<T> {
-    serde_json::from_slice(&stored.value)
-        .inspect_err(|error| tracing::error!(name = stored.name, %error, "cannot decode a stored object"))
-        .ok()
-}
-
 /// Returns the key hash of each server that has registered one, by name.
 pub(crate) fn server_keys(servers: &List) -> BTreeMap<String, String> {
-    let key = |stored: &StoredObject| Some((stored.name.clone(), decode::<Server>(stored)?.spec.key_sha256));
-    servers
-        .items
-        .iter()
-        .filter_map(key)
-        .filter(|(_, key)| !key.is_empty())
-        .collect()
+    let keys = decoded(servers).map(|server| (server.key.name, server.object.spec.key_sha256));
+    keys.filter(|(_, key)| !key.is_empty()).collect()
+}
+
+fn decoded(servers: &List) -> impl Iterator<Item = Stored<Server>> {
+    let all = servers.items.iter().cloned();
+    all.filter_map(|stored| Stored::decode(&SERVERS, stored).ok())
 }
 
 /// Builds the server list for agents.
 pub(crate) fn server_list(servers: &List, revoked: &List) -> ServerList {
-    let endpoint = |stored: &StoredObject| {
-        let Server { spec, .. } = decode(stored)?;
-        Some(ServerEndpoint {
-            name: stored.name.clone(),
-            region: spec.region,
-            gateway: authority(&spec.gateway).unwrap_or_default(),
-            tunnel: spec.tunnel,
-        })
+    let endpoint = |Stored { key, object, .. }: Stored<Server>| ServerEndpoint {
+        name: key.name,
+        region: object.spec.region,
+        gateway: authority(&object.spec.gateway).unwrap_or_default(),
+        tunnel: object.spec.tunnel,
     };
     ServerList {
         // Use the older revision. Changes between the two are covered by the next update.
         revision: servers.revision.min(revoked.revision),
-        servers: servers.items.iter().filter_map(endpoint).collect(),
+        servers: decoded(servers).map(endpoint).collect(),
         keys: server_keys(servers),
         revoked_keys: revoked
             .items
@@ -182,6 +137,7 @@ pub(crate) fn server_list(servers: &List, revoked: &List) -> ServerList {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hanse_state::objects::StoredObject;
 
     #[test]
     fn server_list_has_endpoints_and_revoked_keys() {

@@ -10,7 +10,8 @@ use std::sync::Arc;
 pub(crate) fn export_expiry(
     registry: &Registry,
     ca_expires: Timestamp,
-    (server, secrets): (String, &Secrets),
+    server: String,
+    secrets: &Secrets,
     hub: Arc<Hub>,
 ) {
     let (certificate, public) = (secrets.certificate.clone(), secrets.public.clone());

@@ -14,9 +14,11 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Serves `store` on `listener` until the server shuts down.
 pub(crate) fn spawn_listener(
-    (listener, store): (EtcdListener, Arc<dyn Store>),
+    listener: EtcdListener,
+    store: Arc<dyn Store>,
     name: &'static str,
-    (supervisor, clock): (&Supervisor, &SharedClock),
+    supervisor: &Supervisor,
+    clock: &SharedClock,
 ) {
     let shutdown = supervisor.shutdown_token();
     let (refuse, drain) = (shutdown.phase(Phase::Refuse), shutdown.phase(Phase::Drain));

@@ -12,17 +12,17 @@ use crate::keyring::{Keyring, SharedKeyring};
 use crate::shared_settings;
 use bytes::Bytes;
 use hanse_api::Timestamp;
-use hanse_api::kinds::SERVERS;
 use hanse_api::name::check_label;
 use hanse_api::resources::{Server, ServerSpec};
 use hanse_consensus::{ConsensusError, Member, MembershipChange, MembershipRejection, Node};
 use hanse_gateway::Gateway;
 use hanse_regions::server_join::{JoinError, JoinReservation, MemberIds, certificate, parent_key, reserve, withdraw};
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::Ca;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::supervisor::error_chain;
-use hanse_state::objects::{Objects, Page};
+use hanse_state::objects::Objects;
 use hanse_tunnel::enrol::{EnrolmentToken, JoiningServer};
 use hanse_tunnel::{EnrolledServer, Settings, TunnelError};
 use serde::{Deserialize, Serialize};
@@ -40,7 +40,7 @@ const ADD_MEMBER_TIMEOUT: Duration = Duration::from_secs(25);
 /// Time that a new server waits for the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of IDs to try when other servers join concurrently.
-const MAX_ATTEMPTS: usize = 4;
+const MAX_IDS: usize = 4;
 
 /// Description that a new server sends with its join request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +54,6 @@ pub struct ServerDescription {
     /// `host:port` (UDP) of its tunnel endpoint.
     pub tunnel: String,
     /// Version of its binary.
-    #[serde(default)]
     pub version: String,
 }
 
@@ -219,17 +218,17 @@ impl ServerDescription {
         csr_pem: &str,
         external_url: &str,
         now: Timestamp,
-    ) -> Result<String, String> {
+    ) -> Result<String, BoxError> {
         let hosts = [host_of(&self.gateway)?, host_of(external_url)?].map(str::to_owned);
-        certificate(ca, csr_pem, &self.name, &hosts, now).map_err(|error| error_chain(&error))
+        Ok(certificate(ca, csr_pem, &self.name, &hosts, now)?)
     }
 
     fn parse(bytes: &[u8]) -> Result<Self, String> {
         if bytes.len() > MAX_DESCRIPTION_BYTES {
             return Err("the server description is too long".to_owned());
         }
-        let description: Self =
-            serde_json::from_slice(bytes).map_err(|error| format!("cannot decode the server description: {error}"))?;
+        let description: Self = hanse_api::json::from_slice(bytes)
+            .map_err(|error| format!("cannot decode the server description: {error}"))?;
         check_label(&description.name)
             .map_err(|reason| format!("invalid server name {:?}: {reason}", description.name))?;
         host_of(&description.gateway)?;
@@ -264,18 +263,19 @@ impl JoinHandler {
     /// Adds the server that presents `token`. The error message is shown to its administrator.
     pub(crate) async fn admit(
         &self,
-        (ca, gateway): (&Ca, &Gateway),
+        ca: &Ca,
+        gateway: &Gateway,
         token: &EnrolmentToken,
         csr_pem: &str,
         description: &[u8],
-    ) -> Result<EnrolledServer, String> {
+    ) -> Result<EnrolledServer, BoxError> {
         let description = ServerDescription::parse(description)?;
         let work = async {
             self.check_creator(gateway, token).await?;
             self.add_member(token, csr_pem, &description).await
         };
         let work = timeout(self.clock.as_ref(), ADD_MEMBER_TIMEOUT, work).await;
-        let spec = work.map_err(|_| "the membership change timed out; retry the same command".to_owned())??;
+        let spec = work.map_err(|_| "the membership change timed out; retry the same command")??;
         let cert_pem = description.certificate(ca, csr_pem, &self.external_url, self.clock.wall())?;
         // Only a registered member receives the keys, so that every holder is listed and audited.
         let response = JoinResponse {
@@ -294,20 +294,19 @@ impl JoinHandler {
             cert_pem,
             ca_pem: ca.cert_pem().to_owned(),
             name: description.name,
-            join_info: Bytes::from(serde_json::to_vec(&response).map_err(|error| error.to_string())?),
+            join_info: Bytes::from(serde_json::to_vec(&response)?),
         })
     }
 
     /// Fails unless the login or access key that created `token` still authenticates an administrator.
-    async fn check_creator(&self, gateway: &Gateway, token: &EnrolmentToken) -> Result<(), String> {
-        let key = parent_key(&self.objects, token.id(), token.secret()).await;
-        let Some(key) = key.map_err(|error| error_chain(&error))? else {
+    async fn check_creator(&self, gateway: &Gateway, token: &EnrolmentToken) -> Result<(), BoxError> {
+        let Some(key) = parent_key(&self.objects, token.id(), token.secret()).await? else {
             return Ok(());
         };
         if gateway.is_admin_key(&key).await.map_err(|status| status.message)? {
             return Ok(());
         }
-        Err(JoinError::ParentRevoked.to_string())
+        Err(JoinError::ParentRevoked.into())
     }
 
     /// Registers the new server and adds it to the Raft membership.
@@ -316,8 +315,7 @@ impl JoinHandler {
         token: &EnrolmentToken,
         csr_pem: &str,
         description: &ServerDescription,
-    ) -> Result<ServerSpec, String> {
-        let to_message = |error: ConsensusError| error_chain(&error);
+    ) -> Result<ServerSpec, BoxError> {
         let secret = format!("{}.{}", token.id(), token.secret());
         let desired = ServerSpec {
             gateway: description.gateway.clone(),
@@ -335,8 +333,8 @@ impl JoinHandler {
             name: description.name.clone(),
             address: description.raft.clone(),
         };
-        for _ in 0..MAX_ATTEMPTS {
-            self.node.catch_up().await.map_err(to_message)?;
+        for _ in 0..MAX_IDS {
+            self.node.catch_up().await?;
             let membership = self.node.membership();
             let members = MemberIds {
                 current: membership
@@ -346,8 +344,7 @@ impl JoinHandler {
                     .collect(),
                 removed: self.node.removed(),
             };
-            let spec = reserve(&self.objects, &request, &members, self.rng.as_ref(), self.clock.wall()).await;
-            let spec = spec.map_err(|error| error_chain(&error))?;
+            let spec = reserve(&self.objects, &request, &members, self.rng.as_ref(), self.clock.wall()).await?;
             let change = match membership.members.get(&spec.id) {
                 Some(info) if info.member.address == member.address => return Ok(spec),
                 Some(_) => MembershipChange::Update {
@@ -367,12 +364,12 @@ impl JoinHandler {
                 Err(ConsensusError::ChangeRejected(MembershipRejection::IdUsed { .. })) => {}
                 Err(error @ ConsensusError::ChangeRejected(_)) if is_new => {
                     self.withdraw_reservation(&description.name, spec.id).await;
-                    return Err(to_message(error));
+                    return Err(error.into());
                 }
-                Err(error) => return Err(to_message(error)),
+                Err(error) => return Err(error.into()),
             }
         }
-        Err("other servers joined at the same time; retry the same command".to_owned())
+        Err("other servers joined at the same time; retry the same command".into())
     }
 
     /// Removes the entry of a rejected server, so that it is not mistaken for a member. The token remains valid for the
@@ -391,14 +388,9 @@ impl JoinHandler {
         &self,
         description: &ServerDescription,
         spec: &ServerSpec,
-    ) -> Result<ServerAssignment, String> {
-        self.node.catch_up().await.map_err(|error| error_chain(&error))?;
-        let registered = self.objects.list(&SERVERS, None, Page::default()).await;
-        let registered = registered.map_err(|error| error_chain(&error))?.items;
-        let registered: Vec<Server> = registered
-            .iter()
-            .filter_map(|s| serde_json::from_slice(&s.value).ok())
-            .collect();
+    ) -> Result<ServerAssignment, BoxError> {
+        self.node.catch_up().await?;
+        let registered = self.objects.api::<Server>().select(|_| true).await?;
         let mut members: Vec<MemberConfig> = Vec::new();
         for (id, member) in self.node.members() {
             let registered_spec = registered.iter().find(|server| server.metadata.name == member.name);
@@ -417,7 +409,7 @@ impl JoinHandler {
             .iter()
             .any(|member| member.id == spec.id && member.name == description.name)
         {
-            return Err("the server is no longer a member and may have been removed; create a new token".to_owned());
+            return Err("the server is no longer a member and may have been removed; create a new token".into());
         }
         Ok(ServerAssignment {
             id: spec.id,

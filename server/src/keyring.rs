@@ -10,6 +10,8 @@ use data_encoding::HEXLOWER;
 use hanse_api::Timestamp;
 use hanse_api::intent::KeyPair;
 use hanse_api::keyring::{KeyInfo, KeyRole, KeyringStep};
+use hanse_gateway::KeyringError;
+use hanse_runtime::BoxError;
 use hanse_runtime::fs::{FileMode, write_atomic};
 use hanse_runtime::pki::{Ca, PkiError, cert_expiry, load_certs, sha256_hex};
 use hanse_runtime::renewal::DEFAULT_LIFETIME_SECONDS;
@@ -296,17 +298,18 @@ impl Keyring {
     }
 
     /// Returns the keyring after `step`, or the reason why the step does not apply.
-    pub(crate) fn after(&self, step: KeyringStep, rng: &dyn Rng, now: Timestamp) -> Result<Self, String> {
+    pub(crate) fn after(&self, step: KeyringStep, rng: &dyn Rng, now: Timestamp) -> Result<Self, KeyringError> {
         let mut next = self.clone();
         next.generation += 1;
-        let expected = |step: &str| Err(format!("the next step is `hanse keyring rotate-ca {step}`"));
+        let reject = |reason| Err(KeyringError::Rejected(reason));
+        let expected = |step: &str| reject(format!("the next step is `hanse keyring rotate-ca {step}`"));
         next.second_ca = match (step, &self.second_ca) {
             (KeyringStep::AddEncryptionKey, _) => {
                 if self.next_key.is_some() {
-                    return Err("the key that was added last is not active yet; see `hanse keyring status`".into());
+                    return reject("the key that was added last is not active yet; see `hanse keyring status`".into());
                 }
                 if self.keys().count() >= MAX_ENCRYPTION_KEYS {
-                    return Err(format!("the limit of {MAX_ENCRYPTION_KEYS} encryption keys is reached"));
+                    return reject(format!("the limit of {MAX_ENCRYPTION_KEYS} encryption keys is reached"));
                 }
                 next.next_key = Some(*Sealer::generate(rng));
                 return Ok(next);
@@ -314,7 +317,7 @@ impl Keyring {
             (KeyringStep::AddCa, None) => {
                 // With a new name, a client that lacks this CA reports an unknown issuer and not a bad signature.
                 let ca = Ca::generate(&format!("Hanse {now} ({})", next.generation), CA_DAYS, now);
-                Some(SecondCa::Next(ca.map_err(|error| error.to_string())?.key_pair()))
+                Some(SecondCa::Next(ca.map_err(BoxError::from)?.key_pair()))
             }
             (KeyringStep::Reissue, Some(SecondCa::Next(ca))) => {
                 next.ca = ca.clone();
@@ -404,7 +407,8 @@ mod tests {
         let mut keyring = first.clone();
         for step in steps {
             for wrong in steps.into_iter().filter(|other| *other != step) {
-                assert!(keyring.after(wrong, &rng, NOW).unwrap_err().contains(step.name()));
+                let error = keyring.after(wrong, &rng, NOW).unwrap_err();
+                assert!(error.to_string().contains(step.name()));
             }
             let next = keyring.after(step, &rng, NOW).unwrap();
             assert!(next.ca_pem().contains(&keyring.ca.cert) && keyring.ca_pem().contains(&next.ca.cert));

@@ -5,13 +5,12 @@
 //! latency.
 
 use crate::status::servers;
-use hanse_api::kinds::REGIONS;
 use hanse_api::resources::{MemberRole, RaftGroupName, Region, Server};
 use hanse_consensus::{GroupId, Node, NodeId};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::supervisor::error_chain;
-use hanse_state::objects::{ObjectError, Objects, Page};
+use hanse_state::objects::{ObjectError, Objects};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -32,7 +31,8 @@ const GROUPS: [(GroupId, RaftGroupName); 2] = [
 /// Returns the server to which the leader `me` should transfer `group`, or `None` if it should stay leader.
 fn transfer_target(
     me: NodeId,
-    (group, led): (GroupId, RaftGroupName),
+    group: GroupId,
+    led: RaftGroupName,
     regions: &[Region],
     servers: &[Server],
 ) -> Option<NodeId> {
@@ -69,16 +69,9 @@ fn transfer_target(
 
 /// Returns the regions that have a leader preference or are drained.
 async fn regions_with_rules(objects: &Objects) -> Result<Vec<Region>, ObjectError> {
-    let page = Page {
-        local: true,
-        ..Page::default()
-    };
-    let stored = objects.list(&REGIONS, None, page).await?;
-    let read = |value: &[u8]| serde_json::from_slice::<Region>(value).ok();
-    let regions = stored.items.iter().filter_map(|stored| read(&stored.value));
-    Ok(regions
-        .filter(|region| region.spec.drain || !region.spec.leader_preference.is_empty())
-        .collect())
+    let has_rule = |region: &Region| region.spec.drain || !region.spec.leader_preference.is_empty();
+    let regions = objects.api().local().select(has_rule).await?;
+    Ok(regions.into_iter().map(|region| region.object).collect())
 }
 
 /// Applies the leader preferences to the groups that this server leads, until `stop` is cancelled.
@@ -116,24 +109,24 @@ pub(crate) async fn run_leader_placement(
         } else {
             servers(&node, &objects).await
         };
-        for group in led {
-            let Some(to) = transfer_target(node.id(), group, &regions, &servers) else {
-                targets.remove(&group.0);
+        for (group, name) in led {
+            let Some(to) = transfer_target(node.id(), group, name, &regions, &servers) else {
+                targets.remove(&group);
                 continue;
             };
             let checks = targets
-                .get(&group.0)
+                .get(&group)
                 .filter(|(before, _)| *before == to)
                 .map_or(1, |(_, checks)| checks + 1);
-            targets.insert(group.0, (to, checks));
+            targets.insert(group, (to, checks));
             if checks < REQUIRED_CHECKS {
                 continue;
             }
-            targets.remove(&group.0);
-            tracing::info!(group = %group.0, target = to, "transferring leadership to another region");
-            if let Err(error) = node.transfer_leadership(group.0, to).await {
+            targets.remove(&group);
+            tracing::info!(group = %group, target = to, "transferring leadership to another region");
+            if let Err(error) = node.transfer_leadership(group, to).await {
                 tracing::warn!(
-                    group = %group.0,
+                    group = %group,
                     target = to,
                     error = error_chain(&error),
                     "cannot transfer leadership"
@@ -172,7 +165,7 @@ mod tests {
 
     #[test]
     fn leadership_leaves_a_drained_region_and_does_not_return() {
-        let tenants = (GroupId::TENANTS, RaftGroupName::Tenants);
+        let (id, led) = (GroupId::TENANTS, RaftGroupName::Tenants);
         let mut drained = region("us", &[RaftGroupName::Tenants]);
         drained.spec.drain = true;
         let regions = [drained, region("ap", &[RaftGroupName::Tenants])];
@@ -189,13 +182,13 @@ mod tests {
                 (4, "ap", ap_online),
             ];
             let servers = rows.map(|(id, home, online)| server((id, home, online, MemberRole::Voter, Some(0))));
-            assert_eq!(transfer_target(me, tenants, &regions, &servers), expected, "{case}");
+            assert_eq!(transfer_target(me, id, led, &regions, &servers), expected, "{case}");
         }
     }
 
     #[test]
     fn leadership_moves_to_an_eligible_server_in_a_preferred_region() {
-        let tenants = (GroupId::TENANTS, RaftGroupName::Tenants);
+        let (id, led) = (GroupId::TENANTS, RaftGroupName::Tenants);
         let regions = [
             region("eu", &[RaftGroupName::Tenants]),
             region("us", &[RaftGroupName::Management]),
@@ -226,7 +219,7 @@ mod tests {
         ];
         for (name, others, expected) in cases {
             let servers: Vec<Server> = others.iter().copied().chain([me]).map(server).collect();
-            assert_eq!(transfer_target(1, tenants, &regions, &servers), expected, "{name}");
+            assert_eq!(transfer_target(1, id, led, &regions, &servers), expected, "{name}");
         }
         let servers = [
             (1, "eu", true, MemberRole::Voter, Some(0)),
@@ -234,7 +227,7 @@ mod tests {
         ]
         .map(server);
         assert_eq!(
-            transfer_target(1, tenants, &regions, &servers),
+            transfer_target(1, id, led, &regions, &servers),
             None,
             "the leader is already in a preferred region"
         );

@@ -43,6 +43,7 @@ mod api_server;
 mod argocd;
 pub mod backup;
 mod certificates;
+mod changes;
 mod compaction;
 pub mod config;
 pub mod diagnostics;

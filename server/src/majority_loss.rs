@@ -8,7 +8,6 @@ use crate::diagnostics::local::peer_access;
 use crate::error::ServerError;
 use crate::files::{self, DataDirLock, RECOVERY_MARKER};
 use crate::recovery::server_config;
-use hanse_api::kinds::SERVERS;
 use hanse_api::resources::Server;
 use hanse_consensus::identity::stored_id;
 use hanse_consensus::probe::ProbeResponse;
@@ -24,7 +23,7 @@ use hanse_runtime::shutdown::Shutdown;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::backup::mark_restored;
 use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
-use hanse_state::objects::{Objects, Page};
+use hanse_state::objects::Objects;
 use hanse_state::{LocalStore, LocalStoreDeps};
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -53,7 +52,8 @@ enum Refusal {
 /// Decides whether the server `id` may be recovered, given the `responses` of the others by name. After an interrupted
 /// recovery, it can no longer be part of their quorum.
 fn decide(
-    (id, was_interrupted): (NodeId, bool),
+    id: NodeId,
+    was_interrupted: bool,
     logs: &BTreeMap<GroupId, LogEnd>,
     responses: &BTreeMap<String, ProbeResponse>,
 ) -> Result<(), Refusal> {
@@ -158,7 +158,7 @@ impl Survivor {
             responses.extend(outcome.map(|response| (member.name.clone(), response)));
         }
         let was_interrupted = self.config.data_dir.join(RECOVERY_MARKER).exists();
-        let decision = decide((self.config.id, was_interrupted), &self.logs, &responses);
+        let decision = decide(self.config.id, was_interrupted, &self.logs, &responses);
         decision.map_err(|refusal| ServerError::Restore(refusal.to_string()))?;
         Ok(states)
     }
@@ -209,10 +209,10 @@ impl Survivor {
         let author = server_author(self.name(), &deps.clock, &deps.rng);
         let objects = Objects::new(LocalStore::open(GroupId::MANAGEMENT, deps.clone())?).with_author(author);
         let tenants = LocalStore::open(GroupId::TENANTS, deps.clone())?;
-        let servers = objects.list(&SERVERS, None, Page::default()).await?.items;
-        for stored in servers.iter().filter(|stored| stored.name != self.name()) {
-            let server: Server = serde_json::from_slice(&stored.value)?;
-            server_join::retire(&objects, deps.rng.as_ref(), &stored.name, server.spec.id).await?;
+        for server in objects.api::<Server>().list().await? {
+            if server.key.name != self.name() {
+                server_join::retire(&objects, deps.rng.as_ref(), &server.key.name, server.spec.id).await?;
+            }
         }
         hanse_nodes::keep_unclaimed_machines(&objects).await?;
         host_epochs::raise_all(&objects, tenants.as_ref(), deps.clock.wall()).await
@@ -292,7 +292,7 @@ mod tests {
             let responses = peers.into_iter().map(response).collect();
             let log = LogEnd { index: 10, membership };
             let logs = GROUPS.map(|group| (group, log.clone())).into();
-            assert_eq!(decide((1, was_interrupted), &logs, &responses), expected, "{case}");
+            assert_eq!(decide(1, was_interrupted, &logs, &responses), expected, "{case}");
         }
     }
 }

@@ -3,15 +3,15 @@
 //! The keys come from the Server objects of the current members. A copy is kept in a file next to the store, because a
 //! server talks to its peers before the store is open, and after it has lost the store.
 
-use crate::agent_sync::{decode, list_local, server_keys};
+use crate::agent_sync::{list_local, server_keys};
 use crate::config::{InitialClusterState, MemberConfig, ServerConfig};
 use crate::error::ServerError;
-use hanse_api::kinds::{REVOKED_KEYS, SERVERS};
+use hanse_api::kinds::SERVERS;
 use hanse_api::resources::RevokedKey;
 use hanse_consensus::{Member, MemberKeys, Node, NodeId, PeerKeys};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::fs::{FileMode, write_atomic};
-use hanse_state::objects::{ObjectError, Objects, StoredObject};
+use hanse_state::objects::{ObjectError, Objects};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -34,7 +34,6 @@ struct KeyRecord {
     /// Name of each removed server, by key hash.
     revoked: BTreeMap<String, String>,
     /// Name and Raft address of each member, for commands that cannot open the store.
-    #[serde(default)]
     addresses: BTreeMap<NodeId, (String, String)>,
 }
 
@@ -167,8 +166,7 @@ async fn read_record(node: &Node, objects: &Objects) -> Result<KeyRecord, Object
     // A removal deletes the Server object and revokes its key in one transaction. In this order, a concurrent one
     // cannot make the server look like a founder without a key.
     let servers = list_local(objects, &SERVERS).await?;
-    let revoked = list_local(objects, &REVOKED_KEYS).await?;
-    let entry = |stored: &StoredObject| Some((stored.name.clone(), decode::<RevokedKey>(stored)?.spec.server));
+    let revoked = objects.api::<RevokedKey>().local().select(|_| true).await?.into_iter();
     Ok(KeyRecord {
         revision: servers.revision,
         members: node.member_names(),
@@ -178,7 +176,7 @@ async fn read_record(node: &Node, objects: &Objects) -> Result<KeyRecord, Object
             .map(|(id, m)| (id, (m.name, m.address)))
             .collect(),
         registered: server_keys(&servers),
-        revoked: revoked.items.iter().filter_map(entry).collect(),
+        revoked: revoked.map(|key| (key.key.name, key.object.spec.server)).collect(),
     })
 }
 

@@ -1,6 +1,5 @@
 //! Keeps the Server objects in line with the Raft membership, and logs the progress of a joining server.
 
-use hanse_api::kinds::SERVERS;
 use hanse_api::resources::{GroupProgress, MemberRole, Server};
 use hanse_consensus::membership::replace::successor;
 use hanse_consensus::{
@@ -12,7 +11,7 @@ use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::{Rng, SharedRng};
 use hanse_runtime::supervisor::error_chain;
-use hanse_state::objects::{Objects, Page, StoredObject};
+use hanse_state::objects::Objects;
 use hanse_state::{Store as _, StoreError};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -115,24 +114,23 @@ fn to_change_error(error: ConsensusError) -> MembershipError {
 /// Finds Server objects whose ID has been removed. Returns the name, that ID, and the current ID if the server has
 /// rejoined, possibly several times.
 fn stale_servers(
-    registered: &[StoredObject],
+    registered: impl IntoIterator<Item = Server>,
     removed: &BTreeSet<NodeId>,
     membership: &ClusterMembership,
 ) -> Vec<(String, NodeId, Option<NodeId>)> {
-    let stale = |stored: &StoredObject| {
-        let server: Server = serde_json::from_slice(&stored.value).ok()?;
-        let id = server.spec.id;
+    let stale = |Server { metadata, spec, .. }| {
+        let id = spec.id;
         let by_name = || {
             let mut infos = membership.members.iter();
             infos
-                .find(|(_, info)| info.member.name == stored.name)
+                .find(|(_, info)| info.member.name == metadata.name)
                 .map(|(id, _)| *id)
         };
         removed
             .contains(&id)
-            .then(|| (stored.name.clone(), id, successor(membership, id).or_else(by_name)))
+            .then(|| (metadata.name.clone(), id, successor(membership, id).or_else(by_name)))
     };
-    registered.iter().filter_map(stale).collect()
+    registered.into_iter().filter_map(stale).collect()
 }
 
 /// Deletes the Server objects of removed members, and updates the IDs of rejoined ones, while this server leads the
@@ -154,18 +152,14 @@ pub(crate) async fn run_server_cleanup(
         if !is_leader || removed.is_empty() {
             continue;
         }
-        let page = Page {
-            local: true,
-            ..Page::default()
-        };
-        let registered = match objects.list(&SERVERS, None, page).await {
-            Ok(list) => list.items,
+        let registered = match objects.api::<Server>().local().select(|_| true).await {
+            Ok(list) => Vec::from_iter(list.into_iter().map(|server| server.object)),
             Err(error) => {
                 tracing::debug!(%error, "cannot list the servers");
                 continue;
             }
         };
-        for (name, id, successor) in stale_servers(&registered, &removed, &node.membership()) {
+        for (name, id, successor) in stale_servers(registered, &removed, &node.membership()) {
             if let Some(new) = successor {
                 match update_rejoined_id(&objects, &name, id, new).await {
                     Ok(()) => tracing::info!(
@@ -228,7 +222,6 @@ pub(crate) async fn log_join_progress(node: Node, clock: SharedClock, stop: Canc
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
     use hanse_consensus::Member;
     use hanse_consensus::MemberInfo as RaftMemberInfo;
     use std::collections::BTreeMap;
@@ -267,17 +260,9 @@ mod tests {
     fn removed_servers_are_stale_and_rejoined_ones_get_their_new_ids() {
         let entry = |name: &str, id: u64| {
             let mut server = Server::default();
-            server.spec.id = id;
-            StoredObject {
-                namespace: String::new(),
-                name: name.to_owned(),
-                revision: 7,
-                created: 7,
-                value: Bytes::from(serde_json::to_vec(&server).unwrap()),
-            }
+            (server.metadata.name, server.spec.id) = (name.to_owned(), id);
+            server
         };
-        let mut broken = entry("broken", 2);
-        broken.value = Bytes::from_static(b"{");
         let rejoined = RaftMemberInfo {
             replaces: 3,
             ..RaftMemberInfo::default()
@@ -293,8 +278,8 @@ mod tests {
             members: BTreeMap::from([(1, RaftMemberInfo::default()), (10, rejoined), (11, twice)]),
             ..ClusterMembership::default()
         };
-        let registered = [entry("a", 1), entry("b", 2), entry("c", 3), entry("d", 4), broken];
-        let stale = stale_servers(&registered, &BTreeSet::from([2, 3, 4, 9]), &membership);
+        let registered = [entry("a", 1), entry("b", 2), entry("c", 3), entry("d", 4)];
+        let stale = stale_servers(registered, &BTreeSet::from([2, 3, 4, 9]), &membership);
         let expected = [("b", 2, None), ("c", 3, Some(10)), ("d", 4, Some(11))];
         assert_eq!(stale, expected.map(|(name, id, new)| (name.to_owned(), id, new)));
     }

@@ -1,7 +1,6 @@
 //! Converts the Secrets in the backup of a tenant from the keys that it had then to its current one.
 
 use async_trait::async_trait;
-use hanse_api::kinds::TENANT_STORES;
 use hanse_api::resources::TenantStore;
 use hanse_controller::secret_cipher::{KEY_COPY_PREFIX, SecretCipher};
 use hanse_runtime::BoxError;
@@ -39,14 +38,10 @@ impl SecretConversion {
     }
 
     async fn current_keys(&self) -> Result<(SecretCipher, Vec<KeyValue>), BoxError> {
-        let mut pager = self.objects.pager(&TENANT_STORES, None);
-        while let Some(page) = pager.next().await? {
-            let mut stores = page.items.iter().filter_map(crate::agent_sync::decode::<TenantStore>);
-            if let Some(store) = stores.find(|store| store.spec.tenant == self.tenant) {
-                return Ok(SecretCipher::of(&self.sealer, self.rng.as_ref(), &store.spec)?);
-            }
-        }
-        Err("the tenant cluster was deleted".into())
+        let is_own = |store: &TenantStore| store.spec.tenant == self.tenant;
+        let stores = self.objects.api().select(is_own).await?;
+        let store = stores.first().ok_or("the tenant cluster was deleted")?;
+        Ok(SecretCipher::of(&self.sealer, self.rng.as_ref(), &store.spec)?)
     }
 }
 

@@ -3,15 +3,16 @@
 //! The leader of the management group takes them, and every server exports their stored status. If two servers overlap
 //! after an election, the result is one additional backup.
 
-use crate::agent_sync::decode;
 use crate::backup::LiveBackups;
 use crate::config::ServerConfig;
 use crate::error::ServerError;
 use hanse_api::Timestamp;
 use hanse_api::kinds::BACKUP_STATES;
+use hanse_api::meta::Object;
 use hanse_api::retention::{Retention, Schedule};
 use hanse_consensus::Node;
 use hanse_gateway::{BackupScope, Backups as _};
+use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{self, MetricFamily, Registry, gauge_value};
 use hanse_runtime::supervisor::error_chain;
@@ -19,8 +20,6 @@ use hanse_state::Role;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
 use hanse_storage::backup_status::{BackupSettings, BackupStatus, Outcome};
 use hanse_storage::{Storage, StorageError, Storages, backups};
-use serde::Deserialize;
-use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -29,22 +28,18 @@ use tokio::sync::watch;
 const OBJECT_NAME: &str = "installation";
 /// Interval between reads of the status from the local store.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// Delay after the first failure. It doubles with each further one.
-const MIN_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// Maximum delay between attempts.
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(900);
+/// The interval doubles with each failure.
+const BACKOFF: Backoff = Backoff::new(CHECK_INTERVAL, Duration::from_secs(900));
 
-#[derive(Deserialize)]
-struct StateObject {
-    status: BackupStatus,
-}
+type BackupState = Object<(), BackupStatus>;
 
 fn object_key() -> ObjectKey {
     ObjectKey::new(&BACKUP_STATES, "", OBJECT_NAME)
 }
 
 fn status_in(stored: Option<&StoredObject>) -> Option<BackupStatus> {
-    Some(decode::<StateObject>(stored?)?.status)
+    // An undecodable status is replaced after the next backup.
+    Some(hanse_api::json::from_slice::<BackupState>(&stored?.value).ok()?.status)
 }
 
 /// Returns the status in this server's copy of the store. There is none until the first attempt has ended.
@@ -109,18 +104,14 @@ impl ScheduledBackups {
     }
 
     async fn follow_schedule(&self) {
-        let mut delay = CHECK_INTERVAL;
+        let mut failures = 0;
         loop {
-            self.clock.sleep(delay).await;
+            self.clock.sleep(BACKOFF.delay(failures)).await;
             let succeeded = self.reconcile().await.unwrap_or_else(|error| {
                 tracing::warn!(error = error_chain(&error), "cannot update the status of backups");
                 false
             });
-            delay = if succeeded {
-                CHECK_INTERVAL
-            } else {
-                (delay * 2).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)
-            };
+            failures = if succeeded { 0 } else { failures + 1 };
         }
     }
 
@@ -153,18 +144,9 @@ impl ScheduledBackups {
         if let Some(failure) = status.failure() {
             tracing::error!(url = plan.settings.url, reason = failure.reason, "{}", failure.message);
         }
-        let object = json!({
-            "apiVersion": BACKUP_STATES.api_version(),
-            "kind": BACKUP_STATES.kind,
-            "metadata": { "name": OBJECT_NAME },
-            "status": status,
-        });
-        let value = object.to_string().into();
-        let op = match revision {
-            None => Op::Create { key, value },
-            Some(expected) => Op::Update { key, value, expected },
-        };
-        self.objects.commit(vec![op]).await?;
+        let mut state = BackupState::new(&BACKUP_STATES, "", OBJECT_NAME, ());
+        state.status = status;
+        self.objects.commit(vec![Op::put(key, &state, revision)?]).await?;
         Ok(succeeded)
     }
 

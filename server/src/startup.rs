@@ -173,7 +173,7 @@ async fn recover_from_data_loss(
         settings: settings(config, secrets),
     };
     let stop = context.supervisor.shutdown_token();
-    recovery::recover(&local, &request, (&context.clock, &stop), loss).await
+    recovery::recover(&local, &request, &context.clock, &stop, loss).await
 }
 
 async fn bind(address: SocketAddr, description: &'static str, key: &'static str) -> Result<TcpListener, ServerError> {
@@ -264,15 +264,21 @@ fn report_status(
         node,
         Arc::clone(hub) as _,
         digests,
-        (health, Arc::clone(&context.clock)),
+        health,
+        Arc::clone(&context.clock),
         rotation.reporter(Arc::clone(hub)),
     );
     let check = status::watch_settings(node.clone(), context.metrics.clone(), Arc::clone(&context.clock));
     spawn_until_shutdown(context, "settings check", check);
     let ca_expires = load_certs(&secrets.ca_pem).and_then(|mut certs| cert_expiry(&certs.swap_remove(0)));
     let ca_expires = ca_expires.map_err(|error| ServerError::component("loading the CA", error))?;
-    let own = (config.name.clone(), secrets);
-    certificates::export_expiry(&context.metrics, ca_expires, own, Arc::clone(hub));
+    certificates::export_expiry(
+        &context.metrics,
+        ca_expires,
+        config.name.clone(),
+        secrets,
+        Arc::clone(hub),
+    );
     Ok(rotation)
 }
 
@@ -527,8 +533,8 @@ async fn open_admin_etcd(
         revoked: None,
         renewing: Some(secrets.certificate.clone()),
     };
-    let backend = (node.tenants() as _, objects.clone());
-    admin_etcd::open(config, listener, tls, backend, (&context.supervisor, &context.clock));
+    let (tenants, supervisor, clock) = (node.tenants(), &context.supervisor, &context.clock);
+    admin_etcd::open(config, listener, tls, tenants, objects.clone(), supervisor, clock);
     tracing::info!(address = %store.listen, "the admin etcd endpoint is open");
     Ok(())
 }

@@ -7,14 +7,13 @@ use crate::shared_settings::{SettingDigests, differing};
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use hanse_api::kinds::SERVERS;
 use hanse_api::resources::{RoundTrip, Server, ServerStatus};
 use hanse_consensus::{ClusterMembership, MemberStatus, Node, NodeId};
 use hanse_gateway::{ClusterStatus, MembershipError};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{self, Registry};
 use hanse_runtime::rng::SharedRng;
-use hanse_state::objects::{Objects, Page};
+use hanse_state::objects::{Objects, Stored};
 use hanse_tunnel::{AgentHub, Hub};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,30 +70,13 @@ impl SharedSample {
 
 /// Returns all Server objects with their live status.
 pub(crate) async fn servers(node: &Node, objects: &Objects) -> Vec<Server> {
-    let page = Page {
-        local: true,
-        ..Page::default()
-    };
-    let registered = match objects.list(&SERVERS, None, page).await {
-        Ok(list) => list.items,
-        Err(error) => {
-            tracing::warn!(%error, "cannot list the servers");
-            Vec::new()
-        }
-    };
-    let live = node.cluster_status().await;
-    let membership = node.membership();
-    registered
-        .iter()
-        .filter_map(|stored| match serde_json::from_slice::<Server>(&stored.value) {
-            Ok(server) => Some(server),
-            Err(error) => {
-                tracing::warn!(name = stored.name, %error, "cannot decode a stored server");
-                None
-            }
-        })
-        .map(|server| with_live_status(server, &live, &membership))
-        .collect()
+    let registered = objects.api().local().select(|_| true).await.unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot list the servers");
+        Vec::new()
+    });
+    let (live, membership) = (node.cluster_status().await, node.membership());
+    let describe = |server: Stored<Server>| with_live_status(server.object, &live, &membership);
+    registered.into_iter().map(describe).collect()
 }
 
 #[async_trait]
@@ -156,7 +138,8 @@ pub(crate) fn report_extra(
     node: &Node,
     hub: Arc<dyn AgentHub>,
     settings: SettingDigests,
-    (health, clock): (watch::Receiver<Health>, SharedClock),
+    health: watch::Receiver<Health>,
+    clock: SharedClock,
     keyring: impl Fn() -> KeyReport + Send + Sync + 'static,
 ) {
     let round_trips = node.round_trips();
@@ -180,7 +163,7 @@ pub(crate) fn report_extra(
 
 /// Returns the shared settings in which `member` differs from most of the servers that responded.
 fn differing_settings(member: &MemberStatus, live: &[MemberStatus]) -> Vec<String> {
-    // A server that is starting or runs an older version reports none.
+    // A server that is starting reports none.
     let reported = |member: &MemberStatus| {
         let extra = serde_json::from_slice::<StatusExtra>(&member.extra).ok()?;
         Some(extra.settings).filter(|settings| !settings.is_empty())

@@ -115,20 +115,20 @@ impl TunnelHandlers {
         let Ok(collected) = Limited::new(body, MAX_REQUEST_BYTES).collect().await else {
             return empty_response(http::StatusCode::PAYLOAD_TOO_LARGE);
         };
-        let Ok(request) = serde_json::from_slice::<SecretSyncRequest>(&collected.to_bytes()) else {
+        let Ok(request) = hanse_api::json::from_slice::<SecretSyncRequest>(&collected.to_bytes()) else {
             return empty_response(http::StatusCode::BAD_REQUEST);
         };
         let space = hosts.space_on(cluster, &head.tenant);
         let kind = space.as_ref().map_or(InstanceKind::Tenant, |_| InstanceKind::Space);
-        let Some(object_ref) = space.or_else(|| hosts.namespaced_name(&head.tenant)) else {
+        let Some((namespace, name)) = space.or_else(|| hosts.namespaced_name(&head.tenant)) else {
             return empty_response(http::StatusCode::NOT_FOUND);
         };
-        let host = cluster.to_owned();
+        let (host, instance) = (cluster.to_owned(), ObjectKey::new(kind.instances(), namespace, name));
         let is_hosted = move || match kind {
             InstanceKind::Tenant => hosts.check(&host, &head.tenant, head.epoch).is_ok(),
             InstanceKind::Space => hosts.space_on(&host, &head.tenant).is_some(),
         };
-        match gateway.watch_secrets(cluster, kind, object_ref, request, is_hosted) {
+        match gateway.watch_secrets(cluster, kind, instance, request, is_hosted) {
             Some(lines) => {
                 let frames = lines.map(move |line| {
                     let _permit = &permit;
@@ -171,7 +171,7 @@ impl TunnelHandlers {
         let permit = self.budgets.object_call(cluster).ok_or(StatusCode::TOO_MANY_REQUESTS)?;
         let collected = Limited::new(body, MAX_CALL_BYTES).collect().await;
         let bytes = collected.map_err(|_| StatusCode::PAYLOAD_TOO_LARGE)?.to_bytes();
-        let call = serde_json::from_slice(&bytes).map_err(|_| StatusCode::BAD_REQUEST)?;
+        let call = hanse_api::json::from_slice(&bytes).map_err(|_| StatusCode::BAD_REQUEST)?;
         let job = gateway.app_call(cluster, call).await?.ok_or(StatusCode::GONE)?;
         let body = hanse_tunnel::full_body(serde_json::json!(job).to_string()).map_err(move |error| {
             let _permit = &permit;
@@ -306,10 +306,9 @@ impl ServerEvents for TunnelHandlers {
     async fn admit(&self, token: &str, csr_pem: &str, newcomer: Bytes) -> Result<EnrolledServer, String> {
         let token = EnrolmentToken::parse(token).map_err(|error| error.to_string())?;
         let gateway = self.gateway.get().ok_or("the server is starting; try again")?;
-        let admitted = self
-            .join_handler
-            .admit((&*self.authority.ca, gateway), &token, csr_pem, &newcomer)
-            .await;
+        let (handler, ca) = (&self.join_handler, &self.authority.ca);
+        let admitted = handler.admit(ca, gateway, &token, csr_pem, &newcomer).await;
+        let admitted = admitted.map_err(|error| error_chain(&*error));
         admitted.inspect_err(|reason| tracing::warn!(token_id = token.id(), reason, "rejected a server's join request"))
     }
 }

@@ -11,9 +11,7 @@ pub mod local;
 mod ports;
 mod servers;
 
-use crate::agent_sync::{decode, list_local};
 use facts::{AgentFacts, Check, InstallationFacts, Problem};
-use hanse_api::kinds::CLUSTERS;
 use hanse_api::resources::Cluster;
 use hanse_consensus::Node;
 use hanse_runtime::clock::SharedClock;
@@ -32,8 +30,8 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
         online: cluster.status.online,
         version: cluster.status.agent_version,
     };
-    match list_local(objects, &CLUSTERS).await {
-        Ok(list) => facts.agents = list.items.iter().filter_map(decode).map(agent).collect(),
+    match objects.api().local().select(|_| true).await {
+        Ok(list) => facts.agents = list.into_iter().map(|cluster| agent(cluster.object)).collect(),
         Err(error) => facts
             .problems
             .push(Problem::new(Check::Agents, &error, "Read this server's log.")),

@@ -4,31 +4,32 @@
 //! their quorum, and an isolated leader keeps replicating to every server that has not applied the drill yet.
 
 use super::rules::{self, MAX_MANAGEMENT_OUTAGE, Window};
-use super::{Drills, POLL_INTERVAL};
-use crate::agent_sync::{decode, list_local};
-use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, SERVERS};
+use super::{CHECK_INTERVAL, Drills};
+use crate::changes::Changes;
+use hanse_api::kinds::{ANNOTATION_REGION, DRILLS};
 use hanse_api::resources::{Cluster, Drill, DrillPhase, Server};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::error_chain;
-use hanse_state::objects::{ObjectError, StoredObject};
+use hanse_state::objects::{ObjectError, Stored};
 use hanse_tunnel::BlockedAgents;
 use std::collections::BTreeSet;
 
 /// Takes part in each drill at most once, until the future is dropped. `report` is told whether connections are cut.
 pub(super) async fn run(drills: &Drills, report: impl Fn(bool)) {
+    let mut changes = Changes::new(&drills.objects, &drills.clock, &[DRILLS]);
     let mut handled = String::new();
     loop {
         let unfinished = drills.unfinished().await.unwrap_or_else(|error| {
             tracing::debug!(error = error_chain(&error), "cannot read the drills");
             None
         });
-        if let Some((drill, _)) = unfinished.filter(|(drill, _)| drill.metadata.uid != handled)
+        if let Some(drill) = unfinished.filter(|drill| drill.metadata.uid != handled)
             && let Some(window) = rules::window(&drill, drills.clock.wall())
         {
             handled.clone_from(&drill.metadata.uid);
             isolate(drills, &drill, window, &report).await;
         }
-        drills.clock.sleep(POLL_INTERVAL).await;
+        drills.wait(&mut changes).await;
     }
 }
 
@@ -59,7 +60,7 @@ async fn hold(drills: &Drills, drill: &Drill) -> Result<&'static str, ObjectErro
     let is_inside = drills.region == drill.spec.region;
     let mut leader_seen = drills.clock.mono();
     loop {
-        let is_running = drills.unfinished().await?.is_some_and(|(current, _)| {
+        let is_running = drills.unfinished().await?.is_some_and(|current| {
             current.metadata.uid == drill.metadata.uid && current.status.phase == DrillPhase::Running
         });
         if !is_running {
@@ -76,30 +77,22 @@ async fn hold(drills: &Drills, drill: &Drill) -> Result<&'static str, ObjectErro
             }
             block_region(drills, &drill.spec.region).await?;
         }
-        drills.clock.sleep(POLL_INTERVAL).await;
+        drills.clock.sleep(CHECK_INTERVAL).await;
     }
 }
 
 /// Blocks the servers and agents of `region`.
 async fn block_region(drills: &Drills, region: &str) -> Result<(), ObjectError> {
-    let servers = list_local(&drills.objects, &SERVERS).await?.items;
-    let clusters = list_local(&drills.objects, &CLUSTERS).await?.items;
-    let servers = names(servers, |stored| {
-        decode::<Server>(stored).is_some_and(|server| server.spec.region == region)
-    });
-    let clusters = names(clusters, |stored| {
-        let annotations = decode::<Cluster>(stored).unwrap_or_default().metadata.annotations;
-        annotations.get(ANNOTATION_REGION).is_some_and(|home| home == region)
-    });
+    let has_server = |server: &Server| server.spec.region == region;
+    let has_cluster =
+        |cluster: &Cluster| cluster.metadata.annotations.get(ANNOTATION_REGION).map(String::as_str) == Some(region);
+    let servers = names(drills.objects.api().local().select(has_server).await?);
+    let clusters = names(drills.objects.api().local().select(has_cluster).await?);
     drills.node.block_peers(servers);
     drills.hub.block_agents(BlockedAgents::Clusters(clusters));
     Ok(())
 }
 
-fn names(objects: Vec<StoredObject>, is_selected: impl FnMut(&StoredObject) -> bool) -> BTreeSet<String> {
-    objects
-        .into_iter()
-        .filter(is_selected)
-        .map(|stored| stored.name)
-        .collect()
+fn names<K>(objects: Vec<Stored<K>>) -> BTreeSet<String> {
+    objects.into_iter().map(|stored| stored.key.name).collect()
 }

@@ -10,7 +10,8 @@ mod observer;
 mod probes;
 mod rules;
 
-use crate::agent_sync::{decode, list_local};
+use crate::agent_sync::list_local;
+use crate::changes::Changes;
 use hanse_api::kinds::DRILLS;
 use hanse_api::resources::Drill;
 use hanse_consensus::Node;
@@ -19,14 +20,14 @@ use hanse_regions::cache::ManagementCache;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{self, Registry};
 use hanse_runtime::rng::SharedRng;
-use hanse_state::objects::{ObjectError, Objects};
+use hanse_state::objects::{ObjectError, Objects, Stored};
 use hanse_tunnel::Hub;
 use hanse_tunnel::assertion::Signer;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Interval at which a server reads the latest drill from its replica.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which a server checks its leader and the deadlines during a drill.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// One server's part in drills.
 pub(crate) struct Drills {
@@ -55,13 +56,21 @@ impl Drills {
         futures::future::join(Box::pin(isolation), Box::pin(observer)).await;
     }
 
-    /// Returns the unfinished drill in this server's replica, with its revision. It works without a quorum.
+    /// Waits for the next check if a drill may be unfinished, and otherwise until a drill changes.
+    async fn wait(&self, changes: &mut Changes<'_>) {
+        match self.unfinished().await {
+            Ok(None) => changes.next().await,
+            Ok(Some(_)) | Err(_) => self.clock.sleep(CHECK_INTERVAL).await,
+        }
+    }
+
+    /// Returns the unfinished drill in this server's replica. It works without a quorum.
     ///
     /// A drill is admitted only when all others have finished, so only the newest one is decoded.
-    async fn unfinished(&self) -> Result<Option<(Drill, i64)>, ObjectError> {
+    async fn unfinished(&self) -> Result<Option<Stored<Drill>>, ObjectError> {
         let drills = list_local(&self.objects, &DRILLS).await?;
-        let newest = drills.items.iter().max_by_key(|stored| stored.created);
-        let newest = newest.and_then(|stored| Some((decode::<Drill>(stored)?, stored.revision)));
-        Ok(newest.filter(|(drill, _)| !drill.status.phase.is_finished()))
+        let newest = drills.items.into_iter().max_by_key(|stored| stored.created);
+        let newest = newest.and_then(|stored| Stored::<Drill>::decode(&DRILLS, stored).ok());
+        Ok(newest.filter(|drill| !drill.status.phase.is_finished()))
     }
 }

@@ -4,13 +4,14 @@
 //! The observer rewrites the status twice per second. That write is both the probe of the management API and the
 //! heartbeat by which the other servers tell that the observer is alive.
 
+use super::Drills;
 use super::probes::{self, PROBE_INTERVAL, PROBE_TIMEOUT};
 use super::rules::{self, Probe};
-use super::{Drills, POLL_INTERVAL};
-use crate::agent_sync::{decode, list_local};
+use crate::agent_sync::list_local;
+use crate::changes::Changes;
 use crate::status::servers;
 use hanse_api::event::Notice;
-use hanse_api::kinds::{DRILLS, REGIONS};
+use hanse_api::kinds::DRILLS;
 use hanse_api::quorum::check_region_loss;
 use hanse_api::resources::drill::{MANAGEMENT_TARGET, MAX_RETAINED};
 use hanse_api::resources::{Drill, DrillPhase, DrillStatus, Region, Server};
@@ -20,7 +21,6 @@ use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
 use hanse_state::objects::{ObjectKey, Op};
 use hanse_tunnel::AgentHub as _;
-use serde_json::{Map, Value};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -38,8 +38,9 @@ const MAX_REJOINED_LAG: u64 = 1000;
 /// Runs until the future is dropped. `report` receives the final phase of each drill that this server ends.
 pub(super) async fn run(drills: &Drills, report: impl Fn(DrillPhase)) {
     let mut unchanged = (0, Duration::ZERO);
+    let mut changes = Changes::new(&drills.objects, &drills.clock, &[DRILLS]);
     loop {
-        drills.clock.sleep(POLL_INTERVAL).await;
+        drills.wait(&mut changes).await;
         if !drills.objects.store().has_leader() {
             unchanged = (0, Duration::ZERO);
             continue;
@@ -55,10 +56,10 @@ pub(super) async fn run(drills: &Drills, report: impl Fn(DrillPhase)) {
 /// Does what the newest drill needs, and returns its final phase if this server has ended it. `unchanged` is the
 /// drill's last seen revision and the time at which this server first saw it.
 async fn step(drills: &Drills, unchanged: &mut (i64, Duration)) -> Result<Option<DrillPhase>, BoxError> {
-    let Some((drill, revision)) = drills.unfinished().await? else {
+    let Some(stored) = drills.unfinished().await? else {
         return prune(drills).await.map(|()| None);
     };
-    let now = drills.clock.mono();
+    let (drill, revision, now) = (stored.object, stored.revision, drills.clock.mono());
     if unchanged.0 != revision {
         *unchanged = (revision, now);
     }
@@ -167,12 +168,9 @@ async fn start(drills: &Drills, mut drill: Drill, revision: i64) -> Result<Optio
         return fail(drills, &drill, revision, message.to_owned()).await;
     }
     // A server may have failed, or a region may have been drained, since admission.
-    let regions = list_local(&drills.objects, &REGIONS).await?.items;
-    let drained = regions
-        .iter()
-        .filter_map(decode::<Region>)
-        .filter(|region| region.spec.drain);
-    let drained: Vec<String> = drained.map(|region| region.metadata.name).collect();
+    let is_drained = |region: &Region| region.spec.drain;
+    let drained = drills.objects.api().local().select(is_drained).await?;
+    let drained: Vec<String> = drained.into_iter().map(|region| region.key.name).collect();
     let live = servers(&drills.node, &drills.objects).await;
     if let Err(reason) = check_region_loss(&drill.spec.region, &live, &drained) {
         return fail(drills, &drill, revision, format!("the drill was not started: {reason}")).await;
@@ -254,7 +252,7 @@ async fn observe(
             }
         }
         probes::update(results, 0, |probe| {
-            probe.record((start, drills.clock.mono()), failed_writes == 0)
+            probe.record(start, drills.clock.mono(), failed_writes == 0)
         });
     }
     Err(format!("cannot write the status of drill {}", drill.metadata.name).into())
@@ -268,19 +266,16 @@ async fn write_status(
     expected: Option<i64>,
     status: &DrillStatus,
 ) -> Result<bool, BoxError> {
-    let key = ObjectKey::new(&DRILLS, "", &drill.metadata.name);
-    let stored = drills.objects.get(&key).await?;
-    let Some(stored) = stored.filter(|stored| expected.is_none_or(|expected| expected == stored.revision)) else {
+    let stored = drills.objects.api::<Drill>().get_opt(drill.name()).await?;
+    let Some(mut stored) = stored.filter(|stored| expected.is_none_or(|expected| expected == stored.revision)) else {
         return Ok(false);
     };
-    let before: Drill = serde_json::from_slice(&stored.value)?;
+    let before = stored.object.clone();
     if before.metadata.uid != drill.metadata.uid || before.status.phase.is_finished() {
         return Ok(false);
     }
-    let mut object: Map<String, Value> = serde_json::from_slice(&stored.value)?;
-    object.insert("status".to_owned(), serde_json::to_value(status)?);
-    let (value, expected) = (serde_json::to_vec(&object)?.into(), stored.revision);
-    let mut ops = vec![Op::Update { key, value, expected }];
+    stored.status = status.clone();
+    let mut ops = vec![stored.update()?];
     if let Some(event) = event(status).filter(|_| before.status.phase != status.phase) {
         let recorder = Recorder::new(&drills.objects, &drills.clock, &drills.rng);
         ops.extend(recorder.record(DRILLS, &before.metadata, &[event]).await?);

@@ -80,7 +80,7 @@ pub(super) async fn probe_tenant(drills: &Drills, tenant: &Tenant, probes: &watc
             tracing::debug!(tenant = tenant.id, %error, "a probe of a drill failed");
         }
         update(probes, index, |probe| {
-            probe.record((start, drills.clock.mono()), response.is_ok());
+            probe.record(start, drills.clock.mono(), response.is_ok());
             if host != tenant.first_host {
                 probe.record_move(&host);
             }

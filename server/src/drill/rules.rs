@@ -63,7 +63,7 @@ impl Probe {
     }
 
     /// Records a request that ran from `start` to `end`. A slow success also counts as an outage.
-    pub(super) fn record(&mut self, (start, end): (Duration, Duration), succeeded: bool) {
+    pub(super) fn record(&mut self, start: Duration, end: Duration, succeeded: bool) {
         let since = self.waiting_since.unwrap_or(start);
         let outage = u64::try_from(end.saturating_sub(since).as_millis()).unwrap_or(u64::MAX);
         self.waiting_since = (!succeeded).then_some(since);
@@ -175,7 +175,7 @@ mod tests {
     fn probe(target: &str, requests: &[(u64, u64, bool)]) -> Probe {
         let mut probe = Probe::new(target.to_owned());
         for (start, end, succeeded) in requests {
-            probe.record((ms(*start), ms(*end)), *succeeded);
+            probe.record(ms(*start), ms(*end), *succeeded);
         }
         probe
     }

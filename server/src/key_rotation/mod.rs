@@ -8,7 +8,7 @@ mod rules;
 
 pub(crate) use rules::KeyReport;
 
-use crate::agent_sync::{decode, list_local};
+use crate::changes::Changes;
 use crate::config::TlsConfig;
 use crate::keyring::{Keyring, SharedKeyring};
 use crate::secrets::Secrets;
@@ -16,50 +16,38 @@ use age::pq::Identity;
 use async_trait::async_trait;
 use delivery::Delivery;
 use hanse_api::keyring::{KeyringStatus, KeyringStep, ServerKeyStatus};
-use hanse_api::kinds::{AGENT_KEYS, KEYRINGS, NODE_CREDENTIALS};
+use hanse_api::kinds::KEYRINGS;
+use hanse_api::meta::Object;
 use hanse_api::resources::{AgentKey, NodeCredential};
 use hanse_consensus::{MemberStatus, Node};
 use hanse_gateway::{KeyringError, KeyringService};
 use hanse_runtime::BoxError;
-use hanse_runtime::clock::SharedClock;
+use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::supervisor::error_chain;
-use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
+use hanse_state::objects::{Api, ObjectError, Objects, Op};
 use hanse_tunnel::Hub;
 use rules::Survey;
 use serde::Deserialize;
-use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Name of the only object of its kind.
 const OBJECT_NAME: &str = "installation";
-/// Interval between checks of the local store for a delivery.
-const RECEIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// Number of such checks after which a server asks whether a peer has missed the keyring.
-const CHECKS_PER_SURVEY: u64 = 20;
+/// Interval at which a server asks whether a peer has missed the keyring.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
+/// Delay of the first survey, and the interval while an encryption key waits for all peers to have it.
+const SHORT_SURVEY_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay after a delivery that could not be stored.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-#[derive(Deserialize)]
-struct DeliveryObject {
-    spec: Delivery,
-}
+type DeliveryObject = Object<Delivery, ()>;
 
 /// The part of a peer's status response that concerns the keyring.
 #[derive(Deserialize)]
 struct Reported {
     keyring: KeyReport,
-}
-
-fn object_key() -> ObjectKey {
-    ObjectKey::new(&KEYRINGS, "", OBJECT_NAME)
-}
-
-fn delivery_in(stored: Option<&StoredObject>) -> Result<Delivery, BoxError> {
-    let object = stored.map(|stored| serde_json::from_slice::<DeliveryObject>(&stored.value));
-    Ok(object.transpose()?.map(|object| object.spec).unwrap_or_default())
 }
 
 fn concurrent_change() -> KeyringError {
@@ -117,14 +105,22 @@ impl KeyRotation {
 
     /// Receives keyrings, repeats missed deliveries and activates encryption keys, until the future is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
-        for check in 0_u64.. {
-            self.clock.sleep(RECEIVE_INTERVAL).await;
+        let mut changes = Changes::new(&self.objects, &self.clock, &[KEYRINGS]);
+        let mut next_survey = self.clock.mono() + SHORT_SURVEY_INTERVAL;
+        loop {
+            let wait = next_survey.saturating_sub(self.clock.mono());
+            let is_due = timeout(self.clock.as_ref(), wait, changes.next()).await.is_err();
             if let Err(error) = self.receive().await {
                 tracing::error!(error = error_chain(&*error), "cannot update the keyring");
                 self.clock.sleep(RETRY_INTERVAL).await;
             }
             let keyring = self.keyring.current();
-            let is_due = check.is_multiple_of(CHECKS_PER_SURVEY) || keyring.with_next_key_active().is_some();
+            if is_due {
+                next_survey = self.clock.mono() + SURVEY_INTERVAL;
+            }
+            if keyring.with_next_key_active().is_some() {
+                next_survey = next_survey.min(self.clock.mono() + SHORT_SURVEY_INTERVAL);
+            }
             if keyring.generation() > 0 && is_due {
                 match self.reconcile().await {
                     Ok(()) => {}
@@ -135,10 +131,14 @@ impl KeyRotation {
         }
     }
 
+    fn deliveries(&self) -> Api<'_, DeliveryObject> {
+        self.objects.api_of(&KEYRINGS)
+    }
+
     async fn receive(&self) -> Result<(), BoxError> {
-        let delivery = delivery_in(self.objects.get_local(&object_key()).await?.as_ref())?;
-        if delivery.generation > self.keyring.current().generation()
-            && let Some(keyring) = delivery.open(&self.identity)?
+        if let Some(delivery) = self.deliveries().local().get_opt(OBJECT_NAME).await?
+            && delivery.spec.generation > self.keyring.current().generation()
+            && let Some(keyring) = delivery.spec.open(&self.identity)?
         {
             self.keyring.adopt(keyring, &self.tls)?;
         }
@@ -155,7 +155,7 @@ impl KeyRotation {
 
     async fn survey(&self) -> Result<Survey, KeyringError> {
         // This read is linearizable, so the members that follow include no server whose removal has completed.
-        let stored = self.objects.get(&object_key()).await?;
+        let stored = self.deliveries().get_opt(OBJECT_NAME).await?;
         self.receive().await?;
         let member = |member: MemberStatus| {
             let reported = serde_json::from_slice::<Reported>(&member.extra).ok();
@@ -164,25 +164,17 @@ impl KeyRotation {
         Ok(Survey {
             members: self.node.cluster_status().await.into_iter().map(member).collect(),
             keyring: self.keyring.current(),
-            delivery: delivery_in(stored.as_ref())?,
-            revision: stored.map_or(0, |stored| stored.revision),
+            revision: stored.as_ref().map_or(0, |stored| stored.revision),
+            delivery: stored.map(|stored| stored.object.spec).unwrap_or_default(),
         })
     }
 
     /// Commits `keyring` for the members in `survey`, unless another delivery was made since.
     async fn deliver(&self, objects: &Objects, survey: &Survey, keyring: &Keyring) -> Result<(), KeyringError> {
         let delivery = Delivery::new(keyring, survey.reports().map(|report| report.recipient.as_str()))?;
-        let object = json!({
-            "apiVersion": KEYRINGS.api_version(),
-            "kind": KEYRINGS.kind,
-            "metadata": { "name": OBJECT_NAME },
-            "spec": delivery,
-        });
-        let (key, value) = (object_key(), object.to_string().into());
-        let op = match survey.revision {
-            0 => Op::Create { key, value },
-            expected => Op::Update { key, value, expected },
-        };
+        let object = DeliveryObject::new(&KEYRINGS, "", OBJECT_NAME, delivery);
+        let expected = Some(survey.revision).filter(|revision| *revision > 0);
+        let op = Op::put(self.deliveries().key(OBJECT_NAME), &object, expected)?;
         objects.commit(vec![op]).await.map_err(|error| match error {
             ObjectError::PreconditionFailed { .. } => concurrent_change(),
             error => error.into(),
@@ -207,21 +199,16 @@ impl KeyRotation {
             return Ok(status);
         }
         let agents: BTreeSet<&String> = survey.reports().flat_map(|report| &report.agents).collect();
-        for stored in list_local(&self.objects, &AGENT_KEYS).await?.items {
-            let is_enrolled = decode::<AgentKey>(&stored).is_some_and(|key| !key.spec.key_sha256.is_empty());
-            if is_enrolled && !agents.contains(&stored.name) {
-                status.pending_agents.push(stored.name);
+        for agent in self.objects.api::<AgentKey>().local().select(|_| true).await? {
+            if !agent.spec.key_sha256.is_empty() && !agents.contains(&agent.key.name) {
+                status.pending_agents.push(agent.key.name);
             }
         }
         let nodes: BTreeSet<&String> = survey.reports().flat_map(|report| &report.nodes).collect();
-        for stored in list_local(&self.objects, &NODE_CREDENTIALS).await?.items {
-            if let Some(NodeCredential { spec, .. }) = decode(&stored)
-                && !spec.key_sha256.is_empty()
-                && !nodes.contains(&stored.name)
-            {
-                status
-                    .pending_nodes
-                    .push(format!("{}/{}", spec.claim_namespace, spec.claim_name));
+        for node in self.objects.api::<NodeCredential>().local().select(|_| true).await? {
+            if !node.spec.key_sha256.is_empty() && !nodes.contains(&node.key.name) {
+                let claim = format!("{}/{}", node.spec.claim_namespace, node.spec.claim_name);
+                status.pending_nodes.push(claim);
             }
         }
         Ok(status)
@@ -245,11 +232,8 @@ impl KeyringService for KeyRotation {
         if generation != survey.keyring.generation() {
             return Err(concurrent_change());
         }
-        let next = survey
-            .keyring
-            .after(step, &*self.rng, self.clock.wall())
-            .map_err(KeyringError::Rejected)?;
-        rules::check(&self.describe(&survey).await?, step, force).map_err(KeyringError::Rejected)?;
+        let next = survey.keyring.after(step, &*self.rng, self.clock.wall())?;
+        rules::check(&self.describe(&survey).await?, step, force)?;
         self.deliver(objects, &survey, &next).await
     }
 }

@@ -3,6 +3,7 @@
 use super::delivery::Delivery;
 use crate::keyring::Keyring;
 use hanse_api::keyring::{KeyringStatus, KeyringStep, ServerKeyState};
+use hanse_gateway::KeyringError;
 use serde::{Deserialize, Serialize};
 
 /// What a server tells its peers about its keyring.
@@ -77,10 +78,10 @@ impl Survey {
 }
 
 /// Returns the reason why it is too early for `step`, as an error. `force` ignores agents and nodes, but no server.
-pub(super) fn check(status: &KeyringStatus, step: KeyringStep, force: bool) -> Result<(), String> {
+pub(super) fn check(status: &KeyringStatus, step: KeyringStep, force: bool) -> Result<(), KeyringError> {
     let require_none = |state, remedy: &str| match status.servers_in(state).join(", ") {
         names if names.is_empty() => Ok(()),
-        names => Err(format!("{remedy}: {names}")),
+        names => Err(KeyringError::Rejected(format!("{remedy}: {names}"))),
     };
     require_none(
         ServerKeyState::Unknown,
@@ -101,10 +102,10 @@ pub(super) fn check(status: &KeyringStatus, step: KeyringStep, force: bool) -> R
     if force || agents + nodes == 0 {
         return Ok(());
     }
-    Err(format!(
+    Err(KeyringError::Rejected(format!(
         "{agents} agent(s) and {nodes} node(s) have not confirmed the previous step (see `hanse keyring status`); \
          wait for them, or use --force and enrol them again"
-    ))
+    )))
 }
 
 #[cfg(test)]

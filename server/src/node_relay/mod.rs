@@ -153,7 +153,7 @@ async fn watch_deletions(objects: &Objects, kind: &KindName, hub: &Hub) -> Resul
             ObjectEvent::Deleted { old, .. } if kind.plural == NODE_CREDENTIALS.plural => {
                 hub.recheck_nodes(Some(&old.name));
             }
-            ObjectEvent::Deleted { old, .. } => match serde_json::from_slice::<NodeClaim>(&old.value) {
+            ObjectEvent::Deleted { old, .. } => match hanse_api::json::from_slice::<NodeClaim>(&old.value) {
                 Ok(claim) => hub.recheck_nodes(Some(&claim.metadata.uid)),
                 Err(_unknown_uid) => hub.recheck_nodes(None),
             },
@@ -195,7 +195,7 @@ impl NodeRelay {
         Ok(EnrolledNode {
             cert_pem: enrolment.cert_pem,
             ca_pem: self.ca.cert_pem().to_owned(),
-            join_info: serde_json::to_vec(&bootstrap)?.into(),
+            join_info: serde_json::json!(bootstrap).to_string().into(),
         })
     }
 
@@ -208,7 +208,8 @@ impl NodeRelay {
     async fn connect(
         &self,
         direction: &Direction,
-        (tenant, host): (&str, &(String, u64)),
+        tenant: &str,
+        host: &(String, u64),
         dial: impl Future<Output = Result<TunnelIo, DialError>>,
     ) -> Result<Upstream, DialError> {
         let permit = direction.budget.acquire(&host.0, tenant).ok_or_else(|| {
@@ -230,7 +231,7 @@ impl NodeRelay {
     async fn connect_node(&self, hub: &Hub, node: &NodeGrant) -> Result<Upstream, DialError> {
         let host = self.host(&node.tenant)?;
         let dial = hub.dial_api_server(&host.0, &node.tenant);
-        self.connect(&self.from_node, (&node.tenant, &host), dial).await
+        self.connect(&self.from_node, &node.tenant, &host, dial).await
     }
 
     async fn connect_agent(&self, hub: &Hub, cluster: &str, head: DialHead) -> Result<Upstream, DialError> {
@@ -254,7 +255,7 @@ impl NodeRelay {
             name: head.node,
         };
         let dial = hub.dial_from_node(&node, &head.address);
-        self.connect(&self.to_node, (&node.tenant, &host), dial).await
+        self.connect(&self.to_node, &node.tenant, &host, dial).await
     }
 
     fn count(&self, direction: &Direction, outcome: Result<Upstream, DialError>) -> Result<Upstream, DialError> {

@@ -344,7 +344,8 @@ fn commit_rejoin(local: &LocalMember<'_>, joined: &JoinInfo) -> Result<RejoinRec
 pub(crate) async fn recover(
     local: &LocalMember<'_>,
     rejoin: &Rejoin,
-    (clock, stop): (&SharedClock, &Shutdown),
+    clock: &SharedClock,
+    stop: &Shutdown,
     loss: ServerError,
 ) -> Result<Option<RejoinRecord>, ServerError> {
     tracing::error!(error = error_chain(&loss), id = local.id, "data is missing or damaged");

@@ -333,8 +333,10 @@ fn rejoined_config(mut config: NodeConfig, record: &RejoinRecord) -> NodeConfig 
 /// shutting down.
 pub(crate) async fn recover_from_data_loss(
     config: NodeConfig,
-    (data_dir, allowed): (&Path, bool),
-    (clock, stop): (&SharedClock, &Shutdown),
+    data_dir: &Path,
+    allowed: bool,
+    clock: &SharedClock,
+    stop: &Shutdown,
     loss: ServerError,
 ) -> Result<bool, ServerError> {
     let (config, _) = with_stored_identity(config, data_dir)?;
@@ -354,7 +356,7 @@ pub(crate) async fn recover_from_data_loss(
         tls: config.tls,
         settings: config.settings,
     };
-    let record = recovery::recover(&local, &request, (clock, stop), loss).await?;
+    let record = recovery::recover(&local, &request, clock, stop, loss).await?;
     Ok(record.is_some())
 }
 
@@ -365,7 +367,8 @@ pub(crate) async fn recover_from_data_loss(
 /// from its peers, and an initial member keeps the configured one.
 pub(crate) async fn resolve_identity(
     config: NodeConfig,
-    (data_dir, existing): (&Path, bool),
+    data_dir: &Path,
+    existing: bool,
     engine: &SharedEngine,
     clock: &SharedClock,
 ) -> Result<(NodeConfig, bool), ServerError> {

@@ -123,8 +123,7 @@ pub async fn run_store(config: StoreConfig) -> Result<(), ServerError> {
     let started = match start_consensus(&config, &supervisor, &clock).await {
         Err(loss) if recovery::is_data_loss(&loss) => {
             let (node_config, stop) = (config.node_config(&clock)?, supervisor.shutdown_token());
-            let own = (config.data_dir.as_path(), config.rejoin);
-            if !recover_from_data_loss(node_config, own, (&clock, &stop), loss).await? {
+            if !recover_from_data_loss(node_config, &config.data_dir, config.rejoin, &clock, &stop, loss).await? {
                 return Ok(());
             }
             start_consensus(&config, &supervisor, &clock).await
@@ -162,8 +161,14 @@ async fn start_consensus(
     let map_error = |error| ServerError::component("the store", error);
     let engine = RocksEngine::open(&config.data_dir.join("store"), &RocksOptions::default()).map_err(map_error)?;
     let engine: SharedEngine = Arc::new(engine);
-    let own = (config.data_dir.as_path(), config.existing);
-    let (node_config, joins) = resolve_identity(config.node_config(clock)?, own, &engine, clock).await?;
+    let (node_config, joins) = resolve_identity(
+        config.node_config(clock)?,
+        &config.data_dir,
+        config.existing,
+        &engine,
+        clock,
+    )
+    .await?;
     let deps = NodeDeps {
         writer: LogWriter::start(engine, WriterOptions::default()).map_err(map_error)?,
         supervisor: supervisor.clone(),
@@ -240,7 +245,7 @@ impl RunningMember<'_> {
         for mut endpoint in listeners {
             endpoint.admin = Some(Arc::clone(&operator) as _);
             let address = endpoint.socket.address();
-            etcd_listener::spawn_listener((endpoint, self.node.management()), name, (self.supervisor, self.clock));
+            etcd_listener::spawn_listener(endpoint, self.node.management(), name, self.supervisor, self.clock);
             tracing::info!(address, "{message}");
         }
     }

@@ -43,14 +43,14 @@ pub(super) async fn serve(
     };
     let (objects, clock) = (handlers.objects.clone(), handlers.clock.clone());
     if head.path == REQUESTS_PATH {
-        let requests = serde_json::from_slice(&bytes).map_err(|_| StatusCode::BAD_REQUEST)?;
+        let requests = hanse_api::json::from_slice(&bytes).map_err(|_| StatusCode::BAD_REQUEST)?;
         hosted.record(&objects, requests).await.map_err(|error| {
             tracing::debug!(?hosted, %error, "cannot record the requests of pods");
             StatusCode::SERVICE_UNAVAILABLE
         })?;
         return Ok(Response::new(hanse_tunnel::empty_body()));
     }
-    let usage: HostUsage = serde_json::from_slice(&bytes).map_err(|_| StatusCode::BAD_REQUEST)?;
+    let usage: HostUsage = hanse_api::json::from_slice(&bytes).map_err(|_| StatusCode::BAD_REQUEST)?;
     let granted = hosted.grant(&objects, handlers.tenants.as_ref(), &usage).await;
     let (grant, revision) = granted.map_err(|error| {
         // The agent controls how often this happens.
