@@ -11,6 +11,7 @@
 //! - `metrics` exports the state of Raft and of the tunnel, and opens the endpoint for Prometheus.
 //! - `compaction` removes old revisions of both groups.
 //! - `agent_sync` sends the server list to agents, and keeps the authorized agent and server keys up to date.
+//! - `changes` wakes a task when the objects that it reads change. `gateway_settings` configures the gateway.
 //! - `member_keys` decides which keys the Raft port accepts. `certificates` exports when certificates expire.
 //! - `secrets` loads certificates and keys. [`keyring`] holds those that all servers share, and `key_rotation` changes
 //!   them. [`public_certificate`] reloads the certificate that browsers see.
@@ -19,7 +20,6 @@
 //!   servers.
 //! - [`backup`] takes online backups. [`restore`] creates a data directory from one. [`restore_staging`] stages uploads
 //!   for an online restore, and `restore_secrets` encrypts their Secrets with the current key.
-//! - `sealed_objects` chooses the management objects that are stored sealed.
 //! - [`storage`] opens the directory or bucket for snapshots, to which `scheduled_backups` also writes.
 //! - `snapshots` connects the controllers of tenant snapshots to the store and the storage.
 //! - [`founding`] lets the first server bootstrap the cluster exactly once. `systemd` reports that a server is ready.
@@ -52,6 +52,7 @@ pub mod error;
 mod etcd_listener;
 pub mod files;
 pub mod founding;
+mod gateway_settings;
 pub mod join;
 mod key_rotation;
 pub mod keyring;
@@ -71,7 +72,6 @@ pub mod restore;
 mod restore_secrets;
 pub mod restore_staging;
 mod scheduled_backups;
-mod sealed_objects;
 mod secrets;
 mod shared_settings;
 mod signals;

@@ -13,6 +13,7 @@ use crate::drill::Drills;
 use crate::error::ServerError;
 use crate::files;
 use crate::founding;
+use crate::gateway_settings::{audit_sinks, identity_providers, limits};
 use crate::join::JoinHandler;
 use crate::key_rotation::KeyRotation;
 use crate::leader_placement;
@@ -30,14 +31,12 @@ use crate::status::{self, LiveStatus};
 use crate::storage::{self, DIRECTORY_SETTING, ServerStorage};
 use crate::systemd;
 use crate::tunnel_handlers::TunnelHandlers;
-use hanse_api::kinds::WEBHOOKS;
+use hanse_api::kinds::{self, WEBHOOKS};
 use hanse_api::resources::ServerSpec;
 use hanse_consensus::{Node, NodeConfig, NodeDeps, Rejoin, Settings, flow_control};
 use hanse_controller::Manager;
 use hanse_etcd::ListenerTls;
-use hanse_gateway::{
-    AuditSinkFiles, AuditSinks, Gateway, GatewayDeps, Limits, LoginLimits, Oidc, OidcFiles, Rate, WebFiles,
-};
+use hanse_gateway::{Gateway, GatewayDeps, WebFiles};
 use hanse_k8s::TunnelClusterApi;
 use hanse_nodes::credentials::Issuer;
 use hanse_nodes::{Nodes, NodesDeps};
@@ -52,12 +51,12 @@ use hanse_runtime::http_client::Guard;
 use hanse_runtime::metrics::{self, Registry};
 use hanse_runtime::pki::{cert_expiry, cert_key_sha256, load_certs, load_key};
 use hanse_runtime::rng::{SharedRng, SystemRng};
-use hanse_runtime::seal::Sealer;
 use hanse_runtime::shutdown::Shutdown;
 use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
 use hanse_runtime::telemetry;
 use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
 use hanse_state::objects::Objects;
+use hanse_state::sealed::SealedStore;
 use hanse_tunnel::assertion::Signer;
 use hanse_tunnel::hub::{Hub, HubConfig, PeerRelay, TunnelDeps};
 use hanse_tunnel::identity::Credentials;
@@ -127,7 +126,21 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
         }
         started => started?,
     };
-    let outcome = serve(&config, &context, secrets, (&node, engine), gateway_listener).await;
+    let sealed = Vec::from_iter(kinds::ALL.iter().copied().filter(|kind| kind.traits.sealed));
+    let store = SealedStore::new(node.management(), &sealed, secrets.sealer.clone(), context.rng.clone());
+    let author = server_author(&config.name, &context.clock, &context.rng);
+    let startup = Startup {
+        config: &config,
+        context: &context,
+        secrets: &secrets,
+        node: &node,
+        clock: &context.clock,
+        rng: &context.rng,
+        metrics: &context.metrics,
+        supervisor: &context.supervisor,
+        objects: &Objects::new(Arc::new(store)).with_author(author),
+    };
+    let outcome = startup.serve(engine, gateway_listener).await;
     // The consensus layer transfers leadership in its own shutdown phase.
     context.supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
     hanse_runtime::traces::shut_down().await;
@@ -239,49 +252,6 @@ fn tunnel_error(error: hanse_tunnel::TunnelError) -> ServerError {
     ServerError::component("the tunnel", error)
 }
 
-/// Reports this server's agents and shared settings to its peers, and exports the expiry of certificates.
-/// Returns the service that rotates keys, which depends on these reports.
-fn report_status(
-    config: &ServerConfig,
-    context: &ProcessContext,
-    secrets: &Secrets,
-    (node, hub): (&Node, &Arc<Hub>),
-    storage: &ServerStorage,
-) -> Result<Arc<KeyRotation>, ServerError> {
-    let rotation = Arc::new(KeyRotation::new(
-        &config.tls,
-        secrets,
-        node,
-        &context.clock,
-        &context.rng,
-    ));
-    spawn_until_shutdown(context, "key rotation", Arc::clone(&rotation).run());
-    let mut digests = shared_settings::digests(&shared_settings::extract(config)?);
-    digests.extend(storage.directory_id.clone().map(|id| (DIRECTORY_SETTING.into(), id)));
-    let (health, sampler) = health::sampler(config, context.metrics.clone(), Arc::clone(&context.clock));
-    spawn_until_shutdown(context, "health sampler", sampler);
-    status::report_extra(
-        node,
-        Arc::clone(hub) as _,
-        digests,
-        health,
-        Arc::clone(&context.clock),
-        rotation.reporter(Arc::clone(hub)),
-    );
-    let check = status::watch_settings(node.clone(), context.metrics.clone(), Arc::clone(&context.clock));
-    spawn_until_shutdown(context, "settings check", check);
-    let ca_expires = load_certs(&secrets.ca_pem).and_then(|mut certs| cert_expiry(&certs.swap_remove(0)));
-    let ca_expires = ca_expires.map_err(|error| ServerError::component("loading the CA", error))?;
-    certificates::export_expiry(
-        &context.metrics,
-        ca_expires,
-        config.name.clone(),
-        secrets,
-        Arc::clone(hub),
-    );
-    Ok(rotation)
-}
-
 fn settings(config: &ServerConfig, secrets: &Secrets) -> Settings {
     let mut limits = flow_control::Limits::default();
     if config.raft.throttled_tenants_min_kib_per_second > 0 {
@@ -299,99 +269,383 @@ fn settings(config: &ServerConfig, secrets: &Secrets) -> Settings {
     }
 }
 
-async fn serve(
-    config: &ServerConfig,
-    context: &ProcessContext,
-    secrets: Secrets,
-    (node, engine): (&Node, SharedEngine),
-    gateway_listener: TcpListener,
-) -> Result<(), ServerError> {
-    let (credentials, signer) = credentials_and_signer(&secrets)?;
-    let store = crate::sealed_objects::open(node, &secrets.sealer, &context.clock, &context.rng, &context.supervisor);
-    let objects = Objects::new(store).with_author(server_author(&config.name, &context.clock, &context.rng));
-    open_admin_etcd(config, context, &secrets, (node, &objects)).await?;
-    let (backups, storage) = start_backups(config, context, &secrets, (node, engine)).await?;
-    let handlers = tunnel_handlers(config, context, &secrets, (node, &objects))?;
-    let hub = start_hub(config, context, credentials, Arc::clone(&handlers))?;
-    spawn_registry_sync(config, context, (node, &objects), &hub);
-    let gateway = Gateway::new(GatewayDeps {
-        server: config.name.clone(),
-        region: config.region.clone(),
-        objects: objects.clone(),
-        tenants: node.tenants(),
-        hub: Arc::clone(&hub) as _,
-        signer: Arc::clone(&signer),
-        clock: Arc::clone(&context.clock),
-        rng: Arc::clone(&context.rng),
-        sealer: secrets.sealer.clone(),
-        cluster_status: live_status(context, (node, &objects), &hub),
-        backups: Arc::clone(&backups) as _,
-        metrics: context.metrics.clone(),
-        supervisor: context.supervisor.clone(),
-        cpu_isolation: context.cpu_isolation.clone(),
-        ca_sha256: fingerprint(&secrets.ca_pem)?,
-        ca_pem: secrets.ca_pem.clone(),
-        keyring: Some(report_status(config, context, &secrets, (node, &hub), &storage)?),
-        agent_values: config.gateway.agent_values.clone(),
-        outbound: context.outbound.clone(),
-        public_names: secrets.public_names(),
-        trusted_proxies: config.gateway.trusted_proxies.clone(),
-        oidc: Some(identity_providers(config, context, &secrets.sealer)?),
-        audit_policy: config.audit.policy(),
-        audit_sinks: audit_sinks(config, context)?,
-        web_files: context.web_files,
-        limits: limits(config),
-    });
-    listen(context, &gateway, gateway_listener, &secrets)?;
-    let clusters = cluster_api(context, &hub, &signer);
-    let argocd = crate::argocd::controller(config, &secrets, &gateway, Arc::clone(&clusters));
-    let mut manager = register_services(
-        context,
-        &gateway,
-        argocd,
-        crate::snapshots::files(&backups, &storage, &gateway),
-    );
-    let deps = RegionsDeps {
-        server: config.name.clone(),
-        objects: objects.clone(),
-        tenants: node.tenants(),
-        hub: Arc::clone(&hub) as _,
-        nodes: register_nodes(&mut manager, config, context, &secrets, (&objects, &gateway), clusters)?,
-        inspector: gateway.inspector(),
-        api_server: Arc::new(LocalApiServer(gateway.clone())),
-        sealer: secrets.sealer,
-        clock: Arc::clone(&context.clock),
-        rng: Arc::clone(&context.rng),
-        supervisor: context.supervisor.clone(),
-        step_objects: with_outbox(&objects, &context.clock, &context.rng),
-        metrics: context.metrics.clone(),
-    };
-    let regions = Regions::start(deps, manager);
-    spawn_drills(config, context, (node, &objects), (hub, signer), &regions);
-    install(&handlers, regions, gateway);
-    crate::metrics::start(config, node, &context.metrics, &context.clock, &context.supervisor).await?;
-    spawn_bootstrap(config, context, (node, &objects), &secrets.cert_pem);
-    wait_for_shutdown(config, context).await
+/// A server whose consensus node runs. It starts the other components.
+struct Startup<'a> {
+    config: &'a ServerConfig,
+    context: &'a ProcessContext,
+    secrets: &'a Secrets,
+    node: &'a Node,
+    objects: &'a Objects,
+    clock: &'a SharedClock,
+    rng: &'a SharedRng,
+    metrics: &'a Registry,
+    supervisor: &'a Supervisor,
 }
 
-fn tunnel_handlers(
-    config: &ServerConfig,
-    context: &ProcessContext,
-    secrets: &Secrets,
-    (node, objects): (&Node, &Objects),
-) -> Result<Arc<TunnelHandlers>, ServerError> {
-    let regions = Arc::new(OnceLock::new());
-    Ok(Arc::new(TunnelHandlers {
-        etcd: instrumented_etcd(config, context, (node, objects), Arc::clone(&regions)),
-        tenants: node.tenants(),
-        objects: objects.clone(),
-        authority: agent_authority(config, secrets),
-        clock: Arc::clone(&context.clock),
-        regions,
-        gateway: OnceLock::new(),
-        join_handler: new_join_handler(config, context, (node, objects), secrets)?,
-        budgets: AgentBudgets::default(),
-    }))
+impl Startup<'_> {
+    async fn serve(&self, engine: SharedEngine, gateway_listener: TcpListener) -> Result<(), ServerError> {
+        let (credentials, signer) = credentials_and_signer(self.secrets)?;
+        self.open_admin_etcd().await?;
+        let (backups, storage) = self.start_backups(engine).await?;
+        let handlers = self.tunnel_handlers()?;
+        let hub = self.start_hub(credentials, Arc::clone(&handlers))?;
+        self.spawn_registry_sync(&hub);
+        let gateway = Gateway::new(GatewayDeps {
+            server: self.config.name.clone(),
+            region: self.config.region.clone(),
+            objects: self.objects.clone(),
+            tenants: self.node.tenants(),
+            hub: Arc::clone(&hub) as _,
+            signer: Arc::clone(&signer),
+            clock: Arc::clone(self.clock),
+            rng: Arc::clone(self.rng),
+            sealer: self.secrets.sealer.clone(),
+            cluster_status: self.live_status(&hub),
+            backups: Arc::clone(&backups) as _,
+            metrics: self.metrics.clone(),
+            supervisor: self.supervisor.clone(),
+            cpu_isolation: self.context.cpu_isolation.clone(),
+            ca_sha256: fingerprint(&self.secrets.ca_pem)?,
+            ca_pem: self.secrets.ca_pem.clone(),
+            keyring: Some(self.report_status(&hub, &storage)?),
+            agent_values: self.config.gateway.agent_values.clone(),
+            outbound: self.context.outbound.clone(),
+            public_names: self.secrets.public_names(),
+            trusted_proxies: self.config.gateway.trusted_proxies.clone(),
+            oidc: Some(identity_providers(self.config, self.clock, &self.secrets.sealer)?),
+            audit_policy: self.config.audit.policy(),
+            audit_sinks: audit_sinks(self.config, self.clock)?,
+            web_files: self.context.web_files,
+            limits: limits(self.config),
+        });
+        self.listen(&gateway, gateway_listener)?;
+        let clusters = cluster_api(self.context, &hub, &signer);
+        let argocd = crate::argocd::controller(self.config, self.secrets, &gateway, Arc::clone(&clusters));
+        let files = crate::snapshots::files(&backups, &storage, &gateway);
+        let mut manager = register_services(self.context, &gateway, argocd, files);
+        let deps = RegionsDeps {
+            server: self.config.name.clone(),
+            objects: self.objects.clone(),
+            tenants: self.node.tenants(),
+            hub: Arc::clone(&hub) as _,
+            nodes: self.register_nodes(&mut manager, &gateway, clusters)?,
+            inspector: gateway.inspector(),
+            api_server: Arc::new(LocalApiServer(gateway.clone())),
+            sealer: self.secrets.sealer.clone(),
+            clock: Arc::clone(self.clock),
+            rng: Arc::clone(self.rng),
+            supervisor: self.supervisor.clone(),
+            step_objects: with_outbox(self.objects, self.clock, self.rng),
+            metrics: self.metrics.clone(),
+        };
+        let regions = Regions::start(deps, manager);
+        self.spawn_drills(hub, signer, &regions);
+        install(&handlers, regions, gateway);
+        crate::metrics::start(self.config, self.node, self.metrics, self.clock, self.supervisor).await?;
+        self.spawn_bootstrap();
+        wait_for_shutdown(self.config, self.context).await
+    }
+
+    /// Reports this server's agents and shared settings to its peers, and exports the expiry of certificates.
+    /// Returns the service that rotates keys, which depends on these reports.
+    fn report_status(&self, hub: &Arc<Hub>, storage: &ServerStorage) -> Result<Arc<KeyRotation>, ServerError> {
+        let rotation = Arc::new(KeyRotation::new(
+            &self.config.tls,
+            self.secrets,
+            self.node,
+            self.clock,
+            self.rng,
+        ));
+        spawn_until_shutdown(self.context, "key rotation", Arc::clone(&rotation).run());
+        let mut digests = shared_settings::digests(&shared_settings::extract(self.config)?);
+        digests.extend(storage.directory_id.clone().map(|id| (DIRECTORY_SETTING.into(), id)));
+        let (health, sampler) = health::sampler(self.config, self.metrics.clone(), Arc::clone(self.clock));
+        spawn_until_shutdown(self.context, "health sampler", sampler);
+        status::report_extra(
+            self.node,
+            Arc::clone(hub) as _,
+            digests,
+            health,
+            Arc::clone(self.clock),
+            rotation.reporter(Arc::clone(hub)),
+        );
+        let check = status::watch_settings(self.node.clone(), self.metrics.clone(), Arc::clone(self.clock));
+        spawn_until_shutdown(self.context, "settings check", check);
+        let ca_expires = load_certs(&self.secrets.ca_pem).and_then(|mut certs| cert_expiry(&certs.swap_remove(0)));
+        let ca_expires = ca_expires.map_err(|error| ServerError::component("loading the CA", error))?;
+        certificates::export_expiry(
+            self.metrics,
+            ca_expires,
+            self.config.name.clone(),
+            self.secrets,
+            Arc::clone(hub),
+        );
+        Ok(rotation)
+    }
+
+    fn tunnel_handlers(&self) -> Result<Arc<TunnelHandlers>, ServerError> {
+        let regions = Arc::new(OnceLock::new());
+        Ok(Arc::new(TunnelHandlers {
+            etcd: self.instrumented_etcd(Arc::clone(&regions)),
+            tenants: self.node.tenants(),
+            objects: self.objects.clone(),
+            authority: agent_authority(self.config, self.secrets),
+            clock: Arc::clone(self.clock),
+            regions,
+            gateway: OnceLock::new(),
+            join_handler: self.new_join_handler()?,
+            budgets: AgentBudgets::default(),
+        }))
+    }
+
+    /// Registers the controllers of node pools, and exports their metrics.
+    fn register_nodes(
+        &self,
+        manager: &mut Manager,
+        gateway: &Gateway,
+        clusters: Arc<TunnelClusterApi>,
+    ) -> Result<Nodes, ServerError> {
+        let dir = self.config.data_dir.join("tofu");
+        let tofu = Tofu::new("tofu".into(), dir, self.config.isolation.clone(), self.metrics);
+        let checked = tofu.check_isolation(&self.config.private_paths());
+        checked.map_err(|error| ServerError::component("the sandbox for OpenTofu", error))?;
+        let deps = NodesDeps {
+            issuer: Issuer {
+                sealer: self.secrets.sealer.clone(),
+                rng: Arc::clone(self.rng),
+                ca_sha256: fingerprint(&self.secrets.ca_pem)?,
+            },
+            secrets: Arc::new(LocalApiServer(gateway.clone())),
+            clusters,
+            tofu: Arc::new(tofu),
+            build: Arc::new(hanse_providers::build),
+            supervisor: self.supervisor.clone(),
+        };
+        let nodes = Nodes::register(manager, deps, self.objects.clone(), Arc::clone(self.clock));
+        nodes.export_metrics(self.metrics, Arc::clone(self.clock));
+        Ok(nodes)
+    }
+
+    /// Starts this server's part in drills.
+    fn spawn_drills(&self, hub: Arc<Hub>, signer: Arc<Signer>, regions: &Regions) {
+        let drills = Drills {
+            server: self.config.name.clone(),
+            region: self.config.region.clone(),
+            node: self.node.clone(),
+            objects: self.objects.clone(),
+            cache: Arc::clone(regions.cache()),
+            hub,
+            signer,
+            clock: Arc::clone(self.clock),
+            rng: Arc::clone(self.rng),
+        };
+        spawn_until_shutdown(self.context, "drills", drills.run(self.metrics.clone()));
+    }
+
+    /// Returns the source of the servers' live status.
+    fn live_status(&self, hub: &Arc<Hub>) -> Arc<LiveStatus> {
+        Arc::new(LiveStatus {
+            node: self.node.clone(),
+            objects: self.objects.clone(),
+            rng: Arc::clone(self.rng),
+            agents_ready: await_agents(self.node, Arc::clone(hub) as _, self.clock, self.supervisor),
+            hub: Arc::clone(hub),
+            clock: Arc::clone(self.clock),
+            sample: status::SharedSample::default(),
+        })
+    }
+
+    /// Opens the administrators' etcd endpoint, if it is configured.
+    async fn open_admin_etcd(&self) -> Result<(), ServerError> {
+        let Some(store) = &self.config.store else { return Ok(()) };
+        let listener = bind(store.listen, "the admin etcd endpoint", "store.listen").await?;
+        let tls = ListenerTls {
+            cert: self.secrets.cert_pem.clone(),
+            key: self.secrets.key_pem.clone(),
+            ca: Some(self.secrets.ca_pem.clone()),
+            revoked: None,
+            renewing: Some(self.secrets.certificate.clone()),
+        };
+        let (tenants, supervisor, clock) = (self.node.tenants(), self.supervisor, self.clock);
+        admin_etcd::open(
+            self.config,
+            listener,
+            tls,
+            tenants,
+            self.objects.clone(),
+            supervisor,
+            clock,
+        );
+        tracing::info!(address = %store.listen, "the admin etcd endpoint is open");
+        Ok(())
+    }
+
+    /// Creates the handler for join requests.
+    fn new_join_handler(&self) -> Result<JoinHandler, ServerError> {
+        Ok(JoinHandler {
+            node: self.node.clone(),
+            objects: self.objects.clone(),
+            keyring: self.secrets.keyring.clone(),
+            clock: Arc::clone(self.clock),
+            rng: Arc::clone(self.rng),
+            external_url: self.config.gateway.external_url.clone(),
+            shared: shared_settings::extract(self.config)?,
+        })
+    }
+
+    /// Creates the backup and restore service, opens the storage, and starts scheduled backups.
+    async fn start_backups(&self, engine: SharedEngine) -> Result<(Arc<LiveBackups>, ServerStorage), ServerError> {
+        let inbox = RestoreStaging::in_data_dir(&self.config.data_dir, Arc::clone(self.rng))?;
+        let backups = Arc::new(LiveBackups::new(
+            self.node,
+            engine,
+            self.clock,
+            &self.secrets.keyring,
+            inbox,
+        ));
+        let deps = hanse_storage::StorageDeps {
+            sealer: self.secrets.sealer.clone(),
+            clock: Arc::clone(self.clock),
+            rng: Arc::clone(self.rng),
+            supervisor: self.supervisor.clone(),
+        };
+        let storage = storage::start(self.config, &self.context.outbound, deps).await?;
+        let scheduled = ScheduledBackups::new(
+            self.config,
+            &storage.storages,
+            Arc::clone(&backups),
+            self.node,
+            self.clock,
+        )?;
+        spawn_until_shutdown(self.context, "scheduled backups", scheduled.run(self.metrics.clone()));
+        Ok((backups, storage))
+    }
+
+    /// Creates the tenants' etcd service, which enforces their compute quotas, and registers the store's metrics.
+    fn instrumented_etcd(&self, regions: Arc<OnceLock<Regions>>) -> hanse_etcd::Services {
+        let directory: hanse_quota::Directory =
+            Box::new(move |tenant: &str| regions.get()?.hosts().quota_subject(tenant));
+        let (objects, clock) = (Objects::new(Arc::clone(self.objects.store())), Arc::clone(self.clock));
+        let store = hanse_quota::QuotaStore::new(self.node.tenants(), objects, directory, clock, self.metrics);
+        let (services, calls) = hanse_etcd::services_with_metrics(Arc::new(store));
+        let (metrics_node, data_dir) = (self.node.clone(), self.config.data_dir.clone());
+        metrics::register_callback(self.metrics, "store", move || {
+            let own = recovery::metric_families(&data_dir);
+            [metrics_node.families(), calls.metric_families(), own].concat()
+        });
+        services
+    }
+
+    fn start_hub(&self, credentials: Credentials, handlers: Arc<TunnelHandlers>) -> Result<Arc<Hub>, ServerError> {
+        let hub_config = HubConfig {
+            listen: self.config.tunnel.listen,
+            credentials: credentials.clone(),
+            version: hanse_runtime::version().to_owned(),
+            settings: hanse_tunnel::Settings::default(),
+            cpu_isolation: self.context.cpu_isolation.clone(),
+        };
+        let deps = TunnelDeps {
+            clock: Arc::clone(self.clock),
+            rng: Arc::clone(self.rng),
+            supervisor: self.supervisor.clone(),
+        };
+        let hub = Hub::start(hub_config, deps.clone(), Arc::clone(&handlers) as _);
+        let hub = hub.map_err(tunnel_error)?;
+        crate::metrics::export_tunnel(self.metrics, hub.clone());
+        node_relay::start(&hub, &handlers, self.metrics, self.supervisor);
+        let relay = PeerRelay {
+            hub: hub.clone(),
+            credentials,
+        };
+        peer_relay::start(&handlers.join_handler.node, relay, deps, self.metrics);
+        Ok(Arc::new(hub))
+    }
+
+    fn listen(&self, gateway: &Gateway, listener: TcpListener) -> Result<(), ServerError> {
+        let map_error = |error| ServerError::component("the server's certificate", error);
+        let chain = load_certs(&self.secrets.cert_pem).map_err(map_error)?;
+        let key = load_key(&self.secrets.key_pem).map_err(map_error)?;
+        let mut tls =
+            hanse_gateway::tls_config(chain, key).map_err(|error| ServerError::component("the gateway", error))?;
+        Arc::make_mut(&mut tls).cert_resolver = self.secrets.gateway_certificates();
+        if let Some(public) = self.secrets.public.clone() {
+            let reload = public.watch(self.metrics.clone(), Arc::clone(self.clock));
+            spawn_until_shutdown(self.context, "public certificate", reload);
+        }
+        let gateway = gateway.clone();
+        self.supervisor.spawn(TaskKind::Listener, "gateway", async move {
+            Ok(gateway.serve(listener, tls).await?)
+        });
+        Ok(())
+    }
+
+    /// Starts the tasks that sync the server list and the accepted keys from the registry.
+    fn spawn_registry_sync(&self, hub: &Arc<Hub>) {
+        let kind = TaskKind::BestEffort;
+        let servers = RegistrySync::Servers(self.node.clone(), Arc::clone(hub));
+        let agents = RegistrySync::Agents(Arc::clone(hub));
+        let outbound = RegistrySync::Outbound(
+            self.context.outbound.clone(),
+            crate::outbound::configured_hosts(self.config),
+        );
+        for (name, sync) in [("servers", servers), ("agents", agents), ("addresses", outbound)] {
+            let stop = self.supervisor.shutdown_token().phase(kind.phase());
+            let task = sync.run(self.objects.clone(), Arc::clone(self.clock), stop);
+            self.supervisor.spawn(kind, format!("registry sync of {name}"), task);
+        }
+    }
+
+    /// Starts the tasks for Server object cleanup, join progress and leader placement.
+    fn spawn_membership_tasks(&self) {
+        let spawn = |kind: TaskKind, name: &'static str, task: futures::future::BoxFuture<'static, _>| {
+            self.supervisor.spawn(kind, name, task);
+        };
+        let stop = |kind: TaskKind| self.supervisor.shutdown_token().phase(kind.phase());
+        let clock = || Arc::clone(self.clock);
+        let kind = TaskKind::BestEffort;
+        let rng = Arc::clone(self.rng);
+        let sweep = membership::run_server_cleanup(self.node.clone(), self.objects.clone(), clock(), rng, stop(kind));
+        spawn(kind, "server cleanup", Box::pin(sweep));
+        let progress = membership::log_join_progress(self.node.clone(), clock(), stop(kind));
+        spawn(kind, "join progress", Box::pin(progress));
+        let leaders =
+            leader_placement::run_leader_placement(self.node.clone(), self.objects.clone(), clock(), stop(kind));
+        spawn(kind, "leader placement", Box::pin(leaders));
+    }
+
+    /// Bootstraps or joins the cluster and creates the initial objects. This runs in the background, so the other
+    /// components can already report that they are not ready.
+    fn spawn_bootstrap(&self) {
+        self.spawn_membership_tasks();
+        compaction::spawn(self.config.history, self.node, self.clock, self.supervisor);
+        let seed = seed(self.config, &self.secrets.cert_pem);
+        let (node, objects) = (self.node.clone(), self.objects.clone());
+        let (joins, data_dir) = (!founding::may_bootstrap(self.config), self.config.data_dir.clone());
+        let (clock, rng) = (Arc::clone(self.clock), Arc::clone(self.rng));
+        let stop = self.supervisor.shutdown_token();
+        self.supervisor
+            .spawn(TaskKind::Controller, "cluster bootstrap", async move {
+                let work = async {
+                    if joins {
+                        node.join(CLUSTER_START_TIMEOUT).await?;
+                    } else {
+                        node.initialize(CLUSTER_START_TIMEOUT).await?;
+                        founding::consume_permit(&data_dir)?;
+                    }
+                    while let Err(error) = bootstrap(&objects, clock.as_ref(), rng.as_ref(), &seed).await {
+                        tracing::info!(error = error_chain(&error), "cannot create the initial objects yet");
+                        clock.sleep(BOOTSTRAP_RETRY).await;
+                    }
+                    tracing::info!("ready");
+                    systemd::notify_ready();
+                    Ok(())
+                };
+                tokio::select! {
+                    done = work => done,
+                    () = stop.cancelled() => Ok(()),
+                }
+            });
+    }
 }
 
 /// Returns the server's tunnel credentials, and the signer of its assertions.
@@ -413,36 +667,6 @@ fn cluster_api(context: &ProcessContext, hub: &Arc<Hub>, signer: &Arc<Signer>) -
         clock: Arc::clone(&context.clock),
         rng: Arc::clone(&context.rng),
     })
-}
-
-/// Registers the controllers of node pools, and exports their metrics.
-fn register_nodes(
-    manager: &mut Manager,
-    config: &ServerConfig,
-    context: &ProcessContext,
-    secrets: &Secrets,
-    (objects, gateway): (&Objects, &Gateway),
-    clusters: Arc<TunnelClusterApi>,
-) -> Result<Nodes, ServerError> {
-    let dir = config.data_dir.join("tofu");
-    let tofu = Tofu::new("tofu".into(), dir, config.isolation.clone(), &context.metrics);
-    let checked = tofu.check_isolation(&config.private_paths());
-    checked.map_err(|error| ServerError::component("the sandbox for OpenTofu", error))?;
-    let deps = NodesDeps {
-        issuer: Issuer {
-            sealer: secrets.sealer.clone(),
-            rng: Arc::clone(&context.rng),
-            ca_sha256: fingerprint(&secrets.ca_pem)?,
-        },
-        secrets: Arc::new(LocalApiServer(gateway.clone())),
-        clusters,
-        tofu: Arc::new(tofu),
-        build: Arc::new(hanse_providers::build),
-        supervisor: context.supervisor.clone(),
-    };
-    let nodes = Nodes::register(manager, deps, objects.clone(), Arc::clone(&context.clock));
-    nodes.export_metrics(&context.metrics, Arc::clone(&context.clock));
-    Ok(nodes)
 }
 
 /// Returns a manager with the controllers of the installation's services.
@@ -476,321 +700,10 @@ fn register_webhooks(manager: &mut Manager, context: &ProcessContext, gateway: G
     QuotaAlerts::register(manager);
 }
 
-/// Starts this server's part in drills.
-fn spawn_drills(
-    config: &ServerConfig,
-    context: &ProcessContext,
-    (node, objects): (&Node, &Objects),
-    (hub, signer): (Arc<Hub>, Arc<Signer>),
-    regions: &Regions,
-) {
-    let drills = Drills {
-        server: config.name.clone(),
-        region: config.region.clone(),
-        node: node.clone(),
-        objects: objects.clone(),
-        cache: Arc::clone(regions.cache()),
-        hub,
-        signer,
-        clock: Arc::clone(&context.clock),
-        rng: Arc::clone(&context.rng),
-    };
-    spawn_until_shutdown(context, "drills", drills.run(context.metrics.clone()));
-}
-
 /// Exports the metrics of the regions, and lets the tunnel's handlers serve agents.
 fn install(handlers: &TunnelHandlers, regions: Regions, gateway: Gateway) {
     let first = handlers.regions.set(regions).is_ok() && handlers.gateway.set(gateway).is_ok();
     debug_assert!(first, "both are started once");
-}
-
-/// Returns the source of the servers' live status.
-fn live_status(context: &ProcessContext, (node, objects): (&Node, &Objects), hub: &Arc<Hub>) -> Arc<LiveStatus> {
-    Arc::new(LiveStatus {
-        node: node.clone(),
-        objects: objects.clone(),
-        rng: Arc::clone(&context.rng),
-        agents_ready: await_agents(node, Arc::clone(hub) as _, &context.clock, &context.supervisor),
-        hub: Arc::clone(hub),
-        clock: Arc::clone(&context.clock),
-        sample: status::SharedSample::default(),
-    })
-}
-
-/// Opens the administrators' etcd endpoint, if it is configured.
-async fn open_admin_etcd(
-    config: &ServerConfig,
-    context: &ProcessContext,
-    secrets: &Secrets,
-    (node, objects): (&Node, &Objects),
-) -> Result<(), ServerError> {
-    let Some(store) = &config.store else { return Ok(()) };
-    let listener = bind(store.listen, "the admin etcd endpoint", "store.listen").await?;
-    let tls = ListenerTls {
-        cert: secrets.cert_pem.clone(),
-        key: secrets.key_pem.clone(),
-        ca: Some(secrets.ca_pem.clone()),
-        revoked: None,
-        renewing: Some(secrets.certificate.clone()),
-    };
-    let (tenants, supervisor, clock) = (node.tenants(), &context.supervisor, &context.clock);
-    admin_etcd::open(config, listener, tls, tenants, objects.clone(), supervisor, clock);
-    tracing::info!(address = %store.listen, "the admin etcd endpoint is open");
-    Ok(())
-}
-
-/// Returns a rate whose burst is one minute's allowance.
-const fn rate(per_minute: u32) -> Rate {
-    Rate {
-        per_minute,
-        burst: per_minute,
-    }
-}
-
-fn limits(config: &ServerConfig) -> Limits {
-    Limits {
-        staleness: Duration::from_secs(config.gateway.max_staleness_seconds),
-        audit: config.audit.retention(),
-        logins: LoginLimits {
-            by_address: rate(config.gateway.failed_logins_per_minute),
-            requests: rate(config.gateway.login_requests_per_minute),
-            ..LoginLimits::default()
-        },
-        ..Limits::default()
-    }
-}
-
-/// Creates the handler for join requests.
-fn new_join_handler(
-    config: &ServerConfig,
-    context: &ProcessContext,
-    (node, objects): (&Node, &Objects),
-    secrets: &Secrets,
-) -> Result<JoinHandler, ServerError> {
-    Ok(JoinHandler {
-        node: node.clone(),
-        objects: objects.clone(),
-        keyring: secrets.keyring.clone(),
-        clock: Arc::clone(&context.clock),
-        rng: Arc::clone(&context.rng),
-        external_url: config.gateway.external_url.clone(),
-        shared: shared_settings::extract(config)?,
-    })
-}
-
-/// Creates the backup and restore service, opens the storage, and starts scheduled backups.
-async fn start_backups(
-    config: &ServerConfig,
-    context: &ProcessContext,
-    secrets: &Secrets,
-    (node, engine): (&Node, SharedEngine),
-) -> Result<(Arc<LiveBackups>, ServerStorage), ServerError> {
-    let inbox = RestoreStaging::in_data_dir(&config.data_dir, Arc::clone(&context.rng))?;
-    let backups = Arc::new(LiveBackups::new(node, engine, &context.clock, &secrets.keyring, inbox));
-    let deps = hanse_storage::StorageDeps {
-        sealer: secrets.sealer.clone(),
-        clock: Arc::clone(&context.clock),
-        rng: Arc::clone(&context.rng),
-        supervisor: context.supervisor.clone(),
-    };
-    let storage = storage::start(config, &context.outbound, deps).await?;
-    let scheduled = ScheduledBackups::new(config, &storage.storages, Arc::clone(&backups), node, &context.clock)?;
-    spawn_until_shutdown(context, "scheduled backups", scheduled.run(context.metrics.clone()));
-    Ok((backups, storage))
-}
-
-/// Creates the tenants' etcd service, which enforces their compute quotas, and registers the store's metrics.
-fn instrumented_etcd(
-    config: &ServerConfig,
-    context: &ProcessContext,
-    (node, objects): (&Node, &Objects),
-    regions: Arc<OnceLock<Regions>>,
-) -> hanse_etcd::Services {
-    let directory: hanse_quota::Directory = Box::new(move |tenant: &str| regions.get()?.hosts().quota_subject(tenant));
-    let (objects, clock) = (Objects::new(Arc::clone(objects.store())), Arc::clone(&context.clock));
-    let store = hanse_quota::QuotaStore::new(node.tenants(), objects, directory, clock, &context.metrics);
-    let (services, calls) = hanse_etcd::services_with_metrics(Arc::new(store));
-    let (metrics_node, data_dir) = (node.clone(), config.data_dir.clone());
-    metrics::register_callback(&context.metrics, "store", move || {
-        let own = recovery::metric_families(&data_dir);
-        [metrics_node.families(), calls.metric_families(), own].concat()
-    });
-    services
-}
-
-/// Sets up login: the configured identity providers with their secret files, providers defined as objects, and
-/// passwords.
-fn identity_providers(
-    config: &ServerConfig,
-    context: &ProcessContext,
-    sealer: &Sealer,
-) -> Result<Arc<Oidc>, ServerError> {
-    let mut issuers = Vec::new();
-    for issuer in &config.oidc {
-        let secret = issuer.client_secret_file.as_deref();
-        let ca = issuer.ca_file.as_deref();
-        let files = OidcFiles {
-            client_secret: secret
-                .map(|path| files::read_secret("the secret of an identity provider", path))
-                .transpose()?,
-            ca: ca
-                .map(|path| files::read_public("the CA certificate of an identity provider", path))
-                .transpose()?,
-        };
-        issuers.push((issuer.clone(), files));
-    }
-    let session = Duration::from_secs(config.gateway.session_ttl_seconds);
-    let url = &config.gateway.external_url;
-    Oidc::new(issuers, sealer.clone(), url, session, &context.clock)
-        .map(|oidc| Arc::new(oidc.with_passwords(config.gateway.password_logins)))
-        .map_err(|error| ServerError::component("login setup", error))
-}
-
-/// Creates the configured audit sinks, reading the files that they refer to.
-fn audit_sinks(config: &ServerConfig, context: &ProcessContext) -> Result<AuditSinks, ServerError> {
-    let mut sinks = Vec::new();
-    for sink in &config.audit.sinks {
-        let webhook = sink.webhook.as_ref();
-        let token = webhook.and_then(|webhook| webhook.token_file.as_deref());
-        let ca = webhook.and_then(|webhook| webhook.ca_file.as_deref());
-        let files = AuditSinkFiles {
-            token: token
-                .map(|path| files::read_secret("the token of an audit sink", path))
-                .transpose()?,
-            ca: ca
-                .map(|path| files::read_public("the CA certificate of an audit sink", path))
-                .transpose()?,
-        };
-        sinks.push((sink.clone(), files));
-    }
-    AuditSinks::new(&config.name, sinks, &context.clock).map_err(|error| ServerError::component("audit setup", error))
-}
-
-fn start_hub(
-    config: &ServerConfig,
-    context: &ProcessContext,
-    credentials: Credentials,
-    handlers: Arc<TunnelHandlers>,
-) -> Result<Arc<Hub>, ServerError> {
-    let hub_config = HubConfig {
-        listen: config.tunnel.listen,
-        credentials: credentials.clone(),
-        version: hanse_runtime::version().to_owned(),
-        settings: hanse_tunnel::Settings::default(),
-        cpu_isolation: context.cpu_isolation.clone(),
-    };
-    let deps = TunnelDeps {
-        clock: Arc::clone(&context.clock),
-        rng: Arc::clone(&context.rng),
-        supervisor: context.supervisor.clone(),
-    };
-    let hub = Hub::start(hub_config, deps.clone(), Arc::clone(&handlers) as _);
-    let hub = hub.map_err(tunnel_error)?;
-    crate::metrics::export_tunnel(&context.metrics, hub.clone());
-    node_relay::start(&hub, &handlers, &context.metrics, &context.supervisor);
-    let relay = PeerRelay {
-        hub: hub.clone(),
-        credentials,
-    };
-    peer_relay::start(&handlers.join_handler.node, relay, deps, &context.metrics);
-    Ok(Arc::new(hub))
-}
-
-fn listen(
-    context: &ProcessContext,
-    gateway: &Gateway,
-    listener: TcpListener,
-    secrets: &Secrets,
-) -> Result<(), ServerError> {
-    let map_error = |error| ServerError::component("the server's certificate", error);
-    let chain = load_certs(&secrets.cert_pem).map_err(map_error)?;
-    let key = load_key(&secrets.key_pem).map_err(map_error)?;
-    let mut tls =
-        hanse_gateway::tls_config(chain, key).map_err(|error| ServerError::component("the gateway", error))?;
-    Arc::make_mut(&mut tls).cert_resolver = secrets.gateway_certificates();
-    if let Some(public) = secrets.public.clone() {
-        let reload = public.watch(context.metrics.clone(), Arc::clone(&context.clock));
-        spawn_until_shutdown(context, "public certificate", reload);
-    }
-    let gateway = gateway.clone();
-    context.supervisor.spawn(TaskKind::Listener, "gateway", async move {
-        Ok(gateway.serve(listener, tls).await?)
-    });
-    Ok(())
-}
-
-/// Starts the tasks that sync the server list and the accepted keys from the registry.
-fn spawn_registry_sync(
-    config: &ServerConfig,
-    context: &ProcessContext,
-    (node, objects): (&Node, &Objects),
-    hub: &Arc<Hub>,
-) {
-    let kind = TaskKind::BestEffort;
-    let servers = RegistrySync::Servers(node.clone(), Arc::clone(hub));
-    let agents = RegistrySync::Agents(Arc::clone(hub));
-    let outbound = RegistrySync::Outbound(context.outbound.clone(), crate::outbound::configured_hosts(config));
-    for (name, sync) in [("servers", servers), ("agents", agents), ("addresses", outbound)] {
-        let stop = context.supervisor.shutdown_token().phase(kind.phase());
-        let task = sync.run(objects.clone(), Arc::clone(&context.clock), stop);
-        context.supervisor.spawn(kind, format!("registry sync of {name}"), task);
-    }
-}
-
-/// Starts the tasks for Server object cleanup, join progress and leader placement.
-fn spawn_membership_tasks(context: &ProcessContext, node: &Node, objects: &Objects) {
-    let spawn = |kind: TaskKind, name: &'static str, task: futures::future::BoxFuture<'static, _>| {
-        context.supervisor.spawn(kind, name, task);
-    };
-    let stop = |kind: TaskKind| context.supervisor.shutdown_token().phase(kind.phase());
-    let clock = || Arc::clone(&context.clock);
-    let kind = TaskKind::BestEffort;
-    let rng = Arc::clone(&context.rng);
-    let sweep = membership::run_server_cleanup(node.clone(), objects.clone(), clock(), rng, stop(kind));
-    spawn(kind, "server cleanup", Box::pin(sweep));
-    let progress = membership::log_join_progress(node.clone(), clock(), stop(kind));
-    spawn(kind, "join progress", Box::pin(progress));
-    let leaders = leader_placement::run_leader_placement(node.clone(), objects.clone(), clock(), stop(kind));
-    spawn(kind, "leader placement", Box::pin(leaders));
-}
-
-/// Bootstraps or joins the cluster and creates the initial objects. This runs in the background, so the other
-/// components can already report that they are not ready.
-fn spawn_bootstrap(
-    config: &ServerConfig,
-    context: &ProcessContext,
-    (node, objects): (&Node, &Objects),
-    cert_pem: &str,
-) {
-    spawn_membership_tasks(context, node, objects);
-    compaction::spawn(config.history, node, &context.clock, &context.supervisor);
-    let (seed, node, objects) = (seed(config, cert_pem), node.clone(), objects.clone());
-    let (joins, data_dir) = (!founding::may_bootstrap(config), config.data_dir.clone());
-    let (clock, rng) = (Arc::clone(&context.clock), Arc::clone(&context.rng));
-    let stop = context.supervisor.shutdown_token();
-    context
-        .supervisor
-        .spawn(TaskKind::Controller, "cluster bootstrap", async move {
-            let work = async {
-                if joins {
-                    node.join(CLUSTER_START_TIMEOUT).await?;
-                } else {
-                    node.initialize(CLUSTER_START_TIMEOUT).await?;
-                    founding::consume_permit(&data_dir)?;
-                }
-                while let Err(error) = bootstrap(&objects, clock.as_ref(), rng.as_ref(), &seed).await {
-                    tracing::info!(error = error_chain(&error), "cannot create the initial objects yet");
-                    clock.sleep(BOOTSTRAP_RETRY).await;
-                }
-                tracing::info!("ready");
-                systemd::notify_ready();
-                Ok(())
-            };
-            tokio::select! {
-                done = work => done,
-                () = stop.cancelled() => Ok(()),
-            }
-        });
 }
 
 fn seed(config: &ServerConfig, cert_pem: &str) -> Seed {

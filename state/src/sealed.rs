@@ -1,12 +1,11 @@
 //! A view of the management group's store that seals the objects of some kinds before they enter the log.
 //!
 //! A template can copy a password parameter into any field, in any encoding, so whole objects are sealed. Each is bound
-//! to its key. Unsealed values of earlier versions stay readable until [`SealedStore::seal_existing`] replaces them.
+//! to its key.
 
 use crate::error::StoreError;
 use crate::keys;
 use crate::mvcc::Machine;
-use crate::mvcc::feature_level::ENCRYPTION_LEVEL;
 use crate::pb::{self, compare, request_op::Request, response_op::Response};
 use crate::store::{Access, SpaceHash, Store, StoreStatus};
 use crate::watch::{Watch, WatchItem, WatchRequest, WatchSource};
@@ -24,8 +23,6 @@ use std::time::Duration;
 
 /// Start of a sealed value. No JSON document has it.
 const MAGIC: &[u8] = b"\0sealed";
-/// Number of objects in one read of [`SealedStore::seal_existing`].
-const PAGE_KEYS: i64 = 64;
 
 /// Returns the transaction that stores `row`, unless its key has changed since `row.mod_revision`.
 pub fn replacement(row: pb::KeyValue) -> pb::TxnRequest {
@@ -83,46 +80,11 @@ impl SealedStore {
         }
     }
 
-    /// Returns true if writes are sealed, which they are once every member can read them.
-    pub fn is_sealing(&self) -> bool {
-        self.inner.machine().level() >= ENCRYPTION_LEVEL
-    }
-
-    /// Writes the unsealed objects again, and returns their number.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the store fails. The call can be repeated.
-    pub async fn seal_existing(&self) -> Result<usize, StoreError> {
-        let (access, mut count) = (Access::registry(), 0);
-        for prefix in &self.prefixes {
-            let mut request = pb::RangeRequest {
-                key: prefix.clone().into(),
-                range_end: keys::prefix_end(prefix.as_bytes()).into(),
-                limit: PAGE_KEYS,
-                serializable: true,
-                ..Default::default()
-            };
-            loop {
-                let mut rows = self.inner.range(&access, request.clone()).await?.kvs;
-                let Some(last) = rows.last() else { break };
-                request.key = [&last.key[..], b"\0"].concat().into();
-                rows.retain(|row| !row.value.starts_with(MAGIC));
-                for row in rows {
-                    self.txn(&access, replacement(row)).await?;
-                    count += 1;
-                }
-                tokio::task::yield_now().await;
-            }
-        }
-        Ok(count)
-    }
-
     fn seal_request(&self, txn: &mut pb::TxnRequest) -> Result<(), StoreError> {
         let is_listed = |key: &[u8]| self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
         for op in txn.success.iter_mut().chain(&mut txn.failure) {
             match &mut op.request {
-                Some(Request::RequestPut(put)) if is_listed(&put.key) && self.is_sealing() => {
+                Some(Request::RequestPut(put)) if is_listed(&put.key) => {
                     let sealed = self.sealer.seal(self.rng.as_ref(), &put.value, &put.key);
                     let sealed = sealed.map_err(|error| StoreError::Corrupt(error.to_string()))?;
                     put.value = [MAGIC, &sealed].concat().into();
@@ -310,7 +272,7 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn new_and_existing_objects_are_sealed_and_bound_to_their_keys() {
+    async fn objects_are_sealed_and_bound_to_their_keys() {
         let rng = SystemRng::shared();
         let deps = LocalStoreDeps {
             writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
@@ -321,13 +283,10 @@ mod tests {
         let inner: Arc<dyn Store> = LocalStore::open(keys::GroupId::MANAGEMENT, deps).unwrap();
         let sealer = Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap();
         let store = Arc::new(SealedStore::new(Arc::clone(&inner), &[KIND], sealer, rng));
-        while !store.is_sealing() {
-            tokio::task::yield_now().await;
-        }
         let (raw, objects) = (Objects::new(inner), Objects::new(store.clone()));
         let key = |name: &str| ObjectKey::new(&KIND, "", name);
         let create = |name: &str, value: bytes::Bytes| vec![Op::Create { key: key(name), value }];
-        raw.commit(create("old", "marker".into())).await.unwrap();
+        objects.commit(create("old", "marker".into())).await.unwrap();
         let mut watch = objects.watch(&KIND, None, 0).await.unwrap();
         objects.commit(create("new", "marker".into())).await.unwrap();
         let mut event = watch.next().await;
@@ -335,7 +294,6 @@ mod tests {
             event = watch.next().await;
         }
         assert!(matches!(event, Some(Ok(ObjectEvent::Put { new, .. })) if new.value == "marker"));
-        assert_eq!(store.seal_existing().await, Ok(1));
         for name in ["old", "new"] {
             let stored = raw.get(&key(name)).await.unwrap().unwrap().value;
             assert!(!String::from_utf8_lossy(&stored).contains("marker"));

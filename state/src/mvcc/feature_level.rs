@@ -10,7 +10,7 @@
 //! - Level 3: restore of a single key space (the `RestoreSpace` command and key space records of format 3).
 //! - Level 4: transactions and leases that exceed their [budget](super::budget) are rejected, and the first command
 //!   after a full restore raises the revision.
-//! - Level 5: the intent of a connected cluster is stored as one record per tenant, objects are sealed, and tenants
+//! - Level 5: the intent of a connected cluster is stored as one record per tenant, and tenants
 //!   have keys for their Secrets.
 
 use crate::engine::Cf;
@@ -26,7 +26,7 @@ use hanse_runtime::fault_injection::simulated_feature_level;
 pub const FIRST_LEVEL: u32 = 1;
 /// Highest level that this binary supports.
 pub const MAX_LEVEL: u32 = 5;
-/// Level from which objects are sealed and tenants get encryption keys.
+/// Level from which tenants get encryption keys.
 pub const ENCRYPTION_LEVEL: u32 = 5;
 
 /// Returns the highest level that this process supports. It is [`MAX_LEVEL`] unless a test simulates an older release.
