@@ -10,6 +10,7 @@ use crate::metrics::GatewayMetrics;
 use crate::sleep::SleepTracker;
 use crate::state::GatewayState;
 use crate::web_ui::WebUi;
+use hanse_api::kinds::ACCESS_KEYS;
 use hanse_api::ownership::Propagation;
 use hanse_api::status::{ApiResult, Reason};
 use hanse_apiserver::backend::Backend;
@@ -37,7 +38,7 @@ use hanse_resources::kinds::REGISTRY;
 use hanse_resources::template_metrics::TemplateMetrics;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
-use hanse_state::objects::{ObjectKey, Op, StoredObject};
+use hanse_state::objects::{ObjectKey, Op, Stored, StoredObject};
 use parking_lot::Mutex;
 use std::fmt;
 use std::sync::Arc;
@@ -125,7 +126,10 @@ impl Gateway {
     ///
     /// Returns an error if the store fails.
     pub async fn is_admin_key(&self, key: &StoredObject) -> ApiResult<bool> {
-        match self.state.context.authenticator.validate_key(key).await {
+        let Ok(key) = Stored::decode(&ACCESS_KEYS, key.clone()) else {
+            return Ok(false);
+        };
+        match self.state.context.authenticator.validate_key(&key).await {
             Ok(valid) => Ok(is_admin(&valid.principal)),
             Err(error) if error.reason == Reason::Unauthorized => Ok(false),
             Err(error) => Err(error),
@@ -239,7 +243,7 @@ fn start_audit(deps: &GatewayDeps) -> Recorder {
     let sink_names = audit_sinks.names();
     let retention_task = retention::run(objects.clone(), clock.clone(), limits.audit.clone(), sink_names, stop);
     supervisor.spawn(TaskKind::Controller, "audit retention", retention_task);
-    sinks::start(audit_sinks, objects, (clock, rng), metrics, supervisor, &shutdown);
+    sinks::start(audit_sinks, objects, clock, rng, metrics, supervisor, &shutdown);
     recorder
 }
 

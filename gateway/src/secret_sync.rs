@@ -215,8 +215,8 @@ impl Subscription {
             name: Some(secret),
         };
         let authorizer = &self.state.context.authorizer;
-        let actor = (self.owner.as_ref()?, project_of_namespace(&self.namespace)?);
-        Box::pin(authorizer.authorize_in_project(actor, "use", &target))
+        let (owner, project) = (self.owner.as_ref()?, project_of_namespace(&self.namespace)?);
+        Box::pin(authorizer.authorize_in_project(owner, project, "use", &target))
             .await
             .ok()?;
         let key = ObjectKey::new(kind, namespace, secret);

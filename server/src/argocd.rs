@@ -36,7 +36,7 @@ impl Permissions for GatewayPermissions {
         verb: &str,
         target: &Target<'_>,
     ) -> ApiResult<Principal> {
-        self.0.authorize_in_project((owner, project), verb, target).await
+        self.0.authorize_in_project(owner, project, verb, target).await
     }
 
     async fn grantor_principal(&self, grantor: &Grantor) -> ApiResult<Option<Principal>> {

@@ -66,7 +66,7 @@ pub struct AccessKeySpec {
     /// True if the key's owner disabled it, and may therefore enable it again. Set by the server.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub disabled_by_owner: bool,
-    /// The objects that the key depends on. Set by the server, and absent on keys from earlier versions.
+    /// The objects that the key depends on. Set by the server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub binding: Option<KeyBinding>,
 }

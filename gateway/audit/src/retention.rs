@@ -9,15 +9,13 @@
 
 use crate::settings::AuditRetention;
 use crate::sinks::Cursor;
-use hanse_api::Timestamp;
 use hanse_api::audit::{ANCHOR, HEAD, Head, Link};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS};
+use hanse_api::{Timestamp, json};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_state::Role;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Page, StoredObject};
-use serde::Deserialize as _;
-use serde_json::Value;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -138,8 +136,7 @@ async fn trim(
 }
 
 fn parse_link(stored: &StoredObject) -> Option<Link> {
-    let object: Value = serde_json::from_slice(&stored.value).ok()?;
-    Link::deserialize(&object["spec"]).ok()
+    json::decode(&json::parse_stored(&stored.value).ok()?["spec"]).ok()
 }
 
 #[cfg(test)]

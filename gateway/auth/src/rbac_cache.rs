@@ -2,10 +2,11 @@
 //! changes.
 
 use crate::permission_changes::Generation;
+use hanse_api::Resource;
 use hanse_api::access::{
     GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_TEAM_PREFIX, GROUP_USER_PREFIX, Owner, PolicyRule, Principal, Role, Roles,
 };
-use hanse_api::kinds::{CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, KindName, TEAMS, USERS};
+use hanse_api::kinds::TEAMS;
 use hanse_api::name::check_subdomain;
 use hanse_api::resources::user::MANAGEMENT_ADMIN;
 use hanse_api::resources::{
@@ -13,9 +14,8 @@ use hanse_api::resources::{
 };
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_runtime::cache::GenerationalCache;
-use hanse_state::objects::{ObjectKey, Objects};
+use hanse_state::objects::Objects;
 use parking_lot::{Mutex, RwLock};
-use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -240,33 +240,20 @@ impl RbacCache {
     /// Returns 404 if the user or team does not exist, or an error from the store.
     pub async fn principal_of(&self, owner: &Owner) -> ApiResult<Principal> {
         let snapshot = self.snapshot().await?;
-        let (kind, name) = match owner.team.as_str() {
-            "" => (USERS, &owner.user),
-            _ => (TEAMS, &owner.team),
-        };
+        let (kind, name) = owner.kind_and_name();
         let not_found = || Box::new(Status::not_found(kind.group, kind.plural, name));
-        if kind == TEAMS {
+        if *kind == TEAMS {
             return snapshot
                 .team(name)
                 .map(|_| snapshot.team_principal(name))
                 .ok_or_else(not_found);
         }
         check_subdomain(name).map_err(|_| not_found())?;
-        let key = ObjectKey::new(&USERS, "", name);
-        let stored = match self.objects.get_local(&key).await {
-            Ok(None) => self.objects.get(&key).await,
-            stored => stored,
+        let user = match self.objects.api::<User>().local().get_opt(name).await? {
+            Some(user) => user,
+            None => self.objects.api().get(name).await?,
         };
-        let stored = stored?.ok_or_else(not_found)?;
-        hanse_api::json::from_slice(&stored.value)
-            .map(|user| snapshot.user_principal(user))
-            .map_err(|error| {
-                tracing::error!(%error, name, "cannot decode stored user");
-                Box::new(Status::new(
-                    Reason::InternalError,
-                    format!("the stored User {name:?} cannot be read"),
-                ))
-            })
+        Ok(snapshot.user_principal(user.object))
     }
 
     /// Returns a snapshot of the teams and roles in the local replica.
@@ -291,17 +278,17 @@ impl RbacCache {
 
     async fn load(&self) -> ApiResult<RbacSnapshot> {
         let mut snapshot = RbacSnapshot::default();
-        for team in self.list_all::<Team>(&TEAMS).await? {
+        for team in self.list_all::<Team>().await? {
             if team.metadata.deletion_timestamp.is_none() {
                 snapshot.teams.insert(team.metadata.name, team.spec);
             }
         }
-        for access in self.list_all::<ClusterAccess>(&CLUSTER_ACCESSES).await? {
+        for access in self.list_all::<ClusterAccess>().await? {
             if access.metadata.deletion_timestamp.is_none() {
                 snapshot.cluster_accesses.insert(access.metadata.name, access.spec);
             }
         }
-        let mut roles = self.list_all::<ClusterRoleTemplate>(&CLUSTER_ROLE_TEMPLATES).await?;
+        let mut roles = self.list_all::<ClusterRoleTemplate>().await?;
         roles.retain(|role| role.spec.management && role.metadata.deletion_timestamp.is_none());
         for role in &roles {
             let name = &role.metadata.name;
@@ -318,24 +305,22 @@ impl RbacCache {
         Ok(snapshot)
     }
 
-    async fn list_all<T: DeserializeOwned>(&self, kind: &KindName) -> ApiResult<Vec<T>> {
+    /// Lists the objects of a kind, but stops with an error after [`MAX_OBJECTS`].
+    async fn list_all<K: Resource>(&self) -> ApiResult<Vec<K>> {
         let mut objects = Vec::new();
-        let mut pages = self.objects.pager(kind, None).local();
-        while let Some(list) = pages.next().await? {
-            for stored in &list.items {
-                match hanse_api::json::from_slice(&stored.value) {
-                    Ok(object) => objects.push(object),
-                    // An undecodable object grants no permissions.
-                    Err(error) => {
-                        tracing::error!(%error, kind = kind.kind, name = stored.name, "cannot decode object; it grants no permissions")
-                    }
-                }
+        let api = self.objects.api::<K>().local();
+        api.scan(|stored| {
+            match stored {
+                Ok(stored) => objects.push(stored.object),
+                Err(error) => tracing::error!(%error, "an undecodable object grants no permissions"),
             }
             if objects.len() > MAX_OBJECTS {
-                let message = format!("there are more than {MAX_OBJECTS} {}", kind.plural);
-                return Err(Box::new(Status::new(Reason::InternalError, message)));
+                let message = format!("there are more than {MAX_OBJECTS} {}", K::KIND.plural);
+                return Err(Status::new(Reason::InternalError, message).into());
             }
-        }
+            Ok(())
+        })
+        .await?;
         Ok(objects)
     }
 }

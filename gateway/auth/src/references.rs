@@ -5,15 +5,13 @@ use futures::stream::{self, StreamExt};
 use hanse_api::access::references::{Cleanup, referring_kinds, remove_references};
 use hanse_api::access::{Owner, Subject};
 use hanse_api::kinds::KindName;
-use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::status::ApiResult;
 use hanse_apiserver::object;
-use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject, retry_on_conflict};
 use serde_json::Value;
 
 /// Maximum number of concurrent transactions.
 const MAX_CONCURRENT_WRITES: usize = 16;
-/// Maximum number of attempts for an object that changes concurrently.
-const MAX_ATTEMPTS: usize = 10;
 
 /// Removes everything that belongs to or refers to the user or team `owner`, one object per transaction.
 ///
@@ -61,28 +59,28 @@ struct Removal<'a> {
 
 impl Removal<'_> {
     /// Updates or deletes one object. Returns false if the user or team has changed.
-    async fn clean(&self, kind: &KindName, mut stored: StoredObject) -> ApiResult<bool> {
-        for _ in 0..MAX_ATTEMPTS {
-            let Some(op) = self.operation(kind, &stored) else {
-                return Ok(true);
-            };
-            let guard = Op::Require {
-                key: self.key.clone(),
-                revision: self.revision,
-            };
-            match self.objects.commit(vec![guard, op]).await {
-                Err(ObjectError::PreconditionFailed { index: 0, .. }) => return Ok(false),
-                Err(ObjectError::PreconditionFailed { found: Some(found), .. }) => stored = found,
-                Ok(_) | Err(ObjectError::PreconditionFailed { found: None, .. }) => return Ok(true),
-                Err(error) => return Err(error.into()),
+    async fn clean(&self, kind: &KindName, listed: StoredObject) -> Result<bool, ObjectError> {
+        let key = &ObjectKey::new(kind, &listed.namespace, &listed.name);
+        let mut listed = Some(listed);
+        retry_on_conflict(|| {
+            let listed = listed.take();
+            async move {
+                let stored = if listed.is_some() {
+                    listed
+                } else {
+                    self.objects.get(key).await?
+                };
+                let Some(op) = stored.and_then(|stored| self.operation(kind, &stored)) else {
+                    return Ok(true);
+                };
+                let (key, revision) = (self.key.clone(), self.revision);
+                match self.objects.commit(vec![Op::Require { key, revision }, op]).await {
+                    Err(ObjectError::PreconditionFailed { index: 0, .. }) => Ok(false),
+                    result => result.map(|_| true),
+                }
             }
-        }
-        let (name, kind) = (&self.key.name, kind.kind);
-        let message = format!(
-            "{kind} {:?} refers to {name:?} and keeps changing; try again",
-            stored.name
-        );
-        Err(Box::new(Status::new(Reason::Conflict, message)))
+        })
+        .await
     }
 
     fn operation(&self, kind: &KindName, stored: &StoredObject) -> Option<Op> {

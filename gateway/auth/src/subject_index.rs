@@ -6,7 +6,9 @@
 
 use futures::FutureExt;
 use hanse_api::access::{ObjectAccess, Principal, Subject};
+use hanse_api::json;
 use hanse_api::kinds::{self, KindName, PROJECTS, USERS};
+use hanse_api::resources::{Project, User};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{IntCounter, Registry, counter_vec, register};
@@ -135,20 +137,14 @@ impl LiveIndex {
 /// Extracts the subjects that a stored object names.
 type SubjectsFn = fn(&StoredObject) -> Vec<Subject>;
 
-fn spec(stored: &StoredObject) -> Value {
-    // An undecodable object grants no permissions.
-    let object = hanse_api::json::from_slice::<Value>(&stored.value);
-    object.map(|mut object| object["spec"].take()).unwrap_or_default()
-}
-
 fn object_subjects(stored: &StoredObject) -> Vec<Subject> {
-    let object = hanse_api::json::from_slice::<Value>(&stored.value).unwrap_or_default();
+    let object = json::from_slice::<Value>(&stored.value).unwrap_or_default();
     Subject::in_object(&ObjectAccess::from_object(&object))
 }
 
 fn project_subjects(stored: &StoredObject) -> Vec<Subject> {
-    let spec = serde_json::from_value(spec(stored));
-    spec.map(|spec| Subject::in_project(&spec)).unwrap_or_default()
+    // An undecodable object grants no permissions.
+    json::from_slice(&stored.value).map_or(Vec::new(), |project: Project| Subject::in_project(&project.spec))
 }
 
 /// Converts an email address to an index key.
@@ -157,9 +153,8 @@ fn email_key(text: &str) -> Subject {
 }
 
 fn user_subjects(stored: &StoredObject) -> Vec<Subject> {
-    let spec = spec(stored);
-    let email = spec["email"].as_str().filter(|email| !email.is_empty());
-    email.map(email_key).into_iter().collect()
+    let email = json::from_slice(&stored.value).map(|user: User| user.spec.email).ok();
+    Vec::from_iter(email.as_deref().filter(|email| !email.is_empty()).map(email_key))
 }
 
 struct KindIndex {

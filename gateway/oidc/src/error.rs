@@ -4,6 +4,7 @@ use crate::pages;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::body::Response;
 use hanse_auth::authn::id_token::ProviderError;
+use hanse_state::objects::{Conflict, ObjectError};
 use http::StatusCode;
 use http::header::RETRY_AFTER;
 
@@ -14,12 +15,8 @@ pub(crate) enum LoginError {
     Refused(ProviderError),
     /// An API error, usually from the store.
     Status(Box<Status>),
-}
-
-impl From<hanse_state::objects::ObjectError> for LoginError {
-    fn from(error: hanse_state::objects::ObjectError) -> Self {
-        Self::Status(error.into())
-    }
+    /// Another write came first.
+    Conflict,
 }
 
 impl From<Box<Status>> for LoginError {
@@ -28,11 +25,34 @@ impl From<Box<Status>> for LoginError {
     }
 }
 
+impl From<ObjectError> for LoginError {
+    fn from(error: ObjectError) -> Self {
+        match error {
+            ObjectError::PreconditionFailed { .. } => Self::Conflict,
+            error => Self::Status(error.into()),
+        }
+    }
+}
+
+impl Conflict for LoginError {
+    fn is_conflict(&self) -> bool {
+        matches!(self, Self::Conflict)
+    }
+}
+
+/// Returns the error for a rejected login. `reason` is shown to the user.
+pub(crate) fn rejected(reason: impl Into<String>) -> LoginError {
+    LoginError::Refused(ProviderError::Refused(reason.into()))
+}
+
 /// Renders an error as an HTML page if `as_html` is set, and returns it as a `Status` otherwise.
 pub(crate) fn render_error(error: LoginError, as_html: bool) -> ApiResult<Response> {
-    use hanse_api::status::Reason;
     let status = match error {
         LoginError::Status(status) => status,
+        LoginError::Conflict => {
+            let reason = "the login conflicted with concurrent changes; log in again";
+            Box::new(Status::new(Reason::Forbidden, reason))
+        }
         LoginError::Refused(ProviderError::Refused(reason)) => Box::new(Status::new(Reason::Forbidden, reason)),
         LoginError::Refused(ProviderError::Unreachable(reason)) => {
             Box::new(Status::new(Reason::ServiceUnavailable, reason).retry_after(5))

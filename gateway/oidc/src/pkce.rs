@@ -5,11 +5,7 @@ pub(crate) fn is_url_safe(text: &str) -> bool {
     text.len() <= 128 && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
 }
 
-/// Checks that a PKCE challenge is a SHA-256 hash in base64url.
-pub(crate) fn check_challenge(challenge: &str) -> Result<(), String> {
-    if challenge.len() == 43 && is_url_safe(challenge) {
-        Ok(())
-    } else {
-        Err("challenge: must be a SHA-256 in base64url".into())
-    }
+/// Returns true if `text` is a SHA-256 hash in base64url.
+pub(crate) fn is_challenge(text: &str) -> bool {
+    text.len() == 43 && is_url_safe(text)
 }

@@ -126,7 +126,8 @@ async fn disabling_a_key_or_user_takes_effect_immediately() {
             &ACCESS_KEYS,
             "",
             "bob",
-            json!({ "user": "bob", "secretSha256": hash, "expires": "2020-01-01T00:00:00Z" }),
+            json!({ "user": "bob", "secretSha256": hash, "binding": { "ownerUid": "uid-bob" },
+                "expires": "2020-01-01T00:00:00Z" }),
         )
         .await;
     bob.post(&selves, &json!({})).await.fails(401);
@@ -135,7 +136,8 @@ async fn disabling_a_key_or_user_takes_effect_immediately() {
             &ACCESS_KEYS,
             "",
             "bob",
-            json!({ "user": "bob", "secretSha256": hash, "disabled": true }),
+            json!({ "user": "bob", "secretSha256": hash, "binding": { "ownerUid": "uid-bob" },
+                "disabled": true }),
         )
         .await;
     bob.post(&selves, &json!({})).await.fails(401);

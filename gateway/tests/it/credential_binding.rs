@@ -113,7 +113,6 @@ async fn credentials_do_not_work_for_a_later_owner_with_the_same_name() {
     let own = create_key(&login, OWN, "own", json!({})).await;
     let team = create_key(&admin, KEYS, "team", json!({ "team": "ops" })).await;
     let code = reset_code(&admin, "bob").await;
-    // The fixture's key has no binding, like a key from an earlier version.
     let credentials = [login, token, own, team, fixture.bob()];
     for credential in &credentials {
         assert!(is_valid(credential).await);
@@ -153,11 +152,11 @@ async fn scope_does_not_cover_a_later_tenant_or_project_with_the_same_name() {
     both["clusters"] = json!([{ "cluster": CLUSTER }]);
     let unbound = json!({ "user": "admin", "scope": demo_scope(false), "secretSha256": sha256_hex(b"s") });
     fixture.put(&ACCESS_KEYS, "", "unbound", unbound).await;
+    assert!(!is_valid(&fixture.client(Some(access_key("unbound", "s")))).await);
     let credentials = [
         create_key(&admin, OWN, "tenant", json!({ "scope": demo_scope(false) })).await,
         create_key(&admin, OWN, "project", json!({ "scope": shop })).await,
         create_token(&admin, &demo_scope(true)).await,
-        fixture.client(Some(access_key("unbound", "s"))),
     ];
     let both = create_key(&admin, OWN, "both", json!({ "scope": both })).await;
     for credential in &credentials {

@@ -5,7 +5,7 @@ use anyhow::ensure;
 use bytes::Bytes;
 use hanse_api::access::GROUP_ADMINS;
 use hanse_api::kinds::{ACCESS_KEYS, CLUSTERS, KindName, PROJECTS, TENANT_STORES, USERS, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::resources::Server;
+use hanse_api::resources::{Server, User};
 use hanse_gateway::{
     AuditPolicy, AuditSinks, BackupScope, BackupStream, Backups, ClusterStatus, Gateway, GatewayDeps, Limits,
     MembershipError, PreparedRestore, access_key, tls_config,
@@ -351,13 +351,11 @@ impl Fixture {
     }
 
     pub async fn key(&self, id: &str, user: &str) {
-        self.put(
-            &ACCESS_KEYS,
-            "",
-            id,
-            json!({ "user": user, "secretSha256": sha256_hex(format!("{id}-secret").as_bytes()) }),
-        )
-        .await;
+        let stored = self.objects.api::<User>().get_opt(user).await.unwrap();
+        let uid = stored.map_or(format!("uid-{user}"), |user| user.object.metadata.uid);
+        let hash = sha256_hex(format!("{id}-secret").as_bytes());
+        let spec = json!({ "user": user, "secretSha256": hash, "binding": { "ownerUid": uid } });
+        self.put(&ACCESS_KEYS, "", id, spec).await;
     }
 
     /// Creates or overwrites an object directly in the store.

@@ -64,7 +64,8 @@ async fn undecodable_object_of_any_kind_is_listed_watched_and_deleted() {
 #[tokio::test]
 async fn undecodable_key_does_not_authenticate_or_fail_the_lists_of_others() {
     let fixture = Fixture::start().await;
-    let spec = json!({ "user": "bob", "secretSha256": sha256_hex(b"bob-secret"), "x": nested(126) });
+    let (hash, binding) = (sha256_hex(b"bob-secret"), json!({ "ownerUid": "uid-bob" }));
+    let spec = json!({ "user": "bob", "secretSha256": hash, "binding": binding, "x": nested(126) });
     fixture.put(&ACCESS_KEYS, "", "bob", spec).await;
     let keys = format!("{API}/ownedaccesskeys");
     fixture.bob().get(&keys).await.fails(401);

@@ -18,7 +18,7 @@ use hanse_runtime::metrics::{
 use hanse_runtime::rng::SharedRng;
 use hanse_state::Role;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Page, StoredObject};
-use serde::Deserialize as _;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -98,8 +98,19 @@ impl SinkMetrics {
     }
 }
 
+/// The stored form of a [`Cursor`].
+#[derive(Deserialize)]
+struct StoredCursor {
+    spec: CursorSpec,
+}
+
+#[derive(Deserialize)]
+struct CursorSpec {
+    sequence: u64,
+}
+
 /// Delivery position of a sink.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Cursor {
     /// Sequence number of the last delivered event, or 0 if there is none.
     pub(crate) sequence: u64,
@@ -116,19 +127,10 @@ impl Cursor {
     pub(crate) async fn read(objects: &Objects, sink: &str) -> Result<Self, ObjectError> {
         let stored = objects.get(&Self::key(sink)).await?;
         let parse = |stored: StoredObject| Self {
-            sequence: serde_json::from_slice::<Value>(&stored.value)
-                .ok()
-                .and_then(|object| object["spec"]["sequence"].as_u64())
-                .unwrap_or_default(),
+            sequence: hanse_api::json::from_slice(&stored.value).map_or(0, |stored: StoredCursor| stored.spec.sequence),
             revision: stored.revision,
         };
-        Ok(stored.map_or(
-            Self {
-                sequence: 0,
-                revision: 0,
-            },
-            parse,
-        ))
+        Ok(stored.map(parse).unwrap_or_default())
     }
 
     /// Advances the cursor to `sequence`. Fails if another server has changed it.
@@ -140,11 +142,7 @@ impl Cursor {
             "metadata": { "name": sink },
             "spec": { "sequence": sequence },
         });
-        let value = object.to_string().into();
-        let op = match self.revision {
-            0 => Op::Create { key, value },
-            expected => Op::Update { key, value, expected },
-        };
+        let op = Op::put(key, &object, (self.revision != 0).then_some(self.revision))?;
         let revision = objects.commit(vec![op]).await?;
         Ok(Self { sequence, revision })
     }
@@ -173,9 +171,9 @@ impl Batch {
             if bytes > MAX_BATCH_BYTES && batch.is_some() {
                 break;
             }
-            let object: Value = serde_json::from_slice(&stored.value).unwrap_or_default();
+            let object = hanse_api::json::parse_stored(&stored.value).unwrap_or_default();
             // A malformed event cannot be delivered, so it is counted as missing.
-            let Ok(link) = Link::deserialize(&object["spec"]) else {
+            let Ok(link) = hanse_api::json::decode::<Link>(&object["spec"]) else {
                 continue;
             };
             let at = Timestamp::from_millis(link.at);
@@ -300,7 +298,7 @@ impl Feed {
         )
         .await
         {
-            Ok(delivered) => delivered?,
+            Ok(delivered) => delivered.map_err(|error| error.to_string())?,
             Err(_) => return Err(format!("delivery timed out after {} s", DELIVERY_TIMEOUT.as_secs())),
         }
         let advanced = from.advance(&self.objects, &self.name, batch.last);

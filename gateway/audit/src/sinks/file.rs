@@ -8,6 +8,7 @@ use super::Sink;
 use crate::settings::FileSink;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -56,7 +57,7 @@ impl FileWriter {
 
 #[async_trait]
 impl Sink for FileWriter {
-    async fn deliver(&mut self, events: &[Value]) -> Result<(), String> {
+    async fn deliver(&mut self, events: &[Value]) -> Result<(), BoxError> {
         let lines: String = events.iter().map(|event| format!("{event}\n")).collect();
         let (open, settings) = (Arc::clone(&self.open), self.config.settings.clone());
         let now = self.config.clock.wall();
@@ -65,8 +66,8 @@ impl Sink for FileWriter {
         let path = self.config.settings.path.display();
         match tokio::task::spawn_blocking(work).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) => Err(format!("{path}: {error}")),
-            Err(error) => Err(format!("{path}: {error}")),
+            Ok(Err(error)) => Err(format!("{path}: {error}").into()),
+            Err(error) => Err(format!("{path}: {error}").into()),
         }
     }
 }

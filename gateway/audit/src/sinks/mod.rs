@@ -12,6 +12,7 @@ pub(crate) use feed::Cursor;
 
 use crate::settings::AuditSink;
 use async_trait::async_trait;
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::Registry;
 use hanse_runtime::rng::SharedRng;
@@ -67,7 +68,10 @@ impl AuditSinks {
     ) -> Result<Self, SinkConfigError> {
         let make = |(settings, files): (AuditSink, AuditSinkFiles)| {
             let name = settings.name.clone();
-            ConfiguredSink::new(server, settings, files, clock).map_err(|error| SinkConfigError { name, reason: error })
+            ConfiguredSink::new(server, settings, files, clock).map_err(|error| SinkConfigError {
+                name,
+                reason: error.to_string(),
+            })
         };
         let sinks = sinks.into_iter().map(make).collect::<Result<_, _>>()?;
         Ok(Self { sinks })
@@ -94,7 +98,7 @@ enum Destination {
 }
 
 impl ConfiguredSink {
-    fn new(server: &str, settings: AuditSink, files: AuditSinkFiles, clock: &SharedClock) -> Result<Self, String> {
+    fn new(server: &str, settings: AuditSink, files: AuditSinkFiles, clock: &SharedClock) -> Result<Self, BoxError> {
         let destination = match (settings.file, settings.syslog, settings.webhook) {
             (Some(file), ..) => Destination::File(file::FileConfig::new(file, Arc::clone(clock))),
             (_, Some(syslog), _) => Destination::Syslog(syslog::SyslogConfig::new(&syslog, server)?),
@@ -123,14 +127,15 @@ impl ConfiguredSink {
 trait Sink: Send {
     /// Delivers `audit.k8s.io/v1` events in order, and returns once the destination has all of them. The error message
     /// is logged.
-    async fn deliver(&mut self, events: &[Value]) -> Result<(), String>;
+    async fn deliver(&mut self, events: &[Value]) -> Result<(), BoxError>;
 }
 
 /// Spawns a feed for each sink. The feeds run until the controllers phase of the shutdown.
 pub fn start(
     sinks: &AuditSinks,
     objects: &Objects,
-    (clock, rng): (&SharedClock, &SharedRng),
+    clock: &SharedClock,
+    rng: &SharedRng,
     metrics: &Registry,
     supervisor: &Supervisor,
     stop: &Shutdown,

@@ -7,6 +7,7 @@
 use super::Sink;
 use crate::settings::{SyslogAddress, SyslogSink};
 use async_trait::async_trait;
+use hanse_runtime::BoxError;
 use serde_json::Value;
 use std::io;
 use tokio::io::AsyncWriteExt as _;
@@ -26,7 +27,7 @@ pub(super) struct SyslogConfig {
 }
 
 impl SyslogConfig {
-    pub(super) fn new(settings: &SyslogSink, server: &str) -> Result<Self, String> {
+    pub(super) fn new(settings: &SyslogSink, server: &str) -> Result<Self, BoxError> {
         Ok(Self {
             address: SyslogAddress::parse(&settings.address).ok_or("syslog.address is invalid")?,
             facility: settings.facility,
@@ -123,10 +124,10 @@ fn check_not_closed(stream: &TcpStream) -> io::Result<()> {
 
 #[async_trait]
 impl Sink for SyslogWriter {
-    async fn deliver(&mut self, events: &[Value]) -> Result<(), String> {
+    async fn deliver(&mut self, events: &[Value]) -> Result<(), BoxError> {
         self.send(events)
             .await
-            .map_err(|e| format!("{:?}: {e}", self.config.address))
+            .map_err(|e| format!("{:?}: {e}", self.config.address).into())
     }
 }
 

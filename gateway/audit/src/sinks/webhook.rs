@@ -4,6 +4,7 @@
 use super::{AuditSinkFiles, DELIVERY_TIMEOUT, Sink};
 use crate::settings::WebhookSink;
 use async_trait::async_trait;
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::http_client::{Client, Limits, Trust};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
@@ -25,7 +26,7 @@ pub(super) struct Webhook {
 }
 
 impl Webhook {
-    pub(super) fn new(settings: &WebhookSink, files: &AuditSinkFiles, clock: SharedClock) -> Result<Self, String> {
+    pub(super) fn new(settings: &WebhookSink, files: &AuditSinkFiles, clock: SharedClock) -> Result<Self, BoxError> {
         let bearer = |token: &String| {
             let value = HeaderValue::try_from(format!("Bearer {}", token.trim()));
             let mut value = value.map_err(|_| "token_file: the token is not a valid header value".to_owned())?;
@@ -36,11 +37,11 @@ impl Webhook {
         Ok(Self {
             url: settings.url.parse().map_err(|e| format!("url: {e}"))?,
             authorization: files.token.as_ref().map(bearer).transpose()?,
-            https: Client::new(&trust, DELIVERY_TIMEOUT, clock).map_err(|e| e.to_string())?,
+            https: Client::new(&trust, DELIVERY_TIMEOUT, clock)?,
         })
     }
 
-    async fn post(&self, events: &[Value]) -> Result<(), String> {
+    async fn post(&self, events: &[Value]) -> Result<(), BoxError> {
         let list = json!({
             "apiVersion": "audit.k8s.io/v1",
             "kind": "EventList",
@@ -49,8 +50,7 @@ impl Webhook {
         });
         let mut request = Request::post(self.url.clone())
             .header(CONTENT_TYPE, "application/json")
-            .body(list.to_string().into_bytes())
-            .map_err(|e| e.to_string())?;
+            .body(list.to_string().into_bytes())?;
         if let Some(authorization) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, authorization.clone());
         }
@@ -58,7 +58,7 @@ impl Webhook {
         if response.status().is_success() {
             Ok(())
         } else {
-            Err(format!("the endpoint responded with {}", response.status()))
+            Err(format!("the endpoint responded with {}", response.status()).into())
         }
     }
 }
@@ -68,8 +68,11 @@ pub(super) struct WebhookWriter(pub(super) Arc<Webhook>);
 
 #[async_trait]
 impl Sink for WebhookWriter {
-    async fn deliver(&mut self, events: &[Value]) -> Result<(), String> {
+    async fn deliver(&mut self, events: &[Value]) -> Result<(), BoxError> {
         let host = self.0.url.host().unwrap_or_default();
-        self.0.post(events).await.map_err(|error| format!("{host}: {error}"))
+        self.0
+            .post(events)
+            .await
+            .map_err(|error| format!("{host}: {error}").into())
     }
 }

@@ -4,12 +4,12 @@
 //! constant use is written every five minutes. Requests therefore never write, and other servers see a use a few
 //! minutes late.
 
+use hanse_api::Timestamp;
 use hanse_api::kinds::KEY_ACTIVITIES;
 use hanse_api::resources::{AccessKey, KeyActivity, KeyActivitySpec};
-use hanse_api::{ObjectMeta, Timestamp};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject, retry_on_conflict};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,8 +26,6 @@ pub const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 const MAX_PENDING_KEYS: usize = 100_000;
 /// Maximum number of keys per transaction.
 const BATCH_SIZE: usize = 100;
-/// Maximum number of attempts when other servers write the same keys.
-const MAX_ATTEMPTS: usize = 3;
 /// Timeout of the final flush at shutdown.
 const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -38,9 +36,6 @@ pub struct ActivityTracker {
     pending: Arc<Mutex<HashMap<String, Timestamp>>>,
 }
 
-/// Key names and their last-use times.
-type KeyUses = Vec<(String, Timestamp)>;
-
 fn activity_key(key: &str) -> ObjectKey {
     ObjectKey::new(&KEY_ACTIVITIES, "", key)
 }
@@ -49,21 +44,6 @@ fn activity_key(key: &str) -> ObjectKey {
 fn decode(stored: &StoredObject) -> Timestamp {
     let activity = hanse_api::json::from_slice::<KeyActivity>(&stored.value);
     activity.map(|activity| activity.spec.last).unwrap_or_default()
-}
-
-/// Encodes the KeyActivity object of a key.
-fn encode(key: &str, last: Timestamp) -> Result<bytes::Bytes, serde_json::Error> {
-    let activity = KeyActivity {
-        api_version: KEY_ACTIVITIES.api_version(),
-        kind: KEY_ACTIVITIES.kind.to_owned(),
-        metadata: ObjectMeta {
-            name: key.to_owned(),
-            ..ObjectMeta::default()
-        },
-        spec: KeyActivitySpec { last },
-        status: (),
-    };
-    serde_json::to_vec(&activity).map(Into::into)
 }
 
 /// Returns true if a use must be written now: it is the first, it is much later than the stored one, or the key has
@@ -141,27 +121,15 @@ impl ActivityTracker {
     /// Writes the uses that are due, or all of them if `all` is set. Retries batches that conflict with another
     /// server's write.
     async fn flush(&self, now: Timestamp, all: bool) -> Result<(), ObjectError> {
-        let mut due: KeyUses = {
-            let pending = self.pending.lock();
-            pending.iter().map(|(key, last)| (key.clone(), *last)).collect()
-        };
-        for _ in 0..MAX_ATTEMPTS {
-            let mut conflicted = KeyUses::new();
-            for batch in due.chunks(BATCH_SIZE) {
-                if !self.flush_batch(batch, now, all).await? {
-                    conflicted.extend_from_slice(batch);
-                }
-            }
-            if conflicted.is_empty() {
-                break;
-            }
-            due = conflicted;
+        let due = Vec::from_iter(self.pending.lock().clone());
+        for batch in due.chunks(BATCH_SIZE) {
+            retry_on_conflict(|| self.flush_batch(batch, now, all)).await?;
         }
         Ok(())
     }
 
-    /// Writes one batch. Returns false if another server wrote one of its keys concurrently.
-    async fn flush_batch(&self, batch: &[(String, Timestamp)], now: Timestamp, all: bool) -> Result<bool, ObjectError> {
+    /// Writes one batch. Fails if another server wrote one of its keys concurrently.
+    async fn flush_batch(&self, batch: &[(String, Timestamp)], now: Timestamp, all: bool) -> Result<(), ObjectError> {
         let (mut ops, mut done) = (Vec::new(), Vec::new());
         for (name, last) in batch {
             let key = activity_key(name);
@@ -174,23 +142,12 @@ impl ActivityTracker {
             if !all && !is_due(*last, stored_time, now) {
                 continue;
             }
-            let Ok(value) = encode(name, *last) else { continue };
-            ops.push(match stored {
-                None => Op::Create { key, value },
-                Some(stored) => Op::Update {
-                    key,
-                    value,
-                    expected: stored.revision,
-                },
-            });
+            let activity = KeyActivity::new(&KEY_ACTIVITIES, "", name, KeyActivitySpec { last: *last });
+            ops.push(Op::put(key, &activity, stored.map(|stored| stored.revision))?);
             done.push((name, *last));
         }
         if !ops.is_empty() {
-            match self.objects.commit(ops).await {
-                Ok(_) => {}
-                Err(ObjectError::PreconditionFailed { .. }) => return Ok(false),
-                Err(error) => return Err(error),
-            }
+            self.objects.commit(ops).await?;
         }
         let mut pending = self.pending.lock();
         for (name, last) in done {
@@ -198,7 +155,7 @@ impl ActivityTracker {
                 pending.remove(name);
             }
         }
-        Ok(true)
+        Ok(())
     }
 }
 
@@ -271,7 +228,8 @@ mod tests {
             revision: 1,
             created: 1,
         };
-        assert_eq!(decode(&stored(encode("a", last).unwrap())), last);
+        let activity = KeyActivity::new(&KEY_ACTIVITIES, "", "a", KeyActivitySpec { last });
+        assert_eq!(decode(&stored(serde_json::to_vec(&activity).unwrap().into())), last);
         assert_eq!(decode(&stored("nonsense".into())), Timestamp::default());
     }
 }

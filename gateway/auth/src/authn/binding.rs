@@ -1,21 +1,17 @@
 //! Validates an access key against everything that it depends on: its owner, the objects in its scope, its creator and
 //! its parent keys (docs/design/0010-access-control.md).
 //!
-//! A key from an earlier version has no binding. Its owner and the objects in its scope must be older than the key.
+//! All of these are older than the key, so a replica that has the key has applied them.
 
-use super::{Authenticator, LOGIN_KEY_TYPE, decode, sessions};
+use super::{Authenticator, LOGIN_KEY_TYPE, sessions};
 use hanse_api::Timestamp;
-use hanse_api::access::{Action, Grantor, Owner, Principal, Roles, Scope, Target, decide};
-use hanse_api::kinds::{ACCESS_KEYS, KindName, USERS};
-use hanse_api::meta::Object;
+use hanse_api::access::{Action, Grantor, ObjectAccess, Owner, Principal, Roles, Scope, Target, decide};
+use hanse_api::kinds::USERS;
 use hanse_api::resources::access_key::scope_uid;
-use hanse_api::resources::deletion::DeletionStatus;
-use hanse_api::resources::{AccessKey, KeyReference, RoleName, User};
+use hanse_api::resources::{AccessKey, KeyReference, RoleName, Team, User};
 use hanse_api::sleep::annotations::IGNORE_ACTIVITY;
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_state::objects::{ObjectError, ObjectKey, StoredObject};
-use serde::de::IgnoredAny;
-use serde_json::Value;
+use hanse_state::objects::{ObjectError, ObjectKey, Stored};
 use std::collections::BTreeMap;
 
 /// Maximum length of a chain of keys in which each was created with the previous one.
@@ -55,33 +51,18 @@ pub(super) struct ParentLifetime {
     pub(super) logged_in: Option<Timestamp>,
 }
 
-/// How the objects that a credential names are recognized.
-#[derive(Clone, Copy)]
-pub(super) enum Bound<'a> {
-    /// By their UIDs.
-    ToUids(&'a BTreeMap<String, String>),
-    /// They were created no later than this store revision.
-    ToRevision(i64),
-}
-
 /// A user or team that exists and is enabled.
 struct LiveSubject {
     principal: Principal,
     uid: String,
     /// The user's own roles. Empty for a team.
     roles: Vec<RoleName>,
-    stored: StoredObject,
+    access: ObjectAccess,
 }
 
 /// Returns a 401 error that states its reason. It must not reach a caller who is not authenticated.
 fn invalid(reason: impl Into<String>) -> Box<Status> {
     Box::new(Status::new(Reason::Unauthorized, reason))
-}
-
-/// Returns the UID of a stored object, or `None` if it cannot be decoded.
-pub fn stored_uid(stored: &StoredObject) -> Option<String> {
-    let object: Object<IgnoredAny, IgnoredAny> = serde_json::from_slice(&stored.value).ok()?;
-    Some(object.metadata.uid)
 }
 
 impl Authenticator {
@@ -90,12 +71,12 @@ impl Authenticator {
     /// # Errors
     ///
     /// Returns 401 with the reason if the key is invalid, or an error from the store.
-    pub async fn validate_key(&self, stored: &StoredObject) -> ApiResult<ValidKey> {
-        let (mut valid, mut next) = self.validate_one_key(stored).await?;
+    pub async fn validate_key(&self, key: &Stored<AccessKey>) -> ApiResult<ValidKey> {
+        let (mut valid, mut next) = self.validate_one_key(key).await?;
         while let Some(reference) = next {
             let name = &reference.name;
-            let parent = self.get_local(&ACCESS_KEYS, "", name).await?;
-            let parent = parent.filter(|parent| stored_uid(parent).as_ref() == Some(&reference.uid));
+            let parent = self.get_local::<AccessKey>(name).await?;
+            let parent = parent.filter(|parent| parent.metadata.uid == reference.uid);
             let parent =
                 parent.ok_or_else(|| invalid(format!("it derives from the key {name:?}, which was revoked")))?;
             if valid.chain.len() >= MAX_CHAIN_LEN {
@@ -126,45 +107,42 @@ impl Authenticator {
 
     /// Returns the reason why the key `name` is invalid, if it exists and is.
     pub async fn invalid_reason(&self, name: &str) -> Option<String> {
-        let stored = self.get_local(&ACCESS_KEYS, "", name).await.ok()??;
+        let stored = self.get_local::<AccessKey>(name).await.ok()??;
         let error = self.validate_key(&stored).await.err()?;
         (error.reason == Reason::Unauthorized).then_some(error.message)
     }
 
     /// Validates a key apart from its parent, which it returns.
-    async fn validate_one_key(&self, stored: &StoredObject) -> ApiResult<(ValidKey, Option<KeyReference>)> {
-        let key: AccessKey = decode(&ACCESS_KEYS, stored)?;
-        self.check_lifetime(&key, stored).await?;
+    async fn validate_one_key(&self, key: &Stored<AccessKey>) -> ApiResult<(ValidKey, Option<KeyReference>)> {
+        self.check_lifetime(key).await?;
         let (owner_name, binding) = (key.spec.owner(), key.spec.binding.as_ref());
-        let is_same_owner = |owner: &LiveSubject| match binding {
-            Some(binding) => owner.uid == binding.owner_uid,
-            None => owner.stored.created <= stored.created,
-        };
+        let binding = binding.ok_or_else(|| invalid("it is not bound to an owner"))?;
+        let is_same_owner = |owner: &LiveSubject| owner.uid == binding.owner_uid;
         let owner = self.live_subject(&owner_name).await?.filter(is_same_owner);
         let owner = owner.ok_or_else(|| invalid("its owner was deleted or is disabled"))?;
-        if let Some(creator) = binding.and_then(|binding| binding.creator.as_ref())
-            && !self.may_still_create(creator, &owner_name, &owner.stored).await?
+        if let Some(creator) = &binding.creator
+            && !self.may_still_create(creator, &owner_name, owner.access).await?
         {
             let creator = creator.subject();
             let (_, name) = creator.kind_and_name();
             return Err(invalid(format!("its creator {name:?} may no longer act as its owner")));
         }
-        let bound = binding.map_or(Bound::ToRevision(stored.created), |b| Bound::ToUids(&b.scope_uids));
-        let scope = self.current_scope(&key.spec.scope, bound).await?;
+        let scope = self.current_scope(&key.spec.scope, &binding.scope_uids).await?;
         let (scope, scope_uids) = scope.ok_or_else(|| invalid("everything in its scope was deleted"))?;
-        let is_login = binding.is_some_and(|binding| binding.login);
         let valid = ValidKey {
             principal: Principal {
                 scope,
                 team_key_creator: binding
+                    .creator
+                    .clone()
                     .filter(|_| !owner_name.team.is_empty())
-                    .and_then(|binding| binding.creator.clone().map(Box::new)),
+                    .map(Box::new),
                 ..owner.principal
             },
             owner_uid: owner.uid,
             scope_uids,
             chain: vec![KeyReference {
-                name: stored.name.clone(),
+                name: key.key.name.clone(),
                 uid: key.metadata.uid.clone(),
             }],
             expires: key.spec.expires,
@@ -172,13 +150,13 @@ impl Authenticator {
             ignores_activity: [&key.metadata.labels, &key.metadata.annotations]
                 .iter()
                 .any(|map| map.get(IGNORE_ACTIVITY).is_some_and(|value| value == "true")),
-            logged_in: key.metadata.creation_timestamp.filter(|_| is_login),
+            logged_in: key.metadata.creation_timestamp.filter(|_| binding.login),
             parent: None,
         };
-        Ok((valid, binding.and_then(|binding| binding.parent.clone())))
+        Ok((valid, binding.parent.clone()))
     }
 
-    async fn check_lifetime(&self, key: &AccessKey, stored: &StoredObject) -> ApiResult<()> {
+    async fn check_lifetime(&self, key: &Stored<AccessKey>) -> ApiResult<()> {
         if key.spec.disabled || key.metadata.deletion_timestamp.is_some() {
             return Err(invalid("it is disabled"));
         }
@@ -192,7 +170,7 @@ impl Authenticator {
             return Err(invalid("it has expired"));
         }
         if key.spec.kind == LOGIN_KEY_TYPE && !key.spec.user.is_empty() {
-            let signed_out = sessions::is_signed_out(&self.objects, &key.spec.user, &stored.name, stored.created).await;
+            let signed_out = sessions::is_signed_out(&self.objects, &key.spec.user, &key.key.name, key.created).await;
             if signed_out? {
                 return Err(invalid("its user signed out of all sessions"));
             }
@@ -201,7 +179,7 @@ impl Authenticator {
     }
 
     /// Returns true if a key's creator is a member of the owning team, or may impersonate the owner.
-    async fn may_still_create(&self, creator: &Grantor, owner: &Owner, stored_owner: &StoredObject) -> ApiResult<bool> {
+    async fn may_still_create(&self, creator: &Grantor, owner: &Owner, access: ObjectAccess) -> ApiResult<bool> {
         let live = self.live_subject(&creator.subject()).await?;
         let Some(live) = live.filter(|live| live.uid == creator.uid) else {
             return Ok(false);
@@ -210,14 +188,13 @@ impl Authenticator {
             return Ok(true);
         }
         let (kind, name) = owner.kind_and_name();
-        let object: Value = decode(kind, stored_owner)?;
         let roles = Roles {
             management: self
                 .rbac
                 .snapshot()
                 .await?
                 .management_roles(&live.roles, &live.principal),
-            object: hanse_api::access::ObjectAccess::from_non_cluster_spec(&object["spec"]),
+            object: access,
             ..Roles::default()
         };
         let target = Target::Resource {
@@ -237,26 +214,26 @@ impl Authenticator {
         if hanse_api::name::check_subdomain(name).is_err() {
             return Ok(None);
         }
-        let Some(stored) = self.get_local(kind, "", name).await? else {
+        if *kind != USERS {
+            let team = self.get_local::<Team>(name).await?;
+            let Some(team) = team.filter(|team| team.metadata.deletion_timestamp.is_none()) else {
+                return Ok(None);
+            };
+            return Ok(Some(LiveSubject {
+                uid: team.metadata.uid.clone(),
+                roles: Vec::new(),
+                access: ObjectAccess::new(team.spec.owner.as_ref(), &team.spec.access),
+                principal: self.rbac.snapshot().await?.team_principal(name),
+            }));
+        }
+        let Some(user) = self.get_local::<User>(name).await?.filter(|user| user.is_enabled()) else {
             return Ok(None);
         };
-        let rbac = self.rbac.snapshot().await?;
-        let (metadata, roles, principal) = if *kind == USERS {
-            let user: User = decode(kind, &stored)?;
-            if user.spec.disabled {
-                return Ok(None);
-            }
-            let (metadata, roles) = (user.metadata.clone(), user.spec.cluster_roles.clone());
-            (metadata, roles, rbac.user_principal(user))
-        } else {
-            let team: hanse_api::resources::Team = decode(kind, &stored)?;
-            (team.metadata, Vec::new(), rbac.team_principal(name))
-        };
-        Ok(metadata.deletion_timestamp.is_none().then_some(LiveSubject {
-            principal,
-            uid: metadata.uid,
-            roles,
-            stored,
+        Ok(Some(LiveSubject {
+            uid: user.metadata.uid.clone(),
+            roles: user.spec.cluster_roles.clone(),
+            access: ObjectAccess::new(user.spec.owner.as_ref(), &user.spec.access),
+            principal: self.rbac.snapshot().await?.user_principal(user.object),
         }))
     }
 
@@ -264,30 +241,22 @@ impl Authenticator {
     pub(super) async fn current_scope(
         &self,
         scope: &Scope,
-        bound: Bound<'_>,
+        bound: &BTreeMap<String, String>,
     ) -> ApiResult<Option<(Scope, BTreeMap<String, String>)>> {
         let mut uids = BTreeMap::new();
         for object in scope.objects().into_iter().take(MAX_SCOPE_OBJECTS) {
-            let Some(stored) = self.get_local(object.kind, &object.namespace, &object.name).await? else {
-                continue;
+            let key = ObjectKey::new(object.kind, &object.namespace, &object.name);
+            let stored = match self.objects.get_local(&key).await {
+                Ok(Some(stored)) => stored,
+                Ok(None) | Err(ObjectError::InvalidKey(_)) => continue,
+                Err(error) => return Err(error.into()),
             };
-            let is_same = |uid: &String| match bound {
-                Bound::ToUids(bound) => bound.get(&object.path()) == Some(uid),
-                Bound::ToRevision(revision) => stored.created <= revision,
-            };
+            let is_same = |uid: &String| bound.get(&object.path()) == Some(uid);
             if let Some(uid) = scope_uid(&stored.value).filter(is_same) {
                 uids.insert(object.path(), uid);
             }
         }
         let scope = scope.retain(|object| uids.contains_key(&object.path()));
         Ok(scope.map(|scope| (scope, uids)))
-    }
-
-    /// Reads an object that a key depends on. It is older than the key, so a replica that has the key has applied it.
-    async fn get_local(&self, kind: &KindName, namespace: &str, name: &str) -> ApiResult<Option<StoredObject>> {
-        match self.objects.get_local(&ObjectKey::new(kind, namespace, name)).await {
-            Err(ObjectError::InvalidKey(_)) => Ok(None),
-            result => result.map_err(Box::<Status>::from),
-        }
     }
 }

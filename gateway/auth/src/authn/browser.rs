@@ -7,12 +7,11 @@ use super::{
     ACCESS_KEY_PREFIX, Authenticator, Identity, LINK_KEY_TYPE, LOGIN_KEY_TYPE, parse_access_key, unauthorized,
 };
 use hanse_api::Timestamp;
-use hanse_api::access::GROUP_TEAM_PREFIX;
-use hanse_api::kinds::ACCESS_KEYS;
+use hanse_api::access::Owner;
 use hanse_api::resources::{AccessKeySpec, KeyBinding};
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_state::objects::{ObjectKey, Op};
+use hanse_state::objects::Op;
 use std::time::Duration;
 
 /// Lifetime of a sign-in link.
@@ -45,15 +44,13 @@ impl Authenticator {
     pub async fn authenticate_link(&self, code: &str) -> ApiResult<SignInLink> {
         let presented = parse_access_key(&format!("{ACCESS_KEY_PREFIX}.{code}"));
         let presented = presented.ok_or_else(|| unauthorized("malformed sign-in code"))?;
-        let key = ObjectKey::new(&ACCESS_KEYS, "", &presented.id);
         // The link may be a moment old and come from another server.
-        let stored = self.objects.get(&key).await?;
+        let stored = self.objects.api().get_readable(&presented.id).await?;
         let stored = stored.ok_or_else(|| unauthorized("unknown or used sign-in code"))?;
         let identity = self.identity_from_key(&stored, &presented, &[LINK_KEY_TYPE]).await?;
-        let expected = stored.revision;
         Ok(SignInLink {
             identity,
-            consume: Op::Delete { key, expected },
+            consume: stored.delete(),
         })
     }
 }
@@ -74,8 +71,15 @@ impl SignInLink {
             parent: Some(parent.clone()),
             expires: Some(source.expires.map_or(end, |expires| expires.min(end))),
         };
-        let texts = (LOGIN_KEY_TYPE, BROWSER_SESSION_NAME, "Signed in with a one-time link");
-        let mut session = pending_key(backend, &self.identity, derived, texts)?;
+        let description = "Signed in with a one-time link";
+        let mut session = pending_key(
+            backend,
+            &self.identity,
+            derived,
+            LOGIN_KEY_TYPE,
+            BROWSER_SESSION_NAME,
+            description,
+        )?;
         session.ops.push(self.consume);
         Ok(session)
     }
@@ -88,8 +92,15 @@ impl SignInLink {
 /// Returns 403 if the caller's credential may not create keys.
 pub fn session_from_key(backend: &Backend, caller: &Identity, ttl: Duration) -> ApiResult<PendingKey> {
     let derived = derive(caller, backend.clock.wall(), ttl)?;
-    let texts = (LOGIN_KEY_TYPE, BROWSER_SESSION_NAME, "Signed in with an access key");
-    pending_key(backend, caller, derived, texts)
+    let description = "Signed in with an access key";
+    pending_key(
+        backend,
+        caller,
+        derived,
+        LOGIN_KEY_TYPE,
+        BROWSER_SESSION_NAME,
+        description,
+    )
 }
 
 /// Returns a sign-in link for the caller.
@@ -99,8 +110,8 @@ pub fn session_from_key(backend: &Backend, caller: &Identity, ttl: Duration) -> 
 /// Returns 403 if the caller's credential may not create keys.
 pub fn sign_in_link(backend: &Backend, caller: &Identity) -> ApiResult<PendingKey> {
     let derived = derive(caller, backend.clock.wall(), LINK_TTL)?;
-    let texts = (LINK_KEY_TYPE, "Sign-in link", "Signs one browser in");
-    let mut link = pending_key(backend, caller, derived, texts)?;
+    let description = "Signs one browser in";
+    let mut link = pending_key(backend, caller, derived, LINK_KEY_TYPE, "Sign-in link", description)?;
     // Without the prefix, neither a person nor a client mistakes the code for an access key.
     link.secret = link.secret.replacen(&format!("{ACCESS_KEY_PREFIX}."), "", 1);
     Ok(link)
@@ -122,18 +133,17 @@ fn pending_key(
     backend: &Backend,
     caller: &Identity,
     derived: Derived,
-    (kind, display_name, description): (&str, &str, &str),
+    kind: &str,
+    display_name: &str,
+    description: &str,
 ) -> ApiResult<PendingKey> {
-    let name = caller.principal.user.as_str();
-    let (user, team) = name
-        .strip_prefix(GROUP_TEAM_PREFIX)
-        .map_or((name, ""), |team| ("", team));
+    let Owner { user, team } = Owner::of(&caller.principal);
     let now = backend.clock.wall();
     let spec = AccessKeySpec {
         display_name: display_name.to_owned(),
         description: description.to_owned(),
-        user: user.to_owned(),
-        team: team.to_owned(),
+        user,
+        team,
         kind: kind.to_owned(),
         expires: derived.expires,
         binding: Some(KeyBinding {

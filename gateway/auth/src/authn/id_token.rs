@@ -2,12 +2,11 @@
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
-use hanse_api::kinds::LOGIN_SESSIONS;
+use hanse_api::resources::LoginSession;
 use hanse_api::resources::user::is_reserved_group;
-use hanse_api::resources::{LoginSession, LoginSessionSpec};
-use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::status::ApiResult;
 use hanse_runtime::pki::sha256_hex;
-use hanse_state::objects::{ObjectKey, Objects, StoredObject};
+use hanse_state::objects::Objects;
 
 /// Number of hex digits of the hash in an identity name (160 bits).
 const NAME_DIGITS: usize = 40;
@@ -68,32 +67,10 @@ pub enum ProviderError {
     Refused(String),
 }
 
-/// Returns the key of a LoginSession object.
-pub fn session_key(name: &str) -> ObjectKey {
-    ObjectKey::new(&LOGIN_SESSIONS, "", name)
-}
-
-/// Decodes a stored LoginSession.
-///
-/// # Errors
-///
-/// Returns an error if the stored object cannot be decoded.
-pub fn decode_session(stored: &StoredObject) -> ApiResult<LoginSessionSpec> {
-    let session: Result<LoginSession, _> = hanse_api::json::from_slice(&stored.value);
-    session.map(|session| session.spec).map_err(|_| {
-        let message = format!("the stored login session {:?} cannot be read", stored.name);
-        Box::new(Status::new(Reason::InternalError, message))
-    })
-}
-
 /// Returns when a session, or all sessions of an identity, ended according to local state.
 pub(crate) async fn ended_at(objects: &Objects, name: &str) -> ApiResult<Option<Timestamp>> {
-    let stored = objects.get_local(&session_key(name)).await?;
-    Ok(stored
-        .as_ref()
-        .map(decode_session)
-        .transpose()?
-        .and_then(|session| session.ended))
+    let session = objects.api::<LoginSession>().local().get_opt(name).await?;
+    Ok(session.and_then(|session| session.spec.ended))
 }
 
 /// Verifies ID tokens that are presented as API credentials.

@@ -2,9 +2,9 @@
 
 use super::{LOGIN_KEY_TYPE, access_key};
 use hanse_api::kinds::ACCESS_KEYS;
-use hanse_api::resources::{AccessKey, AccessKeySpec, KeyBinding};
+use hanse_api::resources::{AccessKeySpec, KeyBinding};
 use hanse_api::status::ApiResult;
-use hanse_apiserver::backend::{Backend, new_meta, stored_json};
+use hanse_apiserver::backend::{Backend, new_object};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op};
 use std::time::Duration;
@@ -12,20 +12,31 @@ use std::time::Duration;
 /// Display name of the access key of a browser session.
 pub(super) const BROWSER_SESSION_NAME: &str = "Browser session";
 
+/// A user who has authenticated and may log in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AuthenticatedUser {
+    /// Name of the user.
+    pub user: String,
+    /// UID of the user.
+    pub uid: String,
+    /// Name of the provider session, whose end revokes the credentials from this login. Empty for password logins.
+    pub session: String,
+}
+
 /// Generates a public ID. It is lower case, so that it is a valid object name.
 pub fn new_id(backend: &Backend) -> String {
     backend.rng.uuid().replace('-', "").chars().take(12).collect()
 }
 
-/// Returns the operation that creates a login key for the user with this name and UID, and the key itself. The key ends
-/// with `session`, the user's session at the identity provider.
+/// Returns the operation that creates a login key for `owner`, and the key itself. The key ends with the
+/// user's session at the identity provider.
 ///
 /// # Errors
 ///
 /// Returns 500 if the key cannot be serialized.
 pub fn login_key(
     backend: &Backend,
-    owner: (&str, &str, &str),
+    owner: &AuthenticatedUser,
     display_name: &str,
     ttl: Duration,
 ) -> ApiResult<(Op, String)> {
@@ -43,7 +54,7 @@ pub fn login_key(
 /// Returns 500 if the key cannot be serialized.
 pub fn browser_login_key(
     backend: &Backend,
-    owner: (&str, &str, &str),
+    owner: &AuthenticatedUser,
     method: &str,
     ttl: Duration,
 ) -> ApiResult<(Op, String)> {
@@ -58,14 +69,14 @@ pub fn browser_login_key(
     create_op(backend, spec)
 }
 
-fn login_spec(backend: &Backend, (user, uid, session): (&str, &str, &str), ttl: Duration) -> AccessKeySpec {
+fn login_spec(backend: &Backend, owner: &AuthenticatedUser, ttl: Duration) -> AccessKeySpec {
     AccessKeySpec {
-        user: user.to_owned(),
+        user: owner.user.clone(),
         kind: LOGIN_KEY_TYPE.into(),
-        session: session.to_owned(),
+        session: owner.session.clone(),
         expires: Some(backend.clock.wall().plus(ttl)),
         binding: Some(KeyBinding {
-            owner_uid: uid.to_owned(),
+            owner_uid: owner.uid.clone(),
             login: true,
             ..KeyBinding::default()
         }),
@@ -74,21 +85,10 @@ fn login_spec(backend: &Backend, (user, uid, session): (&str, &str, &str), ttl: 
 }
 
 /// Gives a key an ID and a secret. Returns the operation that creates it, and the key itself.
-pub(super) fn create_op(backend: &Backend, spec: AccessKeySpec) -> ApiResult<(Op, String)> {
+pub(super) fn create_op(backend: &Backend, mut spec: AccessKeySpec) -> ApiResult<(Op, String)> {
     let (id, secret) = (new_id(backend), backend.rng.token());
-    let key = AccessKey {
-        api_version: ACCESS_KEYS.api_version(),
-        kind: ACCESS_KEYS.kind.into(),
-        metadata: new_meta(backend, &id),
-        spec: AccessKeySpec {
-            secret_sha256: sha256_hex(secret.as_bytes()),
-            ..spec
-        },
-        status: (),
-    };
-    let op = Op::Create {
-        key: ObjectKey::new(&ACCESS_KEYS, "", &id),
-        value: stored_json(&key)?,
-    };
+    spec.secret_sha256 = sha256_hex(secret.as_bytes());
+    let key = new_object(backend, &id, spec);
+    let op = Op::put(ObjectKey::new(&ACCESS_KEYS, "", &id), &key, None)?;
     Ok((op, access_key(&id, &secret)))
 }

@@ -26,22 +26,19 @@ use crate::freshness::Freshness;
 use crate::rbac_cache::{LookupCache, RbacCache};
 use crate::sealed::open;
 use activity::ActivityTracker;
-use binding::Bound;
 use derive::Lineage;
-use hanse_api::Timestamp;
 use hanse_api::access::{Owner, Principal};
-use hanse_api::kinds::{ACCESS_KEYS, IDENTITIES, KindName, USERS};
 use hanse_api::resources::{AccessKey, AccessKeySpec, User};
 use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::{Resource, Timestamp};
 use hanse_apiserver::backend::Backend;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::sha256_hex;
 use hanse_runtime::seal::Sealer;
-use hanse_state::objects::{ObjectKey, Objects, StoredObject};
+use hanse_state::objects::{ObjectError, Objects, Stored};
 use http::HeaderMap;
 use id_token::{ExternalUser, IdTokenVerifier, ProviderError, ended_at, identity_name};
 use impersonation_headers::ImpersonationRequest;
-use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -177,15 +174,10 @@ impl Authenticator {
 
     /// Applies a token's scope to `owner`, the identity of its parent key.
     async fn narrow(&self, token: &ScopedToken, mut owner: Identity) -> ApiResult<Identity> {
-        let bound = Bound::ToUids(&token.scope_uids);
+        let bound = &token.scope_uids;
         let mut scope = self.current_scope(&token.scope, bound).await?;
         // The token may come from a server that has applied more. The lookup makes this one catch up.
-        if scope.is_none()
-            && self
-                .get_from_leader(&ObjectKey::new(&ACCESS_KEYS, "", &token.key.id))
-                .await?
-                .is_some()
-        {
+        if scope.is_none() && self.get_from_leader::<AccessKey>(&token.key.id).await.is_some() {
             scope = self.current_scope(&token.scope, bound).await?;
         }
         let scope = scope.filter(|(scope, _)| owner.principal.scope.may_derive(scope));
@@ -213,7 +205,7 @@ impl Authenticator {
         let identity = match self.cache.get(&cache_key, state).filter(is_unexpired) {
             Some(identity) => identity,
             None => {
-                let key = self.get_stored(&ACCESS_KEYS, id).await?;
+                let key = self.get(id).await?;
                 let key = key.ok_or_else(|| unauthorized("unknown access key"))?;
                 let identity = self.identity_from_key(&key, presented, &REQUEST_KEY_TYPES).await?;
                 // A key with an idle timeout is not cached, because each use moves its expiry.
@@ -245,7 +237,7 @@ impl Authenticator {
                 return self.identity_from_claims(external_user, identity.expires).await;
             }
         };
-        let key = self.get_stored(&ACCESS_KEYS, &identity.key).await?;
+        let key = self.get(&identity.key).await?;
         let key = key.ok_or_else(|| unauthorized("the access key was deleted"))?;
         let owner = self.identity_from_key(&key, presented, &REQUEST_KEY_TYPES).await?;
         match token {
@@ -280,9 +272,8 @@ impl Authenticator {
             return Err(unauthorized("the token has expired"));
         }
         let name = identity_name(&external_user.issuer, &external_user.subject);
-        let stored_link = self.get_stored(&IDENTITIES, &name).await?;
-        let stored_link = stored_link.ok_or_else(|| unauthorized("no user is linked to this provider account"))?;
-        let link: hanse_api::resources::Identity = decode(&IDENTITIES, &stored_link)?;
+        let link = self.get::<hanse_api::resources::Identity>(&name).await?;
+        let link = link.ok_or_else(|| unauthorized("no user is linked to this provider account"))?;
         let all_sessions_ended = ended_at(&self.objects, &name)
             .await?
             .is_some_and(|at| external_user.issued <= at);
@@ -291,13 +282,13 @@ impl Authenticator {
         if all_sessions_ended || session_ended {
             return Err(unauthorized("the provider has logged the user out"));
         }
-        let (mut user, created) = self.enabled_user(&link.spec.user).await?;
-        if !link.spec.links_to(stored_link.revision, &user.metadata.uid, created) {
+        let mut user = self.enabled_user(&link.spec.user).await?;
+        if !link.spec.links_to(link.revision, &user.metadata.uid, user.created) {
             return Err(unauthorized("the account is linked to an earlier user with this name"));
         }
         user.spec.sso_groups = external_user.sso_groups(&user.spec.sso_groups);
         Ok(Identity {
-            principal: self.rbac.snapshot().await?.user_principal(user),
+            principal: self.rbac.snapshot().await?.user_principal(user.object),
             key: String::new(),
             kind: String::new(),
             credential: Credential::IdToken(Box::new(external_user.clone())),
@@ -312,20 +303,19 @@ impl Authenticator {
     /// Validates a stored key of one of the `types` against the presented secret, and resolves its owner.
     async fn identity_from_key(
         &self,
-        stored: &StoredObject,
+        key: &Stored<AccessKey>,
         presented: &PresentedKey,
         types: &[&str],
     ) -> ApiResult<Identity> {
         let secret_hash = sha256_hex(presented.secret.as_bytes());
         let now = self.clock.wall();
-        let key: AccessKey = decode(&ACCESS_KEYS, stored)?;
         let Some(secret_expiry) = secret_validity(&secret_hash, &key.spec, now) else {
             return Err(unauthorized("wrong or rotated secret"));
         };
         if !types.contains(&key.spec.kind.as_str()) {
             return Err(unauthorized("the access key is of the wrong type"));
         }
-        let valid = self.validate_key(stored).await.map_err(|error| match error.reason {
+        let valid = self.validate_key(key).await.map_err(|error| match error.reason {
             Reason::Unauthorized => unauthorized(&error.message),
             _ => error,
         })?;
@@ -333,13 +323,13 @@ impl Authenticator {
         let source = valid.parent.filter(|_| is_browser);
         Ok(Identity {
             principal: valid.principal,
-            key: stored.name.clone(),
-            kind: key.spec.kind,
+            key: key.key.name.clone(),
+            kind: key.spec.kind.clone(),
             credential: Credential::AccessKey(presented.clone()),
             lineage: Lineage {
                 owner_uid: valid.owner_uid,
                 chain: valid.chain,
-                creator: key.spec.binding.and_then(|binding| binding.creator),
+                creator: key.spec.binding.as_ref().and_then(|binding| binding.creator.clone()),
                 logged_in: source.map_or(valid.logged_in, |source| source.logged_in),
                 signed_in: key.metadata.creation_timestamp.filter(|_| is_browser),
                 source,
@@ -365,15 +355,12 @@ impl Authenticator {
     }
 
     async fn user_principal(&self, name: String) -> ApiResult<Principal> {
-        let (user, _) = self.enabled_user(&name).await?;
-        Ok(self.rbac.snapshot().await?.user_principal(user))
+        let user = self.enabled_user(&name).await?;
+        Ok(self.rbac.snapshot().await?.user_principal(user.object))
     }
 
     /// Returns the principal of a user to impersonate, or `None` if the user does not exist.
     pub(crate) async fn impersonated_user(&self, name: &str) -> ApiResult<Option<Principal>> {
-        if hanse_api::name::check_subdomain(name).is_err() || self.get_stored(&USERS, name).await?.is_none() {
-            return Ok(None);
-        }
         // A 401 would imply that the caller's own credentials are invalid.
         let disabled = |status: Box<Status>| match status.reason {
             Reason::Unauthorized => {
@@ -382,22 +369,25 @@ impl Authenticator {
             }
             _ => status,
         };
+        if hanse_api::name::check_subdomain(name).is_err() || self.get::<User>(name).await.map_err(disabled)?.is_none()
+        {
+            return Ok(None);
+        }
         self.user_principal(name.to_owned()).await.map(Some).map_err(disabled)
     }
 
-    /// Returns a user that exists and is enabled, and the store revision of its creation.
-    async fn enabled_user(&self, name: &str) -> ApiResult<(User, i64)> {
+    /// Returns a user that exists and is enabled.
+    async fn enabled_user(&self, name: &str) -> ApiResult<Stored<User>> {
         // Never accept Kubernetes' own `system:` identities, even if such a user was stored.
         if hanse_api::name::check_subdomain(name).is_err() {
             return Err(unauthorized("invalid user name"));
         }
-        let stored = self.get_stored(&USERS, name).await?;
-        let stored = stored.ok_or_else(|| unauthorized("unknown user"))?;
-        let user: User = decode(&USERS, &stored)?;
-        if user.spec.disabled || user.metadata.deletion_timestamp.is_some() {
+        let user = self.get::<User>(name).await?;
+        let user = user.ok_or_else(|| unauthorized("unknown user"))?;
+        if !user.is_enabled() {
             return Err(unauthorized("the user is disabled"));
         }
-        Ok((user, stored.created))
+        Ok(user)
     }
 
     /// Returns the principal of a team's key. It is the team itself, not one of its members.
@@ -407,38 +397,37 @@ impl Authenticator {
         Ok(rbac.team_principal(name))
     }
 
-    async fn get_stored(&self, kind: &KindName, name: &str) -> ApiResult<Option<StoredObject>> {
-        let key = ObjectKey::new(kind, "", name);
-        match self.objects.get_local(&key).await? {
-            Some(stored) => Ok(Some(stored)),
-            None => self.get_from_leader(&key).await,
+    /// Reads an object from the local replica, or else from the leader.
+    async fn get<K: Resource>(&self, name: &str) -> ApiResult<Option<Stored<K>>> {
+        match self.get_local(name).await? {
+            None => Ok(self.get_from_leader(name).await),
+            found => Ok(found),
         }
     }
 
-    async fn get_from_leader(&self, key: &ObjectKey) -> ApiResult<Option<StoredObject>> {
-        let Ok(_permit) = self.leader_lookups.try_acquire() else {
-            return Ok(None);
+    /// Reads a credential or its owner from the local replica. Fails with 401 if it cannot be decoded.
+    async fn get_local<K: Resource>(&self, name: &str) -> ApiResult<Option<Stored<K>>> {
+        match self.objects.api().local().get_opt(name).await {
+            Err(ObjectError::InvalidKey(_)) => Ok(None),
+            Err(error @ ObjectError::Json { .. }) => {
+                tracing::error!(%error, "rejecting a credential");
+                Err(unauthorized("the stored credential or its owner cannot be decoded"))
+            }
+            result => Ok(result?),
+        }
+    }
+
+    async fn get_from_leader<K: Resource>(&self, name: &str) -> Option<Stored<K>> {
+        let _permit = self.leader_lookups.try_acquire().ok()?;
+        let api = self.objects.api();
+        let error = match timeout(self.clock.as_ref(), LEADER_LOOKUP_TIMEOUT, api.get_opt(name)).await {
+            Ok(Ok(stored)) => return stored,
+            Ok(Err(error)) => error.to_string(),
+            Err(elapsed) => elapsed.to_string(),
         };
-        match timeout(self.clock.as_ref(), LEADER_LOOKUP_TIMEOUT, self.objects.get(key)).await {
-            Ok(Ok(stored)) => Ok(stored),
-            Ok(Err(error)) => {
-                tracing::debug!(%error, "an unknown key could not be looked up at the leader");
-                Ok(None)
-            }
-            Err(elapsed) => {
-                tracing::debug!(%elapsed, "an unknown key could not be looked up at the leader");
-                Ok(None)
-            }
-        }
+        tracing::debug!(error, "an unknown key could not be looked up at the leader");
+        None
     }
-}
-
-fn decode<T: DeserializeOwned>(kind: &KindName, stored: &StoredObject) -> ApiResult<T> {
-    hanse_api::json::from_slice(&stored.value).map_err(|error| {
-        let name = &stored.name;
-        tracing::error!(%error, kind = kind.kind, name, "a stored object cannot be read");
-        unauthorized("the stored credential or its owner cannot be decoded")
-    })
 }
 
 /// Checks a secret's hash against a key. Returns `None` if it is invalid, `Some(None)` for the current secret, and

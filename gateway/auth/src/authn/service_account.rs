@@ -13,12 +13,10 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use hanse_api::Timestamp;
 use hanse_api::access::grantors::Tokens;
 use hanse_api::access::{GROUP_AUTHENTICATED, Principal};
-use hanse_api::kinds::{REVOKED_KEYS, TENANT_STORES};
 use hanse_api::meta::ObjectMeta;
 use hanse_api::name::{check_label, check_subdomain, project_namespace};
 use hanse_api::resources::{RevokedKey, TenantStore};
 use hanse_apiserver::backend::Backend;
-use hanse_state::objects::{ObjectKey, Page, StoredObject};
 use http::HeaderMap;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -117,15 +115,11 @@ impl ServiceAccountVerifier {
         if let Some(key) = self.keys.get(&cache_key, version) {
             return Some(key);
         }
-        let object_key = ObjectKey::new(&TENANT_STORES, project_namespace(project), name);
-        let stored = self.backend.objects.get_local(&object_key).await.ok()??;
-        let store = serde_json::from_slice::<TenantStore>(&stored.value).ok()?;
-        let page = Page {
-            local: true,
-            ..Page::default()
-        };
-        let revoked = self.backend.objects.list(&REVOKED_KEYS, None, page).await.ok()?;
-        let required = revoked.items.iter().filter(|stored| is_marked(stored)).count();
+        let (objects, namespace) = (&self.backend.objects, project_namespace(project));
+        let stores = objects.api::<TenantStore>().within(&namespace).local();
+        let store = stores.get(name).await.ok()?.object;
+        let is_marked = |key: &RevokedKey| key.metadata.annotations.contains_key(ANNOTATION_ROTATE_KEYS);
+        let required = objects.api().local().select(is_marked).await.ok()?.len();
         if is_outdated(&store.metadata, required) {
             return None;
         }
@@ -144,12 +138,6 @@ impl ServiceAccountVerifier {
         self.keys.put(cache_key, version, Arc::clone(&key));
         Some(key)
     }
-}
-
-/// Returns true if a stored `RevokedKey` has [`ANNOTATION_ROTATE_KEYS`].
-fn is_marked(stored: &StoredObject) -> bool {
-    serde_json::from_slice::<RevokedKey>(&stored.value)
-        .is_ok_and(|key| key.metadata.annotations.contains_key(ANNOTATION_ROTATE_KEYS))
 }
 
 /// Returns true if the key version of the `TenantStore` with this metadata is lower than `required`.

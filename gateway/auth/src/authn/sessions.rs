@@ -6,12 +6,8 @@
 use hanse_api::kinds::SIGN_OUTS;
 use hanse_api::resources::{SignOut, SignOutSpec};
 use hanse_api::status::ApiResult;
-use hanse_apiserver::backend::{Backend, new_meta, stored_json};
+use hanse_apiserver::backend::{Backend, new_object};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
-
-fn sign_out_key(user: &str) -> ObjectKey {
-    ObjectKey::new(&SIGN_OUTS, "", user)
-}
 
 /// Returns true if the login key `key` of `user`, created at revision `created`, was invalidated by a sign-out.
 ///
@@ -19,7 +15,7 @@ fn sign_out_key(user: &str) -> ObjectKey {
 ///
 /// Returns an error if the store fails.
 pub async fn is_signed_out(objects: &Objects, user: &str, key: &str, created: i64) -> Result<bool, ObjectError> {
-    let Some(stored) = objects.get_local(&sign_out_key(user)).await? else {
+    let Some(stored) = objects.get_local(&ObjectKey::new(&SIGN_OUTS, "", user)).await? else {
         return Ok(false);
     };
     if stored.revision < created {
@@ -36,25 +32,7 @@ pub async fn is_signed_out(objects: &Objects, user: &str, key: &str, created: i6
 ///
 /// Returns an error if the store fails.
 pub async fn sign_out_op(backend: &Backend, user: &str, exempt_key: &str) -> ApiResult<Op> {
-    let (key, now) = (sign_out_key(user), backend.clock.wall());
-    let object = SignOut {
-        api_version: SIGN_OUTS.api_version(),
-        kind: SIGN_OUTS.kind.into(),
-        metadata: new_meta(backend, user),
-        spec: SignOutSpec {
-            exempt_key: exempt_key.to_owned(),
-            at: now,
-        },
-        status: (),
-    };
-    let value = stored_json(&object)?;
-    let old = backend.objects.get(&key).await?;
-    Ok(match old {
-        None => Op::Create { key, value },
-        Some(old) => Op::Update {
-            key,
-            value,
-            expected: old.revision,
-        },
-    })
+    let (exempt_key, at) = (exempt_key.to_owned(), backend.clock.wall());
+    let object = new_object(backend, user, SignOutSpec { exempt_key, at });
+    Ok(backend.objects.api().replacement(user, &object).await?)
 }

@@ -57,7 +57,8 @@ fn role_group(target: &Target<'_>, role: &str) -> String {
 /// caller or the impersonated user.
 pub(crate) async fn admit(
     authorizer: &Authorizer,
-    (caller, effective_principal): (&Principal, &Principal),
+    caller: &Principal,
+    effective_principal: &Principal,
     verbs: &[&str],
     target: &Target<'_>,
 ) -> ApiResult<Principal> {

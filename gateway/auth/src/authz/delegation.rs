@@ -2,15 +2,16 @@
 
 use super::Authorizer;
 use super::roles::{RoleCache, get_local};
-use crate::authn::binding::stored_uid;
 use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Grantors, WEBHOOK};
 use hanse_api::access::{GROUP_ADMINS, Grantor, Owner, Principal, Target};
-use hanse_api::kinds::{PLATFORM_NAMESPACE, PROJECTS, SHARED_SECRETS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{PLATFORM_NAMESPACE, SHARED_SECRETS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::meta::Object;
 use hanse_api::name::{check_subdomain, project_of_namespace};
-use hanse_api::resources::{Project, SharedSecret};
+use hanse_api::resources::{Project, ProjectSecret};
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_state::objects::{ObjectKey, StoredObject};
+use hanse_state::objects::StoredObject;
+use serde_json::Value;
 
 fn denied(message: String) -> Box<Status> {
     Box::new(Status::new(Reason::Forbidden, message))
@@ -24,7 +25,8 @@ impl Authorizer {
     /// Returns 401 if the owner is missing or disabled, 403 if either lacks the right, or an error from the store.
     pub async fn authorize_in_project(
         &self,
-        (owner, project): (&Owner, &str),
+        owner: &Owner,
+        project: &str,
         verb: &str,
         target: &Target<'_>,
     ) -> ApiResult<Principal> {
@@ -47,14 +49,12 @@ impl Authorizer {
     ///
     /// Returns 403 for any other target.
     pub async fn authorize_project(&self, project: &str, target: &Target<'_>) -> ApiResult<()> {
-        let key = ObjectKey::new(&PROJECTS, "", project);
+        let own = || get_local::<Project>(self.objects.api(), project);
         let outside = "objects outside it; use one of its own";
         let (is_allowed, what) = match *target {
             Target::Tenant { project: other, .. } | Target::Space { project: other, .. } => (other == project, outside),
             Target::Cluster { name } => (
-                get_local::<Project>(self, &key)
-                    .await
-                    .is_some_and(|own| own.spec.allows_cluster(name)),
+                own().await.is_some_and(|own| own.spec.allows_cluster(name)),
                 "this connected cluster; ask an administrator to add it to the project's spec.allowedClusters",
             ),
             Target::Resource {
@@ -63,15 +63,12 @@ impl Authorizer {
                 name: Some(name),
                 ..
             } if resource == SHARED_SECRETS.plural => {
-                let uid = get_local::<Project>(self, &key).await.map(|own| own.metadata.uid);
-                let key = ObjectKey::new(&SHARED_SECRETS, PLATFORM_NAMESPACE, name);
-                let secret: SharedSecret = get_local(self, &key).await.unwrap_or_default();
+                let uid = own().await.map(|own| own.metadata.uid);
+                let secrets = self.objects.api_of::<ProjectSecret>(&SHARED_SECRETS);
+                let secret = get_local(secrets.within(PLATFORM_NAMESPACE), name).await;
+                let mut grants = secret.iter().flat_map(|secret| &secret.spec.projects);
                 (
-                    secret
-                        .spec
-                        .projects
-                        .iter()
-                        .any(|to| to.name == project && Some(&to.uid) == uid.as_ref()),
+                    grants.any(|to| to.name == project && Some(&to.uid) == uid.as_ref()),
                     "this shared secret; ask an administrator to add the project to the secret's spec.projects",
                 )
             }
@@ -202,7 +199,10 @@ impl Authorizer {
         if check_subdomain(name).is_err() {
             return Ok(None);
         }
-        let stored = self.objects.get_local(&ObjectKey::new(kind, "", name)).await;
-        Ok(stored?.as_ref().and_then(stored_uid))
+        let subjects = self.objects.api_of::<Object<Value, Value>>(kind).local();
+        Ok(subjects
+            .get_readable(name)
+            .await?
+            .map(|found| found.object.metadata.uid))
     }
 }

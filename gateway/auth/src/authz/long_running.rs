@@ -135,7 +135,7 @@ impl Authorizer {
             }
         };
         let caller = &identity.principal;
-        let upstream_identity = cluster_access::admit(self, (caller, &principal), verbs, &borrowed).await?;
+        let upstream_identity = cluster_access::admit(self, caller, &principal, verbs, &borrowed).await?;
         let grant = Grant {
             identity,
             principal,
@@ -218,7 +218,7 @@ impl Authorizer {
             Err(error) => return (error.reason == Reason::Forbidden).then_some(EndReason::Terminated),
         };
         let verbs: Vec<&str> = grant.verbs.iter().map(String::as_str).collect();
-        let admitted = cluster_access::admit(self, (&current.principal, &principal), &verbs, &target).await;
+        let admitted = cluster_access::admit(self, &current.principal, &principal, &verbs, &target).await;
         if !grant.filtered {
             let is_revoked = match admitted {
                 Ok(upstream_identity) => grant

@@ -94,7 +94,7 @@ impl Authorizer {
     ///
     /// Returns 403 if `principal` may not use `target`.
     pub async fn identity_in(&self, principal: &Principal, target: &Target<'_>) -> ApiResult<Principal> {
-        cluster_access::admit(self, (principal, principal), &["use"], target).await
+        cluster_access::admit(self, principal, principal, &["use"], target).await
     }
 
     /// Returns the decision for one action, with its reason.

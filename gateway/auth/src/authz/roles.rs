@@ -7,12 +7,13 @@ use hanse_api::access::{
     decide,
 };
 use hanse_api::kinds::{
-    self, Access, CLUSTERS, KindName, PLATFORM_NAMESPACE, PROJECTS, SPACE_INSTANCES, TEAMS, USERS,
-    VIRTUAL_CLUSTER_INSTANCES,
+    self, Access, CLUSTERS, KindName, PLATFORM_NAMESPACE, SPACE_INSTANCES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{check_label, project_namespace, project_of_namespace};
-use hanse_api::resources::{Project, ProjectSpec, User};
-use hanse_state::objects::ObjectKey;
+use hanse_api::resources::{Project, ProjectSpec, Snapshot, User};
+use hanse_apiserver::object::meta_str;
+use hanse_state::objects::{Api, ObjectKey};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
@@ -139,7 +140,7 @@ impl<'a> RoleCache<'a> {
         if let Some(cached) = self.projects.get(project) {
             return cached.clone();
         }
-        let stored_project: Option<Project> = get_local(self.authorizer, &ObjectKey::new(&PROJECTS, "", project)).await;
+        let stored_project: Option<Project> = get_local(self.authorizer.objects.api(), project).await;
         let membership = match stored_project {
             Some(stored_project) => {
                 self.authorizer
@@ -172,7 +173,7 @@ async fn management_roles(authorizer: &Authorizer, principal: &Principal) -> Vec
     let rbac = authorizer.rbac.snapshot().await.unwrap_or_default();
     let user = match principal.user.starts_with(GROUP_TEAM_PREFIX) {
         true => None,
-        false => get_local::<User>(authorizer, &ObjectKey::new(&USERS, "", &principal.user)).await,
+        false => get_local::<User>(authorizer.objects.api(), &principal.user).await,
     };
     rbac.management_roles(&user.map(|user| user.spec.cluster_roles).unwrap_or_default(), principal)
 }
@@ -181,16 +182,7 @@ async fn management_roles(authorizer: &Authorizer, principal: &Principal) -> Vec
 /// never had an owner.
 pub(super) async fn owner_belongs_to_project(authorizer: &Authorizer, object: &ObjectAccess, project: &str) -> bool {
     let Owner { user, team } = object.owner.clone();
-    let owners = [
-        Owner {
-            user,
-            ..Owner::default()
-        },
-        Owner {
-            team,
-            ..Owner::default()
-        },
-    ];
+    let owners = [Owner::user(&user), Owner::team(&team)];
     for owner in &owners {
         if *owner != Owner::default() && !belongs_to_project(authorizer, owner, project).await {
             return false;
@@ -209,21 +201,10 @@ async fn belongs_to_project(authorizer: &Authorizer, subject: &Owner, project: &
 
 /// Reads from the local replica, so that authorization keeps working without a quorum. An unreadable object grants no
 /// permissions.
-pub(super) async fn get_local<T: DeserializeOwned>(authorizer: &Authorizer, key: &ObjectKey) -> Option<T> {
-    let stored = match authorizer.objects.get_local(key).await {
-        Ok(stored) => stored?,
-        Err(error) => {
-            tracing::warn!(%error, kind = key.kind.kind, name = key.name, "cannot read object; it grants no permissions");
-            return None;
-        }
-    };
-    match hanse_api::json::from_slice(&stored.value) {
-        Ok(object) => Some(object),
-        Err(error) => {
-            tracing::warn!(%error, kind = key.kind.kind, name = key.name, "cannot decode object; it grants no permissions");
-            None
-        }
-    }
+pub(super) async fn get_local<K: Serialize + DeserializeOwned>(api: Api<'_, K>, name: &str) -> Option<K> {
+    let found = api.local().get_opt(name).await;
+    let found = found.inspect_err(|error| tracing::warn!(%error, name, "an unreadable object grants no permissions"));
+    Some(found.ok()??.object)
 }
 
 /// Returns the access rules of the object that `target` names, if its kind has any. Projects are covered by
@@ -273,10 +254,10 @@ pub(super) async fn tenant_of_snapshot(authorizer: &Authorizer, kind: &KindName,
     if kind.traits.access != Access::OfTenant {
         return None;
     }
-    let (namespace, spec) = (object["metadata"]["namespace"].as_str()?, &object["spec"]);
-    let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, namespace, spec["tenant"].as_str()?);
-    let tenant: Value = Box::pin(get_local(authorizer, &key)).await?;
-    (tenant["metadata"]["uid"] == spec["tenantUID"]).then_some(tenant)
+    let snapshot: Box<Snapshot> = hanse_api::json::decode(object).ok()?;
+    let tenants = authorizer.objects.api_of(&VIRTUAL_CLUSTER_INSTANCES);
+    let tenant = Box::pin(get_local(tenants.within(snapshot.namespace()), &snapshot.spec.tenant)).await?;
+    (meta_str(&tenant, "uid") == snapshot.spec.tenant_uid).then_some(tenant)
 }
 
 /// Extracts the access rules from a stored object of `kind`. The rules in a template's definition apply to its tenant

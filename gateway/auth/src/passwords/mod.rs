@@ -14,13 +14,13 @@ use crate::subject_index::SubjectIndex;
 use crate::throttle::{LoginLimits, PasswordThrottle, Throttled};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hanse_api::kinds::{PASSWORDS, SERVERS, USERS};
+use hanse_api::kinds::SERVERS;
 use hanse_api::name::check_subdomain;
 use hanse_api::resources::{Password, PasswordSpec, User};
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_apiserver::backend::{Backend, new_meta, stored_json};
+use hanse_apiserver::backend::{Backend, new_object};
 use hanse_runtime::pki::sha256_hex;
-use hanse_state::objects::{ObjectKey, Op, Page, StoredObject};
+use hanse_state::objects::{Op, Page, Stored};
 use hashing::{PasswordHash, PasswordHasher};
 use parking_lot::Mutex;
 use std::net::IpAddr;
@@ -75,18 +75,12 @@ impl Passwords {
     }
 }
 
-/// Returns the key of a user's Password object.
-fn password_key(user: &str) -> ObjectKey {
-    ObjectKey::new(&PASSWORDS, "", user)
-}
-
 /// Returns the associated data that binds a sealed hash to a user.
 fn seal_purpose(uid: &str) -> Vec<u8> {
     format!("hanse password {uid}").into_bytes()
 }
 
-fn unseal_hash(backend: &Backend, stored: &StoredObject, uid: &str) -> Option<PasswordHash> {
-    let password: Password = hanse_api::json::from_slice(&stored.value).ok()?;
+fn unseal_hash(backend: &Backend, password: &Password, uid: &str) -> Option<PasswordHash> {
     if password.spec.user_uid != uid {
         return None;
     }
@@ -165,11 +159,10 @@ pub async fn verify_password(
         guesses.begin_attempt(source, throttle_key, clock.mono())
     };
     admitted.map_err(|too_many| passwords.throttled_error(too_many))?;
-    let mut candidate: Option<(User, StoredObject, PasswordHash)> = None;
+    let mut candidate: Option<(Stored<User>, Stored<Password>, PasswordHash)> = None;
     if !account.is_empty()
-        && let Some(found) = backend.objects.get(&ObjectKey::new(&USERS, "", account)).await?
-        && let Some(stored) = backend.objects.get(&password_key(account)).await?
-        && let Ok(found) = hanse_api::json::from_slice::<User>(&found.value)
+        && let Some(found) = backend.objects.api::<User>().get_readable(account).await?
+        && let Some(stored) = backend.objects.api::<Password>().get_readable(account).await?
         && let Some(hashed) = unseal_hash(backend, &stored, &found.metadata.uid)
     {
         candidate = Some((found, stored, hashed));
@@ -187,17 +180,18 @@ pub async fn verify_password(
         .record_success(source, throttle_key, clock.mono());
     Ok(Some(VerifiedPassword {
         user: account.to_owned(),
-        uid: user.metadata.uid,
-        precondition: Op::Require {
-            key: password_key(account),
-            revision: stored.revision,
-        },
+        uid: user.object.metadata.uid,
+        precondition: stored.require(),
     }))
 }
 
 /// Returns true if the user has a password.
 pub(crate) async fn has_password(backend: &Backend, user: &User) -> ApiResult<bool> {
-    let stored = backend.objects.get(&password_key(&user.metadata.name)).await?;
+    let stored = backend
+        .objects
+        .api::<Password>()
+        .get_readable(&user.metadata.name)
+        .await?;
     Ok(stored.is_some_and(|stored| unseal_hash(backend, &stored, &user.metadata.uid).is_some()))
 }
 
@@ -234,27 +228,13 @@ pub(crate) async fn set_password_op(
         let message = "the password could not be sealed";
         return Err(Box::new(Status::new(Reason::InternalError, message)));
     };
-    let object = Password {
-        api_version: PASSWORDS.api_version(),
-        kind: PASSWORDS.kind.into(),
-        metadata: new_meta(backend, name),
-        spec: PasswordSpec {
-            user_uid: uid.clone(),
-            sealed: STANDARD.encode(sealed),
-            changed: backend.clock.wall(),
-        },
-        status: (),
+    let spec = PasswordSpec {
+        user_uid: uid.clone(),
+        sealed: STANDARD.encode(sealed),
+        changed: backend.clock.wall(),
     };
-    let (key, value) = (password_key(name), stored_json(&object)?);
-    let old = backend.objects.get(&key).await?;
-    Ok(match old {
-        None => Op::Create { key, value },
-        Some(old) => Op::Update {
-            key,
-            value,
-            expected: old.revision,
-        },
-    })
+    let object = new_object(backend, name, spec);
+    Ok(backend.objects.api().replacement(name, &object).await?)
 }
 
 #[cfg(test)]

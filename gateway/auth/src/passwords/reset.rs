@@ -1,13 +1,13 @@
 //! Sets passwords, either with a one-time reset code from an administrator or through the user's profile.
 
-use super::{Passwords, has_password, password_key, set_password_op, validate_password, verify_password};
+use super::{Passwords, has_password, set_password_op, validate_password, verify_password};
 use crate::authn::{Authenticator, RESET_KEY_TYPE, parse_access_key, secret_validity, sessions};
-use hanse_api::kinds::{ACCESS_KEYS, USERS};
+use hanse_api::kinds::{PASSWORDS, USERS};
 use hanse_api::resources::{AccessKey, User};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_runtime::pki::sha256_hex;
-use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, Stored};
 use std::net::IpAddr;
 use zeroize::Zeroizing;
 
@@ -21,14 +21,9 @@ fn invalid_password(user: &str, field: &str, reason: &str) -> Box<Status> {
 }
 
 /// Reads a user with a linearizable read. Returns `None` if the user is missing or disabled.
-async fn get_enabled_user(backend: &Backend, name: &str) -> ApiResult<Option<(StoredObject, User)>> {
-    let stored = backend.objects.get(&ObjectKey::new(&USERS, "", name)).await?;
-    let found = stored.and_then(|stored| {
-        let user: User = hanse_api::json::from_slice(&stored.value).ok()?;
-        let is_valid = !user.spec.disabled && user.metadata.deletion_timestamp.is_none();
-        is_valid.then_some((stored, user))
-    });
-    Ok(found)
+async fn get_enabled_user(backend: &Backend, name: &str) -> ApiResult<Option<Stored<User>>> {
+    let user = backend.objects.api::<User>().get_readable(name).await?;
+    Ok(user.filter(|user| user.is_enabled()))
 }
 
 async fn commit(backend: &Backend, ops: Vec<Op>) -> ApiResult<()> {
@@ -58,11 +53,10 @@ pub async fn reset_with_code(
     let invalid_code =
         || forbidden("the reset code is invalid or expired: it is short-lived and valid only once; ask for a new one");
     let presented = parse_access_key(code.trim()).ok_or_else(invalid_code)?;
-    let key = ObjectKey::new(&ACCESS_KEYS, "", &presented.id);
-    let stored = backend.objects.get(&key).await?.ok_or_else(invalid_code)?;
-    let found: AccessKey = hanse_api::json::from_slice(&stored.value).map_err(|_| invalid_code())?;
-    let (spec, now) = (found.spec, backend.clock.wall());
-    let is_valid = secret_validity(&sha256_hex(presented.secret.as_bytes()), &spec, now).is_some();
+    let stored = backend.objects.api::<AccessKey>().get_readable(&presented.id).await?;
+    let stored = stored.ok_or_else(invalid_code)?;
+    let (spec, now) = (&stored.spec, backend.clock.wall());
+    let is_valid = secret_validity(&sha256_hex(presented.secret.as_bytes()), spec, now).is_some();
     if !is_valid || spec.kind != RESET_KEY_TYPE || spec.expires.is_none() {
         return Err(invalid_code());
     }
@@ -74,31 +68,25 @@ pub async fn reset_with_code(
             _ => error,
         })?;
     // Setting a password invalidates all codes that were issued before.
-    let existing = backend.objects.get(&password_key(&spec.user)).await?;
+    let existing = backend.objects.get(&ObjectKey::new(&PASSWORDS, "", &spec.user)).await?;
     if existing.is_some_and(|password| password.revision > stored.created) {
         return Err(invalid_code());
     }
     let owner = get_enabled_user(backend, &spec.user).await?;
-    let owner = owner.filter(|(_, user)| user.metadata.uid == valid.owner_uid);
-    let (stored_user, user) = owner.ok_or_else(invalid_code)?;
+    let owner = owner.filter(|user| user.metadata.uid == valid.owner_uid);
+    let user = owner.ok_or_else(invalid_code)?;
     if let Some(reason) = validate_password(&spec.user, &password) {
         return Err(invalid_password(&spec.user, "password", &reason));
     }
     let ops = vec![
-        Op::Delete {
-            key,
-            expected: stored.revision,
-        },
-        Op::Require {
-            key: ObjectKey::new(&USERS, "", &spec.user),
-            revision: stored_user.revision,
-        },
+        stored.delete(),
+        user.require(),
         set_password_op(backend, passwords, &user, password).await?,
         sessions::sign_out_op(backend, &spec.user, "").await?,
     ];
     commit(backend, ops).await?;
     tracing::info!(user = spec.user, "a password was set with a reset code");
-    Ok(spec.user)
+    Ok(stored.object.spec.user)
 }
 
 /// The caller who sets a password.
@@ -128,17 +116,15 @@ pub async fn change_password(
     passwords: &Passwords,
     setter: PasswordSetter<'_>,
     name: &str,
-    (current, password): (Zeroizing<String>, Zeroizing<String>),
+    current: Zeroizing<String>,
+    password: Zeroizing<String>,
 ) -> ApiResult<()> {
     let missing = || Box::new(Status::not_found(USERS.group, USERS.plural, name));
-    let (stored_user, user) = get_enabled_user(backend, name).await?.ok_or_else(missing)?;
+    let user = get_enabled_user(backend, name).await?.ok_or_else(missing)?;
     if let Some(reason) = validate_password(name, &password) {
         return Err(invalid_password(name, "password", &reason));
     }
-    let mut ops = vec![Op::Require {
-        key: ObjectKey::new(&USERS, "", name),
-        revision: stored_user.revision,
-    }];
+    let mut ops = vec![user.require()];
     if setter.is_self && has_password(backend, &user).await? {
         match verify_password(backend, passwords, setter.source, name, current).await? {
             Some(verified) => ops.push(verified.precondition),

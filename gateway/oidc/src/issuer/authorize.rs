@@ -5,13 +5,13 @@ use super::{OFFLINE_ACCESS_SCOPE, SCOPES, parse_parameters, user_facing_error};
 use crate::error::{LoginError, sealing_failed};
 use crate::handler::LoginHandler;
 use crate::pages::{self, LoginPurpose};
-use crate::pkce::check_challenge;
-use crate::relying_party::provisioning::AuthenticatedUser;
+use crate::pkce::is_challenge;
 use crate::sealed::{AuthorizationCode, AuthorizationRequest};
 use hanse_api::Timestamp;
 use hanse_api::resources::OidcClientSpec;
 use hanse_apiserver::body::Response;
 use hanse_apiserver::query::Query;
+use hanse_auth::authn::keys::AuthenticatedUser;
 use hanse_auth::sealed::{Sealed, seal};
 use openidconnect::url::Url;
 use std::time::Duration;
@@ -78,7 +78,8 @@ fn is_recent_login(request: &AuthorizationRequest, auth_time: Option<Timestamp>,
 /// Validates an authorization request whose redirect URI has already been checked.
 fn validate_request(
     query: &Query,
-    (client, uid): (&str, &str),
+    client: &str,
+    uid: &str,
     redirect: &str,
     expires: Timestamp,
 ) -> Result<AuthorizationRequest, AuthorizeError> {
@@ -106,7 +107,7 @@ fn validate_request(
         return Err(("invalid_request", "code_challenge_method: PKCE with S256 is required"));
     }
     let challenge = param("code_challenge").unwrap_or_default();
-    if check_challenge(challenge).is_err() {
+    if !is_challenge(challenge) {
         return Err(("invalid_request", "code_challenge: must be a SHA-256 in base64url"));
     }
     let prompts: Vec<&str> = param("prompt").unwrap_or_default().split(' ').collect();
@@ -175,7 +176,8 @@ impl LoginHandler<'_> {
         let state = query.non_empty("state").unwrap_or_default();
         let request = match validate_request(
             &query,
-            (id, &client.metadata.uid),
+            id,
+            &client.metadata.uid,
             redirect,
             now.plus(AuthorizationRequest::TTL),
         ) {
@@ -299,7 +301,8 @@ mod tests {
     fn parse_query(text: &str) -> Result<AuthorizationRequest, AuthorizeError> {
         validate_request(
             &Query::parse(text).unwrap(),
-            ("c", "u"),
+            "c",
+            "u",
             "https://a/cb",
             Timestamp::from_millis(1),
         )

@@ -8,14 +8,12 @@ use crate::sealed::AccessToken;
 use ::http::StatusCode;
 use ::http::header::HeaderValue;
 use hanse_api::access::GROUP_TEAM_PREFIX;
-use hanse_api::kinds::USERS;
 use hanse_api::resources::{OidcGrantSpec, User};
 use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::body::Response;
 use hanse_auth::rbac_cache::RbacCache;
 use hanse_auth::sealed::open;
-use hanse_state::objects::ObjectKey;
 use serde_json::{Map, Value, json};
 
 /// All claims that an ID token or UserInfo response may contain.
@@ -79,12 +77,8 @@ pub(super) async fn current_claims(
     grant: &OidcGrantSpec,
 ) -> ApiResult<Option<Map<String, Value>>> {
     let (name, uid) = (grant.user.as_str(), grant.user_uid.as_str());
-    let key = ObjectKey::new(&USERS, "", name);
-    let stored = backend.objects.get(&key).await?;
-    let user: Option<User> = stored.and_then(|stored| hanse_api::json::from_slice(&stored.value).ok());
-    let is_active =
-        |user: &User| user.metadata.uid == uid && !user.spec.disabled && user.metadata.deletion_timestamp.is_none();
-    let Some(user) = user.filter(is_active) else {
+    let user = backend.objects.api::<User>().get_readable(name).await?;
+    let Some(user) = user.filter(|user| user.metadata.uid == uid && user.is_enabled()) else {
         return Ok(None);
     };
     let rbac = rbac.snapshot().await?;
@@ -108,7 +102,7 @@ impl LoginHandler<'_> {
             .ok_or_else(invalid_token)?;
         let now = self.backend.clock.wall();
         let access_token: AccessToken = open(&self.oidc.sealer, now, token).ok_or_else(invalid_token)?;
-        let (_, grant) = get_active_grant(self.backend, &access_token.grant)
+        let grant = get_active_grant(self.backend, &access_token.grant)
             .await?
             .ok_or_else(invalid_token)?;
         // The tokens of a deleted client are invalid.

@@ -15,54 +15,39 @@ use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::query::{Query, decode};
 use hanse_runtime::pki::sha256_hex;
-use hanse_state::objects::{ObjectKey, Op, StoredObject};
-use serde_json::json;
+use hanse_state::objects::{Api, Op, Stored};
 
 /// Looks up a client in local state, so that unauthenticated requests cannot load the leader.
 pub(super) async fn find_client(backend: &Backend, id: &str) -> ApiResult<Option<OidcClient>> {
     if hanse_api::name::check_subdomain(id).is_err() {
         return Ok(None);
     }
-    let key = ObjectKey::new(&OIDC_CLIENTS, "", id);
-    let stored = backend.objects.get_local(&key).await?;
-    let client: Option<OidcClient> = stored.and_then(|stored| hanse_api::json::from_slice(&stored.value).ok());
-    Ok(client.filter(|client| client.metadata.deletion_timestamp.is_none()))
+    let client = get_live(backend.objects.api().local(), id).await?;
+    Ok(client.map(|client| client.object))
 }
 
-/// Reads a client and its revision with a linearizable read.
-async fn get_latest(backend: &Backend, name: &str) -> ApiResult<Option<(OidcClient, i64)>> {
-    let key = ObjectKey::new(&OIDC_CLIENTS, "", name);
-    let stored = backend.objects.get(&key).await?;
-    let read = |stored: StoredObject| {
-        let client: OidcClient = hanse_api::json::from_slice(&stored.value).ok()?;
-        let is_live = client.metadata.deletion_timestamp.is_none();
-        is_live.then_some((client, stored.revision))
-    };
-    Ok(stored.and_then(read))
+/// Reads a client, unless it is being deleted.
+async fn get_live(clients: Api<'_, OidcClient>, name: &str) -> ApiResult<Option<Stored<OidcClient>>> {
+    let client = clients.get_readable(name).await?;
+    Ok(client.filter(|client| client.metadata.deletion_timestamp.is_none()))
 }
 
 /// Returns an operation that requires the client to be unchanged since it authenticated. Deleting a client or changing
 /// its secret therefore takes effect immediately.
 pub(super) async fn require_client_unchanged(backend: &Backend, client: &OidcClient) -> Result<Op, OAuthError> {
     let name = &client.metadata.name;
-    let current = get_latest(backend, name).await?;
-    let same = |current: &OidcClient| {
+    let current = get_live(backend.objects.api(), name).await?;
+    let same = |current: &Stored<OidcClient>| {
         current.metadata.uid == client.metadata.uid
             && current.spec.client_secret_sha256 == client.spec.client_secret_sha256
     };
-    let (_, revision) = current
-        .filter(|(current, _)| same(current))
-        .ok_or_else(invalid_client)?;
-    Ok(Op::Require {
-        key: ObjectKey::new(&OIDC_CLIENTS, "", name),
-        revision,
-    })
+    Ok(current.filter(same).ok_or_else(invalid_client)?.require())
 }
 
 /// Returns true if the grant's client still exists.
 pub(super) async fn client_exists(backend: &Backend, grant: &OidcGrantSpec) -> ApiResult<bool> {
-    let client = get_latest(backend, &grant.client).await?;
-    Ok(client.is_some_and(|(client, _)| belongs_to_client(grant, &client)))
+    let client = get_live(backend.objects.api(), &grant.client).await?;
+    Ok(client.is_some_and(|client| belongs_to_client(grant, &client)))
 }
 
 /// Makes `client` the owner of an object, so that the object is deleted with it.

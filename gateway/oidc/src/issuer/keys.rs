@@ -19,16 +19,14 @@ use hanse_api::Timestamp;
 use hanse_api::kinds::{OIDC_KEYS, REVOKED_KEYS};
 use hanse_api::resources::{OidcKey, OidcKeySpec};
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_apiserver::backend::{Backend, new_meta, stored_json};
+use hanse_apiserver::backend::{Backend, new_object};
 use hanse_runtime::pki::sha256_hex;
-use hanse_state::objects::{ObjectError, ObjectKey, Op, Page};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, Page, retry_on_conflict};
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
 /// Length of a rotation period in milliseconds (30 days).
 const ROTATION_PERIOD_MILLIS: i64 = 30 * 24 * 3600 * 1000;
-/// Maximum number of attempts to create a key while other servers do the same.
-const MAX_ATTEMPTS: usize = 5;
 
 const fn period(now: Timestamp) -> i64 {
     now.as_millis().div_euclid(ROTATION_PERIOD_MILLIS)
@@ -83,27 +81,20 @@ async fn get_or_create_key(backend: &Backend, oidc: &Oidc, target_period: i64) -
     // Key generation is expensive. Serialize it, so that waiters find the key already created.
     let _guard = oidc.key_generation_lock.lock().await;
     let key = object_key(target_period);
-    for _ in 0..MAX_ATTEMPTS {
+    let result = retry_on_conflict(|| async {
         if let Some(stored) = backend.objects.get(&key).await? {
             if stored.created > latest_removal(backend).await? {
-                return hanse_api::json::from_slice(&stored.value).map_err(|_| unusable_key_error(&key.name));
+                return hanse_api::json::from_slice(&stored.value).map_err(|_| unusable_key_error(&key.name).into());
             }
             // An update would keep the creation revision.
             let delete = Op::Delete {
                 key: key.clone(),
                 expected: stored.revision,
             };
-            match backend.objects.commit(vec![delete]).await {
-                Ok(_) => {}
-                Err(ObjectError::PreconditionFailed { .. }) => continue,
-                Err(error) => return Err(error.into()),
-            }
+            backend.objects.commit(vec![delete]).await?;
         }
         let new_key = generate_key(backend, oidc, &key.name).await?;
-        let mut ops = vec![Op::Create {
-            key: key.clone(),
-            value: stored_json(&new_key)?,
-        }];
+        let mut ops = vec![Op::put(key.clone(), &new_key, None)?];
         // Tokens signed with this key are no longer accepted.
         let old = object_key(target_period - 3);
         if let Some(stored) = backend.objects.get(&old).await? {
@@ -112,21 +103,15 @@ async fn get_or_create_key(backend: &Backend, oidc: &Oidc, target_period: i64) -
                 expected: stored.revision,
             });
         }
-        match backend.objects.commit(ops).await {
-            Ok(_) => {
-                tracing::info!(
-                    kid = new_key.spec.kid,
-                    name = key.name,
-                    "created an ID token signing key"
-                );
-                return Ok(new_key);
-            }
-            Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    let reason = "the request conflicted with concurrent changes; try again";
-    Err(Box::new(Status::new(Reason::ServiceUnavailable, reason).retry_after(1)))
+        backend.objects.commit(ops).await?;
+        tracing::info!(
+            kid = new_key.spec.kid,
+            name = key.name,
+            "created an ID token signing key"
+        );
+        Ok::<_, ObjectError>(new_key)
+    });
+    Ok(result.await?)
 }
 
 async fn generate_key(backend: &Backend, oidc: &Oidc, name: &str) -> ApiResult<OidcKey> {
@@ -144,18 +129,13 @@ async fn generate_key(backend: &Backend, oidc: &Oidc, name: &str) -> ApiResult<O
     let public = pair.public_key();
     let number = |n: &[u8]| URL_SAFE_NO_PAD.encode(n);
     let n = number(public.modulus().big_endian_without_leading_zero());
-    Ok(OidcKey {
-        api_version: OIDC_KEYS.api_version(),
-        kind: OIDC_KEYS.kind.into(),
-        metadata: new_meta(backend, name),
-        spec: OidcKeySpec {
-            kid: sha256_hex(n.as_bytes()).chars().take(16).collect(),
-            n,
-            e: number(public.exponent().big_endian_without_leading_zero()),
-            sealed: URL_SAFE_NO_PAD.encode(sealed),
-        },
-        status: (),
-    })
+    let spec = OidcKeySpec {
+        kid: sha256_hex(n.as_bytes()).chars().take(16).collect(),
+        n,
+        e: number(public.exponent().big_endian_without_leading_zero()),
+        sealed: URL_SAFE_NO_PAD.encode(sealed),
+    };
+    Ok(new_object(backend, name, spec))
 }
 
 impl LoginHandler<'_> {

@@ -31,6 +31,7 @@ use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
 use hanse_auth::authn::id_token::ProviderError;
+use hanse_state::objects::{Conflict, ObjectError};
 use serde_json::json;
 
 /// Scopes that a client may request.
@@ -77,6 +78,8 @@ enum OAuthError {
     Protocol(StatusCode, &'static str, String),
     /// An API error, usually from the store.
     Status(Box<Status>),
+    /// Another write came first.
+    Conflict,
 }
 
 impl OAuthError {
@@ -97,6 +100,10 @@ impl OAuthError {
         let (code, error, description) = match self {
             Self::Protocol(code, error, description) => (code, error, description),
             Self::Status(status) => return Err(status),
+            Self::Conflict => {
+                let reason = "the request conflicted with concurrent changes; try again";
+                return Err(Box::new(Status::new(Reason::ServiceUnavailable, reason).retry_after(1)));
+            }
         };
         let mut response = no_store_json(code, &json!({ "error": error, "error_description": description }));
         if code == StatusCode::UNAUTHORIZED {
@@ -112,15 +119,21 @@ impl OAuthError {
     }
 }
 
-impl From<hanse_state::objects::ObjectError> for OAuthError {
-    fn from(error: hanse_state::objects::ObjectError) -> Self {
-        Self::Status(error.into())
-    }
-}
-
 impl From<Box<Status>> for OAuthError {
     fn from(status: Box<Status>) -> Self {
         Self::Status(status)
+    }
+}
+
+impl From<ObjectError> for OAuthError {
+    fn from(error: ObjectError) -> Self {
+        LoginError::from(error).into()
+    }
+}
+
+impl Conflict for OAuthError {
+    fn is_conflict(&self) -> bool {
+        matches!(self, Self::Conflict)
     }
 }
 
@@ -128,6 +141,7 @@ impl From<LoginError> for OAuthError {
     fn from(error: LoginError) -> Self {
         match error {
             LoginError::Status(status) => Self::Status(status),
+            LoginError::Conflict => Self::Conflict,
             LoginError::Refused(ProviderError::Refused(description) | ProviderError::Unreachable(description)) => {
                 Self::bad_request("invalid_grant", description)
             }

@@ -6,9 +6,7 @@ use super::clients::{authenticate_client, owned_by, require_client_unchanged};
 use super::{OAuthError, no_store_json, parse_parameters};
 use crate::error::{LoginError, sealing_failed};
 use crate::handler::LoginHandler;
-use crate::relying_party::provisioning::{
-    AuthenticatedUser, OneTimeToken, commit_once, expiry_ordered_name, require_valid_user,
-};
+use crate::relying_party::provisioning::{OneTimeToken, commit_once, expiry_ordered_name, require_valid_user};
 use crate::sealed::{AccessToken, AuthorizationCode, RefreshToken};
 use ::http::{HeaderMap, StatusCode};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
@@ -17,13 +15,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hanse_api::kinds::OIDC_GRANTS;
 use hanse_api::resources::{OidcClient, OidcGrant, OidcGrantSpec};
-use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_apiserver::backend::{Backend, new_meta, stored_json};
+use hanse_api::status::ApiResult;
+use hanse_apiserver::backend::{Backend, new_object};
 use hanse_apiserver::body::Response;
 use hanse_apiserver::query::Query;
+use hanse_auth::authn::keys::AuthenticatedUser;
 use hanse_auth::authn::sessions;
 use hanse_auth::sealed::{Sealed, open, seal};
-use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
+use hanse_state::objects::{ObjectKey, Op, Stored, retry_on_conflict};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -35,8 +34,6 @@ const ID_TOKEN_TTL: Duration = Duration::from_secs(3600);
 /// The retry yields tokens for the same grant, but only if the first result has not been used. Any later reuse revokes
 /// the grant.
 const RETRY_GRACE_PERIOD: Duration = Duration::from_secs(20);
-/// Maximum number of attempts of a transaction that conflicts with other writes.
-const MAX_ATTEMPTS: usize = 5;
 /// Supported parameters. Each may occur only once.
 const PARAMETERS: [&str; 9] = [
     "grant_type",
@@ -51,54 +48,30 @@ const PARAMETERS: [&str; 9] = [
 ];
 
 /// Reads a grant. Returns `None` if it is missing, expired or invalidated by a sign-out.
-pub(super) async fn get_active_grant(backend: &Backend, name: &str) -> ApiResult<Option<(StoredObject, OidcGrant)>> {
-    let key = ObjectKey::new(&OIDC_GRANTS, "", name);
-    let stored = backend.objects.get(&key).await?;
-    let now = backend.clock.wall();
-    let read = |stored: StoredObject| {
-        let grant: OidcGrant = hanse_api::json::from_slice(&stored.value).ok()?;
-        (now < grant.spec.expires).then_some((stored, grant))
-    };
-    let Some((stored, grant)) = stored.and_then(read) else {
+pub(super) async fn get_active_grant(backend: &Backend, name: &str) -> ApiResult<Option<Stored<OidcGrant>>> {
+    let grant = backend.objects.api::<OidcGrant>().get_readable(name).await?;
+    let Some(grant) = grant.filter(|grant| backend.clock.wall() < grant.spec.expires) else {
         return Ok(None);
     };
     // Signing out of all sessions also ends the user's grants.
-    let ended = sessions::is_signed_out(&backend.objects, &grant.spec.user, "", stored.created).await;
-    Ok((!ended?).then_some((stored, grant)))
+    let ended = sessions::is_signed_out(&backend.objects, &grant.spec.user, "", grant.created).await;
+    Ok((!ended?).then_some(grant))
 }
 
 /// Deletes a grant, which invalidates its access and refresh tokens.
-async fn revoke_grant(backend: &Backend, name: &str) -> ApiResult<()> {
-    for _ in 0..MAX_ATTEMPTS {
-        let Some((stored, _)) = get_active_grant(backend, name).await? else {
-            return Ok(());
-        };
-        let op = Op::Delete {
-            key: ObjectKey::new(&OIDC_GRANTS, "", name),
-            expected: stored.revision,
-        };
-        match backend.objects.commit(vec![op]).await {
-            Ok(_) => return Ok(()),
-            Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(error.into()),
+async fn revoke_grant(backend: &Backend, name: &str) -> Result<(), OAuthError> {
+    retry_on_conflict(|| async {
+        if let Some(grant) = get_active_grant(backend, name).await? {
+            backend.objects.commit(vec![grant.delete()]).await?;
         }
-    }
-    Err(conflict_error())
-}
-
-fn conflict_error() -> Box<Status> {
-    Box::new(
-        Status::new(
-            Reason::ServiceUnavailable,
-            "the request conflicted with concurrent changes; try again",
-        )
-        .retry_after(1),
-    )
+        Ok(())
+    })
+    .await
 }
 
 /// Returns true if a code was issued for this client (ID and UID) and redirect URI, and matches the PKCE verifier (RFC
 /// 7636, section 4.6).
-fn code_matches(code: &AuthorizationCode, (client, uid): (&str, &str), redirect: &str, verifier: &str) -> bool {
+fn code_matches(code: &AuthorizationCode, client: &str, uid: &str, redirect: &str, verifier: &str) -> bool {
     let unreserved = |b: u8| b.is_ascii_alphanumeric() || b"-._~".contains(&b);
     let well_formed = (43..=128).contains(&verifier.len()) && verifier.bytes().all(unreserved);
     let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()));
@@ -141,8 +114,8 @@ impl LoginHandler<'_> {
             let created = grant.metadata.creation_timestamp;
             grant.spec.refresh_count == 0 && created.is_some_and(|at| now.since(at) <= RETRY_GRACE_PERIOD)
         };
-        let found = found.filter(|(_, grant)| within_grace(grant) && belongs_to_client(&grant.spec, client));
-        Ok(found.map(|(_, grant)| grant.spec))
+        let found = found.filter(|grant| within_grace(grant) && belongs_to_client(&grant.spec, client));
+        Ok(found.map(|grant| grant.object.spec))
     }
 
     /// Builds the grant for a code, and returns it with its name.
@@ -155,25 +128,21 @@ impl LoginHandler<'_> {
         // The name depends only on the code, so that a replay finds the grant that the code created.
         let expires = code.expires.plus(ttl);
         let name = expiry_ordered_name(expires, &code.id);
-        let grant = OidcGrant {
-            api_version: OIDC_GRANTS.api_version(),
-            kind: OIDC_GRANTS.kind.into(),
-            metadata: owned_by(client, new_meta(self.backend, &name)),
-            spec: OidcGrantSpec {
-                user: code.user.clone(),
-                user_uid: code.uid.clone(),
-                client: client.metadata.name.clone(),
-                client_uid: client.metadata.uid.clone(),
-                scopes: code.request.scopes.clone(),
-                auth_time: code.auth_time,
-                session: code.session.clone(),
-                verified_email: code.verified_email.clone(),
-                refresh_count: 0,
-                last_refresh: None,
-                expires,
-            },
-            status: (),
+        let spec = OidcGrantSpec {
+            user: code.user.clone(),
+            user_uid: code.uid.clone(),
+            client: client.metadata.name.clone(),
+            client_uid: client.metadata.uid.clone(),
+            scopes: code.request.scopes.clone(),
+            auth_time: code.auth_time,
+            session: code.session.clone(),
+            verified_email: code.verified_email.clone(),
+            refresh_count: 0,
+            last_refresh: None,
+            expires,
         };
+        let mut grant = new_object(self.backend, &name, spec);
+        grant.metadata = owned_by(client, grant.metadata);
         (name, grant)
     }
 
@@ -181,8 +150,7 @@ impl LoginHandler<'_> {
         let param = |name| form.non_empty(name).unwrap_or_default();
         let (redirect, verifier) = (param("redirect_uri"), param("code_verifier"));
         let code: Option<AuthorizationCode> = open(&self.oidc.sealer, self.backend.clock.wall(), param("code"));
-        let requester = (client.metadata.name.as_str(), client.metadata.uid.as_str());
-        let code = code.filter(|code| code_matches(code, requester, redirect, verifier));
+        let code = code.filter(|code| code_matches(code, client.name(), &client.metadata.uid, redirect, verifier));
         let code = code.ok_or_else(OAuthError::invalid_grant)?;
         self.check_removal_secret(&code.removal_secret).await?;
         let (name, grant) = self.grant_for_code(&code, client);
@@ -195,16 +163,12 @@ impl LoginHandler<'_> {
             id: &code.id,
             expires: code.expires,
         };
-        for _ in 0..MAX_ATTEMPTS {
-            let create_grant = Op::Create {
-                key: ObjectKey::new(&OIDC_GRANTS, "", &name),
-                value: stored_json(&grant)?,
-            };
+        retry_on_conflict(|| async {
+            let create_grant = Op::put(ObjectKey::new(&OIDC_GRANTS, "", &name), &grant, None)?;
             let mut ops = require_valid_user(self.backend, &logged_in).await?;
             ops.extend([require_client_unchanged(self.backend, client).await?, create_grant]);
             match commit_once(self.backend, ops, &one_time).await {
-                Ok(true) => return self.issue_tokens(&name, &grant.spec, Some(&code.request.nonce)).await,
-                Ok(false) => {}
+                Ok(()) => self.issue_tokens(&name, &grant.spec, Some(&code.request.nonce)).await,
                 Err(LoginError::Refused(_)) => {
                     if let Some(grant) = self.grant_for_retry(&name, client).await? {
                         return self.issue_tokens(&name, &grant, Some(&code.request.nonce)).await;
@@ -216,12 +180,12 @@ impl LoginHandler<'_> {
                         "an authorization code was reused; revoking its grant"
                     );
                     revoke_grant(self.backend, &name).await?;
-                    return Err(OAuthError::invalid_grant());
+                    Err(OAuthError::invalid_grant())
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => Err(error.into()),
             }
-        }
-        Err(conflict_error().into())
+        })
+        .await
     }
 
     /// Redeems a refresh token and rotates it. The old token stays valid only for [`RETRY_GRACE_PERIOD`].
@@ -232,10 +196,10 @@ impl LoginHandler<'_> {
         let token = form.non_empty("refresh_token").unwrap_or_default();
         let refresh: Option<RefreshToken> = open(&self.oidc.sealer, self.backend.clock.wall(), token);
         let refresh = refresh.ok_or_else(OAuthError::invalid_grant)?;
-        for _ in 0..MAX_ATTEMPTS {
+        retry_on_conflict(|| async {
             let found = get_active_grant(self.backend, &refresh.grant).await?;
-            let (stored, mut grant) = found
-                .filter(|(_, grant)| belongs_to_client(&grant.spec, client))
+            let mut grant = found
+                .filter(|grant| belongs_to_client(&grant.spec, client))
                 .ok_or_else(OAuthError::invalid_grant)?;
             let logged_in = AuthenticatedUser {
                 user: grant.spec.user.clone(),
@@ -260,20 +224,12 @@ impl LoginHandler<'_> {
             }
             grant.spec.refresh_count += 1;
             grant.spec.last_refresh = Some(now);
-            let update = Op::Update {
-                key: ObjectKey::new(&OIDC_GRANTS, "", &refresh.grant),
-                value: stored_json(&grant)?,
-                expected: stored.revision,
-            };
             let mut ops = require_valid_user(self.backend, &logged_in).await?;
-            ops.extend([require_client_unchanged(self.backend, client).await?, update]);
-            match self.backend.objects.commit(ops).await {
-                Ok(_) => return self.issue_tokens(&refresh.grant, &grant.spec, None).await,
-                Err(ObjectError::PreconditionFailed { .. }) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Err(conflict_error().into())
+            ops.extend([require_client_unchanged(self.backend, client).await?, grant.update()?]);
+            self.backend.objects.commit(ops).await?;
+            self.issue_tokens(&refresh.grant, &grant.spec, None).await
+        })
+        .await
     }
 
     /// Issues the tokens for a grant.
@@ -336,7 +292,7 @@ impl LoginHandler<'_> {
         let access_token = || open::<AccessToken>(&self.oidc.sealer, now, token).map(|access_token| access_token.grant);
         if let Some(name) = refresh.map(|refresh| refresh.grant).or_else(access_token) {
             let found = get_active_grant(self.backend, &name).await?;
-            if found.is_some_and(|(_, grant)| belongs_to_client(&grant.spec, &client)) {
+            if found.is_some_and(|grant| belongs_to_client(&grant.spec, &client)) {
                 revoke_grant(self.backend, &name).await?;
             }
         }
@@ -378,8 +334,8 @@ mod tests {
             removal_secret: String::new(),
             expires: Timestamp::from_millis(1),
         };
-        assert!(code_matches(&code(CHALLENGE), ("c", "u"), "https://a/cb", VERIFIER));
-        assert!(!code_matches(&code(CHALLENGE), ("c", "v"), "https://a/cb", VERIFIER));
+        assert!(code_matches(&code(CHALLENGE), "c", "u", "https://a/cb", VERIFIER));
+        assert!(!code_matches(&code(CHALLENGE), "c", "v", "https://a/cb", VERIFIER));
         let long = "a".repeat(129);
         for (client, redirect, verifier) in [
             ("d", "https://a/cb", VERIFIER),
@@ -391,15 +347,15 @@ mod tests {
             ("c", "https://a/cb", &long),
         ] {
             assert!(
-                !code_matches(&code(CHALLENGE), (client, "u"), redirect, verifier),
+                !code_matches(&code(CHALLENGE), client, "u", redirect, verifier),
                 "{client} {redirect} {verifier}"
             );
         }
         assert!(
-            !code_matches(&code(VERIFIER), ("c", "u"), "https://a/cb", VERIFIER),
+            !code_matches(&code(VERIFIER), "c", "u", "https://a/cb", VERIFIER),
             "the plain PKCE method must be rejected"
         );
         let weak = URL_SAFE_NO_PAD.encode(digest(&SHA256, b"short"));
-        assert!(!code_matches(&code(&weak), ("c", "u"), "https://a/cb", "short"));
+        assert!(!code_matches(&code(&weak), "c", "u", "https://a/cb", "short"));
     }
 }

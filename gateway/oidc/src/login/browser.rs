@@ -2,13 +2,13 @@
 
 use super::cookies;
 use super::device_flow::parse_user_code;
-use crate::error::{LoginError, sealing_failed};
+use crate::error::{LoginError, rejected, sealing_failed};
 use crate::handler::LoginHandler;
 use crate::issuer::AuthenticationDetails;
 use crate::pages::{self, LoginPurpose};
-use crate::pkce::{check_challenge, is_url_safe};
+use crate::pkce::{is_challenge, is_url_safe};
 use crate::relying_party::provider::Provider;
-use crate::relying_party::provisioning::{AuthenticatedUser, complete_login};
+use crate::relying_party::provisioning::complete_login;
 use crate::relying_party::sessions::PendingLogin;
 use crate::route::LoginRoute;
 use crate::sealed::{AuthorizationRequest, CliLoginCode, DeviceConfirmation, LoginAttempt, PostLoginAction};
@@ -20,8 +20,7 @@ use hanse_apiserver::body::Response;
 use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
 use hanse_auth::authn::cookie::set_cookie;
-use hanse_auth::authn::id_token::ProviderError;
-use hanse_auth::authn::keys::{browser_login_key, login_key};
+use hanse_auth::authn::keys::{AuthenticatedUser, browser_login_key, login_key};
 use hanse_auth::sealed::{Sealed, open, seal};
 use hanse_state::objects::Op;
 use openidconnect::url::Url;
@@ -35,10 +34,6 @@ const VCLUSTER_CLI_CALLBACK: &str = "http://localhost:25843/login";
 const MAX_PROVIDER_ERROR_CHARS: usize = 300;
 /// Maximum length of the page to return to. It is part of the login attempt's cookie, which browsers limit to 4 KiB.
 const MAX_UI_PATH_BYTES: usize = 1024;
-
-fn rejected(text: impl Into<String>) -> LoginError {
-    LoginError::Refused(ProviderError::Refused(text.into()))
-}
 
 fn check_enabled(provider: &Provider) -> Result<(), LoginError> {
     if provider.settings.disabled {
@@ -229,6 +224,7 @@ impl LoginHandler<'_> {
             id: &attempt.id,
             start_revision: attempt.start_revision,
             key_ttl: self.oidc.session_ttl,
+            expires: attempt.expires,
         };
         let key = Mutex::new(None);
         let extra_ops = |logged_in: &AuthenticatedUser| {
@@ -238,7 +234,6 @@ impl LoginHandler<'_> {
             *key.lock() = Some(new_key);
             Ok(vec![op])
         };
-        let login = (login, attempt.expires);
         let logged_in = complete_login(self.backend, &provider.settings, &person, login, &extra_ops).await?;
         tracing::info!(provider = provider.settings.id, user = logged_in.user, "user logged in");
         let key = key.lock().take();
@@ -260,15 +255,12 @@ impl LoginHandler<'_> {
         provider: &Provider,
         logged_in: &AuthenticatedUser,
     ) -> ApiResult<Option<(Op, String)>> {
-        let owner = (
-            logged_in.user.as_str(),
-            logged_in.uid.as_str(),
-            logged_in.session.as_str(),
-        );
         let (title, ttl) = (provider.settings.title(), self.oidc.session_ttl);
         match action {
-            PostLoginAction::VclusterCli => login_key(self.backend, owner, &format!("Login by {title}"), ttl).map(Some),
-            PostLoginAction::Ui { .. } => browser_login_key(self.backend, owner, title, ttl).map(Some),
+            PostLoginAction::VclusterCli => {
+                login_key(self.backend, logged_in, &format!("Login by {title}"), ttl).map(Some)
+            }
+            PostLoginAction::Ui { .. } => browser_login_key(self.backend, logged_in, title, ttl).map(Some),
             _ => Ok(None),
         }
     }
@@ -392,7 +384,9 @@ fn parse_action(query: &Query) -> Result<PostLoginAction, String> {
     let Some(challenge) = query.non_empty("challenge") else {
         return Ok(PostLoginAction::ShowConfirmation);
     };
-    check_challenge(challenge)?;
+    if !is_challenge(challenge) {
+        return Err("challenge: must be a SHA-256 in base64url".into());
+    }
     let port = match query.non_empty("port").map(str::parse::<u16>) {
         None => None,
         Some(Ok(port)) if port >= 1024 => Some(port),

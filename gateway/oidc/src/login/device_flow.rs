@@ -3,10 +3,10 @@
 //!
 //! Starting a login stores nothing on the server, because all state is sealed.
 
-use crate::error::{LoginError, sealing_failed};
+use crate::error::{LoginError, rejected, sealing_failed};
 use crate::handler::LoginHandler;
 use crate::pages;
-use crate::relying_party::provisioning::{AuthenticatedUser, OneTimeToken, commit_once, require_valid_user};
+use crate::relying_party::provisioning::{OneTimeToken, commit_once, require_valid_user};
 use crate::route::LoginRoute;
 use crate::sealed::{CliLoginCode, DeviceCode, DeviceConfirmation};
 use ::http::StatusCode;
@@ -17,16 +17,15 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hanse_api::kinds::{LOGIN_GRANTS, REVOKED_KEYS};
 use hanse_api::resources::{LoginGrant, LoginGrantSpec};
 use hanse_api::status::{Reason, Status};
-use hanse_apiserver::backend::{new_meta, stored_json};
+use hanse_apiserver::backend::new_object;
 use hanse_apiserver::body::Response;
 use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
-use hanse_auth::authn::id_token::ProviderError;
-use hanse_auth::authn::keys::login_key;
+use hanse_auth::authn::keys::{AuthenticatedUser, login_key};
 use hanse_auth::sealed::{Sealed, open, seal};
 use hanse_runtime::pki::sha256_hex;
 use hanse_runtime::rng::Rng;
-use hanse_state::objects::{ObjectKey, Op, Page};
+use hanse_state::objects::{ObjectKey, Op, Page, Stored, retry_on_conflict};
 use serde_json::json;
 use std::time::Duration;
 
@@ -37,14 +36,8 @@ const USER_CODE_ALPHABET: &[u8; 20] = b"BCDFGHJKLMNPQRSTVWXZ";
 const USER_CODE_LEN: usize = 10;
 /// Interval at which a device polls.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum number of attempts of a transaction that conflicts with other writes.
-const MAX_ATTEMPTS: usize = 5;
 /// Maximum number of pending device approvals. Further ones are rejected until some are used or expire.
 const MAX_PENDING_APPROVALS: usize = 1000;
-
-fn rejected(text: impl Into<String>) -> LoginError {
-    LoginError::Refused(ProviderError::Refused(text.into()))
-}
 
 /// Parses a user code as it was typed, and returns its canonical form.
 pub(crate) fn parse_user_code(typed: &str) -> Option<String> {
@@ -152,22 +145,16 @@ impl LoginHandler<'_> {
         extra_ops: &[Op],
         token: &OneTimeToken<'_>,
     ) -> Result<Response, LoginError> {
-        let owner = (
-            logged_in.user.as_str(),
-            logged_in.uid.as_str(),
-            logged_in.session.as_str(),
-        );
-        let (create_key, key) = login_key(self.backend, owner, "Login by hanse", self.oidc.session_ttl)?;
-        for _ in 0..MAX_ATTEMPTS {
+        let (create_key, key) = login_key(self.backend, logged_in, "Login by hanse", self.oidc.session_ttl)?;
+        retry_on_conflict(|| async {
             let mut ops = require_valid_user(self.backend, logged_in).await?;
             ops.push(create_key.clone());
             ops.extend_from_slice(extra_ops);
-            if commit_once(self.backend, ops, token).await? {
-                let value = json!({ "accessKey": key, "user": logged_in.user });
-                return Ok(response::json(StatusCode::OK, &value));
-            }
-        }
-        Err(rejected("the login conflicted with concurrent changes; log in again"))
+            commit_once(self.backend, ops, token).await
+        })
+        .await?;
+        let value = json!({ "accessKey": key, "user": logged_in.user });
+        Ok(response::json(StatusCode::OK, &value))
     }
 
     fn start_device_login(&self) -> Result<Response, LoginError> {
@@ -194,31 +181,26 @@ impl LoginHandler<'_> {
         let now = self.backend.clock.wall();
         let expired = || rejected("the device code has expired; start again");
         let device: DeviceCode = open(&self.oidc.sealer, now, device).ok_or_else(expired)?;
-        let approval_key = grant_key(&device.code);
         // Read local state, so that polling does not load the leader.
-        let Some(stored) = self.backend.objects.get_local(&approval_key).await? else {
+        let Some(stored) = self.backend.objects.get_local(&grant_key(&device.code)).await? else {
             let value = json!({ "status": "pending", "interval": POLL_INTERVAL.as_secs() });
             return Ok(response::json(StatusCode::ACCEPTED, &value));
         };
-        let grant: LoginGrant = hanse_api::json::from_slice(&stored.value).map_err(|_| expired())?;
+        let grant = Stored::<LoginGrant>::decode(&LOGIN_GRANTS, stored).map_err(|_| expired())?;
         if grant.spec.expires <= now {
             return Err(expired());
         }
         let logged_in = AuthenticatedUser {
-            user: grant.spec.user,
-            uid: grant.spec.user_uid,
-            session: grant.spec.session,
+            user: grant.spec.user.clone(),
+            uid: grant.spec.user_uid.clone(),
+            session: grant.spec.session.clone(),
         };
-        let id = format!("device-{}", approval_key.name);
+        let id = format!("device-{}", grant.key.name);
         let token = OneTimeToken {
             id: &id,
             expires: grant.spec.expires,
         };
-        let delete_approval = Op::Delete {
-            key: approval_key,
-            expected: stored.revision,
-        };
-        self.issue_key(&logged_in, &[delete_approval], &token).await
+        self.issue_key(&logged_in, &[grant.delete()], &token).await
     }
 
     /// Records the user's approval of a device.
@@ -236,55 +218,35 @@ impl LoginHandler<'_> {
             session: confirmation.session.clone(),
         };
         let key = grant_key(&confirmation.code);
-        let grant = LoginGrant {
-            api_version: LOGIN_GRANTS.api_version(),
-            kind: LOGIN_GRANTS.kind.into(),
-            metadata: new_meta(self.backend, &key.name),
-            spec: LoginGrantSpec {
-                user: confirmation.user,
-                user_uid: confirmation.uid,
-                session: confirmation.session,
-                expires: confirmation.expires,
-            },
-            status: (),
+        let spec = LoginGrantSpec {
+            user: confirmation.user,
+            user_uid: confirmation.uid,
+            session: confirmation.session,
+            expires: confirmation.expires,
         };
+        let grant = new_object(self.backend, &key.name, spec);
         let mut ops = self.expired_approval_ops().await?;
         ops.extend(require_valid_user(self.backend, &logged_in).await?);
-        ops.push(Op::Create {
-            key,
-            value: stored_json(&grant)?,
-        });
+        ops.push(Op::put(key, &grant, None)?);
         let token = OneTimeToken {
             id: &confirmation.id,
             expires: confirmation.expires,
         };
-        if commit_once(self.backend, ops, &token).await? {
-            return Ok(pages::login_complete_page(Some(&logged_in.user)));
+        match commit_once(self.backend, ops, &token).await {
+            Err(LoginError::Conflict) => Err(rejected(
+                "this device was already authorized, or your user was just changed; start again on the device",
+            )),
+            result => result.map(|()| pages::login_complete_page(Some(&logged_in.user))),
         }
-        Err(rejected(
-            "this device was already authorized, or your user was just changed; start again on the device",
-        ))
     }
 
     /// Returns operations that delete expired device approvals. Fails if too many approvals are pending.
     async fn expired_approval_ops(&self) -> Result<Vec<Op>, LoginError> {
-        let page = Page {
-            limit: i64::try_from(MAX_PENDING_APPROVALS).unwrap_or(i64::MAX),
-            ..Page::default()
-        };
-        let list = self.backend.objects.list(&LOGIN_GRANTS, None, page).await?;
+        let grants = self.backend.objects.api::<LoginGrant>().select(|_| true).await?;
         let now = self.backend.clock.wall();
-        let mut ops = Vec::new();
-        for stored in &list.items {
-            let grant = hanse_api::json::from_slice::<LoginGrant>(&stored.value);
-            if grant.is_ok_and(|grant| grant.spec.expires < now) {
-                ops.push(Op::Delete {
-                    key: ObjectKey::new(&LOGIN_GRANTS, "", &stored.name),
-                    expected: stored.revision,
-                });
-            }
-        }
-        if list.items.len() >= MAX_PENDING_APPROVALS && ops.is_empty() {
+        let expired = grants.iter().filter(|grant| grant.spec.expires < now);
+        let mut ops: Vec<Op> = expired.map(Stored::delete).collect();
+        if grants.len() >= MAX_PENDING_APPROVALS && ops.is_empty() {
             let reason = "too many device logins are pending; try again in a few minutes";
             return Err(Box::new(Status::new(Reason::TooManyRequests, reason).retry_after(60)).into());
         }

@@ -1,11 +1,11 @@
 //! Password login: a form on the login page, and a JSON endpoint for API clients. The post-login actions are the same
 //! as for any other login.
 
-use crate::error::{LoginError, sealing_failed};
+use crate::error::{LoginError, rejected, sealing_failed};
 use crate::handler::LoginHandler;
 use crate::issuer::AuthenticationDetails;
 use crate::pages;
-use crate::relying_party::provisioning::{AuthenticatedUser, require_valid_user};
+use crate::relying_party::provisioning::require_valid_user;
 use crate::sealed::PostLoginAction;
 use ::http::StatusCode;
 use ::http::header::{CONTENT_TYPE, HeaderMap, LOCATION};
@@ -15,8 +15,7 @@ use hanse_apiserver::body::Response;
 use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
 use hanse_auth::authn::cookie::set_cookie;
-use hanse_auth::authn::id_token::ProviderError;
-use hanse_auth::authn::keys::{browser_login_key, login_key};
+use hanse_auth::authn::keys::{AuthenticatedUser, browser_login_key, login_key};
 use hanse_auth::passwords::{reset, verify_password};
 use hanse_state::objects::{ObjectError, Op, Page};
 use serde::Deserialize;
@@ -25,10 +24,6 @@ use zeroize::Zeroizing;
 
 /// Header in which browsers report the origin of a request relative to its target.
 const FETCH_SITE: &str = "sec-fetch-site";
-
-fn rejected(text: &str) -> LoginError {
-    LoginError::Refused(ProviderError::Refused(text.into()))
-}
 
 /// Fields of a login or reset request. It deliberately does not implement `Debug`.
 #[derive(Default, Deserialize)]
@@ -100,12 +95,8 @@ impl LoginHandler<'_> {
         let (logged_in, mut ops) = self.check_password(submitted).await?;
         let mut key = None;
         if is_json(headers) || action == PostLoginAction::VclusterCli {
-            let (create_key, new_key) = login_key(
-                self.backend,
-                (&logged_in.user, &logged_in.uid, ""),
-                "Login by password",
-                self.oidc.session_ttl,
-            )?;
+            let (create_key, new_key) =
+                login_key(self.backend, &logged_in, "Login by password", self.oidc.session_ttl)?;
             ops.push(create_key);
             key = Some(new_key);
         }
@@ -130,11 +121,8 @@ impl LoginHandler<'_> {
     pub(crate) async fn password_session(&self, headers: &HeaderMap, body: &[u8]) -> Result<Response, LoginError> {
         self.check_passwords_enabled()?;
         let (logged_in, mut ops) = self.check_password(parse_form(headers, body)?).await?;
-        let (owner, ttl) = (
-            (logged_in.user.as_str(), logged_in.uid.as_str(), ""),
-            self.oidc.session_ttl,
-        );
-        let (create_key, key) = browser_login_key(self.backend, owner, "a password", ttl)?;
+        let ttl = self.oidc.session_ttl;
+        let (create_key, key) = browser_login_key(self.backend, &logged_in, "a password", ttl)?;
         ops.push(create_key);
         self.commit_password_login(&logged_in.user, ops).await?;
         let mut response = response::json(StatusCode::OK, &json!({ "user": logged_in.user }));

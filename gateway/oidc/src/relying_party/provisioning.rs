@@ -4,45 +4,25 @@
 
 use super::sessions::{self, PendingLogin, require_active_session};
 use super::settings::OidcIssuer;
-use crate::error::LoginError;
+use crate::error::{LoginError, rejected};
 use hanse_api::Timestamp;
 use hanse_api::access::Owner;
 use hanse_api::kinds::{IDENTITIES, KindName, OIDC_GRANTS, SPENT_LOGINS, USERS};
 use hanse_api::resources::{Identity, IdentitySpec, SpentLogin, SpentLoginSpec, User, UserSpec};
-use hanse_api::status::{ApiResult, Status};
-use hanse_apiserver::backend::{Backend, new_meta, stored_json};
-use hanse_apiserver::object;
-use hanse_auth::authn::id_token::{ExternalUser, ProviderError, identity_name};
+use hanse_api::status::ApiResult;
+use hanse_apiserver::backend::{Backend, new_object};
+use hanse_auth::authn::id_token::{ExternalUser, identity_name};
+use hanse_auth::authn::keys::AuthenticatedUser;
 use hanse_auth::references;
-use hanse_state::objects::{ObjectError, ObjectKey, Op, Page, StoredObject};
-use serde::Deserialize;
-use serde_json::Value;
+use hanse_state::objects::{ObjectError, ObjectKey, Op, Page, Stored, StoredObject, retry_on_conflict};
 
-/// Maximum number of attempts of a transaction that conflicts with other writes.
-const MAX_ATTEMPTS: usize = 5;
 /// Number of expired replay records, and of expired OIDC grants, that each login deletes. A login adds at most one of
 /// each, so expired objects cannot accumulate.
 const CLEANUP_BATCH_SIZE: i64 = 2;
 
-/// A user who has authenticated and may log in.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct AuthenticatedUser {
-    /// Name of the user.
-    pub(crate) user: String,
-    /// UID of the user.
-    pub(crate) uid: String,
-    /// Name of the provider session, whose end revokes the credentials from this login. Empty for password logins and
-    /// for logins that predate sessions.
-    pub(crate) session: String,
-}
-
 /// Callback that returns additional operations for a login's transaction. It is called on each attempt, because the
 /// user may be newly created.
 pub(crate) type ExtraOpsFn<'a> = dyn Fn(&AuthenticatedUser) -> ApiResult<Vec<Op>> + Send + Sync + 'a;
-
-fn rejected(text: impl Into<String>) -> LoginError {
-    LoginError::Refused(ProviderError::Refused(text.into()))
-}
 
 /// Completes a login in one transaction: finds or creates the user, updates it from the provider's claims, starts a
 /// session, marks the login as used, and applies `extra_ops`.
@@ -50,19 +30,18 @@ pub(crate) async fn complete_login(
     backend: &Backend,
     settings: &OidcIssuer,
     external_user: &ExternalUser,
-    (login, expires): (PendingLogin<'_>, Timestamp),
+    login: PendingLogin<'_>,
     extra_ops: &ExtraOpsFn<'_>,
 ) -> Result<AuthenticatedUser, LoginError> {
-    let token = OneTimeToken { id: login.id, expires };
-    for _ in 0..MAX_ATTEMPTS {
+    let token = OneTimeToken {
+        id: login.id,
+        expires: login.expires,
+    };
+    retry_on_conflict(|| async {
         let (mut logged_in, mut ops) = resolve_user(backend, settings, external_user).await?;
         if matches!(ops.first(), Some(Op::Create { key, .. }) if key.kind == USERS) {
             // People can often choose their name at the provider, so the name must not bring any permissions.
-            let user = Owner {
-                user: logged_in.user.clone(),
-                ..Owner::default()
-            };
-            references::remove_all(&backend.objects, &user, 0).await?;
+            references::remove_all(&backend.objects, &Owner::user(&logged_in.user), 0).await?;
         }
         logged_in.session.clone_from(&external_user.session);
         if logged_in.session.is_empty() {
@@ -72,15 +51,14 @@ pub(crate) async fn complete_login(
         let identity = identity_name(&external_user.issuer, &external_user.subject);
         ops.extend(sessions::start_session_ops(backend, login, &identity, &logged_in).await?);
         ops.extend(extra_ops(&logged_in)?);
-        if commit_once(backend, ops, &token).await? {
-            return Ok(logged_in);
-        }
-    }
-    Err(rejected("the login conflicted with concurrent changes; log in again"))
+        commit_once(backend, ops, &token).await?;
+        Ok(logged_in)
+    })
+    .await
 }
 
-/// Commits `ops` and marks `token` as used in the same transaction. Returns false on a conflict.
-pub(crate) async fn commit_once(backend: &Backend, ops: Vec<Op>, token: &OneTimeToken<'_>) -> Result<bool, LoginError> {
+/// Commits `ops` and marks `token` as used in the same transaction.
+pub(crate) async fn commit_once(backend: &Backend, ops: Vec<Op>, token: &OneTimeToken<'_>) -> Result<(), LoginError> {
     // Another server may be deleting the same expired records. That must not fail the login, so the second attempt
     // skips the cleanup.
     for with_cleanup in [true, false] {
@@ -91,7 +69,7 @@ pub(crate) async fn commit_once(backend: &Backend, ops: Vec<Op>, token: &OneTime
             all.extend(cleanup_ops(backend, &OIDC_GRANTS).await?);
         }
         match backend.objects.commit(all).await {
-            Ok(_) => return Ok(true),
+            Ok(_) => return Ok(()),
             Err(ObjectError::PreconditionFailed { .. }) => {
                 let used = backend.objects.get(&token.key()).await?;
                 if used.is_some() {
@@ -101,7 +79,7 @@ pub(crate) async fn commit_once(backend: &Backend, ops: Vec<Op>, token: &OneTime
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(false)
+    Err(LoginError::Conflict)
 }
 
 /// Returns an object name that sorts by expiry time.
@@ -125,24 +103,9 @@ impl OneTimeToken<'_> {
 
     pub(crate) fn consume_op(&self, backend: &Backend) -> ApiResult<Op> {
         let key = self.key();
-        let object = SpentLogin {
-            api_version: SPENT_LOGINS.api_version(),
-            kind: SPENT_LOGINS.kind.into(),
-            metadata: new_meta(backend, &key.name),
-            spec: SpentLoginSpec { expires: self.expires },
-            status: (),
-        };
-        Ok(Op::Create {
-            value: stored_json(&object)?,
-            key,
-        })
+        let object = new_object(backend, &key.name, SpentLoginSpec { expires: self.expires });
+        Ok(Op::put(key, &object, None)?)
     }
-}
-
-/// The part of a stored object that gives its expiry time.
-#[derive(Deserialize)]
-struct Expiring {
-    spec: SpentLoginSpec,
 }
 
 /// Returns operations that delete the oldest expired objects of `kind`, whose names must sort by expiry time.
@@ -153,8 +116,9 @@ async fn cleanup_ops(backend: &Backend, kind: &KindName) -> ApiResult<Vec<Op>> {
     };
     let list = backend.objects.list(kind, None, page).await?;
     let now = backend.clock.wall();
+    // Any object with `spec.expires` decodes as a `SpentLogin`.
     let is_expired = |stored: &&StoredObject| {
-        hanse_api::json::from_slice::<Expiring>(&stored.value).is_ok_and(|object| object.spec.expires < now)
+        hanse_api::json::from_slice::<SpentLogin>(&stored.value).is_ok_and(|object| object.spec.expires < now)
     };
     let delete = |stored: &StoredObject| Op::Delete {
         key: ObjectKey::new(kind, "", &stored.name),
@@ -180,14 +144,22 @@ async fn resolve_user(
     external_user: &ExternalUser,
 ) -> Result<(AuthenticatedUser, Vec<Op>), LoginError> {
     let name = identity_name(&external_user.issuer, &external_user.subject);
-    let link = get_stored(backend, &IDENTITIES, &name).await?;
+    let corrupt = |what: &str, error| match error {
+        ObjectError::Json { .. } => rejected(format!("your stored {what} is corrupt; contact an administrator")),
+        error => error.into(),
+    };
+    let link = backend.objects.api::<Identity>().get_opt(&name).await;
+    let link = link.map_err(|error| corrupt("identity", error))?;
     if let Some(link) = &link {
-        let identity: Identity = hanse_api::json::from_slice(&link.value)
-            .map_err(|_| rejected("your stored identity is corrupt; contact an administrator"))?;
-        if let Some(user) = get_stored(backend, &USERS, &identity.spec.user).await?
-            && let Some(logged_in) = linked_user(&identity.spec, link.revision, &user)?
-        {
-            return Ok((logged_in, vec![update_user_op(external_user, &user)?]));
+        let user = backend.objects.api::<User>().get_opt(&link.spec.user).await;
+        // The identity may link to an earlier user with the same name.
+        let is_linked = |user: &Stored<User>| link.spec.links_to(link.revision, &user.metadata.uid, user.created);
+        if let Some(user) = user.map_err(|error| corrupt("user", error))?.filter(is_linked) {
+            if !user.is_enabled() {
+                let reason = format!("the user {:?} is disabled; contact an administrator", user.name());
+                return Err(rejected(reason));
+            }
+            return Ok((authenticated(&user), vec![update_user_op(external_user, user)?]));
         }
     }
     if !settings.create_users {
@@ -197,69 +169,34 @@ async fn resolve_user(
             settings.title()
         )));
     }
-    provision_user(backend, settings, external_user, &name, link.as_ref()).await
-}
-
-/// Returns the user that an identity of revision `written` links to, or `None` if it links to an earlier user with the
-/// same name. Fails if the user is disabled.
-fn linked_user(
-    identity: &IdentitySpec,
-    written: i64,
-    stored: &StoredObject,
-) -> Result<Option<AuthenticatedUser>, LoginError> {
-    let user: User = hanse_api::json::from_slice(&stored.value)
-        .map_err(|_| rejected("your stored user is corrupt; contact an administrator"))?;
-    if !identity.links_to(written, &user.metadata.uid, stored.created) {
-        return Ok(None);
-    }
-    if user.spec.disabled || user.metadata.deletion_timestamp.is_some() {
-        return Err(rejected(format!(
-            "the user {:?} is disabled; contact an administrator",
-            stored.name
-        )));
-    }
-    Ok(Some(AuthenticatedUser {
-        user: stored.name.clone(),
-        uid: user.metadata.uid,
-        session: String::new(),
-    }))
+    provision_user(backend, settings, external_user, &name, link.map(|link| link.revision)).await
 }
 
 /// Returns the operation that updates a user from the provider's claims: display name, verified email address and
 /// groups. Groups from other providers and fields without a claim are kept.
-fn update_user_op(external_user: &ExternalUser, stored: &StoredObject) -> Result<Op, LoginError> {
-    let key = ObjectKey::new(&USERS, "", &stored.name);
-    let mut user: Value = hanse_api::json::from_slice(&stored.value)
-        .map_err(|_| rejected("your stored user is corrupt; contact an administrator"))?;
-    let previous: UserSpec = serde_json::from_value(user["spec"].clone()).unwrap_or_default();
-    let groups = external_user.sso_groups(&previous.sso_groups);
-    let fields = [
-        ("displayName", &external_user.display_name, &previous.display_name),
-        ("email", &external_user.email, &previous.email),
-    ];
-    let changed = fields
-        .into_iter()
-        .filter(|(_, claimed, previous)| !claimed.is_empty() && claimed != previous);
-    let changed: Vec<(&str, &String)> = changed.map(|(field, claimed, _)| (field, claimed)).collect();
-    if groups == previous.sso_groups && changed.is_empty() {
+fn update_user_op(external_user: &ExternalUser, mut user: Stored<User>) -> Result<Op, ObjectError> {
+    let previous = user.spec.clone();
+    user.spec.sso_groups = external_user.sso_groups(&previous.sso_groups);
+    if !external_user.display_name.is_empty() {
+        user.spec.display_name.clone_from(&external_user.display_name);
+    }
+    if !external_user.email.is_empty() {
+        user.spec.email.clone_from(&external_user.email);
+    }
+    if user.spec == previous {
         // The user must not change between the check and the commit.
-        return Ok(Op::Require {
-            key,
-            revision: stored.revision,
-        });
+        return Ok(user.require());
     }
-    let spec = object::member_mut(&mut user, "spec");
-    spec.insert("ssoGroups".into(), groups.into());
-    for (field, claimed) in changed {
-        spec.insert(field.into(), claimed.as_str().into());
+    user.metadata.generation += 1;
+    user.update()
+}
+
+fn authenticated(user: &User) -> AuthenticatedUser {
+    AuthenticatedUser {
+        user: user.name().to_owned(),
+        uid: user.metadata.uid.clone(),
+        session: String::new(),
     }
-    let generation = user["metadata"]["generation"].as_i64().unwrap_or(0) + 1;
-    object::meta_mut(&mut user).insert("generation".into(), generation.into());
-    Ok(Op::Update {
-        key,
-        value: user.to_string().into(),
-        expected: stored.revision,
-    })
 }
 
 async fn provision_user(
@@ -267,9 +204,10 @@ async fn provision_user(
     settings: &OidcIssuer,
     external_user: &ExternalUser,
     name: &str,
-    link: Option<&StoredObject>,
+    link_revision: Option<i64>,
 ) -> Result<(AuthenticatedUser, Vec<Op>), LoginError> {
-    if get_stored(backend, &USERS, &external_user.user).await?.is_some() {
+    let user_key = ObjectKey::new(&USERS, "", &external_user.user);
+    if backend.objects.get(&user_key).await?.is_some() {
         return Err(rejected(format!(
             "a user named {:?} already exists and is not linked to your account: an administrator can bind the \
              identity {name} to that user (issuer {:?}, subject {:?}), or give the provider a `username_prefix` in \
@@ -277,49 +215,24 @@ async fn provision_user(
             external_user.user, external_user.issuer, external_user.subject
         )));
     }
-    let user = User {
-        api_version: USERS.api_version(),
-        kind: USERS.kind.into(),
-        metadata: new_meta(backend, &external_user.user),
-        spec: UserSpec {
-            username: external_user.user.clone(),
-            display_name: external_user.display_name.clone(),
-            email: external_user.email.clone(),
-            sso_groups: external_user.sso_groups(&[]),
-            ..UserSpec::default()
-        },
-        status: (),
+    let spec = UserSpec {
+        username: external_user.user.clone(),
+        display_name: external_user.display_name.clone(),
+        email: external_user.email.clone(),
+        sso_groups: external_user.sso_groups(&[]),
+        ..UserSpec::default()
     };
-    let logged_in = AuthenticatedUser {
-        user: external_user.user.clone(),
-        uid: user.metadata.uid.clone(),
-        session: String::new(),
+    let user = new_object(backend, &external_user.user, spec);
+    let logged_in = authenticated(&user);
+    let spec = IdentitySpec {
+        issuer: external_user.issuer.clone(),
+        subject: external_user.subject.clone(),
+        user: logged_in.user.clone(),
+        user_uid: logged_in.uid.clone(),
     };
-    let identity = Identity {
-        api_version: IDENTITIES.api_version(),
-        kind: IDENTITIES.kind.into(),
-        metadata: new_meta(backend, name),
-        spec: IdentitySpec {
-            issuer: external_user.issuer.clone(),
-            subject: external_user.subject.clone(),
-            user: logged_in.user.clone(),
-            user_uid: logged_in.uid.clone(),
-        },
-        status: (),
-    };
-    let (key, value) = (ObjectKey::new(&IDENTITIES, "", name), stored_json(&identity)?);
-    let link_identity = match link {
-        None => Op::Create { key, value },
-        Some(old) => Op::Update {
-            key,
-            value,
-            expected: old.revision,
-        },
-    };
-    let create_user = Op::Create {
-        key: ObjectKey::new(&USERS, "", &external_user.user),
-        value: stored_json(&user)?,
-    };
+    let identity = new_object(backend, name, spec);
+    let link_identity = Op::put(ObjectKey::new(&IDENTITIES, "", name), &identity, link_revision)?;
+    let create_user = Op::put(user_key, &user, None)?;
     tracing::info!(
         provider = settings.id,
         user = logged_in.user,
@@ -328,28 +241,14 @@ async fn provision_user(
     Ok((logged_in, vec![create_user, link_identity]))
 }
 
-async fn get_stored(backend: &Backend, kind: &KindName, name: &str) -> ApiResult<Option<StoredObject>> {
-    let key = ObjectKey::new(kind, "", name);
-    backend.objects.get(&key).await.map_err(Box::<Status>::from)
-}
-
 /// Returns operations that require the user to be unchanged and enabled, and the provider session to be active.
 pub(crate) async fn require_valid_user(
     backend: &Backend,
     logged_in: &AuthenticatedUser,
 ) -> Result<Vec<Op>, LoginError> {
-    let key = ObjectKey::new(&USERS, "", &logged_in.user);
-    let stored = backend.objects.get(&key).await?;
-    let missing = || rejected(format!("the user {:?} was deleted or disabled", logged_in.user));
-    let stored = stored.ok_or_else(missing)?;
-    let user: User = hanse_api::json::from_slice(&stored.value).map_err(|_| missing())?;
-    if user.metadata.uid != logged_in.uid || user.spec.disabled || user.metadata.deletion_timestamp.is_some() {
-        return Err(missing());
-    }
-    let user = Op::Require {
-        key,
-        revision: stored.revision,
-    };
+    let user = backend.objects.api::<User>().get_readable(&logged_in.user).await?;
+    let user = user.filter(|user| user.metadata.uid == logged_in.uid && user.is_enabled());
+    let user = user.ok_or_else(|| rejected(format!("the user {:?} was deleted or disabled", logged_in.user)))?;
     let session = require_active_session(backend, &logged_in.session).await?;
-    Ok(session.into_iter().chain([user]).collect())
+    Ok(session.into_iter().chain([user.require()]).collect())
 }

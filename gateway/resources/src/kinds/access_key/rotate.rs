@@ -5,14 +5,13 @@ use super::create::{KeyResource, authorize_as_owner, invalid, new_secret, presen
 use crate::admission::AuthzContext;
 use crate::context::Context;
 use crate::request::SpecialRequest;
-use hanse_api::kinds::ACCESS_KEYS;
 use hanse_api::requests::RotationSpec;
 use hanse_api::resources::{AccessKey, KeyBinding, KeyReference, PreviousSecret};
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::object;
 use hanse_auth::authn::derive::Purpose;
 use hanse_auth::authn::{Identity, RESET_KEY_TYPE};
-use hanse_state::objects::{ObjectKey, Stored, StoredObject};
+use hanse_state::objects::Stored;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -25,8 +24,8 @@ const MAX_GRACE_SECONDS: i64 = 30 * 24 * 3600;
 ///
 /// The caller learns the new secret. Unless the caller holds the key already, the key is therefore bound as if the
 /// caller had created it.
-async fn rebind(context: &Context, caller: &Identity, stored: &StoredObject, key: &mut AccessKey) -> ApiResult<()> {
-    let name = &stored.name;
+async fn rebind(context: &Context, caller: &Identity, key: &mut Stored<AccessKey>) -> ApiResult<()> {
+    let name = key.name().to_owned();
     let conflict = |reason: &str| {
         let message = format!("access key {name:?} cannot be rotated, because {reason}; create a new one");
         Box::new(Status::new(Reason::Conflict, message))
@@ -40,7 +39,7 @@ async fn rebind(context: &Context, caller: &Identity, stored: &StoredObject, key
     }
     let valid = context
         .authenticator
-        .validate_key(stored)
+        .validate_key(key)
         .await
         .map_err(|error| match error.reason {
             Reason::Unauthorized => conflict(&error.message),
@@ -85,9 +84,7 @@ pub(crate) async fn rotate(context: &Context, request: &SpecialRequest<'_>) -> A
         }
     };
     let missing = || Box::new(Status::not_found(resource.names().group, resource.names().plural, name));
-    let stored = objects.get(&ObjectKey::new(&ACCESS_KEYS, "", name)).await?;
-    let stored = stored.ok_or_else(missing)?;
-    let mut key = Stored::<AccessKey>::decode(&ACCESS_KEYS, stored.clone())?;
+    let mut key = objects.api::<AccessKey>().get_opt(name).await?.ok_or_else(missing)?;
     let (owner, principal) = (key.spec.owner(), &caller.principal);
     match resource {
         // Do not reveal that another user's key exists.
@@ -98,7 +95,7 @@ pub(crate) async fn rotate(context: &Context, request: &SpecialRequest<'_>) -> A
         }
     }
     let now = context.backend.clock.wall();
-    rebind(context, caller, &stored, &mut key).await?;
+    rebind(context, caller, &mut key).await?;
     key.spec.previous_secret = (!grace_period.is_zero()).then(|| PreviousSecret {
         sha256: key.spec.secret_sha256.clone(),
         expires: now.plus(grace_period),

@@ -65,7 +65,7 @@ async fn authorize(context: &Context, instance: &AppInstance, target: &Target<'_
     let owner = instance.spec.owner();
     let allowed = context
         .authorizer
-        .authorize_in_project((&owner, project(instance)), "use", target);
+        .authorize_in_project(&owner, project(instance), "use", target);
     Box::pin(allowed).await.map_err(|status| {
         if status.reason == Reason::Unauthorized {
             let message = "the owner does not exist or is disabled; set spec.owner to another user or team";

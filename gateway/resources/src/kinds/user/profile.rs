@@ -101,7 +101,7 @@ pub(super) async fn update_profile(context: &Context, request: &SpecialRequest<'
     }
     let (current, password) = (Zeroizing::new(update.current_password), Zeroizing::new(update.password));
     if !password.is_empty() {
-        set_password(context, request, name, (current, password)).await?;
+        set_password(context, request, name, current, password).await?;
     }
     if changes_user {
         let mut user = context.api::<User>().get(name).await?;
@@ -118,12 +118,13 @@ pub(super) async fn update_profile(context: &Context, request: &SpecialRequest<'
     profile(context, name).await
 }
 
-/// Sets a user's password. `passwords` are the current and the new one.
+/// Sets a user's password.  
 async fn set_password(
     context: &Context,
     request: &SpecialRequest<'_>,
     name: &str,
-    passwords: (Zeroizing<String>, Zeroizing<String>),
+    current: Zeroizing<String>,
+    password: Zeroizing<String>,
 ) -> ApiResult<()> {
     let (caller, is_self) = (request.identity, request.principal.user == name);
     let authz_context = AuthzContext::new(context, request.principal);
@@ -141,7 +142,7 @@ async fn set_password(
         is_self,
         may_skip_current: caller.is_recent_login(now) || (may_impersonate && caller.is_permanent(now)),
     };
-    change_password(&context.backend, &context.passwords, setter, name, passwords).await
+    change_password(&context.backend, &context.passwords, setter, name, current, password).await
 }
 
 /// Ends all sessions of a user, including the current one unless `spec.keepCurrentSession` is set.
