@@ -75,29 +75,6 @@ async fn built_in_kinds_are_limited_to_project_admins() {
     admin.post(&elsewhere("p-none"), &secret("x")).await.fails(404);
 }
 
-/// Frequent controller writes are not audited, so they do not push other events out of the log.
-#[tokio::test]
-async fn renewals_of_leases_are_not_audited() {
-    let fixture = Fixture::start().await;
-    let admin = fixture.admin();
-    let leases = format!("{ROOT}/apis/coordination.k8s.io/v1/namespaces/p-default/leases");
-    admin.post(&leases, &json!({ "metadata": { "name": "l" } })).await.ok();
-    admin
-        .merge(&format!("{leases}/l"), &json!({ "spec": { "holderIdentity": "x" } }))
-        .await
-        .ok();
-    let map = json!({ "metadata": { "name": "m" } });
-    admin.post(&format!("{CORE}/configmaps"), &map).await.ok();
-    let audit_log = admin.get(&format!("{API}/events")).await.ok();
-    let resources: Vec<&str> = audit_log["items"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .filter_map(|event| event["status"]["objectRef"]["resource"].as_str())
-        .collect();
-    assert_eq!(resources, ["configmaps"]);
-}
-
 #[tokio::test]
 async fn rbac_kinds_are_read_only_views() {
     let fixture = Fixture::start().await;

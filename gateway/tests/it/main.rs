@@ -33,6 +33,7 @@ mod differences;
 mod drills;
 mod e2e_soak;
 mod e2e_vcluster;
+mod every_kind;
 mod expiry;
 mod external_tenants;
 mod fairness;
