@@ -10,7 +10,7 @@ use crate::quota::{Amounts, CountedResource, MAX_LIMITS};
 use crate::resources::Definition;
 use crate::resources::app_instance::DestinationKind;
 use crate::resources::virtual_cluster_instance::{definition, template_name};
-use crate::resources::{SpaceInstance, instance_metadata};
+use crate::resources::{VirtualClusterInstance, instance_metadata};
 use crate::sleep::annotations::DELETE_AFTER;
 use crate::status::Cause;
 use crate::tenant_config::objects::{Manifest, ObjectBundle, parse_manifests};
@@ -55,7 +55,7 @@ pub fn default_namespace(project: &str, name: &str) -> String {
 }
 
 /// Returns true if the condition `kind` of a space is true.
-pub fn has_condition(space: &SpaceInstance, kind: &str) -> bool {
+pub fn has_condition(space: &VirtualClusterInstance, kind: &str) -> bool {
     space.status.conditions.is_true(kind)
 }
 
@@ -82,7 +82,7 @@ pub fn identity<'a>(space: &str, user: &str, roles: impl IntoIterator<Item = &'a
 }
 
 /// Returns the objects that are applied in a space.
-pub fn bundle(space: &SpaceInstance) -> ObjectBundle {
+pub fn bundle(space: &VirtualClusterInstance) -> ObjectBundle {
     ObjectBundle {
         manifests: definition(space).objects.clone(),
         ..ObjectBundle::default()
@@ -91,7 +91,7 @@ pub fn bundle(space: &SpaceInstance) -> ObjectBundle {
 
 /// Raises `status.reservedQuota` to the limits of the definition's ResourceQuotas. It is never lowered, because a lower
 /// limit does not remove what already exists in the namespace.
-pub fn reserve_quota(space: &mut SpaceInstance) {
+pub fn reserve_quota(space: &mut VirtualClusterInstance) {
     let declared = declared_limits(&parse_manifests(&bundle(space).manifests).unwrap_or_default());
     let reserved = &mut space.status.reserved_quota;
     for (name, limit) in declared {
@@ -131,7 +131,7 @@ fn is_empty(value: &Value) -> bool {
 }
 
 /// Validates a space and returns all errors. `old` is the stored space, if this is an update.
-pub fn validate(old: Option<&SpaceInstance>, space: &SpaceInstance) -> Vec<Cause> {
+pub fn validate(old: Option<&VirtualClusterInstance>, space: &VirtualClusterInstance) -> Vec<Cause> {
     let (spec, host, mut errors) = (&space.spec, &space.spec.cluster_ref, Vec::new());
     let before = old.map(|old| old.spec.cluster_ref.clone()).unwrap_or_default();
     for (field, before, after) in [

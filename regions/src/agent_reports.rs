@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hanse_api::intent::AgentReport;
+use hanse_api::kinds::OBSERVATIONS;
 use hanse_api::meta::ObjectMeta;
 use hanse_api::resources::IntentObject;
 use hanse_controller::{COMMIT_TIMEOUT, SharedCache, StepError};
@@ -21,7 +22,7 @@ use hanse_state::objects::{Objects, Op, retry_on_conflict};
 use parking_lot::Mutex;
 
 use crate::cache::ManagementCache;
-use crate::observation::{Difference, OBSERVATIONS, Observation, ObservationSpec};
+use crate::observation::{Difference, Observation, ObservationSpec};
 use crate::report_limits::{self, Allowance, Assignment, InvalidReport, RECEIVE_RATE, WRITE_RATE};
 
 /// Maximum size of a report, in bytes.

@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{
     AGENT_KEYS, ANNOTATION_REGION, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS,
-    INTENT_RECORDS, INTENTS, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS,
+    INTENT_RECORDS, INTENTS, OBSERVATIONS, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS,
     SPACE_INSTANCES, SPACE_TEMPLATES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
@@ -24,7 +24,7 @@ use hanse_controller::{Cache, CachedObject, Delta, Handlers, Index, KindCache, O
 
 use crate::app_cache::{AppCache, AppChange};
 use crate::intent_records::IntentCache;
-use crate::observation::{MAX_TENANTS, OBSERVATIONS, Observation};
+use crate::observation::{MAX_TENANTS, Observation};
 use crate::space_cache::SpaceCache;
 use crate::template_cache::TemplateCache;
 

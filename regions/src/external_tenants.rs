@@ -97,9 +97,10 @@ pub(crate) fn intent(key: &ObjectRef, tenant: &VirtualClusterInstance, store: &T
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::observation::{OBSERVATIONS, Observation, ObservationSpec};
+    use crate::observation::{Observation, ObservationSpec};
     use crate::testing::{Fixture, meta, object, vci};
     use hanse_api::external::{TokenProof, new_token};
+    use hanse_api::kinds::OBSERVATIONS;
 
     /// Returns an external tenant cluster, and what an agent reports for its token.
     fn registered(name: &str, secret: &str) -> (VirtualClusterInstance, Registration) {

@@ -2,7 +2,7 @@
 
 use hanse_api::Conditions;
 use hanse_api::intent::{ApplyResult, HelmIntent, Runtime, TenantReport, TenantState};
-use hanse_api::kinds::{ANNOTATION_CHART_VERSION, INTENTS, PLACEMENT_POLICIES, PROJECTS};
+use hanse_api::kinds::{ANNOTATION_CHART_VERSION, INTENTS, OBSERVATIONS, PLACEMENT_POLICIES, PROJECTS};
 use hanse_api::placement::{Rules, check_target};
 use hanse_api::resources::placement_policy::ANNOTATION_PLACEMENT_POLICY;
 use hanse_api::resources::{Phase, VirtualClusterInstance};
@@ -11,7 +11,7 @@ use hanse_controller::{ObjectRef, Reconciler, Scope};
 use serde_json::json;
 
 use crate::controllers::{intents, placement, tenant_lifecycle};
-use crate::observation::{OBSERVATIONS, Observation, ObservationSpec};
+use crate::observation::{Observation, ObservationSpec};
 use crate::testing::{Fixture, START, meta, object, tenant_ref, vci};
 use crate::upgrades::CONFIGURATION_APPLIED;
 

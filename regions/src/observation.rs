@@ -6,7 +6,6 @@
 
 use hanse_api::Timestamp;
 use hanse_api::intent::{AgentReport, CONFIG_DIGEST_LENGTH, Runtime, SpaceReport, TenantReport};
-pub use hanse_api::kinds::OBSERVATIONS;
 use hanse_api::kubernetes_version::{MAX_VERSIONS, Version};
 use hanse_api::meta::Object;
 use hanse_api::tenant_config::helm::parse_chart_version;

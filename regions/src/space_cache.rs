@@ -3,7 +3,7 @@
 use hanse_api::intent::SpaceIntent;
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::virtual_cluster_instance::definition;
-use hanse_api::resources::{Project, SpaceInstance};
+use hanse_api::resources::{Project, VirtualClusterInstance};
 use hanse_api::space::{bundle, has_condition};
 use hanse_api::tenant_config::SharedConfig;
 use hanse_controller::{Delta, Index, KindCache, ObjectRef};
@@ -15,7 +15,7 @@ use crate::template_cache::TemplateCache;
 #[derive(Debug, Default)]
 pub struct SpaceCache {
     /// Spaces.
-    pub instances: KindCache<SpaceInstance>,
+    pub instances: KindCache<VirtualClusterInstance>,
     /// Their templates.
     pub templates: TemplateCache,
     /// The digest of each space's objects, and its parsed definition, which is held so that no plan has to parse YAML.
@@ -25,7 +25,7 @@ pub struct SpaceCache {
 }
 
 /// Returns the connected cluster on which a space has been placed.
-pub(crate) fn host(space: &SpaceInstance) -> Option<&str> {
+pub(crate) fn host(space: &VirtualClusterInstance) -> Option<&str> {
     has_condition(space, SCHEDULED).then_some(&space.spec.cluster_ref.cluster)
 }
 
@@ -43,7 +43,7 @@ impl SpaceCache {
     }
 
     /// Returns the space with this UID.
-    pub fn by_uid(&self, uid: &str) -> Option<&SpaceInstance> {
+    pub fn by_uid(&self, uid: &str) -> Option<&VirtualClusterInstance> {
         self.instances.object(self.by_uid.get(uid).first()?)
     }
 
@@ -66,7 +66,7 @@ impl SpaceCache {
     }
 
     /// Returns the desired state of a cached space.
-    pub(crate) fn intent(&self, projects: &KindCache<Project>, space: &SpaceInstance) -> SpaceIntent {
+    pub(crate) fn intent(&self, projects: &KindCache<Project>, space: &VirtualClusterInstance) -> SpaceIntent {
         let (meta, reserved) = (&space.metadata, &space.status.reserved_quota);
         let project = meta
             .namespace

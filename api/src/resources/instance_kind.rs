@@ -1,15 +1,11 @@
 //! The two kinds of instances in a project: tenant clusters and spaces.
 //!
 //! A space has a subset of the fields of a tenant cluster, and the same rules for templates, access and sleep. The two
-//! kinds therefore share their Rust types, and differ in `kind`, which only the server sets.
+//! kinds therefore share their Rust types, and differ in `kind`, which only the server sets. The types are the
+//! `Resource` of tenant clusters and their templates, so use `api_of` for spaces.
 
-use super::{VirtualClusterInstance, VirtualClusterTemplate};
+use super::VirtualClusterInstance;
 use crate::kinds::{KindName, SPACE_INSTANCES, SPACE_TEMPLATES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES};
-
-/// A space: a managed namespace in a connected cluster.
-pub type SpaceInstance = VirtualClusterInstance;
-/// A template of spaces.
-pub type SpaceTemplate = VirtualClusterTemplate;
 
 /// The kind of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

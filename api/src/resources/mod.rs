@@ -61,7 +61,7 @@ pub use identity::{
     SignOut, SignOutSpec, SpentLogin, SpentLoginSpec,
 };
 pub use identity_provider::{IdentityProvider, IdentityProviderSpec};
-pub use instance_kind::{InstanceKind, SpaceInstance, SpaceTemplate};
+pub use instance_kind::InstanceKind;
 pub use internal::{
     AgentKey, AgentKeySpec, EnrolmentToken, EnrolmentTokenSpec, IntentObject, JoinToken, JoinTokenSpec, JoinTokenUse,
     RegionLease, RegionLeaseSpec, RevokedKey, RevokedKeySpec, TenantStore, TenantStoreSpec, agent_key,
@@ -80,7 +80,7 @@ pub use placement_policy::{PlacementPolicy, PlacementPolicySpec};
 pub use placement_status::{HostChange, HostChangeReason, MoveRequest, PlacementStatus};
 pub use project::{Project, ProjectSpec, ProjectStatus};
 pub use region::{RaftGroupName, Region, RegionSpec, RegionStatus};
-pub use secret::{ProjectSecret, SecretSpec, SharedSecret};
+pub use secret::{ProjectSecret, SecretSpec};
 pub use server::{MemberRole, RoundTrip, Server, ServerSpec, ServerStatus};
 pub use snapshot::Snapshot;
 pub use template::{AppliedTemplate, Parameter, TemplateRef, TemplateSpec, TemplateStatus, VirtualClusterTemplate};

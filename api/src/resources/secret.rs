@@ -11,10 +11,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// A secret of a project.
+/// A secret of a project. Shared secrets have the same type, and are read with `api_of`.
 pub type ProjectSecret = Object<SecretSpec, ()>;
-/// A secret of the installation.
-pub type SharedSecret = Object<SecretSpec, ()>;
 
 /// Maximum total size of all values in bytes, as in Kubernetes.
 pub const MAX_SECRET_BYTES: usize = 1024 * 1024;

@@ -8,7 +8,7 @@ use crate::state::GatewayState;
 use hanse_api::access::{GROUP_TENANT_ROLE_PREFIX, Principal};
 use hanse_api::kinds::SPACE_INSTANCES;
 use hanse_api::name::project_namespace;
-use hanse_api::resources::SpaceInstance;
+use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::space;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::request_info::RequestInfo;
@@ -34,7 +34,7 @@ pub(super) async fn confine(
 ) -> ApiResult<String> {
     let key = ObjectKey::new(&SPACE_INSTANCES, project_namespace(project), name);
     let stored = get_local_first(&state.context.backend, &key).await?;
-    let found = stored.and_then(|stored| hanse_api::json::from_slice::<SpaceInstance>(&stored.value).ok());
+    let found = stored.and_then(|stored| hanse_api::json::from_slice::<VirtualClusterInstance>(&stored.value).ok());
     let found = found.ok_or_else(|| Box::new(Status::not_found(key.kind.group, key.kind.plural, name)))?;
     let host = &found.spec.cluster_ref;
     if !is_inside(info, &host.namespace) {

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hanse_api::event::Notice;
+use hanse_api::kinds::OBSERVATIONS;
 use hanse_api::resources::{Cluster, ClusterStatus, Region};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, key_of};
@@ -27,7 +28,6 @@ use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_state::objects::Op;
 
 use crate::cache::{Change, ManagementCache};
-use crate::observation::OBSERVATIONS;
 
 /// Time that an agent may be without a session before its cluster counts as offline.
 pub const OFFLINE_GRACE: Duration = Duration::from_secs(10);

@@ -270,9 +270,9 @@ pub fn export_metrics(registry: &Registry, cache: &Arc<SharedCache<ManagementCac
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::observation::OBSERVATIONS;
     use crate::testing::{Fixture, START, meta, object};
     use hanse_api::kinds::CLUSTERS;
+    use hanse_api::kinds::OBSERVATIONS;
     use hanse_api::kinds::SERVERS;
     use hanse_api::resources::Server;
     use hanse_controller::ObjectRef;

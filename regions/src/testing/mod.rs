@@ -7,7 +7,7 @@ pub(crate) mod simulation;
 use hanse_api::Timestamp;
 use hanse_api::intent::{TenantReport, TenantState};
 use hanse_api::kinds::{
-    ANNOTATION_REGION, CLUSTERS, INTENTS, KindName, PROJECTS, REGIONS, SERVERS, TENANT_STORES,
+    ANNOTATION_REGION, CLUSTERS, INTENTS, KindName, OBSERVATIONS, PROJECTS, REGIONS, SERVERS, TENANT_STORES,
     VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::meta::{Object, ObjectMeta};
@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 use crate::cache::{Change, ManagementCache};
 use crate::controllers::ApiServer;
-use crate::observation::{OBSERVATIONS, ObservationSpec};
+use crate::observation::ObservationSpec;
 
 /// The wall clock of a new [`hanse_runtime::clock::testing::ManualClock`].
 pub(crate) const START: Timestamp = Timestamp::from_millis(1_700_000_000_000);

@@ -90,6 +90,7 @@ pub fn enrolment_token(id: &str, secret: &str, ca_sha256: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hanse_api::resources::access_key::access_key;
 
     fn parse_headers(values: &[&str]) -> Option<PresentedKey> {
         let mut headers = HeaderMap::new();

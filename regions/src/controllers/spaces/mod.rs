@@ -19,7 +19,7 @@ use hanse_api::event::Notice;
 use hanse_api::kinds::{FINALIZER_SPACE, SPACE_INSTANCES, SPACE_TEMPLATES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::virtual_cluster_instance::{definition, template_name};
-use hanse_api::resources::{Cluster, Phase, SpaceInstance};
+use hanse_api::resources::{Cluster, Phase, VirtualClusterInstance};
 use hanse_api::sleep::{self, AutoSleep, TimerOutcome};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{
@@ -52,9 +52,9 @@ pub struct Spaces {
 #[derive(Debug)]
 pub struct Step {
     key: ObjectRef,
-    stored: CachedObject<SpaceInstance>,
+    stored: CachedObject<VirtualClusterInstance>,
     /// The space with its new status.
-    space: Box<SpaceInstance>,
+    space: Box<VirtualClusterInstance>,
     work: Work,
 }
 
@@ -137,7 +137,7 @@ impl Reconciler for Spaces {
 }
 
 /// Updates the status of `space`. Returns what else must be done, and when to plan again.
-fn plan_work(cache: &ManagementCache, space: &mut SpaceInstance, now: Timestamp) -> (Work, Option<Timestamp>) {
+fn plan_work(cache: &ManagementCache, space: &mut VirtualClusterInstance, now: Timestamp) -> (Work, Option<Timestamp>) {
     if space.metadata.deletion_timestamp.is_some() {
         let has_finalizer = space.metadata.finalizers.iter().any(|name| name == FINALIZER_SPACE);
         let is_gone = has_finalizer && status::observe_deletion(cache, space, now);
@@ -160,12 +160,12 @@ fn plan_work(cache: &ManagementCache, space: &mut SpaceInstance, now: Timestamp)
     }
 }
 
-fn sleep_settings(space: &SpaceInstance) -> AutoSleep {
+fn sleep_settings(space: &VirtualClusterInstance) -> AutoSleep {
     AutoSleep::default().with_annotations(definition(space), &space.metadata.annotations)
 }
 
 /// Returns the work that applies the template of a placed space, or else updates the conditions of its template.
-fn plan_template(cache: &ManagementCache, space: &mut SpaceInstance, now: Timestamp) -> Option<Work> {
+fn plan_template(cache: &ManagementCache, space: &mut VirtualClusterInstance, now: Timestamp) -> Option<Work> {
     let Some(name) = template_name(space) else {
         space.status.conditions.unset(TEMPLATE_RESOLVED);
         space.status.conditions.unset(TEMPLATE_SYNCED);
@@ -192,7 +192,12 @@ fn plan_template(cache: &ManagementCache, space: &mut SpaceInstance, now: Timest
 }
 
 /// Applies a template to a space, or records why that fails.
-fn apply_template(space: &mut SpaceInstance, template: &CachedTemplate, cluster: Option<&Cluster>, now: Timestamp) {
+fn apply_template(
+    space: &mut VirtualClusterInstance,
+    template: &CachedTemplate,
+    cluster: Option<&Cluster>,
+    now: Timestamp,
+) {
     let applied = template.target(pattern(space)).and_then(|target| {
         space.status.failed_render = Some(target.inputs(space, cluster));
         *space = target.apply(space, cluster)?;
@@ -204,7 +209,7 @@ fn apply_template(space: &mut SpaceInstance, template: &CachedTemplate, cluster:
 }
 
 impl Step {
-    fn update(&self, space: &SpaceInstance) -> Result<Op, StepError> {
+    fn update(&self, space: &VirtualClusterInstance) -> Result<Op, StepError> {
         Ok(Op::put(
             self.key.key(SPACE_INSTANCES),
             space,
@@ -213,7 +218,11 @@ impl Step {
     }
 
     /// Returns the operations that write `space` within its project's quotas, or the quota that it exceeds.
-    async fn within_quota(&self, ctx: &StepCtx, space: &SpaceInstance) -> Result<Result<Vec<Op>, String>, StepError> {
+    async fn within_quota(
+        &self,
+        ctx: &StepCtx,
+        space: &VirtualClusterInstance,
+    ) -> Result<Result<Vec<Op>, String>, StepError> {
         let ops = vec![self.update(space)?];
         match hanse_quota::admit(&ctx.objects, &ops).await {
             Ok(guards) => Ok(Ok([ops, guards].concat())),

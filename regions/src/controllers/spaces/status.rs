@@ -3,7 +3,7 @@
 use hanse_api::intent::{MAX_SPACES, SpaceIntent, SpaceReport, SpaceState};
 use hanse_api::name::project_of_namespace;
 use hanse_api::placement::Rules;
-use hanse_api::resources::{Cluster, Phase, SpaceInstance};
+use hanse_api::resources::{Cluster, Phase, VirtualClusterInstance};
 use hanse_api::sleep::{REASON_FALLING_ASLEEP, REASON_SLEEPING, SleepTransition, describe_sleep};
 use hanse_api::space::{INITIALIZED, has_condition};
 use hanse_api::{Condition, Conditions, Timestamp};
@@ -31,14 +31,14 @@ const FOREIGN_NAMESPACE: &str = "ForeignNamespace";
 const MAX_LISTED_OBSTACLES: usize = 5;
 
 /// Sets conditions of a space.
-pub(super) fn set(space: &mut SpaceInstance, observed: impl IntoIterator<Item = Condition>, now: Timestamp) {
+pub(super) fn set(space: &mut VirtualClusterInstance, observed: impl IntoIterator<Item = Condition>, now: Timestamp) {
     for condition in observed {
         space.status.conditions.set(condition, space.metadata.generation, now);
     }
 }
 
 /// Gives a space a host, or records why none fits.
-pub(super) fn place(cache: &ManagementCache, space: &mut SpaceInstance, now: Timestamp) {
+pub(super) fn place(cache: &ManagementCache, space: &mut VirtualClusterInstance, now: Timestamp) {
     match choose_host(cache, space) {
         Ok(cluster) => {
             let placed = Condition::yes(SCHEDULED, "Placed", format!("placed on cluster {cluster}"));
@@ -58,7 +58,7 @@ pub(super) fn place(cache: &ManagementCache, space: &mut SpaceInstance, now: Tim
 }
 
 /// Returns the fitting cluster with the fewest spaces in the most preferred region, or a reason and a message.
-fn choose_host(cache: &ManagementCache, space: &SpaceInstance) -> Result<String, (&'static str, String)> {
+fn choose_host(cache: &ManagementCache, space: &VirtualClusterInstance) -> Result<String, (&'static str, String)> {
     let project = space.metadata.namespace.as_deref().and_then(project_of_namespace);
     let project = project.and_then(|name| cache.projects.get_by_name(name));
     let project = &project
@@ -123,13 +123,13 @@ fn obstacle(cache: &ManagementCache, cluster: &Cluster, rules: &Rules) -> Option
         .find_map(|(applies, obstacle)| applies.then_some(obstacle))
 }
 
-fn report<'a>(cache: &'a ManagementCache, space: &SpaceInstance) -> Option<&'a SpaceReport> {
+fn report<'a>(cache: &'a ManagementCache, space: &VirtualClusterInstance) -> Option<&'a SpaceReport> {
     let observation = cache.observations.get_by_name(host(space)?)?;
     let mut reports = observation.object.spec.spaces.iter().flatten();
     reports.find(|report| report.space == space.metadata.uid)
 }
 
-fn synced(cache: &ManagementCache, space: &SpaceInstance, intent: &SpaceIntent) -> Condition {
+fn synced(cache: &ManagementCache, space: &VirtualClusterInstance, intent: &SpaceIntent) -> Condition {
     let cluster = &space.spec.cluster_ref.cluster;
     if !cache
         .clusters
@@ -150,7 +150,7 @@ fn synced(cache: &ManagementCache, space: &SpaceInstance, intent: &SpaceIntent) 
     }
 }
 
-fn objects_applied(space: &SpaceInstance, intent: &SpaceIntent, report: Option<&SpaceReport>) -> Condition {
+fn objects_applied(space: &VirtualClusterInstance, intent: &SpaceIntent, report: Option<&SpaceReport>) -> Condition {
     if awaits_template(space) {
         let failure = space.status.conditions.unmet(TEMPLATE_RESOLVED);
         let message = failure.map_or("rendering the template", |failure| &failure.message);
@@ -168,7 +168,7 @@ fn objects_applied(space: &SpaceInstance, intent: &SpaceIntent, report: Option<&
 }
 
 /// Updates the status of a space that is not being deleted.
-pub(super) fn observe(cache: &ManagementCache, space: &mut SpaceInstance, now: Timestamp) {
+pub(super) fn observe(cache: &ManagementCache, space: &mut VirtualClusterInstance, now: Timestamp) {
     if host(space).is_none() {
         return;
     }
@@ -210,7 +210,7 @@ pub(super) fn observe(cache: &ManagementCache, space: &mut SpaceInstance, now: T
     summarize(space, phase, reason, message, now);
 }
 
-fn observe_quota(space: &mut SpaceInstance, intent: &SpaceIntent, now: Timestamp) {
+fn observe_quota(space: &mut VirtualClusterInstance, intent: &SpaceIntent, now: Timestamp) {
     let Some(name) = intent
         .quota
         .keys()
@@ -222,7 +222,7 @@ fn observe_quota(space: &mut SpaceInstance, intent: &SpaceIntent, now: Timestamp
     set(space, [Condition::no(QUOTA_RESERVED, "LimitMissing", message)], now);
 }
 
-fn summarize(space: &mut SpaceInstance, phase: Phase, reason: &str, message: String, now: Timestamp) {
+fn summarize(space: &mut VirtualClusterInstance, phase: Phase, reason: &str, message: String, now: Timestamp) {
     let condition = |kind| match phase {
         Phase::Ready => Condition::yes(kind, "Ready", "the space is ready"),
         _ => Condition::no(kind, reason, &message),
@@ -234,7 +234,7 @@ fn summarize(space: &mut SpaceInstance, phase: Phase, reason: &str, message: Str
 }
 
 /// Updates the status of a space that is being deleted. Returns true if no agent has anything left to do for it.
-pub(super) fn observe_deletion(cache: &ManagementCache, space: &mut SpaceInstance, now: Timestamp) -> bool {
+pub(super) fn observe_deletion(cache: &ManagementCache, space: &mut VirtualClusterInstance, now: Timestamp) -> bool {
     let exists = |cluster: ObjectRef| cache.clusters.get(&cluster).is_some() || cache.clusters.is_unreadable(&cluster);
     if !host(space).map(ObjectRef::cluster_scoped).is_some_and(exists) {
         return true;

@@ -1,19 +1,18 @@
 //! Tests of the plans of the `spaces` controller.
 
 use hanse_api::intent::{ApplyResult, SpaceIntent, SpaceReport, SpaceState};
-use hanse_api::kinds::PROJECTS;
+use hanse_api::kinds::{OBSERVATIONS, PROJECTS};
 use hanse_api::sleep::annotations::SLEEP_AFTER;
 use hanse_api::space::{INITIALIZED, has_condition};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::observation::OBSERVATIONS;
 use crate::testing::{Fixture, START, tenant_ref};
 
 /// A cache with one space. Only the cluster `us` can host it.
 struct Scenario {
     fixture: Fixture,
-    space: SpaceInstance,
+    space: VirtualClusterInstance,
 }
 
 impl Scenario {
