@@ -36,7 +36,7 @@ pub mod apps;
 pub mod audit_event;
 pub mod cost;
 pub mod deletion;
-mod duration;
+pub mod duration;
 pub mod encryption;
 pub mod event;
 pub mod external;

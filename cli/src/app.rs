@@ -2,9 +2,9 @@
 
 use crate::client::{BaseUrl, HttpClient, ManagementClient};
 use crate::error::{Error, ErrorClass, Result};
-use crate::local::layout::Layout;
 use crate::logins::{Login, Logins};
 use crate::output::Output;
+use hanse_local::layout::Layout;
 use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::rng::{SharedRng, SystemRng};
 use std::path::PathBuf;

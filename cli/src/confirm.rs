@@ -4,9 +4,7 @@ use crate::app::App;
 use crate::error::{Error, Result};
 use crate::output::table::sanitize;
 use clap::Args;
-use hanse_api::loss::ANNOTATION_CONFIRM;
 use hanse_api::resources::InstanceKind;
-use serde_json::Value;
 
 /// Maximum number of confirmations of one request whose loss keeps changing.
 const MAX_CONFIRMATIONS: usize = 5;
@@ -33,7 +31,8 @@ impl ConfirmArgs {
     pub(crate) async fn send<T, F: Future<Output = Result<T>>>(
         self,
         app: &App,
-        (kind, name): (InstanceKind, &str),
+        kind: InstanceKind,
+        name: &str,
         request: impl Fn(String) -> F,
     ) -> Result<T> {
         let mut result = request(String::new()).await;
@@ -63,11 +62,4 @@ impl ConfirmArgs {
 pub(crate) fn with_losses(heading: &str, losses: &[String]) -> String {
     let lines = losses.iter().map(|loss| sanitize(loss.clone()));
     lines.fold(heading.to_owned(), |text, line| format!("{text}\n  - {line}"))
-}
-
-/// Adds a confirmation code to the update of a tenant cluster or a space, unless it is empty.
-pub(crate) fn add_code(object: &mut Value, code: &str) {
-    if !code.is_empty() {
-        object["metadata"]["annotations"][ANNOTATION_CONFIRM] = code.into();
-    }
 }

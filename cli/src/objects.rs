@@ -1,251 +1,123 @@
-//! Helpers for management API objects in their JSON form: field access, lookups with helpful errors, and updates.
+//! Helpers for management API objects of any kind: their cells in tables, and creating and deleting them.
 
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::Api;
 use crate::confirm::{ConfirmArgs, with_losses};
 use crate::error::{Error, ErrorClass, Result};
+use crate::output::progress;
+use crate::output::style::Painter;
 use crate::output::table::Table;
-use crate::output::{Format, progress};
-use crate::suggest;
-use hanse_api::Timestamp;
-use hanse_api::kinds::{KindName, PROJECTS, SPACE_INSTANCES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES};
+use crate::suggest::name_list;
+use hanse_api::access::Owner;
+use hanse_api::kinds::TEAMS;
+use hanse_api::meta::Object;
+use hanse_api::name::project_of_namespace;
+use hanse_api::requests::TokenSpec;
+use hanse_api::resources::{InstanceKind, RoleName, VirtualClusterInstance};
+use hanse_api::{Condition, ObjectMeta, Resource, Timestamp};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-
-/// Maximum number of attempts of an update that conflicts with concurrent writers.
-pub(crate) const MAX_UPDATE_ATTEMPTS: usize = 5;
-/// Kinds that can be created with `hanse KIND create NAME`.
-const CREATABLE_KINDS: [&KindName; 3] = [&PROJECTS, &TEAMS, &USERS];
-/// Maximum number of names listed in a message.
-const MAX_LISTED_NAMES: usize = 20;
-
-/// Returns the string at the JSON `pointer`, or an empty string if there is none.
-pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
-}
-
-/// Returns the object's name.
-pub(crate) fn name(object: &Value) -> &str {
-    text(object, "/metadata/name")
-}
-
-/// Returns the comma-separated names of `objects`, truncated if there are many.
-pub(crate) fn name_list(objects: &[Value]) -> String {
-    let names: Vec<&str> = objects.iter().take(MAX_LISTED_NAMES).map(name).collect();
-    let more = if objects.len() > MAX_LISTED_NAMES { ", ..." } else { "" };
-    format!("{}{more}", names.join(", "))
-}
-
-/// Returns the comma-separated names of the items in a list.
-pub(crate) fn item_names(list: &Value) -> String {
-    let items = list.as_array().map(Vec::as_slice).unwrap_or_default();
-    let names: Vec<&str> = items
-        .iter()
-        .filter_map(|v| v.as_str().or_else(|| v["name"].as_str()))
-        .collect();
-    names.join(",")
-}
+use std::time::Duration;
 
 /// Returns the formatted age of an object.
-pub(crate) fn age(object: &Value, now: Timestamp) -> String {
-    let created = object
-        .pointer("/metadata/creationTimestamp")
-        .cloned()
-        .unwrap_or_default();
-    serde_json::from_value::<Timestamp>(created)
-        .map(|created_at| progress::age(now.since(created_at)))
-        .unwrap_or_default()
+pub(crate) fn age(metadata: &ObjectMeta, now: Timestamp) -> String {
+    cell(metadata.creation_timestamp.map(|time| progress::age(now.since(time))))
 }
 
-/// Sets `spec[field]` if `text` is present.
-pub(crate) fn set_optional(spec: &mut Value, field: &str, text: Option<String>) {
-    if let Some(text) = text {
-        spec[field] = text.into();
-    }
+/// Formats a value, or returns an empty string.
+pub(crate) fn cell(value: Option<impl ToString>) -> String {
+    value.map(|value| value.to_string()).unwrap_or_default()
 }
 
-/// Returns the list at `spec.<field>`, creating it if it is absent.
-pub(crate) fn list_mut<'a>(object: &'a mut Value, field: &str) -> Result<&'a mut Vec<Value>> {
-    let list = &mut object["spec"][field];
-    if list.is_null() {
-        *list = json!([]);
-    }
-    list.as_array_mut()
-        .ok_or_else(|| Error::failed(format!("the server's object has no list at spec.{field}")))
+/// Returns the name that a variant of an enum has in the API, or an empty string for `None`.
+pub(crate) fn variant(value: impl Serialize) -> String {
+    cell(json!(value).as_str())
 }
 
-/// Checks that the object exists. If the caller may not read it, the check passes and is left to the server.
-pub(crate) async fn require_exists(
-    management: &ManagementClient,
-    kind: &KindName,
-    noun: &str,
-    name: &str,
-) -> Result<()> {
-    match management.get::<Value>(kind, None, name).await {
-        Ok(Some(_)) => return Ok(()),
-        Ok(None) => {}
-        Err(error) if error.kind() == ErrorClass::Denied => return Ok(()),
-        Err(error) => return Err(error),
-    }
-    Err(not_found_error(management, kind, noun, name).await)
+/// Returns the project of a namespaced object.
+pub(crate) fn project(metadata: &ObjectMeta) -> &str {
+    let namespace = metadata.namespace.as_deref().unwrap_or_default();
+    project_of_namespace(namespace).unwrap_or(namespace)
 }
 
-/// Builds a not-found error. Its hint suggests similar names that the caller can see, and how to create the object.
-pub(crate) async fn not_found_error(management: &ManagementClient, kind: &KindName, noun: &str, name: &str) -> Error {
-    let all: Vec<Value> = management.list(kind, None).await.unwrap_or_default();
-    let names: Vec<&str> = all.iter().map(self::name).collect();
-    let mut hints: Vec<String> = suggest::did_you_mean(name, &names).into_iter().collect();
-    if !names.is_empty() && hints.is_empty() {
-        let plural = format!("{noun}s").replace("policys", "policies");
-        hints.push(format!("the {plural} are: {}", name_list(&all)));
-    }
-    if CREATABLE_KINDS.contains(&kind) && hanse_api::name::check_subdomain(name).is_ok() {
-        hints.push(format!("create it with `hanse {noun} create {name}`"));
-    }
-    let error = Error::not_found(format!("there is no {noun} {name:?}"));
-    if hints.is_empty() {
-        error
-    } else {
-        error.with_hint(hints.join("; ").replace("?; ", "? "))
-    }
+/// Returns the value of an annotation, or an empty string.
+pub(crate) fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> &'a str {
+    metadata.annotations.get(key).map_or("", String::as_str)
 }
 
-/// Creates a cluster-scoped object.
-pub(crate) async fn create(management: &ManagementClient, kind: &KindName, name: &str, spec: Value) -> Result<()> {
-    create_object(management, kind, &new_object(kind, name, spec)).await
+/// Sets an annotation, or removes it if `value` is empty.
+pub(crate) fn annotate(metadata: &mut ObjectMeta, key: &str, value: &str) {
+    match value {
+        "" => metadata.annotations.remove(key),
+        _ => metadata.annotations.insert(key.to_owned(), value.to_owned()),
+    };
 }
 
-/// Builds a cluster-scoped object.
-pub(crate) fn new_object(kind: &KindName, name: &str, spec: Value) -> Value {
-    json!({ "apiVersion": kind.api_version(), "kind": kind.kind, "metadata": { "name": name }, "spec": spec })
+/// Returns the comma-separated names of roles.
+pub(crate) fn role_names(roles: &[RoleName]) -> String {
+    Vec::from_iter(roles.iter().map(|role| role.name.as_str())).join(",")
 }
 
-/// Creates a cluster-scoped object that [`new_object`] has built.
-pub(crate) async fn create_object(management: &ManagementClient, kind: &KindName, object: &Value) -> Result<()> {
-    let name = self::name(object);
-    let Err(error) = management.create::<Value>(kind, None, object).await else {
+/// Renders conditions as a table after an empty line, or nothing if there are none.
+pub(crate) fn conditions(conditions: &[Condition], now: Timestamp, paint: Painter) -> String {
+    let table = Table::of(
+        &["CONDITION", "STATUS", "SINCE", "REASON", "MESSAGE"],
+        conditions,
+        |c| {
+            let (status, since) = (c.status.to_string(), progress::age(now.since(c.last_transition_time)));
+            vec![c.kind.clone(), status, since, c.reason.clone(), c.message.clone()]
+        },
+    );
+    cell(conditions.first().map(|_| format!("\n{}", table.render(paint))))
+}
+
+/// Creates a cluster-scoped object. The error says if its name is taken by one that is being deleted.
+pub(crate) async fn create<S, T>(api: Api<Object<S, T>>, object: &Object<S, T>) -> Result<()>
+where
+    Object<S, T>: Clone + Serialize + DeserializeOwned,
+{
+    let Err(error) = api.create(object).await else {
         return Ok(());
     };
     if error.kind() == ErrorClass::Conflict
-        && let Ok(Some(existing)) = management.get::<Value>(kind, None, name).await
-        && !text(&existing, "/metadata/deletionTimestamp").is_empty()
+        && let Ok(Some(existing)) = api.get(object.name()).await
+        && existing.metadata.deletion_timestamp.is_some()
     {
-        let message = format!("{} {name} is being deleted", kind.kind.to_lowercase());
+        let message = format!("{} {} is being deleted", object.kind.to_lowercase(), object.name());
         return Err(Error::new(ErrorClass::Conflict, message).with_hint("wait for that to finish, or use another name"));
     }
     Err(error)
 }
 
-/// Reads an object, applies `edit` and writes it back, retrying on conflict.
-pub(crate) async fn update_with_retry(
-    management: &ManagementClient,
-    kind: &KindName,
-    noun: &str,
-    name: &str,
-    edit: impl Fn(&mut Value) -> Result<()>,
-) -> Result<()> {
-    if hanse_api::name::check_subdomain(name).is_err() {
-        return Err(not_found_error(management, kind, noun, name).await);
-    }
-    let mut attempts = 0;
-    loop {
-        attempts += 1;
-        let Some(mut object) = management.get::<Value>(kind, None, name).await? else {
-            return Err(not_found_error(management, kind, noun, name).await);
-        };
-        edit(&mut object)?;
-        match management.replace(kind, None, name, &object).await {
-            Err(error) if error.kind() == ErrorClass::Conflict && attempts < MAX_UPDATE_ATTEMPTS => {}
-            result => return result,
-        }
-    }
-}
-
 /// Deletes a cluster-scoped object and reports the deletion.
-pub(crate) async fn delete(
-    app: &App,
-    management: &ManagementClient,
-    kind: &KindName,
-    noun: &str,
-    name: &str,
-) -> Result<()> {
-    let deleted = hanse_api::name::check_subdomain(name).is_ok() && management.delete(kind, None, name).await?;
-    if deleted {
-        app.output.line(&format!("{name} deleted"))
-    } else {
-        Err(not_found_error(management, kind, noun, name).await)
+pub(crate) async fn delete<K: Resource>(app: &App, api: Api<K>, name: &str) -> Result<()> {
+    match api.delete(name).await? {
+        Some(_) => app.output.line(&format!("{name} deleted")),
+        None => Err(api.not_found(name).await),
     }
 }
 
 /// Deletes a user or a team, after showing what it owns and asking.
-pub(crate) async fn delete_owner(
-    app: &App,
-    management: &ManagementClient,
-    (kind, noun): (&KindName, &str),
-    name: &str,
-    confirm: ConfirmArgs,
-) -> Result<()> {
+pub(crate) async fn delete_owner<K: Resource>(app: &App, api: Api<K>, name: &str, confirm: ConfirmArgs) -> Result<()> {
     if !confirm.yes && hanse_api::name::check_subdomain(name).is_ok() {
-        require_exists(management, kind, noun, name).await?;
-        let mut losses = Vec::new();
-        for (instances, plural) in [
-            (&VIRTUAL_CLUSTER_INSTANCES, "tenant clusters"),
-            (&SPACE_INSTANCES, "spaces"),
-        ] {
-            let mut owned: Vec<Value> = management.list(instances, None).await?;
-            owned.retain(|instance| instance["spec"]["owner"][noun] == name);
-            losses
-                .extend((!owned.is_empty()).then(|| format!("{plural} that lose their owner: {}", name_list(&owned))));
+        api.require_exists(name).await?;
+        let (noun, mut losses) = (&api.noun(), Vec::new());
+        let is_it = |owner: &Owner| name == if K::KIND == TEAMS { &owner.team } else { &owner.user };
+        for kind in [InstanceKind::Tenant, InstanceKind::Space] {
+            let instances: Api<VirtualClusterInstance> = api.client.api_of(kind.instances());
+            let mut owned = instances.list().await?;
+            owned.retain(|instance| instance.spec.owner.as_ref().is_some_and(is_it));
+            losses.extend((!owned.is_empty()).then(|| format!("{kind}s that lose their owner: {}", name_list(&owned))));
         }
         let heading = format!("this deletes {noun} {name} with all access keys and memberships, and cannot be undone");
         confirm.ask(app, &with_losses(&heading, &losses), noun, name)?;
     }
-    delete(app, management, kind, noun, name).await
+    delete(app, api, name).await
 }
 
-/// Prints objects as a document or as a table.
-pub(crate) fn print_objects(
-    app: &App,
-    objects: &[Value],
-    format: Format,
-    headers: &[&'static str],
-    row: impl Fn(&Value) -> Vec<String>,
-) -> Result<()> {
-    if app.output.print_document(format, &objects)? {
-        return Ok(());
-    }
-    let mut table = Table::new(headers);
-    objects.iter().for_each(|object| table.row(row(object)));
-    app.output.print(&table.render(app.output.out))
-}
-
-/// Creates the cluster-scoped `object` unless it exists.
-pub(crate) async fn ensure(management: &ManagementClient, kind: &KindName, name: &str, object: &Value) -> Result<()> {
-    if management.get::<Value>(kind, None, name).await?.is_some() {
-        return Ok(());
-    }
-    let created = management.create::<Value>(kind, None, object).await;
-    match created {
-        // The object may have been created concurrently, for example by an earlier attempt of this request. A
-        // conflict can have other causes, so check.
-        Err(error) if error.kind() == ErrorClass::Conflict => {
-            let found: Option<Value> = management.get(kind, None, name).await?;
-            found.map(|_| ()).ok_or(error)
-        }
-        Err(error) => Err(error),
-        Ok(_) => Ok(()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_name_lists_are_truncated() {
-        let many: Vec<Value> = (0..30)
-            .map(|n| json!({"metadata": {"name": format!("n{n}")}}))
-            .collect();
-        assert!(name_list(&many).ends_with("n19, ..."));
-        assert_eq!(name_list(&many[..2]), "n0, n1");
-    }
+/// Returns the request for an enrolment token or a join token.
+pub(crate) fn token_request(ttl: Option<Duration>) -> Value {
+    let ttl_seconds = ttl.unwrap_or_default().as_secs().cast_signed();
+    json!({ "spec": TokenSpec { ttl_seconds } })
 }

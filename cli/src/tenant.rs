@@ -1,139 +1,89 @@
 //! Helpers for tenant clusters: look them up, wait for them, and describe what they are waiting for.
 
 use crate::client::http::HttpRequest;
-use crate::client::{FailureStage, ManagementClient};
+use crate::client::{Api, FailureStage, ManagementClient, Served};
 use crate::error::{Error, ErrorClass, Result};
 use crate::kubeconfig::ContextTarget;
-use crate::objects::{name_list, text};
-use crate::output::progress::{Step, format_duration};
-use hanse_api::kinds::{ANNOTATION_REGION, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use crate::objects;
+use crate::output::progress::Step;
+use crate::suggest::name_list;
+use crate::wait::{Progress, Wait};
+use hanse_api::kinds::ANNOTATION_REGION;
 use hanse_api::name::{check_label, project_namespace};
-use hanse_api::resources::{InstanceKind, PlacementStatus};
-use serde::Deserialize as _;
-use serde_json::Value;
+use hanse_api::resources::{InstanceKind, Phase, Project, VirtualClusterInstance};
+use hanse_api::{Condition, ConditionStatus, Conditions as _};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::time::Duration;
 
-/// Interval between polls while waiting.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const OBJECTS_SYNCED: &str = "ObjectsSynced";
 
 /// Returns the phase that is shown to users.
-pub(crate) fn phase(vci: &Value) -> &str {
-    if vci.pointer("/metadata/deletionTimestamp").is_some_and(|t| !t.is_null()) {
-        return "Terminating";
-    }
-    match text(vci, "/status/phase") {
-        "" => "Pending",
-        phase => phase,
-    }
-}
-
-/// Returns the connected cluster that hosts the tenant cluster now.
-pub(crate) fn host(vci: &Value) -> &str {
-    match text(vci, "/status/placement/cluster") {
-        "" => text(vci, "/spec/clusterRef/cluster"),
-        cluster => cluster,
+pub(crate) fn phase(vci: &VirtualClusterInstance) -> &str {
+    match vci.status.phase {
+        _ if vci.metadata.deletion_timestamp.is_some() => "Terminating",
+        Phase::Pending => "Pending",
+        Phase::Ready => "Ready",
+        Phase::Sleeping => "Sleeping",
+        Phase::Failed => "Failed",
     }
 }
 
 /// Returns the region in which the tenant cluster is hosted now.
-pub(crate) fn region(vci: &Value) -> &str {
-    match text(vci, "/status/placement/region") {
-        "" => vci["metadata"]["annotations"][ANNOTATION_REGION]
-            .as_str()
-            .unwrap_or_default(),
+pub(crate) fn region(vci: &VirtualClusterInstance) -> &str {
+    match vci.status.placement.region.as_str() {
+        "" => objects::annotation(&vci.metadata, ANNOTATION_REGION),
         region => region,
     }
 }
 
-/// Returns `status.placement`, which is empty until the tenant cluster is placed.
-pub(crate) fn placement(vci: &Value) -> PlacementStatus {
-    PlacementStatus::deserialize(&vci["status"]["placement"]).unwrap_or_default()
-}
-
-/// Returns true if the tenant cluster was put to sleep. Its control plane may still be stopping.
-pub(crate) fn is_asleep(vci: &Value) -> bool {
-    !text(vci, "/status/sleep/sleepingSince").is_empty()
-}
-
 /// Describes what the tenant cluster is waiting for: the first condition that is not true, or else the status message.
-pub(crate) fn waiting_for(vci: &Value) -> String {
-    if phase(vci) == "Terminating" && !text(vci, "/status/message").is_empty() {
-        return text(vci, "/status/message").to_owned();
+pub(crate) fn waiting_for(vci: &VirtualClusterInstance) -> String {
+    if phase(vci) == "Terminating" && !vci.status.message.is_empty() {
+        return vci.status.message.clone();
     }
-    let conditions = vci.pointer("/status/conditions").and_then(Value::as_array);
     // Missing isolation, a rejected move and a failed snapshot do not delay a tenant cluster.
-    let is_unmet = |c: &&Value| {
-        text(c, "/status") != "True" && !matches!(text(c, "/type"), "Isolated" | "Relocated" | "ScheduledSnapshots")
-    };
-    let unmet = conditions.into_iter().flatten().find(is_unmet);
-    let description = unmet.map(|c| match text(c, "/message") {
-        "" => text(c, "/type"),
-        message => message,
-    });
-    match description
-        .filter(|s| !s.is_empty())
-        .unwrap_or_else(|| text(vci, "/status/message"))
-    {
-        "" => phase(vci).to_owned(),
-        description => description.to_owned(),
-    }
-}
-
-/// Returns true if the tenant cluster cannot progress until a revoked agent is replaced.
-fn is_blocked_by_revoked_agent(vci: &Value) -> bool {
-    let conditions = vci.pointer("/status/conditions").and_then(Value::as_array);
-    let mut conditions = conditions.into_iter().flatten();
-    conditions.any(|c| text(c, "/status") != "True" && text(c, "/reason") == "AgentRevoked")
+    let is_unmet =
+        |c: &&Condition| !c.is_true() && !matches!(&*c.kind, "Isolated" | "Relocated" | "ScheduledSnapshots");
+    let unmet = vci.status.conditions.iter().find(is_unmet).into_iter();
+    let mut texts = unmet.flat_map(|c| [&c.message, &c.kind]).chain([&vci.status.message]);
+    texts
+        .find(|text| !text.is_empty())
+        .map_or(phase(vci), String::as_str)
+        .to_owned()
 }
 
 /// Checks that the project exists. The error lists the existing projects.
 pub(crate) async fn require_project(management: &ManagementClient, project: &str) -> Result<()> {
-    if check_label(project).is_ok() && management.get::<Value>(&PROJECTS, None, project).await?.is_some() {
+    if check_label(project).is_ok() && management.api::<Project>().exists(project).await? {
         return Ok(());
     }
     let error = Error::not_found(format!("there is no project {project:?}"));
-    let all: Vec<Value> = management.list(&PROJECTS, None).await?;
+    let all = management.api::<Project>().list().await?;
     Err(error.with_hint(match name_list(&all) {
         existing if existing.is_empty() => "no projects are visible to you".to_owned(),
         existing => format!("the projects are: {existing}"),
     }))
 }
 
-/// Returns the tenant cluster. If it does not exist, the error lists the existing ones.
-pub(crate) async fn require(management: &ManagementClient, project: &str, tenant: &str) -> Result<Value> {
-    require_instance(management, InstanceKind::Tenant, project, tenant).await
-}
-
-/// Like [`require`], for a tenant cluster or a space.
-pub(crate) async fn require_instance(
-    management: &ManagementClient,
-    kind: InstanceKind,
-    project: &str,
-    tenant: &str,
-) -> Result<Value> {
-    let namespace = project_namespace(project);
-    if check_label(tenant).is_ok() && check_label(project).is_ok() {
-        let instance = management.get(kind.instances(), Some(&namespace), tenant).await?;
-        if let Some(instance) = instance {
-            return Ok(instance);
-        }
+/// Lists the objects in a project, which must exist, or else in all projects.
+pub(crate) async fn list_in<K: Clone + Serialize + DeserializeOwned>(
+    api: Api<K>,
+    project: Option<&str>,
+) -> Result<Vec<Served<K>>> {
+    if let Some(project) = project {
+        require_project(&api.client, project).await?;
     }
-    require_project(management, project).await?;
-    let all: Vec<Value> = management.list(kind.instances(), Some(&namespace)).await?;
-    let error = Error::not_found(format!("there is no {kind} {tenant:?} in project {project:?}"));
-    Err(error.with_hint(match name_list(&all) {
-        existing if existing.is_empty() => format!("check the name and your access with `{} list`", kind.command()),
-        existing => format!("the {kind}s are: {existing}; use --project NAME for another project"),
-    }))
+    api.within(project.map(project_namespace).as_deref()).list().await
 }
 
 /// Fails if the tenant cluster is being deleted.
-pub(crate) fn require_not_terminating(vci: &Value) -> Result<()> {
+pub(crate) fn require_not_terminating(vci: &VirtualClusterInstance) -> Result<()> {
     if phase(vci) != "Terminating" {
         return Ok(());
     }
-    let name = text(vci, "/metadata/name");
-    let kind = InstanceKind::named(text(vci, "/kind"));
+    let name = vci.metadata.name.as_str();
+    let kind = InstanceKind::named(vci.kind.as_str());
     let error = Error::new(ErrorClass::Conflict, format!("{kind} {name} is being deleted"));
     Err(error.with_hint(format!(
         "wait for that with `{} delete {name} --wait`, or use another name",
@@ -141,63 +91,147 @@ pub(crate) fn require_not_terminating(vci: &Value) -> Result<()> {
     )))
 }
 
-/// Waits until the tenant's API server is ready through the gateway, and shows progress in `step`.
-pub(crate) async fn wait_ready(
-    management: &ManagementClient,
-    project: &str,
-    tenant: &str,
-    step: &mut Step,
-    timeout: Duration,
-) -> Result<()> {
-    let clock = management.http().clock().clone();
-    let deadline = clock.mono() + timeout;
-    loop {
-        let vci = require(management, project, tenant).await?;
-        require_not_terminating(&vci)?;
-        match phase(&vci) {
-            "Failed" => {
-                let message = format!("tenant cluster {tenant} failed: {}", waiting_for(&vci));
-                return Err(Error::failed(message)
-                    .with_hint(format!("run `hanse get {tenant} --project {project}` for details")));
-            }
-            "Ready" => {
-                let target = ContextTarget::Tenant {
-                    project: project.to_owned(),
-                    name: tenant.to_owned(),
-                };
-                if is_api_ready(management, &target).await? {
-                    return Ok(());
+/// A reference to a tenant cluster or a space.
+#[derive(Clone, Copy)]
+pub(crate) struct Instance<'a> {
+    pub(crate) management: &'a ManagementClient,
+    pub(crate) kind: InstanceKind,
+    pub(crate) project: &'a str,
+    pub(crate) name: &'a str,
+}
+
+impl<'a> Instance<'a> {
+    /// Refers to a tenant cluster.
+    pub(crate) const fn tenant(management: &'a ManagementClient, project: &'a str, name: &'a str) -> Self {
+        Self {
+            management,
+            kind: InstanceKind::Tenant,
+            project,
+            name,
+        }
+    }
+
+    /// Returns the API of its kind in its project.
+    pub(crate) fn api(self) -> Api<VirtualClusterInstance> {
+        self.management.api_of(self.kind.instances()).project(self.project)
+    }
+
+    /// Returns its URL path.
+    pub(crate) fn path(self) -> String {
+        self.api().path(self.name)
+    }
+
+    /// Returns the quoted command that shows it.
+    pub(crate) fn get_command(self) -> String {
+        format!("`{} get {} --project {}`", self.kind.command(), self.name, self.project)
+    }
+
+    /// Returns the object. If it does not exist, the error lists the existing ones.
+    pub(crate) async fn require(self) -> Result<Served<VirtualClusterInstance>> {
+        self.or_not_found(self.api().get(self.name).await?).await
+    }
+
+    async fn or_not_found<T>(self, found: Option<T>) -> Result<T> {
+        if let Some(found) = found {
+            return Ok(found);
+        }
+        let (kind, project, name) = (self.kind, self.project, self.name);
+        let error = Error::not_found(format!("there is no {kind} {name:?} in project {project:?}"));
+        Err(
+            error.with_hint(match name_list(&list_in(self.api(), Some(project)).await?).as_str() {
+                "" => format!("check the name and your access with `{} list`", kind.command()),
+                existing => format!("the {kind}s are: {existing}; use --project NAME for another project"),
+            }),
+        )
+    }
+
+    /// Like [`Api::try_update_with`]. Fails if the object is being deleted.
+    pub(crate) async fn update(
+        self,
+        dry_run: bool,
+        edit: impl Fn(&mut VirtualClusterInstance) -> Result<bool>,
+    ) -> Result<bool> {
+        let edit = |vci: &mut VirtualClusterInstance| require_not_terminating(vci).and_then(|()| edit(vci));
+        match self.api().dry_run(dry_run).try_update_with(self.name, edit).await {
+            Err(error) if error.kind() == ErrorClass::NotFound => self.require().await.and(Err(error)),
+            result => result,
+        }
+    }
+
+    /// Like [`Wait::wait_for`]. Fails if the object does not exist.
+    pub(crate) async fn wait_for<T>(
+        self,
+        wait: Wait<'_>,
+        mut check: impl AsyncFnMut(&VirtualClusterInstance) -> Result<Progress<T>>,
+    ) -> Result<T> {
+        let check = async |found: Option<Served<_>>| check(&*self.or_not_found(found).await?).await;
+        wait.wait_for(self.api(), self.name, check).await
+    }
+
+    /// Waits until the tenant's API server is ready through the gateway, and shows progress in `step`.
+    pub(crate) async fn wait_ready(self, step: &mut Step, timeout: Duration) -> Result<()> {
+        let (project, name, get) = (self.project, self.name, self.get_command());
+        let target = ContextTarget::Tenant {
+            project: project.to_owned(),
+            name: name.to_owned(),
+        };
+        let failure = |class, state: &str, hint: &str| {
+            Err(Error::new(class, format!("tenant cluster {name} {state}")).with_hint(hint))
+        };
+        let is_revoked = |c: &Condition| !c.is_true() && c.reason == "AgentRevoked";
+        let wait = Wait::new(step, timeout, |waited, status| {
+            format!("tenant cluster {name} is not ready after {waited}: {status}")
+        });
+        let wait = wait.hint(format!("startup continues in the background; check it with {get}"));
+        self.wait_for(wait, async |vci| {
+            require_not_terminating(vci)?;
+            let status = waiting_for(vci);
+            match vci.status.phase {
+                Phase::Failed => failure(
+                    ErrorClass::Failed,
+                    &format!("failed: {status}"),
+                    &format!("run {get} for details"),
+                ),
+                Phase::Ready if is_api_ready(self.management, &target).await? => Ok(Progress::Done(())),
+                Phase::Ready => Ok(Progress::Polling(
+                    "waiting for its API server to be reachable through the gateway".to_owned(),
+                )),
+                _ if vci.status.is_asleep() => {
+                    let hint = format!("wake it with `hanse wake {name} --project {project}`");
+                    failure(ErrorClass::Conflict, "is asleep", &hint)
                 }
-                step.set_status("waiting for its API server to be reachable through the gateway");
+                _ if vci.status.conditions.iter().any(is_revoked) => {
+                    let hint = "see `hanse agent list`; it is placed automatically once an agent is available";
+                    failure(ErrorClass::Conflict, &format!("cannot be placed: {status}"), hint)
+                }
+                _ => Ok(Progress::Waiting(status)),
             }
-            _ if is_asleep(&vci) => {
-                let message = format!("tenant cluster {tenant} is asleep");
-                return Err(Error::new(ErrorClass::Conflict, message)
-                    .with_hint(format!("wake it with `hanse wake {tenant} --project {project}`")));
-            }
-            _ if is_blocked_by_revoked_agent(&vci) => {
-                let message = format!("tenant cluster {tenant} cannot be placed: {}", waiting_for(&vci));
-                return Err(Error::new(ErrorClass::Conflict, message)
-                    .with_hint("see `hanse agent list`; it is placed automatically once an agent is available"));
-            }
-            _ => step.set_status(&waiting_for(&vci)),
+        })
+        .await
+    }
+
+    /// Waits until the agent has tried to apply the objects of a ready tenant cluster, or until `timeout` has passed
+    /// since the start of `step`. Returns a warning for each part of the definition that has no effect.
+    pub(crate) async fn wait_applied(self, step: &mut Step, timeout: Duration) -> Result<Vec<String>> {
+        let (left, mut warnings) = (timeout.saturating_sub(step.elapsed()), Vec::new());
+        let applied = self.wait_for(Wait::new(step, left, |_, _| String::new()), async |vci| {
+            let conditions = &vci.status.conditions;
+            let unmet = ["SpecSupported", OBJECTS_SYNCED].map(|kind| conditions.unmet(kind));
+            warnings = Vec::from_iter(unmet.iter().flatten().map(|c| format!("warning: {}", c.message)));
+            Ok(match conditions.find(OBJECTS_SYNCED).map(|c| c.status) {
+                Some(ConditionStatus::Unknown) => Progress::Waiting("applying the objects of its definition".into()),
+                _ => Progress::Done(()),
+            })
+        });
+        match applied.await {
+            Err(error) if error.kind() != ErrorClass::TimedOut => Err(error),
+            Ok(()) | Err(_) => Ok(warnings),
         }
-        if clock.mono() >= deadline {
-            let message = format!(
-                "tenant cluster {tenant} is not ready after {}: {}",
-                format_duration(timeout),
-                waiting_for(&vci)
-            );
-            return Err(Error::new(ErrorClass::TimedOut, message).with_hint(format!(
-                "startup continues in the background; check it with `hanse get {tenant} --project {project}`"
-            )));
-        }
-        clock.sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns true if `/readyz` of `target` succeeds through the gateway.
-pub(crate) async fn is_api_ready(management: &ManagementClient, target: &ContextTarget) -> Result<bool> {
+async fn is_api_ready(management: &ManagementClient, target: &ContextTarget) -> Result<bool> {
     let http = management.http();
     match http
         .send_once(&HttpRequest::get(format!("{}/readyz", target.path())))
@@ -212,52 +246,17 @@ pub(crate) async fn is_api_ready(management: &ManagementClient, target: &Context
     }
 }
 
-/// Waits until the tenant cluster is deleted, or `is_done` is true for it.
-pub(crate) async fn wait_deleted(
-    management: &ManagementClient,
-    project: &str,
-    tenant: &str,
-    step: &mut Step,
-    timeout: Duration,
-    is_done: impl Fn(&Value) -> bool,
-) -> Result<()> {
-    let clock = management.http().clock().clone();
-    let deadline = clock.mono() + timeout;
-    let namespace = project_namespace(project);
-    loop {
-        let instance: Option<Value> = management
-            .get(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), tenant)
-            .await?;
-        let Some(vci) = instance.filter(|vci| !is_done(vci)) else {
-            return Ok(());
-        };
-        if phase(&vci) != "Terminating" {
-            let message = format!("tenant cluster {tenant} was recreated in the meantime");
-            return Err(Error::new(ErrorClass::Conflict, message));
-        }
-        step.set_status(&waiting_for(&vci));
-        if clock.mono() >= deadline {
-            let message = format!(
-                "tenant cluster {tenant} still exists after {}: {}",
-                format_duration(timeout),
-                waiting_for(&vci)
-            );
-            return Err(Error::new(ErrorClass::TimedOut, message).with_hint("the deletion continues in the background"));
-        }
-        clock.sleep(POLL_INTERVAL).await;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
     use serde_json::json;
 
     #[test]
     fn reports_phase_and_pending_condition() {
         for (vci, shown, waits) in [
             (json!({}), "Pending", "Pending"),
-            (json!({"status": {"phase": "", "message": "m"}}), "Pending", "m"),
+            (json!({"status": { "message": "m"}}), "Pending", "m"),
             (
                 json!({"status": {"phase": "Pending", "conditions": [
                     {"type": "Scheduled", "status": "True", "message": "on eu"},
@@ -272,7 +271,7 @@ mod tests {
                 "Synced",
             ),
             (
-                json!({"metadata": {"deletionTimestamp": "t"}, "status": {"phase": "Ready"}}),
+                json!({"metadata": {"deletionTimestamp": "2040-01-01T00:00:00Z"}, "status": {"phase": "Ready"}}),
                 "Terminating",
                 "Terminating",
             ),
@@ -282,7 +281,8 @@ mod tests {
                 "Ready",
             ),
         ] {
-            assert_eq!((phase(&vci), waiting_for(&vci).as_str()), (shown, waits), "{vci}");
+            let vci = decoded(vci);
+            assert_eq!((phase(&vci), waiting_for(&vci).as_str()), (shown, waits), "{vci:?}");
         }
     }
 }

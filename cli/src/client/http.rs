@@ -1,12 +1,12 @@
 //! HTTP client for one gateway. It adds the access key, timeouts and user-facing errors to
 //! [`hanse_runtime::http_client`].
 
-use super::url::BaseUrl;
 use crate::error::{Error, ErrorClass, Result};
 use ::http::{Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
+use hanse_local::url::BaseUrl;
 use hanse_runtime::clock::{self, SharedClock};
-use hanse_runtime::http_client::{Body, Client, ConfigError, Limits, StreamingResponse, Trust};
+use hanse_runtime::http_client::{Body, Client, Limits, StreamingResponse, Trust};
 use hanse_runtime::rate_limiter::RateLimiter;
 use parking_lot::Mutex;
 use std::io;
@@ -106,6 +106,7 @@ impl Upload {
 pub(crate) struct HttpClient {
     base: BaseUrl,
     client: Arc<Client>,
+    trust: Arc<Trust>,
     bearer: Option<header::HeaderValue>,
     clock: SharedClock,
 }
@@ -128,8 +129,19 @@ impl HttpClient {
         Ok(Self {
             base,
             client: Arc::new(client),
+            trust: Arc::new(trust.clone()),
             bearer,
             clock,
+        })
+    }
+
+    /// Returns a client for `base` with the same credentials, and with connections of its own.
+    pub(crate) fn reconnect(&self, base: BaseUrl) -> Result<Self> {
+        let client = Arc::new(Client::new(&self.trust, CONNECT_TIMEOUT, self.clock.clone())?);
+        Ok(Self {
+            base,
+            client,
+            ..self.clone()
         })
     }
 
@@ -174,6 +186,11 @@ impl HttpClient {
             .map_err(|e| TransportError::new(FailureStage::Resolve, e.to_string()))
     }
 
+    /// Sends a request once, and returns the response as soon as its headers have arrived.
+    pub(crate) async fn open(&self, req: &HttpRequest) -> Result<StreamingResponse> {
+        self.start_stream(req, req.buffered_body(), || false).await
+    }
+
     /// Sends a request once and streams the response body to `sink`, no faster than `limiter` allows.
     ///
     /// Returns `None` on success, and the response if its status is not a success. A truncated response is an error.
@@ -183,8 +200,7 @@ impl HttpClient {
         limiter: Option<RateLimiter>,
         sink: &mut ChunkSink<'_>,
     ) -> Result<Option<HttpResponse>> {
-        let response = self.start_stream(req, req.buffered_body(), || false).await?;
-        self.read_stream(response, limiter, sink).await
+        self.read_stream(self.open(req).await?, limiter, sink).await
     }
 
     /// Same as [`Self::download`], with a streamed request body and no rate limit.
@@ -305,19 +321,6 @@ impl HttpClient {
                 format!("incomplete response from {url}: {reason}"),
             )
             .with_hint("try again, or run `hanse status` to see which regions are available"),
-        }
-    }
-}
-
-impl From<ConfigError> for Error {
-    fn from(error: ConfigError) -> Self {
-        let message = error.to_string();
-        match error {
-            ConfigError::InvalidCa(_) | ConfigError::InvalidProxy => Self::usage(message),
-            ConfigError::NoSystemCa => {
-                Self::failed(message).with_hint("specify the installation's CA with --ca-file, or set SSL_CERT_FILE")
-            }
-            ConfigError::Tls(_) => Self::failed(message),
         }
     }
 }

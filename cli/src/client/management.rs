@@ -1,4 +1,4 @@
-//! Management API client: get, list, create, replace and delete, with user-facing errors.
+//! Management API client: JSON requests to any path, with user-facing errors.
 
 use super::http::{HttpClient, HttpRequest, HttpResponse};
 use super::retry;
@@ -8,17 +8,15 @@ use bytes::Bytes;
 use hanse_api::kinds::KindName;
 use hanse_api::loss::Refusal;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Number of objects requested per page.
-const PAGE_SIZE: usize = 500;
-/// Maximum number of pages in one list. Guards against a server that never ends a list.
-const MAX_PAGES: usize = 1000;
-
-/// Callback that receives each page of a list.
-pub(crate) type PageHandler<'a> = dyn FnMut(&mut Value) -> Result<()> + 'a;
+/// The response of a review or a subresource.
+#[derive(Deserialize)]
+pub(crate) struct Reply<T> {
+    pub(crate) status: T,
+}
 
 /// Client for the management API.
 #[derive(Clone)]
@@ -52,81 +50,15 @@ impl ManagementClient {
         &self.http
     }
 
-    /// Returns the object, or `None` if it does not exist.
-    pub(crate) async fn get<T: DeserializeOwned>(
-        &self,
-        kind: &KindName,
-        namespace: Option<&str>,
-        name: &str,
-    ) -> Result<Option<T>> {
-        let reply = self.send(&HttpRequest::get(path(kind, namespace, Some(name)))).await?;
-        match reply.status.as_u16() {
-            404 => Ok(None),
-            _ => self.parse(&self.check_status(reply)?).map(Some),
-        }
-    }
-
     /// Gets `path` and deserializes the response.
     pub(crate) async fn fetch<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         let reply = self.send(&HttpRequest::get(path)).await?;
         self.parse(&self.check_status(reply)?)
     }
 
-    /// Lists all objects of `kind`.
-    pub(crate) async fn list<T: DeserializeOwned>(&self, kind: &KindName, namespace: Option<&str>) -> Result<Vec<T>> {
-        let mut items = Vec::new();
-        let mut on_page = |list: &mut Value| {
-            if let Some(Value::Array(page)) = list.get_mut("items").map(Value::take) {
-                for item in page {
-                    items.push(serde_json::from_value(item).map_err(|e| self.decode_error(&e))?);
-                }
-            }
-            Ok(())
-        };
-        self.for_each_page(&path(kind, namespace, None), None, &mut on_page)
-            .await?;
-        Ok(items)
-    }
-
-    /// Lists a cluster-scoped kind page by page. `first_query` is appended to the query of the first page.
-    pub(crate) async fn pages(
-        &self,
-        kind: &KindName,
-        first_query: Option<&str>,
-        on_page: &mut PageHandler<'_>,
-    ) -> Result<()> {
-        self.for_each_page(&path(kind, None, None), first_query, on_page).await
-    }
-
-    async fn for_each_page(&self, base: &str, first_query: Option<&str>, on_page: &mut PageHandler<'_>) -> Result<()> {
-        let mut token = first_query.map(|query| format!("&{query}")).unwrap_or_default();
-        for _page in 0..MAX_PAGES {
-            let mut list: Value = self.fetch(&format!("{base}?limit={PAGE_SIZE}{token}")).await?;
-            on_page(&mut list)?;
-            match list
-                .pointer("/metadata/continue")
-                .and_then(Value::as_str)
-                .filter(|t| !t.is_empty())
-            {
-                Some(next) => token = format!("&continue={}", percent_encode(next)),
-                None => return Ok(()),
-            }
-        }
-        Err(Error::failed(format!(
-            "the list from {} has too many pages",
-            self.http.base()
-        )))
-    }
-
-    /// Creates `object` and returns the server's version of it.
-    pub(crate) async fn create<T: DeserializeOwned>(
-        &self,
-        kind: &KindName,
-        namespace: Option<&str>,
-        object: &impl Serialize,
-    ) -> Result<T> {
-        let reply = self.post(path(kind, namespace, None), object).await?;
-        self.parse(&reply)
+    /// Posts `body` to `path` and deserializes the response.
+    pub(crate) async fn call<T: DeserializeOwned>(&self, path: String, body: &impl Serialize) -> Result<T> {
+        self.parse(&self.post(path, body).await?)
     }
 
     /// Posts `body` to `path`, for example to a subresource.
@@ -150,17 +82,6 @@ impl ManagementClient {
     }
 
     /// Replaces an object that was read earlier. Fails with a conflict if it has changed since.
-    pub(crate) async fn replace(
-        &self,
-        kind: &KindName,
-        namespace: Option<&str>,
-        name: &str,
-        object: &impl Serialize,
-    ) -> Result<()> {
-        self.put(path(kind, namespace, Some(name)), object).await
-    }
-
-    /// Like [`Self::replace`], for a `path` that may have a query.
     pub(crate) async fn put(&self, path: String, object: &impl Serialize) -> Result<()> {
         let body =
             serde_json::to_vec(object).map_err(|e| Error::failed(format!("cannot serialize the request: {e}")))?;
@@ -173,21 +94,11 @@ impl ManagementClient {
         self.check_status(reply).map(|_| ())
     }
 
-    /// Deletes the object. Returns `false` if it did not exist.
-    pub(crate) async fn delete(&self, kind: &KindName, namespace: Option<&str>, name: &str) -> Result<bool> {
-        Ok(self.delete_with_warnings(kind, namespace, name).await?.is_some())
-    }
-
     /// Deletes the object, and returns the server's warnings. Returns `None` if it did not exist.
-    pub(crate) async fn delete_with_warnings(
-        &self,
-        kind: &KindName,
-        namespace: Option<&str>,
-        name: &str,
-    ) -> Result<Option<Vec<String>>> {
+    pub(super) async fn delete(&self, path: String) -> Result<Option<Vec<String>>> {
         let request = HttpRequest {
             method: Method::DELETE,
-            path: path(kind, namespace, Some(name)),
+            path,
             body: None,
         };
         let (outcome, retried) = retry::send(&self.http, &request).await;
@@ -219,7 +130,8 @@ impl ManagementClient {
         serde_json::from_slice(&reply.body).map_err(|e| self.decode_error(&e))
     }
 
-    fn decode_error(&self, error: &serde_json::Error) -> Error {
+    /// Returns the error for a response that does not match its type.
+    pub(crate) fn decode_error(&self, error: &dyn std::error::Error) -> Error {
         Error::failed(format!("cannot decode the response from {}: {error}", self.http.base()))
             .with_hint("compare the client and server versions with `hanse version`")
     }

@@ -3,24 +3,26 @@
 use super::agent_join::{self, AgentJoinArgs};
 use super::{block_on, status};
 use crate::app::App;
-use crate::client::ManagementClient;
 use crate::client::management::path as api_path;
+use crate::client::{ManagementClient, Reply, Served};
 use crate::daemon::{ProcessArgs, build_runtime, shutdown_signal};
 use crate::duration::parse_ttl;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::OutputArgs;
-use crate::local::service::register_process;
-use crate::objects::{self, require_exists};
+use crate::objects;
 use crate::output::Format;
 use clap::{Args, Subcommand};
 use hanse_agent::{Agent, AgentConfig, Deps};
-use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, REGIONS, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS};
+use hanse_api::requests::TokenStatus;
+use hanse_api::resources::{Cluster, ClusterSpec, Region};
+use hanse_local::service::register_process;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::config::load;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::{Supervisor, error_chain};
 use hanse_runtime::telemetry;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::path::PathBuf;
 use std::thread::available_parallelism;
 use std::time::Duration;
@@ -155,44 +157,42 @@ async fn run_subcommand(app: &App, command: &AgentCommand) -> Result<Option<Path
 
 async fn list(app: &App, format: Format) -> Result<()> {
     let management = app.management()?;
-    let (clusters, servers, tenants): (Vec<Value>, Vec<Value>, Vec<Value>) = futures::try_join!(
-        management.list(&CLUSTERS, None),
-        management.list(&SERVERS, None),
-        management.list(&VIRTUAL_CLUSTER_INSTANCES, None),
-    )?;
-    if app.output.print_document(format, &clusters)? {
-        return Ok(());
-    }
+    let clusters = management.api().list().await?;
+    let (servers, tenants) = (management.api().list().await?, management.api().list().await?);
     let table = status::agents(&clusters, &servers, &tenants, format == Format::Wide);
-    app.output.print(&format!(
-        "{}{}",
-        table.render(app.output.out),
-        status::agent_messages(&clusters)
-    ))
+    let text = format!("{}{}", table.render(app.output.out), status::agent_messages(&clusters));
+    app.output.show(format, &clusters, &text)
 }
 
-/// Creates the connected cluster `name` in `region`, unless it exists.
-pub(crate) async fn ensure_cluster(management: &ManagementClient, name: &str, region: &str) -> Result<()> {
-    let object = json!({
-        "apiVersion": CLUSTERS.api_version(),
-        "kind": CLUSTERS.kind,
-        "metadata": { "name": name, "annotations": { ANNOTATION_REGION: region } },
-        "spec": { "networkPeer": true },
-    });
-    objects::ensure(management, &CLUSTERS, name, &object).await
+/// Returns a connected cluster in `region`, which may be empty.
+pub(super) fn new_cluster(name: &str, region: &str) -> Cluster {
+    let mut cluster = Cluster::new(&CLUSTERS, "", name, ClusterSpec::default());
+    cluster.spec.network_peer = true;
+    objects::annotate(&mut cluster.metadata, ANNOTATION_REGION, region);
+    cluster
+}
+
+/// Creates a token with which one agent of `cluster` can enrol.
+pub(super) async fn enrolment_token(
+    management: &ManagementClient,
+    cluster: &str,
+    ttl: Option<Duration>,
+) -> Result<Served<Reply<TokenStatus>>> {
+    let path = management.api::<Cluster>().path(cluster) + "/enrolmenttoken";
+    management.call(path, &objects::token_request(ttl)).await
 }
 
 /// Returns the region of the connected cluster `name`. With a `requested` region, a missing cluster is created there.
 async fn find_or_create(management: &ManagementClient, name: &str, requested: Option<&str>) -> Result<Option<String>> {
     if let Some(region) = requested {
-        require_exists(management, &REGIONS, "region", region).await?;
-        ensure_cluster(management, name, region).await?;
+        management.api::<Region>().require_exists(region).await?;
+        management.api().ensure(name, &new_cluster(name, region)).await?;
     }
-    let cluster: Value = management.get(&CLUSTERS, None, name).await?.ok_or_else(|| {
+    let cluster = management.api::<Cluster>().get(name).await?.ok_or_else(|| {
         Error::not_found(format!("there is no cluster {name:?}"))
             .with_hint("add --region NAME to create it, or see `hanse agent list`")
     })?;
-    let region = cluster["metadata"]["annotations"][ANNOTATION_REGION].as_str();
+    let region = cluster.metadata.annotations.get(ANNOTATION_REGION).map(String::as_str);
     if requested.is_some() && requested != region {
         let message = format!("cluster {name} already exists in another region");
         return Err(Error::new(ErrorClass::Conflict, message).with_hint("choose another name, or omit --region"));
@@ -204,28 +204,23 @@ async fn find_or_create(management: &ManagementClient, name: &str, requested: Op
 async fn token(app: &App, cluster: &str, region: Option<&str>, ttl: Option<Duration>, format: Format) -> Result<()> {
     let management = app.management()?;
     let region = find_or_create(&management, cluster, region).await?;
-    let mut body = json!({ "spec": {} });
-    if let Some(lifetime) = ttl {
-        body["spec"]["ttlSeconds"] = lifetime.as_secs().into();
-    }
-    let path = format!("{}/enrolmenttoken", api_path(&CLUSTERS, None, Some(cluster)));
-    let created: Value = management.parse(&management.post(path, &body).await?)?;
+    let created = enrolment_token(&management, cluster, ttl).await?;
     if app.output.print_document(format, &created)? {
         return Ok(());
     }
     app.output.note(&format!(
         "enrolment token for one agent of cluster {cluster}, valid until {}. It is shown only once. Save it on the \
          host with mode 0600, and run there:\n  hanse agent join {} --token-file FILE{} --kube-tools DIR",
-        objects::text(&created, "/status/expires"),
+        created.status.expires,
         management.http().base(),
         region.map(|region| format!(" --region {region}")).unwrap_or_default()
     ));
-    app.output.line(objects::text(&created, "/status/token"))
+    app.output.line(&created.status.token)
 }
 
 async fn revoke(app: &App, cluster: &str) -> Result<()> {
     let management = app.management()?;
-    require_exists(&management, &CLUSTERS, "cluster", cluster).await?;
+    management.api::<Cluster>().require_exists(cluster).await?;
     let path = format!("{}/agentrevocation", api_path(&CLUSTERS, None, Some(cluster)));
     management.post(path, &json!({})).await?;
     app.output.note(&format!(

@@ -4,22 +4,21 @@
 //! even that would not match an earlier checkpoint.
 
 use crate::app::App;
-use crate::client::ManagementClient;
-use crate::client::http::HttpRequest;
-use crate::client::management::{path, status_error};
+use crate::client::{Api, ManagementClient, Served, watch};
 use crate::duration::parse_ttl;
-use crate::error::{Error, ErrorClass, Result};
-use crate::files;
+use crate::error::{Error, Result};
 use crate::flags::OutputArgs;
-use crate::objects;
 use crate::output::Format;
 use crate::output::table::Table;
+use crate::{files, objects};
 use clap::{Args, Subcommand};
 use hanse_api::Timestamp;
-use hanse_api::audit::{self, ANCHOR, HEAD, Head, Link, Verifier};
+use hanse_api::audit::{self, ANCHOR, HEAD, Head, Verifier};
+use hanse_api::audit_event::{AuditEvent, COUNT, DECISION, TARGET};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS};
+use hanse_api::meta::Object;
 use hanse_runtime::pki::sha256_hex;
-use serde::Deserialize as _;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -27,11 +26,6 @@ use std::io::{BufRead as _, BufReader, BufWriter, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-/// Maximum length of a line in a watch or an export.
-const MAX_LINE_BYTES: usize = 1 << 20;
-/// Maximum number of consecutive reconnects of `follow` without progress.
-const MAX_RECONNECTS: u32 = 10;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditCommand {
@@ -120,6 +114,21 @@ pub(crate) async fn audit(app: &App, command: &AuditCommand) -> Result<()> {
     }
 }
 
+/// An event with its place in the chain.
+type Record = Object<Position, AuditEvent>;
+
+/// The fields of [`audit::Link`] that are shown.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Position {
+    at: i64,
+    sequence: Option<u64>,
+}
+
+fn read(records: &Api<Record>, document: Value) -> Result<Served<Record>> {
+    Served::listed(document).map_err(|error| records.client.decode_error(&error))
+}
+
 /// Filter for audit events.
 struct EventFilter<'a> {
     args: &'a EventFilterArgs,
@@ -138,33 +147,21 @@ impl<'a> EventFilter<'a> {
         }
     }
 
-    fn matches(&self, object: &Value) -> bool {
-        let event = &object["status"];
-        let text = |pointer: &str| objects::text(event, pointer);
+    fn matches(&self, object: &Record) -> bool {
+        let event = &object.status;
         let matches_any = |expected: &Option<String>, actual: &[&str]| {
             expected.as_deref().is_none_or(|expected| actual.contains(&expected))
         };
-        let resource = resource(event);
-        let recent = self
-            .from
-            .is_none_or(|from| object["spec"]["at"].as_i64().unwrap_or(0) >= from.as_millis());
-        let denied = event["annotations"]["authorization.k8s.io/decision"] == "forbid";
-        recent
-            && matches_any(
-                &self.args.user,
-                &[text("/user/username"), text("/impersonatedUser/username")],
-            )
-            && matches_any(&self.args.verb, &[text("/verb")])
-            && matches_any(&self.args.resource, &[text("/objectRef/resource"), &resource])
+        let target = event.object_ref.clone().unwrap_or_default();
+        let resource = joined(&target.resource, &target.subresource);
+        let acting = event.impersonated_user.as_ref().unwrap_or(&event.user);
+        let denied = event.annotations.get(DECISION).is_some_and(|text| text == "forbid");
+        self.from.is_none_or(|from| object.spec.at >= from.as_millis())
+            && matches_any(&self.args.user, &[&event.user.username, &acting.username])
+            && matches_any(&self.args.verb, &[&event.verb])
+            && matches_any(&self.args.resource, &[&target.resource, &resource])
             && (denied || !self.args.denied)
     }
-}
-
-fn resource(event: &Value) -> String {
-    joined(
-        objects::text(event, "/objectRef/resource"),
-        objects::text(event, "/objectRef/subresource"),
-    )
 }
 
 fn joined(first: &str, second: &str) -> String {
@@ -175,41 +172,23 @@ fn joined(first: &str, second: &str) -> String {
 }
 
 async fn list(app: &App, args: &EventFilterArgs, limit: u32, format: Format) -> Result<()> {
-    let (management, filter) = (app.management()?, EventFilter::new(app, args));
+    let (records, filter) = (
+        app.management()?.api_of::<Record>(&AUDIT_EVENTS),
+        EventFilter::new(app, args),
+    );
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let mut events: VecDeque<Value> = VecDeque::new();
-    let mut on_page = |page: &mut Value| {
-        for object in items(page) {
-            if filter.matches(&object) {
-                events.push_back(object);
-            }
-            if events.len() > limit {
-                events.pop_front();
-            }
+    let mut events = VecDeque::new();
+    let keep = |document| {
+        events.extend(Some(read(&records, document)?).filter(|object| filter.matches(object)));
+        if events.len() > limit {
+            events.pop_front();
         }
         Ok(())
     };
-    management.pages(&AUDIT_EVENTS, None, &mut on_page).await?;
-    if app.output.print_document(format, &events)? {
-        return Ok(());
-    }
-    if events.is_empty() {
-        app.output.note("no matching audit events");
-        return Ok(());
-    }
+    records.for_each(None, keep).await?;
     let wide = format == Format::Wide;
-    let mut table = Table::new(headers(wide));
-    for object in &events {
-        table.row(row(object, wide));
-    }
-    app.output.print(&table.render(app.output.out))
-}
-
-fn items(page: &mut Value) -> Vec<Value> {
-    match page.get_mut("items").map(Value::take) {
-        Some(Value::Array(items)) => items,
-        _ => Vec::new(),
-    }
+    let table = Table::of(headers(wide), &events, |object| row(object, wide)).or_note("no matching audit events");
+    app.output.list(format, &events, &table)
 }
 
 const fn headers(wide: bool) -> &'static [&'static str] {
@@ -222,117 +201,50 @@ const fn headers(wide: bool) -> &'static [&'static str] {
     }
 }
 
-fn row(object: &Value, wide: bool) -> Vec<String> {
-    let event = &object["status"];
-    let text = |pointer: &str| objects::text(event, pointer).to_owned();
-    let annotation =
-        |name: &str| objects::text(&event["annotations"], &format!("/{}", name.replace('/', "~1"))).to_owned();
-    let user = match objects::text(event, "/impersonatedUser/username") {
-        "" => text("/user/username"),
-        other => format!("{} as {other}", text("/user/username")),
+fn row(object: &Record, wide: bool) -> Vec<String> {
+    let (event, target) = (&object.status, object.status.object_ref.clone().unwrap_or_default());
+    let annotation = |name: &str| objects::cell(event.annotations.get(name));
+    let user = match &event.impersonated_user {
+        Some(other) if !other.username.is_empty() => format!("{} as {}", event.user.username, other.username),
+        _ => event.user.username.clone(),
     };
     let mut row = vec![
-        text("/stageTimestamp").get(..19).unwrap_or_default().replace('T', " "),
+        event.stage_timestamp.get(..19).unwrap_or_default().replace('T', " "),
         user,
-        text("/verb"),
-        resource(event),
-        joined(
-            objects::text(event, "/objectRef/namespace"),
-            objects::text(event, "/objectRef/name"),
-        ),
-        event["responseStatus"]["code"]
-            .as_u64()
-            .map(|code| code.to_string())
-            .unwrap_or_default(),
+        event.verb.clone(),
+        joined(&target.resource, &target.subresource),
+        joined(&target.namespace, &target.name),
+        objects::cell(event.response_status.as_ref().map(|status| status.code)),
     ];
     if wide {
         row.extend([
-            text("/sourceIPs/0"),
-            annotation("hanse.dev/target"),
-            object["spec"]["sequence"]
-                .as_u64()
-                .map(|n| n.to_string())
-                .unwrap_or_default(),
-            annotation("hanse.dev/count"),
+            objects::cell(event.source_ips.first()),
+            annotation(TARGET),
+            objects::cell(object.spec.sequence),
+            annotation(COUNT),
             annotation("authorization.k8s.io/reason"),
         ]);
     }
     row
 }
 
-/// Reassembles the JSON lines of a watch from response chunks.
-#[derive(Default)]
-struct LineDecoder {
-    buffer: Vec<u8>,
-}
-
-impl LineDecoder {
-    fn push(&mut self, chunk: &[u8]) -> Result<Vec<Value>> {
-        let mut out = Vec::new();
-        for part in chunk.split_inclusive(|byte| *byte == b'\n') {
-            self.buffer.extend_from_slice(part);
-            if self.buffer.len() > MAX_LINE_BYTES {
-                return Err(Error::failed(format!(
-                    "the server sent a line of more than {MAX_LINE_BYTES} bytes"
-                )));
-            }
-            if part.ends_with(b"\n") {
-                let line = std::mem::take(&mut self.buffer);
-                let event = serde_json::from_slice(&line);
-                out.push(event.map_err(|e| Error::failed(format!("the server sent an invalid watch event: {e}")))?);
-            }
-        }
-        Ok(out)
-    }
-}
-
 async fn follow(app: &App, args: &EventFilterArgs, format: Format) -> Result<()> {
-    let (management, filter) = (app.management()?, EventFilter::new(app, args));
-    let newest: Value = management
-        .fetch(&format!("{}?limit=1", path(&AUDIT_EVENTS, None, None)))
-        .await?;
-    let mut resource_version = objects::text(&newest, "/metadata/resourceVersion").to_owned();
-    let (mut failures, mut previous_version) = (0, String::new());
-    loop {
-        let query = format!("watch=true&allowWatchBookmarks=true&resourceVersion={resource_version}");
-        let request = HttpRequest::get(format!("{}?{query}", path(&AUDIT_EVENTS, None, None)));
-        let mut lines = LineDecoder::default();
-        let mut sink = |chunk: &[u8]| {
-            for change in lines.push(chunk)? {
-                let object = &change["object"];
-                match change["type"].as_str() {
-                    Some("ERROR") => return Err(Error::failed(objects::text(object, "/message"))),
-                    Some("ADDED") if filter.matches(object) => print_event(app, object, format)?,
-                    _ => {}
-                }
-                objects::text(object, "/metadata/resourceVersion").clone_into(&mut resource_version);
-            }
-            Ok(())
-        };
-        match management.http().download(&request, None, &mut sink).await {
-            Ok(None) => {}
-            Ok(Some(reply)) => return Err(status_error(&management.http().base().to_string(), &reply)),
-            // Resume the watch, possibly on another server. Give up if repeated attempts make no progress.
-            Err(error) if error.kind() == ErrorClass::Unreachable && failures < MAX_RECONNECTS => {
-                failures = if previous_version == resource_version {
-                    failures + 1
-                } else {
-                    0
-                };
-                app.clock.sleep(Duration::from_secs(1)).await;
-            }
-            Err(error) => return Err(error),
+    let (records, filter) = (
+        app.management()?.api_of::<Record>(&AUDIT_EVENTS),
+        EventFilter::new(app, args),
+    );
+    let print = |document: &Value| {
+        let object = read(&records, document.clone())?;
+        match format {
+            _ if !filter.matches(&object) => Ok(()),
+            Format::Json => app.output.line(&document.to_string()),
+            _ => app
+                .output
+                .show(format, document, &row(&object, format == Format::Wide).join("   ")),
         }
-        previous_version.clone_from(&resource_version);
-    }
-}
-
-fn print_event(app: &App, object: &Value, format: Format) -> Result<()> {
-    match format {
-        Format::Table | Format::Wide => app.output.line(&row(object, format == Format::Wide).join("   ")),
-        Format::Json => app.output.line(&object.to_string()),
-        Format::Yaml => app.output.print_document(format, object).map(|_| ()),
-    }
+    };
+    let revision = records.revision().await?;
+    watch::follow(records.client.http(), &records.watch_path(None), revision, print).await
 }
 
 /// Result of a successful verification.
@@ -438,32 +350,24 @@ fn verification_error(reason: &str) -> Error {
 }
 
 async fn verify(management: &ManagementClient, checkpoint: Option<&(u64, String)>) -> Result<VerifyReport> {
-    let page = format!("{}?limit=1", path(&AUDIT_EVENTS, None, None));
-    let newest: Value = management.fetch(&page).await?;
-    let revision = objects::text(&newest, "/metadata/resourceVersion").to_owned();
-    let exact_query = format!("resourceVersion={revision}&resourceVersionMatch=Exact");
+    let records = management.api_of::<Record>(&AUDIT_EVENTS);
+    let revision = records.revision().await?;
     // Read the anchor, the head and the events at one revision, because the log grows and is trimmed concurrently.
-    let chains: Value = management
-        .fetch(&format!("{}?{exact_query}", path(&AUDIT_CHAINS, None, None)))
-        .await?;
-    let find_head = |name: &str| {
-        let objects = chains["items"].as_array().into_iter().flatten();
-        let mut found = objects.filter(|object| object["metadata"]["name"] == name);
-        found.next().and_then(|object| Head::deserialize(&object["spec"]).ok())
+    let (chains, mut heads) = (management.api_of::<Value>(&AUDIT_CHAINS), Vec::new());
+    let keep = |document| {
+        heads.extend(hanse_api::json::decode::<Object<Option<Head>, Value>>(&document));
+        Ok(())
     };
+    chains.for_each(Some(&revision), keep).await?;
+    let find_head = |name: &str| heads.iter().find(|object| object.name() == name)?.spec.clone();
     let head = find_head(HEAD).unwrap_or_else(|| Head::start(0));
     let anchor = find_head(ANCHOR).unwrap_or_else(|| Head::start(head.group));
     let mut check = ChainCheck::new(Some(anchor), checkpoint)?;
-    let mut on_page = |page: &mut Value| {
-        for object in items(page) {
-            let result = check.verifier.verify_object(&object);
-            check.event(result)?;
-        }
-        Ok(())
+    let verify = |document| {
+        let result = check.verifier.verify_object(&document);
+        check.event(result)
     };
-    management
-        .pages(&AUDIT_EVENTS, Some(&exact_query), &mut on_page)
-        .await?;
+    records.for_each(Some(&revision), verify).await?;
     check.finish(Some(head))
 }
 
@@ -480,25 +384,17 @@ fn verify_file(file: &Path, checkpoint: Option<&(u64, String)>) -> Result<Verify
                 file.display()
             )));
         };
-        verify_line(&mut check, &link, &event)?;
+        let result = check.verifier.verify_event(&link, &event);
+        check.event(result)?;
     }
     check.finish(None)
 }
 
-fn verify_line(check: &mut ChainCheck<'_>, link: &Link, event: &str) -> Result<()> {
-    let result = check.verifier.verify_event(link, event);
-    check.event(result)
-}
-
 async fn export(app: &App, file: Option<&Path>) -> Result<()> {
-    let management = app.management()?;
+    let records = app.management()?.api_of::<Record>(&AUDIT_EVENTS);
     let Some(file) = file else {
-        let mut on_page = |page: &mut Value| {
-            items(page)
-                .iter()
-                .try_for_each(|object| app.output.line(&audit::export(object).to_string()))
-        };
-        return management.pages(&AUDIT_EVENTS, None, &mut on_page).await;
+        let print = |document| app.output.line(&audit::export(&document).to_string());
+        return records.for_each(None, print).await;
     };
     let opened = OpenOptions::new()
         .create_new(true)
@@ -508,14 +404,11 @@ async fn export(app: &App, file: Option<&Path>) -> Result<()> {
     let write_error = |error: std::io::Error| Error::io("write", file, &error);
     let mut out = BufWriter::new(opened.map_err(|error| Error::io("create", file, &error))?);
     let mut written = 0u64;
-    let mut on_page = |page: &mut Value| {
-        for object in items(page) {
-            writeln!(out, "{}", audit::export(&object)).map_err(write_error)?;
-            written += 1;
-        }
-        Ok(())
+    let write = |document| {
+        written += 1;
+        writeln!(out, "{}", audit::export(&document)).map_err(write_error)
     };
-    management.pages(&AUDIT_EVENTS, None, &mut on_page).await?;
+    records.for_each(None, write).await?;
     let out = out.into_inner().map_err(|error| write_error(error.into_error()))?;
     out.sync_all().map_err(write_error)?;
     app.output.line(&format!("{written} events in {}", file.display()))
@@ -524,9 +417,10 @@ async fn export(app: &App, file: Option<&Path>) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
 
-    fn object() -> Value {
-        json!({
+    fn object() -> Record {
+        decoded(json!({
             "metadata": { "name": "x" },
             "spec": { "sequence": 7, "at": 1_700_000_000_000_i64 },
             "status": {
@@ -539,7 +433,7 @@ mod tests {
                     "hanse.dev/target": "tenant/a/b", "hanse.dev/count": "3",
                 },
             },
-        })
+        }))
     }
 
     #[test]
@@ -549,7 +443,7 @@ mod tests {
             "2023-11-14 22:13:20|ann as bob|create|pods/exec|a/p|403|127.0.0.1|tenant/a/b|7|3|no"
         );
         assert_eq!(row(&object(), false).len(), headers(false).len());
-        assert_eq!(row(&json!({}), true).len(), headers(true).len());
+        assert_eq!(row(&Record::default(), true).len(), headers(true).len());
     }
 
     #[test]
@@ -569,15 +463,6 @@ mod tests {
         );
         assert!(matches(|args| args.denied = true));
         assert!(!matches(|args| args.since = Some(Duration::from_secs(1))));
-    }
-
-    #[test]
-    fn lines_are_reassembled_from_chunks() {
-        let mut lines = LineDecoder::default();
-        assert_eq!(lines.push(b"{\"a\":").unwrap(), Vec::<Value>::new());
-        assert_eq!(lines.push(b"1}\n{}\n{").unwrap(), [json!({ "a": 1 }), json!({})]);
-        assert!(lines.push(b"x\n").is_err());
-        assert!(LineDecoder::default().push(&vec![b'x'; MAX_LINE_BYTES + 1]).is_err());
     }
 
     #[test]

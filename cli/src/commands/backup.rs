@@ -6,16 +6,15 @@ use crate::app::App;
 use crate::client::http::HttpRequest;
 use crate::client::management::status_error;
 use crate::error::{Error, ErrorClass, Result};
-use crate::files;
 use crate::flags::{OutputArgs, ProjectArgs};
-use crate::objects;
 use crate::output::progress::Step;
 use crate::output::table::Table;
 use crate::output::{Format, Output, secret};
-use crate::tenant;
+use crate::tenant::Instance;
+use crate::{files, objects};
 use clap::Args;
-use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
-use hanse_api::name::{check_label, project_of_namespace};
+use hanse_api::name::check_label;
+use hanse_api::resources::VirtualClusterInstance;
 use hanse_runtime::rate_limiter::RateLimiter;
 use hanse_runtime::supervisor::error_chain;
 use hanse_server::backup_file::{BackupError, EncryptingWriter, Passphrase, SpaceSummary, Summary, encrypt};
@@ -136,15 +135,17 @@ pub(super) type TenantNames = BTreeMap<String, String>;
 /// exist.
 async fn tenant_names(app: &App, args: &BackupArgs) -> Result<TenantNames> {
     let management = app.management()?;
-    let instances: Vec<Value> = match &args.tenant {
-        Some(name) => vec![tenant::require(&management, &args.project.project, name).await?],
-        None => management.list(&VIRTUAL_CLUSTER_INSTANCES, None).await?,
+    let instances = match &args.tenant {
+        Some(name) => vec![
+            Instance::tenant(&management, &args.project.project, name)
+                .require()
+                .await?,
+        ],
+        None => management.api::<VirtualClusterInstance>().list().await?,
     };
     let named = instances.iter().map(|vci| {
-        let namespace = objects::text(vci, "/metadata/namespace");
-        let project = project_of_namespace(namespace).unwrap_or(namespace);
-        let id = objects::text(vci, "/metadata/uid").to_owned();
-        (id, format!("{project}/{}", objects::name(vci)))
+        let project = objects::project(&vci.metadata);
+        (vci.metadata.uid.clone(), format!("{project}/{}", vci.name()))
     });
     Ok(named.collect())
 }

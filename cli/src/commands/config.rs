@@ -2,10 +2,10 @@
 
 use crate::error::{Error, Result};
 use crate::files;
-use crate::load_balancer::config::LoadBalancerConfig;
 use crate::output::Output;
 use clap::Subcommand;
 use hanse_agent::AgentConfig;
+use hanse_local::load_balancer::config::LoadBalancerConfig;
 use hanse_runtime::config::{Validate, load};
 use hanse_server::ServerConfig;
 use serde::Serialize;

@@ -2,17 +2,16 @@
 
 use super::token::issue_token;
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::{ManagementClient, Served};
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{KubeconfigArgs, ProjectArgs, TimeoutArgs};
 use crate::kubeconfig::store::KubeconfigStore;
 use crate::kubeconfig::{Changes, ConnectionInfo, ContextTarget, edit, entries};
 use crate::logins::{CONFIG_ENV_VAR, Login};
-use crate::objects::{self, require_exists};
 use crate::output::progress::Step;
-use crate::tenant;
+use crate::tenant::{self, Instance};
 use clap::Args;
-use hanse_api::kinds::{CLUSTERS, SERVERS};
+use hanse_api::resources::{Cluster, Server};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
@@ -56,19 +55,21 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
     let login = app.login()?;
     let management = ManagementClient::new(app.http(&login)?);
     if let ContextTarget::Tenant { project, name } = target {
-        let vci = tenant::require(&management, project, name).await?;
-        if tenant::is_asleep(&vci) {
+        let vci = Instance::tenant(&management, project, name).require().await?;
+        if vci.status.is_asleep() {
             tenant::require_not_terminating(&vci)?;
-            let message = objects::text(&vci, "/status/message");
+            let message = vci.status.message.as_str();
             app.output.note(&format!("{name} is asleep: {message}"));
         } else if tenant::phase(&vci) != "Ready" {
             let mut step = Step::start(app.output, &app.clock, &format!("tenant cluster {name}"));
-            tenant::wait_ready(&management, project, name, &mut step, args.timeout.timeout).await?;
+            Instance::tenant(&management, project, name)
+                .wait_ready(&mut step, args.timeout.timeout)
+                .await?;
             step.done("ready");
         }
     }
     if let ContextTarget::Cluster { name } = target {
-        require_exists(&management, &CLUSTERS, "cluster", name).await?;
+        management.api::<Cluster>().require_exists(name).await?;
         // Fail here if the cluster has no API. kubectl would only report that a resource was not found.
         let _version: Value = management.fetch(&format!("{}/version", target.path())).await?;
     }
@@ -105,7 +106,7 @@ pub(super) async fn add_context(
     let access = connection_info(&login, credentials, management).await?;
     if args.print {
         let config = json!({});
-        let text = edit::apply("", &entries::connect(&config, &access, target, true)).map_err(Error::failed)?;
+        let text = edit::apply("", &entries::connect(&config, &access, target, true))?;
         return app.output.print(&text);
     }
     let switch = !args.no_switch;
@@ -153,7 +154,7 @@ fn exec_plugin(login: &Login) -> Result<Value> {
 
 /// Collects the endpoints of the installation, including those of its regions.
 async fn connection_info(login: &Login, credentials: Value, management: &ManagementClient) -> Result<ConnectionInfo> {
-    let servers = match management.list::<Value>(&SERVERS, None).await {
+    let servers = match management.api::<Server>().list().await {
         Ok(servers) => servers,
         // Project users cannot list servers. They get only the context of the address that they logged in to.
         Err(error) if error.kind() == ErrorClass::Denied => Vec::new(),
@@ -169,15 +170,12 @@ async fn connection_info(login: &Login, credentials: Value, management: &Managem
 }
 
 /// Returns one gateway per region: that of the server with the lowest ID.
-fn regions(servers: &[Value]) -> Vec<(String, String)> {
-    let mut sorted: Vec<&Value> = servers.iter().collect();
-    sorted.sort_by_key(|s| s.pointer("/spec/id").and_then(Value::as_u64).unwrap_or(u64::MAX));
+fn regions(servers: &[Served<Server>]) -> Vec<(String, String)> {
+    let mut sorted = Vec::from_iter(servers);
+    sorted.sort_by_key(|server| server.spec.id);
     let mut regions: Vec<(String, String)> = Vec::new();
     for server in sorted {
-        let (region, gateway) = (
-            objects::text(server, "/spec/region"),
-            objects::text(server, "/spec/gateway"),
-        );
+        let (region, gateway) = (&server.spec.region, &server.spec.gateway);
         let seen = regions.iter().any(|(name, _)| name == region);
         if !seen && !region.is_empty() && crate::client::BaseUrl::parse(gateway).is_ok() {
             regions.push((region.to_owned(), gateway.trim_end_matches('/').to_owned()));
@@ -214,6 +212,7 @@ pub(crate) async fn disconnect(app: &App, kubeconfig: Option<&Path>) -> Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
 
     #[test]
     fn one_gateway_per_region() {
@@ -227,6 +226,9 @@ mod tests {
             server(5, "", "https://x"),
         ];
         let expected = [("eu", "https://127.0.1.1:8443"), ("us", "https://127.0.2.1:8443")];
-        assert_eq!(regions(&servers), expected.map(|(r, g)| (r.to_owned(), g.to_owned())));
+        assert_eq!(
+            regions(&servers.map(decoded)),
+            expected.map(|(r, g)| (r.to_owned(), g.to_owned()))
+        );
     }
 }

@@ -3,22 +3,20 @@
 use super::definition::DefinitionArgs;
 use super::placement_policy::PlacementPolicyArgs;
 use crate::app::App;
-use crate::client::ManagementClient;
-use crate::definition_report;
+use crate::client::{AnyObject, ManagementClient};
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{ProjectArgs, TimeoutArgs};
-use crate::objects;
 use crate::output::progress::Step;
-use crate::tenant;
+use crate::tenant::{self, Instance};
 use clap::Args;
 use hanse_api::kinds::{
     ANNOTATION_KUBERNETES_VERSION, ANNOTATION_REQUESTED_REGION, ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES,
     ANNOTATION_STORE_BYTES, ANNOTATION_STORE_KEYS, ANNOTATION_STORE_WRITES, CLUSTERS, KindName, REGIONS,
     VIRTUAL_CLUSTER_INSTANCES,
 };
+use hanse_api::meta::Object;
 use hanse_api::name::{check_label, project_namespace};
-use hanse_api::resources::InstanceKind;
-use serde_json::{Map, Value, json};
+use hanse_api::resources::{InstanceKind, VciSpec, VirtualClusterInstance};
 
 /// Options of `create`.
 #[derive(Clone, Debug, Args)]
@@ -106,16 +104,9 @@ pub(crate) async fn create(app: &App, args: CreateArgs) -> Result<()> {
         step.done("created; not waiting for it to become ready");
         return app.output.line(&format!("{} created", new_tenant.name));
     }
-    tenant::wait_ready(
-        &management,
-        &new_tenant.project,
-        &new_tenant.name,
-        &mut step,
-        args.timeout.timeout,
-    )
-    .await?;
-    let names = (new_tenant.project.as_str(), new_tenant.name.as_str());
-    let warnings = definition_report::wait_applied(app, &management, names, &mut step, args.timeout.timeout).await?;
+    let instance = Instance::tenant(&management, &new_tenant.project, &new_tenant.name);
+    instance.wait_ready(&mut step, args.timeout.timeout).await?;
+    let warnings = instance.wait_applied(&mut step, args.timeout.timeout).await?;
     step.done("ready");
     warnings.iter().for_each(|warning| app.output.note(warning));
     let project = if new_tenant.project == "default" {
@@ -138,7 +129,7 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
 }
 
 /// Checks that the referenced project, region and cluster exist, and creates the object.
-pub(crate) async fn create_instance(management: &ManagementClient, new_tenant: &NewTenant) -> Result<Value> {
+pub(crate) async fn create_instance(management: &ManagementClient, new_tenant: &NewTenant) -> Result<()> {
     tenant::require_project(management, &new_tenant.project).await?;
     if let Some(region) = &new_tenant.region {
         require_named(management, &REGIONS, "region", region).await?;
@@ -146,30 +137,27 @@ pub(crate) async fn create_instance(management: &ManagementClient, new_tenant: &
     if let Some(cluster) = &new_tenant.cluster {
         require_named(management, &CLUSTERS, "cluster", cluster).await?;
     }
-    let namespace = project_namespace(&new_tenant.project);
     new_tenant.placement.check_name(management).await?;
     let mut body = body(new_tenant);
-    new_tenant.placement.apply(&mut body);
+    new_tenant.placement.apply(&mut body.metadata);
     new_tenant
         .definition
-        .define(management, InstanceKind::Tenant, &new_tenant.project, &mut body["spec"])
+        .define(management, InstanceKind::Tenant, &new_tenant.project, &mut body.spec)
         .await?;
-    let created = management
-        .create(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), &body)
-        .await;
-    match created {
+    match management.api().project(&new_tenant.project).create(&body).await {
         Err(error) if error.kind() == ErrorClass::Conflict && error.to_string().contains("already exists") => {
             Err(name_taken(management, new_tenant).await)
         }
-        created => created,
+        created => created.map(drop),
     }
 }
 
 /// Builds the error for a name that another tenant cluster has.
 async fn name_taken(management: &ManagementClient, NewTenant { name, project, .. }: &NewTenant) -> Error {
     // The caller may not be allowed to read the other tenant cluster.
-    let existing = tenant::require(management, project, name).await.unwrap_or_default();
-    if let Err(error) = tenant::require_not_terminating(&existing) {
+    if let Ok(existing) = Instance::tenant(management, project, name).require().await
+        && let Err(error) = tenant::require_not_terminating(&existing)
+    {
         return error;
     }
     let message = format!("tenant cluster {name:?} already exists in project {project:?}");
@@ -180,29 +168,25 @@ async fn name_taken(management: &ManagementClient, NewTenant { name, project, ..
 
 /// Checks that a region or cluster exists. If the caller may not list them, the check is left to the server.
 async fn require_named(management: &ManagementClient, kind: &KindName, noun: &str, name: &str) -> Result<()> {
-    let all: Vec<Value> = match management.list(kind, None).await {
+    let all = match management.api_of::<AnyObject>(kind).list().await {
         Err(error) if error.kind() == ErrorClass::Denied => return Ok(()),
         listed => listed?,
     };
     // A filtered list is empty for a member who can use the objects but cannot see them.
-    if all.is_empty() {
+    if all.is_empty() || all.iter().any(|o| o.name() == name) {
         return Ok(());
     }
-    if all.iter().any(|o| objects::name(o) == name) {
-        return Ok(());
-    }
-    let names: Vec<&str> = all.iter().map(objects::name).collect();
+    let names: Vec<&str> = all.iter().map(|object| object.name()).collect();
     Err(Error::not_found(format!("there is no {noun} {name:?}"))
         .with_hint(format!("the {noun}s are: {}", names.join(", "))))
 }
 
-fn body(new_tenant: &NewTenant) -> Value {
-    let mut annotations = Map::new();
-    let mut annotate = |key: &str, value: Option<String>| {
-        if let Some(value) = value {
-            annotations.insert(key.to_owned(), value.into());
-        }
-    };
+fn body(new_tenant: &NewTenant) -> VirtualClusterInstance {
+    let (name, namespace) = (&new_tenant.name, project_namespace(&new_tenant.project));
+    let mut vci = Object::new(&VIRTUAL_CLUSTER_INSTANCES, &namespace, name, VciSpec::default());
+    let annotations = &mut vci.metadata.annotations;
+    let mut annotate =
+        |key: &str, value: Option<String>| annotations.extend(value.map(|value| (key.to_owned(), value)));
     annotate(
         ANNOTATION_SIMULATED_NODES,
         new_tenant.simulated_nodes.map(|n| n.to_string()),
@@ -219,27 +203,16 @@ fn body(new_tenant: &NewTenant) -> Value {
     annotate(ANNOTATION_STORE_KEYS, store_keys.map(|n| n.to_string()));
     annotate(ANNOTATION_STORE_WRITES, store_writes_per_second.map(|n| n.to_string()));
     // `vcluster create --upgrade` can update only an instance that has an inline template with this chart.
-    let template = json!({ "helmRelease": { "chart": { "name": "vcluster" } } });
-    let mut spec = Map::from_iter([("template".to_owned(), template)]);
-    if let Some(cluster) = &new_tenant.cluster {
-        spec.insert("clusterRef".to_owned(), json!({ "cluster": cluster }));
-    }
-    json!({
-        "apiVersion": VIRTUAL_CLUSTER_INSTANCES.api_version(),
-        "kind": VIRTUAL_CLUSTER_INSTANCES.kind,
-        "metadata": {
-            "name": new_tenant.name,
-            "namespace": project_namespace(&new_tenant.project),
-            "annotations": annotations,
-        },
-        "spec": spec,
-    })
+    vci.spec.template.get_or_insert_default().helm_release.chart.name = "vcluster".to_owned();
+    vci.spec.cluster_ref.cluster = new_tenant.cluster.clone().unwrap_or_default();
+    vci
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use hanse_api::resources::{StoreLimits, virtual_cluster_instance};
+    use serde_json::json;
 
     #[test]
     fn request_body_has_only_requested_settings() {
@@ -248,9 +221,9 @@ mod tests {
             project: "default".into(),
             ..NewTenant::default()
         };
-        let object = body(&plain);
+        let object = hanse_api::json::encode_over(&json!({ "spec": {} }), &body(&plain)).unwrap();
         assert_eq!(object["metadata"]["namespace"], "p-default");
-        assert_eq!(object["metadata"]["annotations"], json!({}));
+        assert!(body(&plain).metadata.annotations.is_empty());
         let chart = json!({ "helmRelease": { "chart": { "name": "vcluster" } } });
         assert_eq!(object["spec"], json!({ "template": chart }));
         let full = NewTenant {
@@ -265,7 +238,7 @@ mod tests {
             },
             ..plain
         };
-        let object = body(&full);
+        let object = json!(body(&full));
         assert_eq!(object["metadata"]["annotations"][ANNOTATION_SIMULATED_NODES], "5");
         assert_eq!(object["metadata"]["annotations"][ANNOTATION_SIMULATED_GPUS], "8");
         assert_eq!(object["metadata"]["annotations"][ANNOTATION_REQUESTED_REGION], "us");

@@ -1,13 +1,12 @@
 //! The flags of `create` and `update` that define a tenant cluster: a template with parameters, or a `vcluster.yaml`.
 
-use crate::client::ManagementClient;
+use crate::client::{ManagementClient, Served};
 use crate::error::{Error, Result};
 use crate::files;
 use crate::output::document;
 use clap::Args;
-use hanse_api::kinds::PROJECTS;
-use hanse_api::resources::{InstanceKind, Project};
-use serde_json::{Map, Value, json};
+use hanse_api::resources::{InstanceKind, Project, TemplateRef, VciSpec};
+use serde_json::{Map, Value};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -34,10 +33,10 @@ pub(crate) struct DefinitionArgs {
     pub(super) file: OnceLock<String>,
 }
 
-pub(super) fn parse_assignment(text: &str) -> std::result::Result<(String, String), String> {
+pub(super) fn parse_assignment(text: &str) -> std::result::Result<(String, String), &'static str> {
     match text.split_once('=') {
         Some((name, value)) if !name.split('.').any(str::is_empty) => Ok((name.to_owned(), value.to_owned())),
-        Some(_) | None => Err("expected NAME=VALUE, such as team=blue".to_owned()),
+        Some(_) | None => Err("expected NAME=VALUE, such as team=blue"),
     }
 }
 
@@ -63,14 +62,13 @@ impl DefinitionArgs {
         management: &ManagementClient,
         kind: InstanceKind,
         project: &str,
-        spec: &mut Value,
+        spec: &mut VciSpec,
     ) -> Result<()> {
         let mut args = self.clone();
         if args.template.is_none() && args.values.is_none() {
-            let stored: Option<Project> = management.get(&PROJECTS, None, project).await?;
-            let policy = stored.unwrap_or_default().spec;
-            let is_optional = policy.require_template.disabled;
-            if args.uses_template() || !is_optional {
+            let stored = management.api::<Project>().get(project).await?;
+            let policy = stored.map(Served::into_inner).unwrap_or_default().spec;
+            if args.uses_template() || !policy.require_template.disabled {
                 args.template = policy.default_template(kind).map(str::to_owned);
             }
         }
@@ -79,39 +77,38 @@ impl DefinitionArgs {
 
     /// Applies the flags to a `spec`, and removes the parameters in `unset`. Parameters that no flag names are kept,
     /// unless the template changes.
-    pub(crate) fn apply(&self, spec: &mut Value, unset: &[String]) -> Result<()> {
+    pub(crate) fn apply(&self, spec: &mut VciSpec, unset: &[String]) -> Result<()> {
         if let Some(path) = &self.values {
-            remove(spec, &["templateRef", "parameters"]);
-            spec["template"]["helmRelease"]["values"] = self.read(path)?.into();
+            (spec.template_ref, spec.parameters) = Default::default();
+            let release = &mut spec.template.get_or_insert_default().helm_release;
+            release.values = self.read(path)?;
             // `vcluster create --upgrade` requires this chart name.
-            let chart = &mut spec["template"]["helmRelease"]["chart"];
-            if chart["name"].is_null() {
-                chart["name"] = "vcluster".into();
+            if release.chart.name.is_empty() {
+                release.chart.name = "vcluster".into();
             }
         }
-        if let Some(name) = self
-            .template
-            .as_deref()
-            .filter(|name| spec["templateRef"]["name"] != *name)
+        if let Some(name) = &self.template
+            && spec.template_ref.as_ref().is_none_or(|current| current.name != *name)
         {
-            remove(spec, &["template", "parameters"]);
-            spec["templateRef"] = json!({ "name": name });
+            (spec.template, spec.parameters) = Default::default();
+            spec.template_ref.insert(TemplateRef::default()).name.clone_from(name);
         }
-        if spec["templateRef"]["name"].is_null() && (self.uses_template() || !unset.is_empty()) {
+        let reference = spec.template_ref.as_mut().filter(|current| !current.name.is_empty());
+        if reference.is_none() && (self.uses_template() || !unset.is_empty()) {
             return Err(Error::usage("parameters and versions need a template")
                 .with_hint("name one with --template; `hanse template list` shows them"));
         }
-        if let Some(version) = &self.template_version {
-            spec["templateRef"]["version"] = version.as_str().into();
+        if let Some((reference, version)) = reference.zip(self.template_version.clone()) {
+            reference.version = version;
         }
         if self.params.is_none() && self.set.is_empty() && unset.is_empty() {
             return Ok(());
         }
         let text = match &self.params {
             Some(path) => self.read(path)?,
-            None => spec["parameters"].as_str().unwrap_or_default().to_owned(),
+            None => spec.parameters.clone(),
         };
-        spec["parameters"] = self.edit_parameters(text, unset)?.into();
+        spec.parameters = self.edit_parameters(text, unset)?;
         Ok(())
     }
 
@@ -138,12 +135,6 @@ impl DefinitionArgs {
             return Ok(String::new());
         }
         document::yaml(&values)
-    }
-}
-
-fn remove(spec: &mut Value, fields: &[&str]) {
-    if let Some(spec) = spec.as_object_mut() {
-        spec.retain(|field, _| !fields.contains(&field.as_str()));
     }
 }
 
@@ -176,6 +167,8 @@ pub(super) fn remove_path(values: &mut Map<String, Value>, path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
+    use serde_json::json;
 
     fn flags(template: Option<&str>, set: &[&str]) -> DefinitionArgs {
         DefinitionArgs {
@@ -185,36 +178,36 @@ mod tests {
         }
     }
 
-    fn parameters(spec: &Value) -> Value {
-        serde_saphyr::from_str(spec["parameters"].as_str().unwrap()).unwrap()
+    fn parameters(spec: &VciSpec) -> Value {
+        serde_saphyr::from_str(&spec.parameters).unwrap()
     }
 
     #[test]
     fn parameters_are_merged_until_the_template_changes() {
-        let mut spec = json!({ "template": { "helmRelease": {} } });
+        let mut spec: VciSpec = decoded(json!({ "template": { "helmRelease": {} } }));
         flags(Some("small"), &["team=a: b", "size.cpu=04"])
             .apply(&mut spec, &[])
             .unwrap();
         assert_eq!(
-            (&spec["template"], &spec["templateRef"]),
-            (&Value::Null, &json!({ "name": "small" }))
+            (&spec.template, json!(spec.template_ref)),
+            (&None, json!({ "name": "small" }))
         );
         assert_eq!(parameters(&spec), json!({ "team": "a: b", "size": { "cpu": "04" } }));
 
-        spec["templateRef"]["version"] = "1.0.0".into();
+        spec.template_ref.as_mut().unwrap().version = "1.0.0".into();
         flags(Some("small"), &["ha=x=y"])
             .apply(&mut spec, &["size.cpu".into()])
             .unwrap();
         assert_eq!(parameters(&spec), json!({ "team": "a: b", "ha": "x=y" }));
-        assert_eq!(spec["templateRef"]["version"], "1.0.0");
+        assert_eq!(spec.template_ref.as_mut().unwrap().version, "1.0.0");
 
         flags(Some("gpu"), &[]).apply(&mut spec, &[]).unwrap();
-        assert_eq!(spec, json!({ "templateRef": { "name": "gpu" } }));
+        assert_eq!(spec, decoded::<VciSpec>(json!({ "templateRef": { "name": "gpu" } })));
     }
 
     #[test]
     fn parameters_need_a_template_and_a_name() {
-        assert!(flags(None, &["team=blue"]).apply(&mut json!({}), &[]).is_err());
+        assert!(flags(None, &["team=blue"]).apply(&mut VciSpec::default(), &[]).is_err());
         for bad in ["team", "=x", "a..b=x"] {
             assert!(parse_assignment(bad).is_err(), "{bad}");
         }

@@ -3,20 +3,22 @@
 use super::undelete;
 use crate::app::App;
 use crate::client::ManagementClient;
-use crate::client::management::path as api_path;
 use crate::confirm::{ConfirmArgs, with_losses};
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{KubeconfigArgs, ProjectArgs, TimeoutArgs};
 use crate::kubeconfig::store::KubeconfigStore;
 use crate::kubeconfig::{ContextTarget, entries};
-use crate::objects::{self, text};
+use crate::objects;
 use crate::output::progress::Step;
-use crate::tenant;
+use crate::tenant::{self, Instance};
+use crate::wait::{Progress, Wait};
 use clap::Args;
+use hanse_api::ObjectMeta;
 use hanse_api::deletion::retention::record_name;
-use hanse_api::kinds::{DELETED_VIRTUAL_CLUSTERS, FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
-use serde_json::{Value, json};
+use hanse_api::resources::{DeletedVirtualCluster, VirtualClusterInstance};
+use serde_json::json;
 use std::path::Path;
 
 /// Options of `delete`.
@@ -47,7 +49,7 @@ pub(crate) struct DeleteArgs {
 pub(crate) async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
     let (name, project) = (&args.name, &args.project.project);
     let management = app.management()?;
-    let vci = match tenant::require(&management, project, name).await {
+    let vci = match Instance::tenant(&management, project, name).require().await {
         Err(error) if args.purge && error.kind() == ErrorClass::NotFound => {
             let found = undelete::find(&management, project, name).await;
             let record = match found {
@@ -56,7 +58,8 @@ pub(crate) async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
             };
             let warning = format!("this drops the data of the deleted tenant cluster {name} for good");
             args.confirm.ask(app, &warning, "tenant cluster", name)?;
-            purge(&management, project, objects::name(&record)).await?;
+            let records = management.api::<DeletedVirtualCluster>().project(project);
+            records.delete(record.name()).await?;
             return app.output.line(&format!("{name} purged"));
         }
         vci => vci?,
@@ -90,8 +93,8 @@ async fn warning(management: &ManagementClient, args: &DeleteArgs) -> Result<Str
         losses: Vec<String>,
         notice: String,
     }
-    let (name, namespace) = (&args.name, project_namespace(&args.project.project));
-    let object = api_path(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), Some(name));
+    let name = &args.name;
+    let object = Instance::tenant(management, &args.project.project, name).path();
     let plan: Plan = management.fetch(&format!("{object}/deletionplan")).await?;
     let with = if plan.losses.is_empty() { "" } else { ", which has:" };
     let notice = if args.purge {
@@ -108,39 +111,45 @@ async fn delete_instance(
     app: &App,
     management: &ManagementClient,
     args: &DeleteArgs,
-    vci: &Value,
+    vci: &VirtualClusterInstance,
 ) -> Result<Vec<String>> {
     let (name, project) = (&args.name, &args.project.project);
     let mut step = Step::start(app.output, &app.clock, &format!("deleting {name}"));
-    let namespace = project_namespace(project);
-    let mut notes = Vec::new();
+    let (instance, mut notes) = (Instance::tenant(management, project, name), Vec::new());
     if args.force {
-        let path = api_path(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), Some(name));
-        management.post(format!("{path}/forcedeletion"), &json!({})).await?;
+        management.post(instance.path() + "/forcedeletion", &json!({})).await?;
     } else {
-        let warnings = management.delete_with_warnings(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), name);
-        notes = warnings.await?.unwrap_or_default();
+        notes = instance.api().delete(name).await?.unwrap_or_default();
     }
     if !(args.wait || args.force || args.purge) {
         step.done("deletion requested");
         return Ok(notes);
     }
     // Its data is retained before the finalizer is removed. Only --wait waits for other finalizers too.
-    let is_done = |vci: &Value| {
-        let finalizers = vci["metadata"]["finalizers"].as_array();
-        !args.wait && !finalizers.is_some_and(|all| all.iter().any(|finalizer| finalizer == FINALIZER_TENANT))
-    };
-    let waited = tenant::wait_deleted(management, project, name, &mut step, args.timeout.timeout, is_done).await;
-    let id = record_name(name, text(vci, "/metadata/uid"));
+    let remains = |meta: &ObjectMeta| args.wait || meta.finalizers.iter().any(|name| name == FINALIZER_TENANT);
+    let waited = Wait::new(&mut step, args.timeout.timeout, |waited, status| {
+        format!("tenant cluster {name} still exists after {waited}: {status}")
+    })
+    .hint("the deletion continues in the background")
+    .wait_for(instance.api(), name, async |found| {
+        match found.filter(|vci| remains(&vci.metadata)) {
+            None => Ok(Progress::Done(())),
+            Some(vci) if vci.metadata.deletion_timestamp.is_some() => Ok(Progress::Waiting(tenant::waiting_for(&vci))),
+            Some(_) => Err(Error::new(
+                ErrorClass::Conflict,
+                format!("tenant cluster {name} was recreated in the meantime"),
+            )),
+        }
+    })
+    .await;
+    let records = management.api::<DeletedVirtualCluster>().project(project);
+    let id = record_name(name, vci.metadata.uid.as_str());
     if args.purge {
         let hint = format!("its data is not purged; once it is deleted, run `hanse delete {id} --purge`");
         waited.map_err(|error| error.with_hint(hint))?;
         // An owner gets 403 for deleting a record that does not exist, and it is missing if nothing was retained.
-        let record = management
-            .get::<Value>(&DELETED_VIRTUAL_CLUSTERS, Some(&namespace), &id)
-            .await?;
-        if record.is_some() {
-            purge(management, project, &id).await?;
+        if records.exists(&id).await? {
+            records.delete(&id).await?;
         }
         step.done("purged");
         return Ok(Vec::new());
@@ -148,11 +157,8 @@ async fn delete_instance(
     waited?;
     step.done("deleted");
     // The caller may have been allowed to delete it without being allowed to see or restore it.
-    let record = management
-        .get::<Value>(&DELETED_VIRTUAL_CLUSTERS, Some(&namespace), &id)
-        .await;
-    if let Ok(Some(record)) = record {
-        let until = text(&record, "/spec/expires");
+    if let Ok(Some(record)) = records.get(&id).await {
+        let until = objects::cell(record.spec.expires);
         notes = vec![format!(
             "its data is kept until {until}; restore it with `hanse undelete {name} --project {project}`"
         )];
@@ -168,27 +174,11 @@ async fn check_purge(management: &ManagementClient, project: &str, name: &str) -
         "namespace": project_namespace(project), "group": VIRTUAL_CLUSTER_INSTANCES.group,
         "resource": VIRTUAL_CLUSTER_INSTANCES.plural, "name": name, "verb": "*",
     });
-    let path = "/kubernetes/management/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-    let reply = management
-        .post(
-            path.to_owned(),
-            &json!({ "spec": { "resourceAttributes": attributes } }),
-        )
-        .await?;
-    if management.parse::<Value>(&reply)?["status"]["allowed"] == true {
+    if super::auth::review_access(management, &attributes, None).await?.allowed {
         return Ok(());
     }
     let message = format!("only the owner of {name} and the administrators of project {project} can purge it");
     Err(Error::new(ErrorClass::Denied, message).with_hint("delete it without --purge"))
-}
-
-/// Deletes the record of a deleted tenant cluster, which drops its data.
-async fn purge(management: &ManagementClient, project: &str, id: &str) -> Result<()> {
-    let namespace = project_namespace(project);
-    management
-        .delete(&DELETED_VIRTUAL_CLUSTERS, Some(&namespace), id)
-        .await
-        .map(drop)
 }
 
 /// Removes the contexts of deleted tenant clusters from the kubeconfig.

@@ -6,14 +6,14 @@ use crate::app::App;
 use crate::confirm::ConfirmArgs;
 use crate::error::Result;
 use crate::flags::KubeconfigArgs;
-use crate::local::cleanup;
-use crate::local::installation::{Installation, InstallationLock};
-use crate::local::layout::Layout;
-use crate::local::service::{Role, Service};
 use crate::logins::Logins;
 use crate::output::progress::Step;
 use clap::Args;
 use futures::future::try_join_all;
+use hanse_local::cleanup;
+use hanse_local::installation::{Installation, InstallationLock};
+use hanse_local::layout::Layout;
+use hanse_local::service::{Role, Service};
 use std::io::IsTerminal as _;
 
 /// Options of `down`.

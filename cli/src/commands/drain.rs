@@ -1,25 +1,21 @@
 //! `hanse region`: lists, drains and undrains regions.
 
 use crate::app::App;
-use crate::client::ManagementClient;
 use crate::client::management::path;
+use crate::client::{ManagementClient, Served};
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{OutputArgs, TimeoutArgs};
-use crate::objects::{self, text};
 use crate::output::Format;
-use crate::output::progress::{Step, format_duration};
+use crate::output::progress::Step;
 use crate::output::table::Table;
 use crate::tenant;
+use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
-use hanse_api::kinds::{REGIONS, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::name::check_label;
+use hanse_api::kinds::REGIONS;
 use hanse_api::resources::region::{DrainPlan, PlannedMove};
-use hanse_api::resources::{HostChangeReason, RaftGroupName};
-use serde_json::Value;
-use std::time::Duration;
+use hanse_api::resources::virtual_cluster_instance::host;
+use hanse_api::resources::{HostChangeReason, RaftGroupName, Region, Server, VirtualClusterInstance};
 
-/// Interval between polls while waiting.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of items that a progress line names.
 const MAX_NAMED: usize = 8;
 
@@ -69,7 +65,7 @@ pub(crate) async fn region(app: &App, command: &RegionCommand) -> Result<()> {
         RegionCommand::List(output) => list(app, &management, output.output).await,
         RegionCommand::Drain(args) => drain(app, &management, args).await,
         RegionCommand::Undrain { region, dry_run } => {
-            if !is_drained(&require(&management, region).await?) {
+            if !management.api::<Region>().require(region).await?.spec.drain {
                 return app.output.line(&format!("{region} is not drained"));
             }
             if *dry_run {
@@ -83,54 +79,36 @@ pub(crate) async fn region(app: &App, command: &RegionCommand) -> Result<()> {
     }
 }
 
-/// Returns the region. If it does not exist, the error lists the existing ones.
-pub(super) async fn require(management: &ManagementClient, name: &str) -> Result<Value> {
-    if check_label(name).is_ok()
-        && let Some(region) = management.get(&REGIONS, None, name).await?
-    {
-        return Ok(region);
-    }
-    Err(objects::not_found_error(management, &REGIONS, "region", name).await)
-}
-
-fn is_drained(region: &Value) -> bool {
-    region["spec"]["drain"] == true
-}
-
 /// Returns the state of a region that is shown to users.
-pub(super) fn state(region: &Value) -> &'static str {
-    if is_drained(region) { "Drained" } else { "Active" }
+pub(super) fn state(region: &Region) -> &'static str {
+    if region.spec.drain { "Drained" } else { "Active" }
 }
 
 async fn set_drain(management: &ManagementClient, name: &str, drain: bool) -> Result<()> {
-    let edit = |region: &mut Value| {
-        region["spec"]["drain"] = drain.into();
-        Ok(())
-    };
-    objects::update_with_retry(management, &REGIONS, "region", name, edit).await
+    let edit = |region: &mut Region| region.spec.drain = drain;
+    management.api().update_with(name, edit).await
 }
 
 async fn list(app: &App, management: &ManagementClient, format: Format) -> Result<()> {
-    let (regions, servers, tenants) = futures::try_join!(
-        management.list::<Value>(&REGIONS, None),
-        management.list::<Value>(&SERVERS, None),
-        management.list::<Value>(&VIRTUAL_CLUSTER_INSTANCES, None),
-    )?;
-    let row = |region: &Value| {
-        let name = objects::name(region);
-        let own: Vec<&Value> = servers.iter().filter(|s| s["spec"]["region"] == name).collect();
-        let online = own.iter().filter(|server| server["status"]["online"] == true).count();
+    let regions = management.api::<Region>().list().await?;
+    let servers = management.api::<Server>().list().await?;
+    let tenants = management.api::<VirtualClusterInstance>().list().await?;
+    let row = |region: &Served<Region>| {
+        let name = region.name();
+        let own: Vec<_> = servers.iter().filter(|s| s.spec.region == name).collect();
+        let online = own.iter().filter(|server| server.status.online).count();
         let hosted = tenants.iter().filter(|vci| tenant::region(vci) == name).count();
         vec![
             name.to_owned(),
             state(region).to_owned(),
             format!("{online}/{}", own.len()),
-            text(region, "/status/coordinator").to_owned(),
+            region.status.coordinator.clone(),
             hosted.to_string(),
         ]
     };
     let headers = ["NAME", "STATE", "SERVERS", "COORDINATOR", "TENANTS"];
-    objects::print_objects(app, &regions, format, &headers, row)
+    let table = Table::of(&headers, &regions, row);
+    app.output.list(format, &regions, &table)
 }
 
 async fn fetch_plan(management: &ManagementClient, region: &str) -> Result<DrainPlan> {
@@ -140,7 +118,7 @@ async fn fetch_plan(management: &ManagementClient, region: &str) -> Result<Drain
 
 async fn drain(app: &App, management: &ManagementClient, args: &DrainArgs) -> Result<()> {
     let name = &args.region;
-    let was_drained = is_drained(&require(management, name).await?);
+    let was_drained = management.api::<Region>().require(name).await?.spec.drain;
     let plan = fetch_plan(management, name).await?;
     if !was_drained && !plan.refusal.is_empty() {
         let message = format!("region {name} cannot be drained: {}", plan.refusal);
@@ -160,7 +138,7 @@ async fn drain(app: &App, management: &ManagementClient, args: &DrainArgs) -> Re
         return app.output.line(&format!("{name} is being drained"));
     }
     let mut step = Step::start(app.output, &app.clock, &format!("draining region {name}"));
-    let left = wait(app, management, args, &mut step).await?;
+    let left = wait(management, args, &mut step).await?;
     if let Err(error) = check_unblocked(&left, name) {
         drop(step);
         app.output.print(&table(&left).render(app.output.out))?;
@@ -171,58 +149,50 @@ async fn drain(app: &App, management: &ManagementClient, args: &DrainArgs) -> Re
 }
 
 /// Waits until only blocked tenant clusters are left in the region, and returns that plan.
-async fn wait(app: &App, management: &ManagementClient, args: &DrainArgs, step: &mut Step) -> Result<DrainPlan> {
-    let (name, timeout) = (&args.region, args.timeout.timeout);
-    loop {
-        let status = match observe(management, name).await {
-            Ok((plan, pending)) if pending.is_empty() => return Ok(plan),
-            Ok((plan, pending)) => summary(&pending, blocked(&plan).count()),
-            Err(error) if error.kind() == ErrorClass::Unreachable => error.to_string(),
-            Err(error) => return Err(error),
-        };
-        step.set_status(&status);
-        if step.elapsed() >= timeout {
-            let message = format!(
-                "region {name} is not empty after {}: {status}",
-                format_duration(timeout)
-            );
-            return Err(Error::new(ErrorClass::TimedOut, message).with_hint(format!(
-                "the drain continues; see what remains with `hanse region drain {name} --dry-run`, or end it with \
-                 `hanse region undrain {name}`"
-            )));
-        }
-        app.clock.sleep(POLL_INTERVAL).await;
-    }
+async fn wait(management: &ManagementClient, args: &DrainArgs, step: &mut Step) -> Result<DrainPlan> {
+    let name = &args.region;
+    let hint = format!(
+        "the drain continues; see what remains with `hanse region drain {name} --dry-run`, or end it with \
+         `hanse region undrain {name}`"
+    );
+    let wait = Wait::new(step, args.timeout.timeout, |waited, status| {
+        format!("region {name} is not empty after {waited}: {status}")
+    });
+    wait.hint(hint).poll(async || observe(management, name).await).await
 }
 
-/// Returns the plan, and what the drain still waits for. The plan omits tenant clusters that have left the region, so
+/// Returns the plan, or what the drain still waits for. The plan omits tenant clusters that have left the region, so
 /// those that are not ready yet are looked up once nothing else remains.
-async fn observe(management: &ManagementClient, region: &str) -> Result<(DrainPlan, Vec<String>)> {
-    if !is_drained(&require(management, region).await?) {
+async fn observe(management: &ManagementClient, region: &str) -> Result<Progress<DrainPlan>> {
+    if !management.api::<Region>().require(region).await?.spec.drain {
         let message = format!("region {region} was undrained in the meantime");
         return Err(Error::new(ErrorClass::Conflict, message));
     }
     let plan = fetch_plan(management, region).await?;
     let mut pending = movable(&plan);
     if pending.is_empty() {
-        let tenants: Vec<Value> = management.list(&VIRTUAL_CLUSTER_INSTANCES, None).await?;
+        let tenants = management.api::<VirtualClusterInstance>().list().await?;
         let starting = tenants.iter().filter(|vci| is_starting_elsewhere(vci, region));
-        pending.extend(starting.map(|vci| format!("{} to start on {}", objects::name(vci), tenant::host(vci))));
+        pending.extend(starting.map(|vci| format!("{} to start on {}", vci.name(), host(vci))));
     }
-    Ok((plan, pending))
+    Ok(match pending.is_empty() {
+        true => Progress::Done(plan),
+        false => Progress::Polling(summary(&pending, blocked(&plan).count())),
+    })
 }
 
 /// Returns true if a drain has moved the tenant cluster out of `region`, and it is not ready on its new host yet.
-fn is_starting_elsewhere(vci: &Value, region: &str) -> bool {
-    let Some(change) = tenant::placement(vci).history.pop() else {
+fn is_starting_elsewhere(vci: &VirtualClusterInstance, region: &str) -> bool {
+    let Some(change) = vci.status.placement.history.last() else {
         return false;
     };
-    let is_settled = change.asleep || change.ready_at.is_some() || tenant::is_asleep(vci);
+    let is_settled = change.asleep || change.ready_at.is_some() || vci.status.is_asleep();
     let was_drained = change.reason == HostChangeReason::Drain && change.from_region == region;
     was_drained && !is_settled && tenant::phase(vci) != "Terminating"
 }
 
-const fn group_name(group: RaftGroupName) -> &'static str {
+/// Returns the name of a Raft group.
+pub(super) const fn group_name(group: RaftGroupName) -> &'static str {
     match group {
         RaftGroupName::Management => "management",
         RaftGroupName::Tenants => "tenants",
@@ -303,6 +273,7 @@ fn table(plan: &DrainPlan) -> Table {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
     use crate::output::style::Painter;
     use serde_json::json;
 
@@ -339,7 +310,7 @@ mod tests {
             (json!({"reason": "Failover", "fromRegion": "us"}), false),
         ] {
             let vci = json!({"status": {"placement": {"history": [change]}}});
-            assert_eq!(is_starting_elsewhere(&vci, "us"), expected, "{change}");
+            assert_eq!(is_starting_elsewhere(&decoded(vci), "us"), expected, "{change}");
         }
     }
 }

@@ -4,33 +4,24 @@
 
 use super::drain;
 use crate::app::App;
-use crate::client::http::HttpRequest;
-use crate::client::management::path;
-use crate::client::{BaseUrl, ManagementClient};
+use crate::client::{BaseUrl, ManagementClient, Served};
 use crate::daemon::shutdown_signal;
 use crate::duration::parse_timeout;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::OutputArgs;
-use crate::logins::Login;
-use crate::objects::{self, text};
+use crate::objects;
 use crate::output::Format;
-use crate::output::progress::{Step, age, format_duration};
+use crate::output::progress::{Step, format_duration};
 use crate::output::style::Painter;
 use crate::output::table::{Table, sanitize};
+use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
 use hanse_api::Timestamp;
-use hanse_api::kinds::{DRILLS, SERVERS};
-use hanse_api::name::check_label;
+use hanse_api::kinds::DRILLS;
 use hanse_api::resources::drill::{MAX_DURATION_SECONDS, MIN_DURATION_SECONDS};
-use hanse_api::resources::{Drill, DrillPhase};
-use hanse_runtime::clock::timeout;
-use serde_json::{Value, json};
+use hanse_api::resources::{Drill, DrillPhase, DrillSpec, Region, Server};
 use std::time::Duration;
 
-/// Interval between polls while following a drill.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Timeout of one poll, after which the next gateway is tried.
-const POLL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time for which a drill is followed in addition to its duration.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -82,63 +73,53 @@ pub(crate) async fn drill(app: &App, command: &DrillCommand) -> Result<()> {
     match command {
         DrillCommand::RegionLoss(args) => region_loss(app, &management, args).await,
         DrillCommand::List(output) => {
-            let mut all: Vec<Drill> = management.list(&DRILLS, None).await?;
+            let mut all = management.api::<Drill>().list().await?;
             all.sort_by_key(|drill| drill.metadata.creation_timestamp);
-            if app.output.print_document(output.output, &all)? {
-                return Ok(());
-            }
-            if all.is_empty() {
-                app.output
-                    .note("no drills found; run one with `hanse drill region-loss --region NAME`");
-                return Ok(());
-            }
-            app.output.print(&table(&all, app.clock.wall()).render(app.output.out))
+            let table = table(&all, app.clock.wall())
+                .or_note("no drills found; run one with `hanse drill region-loss --region NAME`");
+            app.output.list(output.output, &all, &table)
         }
-        DrillCommand::Show { name, output } => {
-            if check_label(name).is_ok()
-                && let Some(drill) = management.get::<Drill>(&DRILLS, None, name).await?
-            {
-                return print(app, &drill, output.output);
-            }
-            Err(objects::not_found_error(&management, &DRILLS, "drill", name).await)
-        }
+        DrillCommand::Show { name, output } => print(app, &management.api().require(name).await?, output.output),
     }
 }
 
 async fn region_loss(app: &App, management: &ManagementClient, args: &RegionLossArgs) -> Result<()> {
     let (region, seconds, format) = (&args.region, args.seconds, args.output.output);
-    drain::require(management, region).await?;
-    let servers: Vec<Value> = management.list(&SERVERS, None).await?;
+    management.api::<Region>().require(region).await?;
+    let servers = management.api::<Server>().list().await?;
     let name = drill_name(app.clock.wall());
-    let body = json!({
-        "apiVersion": DRILLS.api_version(), "kind": DRILLS.kind, "metadata": { "name": name },
-        "spec": { "region": region, "durationSeconds": seconds },
-    });
-    let query = if args.dry_run { "?dryRun=All" } else { "" };
-    let url = format!("{}{query}", path(&DRILLS, None, None));
-    let response = management.post(url, &body).await.map_err(|error| match error.kind() {
+    let spec = DrillSpec {
+        region: region.clone(),
+        duration_seconds: seconds,
+    };
+    let (drills, drill) = (
+        management.api().dry_run(args.dry_run),
+        Drill::new(&DRILLS, "", &name, spec),
+    );
+    let created = drills.create(&drill).await.map_err(|error| match error.kind() {
         ErrorClass::Unreachable => error.with_hint("check with `hanse drill list` whether the drill has started"),
         _ => error,
     })?;
     if args.dry_run {
         drain::check_tenants_can_leave(management, region).await?;
-        if app
-            .output
-            .print_document(format, &management.parse::<Value>(&response)?)?
-        {
-            return Ok(());
-        }
         let outcome = format!("region {region} would be isolated for {seconds} s; the others have a quorum (dry run)");
-        return app.output.line(&outcome);
+        return app.output.show(format, &created, &outcome);
     }
-    let login = app.login()?;
-    let mut gateways = vec![login.server.clone()];
-    gateways.extend(gateways_outside(&servers, region));
     let limit = Duration::from_secs(seconds.into()) + RESULT_TIMEOUT;
     let hint = format!("the drill continues, and {region} is restored on time; see `hanse drill show {name}`");
     let mut step = Step::start(app.output, &app.clock, &format!("drill {name}"));
+    // The gateway of the login may be, or lead to, a server that the drill isolates.
+    let finished = Wait::new(&mut step, limit, |waited, _| {
+        format!("drill {name} has no result after {waited}")
+    })
+    .fallbacks(gateways_outside(&servers, region))
+    .wait_for(drills, &name, async |found| match found {
+        Some(drill) if drill.status.phase.is_finished() => Ok(Progress::Done(drill)),
+        Some(drill) => Ok(Progress::Waiting(progress(&drill))),
+        None => Err(Error::not_found(format!("drill {name} was deleted in the meantime"))),
+    });
     let followed = tokio::select! {
-        followed = follow(app, login, &gateways, &name, &mut step, limit) => followed,
+        followed = finished => followed,
         signalled = shutdown_signal() => signalled.and(Err(Error::failed("interrupted"))),
     };
     let drill = followed.map_err(|error| error.with_hint(hint))?;
@@ -158,56 +139,10 @@ fn drill_name(now: Timestamp) -> String {
 }
 
 /// Returns the gateway URLs of the servers that are not in `region`.
-fn gateways_outside(servers: &[Value], region: &str) -> Vec<String> {
-    let others = servers.iter().filter(|server| text(server, "/spec/region") != region);
-    let urls = others.filter_map(|server| BaseUrl::parse(text(server, "/spec/gateway")).ok());
-    urls.map(|url| url.to_string()).collect()
-}
-
-/// Polls the drill until it has finished, for at most `limit`.
-///
-/// The first of `gateways` may be, or lead to, a server that the drill isolates. Whenever one gives no current
-/// response, the next one is used, over a new connection.
-async fn follow(
-    app: &App,
-    mut login: Login,
-    gateways: &[String],
-    name: &str,
-    step: &mut Step,
-    limit: Duration,
-) -> Result<Drill> {
-    for gateway in gateways.iter().cycle() {
-        login.server.clone_from(gateway);
-        let management = ManagementClient::new(app.http(&login)?);
-        while let Some(drill) = poll(app, &management, name).await? {
-            if drill.status.phase.is_finished() {
-                return Ok(drill);
-            }
-            step.set_status(&progress(&drill));
-            if step.elapsed() >= limit {
-                break;
-            }
-            app.clock.sleep(POLL_INTERVAL).await;
-        }
-        if step.elapsed() >= limit {
-            break;
-        }
-        app.clock.sleep(POLL_INTERVAL).await;
-    }
-    let message = format!("drill {name} has no result after {}", format_duration(limit));
-    Err(Error::new(ErrorClass::TimedOut, message))
-}
-
-/// Reads the drill once. Returns `None` if the gateway is unavailable, or warns that its response is stale.
-async fn poll(app: &App, management: &ManagementClient, name: &str) -> Result<Option<Drill>> {
-    let request = HttpRequest::get(path(&DRILLS, None, Some(name)));
-    let Ok(Ok(response)) = timeout(&*app.clock, POLL_TIMEOUT, management.http().send_once(&request)).await else {
-        return Ok(None);
-    };
-    if !response.warnings.is_empty() || response.status.is_server_error() || response.status.as_u16() == 429 {
-        return Ok(None);
-    }
-    management.parse(&management.check_status(response)?).map(Some)
+fn gateways_outside(servers: &[Served<Server>], region: &str) -> Vec<BaseUrl> {
+    let others = servers.iter().filter(|server| server.spec.region != region);
+    let urls = others.filter_map(|server| BaseUrl::parse(server.spec.gateway.as_str()).ok());
+    urls.collect()
 }
 
 /// Describes a drill that has not finished.
@@ -224,18 +159,15 @@ fn progress(drill: &Drill) -> String {
     }
 }
 
-fn print(app: &App, drill: &Drill, format: Format) -> Result<()> {
-    if app.output.print_document(format, drill)? {
-        return Ok(());
-    }
-    app.output.print(&describe(drill, app.output.out))
+fn print(app: &App, drill: &Served<Drill>, format: Format) -> Result<()> {
+    app.output.show(format, drill, &describe(drill, app.output.out))
 }
 
 fn outage(millis: u64) -> String {
     format_duration(Duration::from_millis(millis))
 }
 
-fn table(drills: &[Drill], now: Timestamp) -> Table {
+fn table(drills: &[Served<Drill>], now: Timestamp) -> Table {
     let mut table = Table::new(&["NAME", "REGION", "DURATION", "PHASE", "LONGEST OUTAGE", "AGE"]);
     for drill in drills {
         let longest = drill
@@ -244,14 +176,13 @@ fn table(drills: &[Drill], now: Timestamp) -> Table {
             .iter()
             .map(|probe| probe.longest_outage_millis)
             .max();
-        let created = drill.metadata.creation_timestamp;
         table.row(vec![
             drill.metadata.name.clone(),
             drill.spec.region.clone(),
             format!("{} s", drill.spec.duration_seconds),
             format!("{:?}", drill.status.phase),
             longest.map(outage).unwrap_or_default(),
-            created.map(|time| age(now.since(time))).unwrap_or_default(),
+            objects::age(&drill.metadata, now),
         ]);
     }
     table
@@ -301,6 +232,8 @@ fn describe(drill: &Drill, paint: Painter) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
+    use serde_json::json;
 
     #[test]
     fn duration_is_checked_before_any_request() {
@@ -327,7 +260,10 @@ mod tests {
             server("eu", "https://b/"),
             server("ap", "http://c"),
         ];
-        assert_eq!(gateways_outside(&servers, "us"), ["https://b"]);
+        assert_eq!(
+            gateways_outside(&servers.map(decoded), "us"),
+            [BaseUrl::parse("https://b").unwrap()]
+        );
     }
 
     #[test]

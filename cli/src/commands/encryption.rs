@@ -1,19 +1,15 @@
 //! `hanse encryption`: shows and rotates the key with which a tenant cluster encrypts its Secrets.
 
 use crate::app::App;
-use crate::error::{Error, ErrorClass, Result};
+use crate::error::{Error, Result};
 use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
-use crate::output::progress::{Step, format_duration};
-use crate::tenant;
+use crate::output::progress::Step;
+use crate::tenant::{self, Instance};
+use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
-use hanse_api::encryption::{ANNOTATION_ROTATE, EncryptionPhase, EncryptionStatus};
-use hanse_api::resources::InstanceKind;
-use serde::Deserialize as _;
-use serde_json::Value;
-use std::time::Duration;
+use hanse_api::encryption::{ANNOTATION_ROTATE, EncryptionPhase};
+use hanse_api::resources::VirtualClusterInstance;
 
-/// Interval between polls while waiting.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const NOT_ENCRYPTED: &str = "Hanse does not encrypt its Secrets: either its state is not in Hanse's store, its values \
      configure their own encryption, or it is waiting for an upgrade of the servers and its agent";
 
@@ -55,63 +51,53 @@ pub(crate) async fn run(app: &App, command: &EncryptionCommand) -> Result<()> {
     match command {
         EncryptionCommand::Rotate(args) => rotate(app, args).await,
         EncryptionCommand::Status { name, project, output } => {
-            let vci = tenant::require(&app.management()?, &project.project, name).await?;
-            if app.output.print_document(output.output, &vci["status"]["encryption"])? {
-                return Ok(());
-            }
-            app.output.line(&format!("{name}: {}", progress(&vci).1))
+            let vci = Instance::tenant(&app.management()?, &project.project, name)
+                .require()
+                .await?;
+            let text = format!("{name}: {}", progress(&vci).1);
+            app.output
+                .show(output.output, &vci.document()["status"]["encryption"], &text)
         }
     }
 }
 
 async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
     let (management, name, project) = (app.management()?, &args.name, &args.project.project);
-    let vci = tenant::require(&management, project, name).await?;
+    let instance = Instance::tenant(&management, project, name);
+    let vci = instance.require().await?;
     tenant::require_not_terminating(&vci)?;
-    if vci["status"]["encryption"].is_null() {
+    if vci.status.encryption.is_none() {
         return Err(Error::failed(format!("{name} has no key to rotate")).with_hint(NOT_ENCRYPTED));
     }
     let request = app.rng.uuid();
-    super::sleep::annotate(&management, InstanceKind::Tenant, (project, name), |_| {
-        vec![(ANNOTATION_ROTATE, request.clone())]
-    })
-    .await?;
+    super::sleep::annotate(instance, |_| vec![(ANNOTATION_ROTATE, request.clone())]).await?;
     let follow = format!("`hanse encryption status {name} --project {project}` shows the progress");
     if args.no_wait {
         return app.output.line(&format!("requested a new key for {name}; {follow}"));
     }
     let mut step = Step::start(app.output, &app.clock, &format!("encryption key of {name}"));
-    loop {
-        let (is_done, text) = match tenant::require(&management, project, name).await {
-            Ok(vci) => progress(&vci),
-            Err(error) if error.kind() == ErrorClass::Unreachable => (false, error.to_string()),
-            Err(error) => return Err(error),
-        };
-        if is_done {
-            step.done("rotated");
-            return app.output.line(&format!("{name}: {text}"));
-        }
-        if step.elapsed() >= args.timeout.timeout {
-            let message = format!(
-                "the rotation is not complete after {}: {text}",
-                format_duration(step.elapsed())
-            );
-            return Err(Error::new(ErrorClass::TimedOut, message).with_hint(format!("it continues; {follow}")));
-        }
-        step.set_status(&text);
-        app.clock.sleep(POLL_INTERVAL).await;
-    }
+    let wait = Wait::new(&mut step, args.timeout.timeout, |waited, status| {
+        format!("the rotation is not complete after {waited}: {status}")
+    });
+    let wait = wait.hint(format!("it continues; {follow}"));
+    let rotated = instance.wait_for(wait, async |vci| match progress(vci) {
+        (true, text) => Ok(Progress::Done(text)),
+        (false, text) => Ok(Progress::Waiting(text)),
+    });
+    let text = rotated.await?;
+    step.done("rotated");
+    app.output.line(&format!("{name}: {text}"))
 }
 
 /// Returns true if no rotation is requested or in progress, and a description.
-fn progress(vci: &Value) -> (bool, String) {
-    let Ok(status) = EncryptionStatus::deserialize(&vci["status"]["encryption"]) else {
+fn progress(vci: &VirtualClusterInstance) -> (bool, String) {
+    let Some(status) = &vci.status.encryption else {
         return (false, NOT_ENCRYPTED.to_owned());
     };
-    let request = vci["metadata"]["annotations"][ANNOTATION_ROTATE].as_str();
-    let is_requested = request.is_some_and(|request| request != status.request);
+    let request = vci.metadata.annotations.get(ANNOTATION_ROTATE);
+    let is_requested = request.is_some_and(|request| *request != status.request);
     let text = match status.phase {
-        _ if !status.message.is_empty() => status.message,
+        _ if !status.message.is_empty() => status.message.clone(),
         EncryptionPhase::Encrypted if is_requested => "waiting for the rotation to start".to_owned(),
         EncryptionPhase::Encrypted => {
             format!(

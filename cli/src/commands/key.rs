@@ -1,23 +1,42 @@
 //! `hanse key`: manages access keys.
 
 use crate::app::App;
+use crate::client::Served;
 use crate::client::management::path;
 use crate::duration::{parse_grace_period, parse_ttl};
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::OutputArgs;
-use crate::objects::{self, update_with_retry};
+use crate::objects;
 use crate::output::Format;
 use crate::output::progress::age;
 use crate::output::table::Table;
 use clap::{Args, Subcommand};
-use hanse_api::Timestamp;
-use hanse_api::kinds::{KindName, OWNED_ACCESS_KEYS as OWNED, STORAGE_ACCESS_KEYS, TEAMS, USERS};
+use hanse_api::access::{Scope, ScopeProject, ScopeVirtualCluster};
+use hanse_api::kinds::{KindName, OWNED_ACCESS_KEYS as OWNED, STORAGE_ACCESS_KEYS};
+use hanse_api::meta::Object;
+use hanse_api::requests::NewKeySpec;
+use hanse_api::resources::{AccessKeySpec, AccessKeyStatus, KeyBinding, Team, User};
 use hanse_api::sleep::annotations::IGNORE_ACTIVITY;
-use serde_json::{Map, Value, json};
+use hanse_api::{ObjectMeta, Timestamp};
+use serde::Deserialize;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Part of the error with which `ownedaccesskeys` rejects a key for another owner.
 const NOT_OWN_KEY: &str = "only for yourself or your own teams";
+
+/// An access key as it is listed.
+type KeyView = Object<AccessKeySpec, AccessKeyStatus>;
+
+/// A new or rotated access key, with its secret.
+pub(super) type IssuedKey = Served<Object<IssuedSpec, Value>>;
+
+#[derive(Default, Deserialize)]
+pub(super) struct IssuedSpec {
+    pub(super) key: String,
+    expires: Option<Timestamp>,
+    binding: Option<KeyBinding>,
+}
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
@@ -108,61 +127,55 @@ pub(crate) async fn key(app: &App, command: &KeyCommand) -> Result<()> {
     }
 }
 
-fn body(args: &KeyCreateArgs) -> Value {
-    let mut spec = Map::new();
-    let texts = [
-        ("displayName", &args.display_name),
-        ("user", &args.user),
-        ("team", &args.team),
-    ];
-    for (field, text) in texts {
-        if let Some(text) = text {
-            spec.insert(field.to_owned(), text.as_str().into());
-        }
-    }
-    if let Some(lifetime) = args.ttl {
-        spec.insert("ttl".to_owned(), lifetime.as_secs().into());
-    }
-    if let Some(idle) = args.idle_timeout {
-        spec.insert("ttlAfterLastActivity".to_owned(), idle.as_secs().into());
-    }
-    let projects: Vec<Value> = args.projects.iter().map(|p| json!({ "project": p })).collect();
-    let tenants = args.tenants.iter();
-    let tenants: Vec<Value> = tenants
-        .map(|(p, v)| json!({ "project": p, "virtualCluster": v }))
-        .collect();
-    if !projects.is_empty() || !tenants.is_empty() {
-        spec.insert(
-            "scope".to_owned(),
-            json!({ "projects": projects, "virtualClusters": tenants }),
-        );
-    }
-    let mut metadata = Map::new();
-    if let Some(name) = &args.name {
-        metadata.insert("name".to_owned(), name.as_str().into());
-    }
-    if args.no_activity {
-        metadata.insert("labels".to_owned(), json!({ IGNORE_ACTIVITY: "true" }));
-    }
-    json!({ "metadata": metadata, "spec": spec })
+fn body(args: &KeyCreateArgs) -> Result<Value> {
+    let seconds = |time: Option<Duration>| time.unwrap_or_default().as_secs().cast_signed();
+    let tenant = |(project, virtual_cluster)| ScopeVirtualCluster {
+        project,
+        virtual_cluster,
+    };
+    let spec = NewKeySpec {
+        display_name: args.display_name.clone().unwrap_or_default(),
+        user: args.user.clone().unwrap_or_default(),
+        team: args.team.clone().unwrap_or_default(),
+        ttl: seconds(args.ttl),
+        ttl_after_last_activity: seconds(args.idle_timeout),
+        scope: Scope {
+            projects: Vec::from_iter(args.projects.iter().cloned().map(|project| ScopeProject { project })),
+            virtual_clusters: args.tenants.iter().cloned().map(tenant).collect(),
+            ..Scope::default()
+        },
+        ..NewKeySpec::default()
+    };
+    let metadata = ObjectMeta {
+        name: args.name.clone().unwrap_or_default(),
+        labels: args
+            .no_activity
+            .then(|| (IGNORE_ACTIVITY.into(), "true".into()))
+            .into_iter()
+            .collect(),
+        ..ObjectMeta::default()
+    };
+    let spec = hanse_api::json::encode_over(&json!({}), &spec).map_err(|error| Error::failed(error.to_string()))?;
+    Ok(json!({ "metadata": metadata, "spec": spec }))
 }
 
 /// Creates a key. Only the key goes to standard output, so that it can be redirected to a file.
 async fn create(app: &App, args: &KeyCreateArgs) -> Result<()> {
     let management = app.management()?;
-    let mut result = management.create(&OWNED, None, &body(args)).await;
+    let body = body(args)?;
+    let mut result = management.call(path(&OWNED, None, None), &body).await;
     // A key for another user, or for a team that the caller is not in, needs the administrative API.
     if result
         .as_ref()
         .is_err_and(|error| error.to_string().contains(NOT_OWN_KEY))
     {
-        result = management.create(&STORAGE_ACCESS_KEYS, None, &body(args)).await;
+        result = management.call(path(&STORAGE_ACCESS_KEYS, None, None), &body).await;
     }
-    let created: Value = match result {
+    let created: IssuedKey = match result {
         Err(error) if error.kind() == ErrorClass::NotFound => {
             return Err(match (&args.user, &args.team) {
-                (Some(user), _) => objects::not_found_error(&management, &USERS, "user", user).await,
-                (None, Some(team)) => objects::not_found_error(&management, &TEAMS, "team", team).await,
+                (Some(user), _) => management.api::<User>().not_found(user).await,
+                (None, Some(team)) => management.api::<Team>().not_found(team).await,
                 (None, None) => error,
             });
         }
@@ -171,42 +184,36 @@ async fn create(app: &App, args: &KeyCreateArgs) -> Result<()> {
     if app.output.print_document(args.output.output, &created)? {
         return Ok(());
     }
-    let key = objects::text(&created, "/spec/key");
+    let key = created.spec.key.as_str();
     app.output.note(&format!(
         "created access key {}. It is shown only once; revoke it with `hanse key revoke {}`",
-        objects::name(&created),
-        objects::name(&created)
+        created.name(),
+        created.name()
     ));
     note_limits(app, &created);
     app.output.line(key)
 }
 
 /// Tells the user what ends a new or rotated key. The server may have shortened its lifetime.
-fn note_limits(app: &App, key: &Value) {
-    let (expires, parent) = (
-        objects::text(key, "/spec/expires"),
-        objects::text(key, "/spec/binding/parent/name"),
-    );
-    if !expires.is_empty() {
+fn note_limits(app: &App, key: &IssuedKey) {
+    if let Some(expires) = key.spec.expires {
         app.output.note(&format!("it expires at {expires}"));
     }
-    if !parent.is_empty() {
+    if let Some(parent) = key.spec.binding.as_ref().and_then(|binding| binding.parent.as_ref()) {
         app.output
-            .note(&format!("it is valid only while the access key {parent} is"));
+            .note(&format!("it is valid only while the access key {} is", parent.name));
     }
 }
 
 async fn list(app: &App, all: bool, format: Format) -> Result<()> {
     let management = app.management()?;
     let kind = if all { &STORAGE_ACCESS_KEYS } else { &OWNED };
-    let keys: Vec<Value> = management.list(kind, None).await?;
-    if app.output.print_document(format, &keys)? {
-        return Ok(());
-    }
-    app.output.print(&table(&keys, app.clock.wall()).render(app.output.out))
+    let keys = management.api_of(kind).list().await?;
+    let table = table(&keys, app.clock.wall());
+    app.output.list(format, &keys, &table)
 }
 
-fn table(keys: &[Value], now: Timestamp) -> Table {
+fn table(keys: &[Served<KeyView>], now: Timestamp) -> Table {
     let mut table = Table::new(&[
         "NAME",
         "OWNER",
@@ -218,63 +225,41 @@ fn table(keys: &[Value], now: Timestamp) -> Table {
         "DISPLAY NAME",
     ]);
     for key in keys {
-        let owner = match objects::text(key, "/spec/team") {
-            "" => objects::text(key, "/spec/user").to_owned(),
+        let owner = match key.spec.team.as_str() {
+            "" => key.spec.user.clone(),
             team => format!("team {team}"),
         };
-        let expires: Option<Timestamp> = serde_json::from_value(key["spec"]["expires"].clone()).ok();
-        let used: Option<Timestamp> = serde_json::from_value(key["status"]["lastActivity"].clone()).ok();
+        let (expires, used) = (key.spec.expires, key.status.last_activity);
         let state = match expires {
-            _ if key["spec"]["disabled"] == true => "Disabled",
+            _ if key.spec.disabled => "Disabled",
             Some(expiry) if expiry <= now => "Expired",
-            _ if key["status"]["invalidReason"].is_string() => "Invalid",
+            _ if !key.status.invalid_reason.is_empty() => "Invalid",
             Some(_) | None => "Active",
         };
         let remaining = expires
             .filter(|expiry| *expiry > now)
             .map(|expiry| format!("in {}", age(expiry.since(now))));
         table.row(vec![
-            objects::name(key).to_owned(),
+            key.name().to_owned(),
             owner,
             state.to_owned(),
-            scope(&key["spec"]["scope"]),
+            scope(&key.spec.scope),
             remaining.unwrap_or_default(),
             used.map(|at| format!("{} ago", age(now.since(at)))).unwrap_or_default(),
-            objects::age(key, now),
-            objects::text(key, "/spec/displayName").to_owned(),
+            objects::age(&key.metadata, now),
+            key.spec.display_name.clone(),
         ]);
     }
     table
 }
 
-fn scope(scope: &Value) -> String {
-    let all = |list: &str| scope[list].as_array().map(Vec::as_slice).unwrap_or_default().to_vec();
-    let mut parts: Vec<String> = Vec::new();
-    parts.extend(
-        all("projects")
-            .iter()
-            .map(|p| format!("{}/*", objects::text(p, "/project"))),
-    );
-    let tenant_of = |v: &Value| {
-        format!(
-            "{}/{}",
-            objects::text(v, "/project"),
-            objects::text(v, "/virtualCluster")
-        )
-    };
-    parts.extend(all("virtualClusters").iter().map(tenant_of));
-    let space_of = |s: &Value| format!("space {}/{}", objects::text(s, "/project"), objects::text(s, "/space"));
-    parts.extend(all("spaces").iter().map(space_of));
-    parts.extend(
-        all("clusters")
-            .iter()
-            .map(|c| format!("cluster {}", objects::text(c, "/cluster"))),
-    );
-    parts.extend(
-        all("roles")
-            .iter()
-            .map(|r| format!("role {}", objects::text(r, "/role"))),
-    );
+fn scope(scope: &Scope) -> String {
+    let mut parts = Vec::from_iter(scope.projects.iter().map(|p| format!("{}/*", p.project)));
+    let tenants = scope.virtual_clusters.iter();
+    parts.extend(tenants.map(|v| format!("{}/{}", v.project, v.virtual_cluster)));
+    parts.extend(scope.spaces.iter().map(|s| format!("space {}/{}", s.project, s.space)));
+    parts.extend(scope.clusters.iter().map(|c| format!("cluster {}", c.cluster)));
+    parts.extend(scope.roles.iter().map(|r| format!("role {}", r.role)));
     parts.join(",")
 }
 
@@ -298,10 +283,9 @@ async fn with_key_kind<T>(name: &str, mut action: impl AsyncFnMut(&KindName) -> 
 async fn rotate(app: &App, name: &str, grace_period: Duration, format: Format) -> Result<()> {
     let management = app.management()?;
     let body = json!({ "spec": { "gracePeriodSeconds": grace_period.as_secs() } });
-    let created: Value = with_key_kind(name, async |kind: &KindName| {
+    let created: IssuedKey = with_key_kind(name, async |kind: &KindName| {
         let url_path = format!("{}/rotate", path(kind, None, Some(name)));
-        let reply = management.post(url_path, &body).await?;
-        management.parse(&reply)
+        management.call(url_path, &body).await
     })
     .await?;
     if app.output.print_document(format, &created)? {
@@ -315,17 +299,14 @@ async fn rotate(app: &App, name: &str, grace_period: Duration, format: Format) -
         "rotated access key {name}. The new secret is shown only once, and {until}"
     ));
     note_limits(app, &created);
-    app.output.line(objects::text(&created, "/spec/key"))
+    app.output.line(&created.spec.key)
 }
 
 async fn set_disabled(app: &App, name: &str, disable: bool) -> Result<()> {
     let management = app.management()?;
     with_key_kind(name, async |kind: &KindName| {
-        update_with_retry(&management, kind, "access key", name, |key| {
-            key["spec"]["disabled"] = disable.into();
-            Ok(())
-        })
-        .await
+        let edit = |key: &mut KeyView| key.spec.disabled = disable;
+        management.api_of(kind).update_with(name, edit).await
     })
     .await?;
     app.output
@@ -334,19 +315,12 @@ async fn set_disabled(app: &App, name: &str, disable: bool) -> Result<()> {
 
 async fn revoke(app: &App, name: &str) -> Result<()> {
     let management = app.management()?;
-    if hanse_api::name::check_subdomain(name).is_err() {
-        return Err(key_not_found(name));
-    }
-    if management.delete(&OWNED, None, name).await? {
-        return app.output.line(&format!("{name} revoked"));
-    }
-    // The key may belong to another user, so try the administrative API.
-    match management.delete(&STORAGE_ACCESS_KEYS, None, name).await {
-        Ok(true) => app.output.line(&format!("{name} revoked")),
-        Ok(false) => Err(key_not_found(name)),
-        Err(error) if error.kind() == ErrorClass::Denied => Err(key_not_found(name)),
-        Err(error) => Err(error),
-    }
+    with_key_kind(name, async |kind: &KindName| {
+        let deleted = management.api_of::<KeyView>(kind).delete(name).await?;
+        deleted.ok_or_else(|| key_not_found(name))
+    })
+    .await?;
+    app.output.line(&format!("{name} revoked"))
 }
 
 fn key_not_found(name: &str) -> Error {
@@ -364,6 +338,7 @@ fn parse_tenant(text: &str) -> std::result::Result<(String, String), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
     use crate::output::style::Painter;
 
     #[test]
@@ -376,7 +351,7 @@ mod tests {
             json!({ "metadata": { "name": "c" }, "spec": { "user": "ann", "disabled": true },
                     "status": { "lastActivity": "2023-11-14T22:12:20Z" } }),
         ];
-        let text = table(&keys, now).render(Painter::new(false));
+        let text = table(&keys.map(decoded), now).render(Painter::new(false));
         let expected = "NAME   OWNER      STATE      SCOPE   EXPIRES   LAST USED   AGE   DISPLAY NAME\n\
                         a      ann        Active     x/*     in 2m     -           60s   -\n\
                         b      team ops   Expired    -       -         -           -     -\n\

@@ -1,11 +1,12 @@
 //! `hanse keyring`: rotates the installation's CA and adds encryption keys (docs/guides/certificates.md).
 
 use crate::app::App;
-use crate::error::{Error, ErrorClass, Result};
+use crate::error::{Error, Result};
 use crate::flags::{OutputArgs, TimeoutArgs};
 use crate::logins::Logins;
 use crate::output::progress::Step;
 use crate::output::table::Table;
+use crate::wait::{Progress, Wait};
 use clap::{Subcommand, ValueEnum};
 use hanse_api::keyring::{KEYRING_PATH, KeyRole, KeyringStatus, KeyringStep, ServerKeyState};
 use hanse_runtime::pki::load_certs;
@@ -16,8 +17,6 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Interval between checks of whether all servers have a change.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of hex digits of an ID that the table shows.
 const SHORT_ID: usize = 16;
 
@@ -98,18 +97,22 @@ async fn take_step(app: &App, step: KeyringStep, force: bool, timeout: Duration)
         "{KEYRING_PATH}?step={}&generation={generation}&force={force}",
         step.name()
     );
-    let mut status: KeyringStatus = management.parse(&management.post(path, &()).await?)?;
+    let status: KeyringStatus = management.call(path, &()).await?;
     update_login(app, &status).await?;
     let mut progress = Step::start(app.output, &app.clock, step.name());
-    while let Some(reason) = waiting_for(&status) {
-        if progress.elapsed() >= timeout {
-            return Err(Error::new(ErrorClass::TimedOut, format!("still {reason}"))
-                .with_hint("the servers continue by themselves; follow them with `hanse keyring status`"));
-        }
-        progress.set_status(&reason);
-        app.clock.sleep(POLL_INTERVAL).await;
-        status = management.fetch(KEYRING_PATH).await?;
-    }
+    let status = Wait::new(&mut progress, timeout, |_, reason| format!("still {reason}"))
+        .hint("the servers continue by themselves; follow them with `hanse keyring status`")
+        .poll(async || {
+            let current: KeyringStatus = management.fetch(KEYRING_PATH).await?;
+            // Another server may not have applied the step yet.
+            let current = if current.generation < status.generation {
+                status.clone()
+            } else {
+                current
+            };
+            Ok(waiting_for(&current).map_or(Progress::Done(current), Progress::Polling))
+        })
+        .await?;
     progress.done("every server has stored the keyring");
     print_status(app, &status)?;
     app.output

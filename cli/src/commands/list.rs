@@ -1,6 +1,7 @@
 //! `hanse list` and `hanse get`.
 
 use crate::app::App;
+use crate::client::Served;
 use crate::error::Result;
 use crate::flags::{OutputArgs, ProjectArgs};
 use crate::objects;
@@ -8,14 +9,12 @@ use crate::output::Format;
 use crate::output::progress::age;
 use crate::output::style::Painter;
 use crate::output::table::Table;
-use crate::tenant;
+use crate::tenant::{self, Instance};
 use clap::Args;
 use hanse_api::Timestamp;
-use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
-use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::resources::placement_policy::ANNOTATION_PLACEMENT_POLICY;
-use hanse_api::resources::{HostChange, InstanceKind};
-use serde_json::Value;
+use hanse_api::resources::virtual_cluster_instance::host;
+use hanse_api::resources::{HostChange, InstanceKind, VirtualClusterInstance};
 
 /// Options of `list`.
 #[derive(Clone, Debug, Args)]
@@ -41,42 +40,27 @@ pub(crate) struct GetArgs {
 /// Runs `hanse list`, for one project or for all.
 pub(crate) async fn list(app: &App, args: &ListArgs) -> Result<()> {
     let (project, format) = (args.project.as_deref(), args.output.output);
-    let management = app.management()?;
-    if let Some(project) = project {
-        tenant::require_project(&management, project).await?;
-    }
-    let namespace = project.map(project_namespace);
-    let tenants: Vec<Value> = management
-        .list(&VIRTUAL_CLUSTER_INSTANCES, namespace.as_deref())
-        .await?;
-    if app.output.print_document(format, &tenants)? {
-        return Ok(());
-    }
-    if tenants.is_empty() {
-        app.output
-            .note("no tenant clusters found; create one with `hanse create NAME`");
-        return Ok(());
-    }
-    app.output
-        .print(&table(&tenants, app.clock.wall(), format == Format::Wide).render(app.output.out))
+    let tenants = tenant::list_in(app.management()?.api(), project).await?;
+    let table = table(&tenants, app.clock.wall(), format == Format::Wide)
+        .or_note("no tenant clusters found; create one with `hanse create NAME`");
+    app.output.list(format, &tenants, &table)
 }
 
 /// Builds the table of tenant clusters.
-pub(crate) fn table(tenants: &[Value], now: Timestamp, wide: bool) -> Table {
+pub(crate) fn table(tenants: &[Served<VirtualClusterInstance>], now: Timestamp, wide: bool) -> Table {
     let mut headers = vec!["NAME", "PROJECT", "CLUSTER", "PHASE", "VERSION", "AGE"];
     if wide {
         headers.extend(["RUNTIME", "TEMPLATE", "MESSAGE"]);
     }
     let mut table = Table::new(&headers);
     for vci in tenants {
-        let namespace = objects::text(vci, "/metadata/namespace");
         let mut row = vec![
-            objects::name(vci).to_owned(),
-            project_of_namespace(namespace).unwrap_or(namespace).to_owned(),
-            tenant::host(vci).to_owned(),
+            vci.name().to_owned(),
+            objects::project(&vci.metadata).to_owned(),
+            host(vci).to_owned(),
             tenant::phase(vci).to_owned(),
-            objects::text(vci, "/status/kubernetesVersion").to_owned(),
-            objects::age(vci, now),
+            vci.status.kubernetes_version.clone(),
+            objects::age(&vci.metadata, now),
         ];
         if wide {
             let message = if tenant::phase(vci) == "Ready" {
@@ -84,7 +68,7 @@ pub(crate) fn table(tenants: &[Value], now: Timestamp, wide: bool) -> Table {
             } else {
                 tenant::waiting_for(vci)
             };
-            row.extend([objects::text(vci, "/status/runtime").to_owned(), template(vci), message]);
+            row.extend([objects::variant(vci.status.runtime), template(vci), message]);
         }
         table.row(row);
     }
@@ -92,21 +76,20 @@ pub(crate) fn table(tenants: &[Value], now: Timestamp, wide: bool) -> Table {
 }
 
 /// Returns the template of a tenant cluster, with the version that is applied or else the one that is requested.
-pub(super) fn template(vci: &Value) -> String {
-    let source = vci
-        .pointer("/status/appliedTemplate")
-        .unwrap_or(&vci["spec"]["templateRef"]);
-    match (objects::text(source, "/name"), objects::text(source, "/version")) {
+pub(super) fn template(vci: &VirtualClusterInstance) -> String {
+    let applied = vci.status.applied_template.as_ref().map(|t| (&*t.name, &*t.version));
+    let requested = vci.spec.template_ref.as_ref().map(|t| (&*t.name, &*t.version));
+    match applied.or(requested).unwrap_or_default() {
         (name, "") => name.to_owned(),
         (name, version) => format!("{name}@{version}"),
     }
 }
 
 /// Returns the namespace that a vCluster or a space has in its connected cluster.
-fn host_namespace(instance: &Value) -> &str {
-    match InstanceKind::named(objects::text(instance, "/kind")) {
-        InstanceKind::Tenant => objects::text(instance, "/status/helm/namespace"),
-        InstanceKind::Space => objects::text(instance, "/spec/clusterRef/namespace"),
+fn host_namespace(instance: &VirtualClusterInstance) -> &str {
+    match InstanceKind::named(instance.kind.as_str()) {
+        InstanceKind::Tenant => instance.status.helm.as_ref().map_or("", |helm| &helm.namespace),
+        InstanceKind::Space => instance.spec.cluster_ref.namespace.as_str(),
     }
 }
 
@@ -114,66 +97,42 @@ fn host_namespace(instance: &Value) -> &str {
 pub(crate) async fn get(app: &App, args: &GetArgs) -> Result<()> {
     let (name, project, format) = (&args.name, &args.project.project, args.output.output);
     let management = app.management()?;
-    let vci = tenant::require(&management, project, name).await?;
-    if app.output.print_document(format, &vci)? {
-        return Ok(());
-    }
-    app.output.print(&describe(&vci, app.clock.wall(), app.output.out))
+    let vci = Instance::tenant(&management, project, name).require().await?;
+    let text = describe(&vci, app.clock.wall(), app.output.out);
+    app.output.show(format, &vci, &text)
 }
 
-pub(super) fn describe(vci: &Value, now: Timestamp, paint: Painter) -> String {
-    let namespace = objects::text(vci, "/metadata/namespace");
+pub(super) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Painter) -> String {
     let mut out = String::new();
     let mut line = |key: &str, value: &str| {
         if !value.is_empty() {
             out.push_str(&format!("{:<12} {}\n", format!("{key}:"), paint.state(value)));
         }
     };
-    line("Name", objects::name(vci));
-    line("Project", project_of_namespace(namespace).unwrap_or(namespace));
-    line("Cluster", tenant::host(vci));
+    line("Name", vci.name());
+    line("Project", objects::project(&vci.metadata));
+    line("Cluster", host(vci));
     line("Region", tenant::region(vci));
-    let placement = tenant::placement(vci);
+    let placement = &vci.status.placement;
     line("Moving to", &placement.requested_cluster);
-    let policy = vci["metadata"]["annotations"][ANNOTATION_PLACEMENT_POLICY].as_str();
-    line("Placement", policy.unwrap_or_default());
+    let policy = objects::annotation(&vci.metadata, ANNOTATION_PLACEMENT_POLICY);
+    line("Placement", policy);
     line("Phase", tenant::phase(vci));
-    line("Version", objects::text(vci, "/status/kubernetesVersion"));
-    line("Runtime", objects::text(vci, "/status/runtime"));
-    line("Chart", objects::text(vci, "/status/helm/chartVersion"));
+    line("Version", &vci.status.kubernetes_version);
+    line("Runtime", &objects::variant(vci.status.runtime));
+    let helm = vci.status.helm.as_deref();
+    line("Chart", helm.map_or("", |helm| &helm.chart_version));
     line("Namespace", host_namespace(vci));
-    line("Store", objects::text(vci, "/status/helm/backingStore"));
+    line("Store", &objects::variant(helm.map(|helm| helm.backing_store)));
     line("Template", &template(vci));
-    line("Age", &objects::age(vci, now));
+    line("Age", &objects::age(&vci.metadata, now));
     if tenant::phase(vci) != "Ready" && tenant::phase(vci) != "Sleeping" {
         line("Waiting for", &tenant::waiting_for(vci));
     }
     for (label, value) in super::sleep::describe(vci, now) {
         line(label, &value);
     }
-    let conditions = vci
-        .pointer("/status/conditions")
-        .and_then(Value::as_array)
-        .cloned()
-        .unwrap_or_default();
-    if !conditions.is_empty() {
-        let mut table = Table::new(&["CONDITION", "STATUS", "SINCE", "REASON", "MESSAGE"]);
-        for condition in &conditions {
-            let since = condition.get("lastTransitionTime").cloned().unwrap_or_default();
-            let since = serde_json::from_value::<Timestamp>(since)
-                .map(|t| age(now.since(t)))
-                .unwrap_or_default();
-            table.row(vec![
-                objects::text(condition, "/type").to_owned(),
-                objects::text(condition, "/status").to_owned(),
-                since,
-                objects::text(condition, "/reason").to_owned(),
-                objects::text(condition, "/message").to_owned(),
-            ]);
-        }
-        out.push('\n');
-        out.push_str(&table.render(paint));
-    }
+    out.push_str(&objects::conditions(&vci.status.conditions, now, paint));
     if !placement.history.is_empty() {
         out.push('\n');
         out.push_str(&host_changes(&placement.history, now).render(paint));
@@ -204,7 +163,8 @@ fn host_changes(history: &[HostChange], now: Timestamp) -> Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::client::decoded;
+    use serde_json::{Value, json};
 
     fn demo() -> Value {
         json!({
@@ -221,7 +181,7 @@ mod tests {
     #[test]
     fn table_shows_pending_message() {
         let now = Timestamp::from_millis(1_700_000_060_000);
-        let text = table(&[demo()], now, true).render(Painter::new(false));
+        let text = table(&[decoded(demo())], now, true).render(Painter::new(false));
         let expected = "NAME   PROJECT   CLUSTER   PHASE     VERSION   AGE   RUNTIME   TEMPLATE      MESSAGE\n\
                         demo   default   us        Pending   -         60s   -         small@1.x.x   API server starts\n";
         assert_eq!(text, expected);
@@ -234,7 +194,11 @@ mod tests {
             "reason": "Failover", "from": "us", "to": "eu-2",
             "lostAt": "2023-11-14T22:13:40Z", "movedAt": "2023-11-14T22:13:50Z", "readyAt": "2023-11-14T22:13:54Z",
         }]});
-        let text = describe(&vci, Timestamp::from_millis(1_700_000_060_000), Painter::new(false));
+        let text = describe(
+            &decoded(vci),
+            Timestamp::from_millis(1_700_000_060_000),
+            Painter::new(false),
+        );
         assert!(text.contains("Cluster:     eu-2\nRegion:      eu\n"), "{text}");
         assert!(text.ends_with("Failover      us     eu-2   30s   14s\n"), "{text}");
     }
@@ -242,7 +206,7 @@ mod tests {
     #[test]
     fn describe_shows_conditions() {
         let now = Timestamp::from_millis(1_700_000_060_000);
-        let text = describe(&demo(), now, Painter::new(false));
+        let text = describe(&decoded(demo()), now, Painter::new(false));
         assert!(
             text.starts_with("Name:        demo\nProject:     default\nCluster:     us\nPhase:       Pending\n"),
             "{text}"

@@ -2,8 +2,8 @@
 
 use crate::daemon::{self, ProcessArgs};
 use crate::error::Result;
-use crate::load_balancer;
-use crate::local::service::register_process;
+use hanse_local::load_balancer;
+use hanse_local::service::register_process;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::telemetry::{self, Format};
 
@@ -11,5 +11,6 @@ use hanse_runtime::telemetry::{self, Format};
 pub(crate) fn run(args: &ProcessArgs) -> Result<()> {
     let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
     telemetry::init(Format::Json);
-    daemon::runtime()?.block_on(load_balancer::run(&args.config, SystemClock::shared()))
+    let balancer = load_balancer::run(&args.config, SystemClock::shared(), daemon::shutdown_signal());
+    daemon::runtime()?.block_on(balancer)
 }

@@ -2,13 +2,11 @@
 
 use crate::app::App;
 use crate::client::http::HttpRequest;
-use crate::client::management::{path, status_error};
+use crate::client::management::status_error;
 use crate::error::Result;
 use crate::flags::ProjectArgs;
-use crate::tenant;
+use crate::tenant::Instance;
 use clap::Args;
-use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
-use hanse_api::name::project_namespace;
 
 /// Options of `logs`.
 #[derive(Clone, Debug, Args)]
@@ -33,9 +31,9 @@ pub(crate) struct LogsArgs {
 pub(crate) async fn logs(app: &App, args: &LogsArgs) -> Result<()> {
     let (management, project) = (app.management()?, &args.project.project);
     // If the tenant cluster does not exist, this error lists the ones that do.
-    tenant::require(&management, project, &args.name).await?;
-    let namespace = project_namespace(project);
-    let object = path(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), Some(&args.name));
+    let instance = Instance::tenant(&management, project, &args.name);
+    instance.require().await?;
+    let object = instance.path();
     let (container, lines, follow) = (&args.component, args.tail, args.follow);
     let request = HttpRequest::get(format!(
         "{object}/log?container={container}&tailLines={lines}&follow={follow}"

@@ -1,15 +1,19 @@
 //! `hanse members`: manages the members of a project.
 
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::{AnyObject, Api, ManagementClient, Served};
 use crate::error::{Error, Result};
 use crate::flags::{OutputArgs, ProjectArgs};
-use crate::objects::{self, require_exists, update_with_retry};
+use crate::output::table::Table;
 use crate::tenant;
 use clap::{Args, Subcommand};
-use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, PROJECT_INVITATIONS, PROJECTS, TEAMS, USERS};
-use hanse_api::name::check_subdomain;
-use serde_json::{Value, json};
+use hanse_api::access::Member;
+use hanse_api::kinds::{PROJECT_INVITATIONS, PROJECTS, TEAMS, USERS};
+use hanse_api::meta::Object;
+use hanse_api::requests::InvitationSpec;
+use hanse_api::resources::{ClusterRoleTemplate, Project};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 /// Name prefix of the built-in project roles.
 const ROLE_PREFIX: &str = "loft-management-project-";
@@ -78,60 +82,83 @@ pub(crate) struct MemberArgs {
 /// Runs a `members` subcommand.
 pub(crate) async fn members(app: &App, command: MembersCommand) -> Result<()> {
     let management = app.management()?;
+    let invitations: Api<Object<InvitationSpec, Value>> = management.api_of(&PROJECT_INVITATIONS);
     match command {
         MembersCommand::List { project, output } => {
             tenant::require_project(&management, &project.project).await?;
-            let object: Option<Value> = management.get(&PROJECTS, None, &project.project).await?;
-            let object = object.unwrap_or_default();
-            let entries = |list: &str| object["spec"][list].as_array().cloned().unwrap_or_default();
-            let mut members = entries("members");
-            for mut invitation in entries("invitations") {
-                invitation["invited"] = true.into();
-                members.push(invitation);
+            let object: Served<Object<Lists, Value>> = management.api_of(&PROJECTS).require(&project.project).await?;
+            let mut all = Vec::new();
+            for (list, invited) in [(&object.spec.members, false), (&object.spec.invitations, true)] {
+                all.extend(list.iter().map(|member| Entry { member, invited }));
             }
-            objects::print_objects(app, &members, output.output, &["KIND", "NAME", "ROLE"], member_row)
+            let table = Table::of(&["KIND", "NAME", "ROLE"], &all, |e| member_row(e.member, e.invited));
+            app.output.list(output.output, &all, &table)
         }
         MembersCommand::Add { member, role } => {
             let role = role_name(&management, role).await?;
-            set_project_role(app, &management, &member, Some(("members", &role))).await
+            set_project_role(app, &management, &member, Change::Add(role)).await
         }
         MembersCommand::Invite { member, role } => {
             let role = role_name(&management, role).await?;
-            set_project_role(app, &management, &member, Some(("invitations", &role))).await
+            set_project_role(app, &management, &member, Change::Invite(role)).await
         }
         MembersCommand::Invitations { output } => {
-            let all: Vec<Value> = management.list(&PROJECT_INVITATIONS, None).await?;
-            let row = |item: &Value| {
-                let cells = ["/metadata/name", "/spec/invitedBy"].map(|field| objects::text(item, field).to_owned());
-                [cells.to_vec(), member_row(&item["spec"]["member"])].concat()
-            };
-            objects::print_objects(app, &all, output.output, &["NAME", "FROM", "KIND", "FOR", "ROLE"], row)
+            let all = invitations.list().await?;
+            let table = Table::of(&["NAME", "FROM", "KIND", "FOR", "ROLE"], &all, |item| {
+                let cells = vec![item.name().to_owned(), item.spec.invited_by.clone()];
+                [cells, member_row(&item.spec.member, false)].concat()
+            });
+            app.output.list(output.output, &all, &table)
         }
         MembersCommand::Accept { name } => {
-            let all: Vec<Value> = management.list(&PROJECT_INVITATIONS, None).await?;
-            let Some(item) = all.iter().find(|item| objects::name(item) == name) else {
-                return Err(objects::not_found_error(&management, &PROJECT_INVITATIONS, "invitation", &name).await);
+            let all = invitations.list().await?;
+            let Some(item) = all.iter().find(|item| item.name() == name) else {
+                return Err(invitations.not_found(&name).await);
             };
-            management.replace(&PROJECT_INVITATIONS, None, &name, item).await?;
+            management.put(invitations.path(&name), item).await?;
             app.output
-                .line(&format!("joined project {}", objects::text(item, "/spec/project")))
+                .line(&format!("joined project {}", item.spec.project.as_str()))
         }
         MembersCommand::Decline { name } => {
-            if check_subdomain(&name).is_err() || !management.delete(&PROJECT_INVITATIONS, None, &name).await? {
-                return Err(objects::not_found_error(&management, &PROJECT_INVITATIONS, "invitation", &name).await);
+            if invitations.delete(&name).await?.is_none() {
+                return Err(invitations.not_found(&name).await);
             }
             app.output.line(&format!("invitation {name} declined"))
         }
-        MembersCommand::Remove { member } => set_project_role(app, &management, &member, None).await,
+        MembersCommand::Remove { member } => set_project_role(app, &management, &member, Change::Remove).await,
     }
 }
 
-fn member_row(member: &Value) -> Vec<String> {
-    let role = objects::text(member, "/clusterRole");
-    let state = if member["invited"] == true { " (invited)" } else { "" };
+/// A member or an invitation in `members list`.
+#[derive(Serialize)]
+struct Entry<'a> {
+    #[serde(flatten)]
+    member: &'a Served<Member>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    invited: bool,
+}
+
+/// The lists of a project's `spec`, with their entries as the server sent them.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Lists {
+    members: Vec<Served<Member>>,
+    invitations: Vec<Served<Member>>,
+}
+
+/// A change of a membership, with the name of the role.
+enum Change {
+    Add(String),
+    Invite(String),
+    Remove,
+}
+
+fn member_row(member: &Member, invited: bool) -> Vec<String> {
+    let role = member.cluster_role.as_str();
+    let state = if invited { " (invited)" } else { "" };
     vec![
-        objects::text(member, "/kind").to_owned(),
-        objects::text(member, "/name").to_owned(),
+        member.kind.clone(),
+        member.name.clone(),
         format!("{}{state}", role.strip_prefix(ROLE_PREFIX).unwrap_or(role)),
     ]
 }
@@ -140,17 +167,12 @@ async fn role_name(management: &ManagementClient, role: String) -> Result<String
     if matches!(role.as_str(), "admin" | "user" | "viewer") {
         return Ok(format!("{ROLE_PREFIX}{role}"));
     }
-    require_exists(management, &CLUSTER_ROLE_TEMPLATES, "role", &role).await?;
+    management.api::<ClusterRoleTemplate>().require_exists(&role).await?;
     Ok(role)
 }
 
 /// Gives `member` a role in the list `members` or `invitations`, or removes it from both.
-async fn set_project_role(
-    app: &App,
-    management: &ManagementClient,
-    member: &MemberArgs,
-    role: Option<(&str, &str)>,
-) -> Result<()> {
+async fn set_project_role(app: &App, management: &ManagementClient, member: &MemberArgs, change: Change) -> Result<()> {
     let project = &member.project.project;
     tenant::require_project(management, project).await?;
     let (kind, name) = match (&member.user, &member.team) {
@@ -158,29 +180,34 @@ async fn set_project_role(
         (None, Some(team)) => ("Team", team),
         (None, None) => return Err(Error::usage("--user or --team is required")),
     };
-    if role.is_some() && name != "*" {
+    let is_removed = matches!(change, Change::Remove);
+    if !is_removed && name != "*" {
         let names = if kind == "User" { &USERS } else { &TEAMS };
-        require_exists(management, names, &kind.to_ascii_lowercase(), name).await?;
+        management.api_of::<AnyObject>(names).require_exists(name).await?;
     }
-    update_with_retry(management, &PROJECTS, "project", project, |object| {
-        for list in ["invitations", role.map_or("members", |(list, _)| list)] {
-            if let Some(entries) = object["spec"].get_mut(list).and_then(Value::as_array_mut) {
-                entries.retain(|m| m["kind"] != kind || m["name"] != name.as_str());
-            }
-        }
-        if let Some((list, role)) = role {
-            objects::list_mut(object, list)?.push(json!({ "kind": kind, "name": name, "clusterRole": role }));
-        }
-        Ok(())
-    })
-    .await?;
-    if let Some(("invitations", _)) = role {
+    let is_other = |member: &Member| member.kind != kind || member.name != *name;
+    let edit = |Project { spec, .. }: &mut Project| {
+        spec.invitations.retain(is_other);
+        let (list, role) = match &change {
+            Change::Add(role) => (&mut spec.members, Some(role)),
+            Change::Invite(role) => (&mut spec.invitations, Some(role)),
+            Change::Remove => (&mut spec.members, None),
+        };
+        list.retain(is_other);
+        list.extend(role.map(|role| Member {
+            kind: kind.to_owned(),
+            name: name.clone(),
+            cluster_role: role.clone(),
+        }));
+    };
+    management.api().update_with(project, edit).await?;
+    if let Change::Invite(_) = change {
         let suffix = member.team.as_ref().map(|team| format!(".{team}")).unwrap_or_default();
         return app.output.line(&format!(
             "invited {name}, who can join with `hanse members accept {project}{suffix}`"
         ));
     }
-    let relation = if role.is_some() { "is" } else { "is no longer" };
+    let relation = if is_removed { "is no longer" } else { "is" };
     app.output.line(&format!(
         "{} {name} {relation} a member of {project}",
         kind.to_ascii_lowercase()

@@ -2,22 +2,16 @@
 
 use crate::app::App;
 use crate::client::ManagementClient;
-use crate::client::management::path;
 use crate::confirm::ConfirmArgs;
-use crate::error::{Error, ErrorClass, Result};
+use crate::error::{Error, Result};
 use crate::flags::{ProjectArgs, TimeoutArgs};
-use crate::objects::text;
-use crate::output::progress::{Step, format_duration};
-use crate::tenant;
+use crate::output::progress::Step;
+use crate::tenant::{self, Instance};
+use crate::wait::{Progress, Wait};
 use clap::Args;
-use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
-use hanse_api::name::project_namespace;
-use hanse_api::resources::{InstanceKind, MoveRequest};
-use serde_json::Value;
-use std::time::Duration;
-
-/// Interval between polls while waiting.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+use hanse_api::Conditions as _;
+use hanse_api::resources::virtual_cluster_instance::host;
+use hanse_api::resources::{InstanceKind, MoveRequest, VirtualClusterInstance};
 
 /// Options of `move`.
 #[derive(Clone, Debug, Args)]
@@ -43,7 +37,7 @@ pub(crate) struct MoveArgs {
 
 /// State of a requested move.
 #[derive(Debug, PartialEq, Eq)]
-enum Progress {
+enum MoveState {
     /// The move is in progress, and waits for this.
     Waiting(String),
     /// The control plane is ready on the new host.
@@ -58,17 +52,13 @@ enum Progress {
 pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
     let (name, project, to) = (&args.name, &args.project.project, &args.to);
     let management = app.management()?;
-    let before = tenant::require(&management, project, name).await?;
+    let before = Instance::tenant(&management, project, name).require().await?;
     tenant::require_not_terminating(&before)?;
-    let placement = tenant::placement(&before);
-    if !to.is_empty() && tenant::host(&before) == to && placement.requested_cluster.is_empty() {
+    let placement = &before.status.placement;
+    if !to.is_empty() && host(&before) == to && placement.requested_cluster.is_empty() {
         return app.output.line(&format!("{name} is already on {to}"));
     }
-    let object = path(
-        &VIRTUAL_CLUSTER_INSTANCES,
-        Some(&project_namespace(project)),
-        Some(name),
-    );
+    let object = Instance::tenant(&management, project, name).path();
     let query = if args.dry_run { "?dryRun=All" } else { "" };
     let (client, url) = (&management, &format!("{object}/move{query}"));
     let request = |confirm_loss| async move {
@@ -82,7 +72,7 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
     let response = args
         .confirm
         .or(args.dry_run)
-        .send(app, (InstanceKind::Tenant, name), request)
+        .send(app, InstanceKind::Tenant, name, request)
         .await?;
     let MoveRequest { from, .. } = management.parse(&response)?;
     if args.dry_run {
@@ -94,63 +84,51 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
         return app.output.line(&format!("{name} is moving from {from} to {to}"));
     }
     let step = Step::start(app.output, &app.clock, &format!("tenant cluster {name}"));
-    wait(app, &management, args, placement.epoch, step).await?;
+    wait(&management, args, placement.epoch, step).await?;
     app.output.line(&format!("{name} moved from {from} to {to}"))
 }
 
 /// Waits until the move that was requested in host epoch `epoch` is complete.
-async fn wait(app: &App, management: &ManagementClient, args: &MoveArgs, epoch: u64, mut step: Step) -> Result<()> {
-    let (name, project, to) = (&args.name, &args.project.project, &args.to);
-    let timeout = args.timeout.timeout;
-    let details = format!("run `hanse get {name} --project {project}` for details");
-    loop {
-        let state = match tenant::require(management, project, name).await {
-            Ok(vci) => progress(&vci, to, epoch),
-            Err(error) if error.kind() == ErrorClass::Unreachable => Progress::Waiting(error.to_string()),
-            Err(error) => return Err(error),
-        };
-        match state {
-            Progress::Ready => {
-                let remaining = timeout.saturating_sub(step.elapsed());
-                tenant::wait_ready(management, project, name, &mut step, remaining).await?;
-                step.done(&format!("ready on {to}"));
-                return Ok(());
-            }
-            Progress::Reassigned => {
-                step.done(&format!("asleep; it starts on {to} when it wakes"));
-                return Ok(());
-            }
-            Progress::Failed(reason) => {
-                return Err(Error::failed(format!("the move of {name} to {to} failed: {reason}")).with_hint(details));
-            }
-            Progress::Waiting(status) if step.elapsed() >= timeout => {
-                let waited = format_duration(timeout);
-                let message = format!("the move of {name} is not complete after {waited}: {status}");
-                let hint = format!("it continues in the background; {details}");
-                return Err(Error::new(ErrorClass::TimedOut, message).with_hint(hint));
-            }
-            Progress::Waiting(status) => step.set_status(&status),
+async fn wait(management: &ManagementClient, args: &MoveArgs, epoch: u64, mut step: Step) -> Result<()> {
+    let (name, to, timeout) = (&args.name, &args.to, args.timeout.timeout);
+    let instance = Instance::tenant(management, &args.project.project, name);
+    let details = format!("run {} for details", instance.get_command());
+    let wait = Wait::new(&mut step, timeout, |waited, status| {
+        format!("the move of {name} is not complete after {waited}: {status}")
+    });
+    let wait = wait.hint(format!("it continues in the background; {details}"));
+    let moved = instance.wait_for(wait, async |vci| match progress(vci, to, epoch) {
+        MoveState::Waiting(status) => Ok(Progress::Waiting(status)),
+        MoveState::Failed(reason) => {
+            Err(Error::failed(format!("the move of {name} to {to} failed: {reason}")).with_hint(&details))
         }
-        app.clock.sleep(POLL_INTERVAL).await;
+        state => Ok(Progress::Done(state)),
+    });
+    if moved.await? == MoveState::Reassigned {
+        step.done(&format!("asleep; it starts on {to} when it wakes"));
+    } else {
+        let remaining = timeout.saturating_sub(step.elapsed());
+        instance.wait_ready(&mut step, remaining).await?;
+        step.done(&format!("ready on {to}"));
     }
+    Ok(())
 }
 
 /// Returns the state of a move to `to` that was requested in host epoch `epoch`.
-fn progress(vci: &Value, to: &str, epoch: u64) -> Progress {
-    let placement = tenant::placement(vci);
+fn progress(vci: &VirtualClusterInstance, to: &str, epoch: u64) -> MoveState {
+    let placement = &vci.status.placement;
     let change = placement.history.last().filter(|change| change.epoch > epoch);
     match change.filter(|change| change.to == to) {
-        _ if tenant::phase(vci) == "Terminating" => Progress::Failed("it is being deleted".to_owned()),
-        Some(change) if change.asleep || tenant::is_asleep(vci) => Progress::Reassigned,
-        Some(change) if change.ready_at.is_some() => Progress::Ready,
-        Some(_) if tenant::phase(vci) == "Failed" => Progress::Failed(tenant::waiting_for(vci)),
-        Some(_) => Progress::Waiting(format!("starting on {to}")),
-        None if placement.requested_cluster == to => Progress::Waiting(format!("waiting to be assigned to {to}")),
+        _ if tenant::phase(vci) == "Terminating" => MoveState::Failed("it is being deleted".to_owned()),
+        Some(change) if change.asleep || vci.status.is_asleep() => MoveState::Reassigned,
+        Some(change) if change.ready_at.is_some() => MoveState::Ready,
+        Some(_) if tenant::phase(vci) == "Failed" => MoveState::Failed(tenant::waiting_for(vci)),
+        Some(_) => MoveState::Waiting(format!("starting on {to}")),
+        None if placement.requested_cluster == to => MoveState::Waiting(format!("waiting to be assigned to {to}")),
         None => {
-            let mut conditions = vci["status"]["conditions"].as_array().into_iter().flatten();
-            let rejection = conditions.find(|c| c["type"] == "Relocated" && c["status"] == "False");
-            let reason = rejection.map_or("another move has replaced it", |c| text(c, "/message"));
-            Progress::Failed(reason.to_owned())
+            let rejection = vci.status.conditions.find("Relocated").filter(|c| c.is_false());
+            let reason = rejection.map_or("another move has replaced it", |c| c.message.as_str());
+            MoveState::Failed(reason.to_owned())
         }
     }
 }
@@ -158,6 +136,7 @@ fn progress(vci: &Value, to: &str, epoch: u64) -> Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
     use serde_json::json;
 
     #[test]
@@ -167,24 +146,25 @@ mod tests {
         for (status, expected) in [
             (
                 json!({"placement": {"requestedCluster": "us", "history": ready("us", 2)}, "conditions": rejected}),
-                Progress::Waiting("waiting to be assigned to us".into()),
+                MoveState::Waiting("waiting to be assigned to us".into()),
             ),
             (
                 json!({"placement": {"history": [{"to": "us", "epoch": 3}]}}),
-                Progress::Waiting("starting on us".into()),
+                MoveState::Waiting("starting on us".into()),
             ),
-            (json!({"placement": {"history": ready("us", 3)}}), Progress::Ready),
+            (json!({"placement": {"history": ready("us", 3)}}), MoveState::Ready),
             (
                 json!({"placement": {"history": [{"to": "us", "epoch": 3, "asleep": true}]}}),
-                Progress::Reassigned,
+                MoveState::Reassigned,
             ),
-            (json!({"conditions": rejected}), Progress::Failed("it is full".into())),
+            (json!({"conditions": rejected}), MoveState::Failed("it is full".into())),
             (
                 json!({"placement": {"history": ready("ap", 3)}}),
-                Progress::Failed("another move has replaced it".into()),
+                MoveState::Failed("another move has replaced it".into()),
             ),
         ] {
-            assert_eq!(progress(&json!({ "status": status }), "us", 2), expected, "{status}");
+            let vci = decoded(json!({ "status": status }));
+            assert_eq!(progress(&vci, "us", 2), expected, "{status}");
         }
     }
 }

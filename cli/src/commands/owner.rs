@@ -1,16 +1,18 @@
 //! `hanse owner`: hands over an object in two steps, because a user becomes an owner only by their own write.
 
+use super::user::password::caller;
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::ProjectArgs;
-use crate::objects::{self, MAX_UPDATE_ATTEMPTS};
 use crate::tenant;
 use clap::{Args, Subcommand};
-use hanse_api::access::OWNERSHIP_OFFER;
-use hanse_api::kinds::{PROJECT_SECRETS, SELVES, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::name::{check_subdomain, project_namespace};
-use serde_json::{Value, json};
+use hanse_api::access::{AccessEntry, OWNERSHIP_OFFER, Owner};
+use hanse_api::kinds::{PROJECT_SECRETS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::meta::Object;
+use hanse_api::name::check_subdomain;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum OwnerCommand {
@@ -48,8 +50,13 @@ pub(crate) async fn owner(app: &App, command: OwnerCommand) -> Result<()> {
     let management = app.management()?;
     match command {
         OwnerCommand::Offer { object, user } => {
-            let verbs = ["get", "update", "patch"];
-            let offer = json!({ "name": OWNERSHIP_OFFER, "users": [user], "verbs": verbs, "subresources": ["access"] });
+            let offer = AccessEntry {
+                name: OWNERSHIP_OFFER.to_owned(),
+                users: vec![user.clone()],
+                verbs: ["get", "update", "patch"].map(str::to_owned).into(),
+                subresources: vec!["access".to_owned()],
+                ..AccessEntry::default()
+            };
             update(&management, &object, Some(offer), None).await?;
             let (name, project) = (object.name, object.project.project);
             app.output.line(&format!(
@@ -61,23 +68,32 @@ pub(crate) async fn owner(app: &App, command: OwnerCommand) -> Result<()> {
             app.output.line(&format!("{} is no longer offered", object.name))
         }
         OwnerCommand::Take { object, team } => {
-            let me: Value = management.create(&SELVES, None, &json!({})).await?;
-            let (field, name) = match team.as_deref().or(me["status"]["team"]["name"].as_str()) {
-                Some(team) => ("team", team),
-                None => ("user", objects::text(&me, "/status/user/name")),
+            let me = caller(&management).await?;
+            let user = me.user.unwrap_or_default().name;
+            let (field, owner, name) = match team.or(me.team.map(|team| team.name)) {
+                Some(team) => ("team", Owner::team(&team), team),
+                None => ("user", Owner::user(&user), user),
             };
-            update(&management, &object, None, Some(json!({ field: name }))).await?;
+            update(&management, &object, None, Some(owner)).await?;
             app.output.line(&format!("{field} {name} owns {}", object.name))
         }
     }
+}
+
+/// The fields that all kinds with an owner share.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Sharing {
+    owner: Option<Owner>,
+    access: Vec<AccessEntry>,
 }
 
 /// Replaces the object's offer, and its owner if one is given.
 async fn update(
     management: &ManagementClient,
     args: &ObjectArgs,
-    offer: Option<Value>,
-    owner: Option<Value>,
+    offer: Option<AccessEntry>,
+    owner: Option<Owner>,
 ) -> Result<()> {
     let (noun, name) = args.name.split_once('/').unwrap_or(("tenant", &args.name));
     let kind = match (noun, check_subdomain(name).is_ok()) {
@@ -87,21 +103,14 @@ async fn update(
         _ => return Err(Error::usage("expected NAME, space/NAME or secret/NAME")),
     };
     tenant::require_project(management, &args.project.project).await?;
-    let (namespace, mut attempts) = (project_namespace(&args.project.project), 0);
-    loop {
-        attempts += 1;
-        let found = management.get::<Value>(kind, Some(&namespace), name).await?;
-        let mut object =
-            found.ok_or_else(|| Error::not_found(format!("there is no {noun} {name:?} that you can see")))?;
-        let entries = objects::list_mut(&mut object, "access")?;
-        entries.retain(|entry| entry["name"] != OWNERSHIP_OFFER);
-        entries.extend(offer.clone());
-        if let Some(owner) = &owner {
-            object["spec"]["owner"] = owner.clone();
-        }
-        match management.replace(kind, Some(&namespace), name, &object).await {
-            Err(error) if error.kind() == ErrorClass::Conflict && attempts < MAX_UPDATE_ATTEMPTS => {}
-            result => return result,
-        }
-    }
+    let edit = |Object { spec, .. }: &mut Object<Sharing, Value>| {
+        spec.access.retain(|entry| entry.name != OWNERSHIP_OFFER);
+        spec.access.extend(offer.clone());
+        spec.owner = owner.clone().or(spec.owner.take());
+    };
+    let api = management.api_of(kind).project(&args.project.project);
+    api.update_with(name, edit).await.map_err(|error| match error.kind() {
+        ErrorClass::NotFound => Error::not_found(format!("there is no {noun} {name:?} that you can see")),
+        _ => error,
+    })
 }

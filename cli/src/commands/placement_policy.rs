@@ -1,19 +1,19 @@
 //! `hanse placement-policy`, and the `--placement-policy` flag of tenant clusters and projects.
 
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::{ManagementClient, Served};
 use crate::duration::parse_timeout;
 use crate::error::{Error, Result};
 use crate::flags::OutputArgs;
 use crate::objects;
 use crate::output::table::Table;
 use clap::{Args, Subcommand};
+use hanse_api::ObjectMeta;
 use hanse_api::intent::BackingStore;
 use hanse_api::kinds::PLACEMENT_POLICIES;
 use hanse_api::name::check_label;
 use hanse_api::resources::placement_policy::{ANNOTATION_PLACEMENT_POLICY, FailoverPolicy};
 use hanse_api::resources::{PlacementPolicy, PlacementPolicySpec};
-use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Name of the kind in messages.
@@ -93,21 +93,15 @@ impl PlacementPolicyArgs {
             None | Some("") => Ok(()),
             Some(name) => {
                 check_policy_name(name)?;
-                objects::require_exists(management, &PLACEMENT_POLICIES, NOUN, name).await
+                management.api::<PlacementPolicy>().require_exists(name).await
             }
         }
     }
 
     /// Sets or removes the annotation of a project or tenant cluster.
-    pub(super) fn apply(&self, object: &mut Value) {
-        match self.placement_policy.as_deref() {
-            None => {}
-            Some("") => {
-                if let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") {
-                    annotations.remove(ANNOTATION_PLACEMENT_POLICY);
-                }
-            }
-            Some(name) => object["metadata"]["annotations"][ANNOTATION_PLACEMENT_POLICY] = name.into(),
+    pub(super) fn apply(&self, metadata: &mut ObjectMeta) {
+        if let Some(name) = &self.placement_policy {
+            objects::annotate(metadata, ANNOTATION_PLACEMENT_POLICY, name);
         }
     }
 }
@@ -121,16 +115,10 @@ pub(crate) async fn placement_policy(app: &App, command: &PlacementPolicyCommand
     let management = app.management()?;
     match command {
         PlacementPolicyCommand::List(output) => {
-            let all: Vec<PlacementPolicy> = management.list(&PLACEMENT_POLICIES, None).await?;
-            if app.output.print_document(output.output, &all)? {
-                return Ok(());
-            }
-            if all.is_empty() {
-                app.output
-                    .note("no placement policies found; make one with `hanse placement-policy create`");
-                return Ok(());
-            }
-            app.output.print(&table(&all).render(app.output.out))
+            let all = management.api::<PlacementPolicy>().list().await?;
+            let table =
+                table(&all).or_note("no placement policies found; make one with `hanse placement-policy create`");
+            app.output.list(output.output, &all, &table)
         }
         PlacementPolicyCommand::Create(args) => {
             check_policy_name(&args.name)?;
@@ -145,17 +133,18 @@ pub(crate) async fn placement_policy(app: &App, command: &PlacementPolicyCommand
                     after_seconds: args.failover_after.map(seconds),
                 },
             };
-            objects::create(&management, &PLACEMENT_POLICIES, &args.name, json!(spec)).await?;
+            let policy = PlacementPolicy::new(&PLACEMENT_POLICIES, "", &args.name, spec);
+            objects::create(management.api(), &policy).await?;
             app.output.line(&format!("{} created", args.name))
         }
         PlacementPolicyCommand::Delete { name } => {
-            objects::delete(app, &management, &PLACEMENT_POLICIES, NOUN, name).await
+            objects::delete(app, management.api::<PlacementPolicy>(), name).await
         }
     }
 }
 
 /// Builds the table of policies. An unset field is left empty, because it is inherited from the project's policy.
-fn table(policies: &[PlacementPolicy]) -> Table {
+fn table(policies: &[Served<PlacementPolicy>]) -> Table {
     let mut table = Table::new(&[
         "NAME",
         "ALLOWED REGIONS",
@@ -188,7 +177,7 @@ mod tests {
 
     #[test]
     fn flag_sets_keeps_or_removes_the_annotation() {
-        let mut object = json!({"metadata": {"name": "a"}});
+        let mut object = ObjectMeta::default();
         for (flag, expected) in [
             (Some(""), None),
             (Some("west"), Some("west")),
@@ -197,7 +186,7 @@ mod tests {
         ] {
             let placement_policy = flag.map(str::to_owned);
             PlacementPolicyArgs { placement_policy }.apply(&mut object);
-            let annotation = object["metadata"]["annotations"][ANNOTATION_PLACEMENT_POLICY].as_str();
+            let annotation = object.annotations.get(ANNOTATION_PLACEMENT_POLICY).map(String::as_str);
             assert_eq!(annotation, expected, "{flag:?}");
         }
     }

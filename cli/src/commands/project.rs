@@ -6,23 +6,23 @@ mod template_policy;
 use super::delete::remove_tenant_contexts;
 use super::placement_policy::PlacementPolicyArgs;
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::{ManagementClient, Served};
 use crate::confirm::with_losses;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{KubeconfigArgs, OutputArgs, TimeoutArgs};
 use crate::kubeconfig::ContextTarget;
-use crate::objects;
-use crate::output::progress::{Step, format_duration};
-use crate::tenant;
+use crate::output::progress::Step;
+use crate::output::table::Table;
+use crate::suggest::name_list;
+use crate::wait::{Progress, Wait};
+use crate::{objects, tenant};
 use clap::{Args, Subcommand};
-use hanse_api::kinds::{PROJECTS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::name::{check_label, project_namespace};
-use serde_json::{Value, json};
+use hanse_api::kinds::{PROJECTS, SPACE_INSTANCES};
+use hanse_api::name::check_label;
+use hanse_api::resources::project::{AllowedCluster, AllowedTemplate};
+use hanse_api::resources::{DeletedProject, Project, ProjectSpec, VirtualClusterInstance};
 use std::time::Duration;
 use template_policy::TemplatePolicyArgs;
-
-/// Interval between polls while waiting for a deletion.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ProjectCommand {
@@ -81,23 +81,22 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
     let management = app.management()?;
     match command {
         ProjectCommand::List(output) => {
-            let row = |project: &Value| {
-                let members = project["spec"]["members"].as_array().map_or(0, Vec::len);
+            let row = |project: &Served<Project>| {
                 vec![
-                    objects::name(project).to_owned(),
-                    objects::text(project, "/spec/displayName").to_owned(),
-                    members.to_string(),
-                    if is_terminating(project) {
-                        "Terminating"
-                    } else {
-                        "Active"
-                    }
-                    .to_owned(),
+                    project.name().to_owned(),
+                    project.spec.display_name.clone(),
+                    project.spec.members.len().to_string(),
+                    project
+                        .metadata
+                        .deletion_timestamp
+                        .map_or("Active", |_| "Terminating")
+                        .to_owned(),
                 ]
             };
             let headers = &["NAME", "DISPLAY NAME", "MEMBERS", "STATE"];
-            let all = management.list(&PROJECTS, None).await?;
-            objects::print_objects(app, &all, output.output, headers, row)
+            let all = management.api::<Project>().list().await?;
+            let table = Table::of(headers, &all, row);
+            app.output.list(output.output, &all, &table)
         }
         ProjectCommand::Create {
             name,
@@ -107,16 +106,13 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
         } => {
             check_label(&name)
                 .map_err(|reason| Error::usage(format!("{name:?} is not a valid project name: {reason}")))?;
-            let mut spec = json!({ "allowedClusters": [{ "name": "*" }], "requireTemplate": { "disabled": true } });
             templates.check_names(&management).await?;
-            templates.apply_to_new(&mut spec)?;
-            if let Some(text) = display_name {
-                spec["displayName"] = text.into();
-            }
             placement.check_name(&management).await?;
-            let mut project = objects::new_object(&PROJECTS, &name, spec);
-            placement.apply(&mut project);
-            objects::create_object(&management, &PROJECTS, &project).await?;
+            let mut project = new_project(&name, display_name.unwrap_or_default());
+            project.spec.require_template.disabled = true;
+            templates.apply(&mut project.spec);
+            placement.apply(&mut project.metadata);
+            objects::create(management.api(), &project).await?;
             app.output.line(&format!("{name} created"))?;
             app.output.note(&format!(
                 "add members with `hanse members add --project {name} --user NAME`"
@@ -136,6 +132,17 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
     }
 }
 
+/// Returns a project that allows all connected clusters and templates.
+pub(super) fn new_project(name: &str, display_name: String) -> Project {
+    let spec = ProjectSpec {
+        display_name,
+        allowed_clusters: vec![AllowedCluster { name: "*".to_owned() }],
+        allowed_templates: vec![AllowedTemplate::new("*")],
+        ..ProjectSpec::default()
+    };
+    Project::new(&PROJECTS, "", name, spec)
+}
+
 async fn update(
     management: &ManagementClient,
     name: &str,
@@ -148,31 +155,29 @@ async fn update(
     }
     templates.check_names(management).await?;
     placement.check_name(management).await?;
-    let edit = |project: &mut Value| {
-        placement.apply(project);
-        templates.apply(&mut project["spec"])
+    let edit = |project: &mut Project| {
+        placement.apply(&mut project.metadata);
+        templates.apply(&mut project.spec);
     };
-    objects::update_with_retry(management, &PROJECTS, "project", name, edit).await
-}
-
-fn is_terminating(object: &Value) -> bool {
-    tenant::phase(object) == "Terminating"
+    management.api().update_with(name, edit).await
 }
 
 async fn delete(app: &App, management: &ManagementClient, args: &ProjectDeleteArgs) -> Result<()> {
     let name = &args.name;
-    if args.purge && deleted::find(management, name).await?.is_some() {
+    if args.purge && management.api::<DeletedProject>().exists(name).await? {
         confirm(app, args, &[], &[])?;
         return deleted::purge(app, management, name, args.timeout.timeout).await;
     }
     tenant::require_project(management, name).await?;
     let tenants = tenants(management, name).await?;
-    let spaces: Vec<Value> = management
-        .list(&SPACE_INSTANCES, Some(&project_namespace(name)))
+    let spaces = management
+        .api_of::<VirtualClusterInstance>(&SPACE_INSTANCES)
+        .project(name)
+        .list()
         .await?;
     confirm(app, args, &tenants, &spaces)?;
     let mut step = Step::start(app.output, &app.clock, &format!("deleting project {name}"));
-    let notes = management.delete_with_warnings(&PROJECTS, None, name).await?;
+    let notes = management.api::<Project>().delete(name).await?;
     if args.no_wait {
         step.done("deletion requested");
     } else {
@@ -183,9 +188,9 @@ async fn delete(app: &App, management: &ManagementClient, args: &ProjectDeleteAr
         .iter()
         .map(|tenant| ContextTarget::Tenant {
             project: name.clone(),
-            name: objects::name(tenant).to_owned(),
+            name: tenant.name().to_owned(),
         })
-        .chain(spaces.iter().map(super::space::context_target))
+        .chain(spaces.iter().map(|space| super::space::context_target(space)))
         .collect();
     remove_tenant_contexts(app, management, &deleted, args.kubeconfig.path()).await?;
     if args.purge {
@@ -198,17 +203,21 @@ async fn delete(app: &App, management: &ManagementClient, args: &ProjectDeleteAr
     ))
 }
 
-async fn tenants(management: &ManagementClient, project: &str) -> Result<Vec<Value>> {
-    let namespace = project_namespace(project);
-    management.list(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace)).await
+async fn tenants(management: &ManagementClient, project: &str) -> Result<Vec<Served<VirtualClusterInstance>>> {
+    management.api().project(project).list().await
 }
 
 /// Lists what would be deleted, and asks the user to confirm.
-fn confirm(app: &App, args: &ProjectDeleteArgs, tenants: &[Value], spaces: &[Value]) -> Result<()> {
+fn confirm(
+    app: &App,
+    args: &ProjectDeleteArgs,
+    tenants: &[Served<VirtualClusterInstance>],
+    spaces: &[Served<VirtualClusterInstance>],
+) -> Result<()> {
     let contents = [("tenant cluster", tenants), ("space", spaces)]
         .into_iter()
         .filter(|(_, all)| !all.is_empty());
-    let parts = contents.map(|(noun, all)| format!("{} {noun}(s): {}", all.len(), objects::name_list(all)));
+    let parts = contents.map(|(noun, all)| format!("{} {noun}(s): {}", all.len(), name_list(all)));
     let for_good = match args.purge {
         true => "all its data, secrets, snapshots and deleted tenant clusters, with no way to restore anything",
         false => "for good: any spaces with their volumes, machines, GPU reservations, and apps on connected clusters",
@@ -223,12 +232,15 @@ fn confirm(app: &App, args: &ProjectDeleteArgs, tenants: &[Value], spaces: &[Val
 
 /// Waits until the project is deleted, and shows its remaining contents in `step`.
 async fn wait_deleted(management: &ManagementClient, project: &str, step: &mut Step, timeout: Duration) -> Result<()> {
-    let clock = management.http().clock().clone();
-    let deadline = clock.mono() + timeout;
-    loop {
-        let object: Option<Value> = management.get(&PROJECTS, None, project).await?;
-        let Some(object) = object else { return Ok(()) };
-        if !is_terminating(&object) {
+    Wait::new(step, timeout, |waited, status| {
+        format!("project {project} still exists after {waited}: {status}")
+    })
+    .hint("the deletion continues in the background")
+    .wait_for(management.api::<Project>(), project, async |found| {
+        let Some(object) = found else {
+            return Ok(Progress::Done(()));
+        };
+        if object.metadata.deletion_timestamp.is_none() {
             let message = format!("project {project} was recreated in the meantime");
             return Err(Error::new(ErrorClass::Conflict, message));
         }
@@ -238,19 +250,11 @@ async fn wait_deleted(management: &ManagementClient, project: &str, step: &mut S
             Err(error) if error.kind() == ErrorClass::NotFound => Vec::new(),
             Err(error) => return Err(error),
         };
-        let status = match remaining.as_slice() {
+        Ok(Progress::Waiting(match remaining.as_slice() {
             [] => "waiting for its remaining objects".to_owned(),
-            [one] => format!("waiting for {}: {}", objects::name(one), tenant::waiting_for(one)),
-            many => format!("waiting for {}", objects::name_list(many)),
-        };
-        step.set_status(&status);
-        if clock.mono() >= deadline {
-            let message = format!(
-                "project {project} still exists after {}: {status}",
-                format_duration(timeout)
-            );
-            return Err(Error::new(ErrorClass::TimedOut, message).with_hint("the deletion continues in the background"));
-        }
-        clock.sleep(POLL_INTERVAL).await;
-    }
+            [one] => format!("waiting for {}: {}", one.name(), tenant::waiting_for(one)),
+            many => format!("waiting for {}", name_list(many)),
+        }))
+    })
+    .await
 }

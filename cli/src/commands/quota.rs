@@ -4,14 +4,14 @@ use crate::app::App;
 use crate::client::ManagementClient;
 use crate::error::{Error, Result};
 use crate::flags::OutputArgs;
-use crate::objects::{not_found_error, update_with_retry};
 use crate::output::table::Table;
 use clap::{Args, Subcommand};
 use hanse_api::kinds::PROJECTS;
-use hanse_api::name::check_label;
+use hanse_api::meta::Object;
 use hanse_api::quantity::Quantity;
 use hanse_api::quota::{QuotaStatus, Quotas, format_amount};
-use serde_json::{Value, json};
+use hanse_api::resources::{Project, ProjectSpec};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const EXAMPLES: &str = "\
@@ -70,10 +70,8 @@ fn parse_limit(text: &str) -> std::result::Result<(String, String), String> {
 pub(crate) async fn quota(app: &App, args: QuotaArgs) -> Result<()> {
     let (management, project) = (app.management()?, args.project.as_str());
     if let Some(command) = &args.command {
-        update_with_retry(&management, &PROJECTS, "project", project, |object| {
-            edit(object, command)
-        })
-        .await?;
+        let change = |object: &mut Project| edit(&mut object.spec.quotas, command).map(|()| true);
+        management.api().try_update_with(project, change).await?;
     }
     let status = load(&management, project).await?;
     if app.output.print_document(args.output.output, &status)? {
@@ -90,26 +88,21 @@ pub(crate) async fn quota(app: &App, args: QuotaArgs) -> Result<()> {
 }
 
 async fn load(management: &ManagementClient, project: &str) -> Result<QuotaStatus> {
-    let object: Option<Value> = match check_label(project) {
-        Ok(()) => management.get(&PROJECTS, None, project).await?,
-        Err(_) => None,
-    };
-    let Some(object) = object else {
-        return Err(not_found_error(management, &PROJECTS, "project", project).await);
-    };
-    if quotas_of(&object).is_empty() {
+    /// The part of a project's status that is computed for each request.
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Usage {
+        quotas: Option<QuotaStatus>,
+    }
+    let projects = management.api_of::<Object<ProjectSpec, Usage>>(&PROJECTS);
+    let object = projects.require(project).await?.into_inner();
+    if object.spec.quotas.is_empty() {
         return Ok(QuotaStatus::default());
     }
-    serde_json::from_value(object["status"]["quotas"].clone())
-        .map_err(|_| Error::failed(format!("the server did not report the usage of project {project}")))
+    let missing = || Error::failed(format!("the server did not report the usage of project {project}"));
+    object.status.quotas.ok_or_else(missing)
 }
 
-fn quotas_of(project: &Value) -> Quotas {
-    serde_json::from_value(project["spec"]["quotas"].clone()).unwrap_or_default()
-}
-
-fn edit(project: &mut Value, command: &QuotaCommand) -> Result<()> {
-    let mut quotas = quotas_of(project);
+fn edit(quotas: &mut Quotas, command: &QuotaCommand) -> Result<()> {
     let (QuotaCommand::Set { per_user, .. } | QuotaCommand::Unset { per_user, .. }) = command;
     let (current, which) = match per_user {
         true => (&mut quotas.user, "per-user"),
@@ -124,10 +117,6 @@ fn edit(project: &mut Value, command: &QuotaCommand) -> Result<()> {
             }
             current.retain(|name, _| !names.contains(name));
         }
-    }
-    project["spec"]["quotas"] = json!(quotas);
-    if let Some(spec) = project["spec"].as_object_mut().filter(|_| quotas.is_empty()) {
-        spec.remove("quotas");
     }
     Ok(())
 }
@@ -168,6 +157,7 @@ fn rows(status: &QuotaStatus) -> Vec<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn limit_is_split_at_the_last_equals_sign() {

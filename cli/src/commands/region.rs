@@ -3,13 +3,13 @@
 use super::up::launcher::Launcher;
 use crate::app::App;
 use crate::error::{Error, Result};
-use crate::local::installation::{Installation, InstallationLock};
-use crate::local::layout::Layout;
-use crate::local::service::{Role, Service};
-use crate::local::{cleanup, ports};
 use crate::output::progress::Step;
 use clap::Args;
 use hanse_api::resources::placement_policy::DEFAULT_FAILOVER_AFTER_SECONDS;
+use hanse_local::installation::{Installation, InstallationLock};
+use hanse_local::layout::Layout;
+use hanse_local::service::{Role, Service};
+use hanse_local::{cleanup, ports};
 use std::time::Duration;
 
 /// Options of `kill` and `start`.

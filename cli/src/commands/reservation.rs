@@ -1,6 +1,7 @@
 //! `hanse reservation`: holds GPUs of one model for a project during a time window.
 
 use crate::app::App;
+use crate::client::Served;
 use crate::duration::parse_ttl;
 use crate::error::{Error, Result};
 use crate::flags::{OutputArgs, ProjectArgs};
@@ -12,7 +13,6 @@ use hanse_api::kinds::GPU_RESERVATIONS;
 use hanse_api::name::check_subdomain;
 use hanse_api::resources::GpuReservation;
 use hanse_api::resources::gpu_reservation::GpuReservationSpec;
-use serde_json::json;
 use std::time::Duration;
 
 const EXAMPLES: &str = "\
@@ -92,35 +92,23 @@ pub(crate) async fn reservation(app: &App, command: &ReservationCommand) -> Resu
         ReservationCommand::Create(args) => {
             let (name, spec) = (&args.name, args.spec(app.clock.wall()));
             check_subdomain(name).map_err(|problem| Error::usage(format!("invalid name {name:?}: {problem}")))?;
-            objects::create(&management, &GPU_RESERVATIONS, name, json!(spec)).await?;
-            let (gpus, model, project, end) = (spec.gpus, &spec.model, &spec.project, time(spec.end));
+            let reservation = GpuReservation::new(&GPU_RESERVATIONS, "", name, spec.clone());
+            objects::create(management.api(), &reservation).await?;
+            let (gpus, model, project, end) = (spec.gpus, &spec.model, &spec.project, objects::cell(spec.end));
             let summary = format!("{name} created: {gpus} {model} GPUs for project {project}, until {end}");
             app.output.line(&summary)
         }
         ReservationCommand::List { project, output } => {
-            let mut all: Vec<GpuReservation> = management.list(&GPU_RESERVATIONS, None).await?;
+            let mut all = management.api::<GpuReservation>().list().await?;
             all.retain(|reservation| project.as_ref().is_none_or(|name| *name == reservation.spec.project));
-            if app.output.print_document(output.output, &all)? {
-                return Ok(());
-            }
-            if all.is_empty() {
-                app.output
-                    .note("no reservations found; make one with `hanse reservation create`");
-                return Ok(());
-            }
-            app.output.print(&table(&all).render(app.output.out))
+            let table = table(&all).or_note("no reservations found; make one with `hanse reservation create`");
+            app.output.list(output.output, &all, &table)
         }
-        ReservationCommand::Delete { name } => {
-            objects::delete(app, &management, &GPU_RESERVATIONS, "reservation", name).await
-        }
+        ReservationCommand::Delete { name } => objects::delete(app, management.api::<GpuReservation>(), name).await,
     }
 }
 
-fn time(time: Option<Timestamp>) -> String {
-    time.map(|time| time.to_string()).unwrap_or_default()
-}
-
-fn table(reservations: &[GpuReservation]) -> Table {
+fn table(reservations: &[Served<GpuReservation>]) -> Table {
     let mut table = Table::new(&[
         "NAME",
         "PROJECT",
@@ -140,8 +128,8 @@ fn table(reservations: &[GpuReservation]) -> Table {
             spec.model.clone(),
             format!("{}/{}", status.used, spec.gpus),
             status.phase.clone(),
-            time(spec.start),
-            time(spec.end),
+            objects::cell(spec.start),
+            objects::cell(spec.end),
             unmet.map(|condition| condition.message.clone()).unwrap_or_default(),
         ]);
     }
@@ -160,7 +148,7 @@ mod tests {
         let Command::Reservation(ReservationCommand::Create(args)) = cli.command else {
             panic!("{line}");
         };
-        Some(time(args.spec(Timestamp::from_millis(0)).end))
+        Some(objects::cell(args.spec(Timestamp::from_millis(0)).end))
     }
 
     #[test]

@@ -7,15 +7,16 @@ use super::backup::{
     PassphraseArgs, TenantNames, backup_error, format_mib, is_encrypted, print_summary, read_passphrase,
 };
 use crate::app::App;
+use crate::client::Served;
 use crate::client::http::{HttpRequest, Upload};
 use crate::client::management::status_error;
+use crate::client::watch::LineDecoder;
 use crate::confirm::ConfirmArgs;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{OutputArgs, ProjectArgs};
-use crate::objects;
 use crate::output::progress::Step;
 use crate::output::table::Table;
-use crate::tenant;
+use crate::tenant::{self, Instance};
 use ::http::Method;
 use bytes::Bytes;
 use clap::Args;
@@ -23,15 +24,13 @@ use hanse_api::name::check_label;
 use hanse_runtime::supervisor::error_chain;
 use hanse_server::backup_file::{self, BackupError, KeySpace, Passphrase, Summary};
 use hanse_server::restore as offline;
-use serde_json::Value;
+use serde::Deserialize;
 use std::io;
 use std::path::PathBuf;
 use tokio::sync::mpsc;
 
 /// Number of chunks that are read ahead of the upload.
 const READ_AHEAD_CHUNKS: usize = 4;
-/// Maximum length of a line in the server's response.
-const MAX_LINE_BYTES: usize = 64 * 1024;
 /// Maximum number of key spaces listed in an error.
 const MAX_LISTED_KEY_SPACES: usize = 8;
 
@@ -109,41 +108,34 @@ async fn restore_tenant(app: &App, args: &RestoreArgs, name: &str, passphrase: O
     let summary = offline::verify(&args.file, passphrase.as_ref()).map_err(backup_error)?;
     step.done("the backup is complete");
     let management = app.management()?;
-    tenant::require_not_terminating(&tenant::require(&management, project, name).await?)?;
+    let vci = Instance::tenant(&management, project, name).require().await?;
+    tenant::require_not_terminating(&vci)?;
     let path = format!("/restore?project={project}&name={name}");
-    // The tenant cluster exists, so a 404 means that the server lacks this endpoint.
-    let target: Value = management.fetch(&path).await.map_err(|error| match error.kind() {
-        ErrorClass::NotFound => Error::failed(
-            "this server cannot restore a single tenant cluster: upgrade all servers to a version that supports it",
-        ),
-        _ => error,
-    })?;
-    let id = objects::text(&target, "/tenant").to_owned();
-    check_contains_tenant(args, &summary, (project, name), &id)?;
+
+    let Target { tenant: id } = management.fetch(&path).await?;
+    check_contains_tenant(args, &summary, name, &id)?;
     let warning = format!(
         "this replaces the objects of {name} with those in the backup; pods, volume claims and other objects that were \
          created later are deleted for good"
     );
     args.confirm.ask(app, &warning, "tenant cluster", name)?;
     let restored = upload(app, args, path, id, passphrase).await?;
-    if app.output.print_document(args.output.output, &restored)? {
-        return Ok(());
-    }
     let mut table = Table::new(&["TENANT", "KEYS", "LEASES", "BYTES", "HASH", "REVISION"]);
-    let text = |field: &str| match &restored[field] {
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    };
-    let mut row = vec![format!("{project}/{name}")];
-    row.extend(["keys", "leases", "bytes", "hash", "revision"].map(text));
-    table.row(row);
-    app.output.print(&table.render(app.output.out))
+    table.row(vec![
+        format!("{project}/{name}"),
+        restored.keys.to_string(),
+        restored.leases.to_string(),
+        restored.bytes.to_string(),
+        restored.hash.clone(),
+        restored.revision.to_string(),
+    ]);
+    app.output.list(args.output.output, &restored, &table)
 }
 
 /// Checks that the backup contains the tenant's key space, before anything is uploaded.
-fn check_contains_tenant(args: &RestoreArgs, summary: &Summary, (project, name): (&str, &str), id: &str) -> Result<()> {
+fn check_contains_tenant(args: &RestoreArgs, summary: &Summary, name: &str, id: &str) -> Result<()> {
     let matching = summary.spaces.iter().find(|space| space.space.tenant() == id);
-    let file = args.file.display();
+    let (file, project) = (args.file.display(), &args.project.project);
     match matching {
         Some(space) if space.dropped => Err(Error::failed(error_chain(&BackupError::TenantDropped(id.to_owned())))),
         Some(_) => Ok(()),
@@ -174,7 +166,7 @@ async fn upload(
     path: String,
     id: String,
     passphrase: Option<Passphrase>,
-) -> Result<Value> {
+) -> Result<Served<Restored>> {
     let http = app.http(&app.login()?)?;
     let (sender, chunks) = mpsc::channel(READ_AHEAD_CHUNKS);
     let reader = BackupReader {
@@ -194,7 +186,7 @@ async fn upload(
     };
     let mut lines = ProgressParser {
         step: Step::start(app.output, &app.clock, "restore"),
-        buffer: Vec::new(),
+        lines: LineDecoder::default(),
         last: None,
     };
     let mut on_chunk = |chunk: &[u8]| lines.feed_chunk(chunk);
@@ -248,42 +240,58 @@ impl BackupReader {
     }
 }
 
+/// The key space that a restore would replace.
+#[derive(Deserialize)]
+struct Target {
+    tenant: String,
+}
+
+/// One line of the server's response.
+#[derive(Default, Deserialize)]
+struct Line {
+    bytes: Option<u64>,
+    failed: Option<String>,
+    restored: Option<Served<Restored>>,
+}
+
+#[derive(Deserialize)]
+struct Restored {
+    keys: u64,
+    leases: u64,
+    bytes: u64,
+    hash: String,
+    revision: i64,
+}
+
 /// Parses the JSON lines of the server's response: progress updates, then the result.
 struct ProgressParser {
     step: Step,
-    buffer: Vec<u8>,
-    last: Option<Value>,
+    lines: LineDecoder,
+    last: Option<Line>,
 }
 
 impl ProgressParser {
     fn feed_chunk(&mut self, chunk: &[u8]) -> Result<()> {
-        self.buffer.extend_from_slice(chunk);
-        while let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
-            let line: Vec<u8> = self.buffer.drain(..=end).collect();
-            let value: Value = serde_json::from_slice(&line)
-                .map_err(|error| Error::failed(format!("cannot decode the server's response: {error}")))?;
-            match value["bytes"].as_u64() {
+        for line in self.lines.push::<Line>(chunk)? {
+            match line.bytes {
                 Some(bytes) => self.step.set_status(&format_mib(bytes)),
-                None => self.last = Some(value),
+                None => self.last = Some(line),
             }
         }
-        match self.buffer.len() > MAX_LINE_BYTES {
-            true => Err(Error::failed("cannot decode the server's response: a line is too long")),
-            false => Ok(()),
-        }
+        Ok(())
     }
 
-    fn finish(self) -> Result<Value> {
-        let Some(mut last) = self.last else {
-            let message = "the response ended before the server reported the result of the restore";
-            return Err(with_retry_hint(Error::new(ErrorClass::Unreachable, message)));
-        };
-        if let Some(reason) = last["failed"].as_str() {
+    fn finish(self) -> Result<Served<Restored>> {
+        let last = self.last.unwrap_or_default();
+        if let Some(reason) = last.failed {
             let message = format!("the key space could not be restored: {reason}");
             return Err(with_retry_hint(Error::failed(message)));
         }
-        let restored = last["restored"].take();
-        self.step.done(&format!("hash {}", objects::text(&restored, "/hash")));
+        let Some(restored) = last.restored else {
+            let message = "the response ended before the server reported the result of the restore";
+            return Err(with_retry_hint(Error::new(ErrorClass::Unreachable, message)));
+        };
+        self.step.done(&format!("hash {}", restored.hash.as_str()));
         Ok(restored)
     }
 }

@@ -1,18 +1,16 @@
 //! `hanse sleep`, `hanse wake` and `hanse auto-sleep`. They change the annotations that the `vcluster` CLI also uses.
 
 use crate::app::App;
-use crate::client::ManagementClient;
 use crate::confirm::ConfirmArgs;
 use crate::duration::{parse_grace_period, parse_ttl};
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
-use crate::objects::text;
-use crate::output::progress::{Step, age, format_duration};
-use crate::tenant;
+use crate::objects;
+use crate::output::progress::{Step, age};
+use crate::tenant::{self, Instance};
+use crate::wait::{Progress, Wait};
 use clap::Args;
-use hanse_api::Timestamp;
 use hanse_api::loss::ANNOTATION_CONFIRM;
-use hanse_api::name::project_namespace;
 use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{InstanceKind, VirtualClusterInstance};
 use hanse_api::sleep::annotations::{
@@ -22,13 +20,8 @@ use hanse_api::sleep::{
     AUTO_SLEEP_BLOCKED, ActivityInfo, AutoSleep, describe_sleep, describe_wake, percent_asleep, sleep_mode_config,
 };
 use hanse_api::tenant_config::TenantConfig;
-use serde_json::{Value, json};
+use hanse_api::{Conditions as _, Timestamp};
 use std::time::Duration;
-
-/// Maximum number of attempts to update a tenant cluster that keeps changing.
-const MAX_UPDATE_ATTEMPTS: usize = 10;
-/// Interval between polls while waiting.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Options of `sleep`.
 #[derive(Clone, Debug, Args)]
@@ -98,43 +91,19 @@ pub(crate) struct AutoSleepArgs {
 /// New values of annotations. An empty value removes the annotation.
 type Changes = Vec<(&'static str, String)>;
 
-fn decode(vci: &Value) -> Result<VirtualClusterInstance> {
-    hanse_api::json::decode(vci).map_err(|error| Error::failed(format!("cannot decode the tenant cluster: {error}")))
-}
-
 /// Changes the annotations of a tenant cluster or a space as `changes` decides from its current state.
 pub(super) async fn annotate(
-    management: &ManagementClient,
-    kind: InstanceKind,
-    (project, name): (&str, &str),
+    instance: Instance<'_>,
     changes: impl Fn(&VirtualClusterInstance) -> Changes,
 ) -> Result<()> {
-    let namespace = project_namespace(project);
-    let mut attempts = 0;
-    loop {
-        attempts += 1;
-        let mut object = tenant::require_instance(management, kind, project, name).await?;
-        tenant::require_not_terminating(&object)?;
-        let vci = decode(&object)?;
-        let mut annotations = vci.metadata.annotations.clone();
-        for (key, value) in changes(&vci) {
-            match value.is_empty() {
-                true => annotations.remove(key),
-                false => annotations.insert(key.to_owned(), value),
-            };
+    let edit = |vci: &mut VirtualClusterInstance| {
+        let before = vci.metadata.annotations.clone();
+        for (key, value) in changes(vci) {
+            objects::annotate(&mut vci.metadata, key, &value);
         }
-        if annotations == vci.metadata.annotations {
-            return Ok(());
-        }
-        object["metadata"]["annotations"] = json!(annotations);
-        match management
-            .replace(kind.instances(), Some(&namespace), name, &object)
-            .await
-        {
-            Err(error) if error.kind() == ErrorClass::Conflict && attempts < MAX_UPDATE_ATTEMPTS => {}
-            result => return result,
-        }
-    }
+        Ok(vci.metadata.annotations != before)
+    };
+    instance.update(false, edit).await.map(drop)
 }
 
 fn sleep_changes(args: &SleepArgs, vci: &VirtualClusterInstance) -> Changes {
@@ -156,44 +125,39 @@ fn sleep_changes(args: &SleepArgs, vci: &VirtualClusterInstance) -> Changes {
 
 /// Runs `hanse sleep`.
 pub(crate) async fn sleep(app: &App, args: &SleepArgs) -> Result<()> {
-    let (management, project, name) = (app.management()?, &args.project.project, &args.name);
+    let (management, name) = (app.management()?, &args.name);
+    let instance = Instance::tenant(&management, &args.project.project, name);
     let request = |code: String| {
         let changes = move |vci: &VirtualClusterInstance| {
             [sleep_changes(args, vci), vec![(ANNOTATION_CONFIRM, code.clone())]].concat()
         };
-        annotate(&management, InstanceKind::Tenant, (project, name), changes)
+        annotate(instance, changes)
     };
-    args.confirm.send(app, (InstanceKind::Tenant, name), request).await?;
+    args.confirm.send(app, InstanceKind::Tenant, name, request).await?;
     if args.no_wait {
         return app.output.line(&format!("{name} is being put to sleep"));
     }
     let mut step = Step::start(app.output, &app.clock, &format!("putting {name} to sleep"));
-    loop {
-        let object = tenant::require(&management, project, name).await?;
-        tenant::require_not_terminating(&object)?;
-        let vci = decode(&object)?;
+    let wait = Wait::new(&mut step, args.timeout.timeout, |waited, status| {
+        format!("tenant cluster {name} has not stopped after {waited}: {status}")
+    });
+    let stopped = instance.wait_for(wait.hint("it stops in the background"), async |vci| {
+        tenant::require_not_terminating(vci)?;
         if !vci.status.is_asleep() {
             let wake = vci.status.sleep.last_wake.as_deref().map(describe_wake);
             let message = format!("tenant cluster {name} was woken {}", wake.unwrap_or_default());
             return Err(Error::new(ErrorClass::Conflict, message)
                 .with_hint("use --for or --until-woken to reject requests while it sleeps"));
         }
-        if vci.status.sleep.is_stopped() {
-            step.done("asleep");
-            return app.output.line(&format!("{name} was {}", describe_sleep(&vci)));
-        }
-        let status = &vci.status.message;
-        step.set_status(match vci.status.reason.as_str() {
-            hanse_api::sleep::REASON_FALLING_ASLEEP => "the control plane is stopping",
-            _ => status.as_str(),
-        });
-        if step.elapsed() >= args.timeout.timeout {
-            let waited = format_duration(args.timeout.timeout);
-            let message = format!("tenant cluster {name} has not stopped after {waited}: {status}");
-            return Err(Error::new(ErrorClass::TimedOut, message).with_hint("it stops in the background"));
-        }
-        app.clock.sleep(POLL_INTERVAL).await;
-    }
+        Ok(match vci.status.reason.as_str() {
+            _ if vci.status.sleep.is_stopped() => Progress::Done(describe_sleep(vci)),
+            hanse_api::sleep::REASON_FALLING_ASLEEP => Progress::Waiting("the control plane is stopping".to_owned()),
+            _ => Progress::Waiting(vci.status.message.clone()),
+        })
+    });
+    let how = stopped.await?;
+    step.done("asleep");
+    app.output.line(&format!("{name} was {how}"))
 }
 
 /// Returns the changes that wake a tenant cluster or a space.
@@ -213,14 +177,15 @@ pub(super) fn wake_changes(app: &App, vci: &VirtualClusterInstance) -> Changes {
 
 /// Runs `hanse wake`.
 pub(crate) async fn wake(app: &App, args: &WakeArgs) -> Result<()> {
-    let (management, project, name) = (app.management()?, &args.project.project, &args.name);
+    let (management, name) = (app.management()?, &args.name);
+    let instance = Instance::tenant(&management, &args.project.project, name);
     let changes = |vci: &VirtualClusterInstance| wake_changes(app, vci);
-    annotate(&management, InstanceKind::Tenant, (project, name), changes).await?;
+    annotate(instance, changes).await?;
     if args.no_wait {
         return app.output.line(&format!("{name} is waking"));
     }
     let mut step = Step::start(app.output, &app.clock, &format!("waking {name}"));
-    tenant::wait_ready(&management, project, name, &mut step, args.timeout.timeout).await?;
+    instance.wait_ready(&mut step, args.timeout.timeout).await?;
     step.done("ready");
     app.output.line(&format!("{name} is awake"))
 }
@@ -249,14 +214,12 @@ fn is_overridden(off: bool, timezone: Option<&str>, defined: &AutoSleep, effecti
 
 /// Runs `hanse auto-sleep`.
 pub(crate) async fn auto_sleep(app: &App, args: &AutoSleepArgs) -> Result<()> {
-    let (management, project, name) = (app.management()?, &args.project.project, &args.name);
+    let (management, name) = (app.management()?, &args.name);
+    let instance = Instance::tenant(&management, &args.project.project, name);
     if !setting_changes(args).is_empty() {
-        annotate(&management, InstanceKind::Tenant, (project, name), |_| {
-            setting_changes(args)
-        })
-        .await?;
+        annotate(instance, |_| setting_changes(args)).await?;
     }
-    let mut vci = decode(&tenant::require(&management, project, name).await?)?;
+    let mut vci = instance.require().await?.into_inner();
     let (config, now) = (TenantConfig::of(&vci), app.clock.wall());
     let settings = config
         .sleep
@@ -270,9 +233,6 @@ pub(crate) async fn auto_sleep(app: &App, args: &AutoSleepArgs) -> Result<()> {
     // The coordinator may not have computed the next times of new schedules yet.
     hanse_api::sleep::preview_schedules(&mut vci.status.sleep, &settings, now);
     let document = sleep_mode_config(&vci, &settings, config.delete_after, now);
-    if app.output.print_document(args.output.output, &document)? {
-        return Ok(());
-    }
     let state = match vci.status.sleep.sleeping_since {
         Some(since) => format!("asleep for {}; {}", age(now.since(since)), describe_sleep(&vci)),
         None => "awake".to_owned(),
@@ -287,19 +247,20 @@ pub(crate) async fn auto_sleep(app: &App, args: &AutoSleepArgs) -> Result<()> {
         lines.push(("Machines", effect.to_owned()));
     }
     let line = |(label, value): &(&str, String)| format!("{:<12} {value}\n", format!("{label}:"));
-    app.output.print(&lines.iter().map(line).collect::<String>())
+    app.output.show(
+        args.output.output,
+        &document,
+        &lines.iter().map(line).collect::<String>(),
+    )
 }
 
 /// Returns the labels and values that `hanse get` shows about sleep.
-pub(super) fn describe(object: &Value, now: Timestamp) -> Vec<(&'static str, String)> {
-    let Ok(vci) = decode(object) else {
-        return Vec::new();
-    };
-    let defined = TenantConfig::of(&vci).sleep;
-    let settings = defined.with_annotations(definition(&vci), &vci.metadata.annotations);
-    let mut lines = details(&vci, &settings, now);
+pub(super) fn describe(vci: &VirtualClusterInstance, now: Timestamp) -> Vec<(&'static str, String)> {
+    let defined = TenantConfig::of(vci).sleep;
+    let settings = defined.with_annotations(definition(vci), &vci.metadata.annotations);
+    let mut lines = details(vci, &settings, now);
     if let Some(since) = vci.status.sleep.sleeping_since {
-        let state = format!("for {}; {}", age(now.since(since)), text(object, "/status/message"));
+        let state = format!("for {}; {}", age(now.since(since)), vci.status.message);
         lines.insert(0, ("Asleep", state));
     }
     lines
@@ -319,7 +280,7 @@ fn details(vci: &VirtualClusterInstance, settings: &AutoSleep, now: Timestamp) -
         let describe = |schedule: &String| format!("on \"{schedule}\" in {zone}{}", next.unwrap_or_default());
         lines.extend(schedule.as_ref().map(describe).map(|value| (label, value)));
     }
-    let blocked = vci.status.conditions.iter().find(|c| c.kind == AUTO_SLEEP_BLOCKED);
+    let blocked = vci.status.conditions.find(AUTO_SLEEP_BLOCKED);
     lines.extend(blocked.map(|condition| ("Postponed", condition.message.clone())));
     if let Some(time) = sleep.last_activity {
         let what = sleep.last_activity_info.as_deref().map(describe_activity);
@@ -347,6 +308,8 @@ fn describe_activity(info: &ActivityInfo) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
+    use serde_json::json;
 
     #[test]
     fn description_shows_settings_activity_and_the_share_asleep() {
@@ -365,7 +328,7 @@ mod tests {
         });
         let now = serde_json::from_value(json!("2026-06-01T08:00:00Z")).unwrap();
         let lines = Vec::from_iter(
-            describe(&object, now)
+            describe(&decoded(object), now)
                 .into_iter()
                 .map(|(label, value)| format!("{label}: {value}")),
         );

@@ -3,28 +3,27 @@
 use super::backup::format_mib;
 use super::snapshot_restore::{SnapshotRestoreArgs, restore};
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::{ManagementClient, Served};
 use crate::confirm::ConfirmArgs;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
-use crate::objects::{self, text};
 use crate::output::Format;
-use crate::output::progress::{Step, age, format_duration};
+use crate::output::progress::{Step, age};
 use crate::output::table::Table;
-use crate::tenant;
+use crate::tenant::{self, Instance};
+use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
-use hanse_api::Timestamp;
-use hanse_api::kinds::{PROJECT_SECRETS, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::name::{check_label, project_namespace};
-use hanse_api::resources::snapshot::{CONDITION_SCHEDULED_SNAPSHOTS, SnapshotPhase};
-use hanse_api::resources::{Snapshot, VirtualClusterInstance};
+use hanse_api::kinds::SNAPSHOTS;
+use hanse_api::name::check_label;
+use hanse_api::resources::snapshot::{CONDITION_SCHEDULED_SNAPSHOTS, SnapshotPhase, SnapshotSpec};
+use hanse_api::resources::{ProjectSecret, Snapshot, VirtualClusterInstance};
 use hanse_api::snapshots::name_prefix;
 use hanse_api::tenant_config::TenantConfig;
-use serde_json::{Value, json};
+use hanse_api::{Conditions as _, Timestamp};
 use std::time::Duration;
 
-/// Shortest and longest interval between checks of a snapshot.
-const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+/// Time after which a pending snapshot is reported as queued.
+const QUEUED_AFTER: Duration = Duration::from_secs(1);
 
 /// The subcommands of `snapshot`.
 #[derive(Debug, Subcommand)]
@@ -103,31 +102,31 @@ pub(crate) async fn snapshot(app: &App, command: &SnapshotCommand) -> Result<()>
 
 async fn create(app: &App, args: &CreateArgs) -> Result<()> {
     let (management, project, tenant) = (app.management()?, &args.project.project, &args.tenant);
-    let instance = tenant::require(&management, project, tenant).await?;
-    let mut spec = json!({ "tenant": tenant, "tenantUID": text(&instance, "/metadata/uid") });
-    objects::set_optional(&mut spec, "description", args.description.clone());
-    let metadata = match &args.snapshot {
-        Some(name) => json!({ "name": name }),
-        None => json!({ "generateName": name_prefix(tenant, app.clock.wall()) }),
+    let instance = Instance::tenant(&management, project, tenant).require().await?;
+    let spec = SnapshotSpec {
+        tenant: tenant.clone(),
+        tenant_uid: instance.metadata.uid.clone(),
+        description: args.description.clone().unwrap_or_default(),
+        ..SnapshotSpec::default()
     };
-    let object =
-        json!({ "apiVersion": SNAPSHOTS.api_version(), "kind": SNAPSHOTS.kind, "metadata": metadata, "spec": spec });
-    let mut snapshot: Snapshot = management
-        .create(&SNAPSHOTS, Some(&project_namespace(project)), &object)
-        .await?;
+    let mut object = Snapshot::new(&SNAPSHOTS, "", args.snapshot.clone().unwrap_or_default(), spec);
+    object.metadata.generate_name = args.snapshot.is_none().then(|| name_prefix(tenant, app.clock.wall()));
+    let mut snapshot = management.api().project(project).create(&object).await?;
     let name = snapshot.metadata.name.clone();
     if !args.no_wait {
         let mut step = Step::start(app.output, &app.clock, &format!("taking a snapshot of {tenant}"));
-        while !snapshot.status.phase.is_finished() {
-            let latest = poll(&management, &snapshot, &step, args.timeout).await?;
-            snapshot =
+        let queued_at = app.clock.mono() + QUEUED_AFTER;
+        let finished = wait(&management, &snapshot, &mut step, args.timeout, |latest| {
+            let latest =
                 latest.ok_or_else(|| Error::failed(format!("snapshot {name} was deleted before it completed")))?;
-            match (snapshot.status.phase, snapshot.status.bytes) {
-                (SnapshotPhase::Pending, _) if step.elapsed() > POLL_INTERVAL.1 => step.set_status("queued"),
-                (SnapshotPhase::Running, bytes @ 1..) => step.set_status(&format!("{} so far", format_mib(bytes))),
-                _ => {}
-            }
-        }
+            Ok(match (latest.status.phase, latest.status.bytes) {
+                (phase, _) if phase.is_finished() => Progress::Done(latest),
+                (SnapshotPhase::Pending, _) if app.clock.mono() > queued_at => Progress::Waiting("queued".to_owned()),
+                (SnapshotPhase::Running, bytes @ 1..) => Progress::Waiting(format!("{} so far", format_mib(bytes))),
+                _ => Progress::Waiting(String::new()),
+            })
+        });
+        snapshot = finished.await?;
         if snapshot.status.phase == SnapshotPhase::Failed {
             return Err(Error::failed(format!(
                 "snapshot {name} failed: {}",
@@ -136,57 +135,47 @@ async fn create(app: &App, args: &CreateArgs) -> Result<()> {
         }
         step.done(&format_mib(snapshot.status.bytes));
     }
-    if app.output.print_document(args.output.output, &snapshot)? {
-        return Ok(());
-    }
-    app.output.line(&match args.no_wait {
+    let text = match args.no_wait {
         true => format!("{name} requested; check it with `hanse snapshot list {tenant} --project {project}`"),
         false => {
             format!("{name} created; restore it with `hanse snapshot restore {tenant} {name} --project {project}`")
         }
-    })
+    };
+    app.output.show(args.output.output, &snapshot, &text)
 }
 
-/// Waits briefly, and returns the latest version of a snapshot, or `None` if it is gone.
-async fn poll(
+/// Calls `check` with each new state of a snapshot, or with `None` if it is gone.
+async fn wait<T>(
     management: &ManagementClient,
     snapshot: &Snapshot,
-    step: &Step,
+    step: &mut Step,
     limit: TimeoutArgs,
-) -> Result<Option<Snapshot>> {
-    let meta = &snapshot.metadata;
-    if step.elapsed() >= limit.timeout {
-        let message = format!(
-            "snapshot {} is still {} after {}",
-            meta.name,
-            phase(snapshot),
-            format_duration(limit.timeout)
-        );
-        let hint = "the server continues in the background; check it with `hanse snapshot list`";
-        return Err(Error::new(ErrorClass::TimedOut, message).with_hint(hint));
-    }
-    let pause = (step.elapsed() / 20).clamp(POLL_INTERVAL.0, POLL_INTERVAL.1);
-    management.http().clock().sleep(pause).await;
-    let latest: Option<Snapshot> = management
-        .get(&SNAPSHOTS, meta.namespace.as_deref(), &meta.name)
-        .await?;
-    Ok(latest.filter(|latest| latest.metadata.uid == meta.uid))
+    check: impl Fn(Option<Served<Snapshot>>) -> Result<Progress<T>>,
+) -> Result<T> {
+    let (name, last_phase) = (snapshot.name(), std::cell::Cell::new(phase(snapshot)));
+    let snapshots = management.api::<Snapshot>().within(Some(snapshot.namespace()));
+    Wait::new(step, limit.timeout, |waited, _| {
+        format!("snapshot {name} is still {} after {waited}", last_phase.take())
+    })
+    .hint("the server continues in the background; check it with `hanse snapshot list`")
+    .wait_for(snapshots, name, async |found| {
+        let latest = found.filter(|found| found.metadata.uid == snapshot.metadata.uid);
+        check(latest.inspect(|latest| last_phase.set(phase(latest))))
+    })
+    .await
 }
 
 async fn list(app: &App, args: &ListArgs) -> Result<()> {
     let (management, project) = (app.management()?, &args.project.project);
-    tenant::require_project(&management, project).await?;
-    let namespace = project_namespace(project);
-    let mut all: Vec<Snapshot> = management.list(&SNAPSHOTS, Some(&namespace)).await?;
+    let mut all = tenant::list_in(management.api::<Snapshot>(), Some(project)).await?;
     all.sort_by_key(|snapshot| (!snapshot.status.phase.is_finished(), snapshot.status.sequence));
     let mut notes = Vec::new();
     if let Some(name) = &args.tenant {
         all.retain(|snapshot| snapshot.spec.tenant == *name);
         if all.is_empty() {
-            tenant::require(&management, project, name).await?;
+            Instance::tenant(&management, project, name).require().await?;
         }
-        let tenant = management.get::<Box<VirtualClusterInstance>>(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), name);
-        if let Some(tenant) = tenant.await? {
+        if let Some(tenant) = Instance::tenant(&management, project, name).api().get(name).await? {
             notes = schedule_notes(&tenant);
             let count = all.len();
             all.retain(|snapshot| snapshot.spec.tenant_uid == tenant.metadata.uid);
@@ -215,24 +204,18 @@ async fn list(app: &App, args: &ListArgs) -> Result<()> {
 /// Warns if the secret of a tenant cluster's bucket does not exist. The API accepts that, so that objects can be
 /// applied in any order.
 pub(super) async fn warn_of_missing_secret(app: &App, project: &str, name: &str) -> Result<()> {
-    let (management, namespace) = (app.management()?, project_namespace(project));
-    let tenant = management.get::<Box<VirtualClusterInstance>>(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), name);
-    let Some(bucket) = tenant
-        .await?
-        .and_then(|tenant| TenantConfig::of(&tenant).snapshots.bucket)
-    else {
+    let management = app.management()?;
+    let tenant = Instance::tenant(&management, project, name).api().get(name).await?;
+    let Some(bucket) = tenant.and_then(|tenant| TenantConfig::of(&tenant).snapshots.bucket) else {
         return Ok(());
     };
     let secret = bucket.secret_name;
-    match management
-        .get::<Value>(&PROJECT_SECRETS, Some(&namespace), &secret)
-        .await
-    {
-        Ok(None) => app.output.note(&format!(
+    match management.api::<ProjectSecret>().project(project).exists(&secret).await {
+        Ok(false) => app.output.note(&format!(
             "warning: snapshots of {name} will fail until project {project} has the ProjectSecret {secret:?}"
         )),
         Err(error) if error.kind() != ErrorClass::Denied => return Err(error),
-        Ok(Some(_)) | Err(_) => {}
+        Ok(true) | Err(_) => {}
     }
     Ok(())
 }
@@ -240,8 +223,7 @@ pub(super) async fn warn_of_missing_secret(app: &App, project: &str, name: &str)
 fn schedule_notes(tenant: &VirtualClusterInstance) -> Vec<String> {
     let state = tenant.status.snapshots.as_ref();
     let next = state.and_then(|state| Some(format!("schedule {}: next at {}", state.schedule, state.next_time?)));
-    let mut conditions = tenant.status.conditions.iter();
-    let failure = conditions.find(|c| c.kind == CONDITION_SCHEDULED_SNAPSHOTS && !c.is_true());
+    let failure = tenant.status.conditions.unmet(CONDITION_SCHEDULED_SNAPSHOTS);
     let failure = failure.map(|condition| format!("the schedule is failing: {}", condition.message));
     next.into_iter().chain(failure).collect()
 }
@@ -253,7 +235,7 @@ fn phase(snapshot: &Snapshot) -> String {
     }
 }
 
-fn table(snapshots: &[Snapshot], now: Timestamp, is_wide: bool) -> Table {
+fn table(snapshots: &[Served<Snapshot>], now: Timestamp, is_wide: bool) -> Table {
     let mut headers = vec!["NAME", "TENANT", "PHASE", "TRIGGER", "SIZE", "VERSION", "AGE"];
     headers.extend(is_wide.then_some("STORAGE"));
     headers.push("NOTE");
@@ -293,12 +275,9 @@ fn table(snapshots: &[Snapshot], now: Timestamp, is_wide: bool) -> Table {
 async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
     let (management, project, tenant) = (app.management()?, &args.project.project, &args.tenant);
     check_label(project).map_err(|problem| Error::usage(format!("invalid project {project:?}: {problem}")))?;
-    let (namespace, mut selected) = (project_namespace(project), Vec::new());
+    let (snapshots, mut selected) = (management.api::<Snapshot>().project(project), Vec::new());
     for name in &args.snapshots {
-        let found: Option<Snapshot> = match check_label(name) {
-            Ok(()) => management.get(&SNAPSHOTS, Some(&namespace), name).await?,
-            Err(_) => None,
-        };
+        let found = snapshots.get(name).await?;
         selected.push(found.filter(|found| found.spec.tenant == *tenant).ok_or_else(|| {
             Error::not_found(format!("tenant cluster {tenant:?} has no snapshot {name:?}"))
                 .with_hint(format!("see `hanse snapshot list --project {project}`"))
@@ -309,21 +288,23 @@ async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
         args.snapshots.join(", ")
     );
     args.confirm.ask(app, &warning, "tenant cluster", tenant)?;
-    for mut snapshot in selected {
+    for snapshot in selected {
         let name = snapshot.metadata.name.clone();
-        management.delete(&SNAPSHOTS, Some(&namespace), &name).await?;
+        snapshots.delete(&name).await?;
         if args.no_wait {
             app.output.line(&format!("{name} is being deleted"))?;
             continue;
         }
-        let step = Step::start(app.output, &app.clock, &format!("deleting {name}"));
-        while let Some(latest) = poll(&management, &snapshot, &step, args.timeout).await? {
-            snapshot = latest;
-            if snapshot.status.file.is_some() && !snapshot.status.message.is_empty() {
-                return Err(Error::failed(format!("snapshot {name}: {}", snapshot.status.message))
-                    .with_hint("the server retries for an hour, and then removes the snapshot and leaves its file"));
+        let mut step = Step::start(app.output, &app.clock, &format!("deleting {name}"));
+        wait(&management, &snapshot, &mut step, args.timeout, |latest| match latest {
+            Some(snapshot) if snapshot.status.file.is_some() && !snapshot.status.message.is_empty() => {
+                Err(Error::failed(format!("snapshot {name}: {}", snapshot.status.message))
+                    .with_hint("the server retries for an hour, and then removes the snapshot and leaves its file"))
             }
-        }
+            Some(_) => Ok(Progress::Waiting(String::new())),
+            None => Ok(Progress::Done(())),
+        })
+        .await?;
         step.done("");
         app.output.line(&format!("{name} deleted"))?;
     }

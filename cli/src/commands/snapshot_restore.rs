@@ -5,22 +5,19 @@ use crate::app::App;
 use crate::client::ManagementClient;
 use crate::client::management::path;
 use crate::confirm::ConfirmArgs;
-use crate::error::{Error, ErrorClass, Result};
+use crate::error::{Error, Result};
 use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
-use crate::output::progress::{Step, format_duration};
-use crate::tenant;
+use crate::output::progress::Step;
+use crate::tenant::{self, Instance};
+use crate::wait::{Progress, Wait};
 use clap::Args;
 use hanse_api::kinds::{SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
 use hanse_api::resources::InstanceKind;
 use hanse_api::resources::restore::{RestorePhase, RestoreRequest, RestoreStatus};
 use hanse_api::resources::snapshot::{Snapshot, SnapshotTrigger};
+use hanse_api::resources::virtual_cluster_instance::host;
 use hanse_api::snapshots::is_restorable;
-use serde::Deserialize as _;
-use std::time::Duration;
-
-/// Interval between polls while waiting.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Options of `snapshot restore`.
 #[derive(Clone, Debug, Args)]
@@ -81,11 +78,8 @@ pub(crate) async fn restore(app: &App, args: &SnapshotRestoreArgs) -> Result<()>
         };
         format!("{name} restored from {snapshot}; {next}")
     };
-    let instance = tenant::require(&management, project, name).await?;
-    if app.output.print_document(args.output.output, &instance)? {
-        return Ok(());
-    }
-    app.output.line(&summary)
+    let instance = Instance::tenant(&management, project, name).require().await?;
+    app.output.show(args.output.output, &instance, &summary)
 }
 
 /// Posts `request`, and confirms its loss unless it already has the code for that.
@@ -104,18 +98,20 @@ async fn send(
         }
         management.post(url.to_owned(), &request).await
     };
-    management.parse(&confirm.send(app, (InstanceKind::Tenant, name), post).await?)
+    management.parse(&confirm.send(app, InstanceKind::Tenant, name, post).await?)
 }
 
 /// Returns the path of the tenant cluster, or that of the snapshot to clone if its tenant cluster was deleted.
 async fn source_path(management: &ManagementClient, args: &SnapshotRestoreArgs) -> Result<String> {
     let namespace = project_namespace(&args.project.project);
-    let live = tenant::require(management, &args.project.project, &args.tenant).await;
+    let live = Instance::tenant(management, &args.project.project, &args.tenant)
+        .require()
+        .await;
     let own = path(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), Some(&args.tenant));
     if live.is_ok() && (args.into.is_none() || args.snapshot.is_none()) {
         return Ok(own);
     }
-    let mut all: Vec<Snapshot> = match management.list(&SNAPSHOTS, Some(&namespace)).await {
+    let mut all: Vec<Snapshot> = match management.api().within(Some(&namespace)).list_strictly().await {
         Ok(all) => all,
         Err(error) => return Err(live.err().unwrap_or(error)),
     };
@@ -126,7 +122,7 @@ async fn source_path(management: &ManagementClient, args: &SnapshotRestoreArgs) 
     });
     match (live, all.iter().max_by_key(|found| found.status.sequence)) {
         (live, None) => live.map(|_| own),
-        (Ok(live), Some(found)) if live["metadata"]["uid"] == found.spec.tenant_uid => Ok(own),
+        (Ok(live), Some(found)) if live.metadata.uid == found.spec.tenant_uid => Ok(own),
         (Err(error), Some(_)) if args.into.is_none() => {
             Err(error.with_hint("if it was deleted, restore its snapshot into a new tenant cluster with --into NAME"))
         }
@@ -144,39 +140,31 @@ async fn wait(
 ) -> Result<RestoreStatus> {
     let (project, timeout) = (&args.project.project, args.timeout.timeout);
     let mut step = Step::start(app.output, &app.clock, &format!("restoring {name}"));
-    loop {
-        let status = match tenant::require(management, project, name).await {
-            Err(error) if error.kind().retryable() => error.to_string(),
-            Err(error) => return Err(error),
-            Ok(vci) => {
-                let restore = RestoreStatus::deserialize(&vci["status"]["restore"]).unwrap_or_default();
-                match restore.phase {
-                    _ if restore.id != id => return Err(Error::failed("another restore has started since")),
-                    RestorePhase::Failed => {
-                        return Err(Error::failed(format!("cannot restore {name}: {}", restore.message)));
-                    }
-                    RestorePhase::Completed if tenant::is_asleep(&vci) => {
-                        step.done("restored; it stays asleep");
-                        return Ok(restore);
-                    }
-                    RestorePhase::Completed => {
-                        let remaining = timeout.saturating_sub(step.elapsed());
-                        tenant::wait_ready(management, project, name, &mut step, remaining).await?;
-                        step.done("ready");
-                        return Ok(restore);
-                    }
-                    _ if tenant::host(&vci).is_empty() => tenant::waiting_for(&vci),
-                    _ if restore.percent == 0 => restore.message,
-                    _ => format!("{} ({}%)", restore.message, restore.percent),
-                }
-            }
-        };
-        if step.elapsed() >= timeout {
-            let message = format!("{name} is not restored after {}: {status}", format_duration(timeout));
-            let hint = format!("it continues in the background; see `hanse get {name} --project {project} -o yaml`");
-            return Err(Error::new(ErrorClass::TimedOut, message).with_hint(hint));
+    let instance = Instance::tenant(management, project, name);
+    let hint = format!("it continues in the background; see `hanse get {name} --project {project} -o yaml`");
+    let wait = Wait::new(&mut step, timeout, |waited, status| {
+        format!("{name} is not restored after {waited}: {status}")
+    });
+    let completed = instance.wait_for(wait.hint(hint), async |vci| {
+        let restore = *vci.status.restore.clone().unwrap_or_default();
+        match restore.phase {
+            _ if restore.id != id => Err(Error::failed("another restore has started since")),
+            RestorePhase::Failed => Err(Error::failed(format!("cannot restore {name}: {}", restore.message))),
+            RestorePhase::Completed => Ok(Progress::Done((restore, vci.status.is_asleep()))),
+            _ if host(vci).is_empty() => Ok(Progress::Waiting(tenant::waiting_for(vci))),
+            _ if restore.percent == 0 => Ok(Progress::Waiting(restore.message)),
+            _ => Ok(Progress::Waiting(format!("{} ({}%)", restore.message, restore.percent))),
         }
-        step.set_status(&status);
-        app.clock.sleep(POLL_INTERVAL).await;
+    });
+    let (restore, is_asleep) = completed.await?;
+    if !is_asleep {
+        let remaining = timeout.saturating_sub(step.elapsed());
+        instance.wait_ready(&mut step, remaining).await?;
     }
+    step.done(if is_asleep {
+        "restored; it stays asleep"
+    } else {
+        "ready"
+    });
+    Ok(restore)
 }

@@ -6,32 +6,30 @@ use super::delete::remove_tenant_contexts;
 use super::sleep::{annotate, wake_changes};
 use crate::app::App;
 use crate::client::ManagementClient;
-use crate::client::management::path as api_path;
 use crate::confirm::ConfirmArgs;
 use crate::duration::parse_ttl;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{KubeconfigArgs, OutputArgs, ProjectArgs, TimeoutArgs, parse_pair};
 use crate::kubeconfig::ContextTarget;
-use crate::objects::{self, text};
 use crate::output::Format;
-use crate::output::progress::{Step, format_duration};
-use crate::{files, tenant};
+use crate::output::progress::Step;
+use crate::output::table::Table;
+use crate::tenant::{self, Instance};
+use crate::wait::{Progress, Wait};
+use crate::{files, objects};
 use clap::{Args, Subcommand};
-use hanse_api::kinds::{FINALIZER_SPACE, PROJECTS, SPACE_INSTANCES};
+use hanse_api::kinds::{FINALIZER_SPACE, SPACE_INSTANCES};
 use hanse_api::loss::ANNOTATION_CONFIRM;
-use hanse_api::name::{project_namespace, project_of_namespace};
-use hanse_api::resources::{InstanceKind, SpaceInstance};
+use hanse_api::meta::Object;
+use hanse_api::resources::virtual_cluster_instance::host;
+use hanse_api::resources::{InstanceKind, VciSpec, VirtualClusterInstance};
 use hanse_api::sleep::annotations::{FORCE, FORCE_DURATION, SLEEP_AFTER};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 const KIND: InstanceKind = InstanceKind::Space;
-/// Interval between polls while waiting.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Maximum number of attempts to remove the finalizer of a space that keeps changing.
-const MAX_UPDATE_ATTEMPTS: usize = 10;
 
 /// Subcommands of `space`.
 #[derive(Debug, Subcommand)]
@@ -188,12 +186,9 @@ pub(crate) async fn space(app: &App, command: &SpaceCommand) -> Result<()> {
         SpaceCommand::Create(args) => create(app, management, args).await,
         SpaceCommand::List { project, output } => list(app, management, project.as_deref(), output.output).await,
         SpaceCommand::Get { space, output } => {
-            let space = space.require(management).await?;
-            if app.output.print_document(output.output, &space)? {
-                return Ok(());
-            }
-            app.output
-                .print(&super::list::describe(&space, app.clock.wall(), app.output.out))
+            let space = space.instance(management).require().await?;
+            let text = super::list::describe(&space, app.clock.wall(), app.output.out);
+            app.output.show(output.output, &space, &text)
         }
         SpaceCommand::Templates { project, output } => {
             templates(app, management, &project.project, output.output).await
@@ -212,13 +207,13 @@ pub(crate) async fn space(app: &App, command: &SpaceCommand) -> Result<()> {
                     (FORCE_DURATION, duration.to_owned()),
                     (ANNOTATION_CONFIRM, code),
                 ];
-                annotate(management, KIND, space.id(), move |_: &SpaceInstance| changes.clone())
+                annotate(space.instance(management), move |_| changes.clone())
             };
-            confirm.send(app, (KIND, &space.name), request).await?;
+            confirm.send(app, KIND, &space.name, request).await?;
             space.finish(app, management, Goal::Asleep, wait).await
         }
         SpaceCommand::Wake { space, wait } => {
-            annotate(management, KIND, space.id(), |space| wake_changes(app, space)).await?;
+            annotate(space.instance(management), |space| wake_changes(app, space)).await?;
             space.finish(app, management, Goal::Ready, wait).await
         }
         SpaceCommand::Delete(args) => delete(app, management, args).await,
@@ -226,24 +221,20 @@ pub(crate) async fn space(app: &App, command: &SpaceCommand) -> Result<()> {
 }
 
 /// Returns the context target of a space.
-pub(super) fn context_target(space: &Value) -> ContextTarget {
+pub(super) fn context_target(space: &VirtualClusterInstance) -> ContextTarget {
     ContextTarget::Space {
-        project: project_of(space).to_owned(),
-        name: objects::name(space).to_owned(),
-        namespace: text(space, "/spec/clusterRef/namespace").to_owned(),
+        project: objects::project(&space.metadata).to_owned(),
+        name: space.name().to_owned(),
+        namespace: space.spec.cluster_ref.namespace.clone(),
     }
-}
-
-fn project_of(space: &Value) -> &str {
-    project_of_namespace(text(space, "/metadata/namespace")).unwrap_or_default()
 }
 
 async fn create(app: &App, management: &ManagementClient, args: &CreateArgs) -> Result<()> {
     let (project, name) = args.space.id();
     tenant::require_project(management, project).await?;
-    let mut spec = json!({ "clusterRef": {} });
-    objects::set_optional(&mut spec["clusterRef"], "cluster", args.cluster.clone());
-    objects::set_optional(&mut spec["clusterRef"], "namespace", args.namespace.clone());
+    let mut spec = VciSpec::default();
+    spec.cluster_ref.cluster = args.cluster.clone().unwrap_or_default();
+    spec.cluster_ref.namespace = args.namespace.clone().unwrap_or_default();
     let mut manifests = Vec::from_iter(args.objects.as_deref().map(files::read_required).transpose()?);
     if !args.quota.is_empty() {
         let spec = json!({ "hard": BTreeMap::from_iter(args.quota.iter().cloned()) });
@@ -260,15 +251,12 @@ async fn create(app: &App, management: &ManagementClient, args: &CreateArgs) -> 
         };
         definition.define(management, KIND, project, &mut spec).await?;
     } else {
-        spec["template"]["objects"] = manifests.join("\n---\n").into();
+        spec.template.get_or_insert_default().objects = manifests.join("\n---\n");
     }
-    let mut space = objects::new_object(&SPACE_INSTANCES, name, spec);
-    if let Some(limit) = args.sleep_after {
-        space["metadata"]["annotations"][SLEEP_AFTER] = limit.as_secs().to_string().into();
-    }
-    management
-        .create::<Value>(&SPACE_INSTANCES, Some(&project_namespace(project)), &space)
-        .await?;
+    let mut space = Object::new(&SPACE_INSTANCES, "", name, spec);
+    let seconds = objects::cell(args.sleep_after.map(|limit| limit.as_secs()));
+    objects::annotate(&mut space.metadata, SLEEP_AFTER, &seconds);
+    args.space.instance(management).api().create(&space).await?;
     args.space.finish(app, management, Goal::Ready, &args.wait).await?;
     app.output
         .note(&format!("use it with `hanse space connect {name} --project {project}`"));
@@ -276,79 +264,55 @@ async fn create(app: &App, management: &ManagementClient, args: &CreateArgs) -> 
 }
 
 async fn list(app: &App, management: &ManagementClient, project: Option<&str>, format: Format) -> Result<()> {
-    if let Some(project) = project {
-        tenant::require_project(management, project).await?;
-    }
-    let spaces: Vec<Value> = management
-        .list(&SPACE_INSTANCES, project.map(project_namespace).as_deref())
-        .await?;
-    if spaces.is_empty() && matches!(format, Format::Table | Format::Wide) {
-        app.output
-            .note("no spaces found; create one with `hanse space create NAME`");
-        return Ok(());
-    }
+    let spaces = tenant::list_in::<VirtualClusterInstance>(management.api_of(&SPACE_INSTANCES), project).await?;
     let mut headers = vec!["NAME", "PROJECT", "CLUSTER", "NAMESPACE", "PHASE", "AGE"];
     if format == Format::Wide {
         headers.extend(["TEMPLATE", "MESSAGE"]);
     }
-    objects::print_objects(app, &spaces, format, &headers, |space| {
-        let (age, template) = (objects::age(space, app.clock.wall()), super::list::template(space));
+    let table = Table::of(&headers, &spaces, |space| {
+        let (age, template) = (
+            objects::age(&space.metadata, app.clock.wall()),
+            super::list::template(space),
+        );
         let cells = [
-            objects::name(space),
-            project_of(space),
-            tenant::host(space),
-            text(space, "/spec/clusterRef/namespace"),
+            space.name(),
+            objects::project(&space.metadata),
+            host(space),
+            space.spec.cluster_ref.namespace.as_str(),
             tenant::phase(space),
             &age,
             &template,
-            text(space, "/status/message"),
+            space.status.message.as_str(),
         ];
         cells.into_iter().take(headers.len()).map(str::to_owned).collect()
-    })
+    });
+    let table = table.or_note("no spaces found; create one with `hanse space create NAME`");
+    app.output.list(format, &spaces, &table)
 }
 
 async fn templates(app: &App, management: &ManagementClient, project: &str, format: Format) -> Result<()> {
     tenant::require_project(management, project).await?;
-    let allowed: Value = management
-        .fetch(&format!("{}/templates", api_path(&PROJECTS, None, Some(project))))
-        .await?;
-    let templates = allowed["spaceTemplates"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default();
-    objects::print_objects(
-        app,
-        templates,
-        format,
-        &["NAME", "DEFAULT", "LATEST", "PARAMETERS", "DESCRIPTION"],
-        |template| {
-            let (name, spec) = (
-                objects::name(template),
-                hanse_api::json::decode(&template["spec"]).unwrap_or_default(),
-            );
-            let latest = hanse_template::select(&spec, "").ok();
-            let parameters = latest.iter().flat_map(|latest| latest.parameters);
-            vec![
-                name.to_owned(),
-                if allowed["defaultSpaceTemplate"] == name {
-                    "yes"
-                } else {
-                    ""
-                }
-                .to_owned(),
-                latest.map_or("", |latest| latest.version).to_owned(),
-                Vec::from_iter(parameters.map(|parameter| parameter.variable.as_str())).join(","),
-                spec.description.clone(),
-            ]
-        },
-    )
+    let allowed = super::template::allowed_in(management, project).await?;
+    let headers = ["NAME", "DEFAULT", "LATEST", "PARAMETERS", "DESCRIPTION"];
+    let table = Table::of(&headers, &allowed.space_templates, |template| {
+        let latest = hanse_template::select(&template.spec, "").ok();
+        let parameters = latest.iter().flat_map(|latest| latest.parameters);
+        vec![
+            template.name().to_owned(),
+            objects::cell((allowed.default_space_template == template.name()).then_some("yes")),
+            latest.map_or("", |latest| latest.version).to_owned(),
+            Vec::from_iter(parameters.map(|parameter| parameter.variable.as_str())).join(","),
+            template.spec.description.clone(),
+        ]
+    });
+    app.output.list(format, &allowed.space_templates, &table)
 }
 
 async fn connect(app: &App, management: &ManagementClient, args: &ConnectArgs) -> Result<()> {
-    let space = args.space.require(management).await?;
+    let space = args.space.instance(management).require().await?;
     tenant::require_not_terminating(&space)?;
     if tenant::phase(&space) != "Ready" {
-        let (phase, message) = (tenant::phase(&space), text(&space, "/status/message"));
+        let (phase, message) = (tenant::phase(&space), space.status.message.as_str());
         app.output.note(&format!("{} is {phase}: {message}", args.space.name));
     }
     let options = ContextOptions {
@@ -361,16 +325,15 @@ async fn connect(app: &App, management: &ManagementClient, args: &ConnectArgs) -
 }
 
 async fn delete(app: &App, management: &ManagementClient, args: &DeleteArgs) -> Result<()> {
-    let (space, (project, name)) = (args.space.require(management).await?, args.space.id());
+    let (instance, name) = (args.space.instance(management), &args.space.name);
+    let space = instance.require().await?;
     let warning = format!("this deletes space {name} with all its objects, pods and volumes; it cannot be restored");
     args.confirm.ask(app, &warning, "space", name)?;
-    management
-        .delete(&SPACE_INSTANCES, Some(&project_namespace(project)), name)
-        .await?;
+    instance.api().delete(name).await?;
     remove_tenant_contexts(app, management, &[context_target(&space)], args.kubeconfig.path()).await?;
     if args.force {
         args.space.remove_finalizer(management).await?;
-        let namespace = text(&space, "/spec/clusterRef/namespace");
+        let namespace = space.spec.cluster_ref.namespace.as_str();
         app.output
             .note(&format!("namespace {namespace} may remain in its cluster"));
     }
@@ -391,7 +354,7 @@ enum Goal {
 
 impl Goal {
     /// Returns true if `space` has reached the goal, or an error if it will not. It is `None` if it does not exist.
-    fn is_reached(self, space: Option<&Value>) -> std::result::Result<bool, &str> {
+    fn is_reached(self, space: Option<&VirtualClusterInstance>) -> std::result::Result<bool, &str> {
         let Some(space) = space else {
             return if self == Self::Deleted {
                 Ok(true)
@@ -403,8 +366,8 @@ impl Goal {
             (Self::Deleted, phase) => Ok(phase != "Terminating"),
             (_, "Terminating") => Err("it is being deleted"),
             (Self::Ready, "Ready") | (Self::Asleep, "Sleeping") => Ok(true),
-            (_, "Failed") | (Self::Ready, "Sleeping") => Err(text(space, "/status/message")),
-            (Self::Asleep, _) if !tenant::is_asleep(space) => Err("it was woken; use --until-woken to reject requests"),
+            (_, "Failed") | (Self::Ready, "Sleeping") => Err(space.status.message.as_str()),
+            (Self::Asleep, _) if !space.status.is_asleep() => Err("it was woken; use --until-woken to reject requests"),
             _ => Ok(false),
         }
     }
@@ -415,41 +378,22 @@ impl SpaceArgs {
         (&self.project.project, &self.name)
     }
 
-    async fn require(&self, management: &ManagementClient) -> Result<Value> {
-        tenant::require_instance(management, KIND, &self.project.project, &self.name).await
-    }
-
-    async fn get(&self, management: &ManagementClient) -> Result<Option<Value>> {
-        management
-            .get(
-                &SPACE_INSTANCES,
-                Some(&project_namespace(&self.project.project)),
-                &self.name,
-            )
-            .await
+    fn instance<'a>(&'a self, management: &'a ManagementClient) -> Instance<'a> {
+        Instance {
+            kind: KIND,
+            ..Instance::tenant(management, &self.project.project, &self.name)
+        }
     }
 
     async fn remove_finalizer(&self, management: &ManagementClient) -> Result<()> {
-        let (namespace, mut attempts) = (project_namespace(&self.project.project), 0);
-        while let Some(mut space) = self
-            .get(management)
-            .await?
-            .filter(|s| tenant::phase(s) == "Terminating")
-        {
-            attempts += 1;
-            if let Some(finalizers) = space["metadata"]["finalizers"].as_array_mut() {
-                finalizers.retain(|finalizer| finalizer != FINALIZER_SPACE);
-            }
-            let has_changed = |error: &Error| matches!(error.kind(), ErrorClass::Conflict | ErrorClass::NotFound);
-            match management
-                .replace(&SPACE_INSTANCES, Some(&namespace), &self.name, &space)
-                .await
-            {
-                Err(error) if has_changed(&error) && attempts < MAX_UPDATE_ATTEMPTS => {}
-                result => return result,
-            }
+        let edit = |space: &mut VirtualClusterInstance| {
+            space.metadata.finalizers.retain(|name| name != FINALIZER_SPACE);
+            Ok(space.metadata.deletion_timestamp.is_some())
+        };
+        match self.instance(management).api().try_update_with(&self.name, edit).await {
+            Err(error) if error.kind() != ErrorClass::NotFound => Err(error),
+            Ok(_) | Err(_) => Ok(()),
         }
-        Ok(())
     }
 
     /// Waits for `goal` as far as the flags ask for it, and prints the outcome.
@@ -465,26 +409,20 @@ impl SpaceArgs {
         }
         let hint = format!("run `hanse space get {name} --project {project}` for details");
         let mut step = Step::start(app.output, &app.clock, &format!("space {name}"));
-        loop {
-            let space = self.get(management).await?;
-            match goal.is_reached(space.as_ref()) {
-                Ok(true) => break,
-                Ok(false) => {}
-                Err(reason) => {
-                    return Err(Error::failed(format!("space {name} is not {done}: {reason}")).with_hint(hint));
-                }
+        Wait::new(&mut step, wait.timeout.timeout, |waited, status| {
+            format!("space {name} is not {done} after {waited}: {status}")
+        })
+        .hint(&hint)
+        .wait_for(self.instance(management).api(), name, async |space| {
+            match goal.is_reached(space.as_deref()) {
+                Ok(true) => Ok(Progress::Done(())),
+                Ok(false) => Ok(Progress::Waiting(objects::cell(
+                    space.as_ref().map(|s| &s.status.message),
+                ))),
+                Err(reason) => Err(Error::failed(format!("space {name} is not {done}: {reason}")).with_hint(&hint)),
             }
-            let status = space.as_ref().map_or("", |space| text(space, "/status/message"));
-            step.set_status(status);
-            if step.elapsed() >= wait.timeout.timeout {
-                let message = format!(
-                    "space {name} is not {done} after {}: {status}",
-                    format_duration(wait.timeout.timeout)
-                );
-                return Err(Error::new(ErrorClass::TimedOut, message).with_hint(hint));
-            }
-            app.clock.sleep(POLL_INTERVAL).await;
-        }
+        })
+        .await?;
         step.done(done);
         app.output.line(&format!("{name} is {done}"))
     }

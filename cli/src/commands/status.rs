@@ -2,39 +2,35 @@
 
 use super::list;
 use crate::app::App;
+use crate::client::Served;
 use crate::error::{ErrorClass, Result};
-use crate::local::installation::Installation;
-use crate::local::service::Service;
 use crate::objects;
 use crate::output::Format;
 use crate::output::style::Painter;
 use crate::output::table::Table;
-use crate::tenant;
-use hanse_api::Timestamp;
-use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, REGIONS, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::resources::cluster::AGENT_UP_TO_DATE;
+use hanse_api::kinds::ANNOTATION_REGION;
+use hanse_api::resources::virtual_cluster_instance::host;
+use hanse_api::resources::{Cluster, GroupProgress, Region, Server, VirtualClusterInstance};
+use hanse_api::{Condition, Timestamp};
+use hanse_local::installation::Installation;
+use hanse_local::service::Service;
 use serde::Serialize;
-use serde_json::Value;
 
 /// Data shown by `status`. `-o json` and `-o yaml` print it unchanged.
 #[derive(Debug, Default, Serialize)]
 struct StatusReport {
     server: String,
-    regions: Vec<Value>,
-    servers: Vec<Value>,
-    clusters: Vec<Value>,
-    tenants: Vec<Value>,
+    regions: Vec<Served<Region>>,
+    servers: Vec<Served<Server>>,
+    clusters: Vec<Served<Cluster>>,
+    tenants: Vec<Served<VirtualClusterInstance>>,
 }
 
 /// Runs `hanse status`.
 pub(crate) async fn status(app: &App, format: Format) -> Result<()> {
     let management = app.management()?;
-    let lists_result = futures::try_join!(
-        management.list(&REGIONS, None),
-        management.list(&SERVERS, None),
-        management.list(&CLUSTERS, None),
-        management.list(&VIRTUAL_CLUSTER_INSTANCES, None),
-    );
+    let apis = (management.api(), management.api(), management.api(), management.api());
+    let lists_result = futures::try_join!(apis.0.list(), apis.1.list(), apis.2.list(), apis.3.list());
     let (regions, servers, clusters, tenants) = match lists_result {
         Ok(lists) => lists,
         Err(error) if error.kind() == ErrorClass::Unreachable => {
@@ -55,15 +51,8 @@ pub(crate) async fn status(app: &App, format: Format) -> Result<()> {
         clusters,
         tenants,
     };
-    if app.output.print_document(format, &status)? {
-        return Ok(());
-    }
-    app.output.print(&render(
-        &status,
-        app.clock.wall(),
-        format == Format::Wide,
-        app.output.out,
-    ))
+    let text = render(&status, app.clock.wall(), format == Format::Wide, app.output.out);
+    app.output.show(format, &status, &text)
 }
 
 /// Returns a hint that lists the running local processes, for when no gateway is reachable.
@@ -101,17 +90,17 @@ fn render(status: &StatusReport, now: Timestamp, wide: bool, paint: Painter) -> 
         }
         out.push_str(rest);
     };
-    let non_empty = |list: &[Value], table: Table| (!list.is_empty()).then_some(table);
-    section("Regions", non_empty(&status.regions, regions(&status.regions)), "");
+    let non_empty = |count: usize, table: Table| (count > 0).then_some(table);
+    section("Regions", non_empty(status.regions.len(), regions(&status.regions)), "");
     section(
         "Servers",
-        non_empty(&status.servers, servers(&status.servers, wide)),
+        non_empty(status.servers.len(), servers(&status.servers, wide)),
         &super::server::settings_warnings(&status.servers),
     );
     let table = agents(&status.clusters, &status.servers, &status.tenants, wide);
     section(
         "Agents",
-        non_empty(&status.clusters, table),
+        non_empty(status.clusters.len(), table),
         &agent_messages(&status.clusters),
     );
     let tenants = list::table(&status.tenants, now, wide);
@@ -120,17 +109,17 @@ fn render(status: &StatusReport, now: Timestamp, wide: bool, paint: Painter) -> 
     } else {
         ""
     };
-    section("Tenants", non_empty(&status.tenants, tenants), hint);
+    section("Tenants", non_empty(status.tenants.len(), tenants), hint);
     out
 }
 
-fn regions(regions: &[Value]) -> Table {
+fn regions(regions: &[Served<Region>]) -> Table {
     let mut table = Table::new(&["NAME", "COORDINATOR", "EPOCH", "STATE"]);
     for region in regions {
         table.row(vec![
-            objects::name(region).to_owned(),
-            objects::text(region, "/status/coordinator").to_owned(),
-            number(region, "/status/coordinatorEpoch"),
+            region.name().to_owned(),
+            region.status.coordinator.clone(),
+            region.status.coordinator_epoch.to_string(),
             super::drain::state(region).to_owned(),
         ]);
     }
@@ -138,93 +127,80 @@ fn regions(regions: &[Value]) -> Table {
 }
 
 /// Builds the table of servers, with one row per server and Raft group.
-fn servers(servers: &[Value], wide: bool) -> Table {
+fn servers(servers: &[Served<Server>], wide: bool) -> Table {
     let mut headers = vec!["NAME", "REGION", "ONLINE", "GROUP", "ROLE", "TERM", "APPLIED", "LAG"];
     if wide {
         headers.extend(["LEADER", "REVISION", "VERSION", "GATEWAY"]);
     }
     let mut table = Table::new(&headers);
     for server in servers {
-        let groups = server
-            .pointer("/status/groups")
-            .and_then(Value::as_array)
-            .cloned()
-            .unwrap_or_default();
-        let groups = if groups.is_empty() { vec![Value::Null] } else { groups };
-        for group in &groups {
-            let mut row = vec![
-                objects::name(server).to_owned(),
-                objects::text(server, "/spec/region").to_owned(),
-                yes_no(server, "/status/online"),
-                group_name(group),
-                objects::text(group, "/role").to_owned(),
-                number(group, "/term"),
-                number(group, "/appliedIndex"),
-                number(group, "/lag"),
-            ];
-            if wide {
-                row.push(objects::text(group, "/leader").to_owned());
-                row.push(number(group, "/revision"));
-                row.push(objects::text(server, "/status/version").to_owned());
-                row.push(objects::text(server, "/spec/gateway").to_owned());
-            }
-            table.row(row);
+        let (spec, status) = (&server.spec, &server.status);
+        for group in status
+            .groups
+            .iter()
+            .map(Some)
+            .chain(status.groups.is_empty().then_some(None))
+        {
+            let cell = |read: fn(&GroupProgress) -> String| group.map(read).unwrap_or_default();
+            table.row(vec![
+                server.name().to_owned(),
+                spec.region.clone(),
+                if status.online { "yes" } else { "no" }.to_owned(),
+                cell(super::server::group_name),
+                cell(|group| group.role.clone()),
+                cell(|group| group.term.to_string()),
+                cell(|group| group.applied_index.to_string()),
+                cell(|group| objects::cell(group.lag)),
+                cell(|group| group.leader.clone()),
+                cell(|group| group.revision.to_string()),
+                status.version.clone(),
+                spec.gateway.clone(),
+            ]);
         }
     }
     table
 }
 
-fn group_name(group: &Value) -> String {
-    match group.get("group").and_then(Value::as_u64) {
-        Some(0) => "management".to_owned(),
-        Some(1) => "tenants".to_owned(),
-        Some(n) => format!("group {n}"),
-        None => String::new(),
-    }
-}
-
 /// Returns the servers that report a session with the cluster's agent. This is more current than the cluster's own
 /// status, which changes only after a grace period.
-fn sessions<'a>(servers: &'a [Value], cluster: &str) -> Vec<&'a str> {
-    let has_session = |server: &&Value| {
-        let agents = server.pointer("/status/agents").and_then(Value::as_array);
-        agents.is_some_and(|agents| agents.iter().any(|agent| agent == cluster))
-    };
-    servers.iter().filter(has_session).map(objects::name).collect()
+fn sessions<'a>(servers: &'a [Served<Server>], cluster: &str) -> Vec<&'a str> {
+    let has_session = |server: &&Served<Server>| server.status.agents.iter().any(|agent| agent == cluster);
+    servers.iter().filter(has_session).map(|object| object.name()).collect()
 }
 
 /// Returns one line for each cluster whose agent was revoked or does not run the version of the servers.
-pub(super) fn agent_messages(clusters: &[Value]) -> String {
-    let message = |cluster: &Value| {
+pub(super) fn agent_messages(clusters: &[Served<Cluster>]) -> String {
+    let message = |cluster: &Served<Cluster>| {
         if is_revoked(cluster) {
-            return Some(format!("{}\n", objects::text(cluster, "/status/message")));
+            return Some(format!("{}\n", cluster.status.message.as_str()));
         }
-        let mut conditions = cluster["status"]["conditions"].as_array()?.iter();
-        let outdated = conditions.find(|c| c["type"] == AGENT_UP_TO_DATE && c["status"] == "False")?;
-        let [reason, message] = ["/reason", "/message"].map(|field| objects::text(outdated, field));
-        Some(format!("{}: {reason}: {message}\n", objects::name(cluster)))
+        let Condition { reason, message, .. } = cluster.status.agent_up_to_date().filter(|c| c.is_false())?;
+        Some(format!("{}: {reason}: {message}\n", cluster.name()))
     };
     clusters.iter().filter_map(message).collect()
 }
 
 /// Returns true if the cluster's agent was revoked and has not been replaced.
-pub(crate) fn is_revoked(cluster: &Value) -> bool {
-    objects::text(cluster, "/status/reason") == "AgentRevoked"
+pub(crate) fn is_revoked(cluster: &Cluster) -> bool {
+    cluster.status.reason == "AgentRevoked"
 }
 
 /// Builds the table of connected clusters and their agents.
-pub(super) fn agents(clusters: &[Value], servers: &[Value], tenants: &[Value], wide: bool) -> Table {
+pub(super) fn agents(
+    clusters: &[Served<Cluster>],
+    servers: &[Served<Server>],
+    tenants: &[Served<VirtualClusterInstance>],
+    wide: bool,
+) -> Table {
     let mut headers = vec!["CLUSTER", "REGION", "ONLINE", "SESSIONS", "PHASE", "TENANTS", "VERSION"];
     if wide {
         headers.push("MESSAGE");
     }
     let mut table = Table::new(&headers);
     for cluster in clusters {
-        let name = objects::name(cluster);
-        let hosted = tenants.iter().filter(|t| tenant::host(t) == name).count();
-        let region = cluster["metadata"]["annotations"][ANNOTATION_REGION]
-            .as_str()
-            .unwrap_or_default();
+        let name = cluster.name();
+        let hosted = tenants.iter().filter(|t| host(t) == name).count();
+        let region = objects::annotation(&cluster.metadata, ANNOTATION_REGION);
         let sessions = sessions(servers, name);
         let mut row = vec![
             name.to_owned(),
@@ -234,45 +210,33 @@ pub(super) fn agents(clusters: &[Value], servers: &[Value], tenants: &[Value], w
             if is_revoked(cluster) {
                 "Revoked".to_owned()
             } else {
-                objects::text(cluster, "/status/phase").to_owned()
+                cluster.status.phase.clone()
             },
             hosted.to_string(),
-            objects::text(cluster, "/status/agentVersion").to_owned(),
+            cluster.status.agent_version.clone(),
         ];
         if wide {
-            row.push(objects::text(cluster, "/status/message").to_owned());
+            row.push(cluster.status.message.clone());
         }
         table.row(row);
     }
     table
 }
 
-fn number(object: &Value, pointer: &str) -> String {
-    object
-        .pointer(pointer)
-        .filter(|v| v.is_number())
-        .map(Value::to_string)
-        .unwrap_or_default()
-}
-
-fn yes_no(object: &Value, pointer: &str) -> String {
-    let on = object.pointer(pointer).and_then(Value::as_bool).unwrap_or(false);
-    if on { "yes" } else { "no" }.to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
     use serde_json::json;
 
     #[test]
     fn renders_all_sections() {
         let status = StatusReport {
             server: "https://a".into(),
-            regions: vec![
-                json!({"metadata": {"name": "eu"}, "status": {"coordinator": "eu-1", "coordinatorEpoch": 7}}),
-            ],
-            servers: vec![
+            regions: [json!({"metadata": {"name": "eu"}, "status": {"coordinator": "eu-1", "coordinatorEpoch": 7}})]
+                .map(decoded)
+                .into(),
+            servers: [
                 json!({
                     "metadata": {"name": "eu-1"},
                     "spec": {"region": "eu"},
@@ -282,8 +246,10 @@ mod tests {
                     ]},
                 }),
                 json!({"metadata": {"name": "us-1"}, "spec": {"region": "us"}, "status": {"online": false}}),
-            ],
-            clusters: vec![
+            ]
+            .map(decoded)
+            .into(),
+            clusters: [
                 json!({"metadata": {"name": "eu", "annotations": {ANNOTATION_REGION: "eu"}},
                                   "status": {"online": true, "phase": "Initialized", "agentVersion": "1.1.0",
                                              "conditions": [{"type": "AgentUpToDate", "status": "False",
@@ -292,7 +258,9 @@ mod tests {
                                   "status": {"online": true, "phase": "Initialized"}}),
                 json!({"metadata": {"name": "ap", "annotations": {ANNOTATION_REGION: "ap"}},
                        "status": {"phase": "Failed", "reason": "AgentRevoked", "message": "what to do"}}),
-            ],
+            ]
+            .map(decoded)
+            .into(),
             tenants: vec![],
         };
         let text = render(&status, Timestamp::from_millis(0), false, Painter::new(false));

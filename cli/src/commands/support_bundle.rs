@@ -101,7 +101,7 @@ async fn from_gateway(app: &App, management: &ManagementClient) -> Entries {
             .split_whitespace()
             .chain(fields.split_whitespace())
             .collect();
-        let objects = management.list(&kind, None).await;
+        let objects = management.api_of(&kind).list_strictly().await;
         let text = objects.and_then(|objects| document::json(&select(&Value::Array(objects), &fields)));
         parts.push((format!("{}.json", kind.plural), text.map(String::into_bytes)));
     }

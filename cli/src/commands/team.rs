@@ -1,14 +1,15 @@
 //! `hanse team`: manages teams.
 
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::{ManagementClient, Served};
 use crate::confirm::ConfirmArgs;
 use crate::error::Result;
 use crate::flags::OutputArgs;
-use crate::objects::{self, require_exists, update_with_retry};
+use crate::objects;
+use crate::output::table::Table;
 use clap::Subcommand;
-use hanse_api::kinds::{TEAMS, USERS};
-use serde_json::{Value, json};
+use hanse_api::kinds::TEAMS;
+use hanse_api::resources::{Team, TeamSpec, User};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TeamCommand {
@@ -54,30 +55,35 @@ pub(crate) async fn team(app: &App, command: TeamCommand) -> Result<()> {
     let management = app.management()?;
     match command {
         TeamCommand::List(output) => {
-            let row = |team: &Value| {
+            let row = |team: &Served<Team>| {
                 vec![
-                    objects::name(team).to_owned(),
-                    objects::text(team, "/spec/displayName").to_owned(),
-                    objects::item_names(&team["spec"]["users"]),
-                    objects::item_names(&team["spec"]["groups"]),
-                    objects::item_names(&team["spec"]["clusterRoles"]),
+                    team.name().to_owned(),
+                    team.spec.display_name.clone(),
+                    team.spec.users.join(","),
+                    team.spec.groups.join(","),
+                    objects::role_names(&team.spec.cluster_roles),
                 ]
             };
             let headers = &["NAME", "DISPLAY NAME", "USERS", "GROUPS", "ROLES"];
-            objects::print_objects(app, &management.list(&TEAMS, None).await?, output.output, headers, row)
+            let all = management.api().list().await?;
+            let table = Table::of(headers, &all, row);
+            app.output.list(output.output, &all, &table)
         }
         TeamCommand::Create {
             name,
             display_name,
             users,
         } => {
-            let mut spec = json!({ "users": users });
-            objects::set_optional(&mut spec, "displayName", display_name);
-            objects::create(&management, &TEAMS, &name, spec).await?;
+            let spec = TeamSpec {
+                users,
+                display_name: display_name.unwrap_or_default(),
+                ..TeamSpec::default()
+            };
+            objects::create(management.api(), &Team::new(&TEAMS, "", &name, spec)).await?;
             app.output.line(&format!("{name} created"))
         }
         TeamCommand::Add { team, user } => {
-            require_exists(&management, &USERS, "user", &user).await?;
+            management.api::<User>().require_exists(&user).await?;
             set_team_member(&management, &team, &user, true).await?;
             app.output.line(&format!("{user} is in {team}"))
         }
@@ -86,19 +92,15 @@ pub(crate) async fn team(app: &App, command: TeamCommand) -> Result<()> {
             app.output.line(&format!("{user} is no longer in {team}"))
         }
         TeamCommand::Delete { name, confirm } => {
-            objects::delete_owner(app, &management, (&TEAMS, "team"), &name, confirm).await
+            objects::delete_owner(app, management.api::<Team>(), &name, confirm).await
         }
     }
 }
 
 async fn set_team_member(management: &ManagementClient, team: &str, user: &str, is_member: bool) -> Result<()> {
-    update_with_retry(management, &TEAMS, "team", team, |object| {
-        let users = objects::list_mut(object, "users")?;
-        users.retain(|u| u != user);
-        if is_member {
-            users.push(user.into());
-        }
-        Ok(())
-    })
-    .await
+    let edit = |team: &mut Team| {
+        team.spec.users.retain(|name| name != user);
+        team.spec.users.extend(is_member.then(|| user.to_owned()));
+    };
+    management.api().update_with(team, edit).await
 }

@@ -2,14 +2,17 @@
 //! `connect --no-key`.
 
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::management::path;
+use crate::client::{ManagementClient, Reply};
 use crate::error::{Error, Result};
 use crate::flags::ProjectArgs;
 use crate::kubeconfig::ContextTarget;
-use crate::objects::require_exists;
-use crate::tenant;
+use crate::tenant::Instance;
 use clap::Args;
-use hanse_api::kinds::{CLUSTERS, SCOPED_TOKENS};
+use hanse_api::Timestamp;
+use hanse_api::kinds::SCOPED_TOKENS;
+use hanse_api::requests::ScopedTokenStatus;
+use hanse_api::resources::Cluster;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -61,8 +64,10 @@ pub(crate) async fn token(app: &App, args: &TokenArgs) -> Result<()> {
 async fn require_target(app: &App, target: &ContextTarget) -> Result<()> {
     let management = app.management()?;
     match target {
-        ContextTarget::Tenant { project, name } => tenant::require(&management, project, name).await.map(|_| ()),
-        ContextTarget::Cluster { name } => require_exists(&management, &CLUSTERS, "cluster", name).await,
+        ContextTarget::Tenant { project, name } => {
+            Instance::tenant(&management, project, name).require().await.map(|_| ())
+        }
+        ContextTarget::Cluster { name } => management.api::<Cluster>().require_exists(name).await,
         ContextTarget::Space { .. } | ContextTarget::Management => Ok(()),
     }
 }
@@ -72,7 +77,11 @@ async fn require_target(app: &App, target: &ContextTarget) -> Result<()> {
 ///
 /// No scoped token covers the whole management API, so the access key itself is returned for it. That still keeps the
 /// key out of the kubeconfig.
-pub(super) async fn issue_token(app: &App, target: &ContextTarget, ttl: Duration) -> Result<(String, Value)> {
+pub(super) async fn issue_token(
+    app: &App,
+    target: &ContextTarget,
+    ttl: Duration,
+) -> Result<(String, Option<Timestamp>)> {
     let login = app.login()?;
     let scope = match target {
         ContextTarget::Tenant { project, name } => {
@@ -82,14 +91,12 @@ pub(super) async fn issue_token(app: &App, target: &ContextTarget, ttl: Duration
             json!({ "spaces": [{ "project": project, "space": name }], "proxyOnly": true })
         }
         ContextTarget::Cluster { name } => json!({ "clusters": [{ "cluster": name }], "proxyOnly": true }),
-        ContextTarget::Management => return Ok((login.access_key, Value::Null)),
+        ContextTarget::Management => return Ok((login.access_key, None)),
     };
     let management = ManagementClient::new(app.http(&login)?);
     let body = json!({ "spec": { "scope": scope, "expirationSeconds": ttl.as_secs() } });
-    let created: Value = management.create(&SCOPED_TOKENS, None, &body).await?;
-    let token = created["status"]["token"].as_str();
-    let token = token.ok_or_else(|| Error::failed("the server's response has no token"))?;
-    Ok((token.to_owned(), created["status"]["expirationTimestamp"].clone()))
+    let Reply::<ScopedTokenStatus> { status } = management.call(path(&SCOPED_TOKENS, None, None), &body).await?;
+    Ok((status.token, Some(status.expiration_timestamp)))
 }
 
 /// Determines the target from the server URL in kubectl's exec info.

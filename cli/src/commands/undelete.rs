@@ -2,18 +2,19 @@
 
 use super::create::check_name;
 use crate::app::App;
-use crate::client::ManagementClient;
-use crate::client::management::path as api_path;
+use crate::client::{ManagementClient, Served};
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{OutputArgs, TimeoutArgs};
-use crate::objects::{self, text};
+use crate::objects;
 use crate::output::Format;
 use crate::output::progress::Step;
-use crate::tenant;
+use crate::output::table::Table;
+use crate::tenant::{self, Instance};
 use clap::Args;
-use hanse_api::kinds::{DELETED_VIRTUAL_CLUSTERS, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::name::{project_namespace, project_of_namespace};
-use serde_json::{Value, json};
+use hanse_api::resources::DeletedVirtualCluster;
+use serde_json::json;
+
+type Record = Served<DeletedVirtualCluster>;
 
 /// Options of `undelete`.
 #[derive(Clone, Debug, Args)]
@@ -55,14 +56,12 @@ pub(crate) async fn undelete(app: &App, args: &UndeleteArgs) -> Result<()> {
             "see `hanse undelete --list`; a tenant cluster appears there once its host has stopped it, until it expires",
         ));
     };
-    let name = args.new_name.as_deref().unwrap_or_else(|| text(&record, "/spec/name"));
+    let name = args.new_name.as_deref().unwrap_or(&record.spec.name);
     let mut step = Step::start(app.output, &app.clock, &format!("restoring {name}"));
-    let namespace = project_namespace(project);
-    let path = api_path(
-        &DELETED_VIRTUAL_CLUSTERS,
-        Some(&namespace),
-        Some(objects::name(&record)),
-    );
+    let path = management
+        .api::<DeletedVirtualCluster>()
+        .project(project)
+        .path(record.name());
     let restored = management
         .post(format!("{path}/restore"), &json!({ "spec": { "name": name } }))
         .await;
@@ -73,97 +72,74 @@ pub(crate) async fn undelete(app: &App, args: &UndeleteArgs) -> Result<()> {
     if args.no_wait {
         step.done("restored; not waiting for it to become ready");
     } else {
-        tenant::wait_ready(&management, project, name, &mut step, args.timeout.timeout).await?;
+        Instance::tenant(&management, project, name)
+            .wait_ready(&mut step, args.timeout.timeout)
+            .await?;
         step.done("ready");
     }
-    let instance: Option<Value> = management
-        .get(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), name)
-        .await?;
-    if app.output.print_document(args.output.output, &instance)? {
-        return Ok(());
-    }
-    app.output.line(&format!(
-        "{name} restored; use it with `hanse connect {name} --project {project}`"
-    ))
+    let instance = Instance::tenant(&management, project, name).api().get(name).await?;
+    let text = format!("{name} restored; use it with `hanse connect {name} --project {project}`");
+    app.output.show(args.output.output, &instance, &text)
 }
 
 /// Returns the deleted tenant cluster with this ID or name. Fails if several have the name.
-pub(super) async fn find(management: &ManagementClient, project: &str, name: &str) -> Result<Option<Value>> {
-    let namespace = project_namespace(project);
-    select(
-        management.list(&DELETED_VIRTUAL_CLUSTERS, Some(&namespace)).await?,
-        name,
-    )
+pub(super) async fn find(management: &ManagementClient, project: &str, name: &str) -> Result<Option<Record>> {
+    select(management.api().project(project).list().await?, name)
 }
 
-fn select(mut records: Vec<Value>, name: &str) -> Result<Option<Value>> {
-    if let Some(position) = records.iter().position(|record| objects::name(record) == name) {
+fn select(mut records: Vec<Record>, name: &str) -> Result<Option<Record>> {
+    if let Some(position) = records.iter().position(|record| record.name() == name) {
         return Ok(Some(records.swap_remove(position)));
     }
-    records.retain(|record| text(record, "/spec/name") == name);
+    records.retain(|record| record.spec.name == name);
     if records.len() <= 1 {
         return Ok(records.pop());
     }
-    let describe = |record: &Value| format!("{} (deleted at {})", objects::name(record), deleted_at(record));
-    records.sort_by(|a, b| deleted_at(b).cmp(deleted_at(a)));
+    let describe = |record: &Record| format!("{} (deleted at {})", record.name(), deleted_at(record));
+    records.sort_by_key(|record| std::cmp::Reverse(record.metadata.creation_timestamp));
     let choices: Vec<String> = records.iter().map(describe).collect();
     let message = format!("{} deleted tenant clusters are named {name:?}", records.len());
     Err(Error::new(ErrorClass::Conflict, message).with_hint(format!("use one of these IDs: {}", choices.join(", "))))
 }
 
-fn deleted_at(record: &Value) -> &str {
-    text(record, "/metadata/creationTimestamp")
+fn deleted_at(record: &Record) -> String {
+    objects::cell(record.metadata.creation_timestamp)
 }
 
 async fn list(app: &App, management: &ManagementClient, project: Option<&str>, format: Format) -> Result<()> {
-    if let Some(project) = project {
-        tenant::require_project(management, project).await?;
-    }
-    let namespace = project.map(project_namespace);
-    let records: Vec<Value> = management.list(&DELETED_VIRTUAL_CLUSTERS, namespace.as_deref()).await?;
-    if records.is_empty() && matches!(format, Format::Table | Format::Wide) {
-        app.output.note("no deleted tenant clusters can be restored");
-        return Ok(());
-    }
-    let (headers, now) = (
-        ["NAME", "PROJECT", "OWNER", "REASON", "AGE", "EXPIRES", "ID"],
-        app.clock.wall(),
-    );
-    objects::print_objects(app, &records, format, &headers, |record| {
-        let owner = match text(record, "/spec/owner/team") {
-            "" => text(record, "/spec/owner/user"),
-            team => team,
-        };
-        let reason = if record["spec"]["automatic"] == true {
-            "Inactive"
-        } else if record["spec"]["orphaned"] == true {
-            "Orphaned"
-        } else if record["spec"]["withProject"] == true {
-            "ProjectDeleted"
-        } else {
-            "Deleted"
+    let records: Vec<Record> = tenant::list_in(management.api(), project).await?;
+    let headers = ["NAME", "PROJECT", "OWNER", "REASON", "AGE", "EXPIRES", "ID"];
+    let table = Table::of(&headers, &records, |record| {
+        let spec = &record.spec;
+        let reason = match (spec.automatic, spec.orphaned, spec.with_project) {
+            (true, ..) => "Inactive",
+            (_, true, _) => "Orphaned",
+            (.., true) => "ProjectDeleted",
+            _ => "Deleted",
         };
         vec![
-            text(record, "/spec/name").to_owned(),
-            project_of_namespace(text(record, "/metadata/namespace"))
-                .unwrap_or_default()
-                .to_owned(),
-            owner.to_owned(),
+            spec.name.clone(),
+            objects::project(&record.metadata).to_owned(),
+            objects::cell(spec.owner.as_ref().map(|owner| owner.kind_and_name().1)),
             reason.to_owned(),
-            objects::age(record, now),
-            record["spec"]["expires"].as_str().unwrap_or("never").to_owned(),
-            objects::name(record).to_owned(),
+            objects::age(&record.metadata, app.clock.wall()),
+            spec.expires.map_or_else(|| "never".to_owned(), |time| time.to_string()),
+            record.name().to_owned(),
         ]
-    })
+    });
+    let table = table.or_note("no deleted tenant clusters can be restored");
+    app.output.list(format, &records, &table)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
 
     #[test]
     fn name_selects_a_record_only_if_it_is_unique() {
-        let record = |id: &str, name: &str| json!({ "metadata": { "name": id }, "spec": { "name": name } });
+        let record =
+            |id: &str, name: &str| decoded::<Record>(json!({ "metadata": { "name": id }, "spec": { "name": name } }));
         let records = vec![record("a-1", "a"), record("a-2", "a"), record("b-1", "b")];
         assert_eq!(select(records.clone(), "b").unwrap(), Some(record("b-1", "b")));
         assert_eq!(select(records.clone(), "a-2").unwrap(), Some(record("a-2", "a")));

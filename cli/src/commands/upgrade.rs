@@ -1,34 +1,28 @@
 //! `hanse upgrade` and `hanse kubernetes-versions`.
 
 use crate::app::App;
-use crate::client::ManagementClient;
 use crate::client::management::path;
-use crate::confirm::{ConfirmArgs, add_code};
-use crate::definition_report::wait_applied;
-use crate::error::{Error, ErrorClass, Result};
+use crate::confirm::ConfirmArgs;
+use crate::error::{Error, Result};
 use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
-use crate::objects::text;
-use crate::output::progress::{Step, format_duration};
+use crate::output::progress::Step;
 use crate::output::table::Table;
-use crate::{files, tenant};
+use crate::tenant::{self, Instance};
+use crate::wait::{Progress, Wait};
+use crate::{files, objects};
 use clap::{ArgGroup, Args};
-use hanse_api::kinds::{
-    ANNOTATION_CHART_VERSION, ANNOTATION_KUBERNETES_VERSION, ANNOTATION_REGION, PROJECTS, VIRTUAL_CLUSTER_INSTANCES,
-};
+use hanse_api::Conditions as _;
+use hanse_api::intent::Runtime;
+use hanse_api::kinds::{ANNOTATION_CHART_VERSION, ANNOTATION_KUBERNETES_VERSION, ANNOTATION_REGION, PROJECTS};
 use hanse_api::kubernetes_version::{Selector, Version};
-use hanse_api::name::project_namespace;
-use hanse_api::resources::Cluster;
-use hanse_api::resources::InstanceKind;
+use hanse_api::loss::ANNOTATION_CONFIRM;
+use hanse_api::resources::virtual_cluster_instance::template_name;
+use hanse_api::resources::{Cluster, Definition, InstanceKind, VirtualClusterInstance};
 use hanse_api::tenant_config::{TenantConfig, helm};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Interval between polls while waiting.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Maximum number of attempts to update a tenant cluster that others change meanwhile.
-const MAX_UPDATE_ATTEMPTS: u32 = 8;
 /// Maximum number of places in a `vcluster.yaml` that are tried as the place of its version.
 const MAX_OCCURRENCES: usize = 16;
 
@@ -68,9 +62,9 @@ pub(crate) struct VersionsArgs {
 }
 
 /// Parses the value of a `--kubernetes` flag.
-pub(crate) fn parse_version(text: &str) -> std::result::Result<String, String> {
+pub(crate) fn parse_version(text: &str) -> std::result::Result<String, &'static str> {
     let version = Selector::parse(text).map(|_| text.to_owned());
-    version.ok_or_else(|| "expected a Kubernetes version such as 1.34 or 1.34.3".to_owned())
+    version.ok_or("expected a Kubernetes version such as 1.34 or 1.34.3")
 }
 
 fn parse_chart_version(text: &str) -> std::result::Result<String, &'static str> {
@@ -83,98 +77,73 @@ fn parse_chart_version(text: &str) -> std::result::Result<String, &'static str> 
 pub(crate) async fn upgrade(app: &App, args: &UpgradeArgs) -> Result<()> {
     let values = args.values.as_deref().map(files::read_required).transpose()?;
     let (management, name) = (app.management()?, &args.name);
-    let send = |code| request(&management, args, values.as_deref(), code);
-    args.confirm.send(app, (InstanceKind::Tenant, name), send).await?;
+    let (instance, values) = (
+        Instance::tenant(&management, &args.project.project, name),
+        values.as_deref(),
+    );
+    let send = |code: String| {
+        instance.update(false, move |vci| {
+            edit(vci, args.kubernetes.as_deref(), values)?;
+            if let Some(version) = &args.chart_version {
+                set_chart_version(vci, version)?;
+            }
+            objects::annotate(&mut vci.metadata, ANNOTATION_CONFIRM, &code);
+            Ok(true)
+        })
+    };
+    args.confirm.send(app, InstanceKind::Tenant, name, send).await?;
     let step = Step::start(app.output, &app.clock, &format!("upgrade of {name}"));
     if args.no_wait {
         step.done("requested; not waiting for it to finish");
         return app.output.line(&format!("upgrade of {name} requested"));
     }
-    let names = (args.project.project.as_str(), name.as_str());
-    wait(
-        app,
-        &management,
-        names,
-        args.kubernetes.as_deref(),
-        step,
-        args.timeout.timeout,
-    )
-    .await
+    wait(app, instance, args.kubernetes.as_deref(), step, args.timeout.timeout).await
 }
 
 /// Waits until a tenant cluster runs its current spec and the `requested` version, and prints the result.
 pub(super) async fn wait(
     app: &App,
-    management: &ManagementClient,
-    (project, name): (&str, &str),
+    instance: Instance<'_>,
     requested: Option<&str>,
     mut step: Step,
     timeout: Duration,
 ) -> Result<()> {
-    let deadline = app.clock.mono() + timeout;
-    let details = format!("`hanse get {name} --project {project}`");
-    loop {
-        let vci = tenant::require(management, project, name).await?;
-        tenant::require_not_terminating(&vci)?;
-        let status = match progress(&vci, requested) {
-            Progress::Waiting(status) => status,
-            Progress::Done => {
-                let warnings = wait_applied(app, management, (project, name), &mut step, timeout).await?;
-                step.done("done");
-                warnings.iter().for_each(|warning| app.output.note(warning));
-                let version = text(&vci, "/status/kubernetesVersion");
-                let chart = match text(&vci, "/status/helm/chartVersion") {
-                    "" => String::new(),
-                    chart => format!(" with chart {chart}"),
-                };
-                return app.output.line(&format!("{name} runs Kubernetes {version}{chart}"));
+    let (name, details) = (instance.name, instance.get_command());
+    let hint = format!("the upgrade continues in the background; check it with {details}");
+    let wait = Wait::new(&mut step, timeout, |waited, status| {
+        format!("tenant cluster {name} is not upgraded after {waited}: {status}")
+    });
+    let running = instance.wait_for(wait.hint(hint), async |vci| {
+        tenant::require_not_terminating(vci)?;
+        match progress(vci, requested) {
+            State::Waiting(status) => Ok(Progress::Waiting(status)),
+            State::Asleep => Ok(Progress::Done(None)),
+            State::Done => {
+                let helm = vci.status.helm.as_ref().filter(|helm| !helm.chart_version.is_empty());
+                let chart = objects::cell(helm.map(|helm| format!(" with chart {}", helm.chart_version)));
+                Ok(Progress::Done(Some(vci.status.kubernetes_version.clone() + &chart)))
             }
-            Progress::Asleep => {
-                step.done("requested");
-                return app
-                    .output
-                    .line(&format!("{name} is asleep; it is upgraded when it wakes"));
-            }
-            Progress::Failed(reason) => {
+            State::Failed(reason) => {
                 let error = Error::failed(format!("the upgrade of tenant cluster {name} {reason}"));
-                return Err(error.with_hint(format!("run {details} for details")));
+                Err(error.with_hint(format!("run {details} for details")))
             }
-        };
-        step.set_status(&status);
-        if app.clock.mono() >= deadline {
-            let waited = format_duration(timeout);
-            let message = format!("tenant cluster {name} is not upgraded after {waited}: {status}");
-            let hint = format!("the upgrade continues in the background; check it with {details}");
-            return Err(Error::new(ErrorClass::TimedOut, message).with_hint(hint));
         }
-        app.clock.sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Stores the requested version and values, retrying on conflict.
-async fn request(management: &ManagementClient, args: &UpgradeArgs, values: Option<&str>, code: String) -> Result<()> {
-    let namespace = project_namespace(&args.project.project);
-    let mut attempts = 0;
-    loop {
-        attempts += 1;
-        let mut vci = tenant::require(management, &args.project.project, &args.name).await?;
-        tenant::require_not_terminating(&vci)?;
-        edit(&mut vci, args.kubernetes.as_deref(), values)?;
-        if let Some(version) = &args.chart_version {
-            set_chart_version(&mut vci, version)?;
-        }
-        add_code(&mut vci, &code);
-        let kind = &VIRTUAL_CLUSTER_INSTANCES;
-        match management.replace(kind, Some(&namespace), &args.name, &vci).await {
-            Err(error) if error.kind() == ErrorClass::Conflict && attempts < MAX_UPDATE_ATTEMPTS => {}
-            result => return result,
-        }
-    }
+    });
+    let Some(version) = running.await? else {
+        step.done("requested");
+        return app
+            .output
+            .line(&format!("{name} is asleep; it is upgraded when it wakes"));
+    };
+    let warnings = instance.wait_applied(&mut step, timeout).await?;
+    step.done("done");
+    warnings.iter().for_each(|warning| app.output.note(warning));
+    app.output.line(&format!("{name} runs Kubernetes {version}"))
 }
 
 /// Returns the Kubernetes version that a `vcluster.yaml` sets.
 fn version_in(values: &str) -> Option<String> {
-    TenantConfig::parse(&hanse_api::resources::Definition::with_values(values)).kubernetes_version
+    TenantConfig::parse(&Definition::with_values(values)).kubernetes_version
 }
 
 /// Returns `values` with `version` in place of the version that they set. Comments and layout are preserved.
@@ -188,62 +157,60 @@ fn with_version(values: &str, version: &str) -> Option<String> {
 }
 
 /// Puts `version` and `values` into a tenant cluster. The version goes where the tenant cluster already has it.
-fn edit(vci: &mut Value, version: Option<&str>, values: Option<&str>) -> Result<()> {
-    let template = text(vci, "/spec/templateRef/name").to_owned();
+fn edit(vci: &mut VirtualClusterInstance, version: Option<&str>, values: Option<&str>) -> Result<()> {
+    let template = template_name(vci).unwrap_or_default().to_owned();
     if values.is_some() && !template.is_empty() {
         let error = Error::usage(format!(
             "--values cannot be used: the template {template:?} defines vcluster.yaml"
         ));
         return Err(error.with_hint("use `hanse update` with --set or --template, or change the template"));
     }
-    let current = text(vci, "/spec/template/helmRelease/values");
+    let current = vci.spec.template.as_ref().map_or("", |t| &t.helm_release.values);
     let rewritten = version.filter(|_| values.is_none() && template.is_empty());
     let rewritten = rewritten.and_then(|version| with_version(current, version));
     let annotated = version.filter(|_| rewritten.is_none());
     if let Some(values) = rewritten.as_deref().or(values) {
-        vci["spec"]["template"]["helmRelease"]["values"] = values.into();
-        let annotations = vci["metadata"].get_mut("annotations").and_then(Value::as_object_mut);
-        if let Some(annotations) = annotations.filter(|_| version_in(values).is_some()) {
-            annotations.remove(ANNOTATION_KUBERNETES_VERSION);
+        vci.spec.template.get_or_insert_default().helm_release.values = values.into();
+        if version_in(values).is_some() {
+            vci.metadata.annotations.remove(ANNOTATION_KUBERNETES_VERSION);
         }
     }
     if let Some(version) = annotated {
-        vci["metadata"]["annotations"][ANNOTATION_KUBERNETES_VERSION] = version.into();
+        objects::annotate(&mut vci.metadata, ANNOTATION_KUBERNETES_VERSION, version);
     }
     Ok(())
 }
 
 /// Puts the chart's version into the inline definition, or into an annotation if there is a template.
-fn set_chart_version(vci: &mut Value, version: &str) -> Result<()> {
+fn set_chart_version(vci: &mut VirtualClusterInstance, version: &str) -> Result<()> {
     // The server explains why an external tenant cluster cannot be upgraded.
-    if vci["status"]["runtime"] != "helm" && vci["spec"]["external"] != true {
+    if vci.status.runtime != Some(Runtime::Helm) && !vci.spec.external {
         let error = Error::usage("--chart-version cannot be used: the tenant cluster does not have the helm runtime");
         return Err(error.with_hint("use --kubernetes to change its Kubernetes version"));
     }
-    if !text(vci, "/spec/templateRef/name").is_empty() {
-        vci["metadata"]["annotations"][ANNOTATION_CHART_VERSION] = version.into();
+    if template_name(vci).is_some() {
+        objects::annotate(&mut vci.metadata, ANNOTATION_CHART_VERSION, version);
         return Ok(());
     }
-    vci["spec"]["template"]["helmRelease"]["chart"]["version"] = version.into();
-    if let Some(Value::Object(annotations)) = vci.pointer_mut("/metadata/annotations") {
-        annotations.remove(ANNOTATION_CHART_VERSION);
-    }
+    vci.spec.template.get_or_insert_default().helm_release.chart.version = version.into();
+    vci.metadata.annotations.remove(ANNOTATION_CHART_VERSION);
     Ok(())
 }
 
 /// Returns true unless the status of the release is about another chart version than the annotation requests.
-fn is_for_annotated_chart(vci: &Value) -> bool {
-    let target = match text(vci, "/status/helm/targetChartVersion") {
-        "" => text(vci, "/status/helm/chartVersion"),
+fn is_for_annotated_chart(vci: &VirtualClusterInstance) -> bool {
+    let Some(helm) = &vci.status.helm else { return true };
+    let target = match helm.target_chart_version.as_str() {
+        "" => &helm.chart_version,
         target => target,
     };
-    let annotated = vci["metadata"]["annotations"][ANNOTATION_CHART_VERSION].as_str();
+    let annotated = vci.metadata.annotations.get(ANNOTATION_CHART_VERSION);
     target.is_empty() || annotated.is_none_or(|version| version.trim_start_matches('v') == target)
 }
 
 /// State of an upgrade.
 #[derive(Debug, PartialEq, Eq)]
-enum Progress {
+enum State {
     Waiting(String),
     Done,
     Asleep,
@@ -252,35 +219,34 @@ enum Progress {
 }
 
 /// Returns the state of the upgrade to the current spec and to the `requested` version.
-fn progress(vci: &Value, requested: Option<&str>) -> Progress {
-    if !text(vci, "/status/sleep/sleepingSince").is_empty() {
-        return Progress::Asleep;
+fn progress(vci: &VirtualClusterInstance, requested: Option<&str>) -> State {
+    if vci.status.is_asleep() {
+        return State::Asleep;
     }
-    let mut conditions = vci["status"]["conditions"].as_array().into_iter().flatten();
-    let Some(condition) = conditions.find(|condition| condition["type"] == "ConfigurationApplied") else {
-        return Progress::Waiting(tenant::waiting_for(vci));
+    let Some(condition) = vci.status.conditions.find("ConfigurationApplied") else {
+        return State::Waiting(tenant::waiting_for(vci));
     };
-    let (reason, message) = (text(condition, "/reason"), text(condition, "/message"));
+    let (reason, message) = (condition.reason.as_str(), condition.message.as_str());
     // A new annotation does not change the generation, so the version shows whether the status is about this request.
-    let target = match text(vci, "/status/targetKubernetesVersion") {
-        "" => text(vci, "/status/kubernetesVersion"),
+    let target = match vci.status.target_kubernetes_version.as_str() {
+        "" => vci.status.kubernetes_version.as_str(),
         target => target,
     };
     let is_for_version = requested.and_then(Selector::parse).is_none_or(|requested| {
         target.is_empty() || Version::parse(target).is_some_and(|target| requested.matches(target))
     });
-    let is_for_spec = condition["observedGeneration"].as_i64() >= vci["metadata"]["generation"].as_i64();
+    let is_for_spec = condition.observed_generation >= vci.metadata.generation;
     // A rejected request has no target.
     let is_for_chart = matches!(reason, "NotAllowed" | "InvalidVersion") || is_for_annotated_chart(vci);
     match reason {
         _ if !is_for_version || !is_for_chart || !is_for_spec => {
-            Progress::Waiting("waiting for its controller".to_owned())
+            State::Waiting("waiting for its controller".to_owned())
         }
-        "Applied" if tenant::phase(vci) == "Ready" => Progress::Done,
-        "Applied" => Progress::Waiting(tenant::waiting_for(vci)),
-        "Upgrading" | "Pending" => Progress::Waiting(message.to_owned()),
-        "RolledBack" => Progress::Failed(format!("was rolled back: {message}")),
-        _ => Progress::Failed(format!("failed: {message}")),
+        "Applied" if tenant::phase(vci) == "Ready" => State::Done,
+        "Applied" => State::Waiting(tenant::waiting_for(vci)),
+        "Upgrading" | "Pending" => State::Waiting(message.to_owned()),
+        "RolledBack" => State::Failed(format!("was rolled back: {message}")),
+        _ => State::Failed(format!("failed: {message}")),
     }
 }
 
@@ -315,19 +281,24 @@ pub(crate) async fn versions(app: &App, args: &VersionsArgs) -> Result<()> {
             versions: cluster.status.kubernetes_versions,
         }
     }));
-    if app.output.print_document(args.output.output, &hosts)? {
-        return Ok(());
-    }
-    let mut table = Table::new(&["CLUSTER", "REGION", "DEFAULT", "VERSIONS"]);
-    for host in hosts {
-        table.row(vec![host.cluster, host.region, host.default, host.versions.join(", ")]);
-    }
-    app.output.print(&table.render(app.output.out))
+    let table = Table::of(&["CLUSTER", "REGION", "DEFAULT", "VERSIONS"], &hosts, |host| {
+        let versions = host.versions.join(", ");
+        vec![
+            host.cluster.clone(),
+            host.region.clone(),
+            host.default.clone(),
+            versions,
+        ]
+    });
+    app.output.list(args.output.output, &hosts, &table)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
+    use crate::error::ErrorClass;
+    use serde_json::json;
 
     #[test]
     fn version_is_changed_where_the_tenant_cluster_has_it() {
@@ -340,19 +311,19 @@ mod tests {
             (old.as_str(), Some("1.34"), Some("{}"), ("{}", "1.34")),
             ("", None, Some("{}"), ("{}", "1.33")),
         ] {
-            let mut vci = json!({
+            let mut vci: VirtualClusterInstance = decoded(json!({
                 "metadata": { "annotations": { ANNOTATION_KUBERNETES_VERSION: "1.33" } },
                 "spec": { "template": { "helmRelease": { "values": current } } },
-            });
+            }));
             edit(&mut vci, version, values).unwrap();
-            let annotation = vci["metadata"]["annotations"][ANNOTATION_KUBERNETES_VERSION].as_str();
+            let annotation = vci.metadata.annotations.get(ANNOTATION_KUBERNETES_VERSION);
             let actual = (
-                text(&vci, "/spec/template/helmRelease/values"),
-                annotation.unwrap_or_default(),
+                vci.spec.template.as_ref().map_or("", |t| &t.helm_release.values),
+                annotation.map_or("", String::as_str),
             );
             assert_eq!(actual, expected);
         }
-        let mut templated = json!({ "spec": { "templateRef": { "name": "small" } } });
+        let mut templated = decoded(json!({ "spec": { "templateRef": { "name": "small" } } }));
         assert_eq!(
             edit(&mut templated, None, Some("{}")).unwrap_err().kind(),
             ErrorClass::Usage
@@ -361,27 +332,21 @@ mod tests {
 
     #[test]
     fn status_of_an_earlier_request_is_not_taken_for_the_result() {
-        let waiting = || Progress::Waiting("waiting for its controller".into());
+        let waiting = || State::Waiting("waiting for its controller".into());
         for (running, target, generation, reason, expected) in [
             ("v1.33.4", "", 2, "Applied", waiting()),
             ("v1.33.4", "1.33.9", 2, "RolledBack", waiting()),
             ("v1.34.3", "", 1, "Applied", waiting()),
-            ("v1.33.4", "1.34.3", 2, "Upgrading", Progress::Waiting("m".into())),
+            ("v1.33.4", "1.34.3", 2, "Upgrading", State::Waiting("m".into())),
             (
                 "v1.33.4",
                 "1.34.3",
                 2,
                 "RolledBack",
-                Progress::Failed("was rolled back: m".into()),
+                State::Failed("was rolled back: m".into()),
             ),
-            (
-                "v1.34.3",
-                "",
-                2,
-                "ComponentFailed",
-                Progress::Failed("failed: m".into()),
-            ),
-            ("v1.34.3", "", 2, "Applied", Progress::Done),
+            ("v1.34.3", "", 2, "ComponentFailed", State::Failed("failed: m".into())),
+            ("v1.34.3", "", 2, "Applied", State::Done),
         ] {
             let condition = json!({
                 "type": "ConfigurationApplied", "reason": reason, "message": "m", "observedGeneration": generation,
@@ -391,7 +356,7 @@ mod tests {
                 "conditions": [condition],
             });
             let vci = json!({ "metadata": { "generation": 2 }, "status": status });
-            assert_eq!(progress(&vci, Some("1.34")), expected, "{vci}");
+            assert_eq!(progress(&decoded(vci.clone()), Some("1.34")), expected, "{vci}");
         }
     }
 }

@@ -1,12 +1,13 @@
 //! `hanse webhook`: manages the receivers of lifecycle events.
 
 use crate::app::App;
-use crate::client::ManagementClient;
-use crate::error::{Error, ErrorClass, Result};
+use crate::client::{Api, ManagementClient, Served};
+use crate::error::{Error, Result};
 use crate::flags::{OutputArgs, ProjectArgs};
 use crate::output::progress::Step;
 use crate::output::table::{Table, sanitize};
 use crate::output::{Format, secret};
+use crate::wait::{Progress, Wait};
 use crate::{files, objects};
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
@@ -14,13 +15,11 @@ use hanse_api::kinds::{PLATFORM_NAMESPACE, WEBHOOKS};
 use hanse_api::name::{check_subdomain, project_namespace, project_of_namespace};
 use hanse_api::resources::webhook::{ANNOTATION_TEST_REQUEST, SigningSecret, Webhook, WebhookEventType, WebhookSpec};
 use hanse_runtime::http_client::Url;
-use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// Time to wait for the result of a test. It covers a request that is already in flight, and a change of coordinator.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The subcommands of `webhook`.
 #[derive(Debug, Subcommand)]
@@ -108,11 +107,8 @@ impl WebhookArgs {
             .with_hint("`hanse webhook list --all` shows the webhooks; select one with --project or --platform")
     }
 
-    async fn get(&self, management: &ManagementClient) -> Result<Webhook> {
-        let webhook = management
-            .get(&WEBHOOKS, Some(&self.scope.namespace()), &self.name)
-            .await?;
-        webhook.ok_or_else(|| self.not_found())
+    fn api(&self, management: &ManagementClient) -> Api<Webhook> {
+        management.api().within(Some(&self.scope.namespace()))
     }
 }
 
@@ -123,16 +119,12 @@ pub(crate) async fn run(app: &App, command: &WebhookCommand) -> Result<()> {
         WebhookCommand::Create(args) => create(app, management, args).await,
         WebhookCommand::List { scope, all, output } => {
             let namespace = (!all).then(|| scope.namespace());
-            let webhooks: Vec<Webhook> = management.list(&WEBHOOKS, namespace.as_deref()).await?;
+            let webhooks = management.api::<Webhook>().within(namespace.as_deref()).list().await?;
             print(app, &webhooks, output.output)
         }
         WebhookCommand::Delete(args) => {
-            if !management
-                .delete(&WEBHOOKS, Some(&args.scope.namespace()), &args.name)
-                .await?
-            {
-                return Err(args.not_found());
-            }
+            let deleted = args.api(management).delete(&args.name).await?;
+            deleted.ok_or_else(|| args.not_found())?;
             app.output.line(&format!("webhook {} deleted", args.name))
         }
         WebhookCommand::Test(args) => test(app, management, args).await,
@@ -156,10 +148,8 @@ async fn create(app: &App, management: &ManagementClient, args: &CreateArgs) -> 
         secret,
         ca_certificates: ca.unwrap_or_default(),
     };
-    let object = objects::new_object(&WEBHOOKS, name, json!(spec));
-    management
-        .create::<Value>(&WEBHOOKS, Some(&scope.namespace()), &object)
-        .await?;
+    let object = Webhook::new(&WEBHOOKS, "", name, spec);
+    args.webhook.api(management).create(&object).await?;
     let flag = scope.flag();
     app.output.note(&format!(
         "webhook {name} created; try it with `hanse webhook test {name} {flag}`"
@@ -169,18 +159,10 @@ async fn create(app: &App, management: &ManagementClient, args: &CreateArgs) -> 
     }
     app.output
         .note("give the signing secret to the receiver; it is shown only once");
-    app.output.line(&spec.secret.0)
+    app.output.line(&object.spec.secret.0)
 }
 
-fn print(app: &App, webhooks: &[Webhook], format: Format) -> Result<()> {
-    if app.output.print_document(format, &webhooks)? {
-        return Ok(());
-    }
-    if webhooks.is_empty() {
-        app.output
-            .note("no webhooks found; add one with `hanse webhook create NAME --url URL`");
-        return Ok(());
-    }
+fn print(app: &App, webhooks: &[Served<Webhook>], format: Format) -> Result<()> {
     let mut table = Table::new(&[
         "NAME",
         "PROJECT",
@@ -191,10 +173,8 @@ fn print(app: &App, webhooks: &[Webhook], format: Format) -> Result<()> {
         "DROPPED",
         "LAST RESULT",
     ]);
-    for Webhook {
-        metadata, spec, status, ..
-    } in webhooks
-    {
+    for webhook in webhooks {
+        let (metadata, spec, status) = (&webhook.metadata, &webhook.spec, &webhook.status);
         let project = metadata.namespace.as_deref().and_then(project_of_namespace);
         let events = Vec::from_iter(spec.events.iter().map(|kind| kind.as_str()));
         let result = status.conditions.first().map(|condition| condition.message.clone());
@@ -216,35 +196,31 @@ fn print(app: &App, webhooks: &[Webhook], format: Format) -> Result<()> {
             result.unwrap_or_default(),
         ]);
     }
-    app.output.print(&table.render(app.output.out))
+    let table = table.or_note("no webhooks found; add one with `hanse webhook create NAME --url URL`");
+    app.output.list(format, &webhooks, &table)
 }
 
 async fn test(app: &App, management: &ManagementClient, args: &WebhookArgs) -> Result<()> {
-    let (name, namespace) = (&args.name, args.scope.namespace());
-    let step = Step::start(app.output, &app.clock, &format!("sending a test event to {name}"));
-    let mut is_requested = false;
-    while step.elapsed() < TEST_TIMEOUT {
-        let mut webhook = args.get(management).await?;
-        let annotations = &mut webhook.metadata.annotations;
-        if !is_requested {
-            annotations.insert(ANNOTATION_TEST_REQUEST.to_owned(), app.rng.uuid());
-            match management.replace(&WEBHOOKS, Some(&namespace), name, &webhook).await {
-                Ok(()) => is_requested = true,
-                Err(error) if error.kind() == ErrorClass::Conflict => {}
-                Err(error) => return Err(error),
-            }
-        } else if annotations.get(ANNOTATION_TEST_REQUEST) == Some(&webhook.status.observed_test_request)
-            && let Some(attempt) = webhook.status.last_test
-        {
-            let message = sanitize(attempt.message);
-            if !attempt.succeeded {
-                return Err(Error::failed(format!("the test event was not delivered: {message}")));
-            }
-            step.done(&message);
-            return Ok(());
-        }
-        app.clock.sleep(POLL_INTERVAL).await;
+    let (name, webhooks, id) = (&args.name, args.api(management), app.rng.uuid());
+    let mut step = Step::start(app.output, &app.clock, &format!("sending a test event to {name}"));
+    webhooks.get(name).await?.ok_or_else(|| args.not_found())?;
+    let request = |webhook: &mut Webhook| objects::annotate(&mut webhook.metadata, ANNOTATION_TEST_REQUEST, &id);
+    webhooks.update_with(name, request).await?;
+    let attempt = Wait::new(&mut step, TEST_TIMEOUT, |_, _| {
+        "no server has sent the test event yet".to_owned()
+    })
+    .hint("check the servers with `hanse status`")
+    .wait_for(webhooks, name, async |found| {
+        let Webhook { metadata, status, .. } = found.ok_or_else(|| args.not_found())?.into_inner();
+        let is_current = metadata.annotations.get(ANNOTATION_TEST_REQUEST) == Some(&status.observed_test_request);
+        let attempt = status.last_test.filter(|_| is_current);
+        Ok(attempt.map_or(Progress::Waiting(String::new()), Progress::Done))
+    })
+    .await?;
+    let message = sanitize(attempt.message);
+    if !attempt.succeeded {
+        return Err(Error::failed(format!("the test event was not delivered: {message}")));
     }
-    let error = Error::new(ErrorClass::TimedOut, "no server has sent the test event yet");
-    Err(error.with_hint("check the servers with `hanse status`"))
+    step.done(&message);
+    Ok(())
 }

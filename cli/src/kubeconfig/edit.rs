@@ -3,6 +3,7 @@
 //! The document is kept as an untyped value, so unknown fields survive an edit. Comments and formatting are lost, as
 //! they are with kubectl.
 
+use crate::error::{Error, Result};
 use crate::output::document;
 use serde_json::{Value, json};
 
@@ -66,22 +67,29 @@ impl Changes {
 /// # Errors
 ///
 /// Fails if the text is too large or is not a YAML mapping. The message never quotes the text, which may contain keys.
-pub(crate) fn parse(text: &str) -> Result<Value, String> {
+pub(crate) fn parse(text: &str) -> Result<Value> {
     if text.len() > MAX_BYTES {
-        return Err(format!("it is larger than {} MiB", MAX_BYTES / 1024 / 1024));
+        return Err(Error::failed(format!(
+            "it is larger than {} MiB",
+            MAX_BYTES / 1024 / 1024
+        )));
     }
     let is_blank = |line: &str| line.is_empty() || line.starts_with('#');
     if text.lines().map(str::trim).all(is_blank) {
         return Ok(json!({}));
     }
     let value: Value = serde_saphyr::from_str(text).map_err(|e| match e.location() {
-        Some(at) => format!("it is not valid YAML (line {}, column {})", at.line(), at.column()),
-        None => "it is not valid YAML".to_owned(),
+        Some(at) => Error::failed(format!(
+            "it is not valid YAML (line {}, column {})",
+            at.line(),
+            at.column()
+        )),
+        None => Error::failed("it is not valid YAML"),
     })?;
     match value {
         Value::Null => Ok(json!({})),
         Value::Object(_) => Ok(value),
-        _ => Err("the top level must be a mapping".to_owned()),
+        _ => Err(Error::failed("the top level must be a mapping")),
     }
 }
 
@@ -118,7 +126,7 @@ fn name_of(entry: &Value) -> Option<&str> {
 ///
 /// Fails if [`parse`] fails, if a changed section is not a list, or if the new text would not parse to the edited
 /// document.
-pub(crate) fn apply(text: &str, changes: &Changes) -> Result<String, String> {
+pub(crate) fn apply(text: &str, changes: &Changes) -> Result<String> {
     let mut config = parse(text)?;
     for (key, default) in [("apiVersion", "v1"), ("kind", "Config")] {
         if config[key].is_null() {
@@ -138,23 +146,23 @@ pub(crate) fn apply(text: &str, changes: &Changes) -> Result<String, String> {
     if let Some(current) = &changes.current {
         config["current-context"] = current.as_str().into();
     }
-    let edited = document::yaml(&config).map_err(|e| e.to_string())?;
+    let edited = document::yaml(&config)?;
     // The file may hold the only copy of other credentials, so make sure that nothing was altered.
     if parse(&edited).is_ok_and(|parsed| parsed == config) {
         Ok(edited)
     } else {
-        Err("it contains a value that cannot be preserved".to_owned())
+        Err(Error::failed("it contains a value that cannot be preserved"))
     }
 }
 
 /// Returns the list of `section`, creating it if it is absent or null.
-fn list_mut(config: &mut Value, section: Section) -> Result<&mut Vec<Value>, String> {
+fn list_mut(config: &mut Value, section: Section) -> Result<&mut Vec<Value>> {
     let list = &mut config[section.key()];
     if list.is_null() {
         *list = json!([]);
     }
     list.as_array_mut()
-        .ok_or_else(|| format!("{} must be a list", section.key()))
+        .ok_or_else(|| Error::failed(format!("{} must be a list", section.key())))
 }
 
 #[cfg(test)]
@@ -216,7 +224,7 @@ users:
             remove: Section::ALL.map(|s| (s, "hanse_x".into())).to_vec(),
             current: Some("kind-a".into()),
         };
-        assert_eq!(parse(&apply(&after, &undo).unwrap()), parse(text));
+        assert_eq!(parse(&apply(&after, &undo).unwrap()).unwrap(), parse(text).unwrap());
     }
 
     #[test]
@@ -271,10 +279,10 @@ users:
             "users: {a: b}\n",
             "token: \"secret-unclosed\n",
         ] {
-            let error = apply(text, &set_user(json!({}))).unwrap_err();
+            let error = apply(text, &set_user(json!({}))).unwrap_err().to_string();
             assert!(!error.contains("secret"), "{error}");
         }
-        assert!(parse("users:\n- name: [\n").unwrap_err().contains("line"));
+        assert!(parse("users:\n- name: [\n").unwrap_err().to_string().contains("line"));
     }
 
     #[test]

@@ -122,7 +122,7 @@ pub(crate) fn connect(config: &Value, access: &ConnectionInfo, target: &ContextT
         ContextTarget::Tenant { project, name } => format!("{management_user}/{project}/{name}"),
         ContextTarget::Space { project, name, .. } => format!("{management_user}/{project}/space/{name}"),
         ContextTarget::Cluster { name } => format!("{management_user}/{name}"),
-        ContextTarget::Management => management_user.clone(),
+        ContextTarget::Management => management_user,
     };
     changes
         .set
@@ -144,20 +144,6 @@ pub(crate) fn connect(config: &Value, access: &ConnectionInfo, target: &ContextT
     add(target.context(), &access.server);
     for (region, server) in &access.regions {
         add(target.region_context(region), server);
-    }
-    // Earlier versions gave every context the entry with the full access key. Remove it with its last use.
-    let is_replaced = |context: &str| {
-        changes
-            .set
-            .iter()
-            .any(|(s, name, _)| *s == Section::Contexts && name == context)
-    };
-    let (replaced, kept): (Vec<String>, Vec<String>) = edit::names(config, Section::Contexts)
-        .into_iter()
-        .filter(|context| user_of(config, context) == Some(&management_user))
-        .partition(|context| is_replaced(context));
-    if user != management_user && !replaced.is_empty() && kept.is_empty() {
-        changes.remove.push((Section::Users, management_user));
     }
     changes.current = switch.then(|| target.context());
     changes
@@ -316,14 +302,6 @@ mod tests {
             edit::names(&config, Section::Users),
             ["hanse_127.0.0.1:8443/default/demo"]
         );
-    }
-
-    #[test]
-    fn reconnecting_removes_the_shared_access_key_of_earlier_versions() {
-        let old = "users:\n- name: hanse_127.0.0.1:8443\n  user: {token: full-key}\n\
-                   contexts:\n- name: hanse_a_default\n  context: {user: 'hanse_127.0.0.1:8443'}\n";
-        assert!(connected(old, &tenant("b")).contains("full-key"));
-        assert!(!connected(old, &tenant("a")).contains("full-key"));
     }
 
     #[test]

@@ -95,10 +95,10 @@ impl KubeconfigStore {
     }
 
     fn read(path: &Path) -> Result<Value> {
-        edit::parse(&files::read(path)?.unwrap_or_default()).map_err(|reason| Self::invalid_file(path, &reason))
+        edit::parse(&files::read(path)?.unwrap_or_default()).map_err(|reason| Self::invalid_file(path, reason))
     }
 
-    fn invalid_file(path: &Path, reason: &str) -> Error {
+    fn invalid_file(path: &Path, reason: impl std::fmt::Display) -> Error {
         Error::failed(format!("kubeconfig {}: {reason}", path.display()))
             .with_hint("the file was not modified; fix it, or use another file with --kubeconfig FILE")
     }
@@ -127,7 +127,7 @@ impl KubeconfigStore {
         let mut texts = Vec::new();
         for path in &self.paths {
             let text = files::read(path)?.unwrap_or_default();
-            let value = edit::parse(&text).map_err(|reason| Self::invalid_file(path, &reason))?;
+            let value = edit::parse(&text).map_err(|reason| Self::invalid_file(path, reason))?;
             texts.push((path, text, value));
         }
         let values: Vec<&Value> = texts.iter().map(|(_, _, value)| value).collect();
@@ -136,7 +136,7 @@ impl KubeconfigStore {
             if !part.is_empty() {
                 writes.push((
                     path,
-                    edit::apply(text, &part).map_err(|reason| Self::invalid_file(path, &reason))?,
+                    edit::apply(text, &part).map_err(|reason| Self::invalid_file(path, reason))?,
                 ));
             }
         }

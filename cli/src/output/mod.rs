@@ -11,6 +11,7 @@ use crate::error::{Error, Result};
 use serde::Serialize;
 use std::io::{BufRead as _, IsTerminal as _, Read as _, Write as _};
 use style::Painter;
+use table::Table;
 
 /// Maximum length of the confirmation input, in bytes.
 const MAX_INPUT_BYTES: u64 = 1024;
@@ -103,6 +104,23 @@ impl Output {
         if let Some(hint) = error.hint().or(retry_hint) {
             eprintln!("{} {hint}", self.err.yellow(" hint:"));
         }
+    }
+
+    /// Prints `value` as JSON or YAML if requested, and otherwise `text` with a final newline.
+    pub(crate) fn show(&self, format: Format, value: &impl Serialize, text: &str) -> Result<()> {
+        match self.print_document(format, value)? {
+            true => Ok(()),
+            false => self.line(text.strip_suffix('\n').unwrap_or(text)),
+        }
+    }
+
+    /// Prints `value` as JSON or YAML if requested, and otherwise `table`.
+    pub(crate) fn list(&self, format: Format, value: &impl Serialize, table: &Table) -> Result<()> {
+        match (format, table.if_empty) {
+            (Format::Table | Format::Wide, Some(note)) if table.rows.is_empty() => self.note(note),
+            _ => self.show(format, value, &table.render(self.out))?,
+        }
+        Ok(())
     }
 
     /// Prints `value` as JSON or YAML if requested. Returns `false` if the caller should print a table.

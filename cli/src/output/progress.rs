@@ -59,6 +59,11 @@ impl Step {
         self.finish(true, outcome);
     }
 
+    /// Returns the step's clock.
+    pub(crate) const fn clock(&self) -> &SharedClock {
+        &self.clock
+    }
+
     /// Returns the time since the step started.
     pub(crate) fn elapsed(&self) -> Duration {
         self.clock.mono().saturating_sub(self.started)

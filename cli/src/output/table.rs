@@ -9,7 +9,8 @@ const GAP: &str = "   ";
 #[derive(Clone, Debug)]
 pub(crate) struct Table {
     headers: Vec<&'static str>,
-    rows: Vec<Vec<String>>,
+    pub(super) rows: Vec<Vec<String>>,
+    pub(super) if_empty: Option<&'static str>,
 }
 
 impl Table {
@@ -18,7 +19,25 @@ impl Table {
         Self {
             headers: headers.to_vec(),
             rows: Vec::new(),
+            if_empty: None,
         }
+    }
+
+    /// Creates a table with one row for each item.
+    pub(crate) fn of<I: IntoIterator>(
+        headers: &[&'static str],
+        items: I,
+        row: impl Fn(I::Item) -> Vec<String>,
+    ) -> Self {
+        let mut table = Self::new(headers);
+        items.into_iter().for_each(|item| table.row(row(item)));
+        table
+    }
+
+    /// Sets the note that is printed instead of a table without rows.
+    pub(crate) const fn or_note(mut self, note: &'static str) -> Self {
+        self.if_empty = Some(note);
+        self
     }
 
     /// Adds a row. Missing cells are left empty and extra cells are dropped.

@@ -34,7 +34,7 @@ pub(crate) fn server() -> Server {
                 (201, format!(r#"{{"metadata":{{"name":"k1"}},"spec":{},"key":"hak1.k1.secret"}}}}"#, spec.trim_end_matches(',')))
             }
             ("POST", "hanse.dev/v1/scopedtokens") if body.contains(r#""proxyOnly":true"#) => {
-                (201, r#"{"status":{"token":"hst1.for-one-tenant"}}"#.into())
+                (201, r#"{"status":{"token":"hst1.for-one-tenant","expirationTimestamp":"2040-01-01T00:00:00Z"}}"#.into())
             }
             ("POST", "storage.loft.sh/v1/accesskeys") => (201, r#"{"spec":{"key":"hak1.team.secret"}}"#.into()),
             ("GET", "management.loft.sh/v1/ownedaccesskeys") => (
@@ -320,7 +320,7 @@ fn key_auth_and_members_commands() {
     let run = user.run(&["members", "add", "--user", "bob", "--role", "king"]);
     assert!(run.code == 3 && run.err.contains("no role \"king\""), "{run:?}");
     let puts = server.requests().iter().filter(|r| r.starts_with("PUT")).count();
-    assert_eq!(puts, 6, "one successful update and a bounded number of retries");
+    assert_eq!(puts, 11, "one successful update and a bounded number of retries");
     let run = user.run(&["members", "remove", "--user", "bob", "--project", "nope"]);
     assert!(
         run.code == 3 && run.err.contains("the projects are: default"),

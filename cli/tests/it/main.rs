@@ -18,3 +18,4 @@ mod store_kubeadm;
 mod store_listeners;
 mod store_members;
 mod support;
+mod waiting;

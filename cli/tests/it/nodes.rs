@@ -8,6 +8,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 fn server(states: Vec<Value>) -> Server {
     let reads = AtomicUsize::new(0);
     Server::start(move |method, path, body| {
+        if path.contains("watch=true") {
+            return (403, status_body(403, "Forbidden", "no watches"));
+        }
         let path = path.split('?').next().unwrap();
         let reply = match (method, path.rsplit('/').next().unwrap()) {
             ("GET", "projects") => json!({ "items": [] }),

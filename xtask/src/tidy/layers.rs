@@ -60,9 +60,10 @@ const LAYERS: &[(&str, &str)] = &[
          notifications providers nodes argocd gateway regions",
     ),
     ("web", ""),
+    ("local", "meta api runtime tunnel agent"),
     (
         "hanse",
-        "meta api template runtime storage tunnel agent node server web",
+        "meta api template runtime storage tunnel agent node server web local",
     ),
     ("e2e", "meta api runtime storage state etcd consensus testkit"),
     ("chaos-tests", "meta api runtime state etcd consensus testkit e2e"),
@@ -75,12 +76,13 @@ const LAYERS: &[(&str, &str)] = &[
 ];
 
 /// Additional edges that only tests may use. The gateway's tests of deletion and expiry need the controllers, and
-/// end-to-end tests use the workloads and faults of the chaos tests.
+/// end-to-end tests use the workloads and faults of the chaos tests. The installer's tests load its server files.
 const DEV_EDGES: &[(&str, &str)] = &[
     ("gateway", "controller"),
     ("gateway", "regions"),
     ("regions", "k8s"),
     ("e2e", "chaos-tests"),
+    ("local", "server"),
 ];
 
 /// Crate that lists every third-party dependency. See `xtask/features/lib.rs`.

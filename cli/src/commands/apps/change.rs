@@ -2,27 +2,23 @@
 
 use super::{InstanceArgs, parse_name};
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::{AnyObject, ManagementClient};
 use crate::commands::definition::{remove_path, set_path};
 use crate::confirm::ConfirmArgs;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{ProjectArgs, TimeoutArgs, parse_pair};
 use crate::output::progress::Step;
+use crate::wait::{Progress, Wait};
 use crate::{files, objects};
 use clap::{ArgGroup, Args};
-use hanse_api::kinds::{APP_INSTANCES, APPS};
+use hanse_api::Conditions as _;
+use hanse_api::kinds::APP_INSTANCES;
 use hanse_api::resources::app::AppDefinition;
 use hanse_api::resources::app_instance::{
     ANNOTATION_REDEPLOY, AppDestination, AppInstanceSpec, AppPhase, AppRef, DestinationKind,
 };
 use hanse_api::resources::{self, AppInstance};
-use serde_json::{Value, json};
 use std::path::PathBuf;
-use std::time::Duration;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Number of times that an update is tried, because the controller writes the status concurrently.
-const MAX_UPDATE_ATTEMPTS: usize = 8;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -168,12 +164,8 @@ pub(super) async fn install(app: &App, management: &ManagementClient, args: &Ins
         (None, Some(space)) => (DestinationKind::Space, space.as_str()),
         (None, None) => (DestinationKind::Cluster, args.cluster.as_deref().unwrap_or_default()),
     };
-    let (names, namespace) = (kind.names(), target.namespace());
-    if management
-        .get::<Value>(&names, names.namespaced.then_some(namespace.as_str()), name)
-        .await?
-        .is_none()
-    {
+    let destinations = management.api_of::<AnyObject>(&kind.names());
+    if !destinations.project(&args.project.project).exists(name).await? {
         return Err(
             Error::not_found(format!("{} {name} not found", kind.noun())).with_hint("check its name and --project")
         );
@@ -191,11 +183,8 @@ pub(super) async fn install(app: &App, management: &ManagementClient, args: &Ins
         spec.template_ref = Some(latest(management, &args.app).await?);
     }
     args.content.apply(&mut spec)?;
-    let object = objects::new_object(&APP_INSTANCES, &target.name, json!(spec));
-    match management
-        .create::<Value>(&APP_INSTANCES, Some(&namespace), &object)
-        .await
-    {
+    let object = AppInstance::new(&APP_INSTANCES, "", &target.name, spec);
+    match target.api(management).create(&object).await {
         Ok(_) => wait(app, management, &target, &args.wait, Goal::Deployed { replaces: "" }).await,
         Err(error) if error.kind() == ErrorClass::Conflict => {
             Err(error.with_hint("choose another --name, or change it with `hanse app upgrade`"))
@@ -206,7 +195,7 @@ pub(super) async fn install(app: &App, management: &ManagementClient, args: &Ins
 
 /// Returns a reference to the version that is the latest now, so that later versions are not installed unasked.
 async fn latest(management: &ManagementClient, name: &str) -> Result<AppRef> {
-    let Some(found) = management.get::<resources::App>(&APPS, None, name).await? else {
+    let Some(found) = management.api::<resources::App>().get(name).await? else {
         let hint = "`hanse app catalog` lists the apps; for a chart, add --repo";
         return Err(Error::not_found(format!("app {name} is not in the catalog")).with_hint(hint));
     };
@@ -218,10 +207,9 @@ async fn latest(management: &ManagementClient, name: &str) -> Result<AppRef> {
 }
 
 pub(super) async fn upgrade(app: &App, management: &ManagementClient, args: &UpgradeArgs) -> Result<()> {
-    let (target, mut attempts) = (&args.instance, 0);
-    let previous = loop {
-        attempts += 1;
-        let mut instance = target.require(management).await?;
+    let (target, mut previous) = (&args.instance, String::new());
+    target.require(management).await?;
+    let edit = |instance: &mut AppInstance| {
         let parameters = &mut instance.spec.parameters;
         for name in &args.unset {
             if parameters.remove(name).is_none() && !remove_path(parameters, name) {
@@ -229,27 +217,14 @@ pub(super) async fn upgrade(app: &App, management: &ManagementClient, args: &Upg
             }
         }
         args.content.apply(&mut instance.spec)?;
-        instance
-            .metadata
-            .annotations
-            .insert(ANNOTATION_REDEPLOY.to_owned(), app.clock.wall().to_micro_time());
-        match management
-            .replace(&APP_INSTANCES, Some(&target.namespace()), &target.name, &instance)
-            .await
-        {
-            Ok(()) => break instance.status.input_digest,
-            Err(error) if error.kind() == ErrorClass::Conflict && attempts < MAX_UPDATE_ATTEMPTS => {}
-            Err(error) => return Err(error),
-        }
+        let now = app.clock.wall().to_micro_time();
+        objects::annotate(&mut instance.metadata, ANNOTATION_REDEPLOY, &now);
+        previous.clone_from(&instance.status.input_digest);
+        Ok(true)
     };
-    wait(
-        app,
-        management,
-        target,
-        &args.wait,
-        Goal::Deployed { replaces: &previous },
-    )
-    .await
+    target.api(management).try_update_with(&target.name, edit).await?;
+    let goal = Goal::Deployed { replaces: &previous };
+    wait(app, management, target, &args.wait, goal).await
 }
 
 pub(super) async fn uninstall(app: &App, management: &ManagementClient, args: &UninstallArgs) -> Result<()> {
@@ -260,9 +235,7 @@ pub(super) async fn uninstall(app: &App, management: &ManagementClient, args: &U
         target.name
     );
     args.confirm.ask(app, &warning, "app", &target.name)?;
-    management
-        .delete(&APP_INSTANCES, Some(&target.namespace()), &target.name)
-        .await?;
+    target.api(management).delete(&target.name).await?;
     wait(app, management, target, &args.wait, Goal::Removed).await
 }
 
@@ -284,7 +257,7 @@ impl Goal<'_> {
             let is_blocked = status.phase == AppPhase::Deleting && status.deploy_attempts > 1;
             return is_blocked.then(failed);
         };
-        let is_unresolved = status.conditions.iter().any(|c| c.kind == "Synced" && !c.is_true());
+        let is_unresolved = status.conditions.unmet("Synced").is_some();
         let is_current = status.observed_generation == instance.metadata.generation;
         match status.phase {
             _ if !is_current || status.input_digest == replaces && !is_unresolved => None,
@@ -319,24 +292,22 @@ async fn wait(
         "deploying"
     };
     let mut step = Step::start(app.output, &app.clock, &format!("{action} {name}"));
-    let summary = loop {
-        let instance = match target.get(management).await {
-            Ok(Some(instance)) => instance,
-            Ok(None) if goal == Goal::Removed => break "removed".to_owned(),
-            // An owner's permission to read the object ends with the object.
-            Err(error) if goal == Goal::Removed && error.kind() == ErrorClass::Denied => break "removed".to_owned(),
-            Ok(None) => return Err(Error::not_found(format!("app {name} was deleted in the meantime"))),
-            Err(error) => return Err(error),
-        };
-        if let Some(outcome) = goal.outcome(&instance) {
-            break outcome.map_err(|error| error.with_hint(&hint))?;
-        }
-        step.set_status(&instance.status.message);
-        if step.elapsed() >= args.timeout.timeout {
-            let message = format!("timed out: {}", instance.status.message);
-            return Err(Error::new(ErrorClass::TimedOut, message).with_hint(hint));
-        }
-        app.clock.sleep(POLL_INTERVAL).await;
+    let wait = Wait::new(&mut step, args.timeout.timeout, |_, status| {
+        format!("timed out: {status}")
+    })
+    .hint(&hint);
+    let outcome = wait.wait_for(target.api(management), name, async |found| match found {
+        Some(instance) => match goal.outcome(&instance) {
+            Some(outcome) => outcome.map(Progress::Done).map_err(|error| error.with_hint(&hint)),
+            None => Ok(Progress::Waiting(instance.status.message.clone())),
+        },
+        None if goal == Goal::Removed => Ok(Progress::Done("removed".to_owned())),
+        None => Err(Error::not_found(format!("app {name} was deleted in the meantime"))),
+    });
+    let summary = match outcome.await {
+        // An owner's permission to read the object ends with the object.
+        Err(error) if goal == Goal::Removed && error.kind() == ErrorClass::Denied => "removed".to_owned(),
+        outcome => outcome?,
     };
     step.done(&summary);
     Ok(())

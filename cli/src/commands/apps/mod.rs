@@ -7,12 +7,11 @@ mod change;
 mod view;
 
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::{Api, ManagementClient, Served};
 use crate::error::{Error, Result};
 use crate::flags::{OutputArgs, ProjectArgs};
 use clap::{Args, Subcommand};
-use hanse_api::kinds::APP_INSTANCES;
-use hanse_api::name::{check_subdomain, project_namespace};
+use hanse_api::name::check_subdomain;
 use hanse_api::resources::AppInstance;
 
 /// The subcommands of `app`.
@@ -59,18 +58,12 @@ fn parse_name(text: &str) -> std::result::Result<String, String> {
 }
 
 impl InstanceArgs {
-    fn namespace(&self) -> String {
-        project_namespace(&self.project.project)
+    fn api(&self, management: &ManagementClient) -> Api<AppInstance> {
+        management.api().project(&self.project.project)
     }
 
-    async fn get(&self, management: &ManagementClient) -> Result<Option<AppInstance>> {
-        management
-            .get(&APP_INSTANCES, Some(&self.namespace()), &self.name)
-            .await
-    }
-
-    async fn require(&self, management: &ManagementClient) -> Result<AppInstance> {
-        self.get(management).await?.ok_or_else(|| {
+    async fn require(&self, management: &ManagementClient) -> Result<Served<AppInstance>> {
+        self.api(management).get(&self.name).await?.ok_or_else(|| {
             Error::not_found(format!(
                 "app {} is not installed in project {}",
                 self.name, self.project.project

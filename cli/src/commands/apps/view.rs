@@ -1,24 +1,16 @@
 //! The commands that show apps.
 
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::{ManagementClient, Served};
 use crate::error::Result;
+use crate::objects;
 use crate::output::Format;
 use crate::output::table::{Table, sanitize};
-use hanse_api::kinds::{APP_INSTANCES, APPS};
-use hanse_api::name::{project_namespace, project_of_namespace};
+use hanse_api::name::project_namespace;
 use hanse_api::resources::{self, AppInstance};
 
 pub(super) async fn catalog(app: &App, management: &ManagementClient, format: Format) -> Result<()> {
-    let all: Vec<resources::App> = management.list(&APPS, None).await?;
-    if app.output.print_document(format, &all)? {
-        return Ok(());
-    }
-    if all.is_empty() {
-        app.output
-            .note("the catalog is empty; an administrator adds App objects with kubectl");
-        return Ok(());
-    }
+    let all = management.api::<resources::App>().list().await?;
     let mut table = Table::new(&["NAME", "VERSIONS", "PARAMETERS", "DESCRIPTION"]);
     for entry in &all {
         let versions: Vec<&str> = entry.spec.versions.iter().map(|v| v.version.as_str()).collect();
@@ -31,7 +23,8 @@ pub(super) async fn catalog(app: &App, management: &ManagementClient, format: Fo
             entry.spec.description.clone(),
         ]);
     }
-    app.output.print(&table.render(app.output.out))
+    let table = table.or_note("the catalog is empty; an administrator adds App objects with kubectl");
+    app.output.list(format, &all, &table)
 }
 
 pub(super) async fn list(
@@ -40,8 +33,10 @@ pub(super) async fn list(
     project: Option<&str>,
     format: Format,
 ) -> Result<()> {
-    let all: Vec<AppInstance> = management
-        .list(&APP_INSTANCES, project.map(project_namespace).as_deref())
+    let all = management
+        .api::<AppInstance>()
+        .within(project.map(project_namespace).as_deref())
+        .list()
         .await?;
     if app.output.print_document(format, &all)? {
         return Ok(());
@@ -65,11 +60,7 @@ pub(super) async fn list(
         let (meta, status, (source, version)) = (&instance.metadata, &instance.status, source(instance));
         table.row(vec![
             meta.name.clone(),
-            meta.namespace
-                .as_deref()
-                .and_then(project_of_namespace)
-                .unwrap_or_default()
-                .to_owned(),
+            objects::project(meta).to_owned(),
             source,
             version,
             instance.spec.destination.label(),
@@ -81,7 +72,7 @@ pub(super) async fn list(
     app.output.print(&table.render(app.output.out))
 }
 
-pub(super) fn status(app: &App, instance: &AppInstance, format: Format) -> Result<()> {
+pub(super) fn status(app: &App, instance: &Served<AppInstance>, format: Format) -> Result<()> {
     if app.output.print_document(format, instance)? {
         return Ok(());
     }

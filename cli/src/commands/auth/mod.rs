@@ -3,17 +3,20 @@
 mod resources;
 
 use crate::app::App;
-use crate::client::ManagementClient;
 use crate::client::management::path as api_path;
+use crate::client::{ManagementClient, Reply, Served};
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::OutputArgs;
-use crate::objects;
 use crate::output::Format;
 use crate::output::table::Table;
 use clap::{Args, Subcommand};
-use hanse_api::kinds::{IDENTITY_PROVIDERS, USERS, WHO_CAN_REVIEWS};
+use hanse_api::kinds::{IDENTITY_PROVIDERS, WHO_CAN_REVIEWS};
 use hanse_api::name::{check_label, project_namespace};
+use hanse_api::requests::AllowedSubject;
+use hanse_api::resources::User;
+use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReviewStatus, SubjectRulesReviewStatus};
 use resources::Resource;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 const AUTHORIZATION_API: &str = "/kubernetes/management/apis/authorization.k8s.io/v1";
@@ -118,54 +121,48 @@ async fn resolve_attributes(management: &ManagementClient, check: &AccessCheckAr
 
 fn attributes(check: &AccessCheckArgs, resource: &Resource) -> Value {
     let name = check.resource.split_once('/').map_or("", |(_, name)| name);
-    let mut attributes = json!({
-        "verb": check.verb, "group": resource.group, "version": resource.version, "resource": resource.plural, "name": name,
-    });
-    if resource.namespaced {
-        attributes["namespace"] = project_namespace(&check.project).into();
-    }
-    if let Some(subresource) = &check.subresource {
-        attributes["subresource"] = subresource.as_str().into();
-    }
-    attributes
+    let attributes = ResourceAttributes {
+        verb: Some(check.verb.clone()),
+        group: Some(resource.group.clone()),
+        version: Some(resource.version.clone()),
+        resource: Some(resource.plural.clone()),
+        name: Some(name.to_owned()),
+        namespace: resource.namespaced.then(|| project_namespace(&check.project)),
+        subresource: check.subresource.clone(),
+        ..ResourceAttributes::default()
+    };
+    json!(attributes)
 }
 
-async fn review_access(
+/// Asks whether `user`, or else the caller, may perform an action.
+pub(super) async fn review_access(
     management: &ManagementClient,
     attributes: &Value,
-    user: Option<(&str, &[String])>,
-) -> Result<Value> {
-    let mut spec = json!({ "resourceAttributes": attributes });
-    let resource = match user {
-        None => "selfsubjectaccessreviews",
-        Some((user, groups)) => {
-            spec["user"] = user.into();
-            spec["groups"] = json!(groups);
-            "subjectaccessreviews"
-        }
+    user: Option<&str>,
+) -> Result<Served<SubjectAccessReviewStatus>> {
+    let (prefix, spec) = match user {
+        None => ("self", json!({ "resourceAttributes": attributes })),
+        Some(user) => (
+            "",
+            json!({ "resourceAttributes": attributes, "user": user, "groups": [] }),
+        ),
     };
-    let reply = management
-        .post(format!("{AUTHORIZATION_API}/{resource}"), &json!({ "spec": spec }))
-        .await?;
-    let review: Value = management.parse(&reply)?;
-    Ok(review["status"].clone())
-}
-
-fn allowed(status: &Value) -> bool {
-    status["allowed"] == true
+    let path = format!("{AUTHORIZATION_API}/{prefix}subjectaccessreviews");
+    let Reply { status } = management.call(path, &json!({ "spec": spec })).await?;
+    Ok(status)
 }
 
 async fn can_i(app: &App, management: &ManagementClient, check: &AccessCheckArgs) -> Result<()> {
     let status = review_access(management, &resolve_attributes(management, check).await?, None).await?;
     if !app.output.print_document(check.output.output, &status)? {
-        app.output.line(if allowed(&status) { "yes" } else { "no" })?;
+        app.output.line(if status.allowed { "yes" } else { "no" })?;
     }
-    if allowed(&status) {
+    if status.allowed {
         return Ok(());
     }
     Err(Error::new(
         ErrorClass::Denied,
-        objects::text(&status, "/reason").to_owned(),
+        status.reason.as_deref().unwrap_or_default().to_owned(),
     ))
 }
 
@@ -173,56 +170,40 @@ async fn explain(app: &App, management: &ManagementClient, check: &AccessCheckAr
     let attributes = resolve_attributes(management, check).await?;
     // Names with a colon are reserved for the system and have no `User` object.
     if let Some(user) = user.filter(|user| !user.contains(':')) {
-        objects::require_exists(management, &USERS, "user", user).await?;
+        management.api::<User>().require_exists(user).await?;
     }
-    let status = review_access(management, &attributes, user.map(|u| (u, &[][..]))).await?;
-    if app.output.print_document(check.output.output, &status)? {
-        return Ok(());
-    }
-    let verdict = if allowed(&status) { "yes" } else { "no" };
-    app.output
-        .line(&format!("{verdict}: {}", objects::text(&status, "/reason")))
+    let status = review_access(management, &attributes, user).await?;
+    let verdict = if status.allowed { "yes" } else { "no" };
+    let text = format!("{verdict}: {}", status.reason.as_deref().unwrap_or_default());
+    app.output.show(check.output.output, &status, &text)
 }
 
 /// Lists the users and teams that may perform the action, each with the rule that allows it.
 async fn who_can(app: &App, management: &ManagementClient, check: &AccessCheckArgs) -> Result<()> {
+    #[derive(Deserialize)]
+    struct Subjects {
+        #[serde(default)]
+        allowed: Vec<Served<AllowedSubject>>,
+    }
     let body = json!({ "spec": { "resourceAttributes": resolve_attributes(management, check).await? } });
-    let review: Value = management.create(&WHO_CAN_REVIEWS, None, &body).await?;
-    let subjects = review["status"]["allowed"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default();
-    if app.output.print_document(check.output.output, &subjects)? {
-        return Ok(());
-    }
-    if subjects.is_empty() {
-        app.output.note("no user or team is allowed to do this");
-        return Ok(());
-    }
-    let mut table = Table::new(&["KIND", "NAME", "REASON"]);
-    for subject in subjects {
-        table.row(
-            ["/kind", "/name", "/reason"]
-                .map(|p| objects::text(subject, p).to_owned())
-                .into(),
-        );
-    }
-    app.output.print(&table.render(app.output.out))
+    let Reply::<Subjects> { status } = management.call(api_path(&WHO_CAN_REVIEWS, None, None), &body).await?;
+    let table = Table::of(&["KIND", "NAME", "REASON"], &status.allowed, |subject| {
+        vec![subject.kind.clone(), subject.name.clone(), subject.reason.clone()]
+    });
+    let table = table.or_note("no user or team is allowed to do this");
+    app.output.list(check.output.output, &status.allowed, &table)
 }
 
 /// Lists all rules that apply to the caller.
 async fn list(app: &App, management: &ManagementClient, project: &str, format: Format) -> Result<()> {
     let body = json!({ "spec": { "namespace": project_namespace(project) } });
-    let reply = management
-        .post(format!("{AUTHORIZATION_API}/selfsubjectrulesreviews"), &body)
-        .await?;
-    let review: Value = management.parse(&reply)?;
-    let status = &review["status"];
+    let path = format!("{AUTHORIZATION_API}/selfsubjectrulesreviews");
+    let Reply::<Served<SubjectRulesReviewStatus>> { status } = &management.call(path, &body).await?;
     if app.output.print_document(format, status)? {
         return Ok(());
     }
     app.output.print(&rules_table(status).render(app.output.out))?;
-    if status["incomplete"] == true {
+    if status.incomplete {
         app.output.note(
             "this list is incomplete: it omits permissions on individual objects that you own or that are \
                  shared with you",
@@ -231,37 +212,41 @@ async fn list(app: &App, management: &ManagementClient, project: &str, format: F
     Ok(())
 }
 
-fn rules_table(status: &Value) -> Table {
-    let texts = |list: &Value| -> Vec<String> {
-        let list = list.as_array().map(Vec::as_slice).unwrap_or_default();
-        list.iter()
-            .filter_map(|text| text.as_str().map(str::to_owned))
-            .collect()
-    };
-    let list = |field: &str| status[field].as_array().map(Vec::as_slice).unwrap_or_default();
-    let mut table = Table::new(&["RESOURCES", "NAMES", "VERBS"]);
-    for rule in list("resourceRules") {
-        let groups = texts(&rule["apiGroups"]);
-        let resources = texts(&rule["resources"]);
-        let with_group = |resource: &String| match groups.as_slice() {
-            [group] if !group.is_empty() => format!("{resource}.{group}"),
+fn rules_table(status: &SubjectRulesReviewStatus) -> Table {
+    let joined = |list: &Option<Vec<String>>| list.as_deref().unwrap_or_default().join(",");
+    let mut table = Table::of(&["RESOURCES", "NAMES", "VERBS"], &status.resource_rules, |rule| {
+        let with_group = |resource: &String| match rule.api_groups.as_deref() {
+            Some([group]) if !group.is_empty() => format!("{resource}.{group}"),
             _ => resource.clone(),
         };
-        let resources: Vec<String> = resources.iter().map(with_group).collect();
+        let resources = Vec::from_iter(rule.resources.iter().flatten().map(with_group));
+        vec![resources.join(","), joined(&rule.resource_names), rule.verbs.join(",")]
+    });
+    for rule in &status.non_resource_rules {
         table.row(vec![
-            resources.join(","),
-            texts(&rule["resourceNames"]).join(","),
-            texts(&rule["verbs"]).join(","),
-        ]);
-    }
-    for rule in list("nonResourceRules") {
-        table.row(vec![
-            texts(&rule["nonResourceURLs"]).join(","),
+            joined(&rule.non_resource_urls),
             String::new(),
-            texts(&rule["verbs"]).join(","),
+            rule.verbs.join(","),
         ]);
     }
     table
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct LoginTest {
+    checks: Vec<LoginCheck>,
+    succeeded: bool,
+    #[serde(rename = "loginURL")]
+    login_url: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct LoginCheck {
+    result: String,
+    check: String,
+    message: String,
 }
 
 /// Runs `hanse auth test-login`: shows the server's checks of a provider, and fails if its configuration must be
@@ -269,22 +254,16 @@ fn rules_table(status: &Value) -> Table {
 async fn test_login(app: &App, management: &ManagementClient, provider: &str, format: Format) -> Result<()> {
     check_label(provider).map_err(|reason| Error::usage(format!("provider {provider:?}: {reason}")))?;
     let path = format!("{}/test", api_path(&IDENTITY_PROVIDERS, None, Some(provider)));
-    let result: Value = management.parse(&management.post(path, &json!({})).await?)?;
-    let status = &result["status"];
-    if !app.output.print_document(format, &result)? {
-        let mut table = Table::new(&["RESULT", "CHECK", "MESSAGE"]);
-        for check in status["checks"].as_array().into_iter().flatten() {
-            let text = |field: &str| check[field].as_str().unwrap_or_default().to_owned();
-            table.row(vec![text("result"), text("check"), text("message")]);
-        }
-        app.output.print(&table.render(app.output.out))?;
-    }
-    if status["succeeded"] != true {
+    let result: Served<Reply<LoginTest>> = management.call(path, &json!({})).await?;
+    let row = |c: &LoginCheck| vec![c.result.clone(), c.check.clone(), c.message.clone()];
+    let table = Table::of(&["RESULT", "CHECK", "MESSAGE"], &result.status.checks, row);
+    app.output.list(format, &result, &table)?;
+    if !result.status.succeeded {
         return Err(Error::failed(format!(
             "login through {provider:?} does not work with its current configuration"
         )));
     }
-    let page = status["loginURL"].as_str().unwrap_or_default();
+    let page = result.status.login_url.as_deref().unwrap_or_default();
     app.output.note(&format!(
         "open this URL for a test login, which shows the resulting identity without creating a session:\n  {page}"
     ));
@@ -295,6 +274,7 @@ async fn test_login(app: &App, management: &ManagementClient, provider: &str, fo
 mod tests {
     use super::AuthCommand;
     use super::*;
+    use crate::client::decoded;
     use crate::commands::{Cli, Command};
     use clap::Parser as _;
 
@@ -331,7 +311,7 @@ mod tests {
             ],
             "nonResourceRules": [{ "verbs": ["get"], "nonResourceURLs": ["/version"] }],
         });
-        let text = rules_table(&status).render(crate::output::style::Painter::new(false));
+        let text = rules_table(&decoded(status)).render(crate::output::style::Painter::new(false));
         for row in ["regions.hanse.dev", "users.management.loft.sh   ann", "/version"] {
             assert!(text.contains(row), "{text}");
         }

@@ -9,8 +9,7 @@ use hanse_api::kinds::{
     REGIONS, SERVERS, SHARED_SECRETS, STORAGE_ACCESS_KEYS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
     VIRTUAL_CLUSTER_TEMPLATES,
 };
-use serde::Deserialize;
-use serde_json::Value;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{APIGroupList, APIResource, APIResourceList};
 
 /// Kinds that have a short name.
 const KINDS: &[(&str, &KindName)] = &[
@@ -99,25 +98,12 @@ pub(super) fn find_builtin(name: &str) -> Option<Resource> {
     KINDS.iter().find(matches).map(|(_, kind)| Resource::from_kind(kind))
 }
 
-/// `metav1.APIResource`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct DiscoveredResource {
-    name: String,
-    singular_name: String,
-    kind: String,
-    namespaced: bool,
-    short_names: Vec<String>,
-}
-
-impl DiscoveredResource {
-    fn has_name(&self, query: &str, group: &str) -> bool {
-        query == self.name
-            || query == self.singular_name
-            || query == self.kind.to_ascii_lowercase()
-            || self.short_names.iter().any(|short| short == query)
-            || query.split_once('.') == Some((self.name.as_str(), group))
-    }
+fn has_name(resource: &APIResource, query: &str, group: &str) -> bool {
+    query == resource.name
+        || query == resource.singular_name
+        || query == resource.kind.to_ascii_lowercase()
+        || resource.short_names.iter().flatten().any(|short| short == query)
+        || query.split_once('.') == Some((resource.name.as_str(), group))
 }
 
 /// Resolves a kind by name. If it is unknown, the error suggests similar names.
@@ -129,7 +115,7 @@ pub(super) async fn find(management: &ManagementClient, name: &str) -> Result<Re
     let discovered = discover(management).await;
     for (group_version, resource) in &discovered {
         let (group, version) = group_version.split_once('/').unwrap_or(("", group_version));
-        if resource.has_name(&query, group) {
+        if has_name(resource, &query, group) {
             return Ok(Resource {
                 group: group.to_owned(),
                 version: version.to_owned(),
@@ -149,27 +135,19 @@ pub(super) async fn find(management: &ManagementClient, name: &str) -> Result<Re
 
 /// Returns all resources from API discovery, each with its group and version. Groups that cannot be fetched are
 /// skipped.
-async fn discover(management: &ManagementClient) -> Vec<(String, DiscoveredResource)> {
-    let groups: Value = management.fetch(&format!("{API_ROOT}/apis")).await.unwrap_or_default();
-    let groups = groups["groups"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let versions = groups
-        .iter()
-        .filter_map(|group| group["versions"][0]["groupVersion"].as_str());
+async fn discover(management: &ManagementClient) -> Vec<(String, APIResource)> {
+    let list: APIGroupList = management.fetch(&format!("{API_ROOT}/apis")).await.unwrap_or_default();
+    let versions = list.groups.iter().filter_map(|group| group.versions.first());
     let roots = versions
         .take(MAX_GROUPS)
-        .map(|version| format!("{API_ROOT}/apis/{version}"));
+        .map(|version| format!("{API_ROOT}/apis/{}", version.group_version));
     let roots: Vec<String> = std::iter::once(format!("{API_ROOT}/api/v1")).chain(roots).collect();
-    let lists = join_all(roots.iter().map(|root| management.fetch::<Value>(root))).await;
+    let lists = join_all(roots.iter().map(|root| management.fetch::<APIResourceList>(root))).await;
     let mut all = Vec::new();
     for list in lists.into_iter().flatten() {
-        let version = list["groupVersion"].as_str().unwrap_or_default();
-        let items = list["resources"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let items = items
-            .iter()
-            .filter_map(|item| DiscoveredResource::deserialize(item).ok());
         // Skip subresources.
-        let items = items.filter(|item| !item.name.contains('/'));
-        all.extend(items.map(|item| (version.to_owned(), item)));
+        let items = list.resources.into_iter().filter(|item| !item.name.contains('/'));
+        all.extend(items.map(|item| (list.group_version.clone(), item)));
     }
     all
 }
@@ -203,16 +181,16 @@ mod tests {
         for name in ["tenant", "tenants", "virtualclusterinstances", "VirtualClusterInstance"] {
             assert_eq!(find_builtin(name).unwrap().plural, "virtualclusterinstances", "{name}");
         }
-        let lease = DiscoveredResource {
+        let lease = APIResource {
             name: "leases".into(),
             singular_name: "lease".into(),
             kind: "Lease".into(),
-            short_names: vec!["ls".into()],
-            ..DiscoveredResource::default()
+            short_names: Some(vec!["ls".into()]),
+            ..APIResource::default()
         };
         for name in ["leases", "lease", "ls", "leases.coordination.k8s.io"] {
-            assert!(lease.has_name(name, "coordination.k8s.io"), "{name}");
+            assert!(has_name(&lease, name, "coordination.k8s.io"), "{name}");
         }
-        assert!(!lease.has_name("leases.apps", "coordination.k8s.io"));
+        assert!(!has_name(&lease, "leases.apps", "coordination.k8s.io"));
     }
 }

@@ -2,28 +2,26 @@
 
 use super::helm::{self, Helm};
 use super::kubernetes::{Kubernetes, Release, TargetArgs};
-use super::status::{is_online, kubernetes_uid, offline_reason, region};
+use super::status::{offline_reason, region};
 use crate::app::App;
-use crate::client::management::path as api_path;
 use crate::client::{BaseUrl, ManagementClient};
+use crate::commands::agent::{enrolment_token, new_cluster};
 use crate::commands::status::is_revoked;
 use crate::error::{Error, ErrorClass, Result};
-use crate::files;
 use crate::flags::TimeoutArgs;
-use crate::objects::{self, text};
 use crate::output::progress::Step;
 use crate::output::table::sanitize;
+use crate::wait::{Progress, Wait};
+use crate::{files, objects};
 use clap::Args;
-use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, REGIONS};
+use hanse_api::kinds::ANNOTATION_REGION;
+use hanse_api::resources::{Cluster, Region};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// Name and default namespace of a new release.
 const RELEASE: &str = "hanse-agent";
-/// Interval between checks of the agent.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Options of `cluster connect`.
 #[derive(Debug, Args)]
@@ -58,7 +56,7 @@ pub(super) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
     let step = Step::start(app.output, &app.clock, "check the cluster");
     let kubernetes = Kubernetes::open(app, &args.target).await?;
     let installed = kubernetes.find_release(args.target.namespace.as_deref()).await?;
-    let clusters: Vec<Value> = management.list(&CLUSTERS, None).await?;
+    let clusters = management.api::<Cluster>().list_strictly().await?;
     let existing = check_conflicts(name, &kubernetes.uid, installed.is_some(), &clusters)?;
     let region = choose_region(&management, args, existing).await?;
     let release = installed.unwrap_or_else(|| Release {
@@ -89,10 +87,15 @@ pub(super) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
     let step = Step::start(app.output, &app.clock, "install the agent");
     register(&management, name, region, existing).await?;
     // A working agent needs no token, and a new one would restart it.
-    if !existing.is_some_and(is_online) || kubernetes.agent_problem(&release, true).await?.is_some() {
-        let path = format!("{}/enrolmenttoken", api_path(&CLUSTERS, None, Some(name)));
-        let created: Value = management.parse(&management.post(path, &json!({ "spec": {} })).await?)?;
-        last["token"] = text(&created, "/status/token").into();
+    if !existing.is_some_and(|cluster| cluster.status.online)
+        || kubernetes.agent_problem(&release, true).await?.is_some()
+    {
+        last["token"] = enrolment_token(&management, name, None)
+            .await?
+            .into_inner()
+            .status
+            .token
+            .into();
     }
     helm.install(&helm_args, &last).await?;
     drop(dir);
@@ -108,10 +111,13 @@ pub(super) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
 
 /// Returns the connected cluster `name` if it exists, or an error if connecting would displace another agent.
 /// `has_agent` says that the Kubernetes cluster `uid` contains an agent or its volume.
-fn check_conflicts<'a>(name: &str, uid: &str, has_agent: bool, clusters: &'a [Value]) -> Result<Option<&'a Value>> {
+fn check_conflicts<'a>(name: &str, uid: &str, has_agent: bool, clusters: &'a [Cluster]) -> Result<Option<&'a Cluster>> {
     let conflict = |message: &str, hint: String| Err(Error::new(ErrorClass::Conflict, message).with_hint(hint));
-    if let Some(same) = clusters.iter().find(|cluster| kubernetes_uid(cluster) == uid) {
-        let other = objects::name(same);
+    if let Some(same) = clusters
+        .iter()
+        .find(|cluster| cluster.status.kubernetes_uid.as_str() == uid)
+    {
+        let other = same.name();
         if other == name {
             return Ok(Some(same));
         }
@@ -120,11 +126,11 @@ fn check_conflicts<'a>(name: &str, uid: &str, has_agent: bool, clusters: &'a [Va
             format!("check --kube-context, or run `hanse cluster disconnect {other}` first"),
         );
     }
-    let is_elsewhere = |cluster: &Value| {
+    let is_elsewhere = |cluster: &Cluster| {
         // An agent without cluster-wide permissions has stated no UID, so the one that was found may be it.
-        !kubernetes_uid(cluster).is_empty() || !has_agent && !text(cluster, "/status/phase").is_empty()
+        !cluster.status.kubernetes_uid.as_str().is_empty() || !has_agent && !cluster.status.phase.is_empty()
     };
-    match clusters.iter().find(|cluster| objects::name(cluster) == name) {
+    match clusters.iter().find(|cluster| cluster.name() == name) {
         None if has_agent => conflict(
             "this Kubernetes cluster has the agent of another installation, or of another or deleted cluster",
             format!("to remove that agent, run `hanse cluster disconnect {name} --force` with the same context"),
@@ -141,7 +147,7 @@ fn check_conflicts<'a>(name: &str, uid: &str, has_agent: bool, clusters: &'a [Va
 async fn choose_region<'a>(
     management: &ManagementClient,
     args: &'a ConnectArgs,
-    existing: Option<&'a Value>,
+    existing: Option<&'a Cluster>,
 ) -> Result<&'a str> {
     let current = existing.map(region).unwrap_or_default();
     let Some(requested) = &args.region else {
@@ -151,26 +157,17 @@ async fn choose_region<'a>(
         let message = format!("cluster {} is in region {current}", args.target.name);
         return Err(Error::new(ErrorClass::Conflict, message).with_hint("omit --region, or disconnect it first"));
     }
-    objects::require_exists(management, &REGIONS, "region", requested).await?;
+    management.api::<Region>().require_exists(requested).await?;
     Ok(requested)
 }
 
 /// Creates the connected cluster, or gives the existing one its region.
-async fn register(management: &ManagementClient, name: &str, wanted: &str, existing: Option<&Value>) -> Result<()> {
-    let set_region = |cluster: &mut Value| -> Result<()> {
-        if !wanted.is_empty() {
-            cluster["metadata"]["annotations"][ANNOTATION_REGION] = wanted.into();
-        }
-        Ok(())
-    };
+async fn register(management: &ManagementClient, name: &str, wanted: &str, existing: Option<&Cluster>) -> Result<()> {
+    let set_region = |cluster: &mut Cluster| objects::annotate(&mut cluster.metadata, ANNOTATION_REGION, wanted);
     match existing {
         Some(cluster) if region(cluster) == wanted => Ok(()),
-        Some(_) => objects::update_with_retry(management, &CLUSTERS, "cluster", name, set_region).await,
-        None => {
-            let mut cluster = objects::new_object(&CLUSTERS, name, json!({ "networkPeer": true }));
-            set_region(&mut cluster)?;
-            objects::create_object(management, &CLUSTERS, &cluster).await
-        }
+        Some(_) => management.api().update_with(name, set_region).await,
+        None => objects::create(management.api(), &new_cluster(name, wanted)).await,
     }
 }
 
@@ -224,31 +221,23 @@ async fn wait_until_online(
     release: &Release,
 ) -> Result<()> {
     let name = &args.target.name;
-    let check = async || -> Result<Option<String>> {
-        let cluster: Value = management.fetch(&api_path(&CLUSTERS, None, Some(name))).await?;
-        let problem = kubernetes.agent_problem(release, is_online(&cluster)).await?;
-        let has_reported = !text(&cluster, "/status/agentVersion").is_empty();
-        Ok(problem
-            .or_else(|| offline_reason(&cluster))
-            .or_else(|| (!has_reported).then(|| "the agent has not sent its first report".to_owned())))
-    };
     let mut step = Step::start(app.output, &app.clock, "wait for the agent");
-    loop {
-        let problem = match check().await {
-            Ok(None) => break,
-            Ok(Some(problem)) => sanitize(problem),
-            Err(error) if error.kind().retryable() => error.to_string(),
-            Err(error) => return Err(error),
-        };
-        step.set_status(&problem);
-        if step.elapsed() >= args.timeout.timeout {
-            let hint = "the agent keeps trying; run this command again to wait longer, or to change --url or a value";
-            return Err(
-                Error::new(ErrorClass::TimedOut, format!("cluster {name} is not online: {problem}")).with_hint(hint),
-            );
-        }
-        app.clock.sleep(POLL_INTERVAL).await;
-    }
+    Wait::new(&mut step, args.timeout.timeout, |_, problem| {
+        format!("cluster {name} is not online: {problem}")
+    })
+    .hint("the agent keeps trying; run this command again to wait longer, or to change --url or a value")
+    .poll(async || {
+        let cluster = management.api::<Cluster>().require(name).await?;
+        let problem = kubernetes.agent_problem(release, cluster.status.online).await?;
+        Ok(match problem.or_else(|| offline_reason(&cluster)) {
+            Some(problem) => Progress::Polling(sanitize(problem)),
+            None if cluster.status.agent_version.is_empty() => {
+                Progress::Polling("the agent has not sent its first report".to_owned())
+            }
+            None => Progress::Done(()),
+        })
+    })
+    .await?;
     step.done("online");
     Ok(())
 }
@@ -256,6 +245,7 @@ async fn wait_until_online(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
 
     #[test]
     fn connecting_never_displaces_another_agent() {
@@ -265,7 +255,8 @@ mod tests {
             ("revoked", json!({ "reason": "AgentRevoked", "kubernetesUID": "2" })),
             ("interrupted", json!({})),
         ]
-        .map(|(name, status)| json!({ "metadata": { "name": name }, "status": status }));
+        .map(|(name, status)| json!({ "metadata": { "name": name }, "status": status }))
+        .map(decoded);
         for (name, uid, has_agent, is_allowed) in [
             ("new", "9", false, true),
             ("new", "9", true, false),

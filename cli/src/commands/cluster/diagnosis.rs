@@ -1,25 +1,28 @@
 //! Explains why an agent is not running, from its Kubernetes objects and its log.
 
-use crate::objects::text;
+use hanse_api::ObjectMeta;
+use hanse_api::meta::Object;
+use k8s_openapi::api::apps::v1::{DeploymentSpec, DeploymentStatus};
+use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaimStatus, PodSpec, PodStatus};
 use serde_json::Value;
+
+type Pod = Object<PodSpec, PodStatus>;
+type Claim = Object<Value, PersistentVolumeClaimStatus>;
 
 /// The Kubernetes objects of one agent.
 pub(super) struct Workload {
-    pub(super) deployment: Option<Value>,
-    pub(super) pods: Vec<Value>,
-    pub(super) claims: Vec<Value>,
+    pub(super) deployment: Option<Box<Object<DeploymentSpec, DeploymentStatus>>>,
+    pub(super) pods: Vec<Pod>,
+    pub(super) claims: Vec<Claim>,
     /// All events of the namespace.
-    pub(super) events: Vec<Value>,
+    pub(super) events: Vec<Event>,
 }
 
 impl Workload {
     /// Returns the newest pod that is not being deleted. Evicted pods remain beside their replacement.
-    pub(super) fn pod(&self) -> Option<&Value> {
-        let pods = self
-            .pods
-            .iter()
-            .filter(|pod| pod["metadata"]["deletionTimestamp"].is_null());
-        pods.max_by_key(|pod| text(pod, "/metadata/creationTimestamp"))
+    pub(super) fn pod(&self) -> Option<&Pod> {
+        let pods = self.pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
+        pods.max_by_key(|pod| pod.metadata.creation_timestamp)
     }
 
     /// Returns what the agent waits for, or `None` if it is running with its latest configuration.
@@ -27,78 +30,74 @@ impl Workload {
         let Some(deployment) = &self.deployment else {
             return Some("the agent is not installed; run `hanse cluster connect`".to_owned());
         };
-        if deployment["spec"]["replicas"] == 0 {
+        if deployment.spec.replicas == Some(0) {
             return Some("the agent's Deployment is scaled to zero".to_owned());
         }
-        let status = &deployment["status"];
-        let is_current =
-            status["observedGeneration"] == deployment["metadata"]["generation"] && status["updatedReplicas"] == 1;
-        if is_current && status["availableReplicas"] == 1 {
+        let status = &deployment.status;
+        let is_current = status.observed_generation.unwrap_or(0) == deployment.metadata.generation
+            && status.updated_replicas == Some(1);
+        if is_current && status.available_replicas == Some(1) {
             return None;
         }
-        let problem = condition(deployment, "ReplicaFailure", "True")
-            .map(describe)
+        let mut all = status.conditions.iter().flatten();
+        let problem = all
+            .find(|c| c.type_ == "ReplicaFailure" && c.status == "True")
+            .map(|c| describe(or_empty(&c.reason), or_empty(&c.message)))
             .or_else(|| self.claim_problem())
             .or_else(|| self.pod_problem(self.pod().filter(|_| is_current)?));
         Some(problem.unwrap_or_else(|| "the pod is starting".to_owned()))
     }
 
     fn claim_problem(&self) -> Option<String> {
-        let claim = self.claims.iter().find(|claim| claim["status"]["phase"] == "Pending")?;
-        let event = self.last_failure(claim)?;
+        let is_pending = |claim: &&Claim| or_empty(&claim.status.phase) == "Pending";
+        let event = self.last_failure(&self.claims.iter().find(is_pending)?.metadata)?;
         Some(format!(
             "{event}; choose a StorageClass with the value persistence.storageClass"
         ))
     }
 
-    fn pod_problem(&self, pod: &Value) -> Option<String> {
-        if let Some(unscheduled) = condition(pod, "PodScheduled", "False") {
-            return Some(describe(unscheduled));
+    fn pod_problem(&self, pod: &Pod) -> Option<String> {
+        let mut all = pod.status.conditions.iter().flatten();
+        if let Some(c) = all.find(|c| c.type_ == "PodScheduled" && c.status == "False") {
+            return Some(describe(or_empty(&c.reason), or_empty(&c.message)));
         }
-        let container = &pod["status"]["containerStatuses"][0];
-        let waiting = &container["state"]["waiting"];
-        let reason = text(waiting, "/reason");
+        let container = pod.status.container_statuses.as_ref()?.first()?;
+        let waiting = container.state.as_ref().and_then(|state| state.waiting.as_ref());
+        let (reason, message) = waiting.map_or(("", ""), |w| (or_empty(&w.reason), or_empty(&w.message)));
         if reason.contains("Image") {
-            return Some(format!(
-                "{}; check --image and the value imagePullSecrets",
-                describe(waiting)
-            ));
+            return Some(describe(reason, message) + "; check --image and the value imagePullSecrets");
         }
         if !matches!(reason, "" | "ContainerCreating" | "CrashLoopBackOff") {
-            return Some(describe(waiting));
+            return Some(describe(reason, message));
         }
-        let Some(exit) = container["state"]
-            .get("terminated")
-            .or(container["lastState"].get("terminated"))
-        else {
-            return self.last_failure(pod).filter(|_| !waiting.is_null());
+        let mut states = container.state.iter().chain(&container.last_state);
+        let Some(exit) = states.find_map(|state| state.terminated.as_ref()) else {
+            return waiting.and(self.last_failure(&pod.metadata));
         };
-        let logged = log_problem(text(exit, "/message")).filter(|_| exit["reason"] == "Error");
-        let cause = logged.unwrap_or_else(|| describe(exit));
-        Some(format!("the agent exited with code {}: {cause}", exit["exitCode"]))
+        let (reason, message) = (or_empty(&exit.reason), or_empty(&exit.message));
+        let logged = log_problem(message).filter(|_| reason == "Error");
+        let cause = logged.unwrap_or_else(|| describe(reason, message));
+        Some(format!("the agent exited with code {}: {cause}", exit.exit_code))
     }
 
     /// Returns the latest event that reports a failure of `object`. `FailedBinding` is not of the type `Warning`.
-    fn last_failure(&self, object: &Value) -> Option<String> {
+    fn last_failure(&self, object: &ObjectMeta) -> Option<String> {
+        let is_failure = |reason: &str| reason.contains("Failed") && reason != "FailedScheduling";
         self.events
             .iter()
-            .filter(|event| event["involvedObject"]["uid"] == object["metadata"]["uid"])
-            .filter(|event| text(event, "/reason").contains("Failed") && event["reason"] != "FailedScheduling")
-            .max_by_key(|event| text(event, "/lastTimestamp"))
-            .map(describe)
+            .filter(|event| or_empty(&event.involved_object.uid) == object.uid && is_failure(or_empty(&event.reason)))
+            .max_by_key(|event| &event.last_timestamp)
+            .map(|event| describe(or_empty(&event.reason), or_empty(&event.message)))
     }
 }
 
-/// Returns the condition of type `kind`, if it has this `status`.
-pub(super) fn condition<'a>(object: &'a Value, kind: &str, status: &str) -> Option<&'a Value> {
-    let mut conditions = object["status"]["conditions"].as_array()?.iter();
-    conditions.find(|condition| condition["type"] == kind && condition["status"] == status)
+fn or_empty(text: &Option<String>) -> &str {
+    text.as_deref().unwrap_or_default()
 }
 
 /// Formats the reason and the last line of the message of a condition, an event or a container state.
-pub(super) fn describe(state: &Value) -> String {
-    let reason = text(state, "/reason");
-    let message = text(state, "/message").trim().lines().next_back();
+pub(super) fn describe(reason: &str, message: &str) -> String {
+    let message = message.trim().lines().next_back();
     message.map_or_else(|| reason.to_owned(), |message| format!("{reason}: {message}"))
 }
 
@@ -109,7 +108,7 @@ pub(super) fn log_problem(log: &str) -> Option<String> {
         return Some(lines[start..].join("; ").trim_start_matches("error: ").to_owned());
     }
     let mut entries = lines.iter().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    let entry = entries.rfind(|entry| matches!(text(entry, "/level"), "WARN" | "ERROR"))?;
+    let entry = entries.rfind(|entry| matches!(entry["level"].as_str(), Some("WARN" | "ERROR")))?;
     let fields = entry.get("fields").unwrap_or(&entry);
     let parts: Vec<&str> = ["message", "error"]
         .iter()
@@ -121,16 +120,17 @@ pub(super) fn log_problem(log: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
     use serde_json::json;
 
     fn workload(pod_status: Value) -> Workload {
         Workload {
-            deployment: Some(json!({ "status": { "updatedReplicas": 1 } })),
-            pods: vec![json!({ "metadata": { "uid": "pod" }, "status": pod_status })],
+            deployment: Some(decoded(json!({ "status": { "updatedReplicas": 1 } }))),
+            pods: vec![decoded(json!({ "metadata": { "uid": "pod" }, "status": pod_status }))],
             claims: Vec::new(),
             events: vec![
-                json!({ "involvedObject": { "uid": "pod" }, "reason": "FailedMount" }),
-                json!({ "involvedObject": { "uid": "claim" }, "reason": "FailedBinding" }),
+                decoded(json!({ "involvedObject": { "uid": "pod" }, "reason": "FailedMount" })),
+                decoded(json!({ "involvedObject": { "uid": "claim" }, "reason": "FailedBinding" })),
             ],
         }
     }
@@ -169,11 +169,15 @@ mod tests {
     #[test]
     fn unbound_claim_and_outdated_pod_are_problems() {
         let mut workload = workload(json!({}));
-        workload.claims = vec![json!({ "metadata": { "uid": "claim" }, "status": { "phase": "Pending" } })];
+        workload.claims = vec![decoded(
+            json!({ "metadata": { "uid": "claim" }, "status": { "phase": "Pending" } }),
+        )];
         assert!(workload.problem().unwrap().starts_with("FailedBinding"));
         for generation in [1, 2] {
             let status = json!({ "observedGeneration": 1, "updatedReplicas": 1, "availableReplicas": 1 });
-            workload.deployment = Some(json!({ "metadata": { "generation": generation }, "status": status }));
+            workload.deployment = Some(decoded(
+                json!({ "metadata": { "generation": generation }, "status": status }),
+            ));
             assert_eq!(workload.problem().is_none(), generation == 1);
         }
     }

@@ -5,23 +5,23 @@
 
 use super::helm::Helm;
 use super::kubernetes::{Kubernetes, Release, TargetArgs};
-use super::status::kubernetes_uid;
 use crate::app::App;
+use crate::client::AnyObject;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::TimeoutArgs;
-use crate::objects::{self, text};
+use crate::objects;
 use crate::output::progress::Step;
 use crate::output::table::Table;
+use crate::wait::{Progress, Wait};
 use clap::Args;
 use hanse_agent::apps::LABEL_INSTANCE;
 use hanse_agent::tenant::roles::CLUSTER_MARKERS;
-use hanse_api::kinds::CLUSTERS;
+use hanse_api::meta::Object;
+use hanse_api::resources::Cluster;
 use hanse_runtime::clock::timeout;
+use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use serde_json::Value;
 use std::time::Duration;
-
-/// Interval between checks whether objects are gone.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Options of `cluster disconnect`.
 #[derive(Debug, Args)]
@@ -43,8 +43,8 @@ pub(super) async fn disconnect(app: &App, args: &DisconnectArgs) -> Result<()> {
     let (management, name) = (app.management()?, &args.target.name);
     let resume = format!("run `hanse cluster disconnect {name} --force --kube-context CONTEXT`");
     if args.keep_agent {
-        objects::require_exists(&management, &CLUSTERS, "cluster", name).await?;
-        management.delete(&CLUSTERS, None, name).await?;
+        management.api::<Cluster>().require_exists(name).await?;
+        management.api::<Cluster>().delete(name).await?;
         return app.output.line(&format!(
             "cluster {name} is disconnected\nIts agent is revoked, but stays with its data and its permissions.\n\
              To remove it from a Kubernetes cluster, {resume}."
@@ -52,7 +52,7 @@ pub(super) async fn disconnect(app: &App, args: &DisconnectArgs) -> Result<()> {
     }
     let kubernetes = Kubernetes::open(app, &args.target).await;
     let kubernetes = kubernetes.map_err(|error| error.with_hint("check --kube-context, or pass --keep-agent"))?;
-    let clusters: Vec<Value> = management.list(&CLUSTERS, None).await?;
+    let clusters = management.api::<Cluster>().list_strictly().await?;
     check_target(name, &kubernetes.uid, args.force, &clusters)?;
     let release = kubernetes.find_release(args.target.namespace.as_deref()).await?;
     let installed = match &release {
@@ -60,7 +60,7 @@ pub(super) async fn disconnect(app: &App, args: &DisconnectArgs) -> Result<()> {
         None => None,
     };
     let step = Step::start(app.output, &app.clock, "remove the cluster from Hanse");
-    management.delete(&CLUSTERS, None, name).await?;
+    management.api::<Cluster>().delete(name).await?;
     step.done("its agent is revoked");
     if let Some((release, helm)) = installed {
         let uninstall = uninstall(app, &kubernetes, release, &helm, args.timeout.timeout);
@@ -77,12 +77,18 @@ pub(super) async fn disconnect(app: &App, args: &DisconnectArgs) -> Result<()> {
 
 /// Fails unless the Kubernetes cluster `uid` is the connected cluster `name`. With `force`, it is enough that nothing
 /// contradicts this.
-fn check_target(name: &str, uid: &str, force: bool, clusters: &[Value]) -> Result<()> {
+fn check_target(name: &str, uid: &str, force: bool, clusters: &[Cluster]) -> Result<()> {
     let conflict = |message: String| {
         Err(Error::new(ErrorClass::Conflict, message).with_hint("check --kube-context, or pass --keep-agent"))
     };
-    let recorded = clusters.iter().find(|c| objects::name(c) == name).map(kubernetes_uid);
-    let connected_as = clusters.iter().find(|c| kubernetes_uid(c) == uid).map(objects::name);
+    let recorded = clusters
+        .iter()
+        .find(|c| c.name() == name)
+        .map(|c| c.status.kubernetes_uid.as_str());
+    let connected_as = clusters
+        .iter()
+        .find(|c| c.status.kubernetes_uid.as_str() == uid)
+        .map(Cluster::name);
     let hint = "to uninstall the agent in this context anyway, pass --force";
     match (connected_as, recorded) {
         (Some(other), _) if other == name => Ok(()),
@@ -123,9 +129,13 @@ async fn uninstall(
     ] {
         step.set_status(&format!("deleting its {what}"));
         kubernetes.delete_all(&path, selector).await?;
-        while !kubernetes.list(&path, selector).await?.is_empty() {
-            app.clock.sleep(POLL_INTERVAL).await;
-        }
+        let is_gone = async || match kubernetes.list::<AnyObject>(&path, selector).await?.is_empty() {
+            true => Ok(Progress::Done(())),
+            false => Ok(Progress::Polling(String::new())),
+        };
+        Wait::new(&mut step, limit, |_, _| format!("the agent still has its {what}"))
+            .poll(is_gone)
+            .await?;
     }
     step.done(&format!("release {} in namespace {}", release.name, release.namespace));
     Ok(())
@@ -135,32 +145,44 @@ async fn uninstall(
 async fn print_remaining(app: &App, kubernetes: &Kubernetes, release: Option<&Release>) -> Result<()> {
     let mut rows = Vec::new();
     let is_agents = |namespace: &str| release.is_some_and(|release| release.namespace == namespace);
-    for namespace in kubernetes.list("/api/v1/namespaces", "").await? {
-        let name = objects::name(&namespace);
-        let mut labels = namespace["metadata"]["labels"].as_object().into_iter().flatten();
+    for namespace in kubernetes.list::<AnyObject>("/api/v1/namespaces", "").await? {
+        let name = namespace.name();
         if is_agents(name) {
             rows.push((
                 format!("namespace/{name}"),
                 "it may contain objects that are not the agent's",
             ));
-        } else if labels.any(|(key, _)| key.starts_with("hanse.dev/")) {
+        } else if namespace
+            .metadata
+            .labels
+            .keys()
+            .any(|key| key.starts_with("hanse.dev/"))
+        {
             rows.push((
                 format!("namespace/{name}"),
                 "it belonged to a tenant cluster or a space",
             ));
         }
     }
-    for volume in kubernetes.list("/api/v1/persistentvolumes", "").await? {
-        if is_agents(text(&volume, "/spec/claimRef/namespace"))
-            && volume["spec"]["persistentVolumeReclaimPolicy"] == "Retain"
+    let volumes: Vec<Object<PersistentVolumeSpec, Value>> = kubernetes.list("/api/v1/persistentvolumes", "").await?;
+    for volume in volumes {
+        let namespace = volume
+            .spec
+            .claim_ref
+            .as_ref()
+            .and_then(|claim| claim.namespace.as_deref());
+        if namespace.is_some_and(is_agents) && volume.spec.persistent_volume_reclaim_policy.as_deref() == Some("Retain")
         {
             let reason = "its reclaim policy is Retain; erase it, because it may contain keys";
-            rows.push((format!("persistentvolume/{}", objects::name(&volume)), reason));
+            rows.push((format!("persistentvolume/{}", volume.name()), reason));
         }
     }
     let revisions = format!("owner=helm,status!=superseded,{LABEL_INSTANCE}");
-    for revision in kubernetes.list("/api/v1/secrets", &revisions).await? {
-        let [namespace, name] = ["/metadata/namespace", "/metadata/labels/name"].map(|field| text(&revision, field));
+    for revision in kubernetes.list::<AnyObject>("/api/v1/secrets", &revisions).await? {
+        let (namespace, name) = (
+            revision.namespace(),
+            objects::cell(revision.metadata.labels.get("name")),
+        );
         rows.push((
             format!("release {namespace}/{name}"),
             "the app keeps running; remove it with `helm uninstall`",
@@ -180,12 +202,14 @@ async fn print_remaining(app: &App, kubernetes: &Kubernetes, release: Option<&Re
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
     use serde_json::json;
 
     #[test]
     fn wrong_context_is_rejected_even_with_force() {
         let clusters = [("prod", "1"), ("pending", "")]
-            .map(|(name, uid)| json!({ "metadata": { "name": name }, "status": { "kubernetesUID": uid } }));
+            .map(|(name, uid)| json!({ "metadata": { "name": name }, "status": { "kubernetesUID": uid } }))
+            .map(decoded);
         for (name, uid, expected) in [
             ("prod", "1", [true, true]),
             ("prod", "2", [false, false]),

@@ -59,7 +59,7 @@ impl<'a> Helm<'a> {
     pub(super) async fn values(&self) -> Result<Value> {
         if self
             .kubernetes
-            .list(&self.release.path("secrets"), &self.revisions())
+            .list::<Value>(&self.release.path("secrets"), &self.revisions())
             .await?
             .is_empty()
         {

@@ -2,9 +2,10 @@
 
 use super::diagnosis::{self, Workload};
 use crate::app::App;
+use crate::client::AnyObject;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::KubeconfigArgs;
-use crate::objects::{self, text};
+use crate::objects;
 use clap::Args;
 use hanse_api::name::check_label;
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -13,7 +14,8 @@ use http::{Method, Request};
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Client, Config};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -111,7 +113,8 @@ impl Kubernetes {
             context,
             uid: String::new(),
         };
-        cluster.uid = text(&cluster.get("/api/v1/namespaces/kube-system").await?, "/metadata/uid").to_owned();
+        let system: AnyObject = cluster.get("/api/v1/namespaces/kube-system").await?;
+        cluster.uid = system.metadata.uid;
         Ok(cluster)
     }
 
@@ -138,15 +141,19 @@ impl Kubernetes {
         }
     }
 
-    async fn get(&self, path: &str) -> Result<Value> {
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         serde_json::from_str(&self.send(Method::GET, path).await?)
             .map_err(|error| Error::failed(format!("context {}: invalid response: {error}", self.context)))
     }
 
     /// Lists the objects of a collection that match a label selector.
-    pub(super) async fn list(&self, path: &str, selector: &str) -> Result<Vec<Value>> {
-        let list = self.get(&with_selector(path, selector)).await?;
-        Ok(list["items"].as_array().cloned().unwrap_or_default())
+    pub(super) async fn list<T: DeserializeOwned>(&self, path: &str, selector: &str) -> Result<Vec<T>> {
+        #[derive(Deserialize)]
+        struct List<T> {
+            items: Option<Vec<T>>,
+        }
+        let list: List<T> = self.get(&with_selector(path, selector)).await?;
+        Ok(list.items.unwrap_or_default())
     }
 
     /// Deletes the objects of a collection that match a label selector.
@@ -158,14 +165,14 @@ impl Kubernetes {
 
     /// Finds the agent's release by its volume claim, which also remains after `helm uninstall`.
     pub(super) async fn find_release(&self, namespace: Option<&str>) -> Result<Option<Release>> {
-        let claims = self.list("/api/v1/persistentvolumeclaims", AGENT_LABELS).await?;
+        let claims: Vec<AnyObject> = self.list("/api/v1/persistentvolumeclaims", AGENT_LABELS).await?;
         let mut releases = claims
             .iter()
             // The names differ for the local agent, whose release also contains the servers.
-            .filter(|claim| claim["metadata"]["labels"][LABEL_RELEASE] == claim["metadata"]["name"])
+            .filter(|claim| claim.metadata.labels.get(LABEL_RELEASE) == Some(&claim.metadata.name))
             .map(|claim| Release {
-                namespace: text(claim, "/metadata/namespace").to_owned(),
-                name: objects::name(claim).to_owned(),
+                namespace: claim.namespace().to_owned(),
+                name: claim.name().to_owned(),
             })
             .filter(|release| namespace.is_none_or(|namespace| namespace == release.namespace));
         match (releases.next(), releases.next()) {
@@ -190,7 +197,7 @@ impl Kubernetes {
         };
         match (workload.problem(), workload.pod()) {
             (None, Some(pod)) if !online => {
-                let (name, container) = (objects::name(pod), text(pod, "/spec/containers/0/name"));
+                let (name, container) = (pod.name(), objects::cell(pod.spec.containers.first().map(|c| &c.name)));
                 let path = release.path(&format!("pods/{name}/log?container={container}&tailLines={LOG_LINES}"));
                 Ok(match self.send(Method::GET, &path).await {
                     Ok(log) => diagnosis::log_problem(&log),

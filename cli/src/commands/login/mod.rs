@@ -8,13 +8,12 @@ use crate::error::{Error, ErrorClass, Result};
 use crate::files;
 use crate::kubeconfig::entries;
 use crate::kubeconfig::store::KubeconfigStore;
-use crate::local::installation::Installation;
 use crate::logins::{Login, Logins};
 use crate::output::secret;
 use clap::Args;
-use hanse_api::kinds::PROJECTS;
+use hanse_api::resources::Project;
+use hanse_local::installation::Installation;
 use hanse_runtime::http_client::Trust;
-use serde_json::Value;
 use sso::LoginFlow;
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
@@ -134,7 +133,7 @@ async fn choose_flow(args: &LoginArgs, local: Option<&Installation>, anonymous: 
 
 /// Checks that the server accepts the key. A key that may not list projects is still valid.
 async fn verify_key(management: &ManagementClient) -> Result<()> {
-    match management.list::<Value>(&PROJECTS, None).await {
+    match management.api::<Project>().list().await {
         Err(error) if error.kind() == ErrorClass::Denied && error.to_string().contains("rejected the access key") => {
             Err(Error::new(ErrorClass::Denied, error.to_string()).with_hint(
                 "check that the key is complete; if it was revoked or has expired, ask an administrator for a \

@@ -5,8 +5,8 @@
 
 use crate::app::App;
 use crate::browser;
-use crate::client::HttpClient;
 use crate::client::http::{HttpRequest, HttpResponse};
+use crate::client::{HttpClient, ManagementClient};
 use crate::error::{Error, ErrorClass, Result};
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
@@ -14,6 +14,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use hanse_runtime::clock::timeout;
 use http::{Method, StatusCode};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::io::{BufRead as _, IsTerminal as _, Read as _};
 use std::time::Duration;
@@ -71,6 +72,19 @@ pub(crate) async fn password_login(http: &HttpClient, user: &str, password: &str
     parse_access_key(http, &reply)
 }
 
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct AuthInfo {
+    login_url: Option<String>,
+    methods: Methods,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Methods {
+    sso: Option<Vec<Value>>,
+}
+
 /// Returns the URL of the login page. With `require_provider`, it fails if the server has no identity provider.
 async fn login_url(http: &HttpClient, require_provider: bool) -> Result<String> {
     let reply = http
@@ -81,9 +95,9 @@ async fn login_url(http: &HttpClient, require_provider: bool) -> Result<String> 
         Error::new(ErrorClass::Denied, format!("{} has no identity provider", http.base()))
             .with_hint("log in with an access key: `hanse login URL --access-key-file FILE`")
     };
-    let info: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
-    let usable = !require_provider || info["methods"]["sso"].as_array().is_some_and(|sso| !sso.is_empty());
-    let url = info["loginUrl"].as_str().filter(|url| url.starts_with("https://"));
+    let info: AuthInfo = serde_json::from_slice(&reply.body).unwrap_or_default();
+    let usable = !require_provider || info.methods.sso.is_some_and(|sso| !sso.is_empty());
+    let url = info.login_url.as_deref().filter(|url| url.starts_with("https://"));
     match url {
         Some(url) if reply.status == StatusCode::OK && usable => Ok(url.to_owned()),
         _ => Err(no_provider()),
@@ -188,17 +202,24 @@ fn read_pasted_code(app: &App) -> Result<String> {
     Ok(code.to_owned())
 }
 
+/// The device authorization response of RFC 8628, section 3.2.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct DeviceAuthorization {
+    verification_uri: String,
+    verification_uri_complete: String,
+    user_code: String,
+    device_code: String,
+    interval: Option<u64>,
+}
+
 /// Runs the device flow: polls until the user approves this device.
 async fn device_flow(app: &App, http: &HttpClient) -> Result<String> {
     let reply = post(http, "/auth/device/start", &json!({})).await?;
-    let started: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
-    let text = |name: &str| {
-        let malformed = || Error::failed(format!("the response from {} has no {name}", http.base()));
-        started[name].as_str().map(str::to_owned).ok_or_else(malformed)
-    };
-    let (page, complete_url) = (text("verificationUri")?, text("verificationUriComplete")?);
-    let (code, device) = (text("userCode")?, text("deviceCode")?);
-    let interval = Duration::from_secs(started["interval"].as_u64().unwrap_or(2).clamp(1, 60));
+    let started: DeviceAuthorization = ManagementClient::new(http.clone()).parse(&reply)?;
+    let (page, complete_url) = (started.verification_uri, started.verification_uri_complete);
+    let (code, device) = (started.user_code, started.device_code);
+    let interval = Duration::from_secs(started.interval.unwrap_or(2).clamp(1, 60));
     app.output.note(&format!(
         "open this URL in any browser, log in, and approve the device with the code {code}:\n  {complete_url}\nor \
          enter the code at {page}"

@@ -2,23 +2,21 @@
 
 use super::tables::{self, POOL_HEADERS, PoolSet};
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::Served;
 use crate::client::management::path;
 use crate::error::Result;
 use crate::flags::{OutputArgs, ProjectArgs};
 use crate::output::Format;
 use crate::output::table::Table;
-use crate::tenant;
+use crate::{objects, tenant};
 use clap::Args;
 use hanse_api::Timestamp;
-use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_POOL_SETS, NODE_PROVIDERS, NODE_TYPES, PROJECTS};
-use hanse_api::name::project_namespace;
+use hanse_api::kinds::{NODE_POOL_SETS, PROJECTS};
 use hanse_api::nodes::gpus;
 use hanse_api::nodes::labels::{CAPACITY_TYPE, GPU_MODEL, NVLINK_DOMAIN, REGION, ZONE};
 use hanse_api::resources::node_type::ALL_CLAIMED;
-use hanse_api::resources::{NodeClaim, NodeProvider, NodeType};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use hanse_api::resources::{NodeProvider, NodeType};
+use serde::Deserialize;
 
 /// Options of the commands that list what one project has.
 #[derive(Debug, Args)]
@@ -33,13 +31,8 @@ pub(crate) struct ScopeArgs {
 }
 
 impl ScopeArgs {
-    async fn list<T: DeserializeOwned>(&self, management: &ManagementClient, kind: &KindName) -> Result<Vec<T>> {
-        if self.all_projects {
-            return management.list(kind, None).await;
-        }
-        tenant::require_project(management, &self.project.project).await?;
-        let namespace = project_namespace(&self.project.project);
-        management.list(kind, Some(&namespace)).await
+    fn project(&self) -> Option<&str> {
+        (!self.all_projects).then_some(&self.project.project)
     }
 }
 
@@ -47,47 +40,35 @@ impl ScopeArgs {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct ProjectNodeTypes {
-    node_types: Vec<NodeType>,
-}
-
-/// Prints `items` as a document, or else their table, or else the note `if_empty`.
-fn print<T: Serialize>(app: &App, format: Format, items: &[T], table: &Table, if_empty: &str) -> Result<()> {
-    if app.output.print_document(format, &items)? {
-        return Ok(());
-    }
-    if items.is_empty() {
-        app.output.note(if_empty);
-        return Ok(());
-    }
-    app.output.print(&table.render(app.output.out))
+    node_types: Vec<Served<NodeType>>,
 }
 
 /// Runs `hanse node list`.
 pub(super) async fn claims(app: &App, args: &ScopeArgs) -> Result<()> {
-    let claims: Vec<NodeClaim> = args.list(&app.management()?, &NODE_CLAIMS).await?;
+    let claims = tenant::list_in(app.management()?.api(), args.project()).await?;
     let format = args.output.output;
     let table = tables::claim_table(&claims, app.clock.wall(), true, format == Format::Wide);
-    print(app, format, &claims, &table, "no node claims found")
+    app.output.list(format, &claims, &table.or_note("no node claims found"))
 }
 
 /// Runs `hanse node pools`.
 pub(super) async fn pools(app: &App, args: &ScopeArgs) -> Result<()> {
-    let mut sets: Vec<PoolSet> = args.list(&app.management()?, &NODE_POOL_SETS).await?;
+    let mut sets = tenant::list_in::<PoolSet>(app.management()?.api_of(&NODE_POOL_SETS), args.project()).await?;
     sets.retain(|set| !set.status.pools.is_empty());
     let mut table = Table::new(&[&["PROJECT", "TENANT"][..], &POOL_HEADERS[..]].concat());
     for set in &sets {
         for pool in &set.status.pools {
-            let owner = vec![tables::project(&set.metadata).to_owned(), set.metadata.name.clone()];
+            let owner = vec![objects::project(&set.metadata).to_owned(), set.metadata.name.clone()];
             table.row([owner, tables::pool_cells(pool)].concat());
         }
     }
     let if_empty = "no node pools found; declare them in privateNodes.autoNodes, as the template gpu does";
-    print(app, args.output.output, &sets, &table, if_empty)
+    app.output.list(args.output.output, &sets, &table.or_note(if_empty))
 }
 
 /// Runs `hanse node providers`.
 pub(super) async fn providers(app: &App, format: Format) -> Result<()> {
-    let providers: Vec<NodeProvider> = app.management()?.list(&NODE_PROVIDERS, None).await?;
+    let providers = app.management()?.api::<NodeProvider>().list().await?;
     let mut table = Table::new(&["NAME", "KIND", "TYPES", "PHASE", "AGE", "MESSAGE"]);
     for provider in &providers {
         let (spec, status) = (&provider.spec, &provider.status);
@@ -108,19 +89,19 @@ pub(super) async fn providers(app: &App, format: Format) -> Result<()> {
             kinds.into_iter().flatten().collect(),
             spec.node_types().len().to_string(),
             phase.to_owned(),
-            tables::age(&provider.metadata, app.clock.wall()),
+            objects::age(&provider.metadata, app.clock.wall()),
             unmet.map(|condition| condition.message.clone()).unwrap_or_default(),
         ]);
     }
     let if_empty = "no node providers found; create a NodeProvider with kubectl";
-    print(app, format, &providers, &table, if_empty)
+    app.output.list(format, &providers, &table.or_note(if_empty))
 }
 
 /// Runs `hanse node types`.
 pub(super) async fn types(app: &App, args: &ScopeArgs) -> Result<()> {
     let (management, project, format) = (app.management()?, &args.project.project, args.output.output);
-    let mut types: Vec<NodeType> = if args.all_projects {
-        management.list(&NODE_TYPES, None).await?
+    let mut types: Vec<Served<NodeType>> = if args.all_projects {
+        management.api::<NodeType>().list().await?
     } else {
         tenant::require_project(&management, project).await?;
         let subresource = format!("{}/nodetypes", path(&PROJECTS, None, Some(project)));
@@ -129,10 +110,10 @@ pub(super) async fn types(app: &App, args: &ScopeArgs) -> Result<()> {
     types.sort_by(|a, b| (&a.spec.provider_ref, a.spec.cost).cmp(&(&b.spec.provider_ref, b.spec.cost)));
     let table = type_table(&types, app.clock.wall(), format == Format::Wide);
     let if_empty = "no node types found; an administrator can add a NodeProvider, or allow its types in the project";
-    print(app, format, &types, &table, if_empty)
+    app.output.list(format, &types, &table.or_note(if_empty))
 }
 
-fn type_table(types: &[NodeType], now: Timestamp, wide: bool) -> Table {
+fn type_table(types: &[Served<NodeType>], now: Timestamp, wide: bool) -> Table {
     let mut headers = vec![
         "NAME",
         "CPU",

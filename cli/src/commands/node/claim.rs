@@ -2,28 +2,24 @@
 
 use super::tables;
 use crate::app::App;
-use crate::client::ManagementClient;
 use crate::client::http::HttpRequest;
 use crate::client::management::path;
+use crate::client::{ManagementClient, Served};
 use crate::confirm::ConfirmArgs;
-use crate::error::{Error, ErrorClass, Result};
+use crate::error::{Error, Result};
 use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
-use crate::objects::name_list;
-use crate::output::progress::{Step, age, format_duration};
+use crate::output::progress::Step;
 use crate::output::style::Painter;
-use crate::output::table::{Table, sanitize};
-use crate::tenant;
+use crate::output::table::sanitize;
+use crate::suggest::name_list;
+use crate::wait::{Progress, Wait};
+use crate::{objects, tenant};
 use clap::Args;
 use hanse_api::Timestamp;
 use hanse_api::kinds::NODE_CLAIMS;
-use hanse_api::name::{check_label, check_subdomain, project_namespace};
 use hanse_api::nodes::labels::{CAPACITY_TYPE, NVLINK_DOMAIN, ZONE};
 use hanse_api::resources::NodeClaim;
-use serde_json::Value;
 use std::time::Duration;
-
-/// Interval between polls while waiting.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The name and project of a claim.
 #[derive(Debug, Args)]
@@ -58,17 +54,13 @@ pub(crate) struct ReleaseArgs {
 }
 
 /// Returns the claim. If it does not exist, the error lists the existing ones.
-async fn require(management: &ManagementClient, args: &ClaimArgs) -> Result<NodeClaim> {
+async fn require(management: &ManagementClient, args: &ClaimArgs) -> Result<Served<NodeClaim>> {
     let (name, project) = (&args.name, &args.project.project);
-    let namespace = project_namespace(project);
-    if check_subdomain(name).is_ok() && check_label(project).is_ok() {
-        let claim: Option<NodeClaim> = management.get(&NODE_CLAIMS, Some(&namespace), name).await?;
-        if let Some(claim) = claim {
-            return Ok(claim);
-        }
+    let claims = management.api().project(project);
+    if let Some(claim) = claims.get(name).await? {
+        return Ok(claim);
     }
-    tenant::require_project(management, project).await?;
-    let all: Vec<Value> = management.list(&NODE_CLAIMS, Some(&namespace)).await?;
+    let all = tenant::list_in(claims, Some(project)).await?;
     let error = Error::not_found(format!("there is no node claim {name:?} in project {project:?}"));
     Err(error.with_hint(match name_list(&all) {
         existing if existing.is_empty() => "it has no claims; use --project NAME for another project".to_owned(),
@@ -76,50 +68,37 @@ async fn require(management: &ManagementClient, args: &ClaimArgs) -> Result<Node
     }))
 }
 
-/// Polls `claim` until `is_done` is true for it, and shows progress in `step`. Returns `None` once it is gone.
+/// Follows `claim` until `is_done` is true for it, and shows progress in `step`. Returns `None` once it is gone.
 pub(super) async fn wait(
     management: &ManagementClient,
     claim: &NodeClaim,
     step: &mut Step,
     timeout: Duration,
     is_done: impl Fn(&NodeClaim) -> bool,
-) -> Result<Option<NodeClaim>> {
-    let (clock, metadata) = (management.http().clock().clone(), &claim.metadata);
-    let (name, deadline) = (&metadata.name, clock.mono() + timeout);
-    loop {
-        let found: Option<NodeClaim> = management
-            .get(&NODE_CLAIMS, metadata.namespace.as_deref(), name)
-            .await?;
-        let current = match found.filter(|found| found.metadata.uid == metadata.uid) {
-            Some(current) if !is_done(&current) => current,
-            outcome => return Ok(outcome),
-        };
-        let status = sanitize(tables::join(
-            &[tables::phase(&current), &tables::message(&current)],
-            ": ",
-        ));
-        step.set_status(&status);
-        if clock.mono() >= deadline {
-            let message = format!(
-                "after {}, node claim {name} is still {status}",
-                format_duration(timeout)
-            );
-            return Err(Error::new(ErrorClass::TimedOut, message).with_hint(format!(
-                "it continues in the background; check it with `hanse node get {name} --project {}`",
-                tables::project(metadata)
-            )));
-        }
-        clock.sleep(POLL_INTERVAL).await;
-    }
+) -> Result<Option<Served<NodeClaim>>> {
+    let (name, project) = (claim.name(), objects::project(&claim.metadata));
+    let hint = format!("it continues in the background; check it with `hanse node get {name} --project {project}`");
+    Wait::new(step, timeout, |waited, status| {
+        format!("after {waited}, node claim {name} is still {status}")
+    })
+    .hint(hint)
+    .wait_for(management.api::<NodeClaim>().project(project), name, async |found| {
+        Ok(match found.filter(|found| found.metadata.uid == claim.metadata.uid) {
+            Some(current) if !is_done(&current) => {
+                let status = tables::join(&[tables::phase(&current), &tables::message(&current)], ": ");
+                Progress::Waiting(sanitize(status))
+            }
+            outcome => Progress::Done(outcome),
+        })
+    })
+    .await
 }
 
 /// Runs `hanse node get`.
 pub(super) async fn get(app: &App, args: &GetArgs) -> Result<()> {
     let claim = require(&app.management()?, &args.claim).await?;
-    if app.output.print_document(args.output.output, &claim)? {
-        return Ok(());
-    }
-    app.output.print(&describe(&claim, app.clock.wall(), app.output.out))
+    let text = describe(&claim, app.clock.wall(), app.output.out);
+    app.output.show(args.output.output, &claim, &text)
 }
 
 /// Runs `hanse node logs`.
@@ -143,13 +122,13 @@ pub(super) async fn release(app: &App, args: &ReleaseArgs) -> Result<()> {
     let namespace = claim.metadata.namespace.as_deref();
     let warning = format!("this evicts the pods of {name}, and releases the machine with its local disks");
     args.confirm.ask(app, &warning, "node", name)?;
-    let existed = management.delete(&NODE_CLAIMS, namespace, name).await?;
+    let deleted = management.api::<NodeClaim>().within(namespace).delete(name).await?;
     if !claim.status.pool.is_empty() {
         let pool = &claim.status.pool;
         app.output
             .note(&format!("pool {pool} replaces the node if it is still needed"));
     }
-    if existed && !args.wait {
+    if deleted.is_some() && !args.wait {
         return app.output.line(&format!("{name} is being released"));
     }
     let mut step = Step::start(app.output, &app.clock, &format!("node {name}"));
@@ -169,7 +148,7 @@ pub(super) fn describe(claim: &NodeClaim, now: Timestamp, paint: Painter) -> Str
         }
     };
     line("Name", &claim.metadata.name);
-    line("Project", tables::project(&claim.metadata));
+    line("Project", objects::project(&claim.metadata));
     line("Tenant", &spec.v_cluster_ref);
     line("Pool", &status.pool);
     line("Gang", &status.gang);
@@ -195,19 +174,6 @@ pub(super) fn describe(claim: &NodeClaim, now: Timestamp, paint: Painter) -> Str
     if let Some(time) = status.release.as_ref().and_then(|release| release.deadline) {
         line("Drain ends", &time.to_string());
     }
-    line("Age", &tables::age(&claim.metadata, now));
-    if !status.conditions.is_empty() {
-        let mut table = Table::new(&["CONDITION", "STATUS", "SINCE", "REASON", "MESSAGE"]);
-        for c in &status.conditions {
-            let since = age(now.since(c.last_transition_time));
-            table.row(
-                [&c.kind, &c.status.to_string(), &since, &c.reason, &c.message]
-                    .map(String::clone)
-                    .to_vec(),
-            );
-        }
-        out.push('\n');
-        out.push_str(&table.render(paint));
-    }
-    out
+    line("Age", &objects::age(&claim.metadata, now));
+    out + &objects::conditions(&status.conditions, now, paint)
 }

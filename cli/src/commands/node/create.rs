@@ -9,11 +9,10 @@ use crate::output::table::sanitize;
 use crate::tenant;
 use clap::{ArgGroup, Args};
 use hanse_api::kinds::NODE_CLAIMS;
-use hanse_api::name::{check_subdomain, project_namespace};
+use hanse_api::name::check_subdomain;
 use hanse_api::nodes::scheduling::{Operator, Requirement};
 use hanse_api::resources::NodeClaim;
 use hanse_api::resources::node_claim::NodeClaimSpec;
-use serde_json::json;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -85,12 +84,8 @@ pub(super) async fn create(app: &App, args: &CreateArgs) -> Result<()> {
     check_subdomain(name).map_err(|problem| Error::usage(format!("invalid name {name:?}: {problem}")))?;
     let management = app.management()?;
     tenant::require_project(&management, project).await?;
-    let body = json!({
-        "apiVersion": NODE_CLAIMS.api_version(), "kind": NODE_CLAIMS.kind,
-        "metadata": { "name": name }, "spec": args.spec(),
-    });
-    let namespace = project_namespace(project);
-    let mut created: NodeClaim = management.create(&NODE_CLAIMS, Some(&namespace), &body).await?;
+    let claim = NodeClaim::new(&NODE_CLAIMS, "", name, args.spec());
+    let mut created = management.api().project(project).create(&claim).await?;
     if !args.no_wait {
         let mut step = Step::start(app.output, &app.clock, &format!("node {name}"));
         let is_done = |current: &NodeClaim| matches!(tables::phase(current), "Available" | "Failed");
@@ -104,9 +99,6 @@ pub(super) async fn create(app: &App, args: &CreateArgs) -> Result<()> {
         }
         step.done("available");
     }
-    if app.output.print_document(args.output.output, &created)? {
-        return Ok(());
-    }
-    app.output
-        .print(&claim::describe(&created, app.clock.wall(), app.output.out))
+    let text = claim::describe(&created, app.clock.wall(), app.output.out);
+    app.output.show(args.output.output, &created, &text)
 }

@@ -1,12 +1,12 @@
 //! The pools, claims and pending pods of one tenant cluster, and the changes between two such states.
 
 use super::tables::{self, POOL_HEADERS, PoolSet};
-use crate::client::ManagementClient;
+use crate::client::{ManagementClient, Served};
 use crate::error::Result;
 use crate::output::style::Painter;
 use crate::output::table::Table;
 use hanse_api::Timestamp;
-use hanse_api::kinds::{NODE_CLAIMS, NODE_POOL_SETS};
+use hanse_api::kinds::NODE_POOL_SETS;
 use hanse_api::name::project_namespace;
 use hanse_api::resources::NodeClaim;
 use hanse_api::resources::node_pool::{PoolStatus, WaitingPods};
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default, PartialEq, Serialize)]
 pub(super) struct Overview {
     pub(super) pools: Vec<PoolStatus>,
-    pub(super) claims: Vec<NodeClaim>,
+    pub(super) claims: Vec<Served<NodeClaim>>,
     pub(super) waiting: Vec<WaitingPods>,
 }
 
@@ -36,10 +36,14 @@ impl Overview {
     /// Reads the state of a tenant cluster's nodes.
     pub(super) async fn load(management: &ManagementClient, project: &str, tenant: &str) -> Result<Self> {
         let namespace = project_namespace(project);
-        let mut claims: Vec<NodeClaim> = management.list(&NODE_CLAIMS, Some(&namespace)).await?;
+        let mut claims = management.api::<NodeClaim>().within(Some(&namespace)).list().await?;
         claims.retain(|claim| claim.spec.v_cluster_ref == tenant);
-        let set: Option<PoolSet> = management.get(&NODE_POOL_SETS, Some(&namespace), tenant).await?;
-        let status = set.map(|set| set.status).unwrap_or_default();
+        let set = management
+            .api_of::<PoolSet>(&NODE_POOL_SETS)
+            .within(Some(&namespace))
+            .get(tenant)
+            .await?;
+        let status = set.map(|set| set.into_inner().status).unwrap_or_default();
         Ok(Self {
             pools: status.pools,
             claims,

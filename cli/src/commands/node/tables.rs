@@ -1,16 +1,15 @@
 //! How claims and pools are shown.
 
-use crate::output::progress;
+use crate::client::Served;
+use crate::objects;
 use crate::output::table::Table;
-use hanse_api::Timestamp;
-use hanse_api::meta::{Object, ObjectMeta};
-use hanse_api::name::project_of_namespace;
-use hanse_api::nodes::gpus;
+use hanse_api::meta::Object;
 use hanse_api::nodes::labels::{CAPACITY_TYPE, ZONE};
-use hanse_api::nodes::{Labels, ResourceList};
+use hanse_api::nodes::{Labels, ResourceList, gpus};
 use hanse_api::resources::NodeClaim;
 use hanse_api::resources::node_credential::TOKEN_REUSED;
 use hanse_api::resources::node_pool::{NodePoolSetStatus, PoolStatus};
+use hanse_api::{Conditions as _, Timestamp};
 use serde_json::Value;
 
 /// The pools of one tenant cluster, as the API serves them.
@@ -33,7 +32,7 @@ pub(super) fn pool_cells(pool: &PoolStatus) -> Vec<String> {
 }
 
 /// Builds the table of claims. `with_owner` adds their projects and tenant clusters.
-pub(super) fn claim_table(claims: &[NodeClaim], now: Timestamp, with_owner: bool, wide: bool) -> Table {
+pub(super) fn claim_table(claims: &[Served<NodeClaim>], now: Timestamp, with_owner: bool, wide: bool) -> Table {
     let mut headers = vec!["NODE"];
     if with_owner {
         headers.extend(["PROJECT", "TENANT"]);
@@ -47,14 +46,17 @@ pub(super) fn claim_table(claims: &[NodeClaim], now: Timestamp, with_owner: bool
     for claim in claims {
         let mut row = vec![claim.metadata.name.clone()];
         if with_owner {
-            row.extend([project(&claim.metadata).to_owned(), claim.spec.v_cluster_ref.clone()]);
+            row.extend([
+                objects::project(&claim.metadata).to_owned(),
+                claim.spec.v_cluster_ref.clone(),
+            ]);
         }
         row.extend([
             claim.status.pool.clone(),
             node_type(claim).to_owned(),
             phase(claim).to_owned(),
             gpu_use(claim),
-            age(&claim.metadata, now),
+            objects::age(&claim.metadata, now),
         ]);
         if wide {
             let machine = claim.status.allocation.as_ref();
@@ -103,21 +105,9 @@ pub(super) fn message(claim: &NodeClaim) -> String {
     let status = &claim.status;
     let release = status.release.as_ref().map(|release| release.message.as_str());
     let release = release.filter(|message| *message != status.message);
-    let reuse = status.conditions.iter().find(|c| c.kind == TOKEN_REUSED && c.is_true());
+    let reuse = status.conditions.met(TOKEN_REUSED);
     let reuse = reuse.map_or("", |condition| condition.message.as_str());
     join(&[release.unwrap_or_default(), &status.message, reuse], "; ")
-}
-
-/// Returns the project of a namespaced object.
-pub(super) fn project(metadata: &ObjectMeta) -> &str {
-    let namespace = metadata.namespace.as_deref().unwrap_or_default();
-    project_of_namespace(namespace).unwrap_or(namespace)
-}
-
-/// Returns the formatted age of an object.
-pub(super) fn age(metadata: &ObjectMeta, now: Timestamp) -> String {
-    let created = metadata.creation_timestamp;
-    created.map(|time| progress::age(now.since(time))).unwrap_or_default()
 }
 
 /// Returns the value of `key`, or an empty string.

@@ -1,18 +1,15 @@
 //! `hanse node token`: prints the command that joins a machine of the user's own.
 
 use crate::app::App;
-use crate::client::management::path;
+use crate::client::{Reply, Served};
 use crate::duration::parse_ttl;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::flags::{OutputArgs, ProjectArgs, parse_pair};
-use crate::objects::text;
-use crate::tenant;
+use crate::tenant::Instance;
 use clap::Args;
-use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
-use hanse_api::name::project_namespace;
-use hanse_api::nodes::Labels;
 use hanse_api::nodes::scheduling::{Taint, TaintEffect};
-use serde_json::{Value, json};
+use hanse_api::requests::{NodeTokenSpec, NodeTokenStatus};
+use serde_json::json;
 use std::time::Duration;
 
 /// Options of `node token`.
@@ -60,21 +57,23 @@ fn parse_taint(text: &str) -> std::result::Result<Taint, &'static str> {
 /// Runs `hanse node token`. Only the command goes to standard output, so that it can be piped to a shell.
 pub(super) async fn token(app: &App, args: &TokenArgs) -> Result<()> {
     let (management, project) = (app.management()?, &args.project.project);
-    tenant::require(&management, project, &args.name).await?;
-    let namespace = project_namespace(project);
-    let object = path(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), Some(&args.name));
-    let labels: Labels = args.label.iter().cloned().collect();
-    let body = json!({ "spec": {
-        "nodeName": args.node_name, "profileRef": args.profile, "nodeLabels": labels, "taints": args.taint,
-        "ttlSeconds": args.ttl.as_secs(),
-    } });
-    let reply = management.post(format!("{object}/nodetoken"), &body).await?;
-    let issued: Value = management.parse(&reply)?;
-    let [command, claim, expires] = ["/command", "/claim", "/expires"].map(|field| text(&issued["status"], field));
-    if command.is_empty() {
-        return Err(Error::failed("the server returned no join command"));
-    }
-    if app.output.print_document(args.output.output, &issued["status"])? {
+    let instance = Instance::tenant(&management, project, &args.name);
+    instance.require().await?;
+    let object = instance.path();
+    let spec = NodeTokenSpec {
+        node_name: args.node_name.clone().unwrap_or_default(),
+        profile_ref: args.profile.clone().unwrap_or_default(),
+        node_labels: args.label.iter().cloned().collect(),
+        taints: args.taint.clone(),
+        ttl_seconds: Some(args.ttl.as_secs().cast_signed()),
+    };
+    let Reply::<Served<_>> { status } = management.call(object + "/nodetoken", &json!({ "spec": spec })).await?;
+    let NodeTokenStatus {
+        command,
+        claim,
+        expires,
+    } = &*status;
+    if app.output.print_document(args.output.output, &status)? {
         return Ok(());
     }
     app.output.note(&format!(

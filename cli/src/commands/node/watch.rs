@@ -3,6 +3,7 @@
 use super::overview::{Entry, Overview};
 use crate::app::App;
 use crate::client::ManagementClient;
+use crate::client::watch::Changes;
 use crate::duration::parse_timeout;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{OutputArgs, ProjectArgs};
@@ -10,12 +11,13 @@ use crate::output::Format;
 use crate::output::progress::format_duration;
 use crate::output::style::Painter;
 use crate::output::table::sanitize;
-use crate::tenant;
+use crate::tenant::Instance;
 use clap::Args;
+use hanse_api::resources::{NodeClaim, NodePoolSet};
 use std::time::Duration;
 
-/// Interval between two reads of a watch.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between two reads of a watch.
+const MIN_READ_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which a watch keeps trying while no server responds.
 const MAX_OUTAGE: Duration = Duration::from_secs(120);
 
@@ -42,12 +44,14 @@ pub(crate) struct NodesArgs {
 /// Runs `hanse nodes`.
 pub(crate) async fn nodes(app: &App, args: &NodesArgs) -> Result<()> {
     let (management, name, format) = (app.management()?, &args.name, args.output.output);
-    let instance = tenant::require(&management, &args.project.project, name).await?;
+    let instance = Instance::tenant(&management, &args.project.project, name)
+        .require()
+        .await?;
     let overview = Overview::load(&management, &args.project.project, name).await?;
     if !app.output.print_document(format, &overview)? {
         let tables = overview.render(app.clock.wall(), format == Format::Wide, app.output.out);
         app.output.print(&tables)?;
-        if tenant::is_asleep(&instance) {
+        if instance.status.is_asleep() {
             app.output
                 .note(&format!("{name} is asleep, so its pools have no nodes"));
         } else if tables.is_empty() {
@@ -73,6 +77,10 @@ async fn watch(app: &App, management: &ManagementClient, args: &NodesArgs, mut s
         " until it has released its last node"
     };
     app.output.note(&format!("\nwatching {name}{until}; Ctrl-C stops"));
+    let project = &args.project.project;
+    let claims = management.api::<NodeClaim>().project(project).watch_path(None);
+    let pools = management.api::<NodePoolSet>().project(project).watch_path(Some(name));
+    let mut changes = Changes::new(vec![claims, pools], MIN_READ_INTERVAL);
     loop {
         had_nodes |= !shown.claims.is_empty();
         if had_nodes && shown.is_idle() && !args.forever {
@@ -81,13 +89,13 @@ async fn watch(app: &App, management: &ManagementClient, args: &NodesArgs, mut s
         }
         if let Some(timeout) = args.timeout.filter(|timeout| app.clock.mono() >= start + *timeout) {
             let message = format!("stopped watching {name} after {}", format_duration(timeout));
-            let hint = format!(
-                "run `hanse nodes {name} --project {}` for its state",
-                args.project.project
-            );
+            let hint = format!("run `hanse nodes {name} --project {project}` for its state");
             return Err(Error::new(ErrorClass::TimedOut, message).with_hint(hint));
         }
-        app.clock.sleep(POLL_INTERVAL).await;
+        let left = args
+            .timeout
+            .map(|limit| (start + limit).saturating_sub(app.clock.mono()));
+        changes.next(management.http(), left.unwrap_or(Duration::MAX)).await;
         let loaded = reload(management, args, &shown).await;
         let now = app.clock.mono();
         let current = match loaded {
@@ -97,6 +105,7 @@ async fn watch(app: &App, management: &ManagementClient, args: &NodesArgs, mut s
                     app.output.note(&format!("{error}; trying again"));
                     outage_since = Some(now);
                 }
+                changes.close();
                 continue;
             }
             Err(error) => return Err(error),
@@ -118,7 +127,9 @@ async fn watch(app: &App, management: &ManagementClient, args: &NodesArgs, mut s
 /// Reads the current state. It fails if the tenant cluster is gone, unless the release of nodes remains to be shown.
 async fn reload(management: &ManagementClient, args: &NodesArgs, shown: &Overview) -> Result<Overview> {
     if shown.claims.is_empty() {
-        tenant::require(management, &args.project.project, &args.name).await?;
+        Instance::tenant(management, &args.project.project, &args.name)
+            .require()
+            .await?;
     }
     Overview::load(management, &args.project.project, &args.name).await
 }

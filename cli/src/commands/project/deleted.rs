@@ -1,18 +1,21 @@
 //! Lists, restores and purges deleted projects.
 
-use super::POLL_INTERVAL;
 use crate::app::App;
-use crate::client::ManagementClient;
 use crate::client::management::path as api_path;
-use crate::error::{Error, ErrorClass, Result};
+use crate::client::{ManagementClient, Reply, Served};
+use crate::error::{Error, Result};
 use crate::flags::{OutputArgs, TimeoutArgs};
-use crate::objects::{self, text};
+use crate::objects;
 use crate::output::progress::Step;
-use crate::tenant;
+use crate::output::table::Table;
+use crate::tenant::Instance;
+use crate::wait::{Progress, Wait};
 use clap::Args;
 use hanse_api::kinds::DELETED_PROJECTS;
-use hanse_api::name::check_label;
-use serde_json::{Value, json};
+use hanse_api::requests::RestoredTenant;
+use hanse_api::resources::DeletedProject;
+use serde::Deserialize;
+use serde_json::json;
 use std::time::Duration;
 
 /// Options of `project undelete`.
@@ -33,43 +36,31 @@ pub(crate) struct ProjectUndeleteArgs {
     output: OutputArgs,
 }
 
-/// Returns the record of the deleted project `name`.
-pub(super) async fn find(management: &ManagementClient, name: &str) -> Result<Option<Value>> {
-    match check_label(name) {
-        Ok(()) => management.get(&DELETED_PROJECTS, None, name).await,
-        Err(_) => Ok(None),
-    }
+#[derive(Deserialize)]
+struct Restored {
+    tenants: Vec<RestoredTenant>,
 }
 
 /// Runs `hanse project undelete`.
 pub(super) async fn undelete(app: &App, management: &ManagementClient, args: &ProjectUndeleteArgs) -> Result<()> {
     let Some(name) = &args.name else {
-        let mut records: Vec<Value> = management.list(&DELETED_PROJECTS, None).await?;
-        records.retain(|record| !super::is_terminating(record));
-        return objects::print_objects(
-            app,
-            &records,
-            args.output.output,
-            &["NAME", "AGE", "EXPIRES"],
-            |record| {
-                let age = objects::age(record, app.clock.wall());
-                vec![
-                    objects::name(record).to_owned(),
-                    age,
-                    text(record, "/spec/expires").to_owned(),
-                ]
-            },
-        );
+        let mut records = management.api::<DeletedProject>().list().await?;
+        records.retain(|record| record.metadata.deletion_timestamp.is_none());
+        let table = Table::of(&["NAME", "AGE", "EXPIRES"], &records, |record| {
+            let age = objects::age(&record.metadata, app.clock.wall());
+            vec![record.name().to_owned(), age, record.spec.expires.to_string()]
+        });
+        return app.output.list(args.output.output, &records, &table);
     };
-    if find(management, name).await?.is_none() {
+    if !management.api::<DeletedProject>().exists(name).await? {
         let hint = "see `hanse project undelete --list`; a project appears there once its tenant clusters have stopped";
         return Err(Error::not_found(format!("there is no deleted project {name:?}")).with_hint(hint));
     }
     let mut step = Step::start(app.output, &app.clock, &format!("restoring project {name}"));
     let path = api_path(&DELETED_PROJECTS, None, Some(name));
-    let result: Value = management.parse(&management.post(format!("{path}/restore"), &json!({})).await?)?;
-    let tenants = result["status"]["tenants"].as_array().map_or(&[][..], Vec::as_slice);
-    let failure = |tenant: &Value| Some(format!("{}: {}", text(tenant, "/id"), tenant["error"].as_str()?));
+    let result: Served<Reply<Restored>> = management.call(path + "/restore", &json!({})).await?;
+    let tenants = &result.status.tenants;
+    let failure = |tenant: &RestoredTenant| Some(format!("{}: {}", tenant.id, tenant.error.as_ref()?));
     let failures = Vec::from_iter(tenants.iter().filter_map(failure)).join("; ");
     if !failures.is_empty() {
         let message = format!("project {name} is restored, but these tenant clusters are not: {failures}");
@@ -78,33 +69,25 @@ pub(super) async fn undelete(app: &App, management: &ManagementClient, args: &Pr
         );
     }
     for restored in tenants.iter().filter(|_| !args.no_wait) {
-        tenant::wait_ready(
-            management,
-            name,
-            text(restored, "/name"),
-            &mut step,
-            args.timeout.timeout,
-        )
-        .await?;
+        Instance::tenant(management, name, &restored.name)
+            .wait_ready(&mut step, args.timeout.timeout)
+            .await?;
     }
     step.done("restored");
-    if app.output.print_document(args.output.output, &result)? {
-        return Ok(());
-    }
-    app.output
-        .line(&format!("{name} restored with {} tenant cluster(s)", tenants.len()))
+    let text = format!("{name} restored with {} tenant cluster(s)", tenants.len());
+    app.output.show(args.output.output, &result, &text)
 }
 
 /// Drops what is kept of a deleted project, and waits until its name is free.
 pub(super) async fn purge(app: &App, management: &ManagementClient, name: &str, timeout: Duration) -> Result<()> {
-    management.delete(&DELETED_PROJECTS, None, name).await?;
-    let deadline = app.clock.mono() + timeout;
-    while find(management, name).await?.is_some() {
-        if app.clock.mono() >= deadline {
-            let message = format!("project {name} still has snapshots or other objects with finalizers");
-            return Err(Error::new(ErrorClass::TimedOut, message).with_hint("the purge continues in the background"));
-        }
-        app.clock.sleep(POLL_INTERVAL).await;
-    }
+    management.api::<DeletedProject>().delete(name).await?;
+    Wait::silent(&app.clock, timeout, |_, _| {
+        format!("project {name} still has snapshots or other objects with finalizers")
+    })
+    .hint("the purge continues in the background")
+    .wait_for(management.api::<DeletedProject>(), name, async |found| {
+        Ok(found.map_or(Progress::Done(()), |_| Progress::Waiting(String::new())))
+    })
+    .await?;
     app.output.line(&format!("{name} purged"))
 }

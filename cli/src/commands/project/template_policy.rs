@@ -1,12 +1,10 @@
 //! The flags that set the allowed, default and required templates of a project.
 
 use crate::client::ManagementClient;
-use crate::error::{Error, Result};
-use crate::objects;
+use crate::error::Result;
 use clap::Args;
-use hanse_api::kinds::VIRTUAL_CLUSTER_TEMPLATES;
 use hanse_api::resources::project::AllowedTemplate;
-use serde_json::{Value, json};
+use hanse_api::resources::{ProjectSpec, VirtualClusterTemplate};
 
 /// Template options of `project create` and `project update`.
 #[derive(Clone, Debug, Default, Args)]
@@ -27,15 +25,9 @@ impl TemplatePolicyArgs {
     pub(super) async fn check_names(&self, management: &ManagementClient) -> Result<()> {
         let names = self.allowed_templates.iter().flatten().chain(&self.default_template);
         for name in names.filter(|name| hanse_api::name::check_subdomain(name).is_ok()) {
-            objects::require_exists(management, &VIRTUAL_CLUSTER_TEMPLATES, "template", name).await?;
+            management.api::<VirtualClusterTemplate>().require_exists(name).await?;
         }
         Ok(())
-    }
-
-    /// Applies the flags to the `spec` of a new project, which otherwise allows all templates.
-    pub(super) fn apply_to_new(&self, spec: &mut Value) -> Result<()> {
-        spec["allowedTemplates"] = json!([AllowedTemplate::new("*")]);
-        self.apply(spec)
     }
 
     /// Returns true if any of the flags is set.
@@ -43,18 +35,18 @@ impl TemplatePolicyArgs {
         self.allowed_templates.is_some() || self.default_template.is_some() || self.require_template.is_some()
     }
 
-    /// Applies the flags to the `spec` of an existing project.
-    pub(super) fn apply(&self, spec: &mut Value) -> Result<()> {
+    /// Applies the flags to the `spec` of a project.
+    pub(super) fn apply(&self, spec: &mut ProjectSpec) {
         if let Some(required) = self.require_template {
-            spec["requireTemplate"] = json!({ "disabled": !required });
+            spec.require_template.disabled = !required;
         }
         if self.allowed_templates.is_none() && self.default_template.is_none() {
-            return Ok(());
+            return;
         }
-        let stored: Option<Vec<AllowedTemplate>> = serde_json::from_value(spec["allowedTemplates"].clone())
-            .map_err(|e| Error::failed(format!("cannot decode the project's spec.allowedTemplates: {e}")))?;
-        let (mut entries, others): (Vec<_>, Vec<_>) =
-            stored.into_iter().flatten().partition(AllowedTemplate::is_for_tenants);
+        let (mut entries, others): (Vec<_>, Vec<_>) = spec
+            .allowed_templates
+            .drain(..)
+            .partition(AllowedTemplate::is_for_tenants);
         let mut default = entries
             .iter()
             .find(|entry| entry.is_default)
@@ -74,19 +66,20 @@ impl TemplatePolicyArgs {
             });
         }
         entries.extend(others);
-        spec["allowedTemplates"] = json!(entries);
-        Ok(())
+        spec.allowed_templates = entries;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::resources::ProjectSpec;
+    use crate::client::decoded;
+    use serde_json::json;
 
     #[test]
     fn default_template_is_always_allowed_and_ends_when_it_is_not() {
-        let mut spec = json!({ "allowedTemplates": [{ "kind": "SpaceTemplate", "name": "space" }] });
+        let mut spec: ProjectSpec =
+            decoded(json!({ "allowedTemplates": [{ "kind": "SpaceTemplate", "name": "space" }] }));
         for (allowed, default, expected, expected_default) in [
             (Some("*"), None, "*,space", None),
             (None, Some("small"), "*,small,space", Some("small")),
@@ -101,11 +94,11 @@ mod tests {
                 default_template: default.map(str::to_owned),
                 require_template: None,
             };
-            args.apply(&mut spec).unwrap();
-            let typed: ProjectSpec = serde_json::from_value(spec.clone()).unwrap();
-            assert_eq!(objects::item_names(&spec["allowedTemplates"]), expected, "{args:?}");
+            args.apply(&mut spec);
+            let names = Vec::from_iter(spec.allowed_templates.iter().map(|entry| entry.name.as_str()));
+            assert_eq!(names.join(","), expected, "{args:?}");
             assert_eq!(
-                typed.default_template(hanse_api::resources::InstanceKind::Tenant),
+                spec.default_template(hanse_api::resources::InstanceKind::Tenant),
                 expected_default,
                 "{args:?}"
             );

@@ -6,7 +6,7 @@
 use crate::app::App;
 use crate::error::{Error, Result};
 use crate::files;
-use crate::local::generate::ACCESS_KEY_PREFIX;
+use hanse_local::generate::ACCESS_KEY_PREFIX;
 use hanse_runtime::config::load;
 use hanse_runtime::pki::sha256_hex;
 use hanse_server::ServerConfig;

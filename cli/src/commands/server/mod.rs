@@ -9,35 +9,37 @@ mod pod;
 mod recover;
 mod setup;
 
-use super::block_on;
+use super::{block_on, drain};
 use crate::app::App;
-use crate::client::ManagementClient;
 use crate::client::management::path as api_path;
+use crate::client::{ManagementClient, Reply, Served};
 use crate::daemon::{self, ProcessArgs};
 use crate::duration::parse_ttl;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{OutputArgs, TimeoutArgs};
-use crate::local::service::register_process;
 use crate::objects;
 use crate::output::Format;
-use crate::output::progress::{Step, format_duration};
+use crate::output::progress::Step;
 use crate::output::table::Table;
+use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
 use etcd_cert::EtcdCertArgs;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{REGIONS, SERVERS};
 use hanse_api::name::check_label;
+use hanse_api::requests::TokenStatus;
+use hanse_api::resources::{GroupProgress, RaftGroupName, Region, Server};
+use hanse_local::service::register_process;
 use hanse_runtime::supervisor::error_chain;
 use init::InitArgs;
 use join::JoinArgs;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Interval between attempts of `remove --wait`.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Names of the Raft groups.
-const GROUPS: [&str; 2] = ["management", "tenants"];
+/// The Raft groups, by ID.
+const GROUPS: [RaftGroupName; 2] = [RaftGroupName::Management, RaftGroupName::Tenants];
 
 /// Options of `server`. With `--config` and no subcommand, it runs the server process.
 #[derive(Debug, Args)]
@@ -192,7 +194,7 @@ async fn run_subcommand(app: &App, command: &ServerCommand) -> Result<Option<Pat
 }
 
 async fn list_servers(app: &App, format: Format) -> Result<()> {
-    let servers: Vec<Value> = app.management()?.list(&SERVERS, None).await?;
+    let servers = app.management()?.api::<Server>().list().await?;
     if app.output.print_document(format, &servers)? {
         return Ok(());
     }
@@ -201,110 +203,91 @@ async fn list_servers(app: &App, format: Format) -> Result<()> {
 }
 
 /// Returns one line for each server whose shared settings differ from those of the others.
-pub(super) fn settings_warnings(servers: &[Value]) -> String {
-    let warning = |server: &Value| {
-        let settings = server.pointer("/status/differingSettings")?.as_array()?;
-        let settings: Vec<&str> = settings.iter().filter_map(Value::as_str).collect();
+pub(super) fn settings_warnings(servers: &[Served<Server>]) -> String {
+    let warning = |server: &Served<Server>| {
+        let settings = Some(&server.status.differing_settings).filter(|all| !all.is_empty())?;
         Some(format!(
             "warning: {} differs from other servers in {}; use the same values in every server.toml\n",
-            objects::name(server),
+            server.name(),
             settings.join(", ")
         ))
     };
     servers.iter().filter_map(warning).collect()
 }
 
-fn table(servers: &[Value], now: Timestamp) -> Table {
+fn table(servers: &[Served<Server>], now: Timestamp) -> Table {
     let headers = &[
         "NAME", "ID", "REGION", "ROLE", "STATE", "LEADS", "ADDRESS", "APPLIED", "LAG", "VERSION", "AGE",
     ];
     let mut table = Table::new(headers);
     for server in servers {
-        let groups = server["status"]["groups"]
-            .as_array()
-            .map(Vec::as_slice)
-            .unwrap_or_default();
-        let numbers = |field: &str| {
-            let all: Vec<String> = groups.iter().map(|g| format_number(&g[field])).collect();
-            all.join("/")
-        };
-        let online = server["status"]["online"] == true;
+        let (groups, online) = (&server.status.groups, server.status.online);
+        let numbers = |read: fn(&GroupProgress) -> String| Vec::from_iter(groups.iter().map(read)).join("/");
         table.row(vec![
-            objects::name(server).to_owned(),
-            format_number(&server["spec"]["id"]),
-            objects::text(server, "/spec/region").to_owned(),
-            objects::text(server, "/status/role").to_owned(),
+            server.name().to_owned(),
+            server.spec.id.to_string(),
+            server.spec.region.clone(),
+            objects::variant(server.status.role),
             if online { "Online" } else { "Offline" }.to_owned(),
-            led_groups(groups),
-            match objects::text(server, "/status/address") {
-                "" => objects::text(server, "/spec/raft").to_owned(),
+            Vec::from_iter(groups.iter().filter(|group| group.role == "Leader").map(group_name)).join(","),
+            match server.status.address.as_str() {
+                "" => server.spec.raft.clone(),
                 address => address.to_owned(),
             },
-            numbers("appliedIndex"),
-            numbers("lag"),
-            objects::text(server, "/status/version").to_owned(),
-            objects::age(server, now),
+            numbers(|group| group.applied_index.to_string()),
+            numbers(|group| objects::cell(group.lag)),
+            server.status.version.clone(),
+            objects::age(&server.metadata, now),
         ]);
     }
     table
 }
 
-fn format_number(value: &Value) -> String {
-    value.as_u64().map(|n| n.to_string()).unwrap_or_default()
-}
-
-/// Returns the names of the groups that a server leads.
-fn led_groups(groups: &[Value]) -> String {
-    let led = groups.iter().filter(|group| group["role"] == "Leader");
-    let name = |group: &Value| match group["group"].as_u64() {
-        Some(0) => "management".to_owned(),
-        Some(1) => "tenants".to_owned(),
-        other => format!("group-{}", other.unwrap_or_default()),
-    };
-    led.map(name).collect::<Vec<_>>().join(",")
+/// Returns the name of a Raft group.
+pub(super) fn group_name(progress: &GroupProgress) -> String {
+    match GROUPS.get(progress.group as usize) {
+        Some(group) => drain::group_name(*group).to_owned(),
+        None => format!("group-{}", progress.group),
+    }
 }
 
 /// Creates a join token. Only the token goes to standard output, so that it can be redirected to a file.
 async fn token(app: &App, region: &str, ttl: Option<Duration>, format: Format) -> Result<()> {
     check_label(region).map_err(|reason| Error::usage(format!("region {region:?}: {reason}")))?;
     let management = app.management()?;
-    let mut body = json!({ "spec": {} });
-    if let Some(lifetime) = ttl {
-        body["spec"]["ttlSeconds"] = lifetime.as_secs().into();
-    }
+    let body = objects::token_request(ttl);
     let path = format!("{}/jointoken", api_path(&REGIONS, None, Some(region)));
-    let created: Value = management.parse(&management.post(path, &body).await?)?;
+    let created: Served<Reply<TokenStatus>> = management.call(path, &body).await?;
     if app.output.print_document(format, &created)? {
         return Ok(());
     }
     app.output.note(&format!(
         "join token for one server in region {region}, valid until {}. It is shown only once, and gives full \
          control of the installation. Save it on the new machine with mode 0600, and run there:\n  {}",
-        objects::text(&created, "/status/expires"),
+        created.status.expires,
         setup::join_command(&management.http().base().to_string())
     ));
-    app.output.line(objects::text(&created, "/status/token"))
+    app.output.line(&created.status.token)
 }
 
-/// Finds a server by name or ID.
-async fn find(management: &ManagementClient, name_or_id: &str) -> Result<Value> {
-    let servers: Vec<Value> = management.list(&SERVERS, None).await?;
-    let by_name = servers.iter().find(|server| objects::name(server) == name_or_id);
-    let by_id = || {
-        servers
-            .iter()
-            .find(|server| format_number(&server["spec"]["id"]) == name_or_id)
-    };
-    by_name.or_else(by_id).cloned().ok_or_else(|| {
-        let names: Vec<&str> = servers.iter().map(objects::name).collect();
-        Error::not_found(format!("there is no server {name_or_id:?}"))
-            .with_hint(format!("the servers are: {}", names.join(", ")))
-    })
+/// Returns the name of the server with this name or ID.
+async fn find(management: &ManagementClient, name_or_id: &str) -> Result<String> {
+    let servers = management.api::<Server>().list().await?;
+    let by_name = servers.iter().find(|server| server.name() == name_or_id);
+    let by_id = || servers.iter().find(|server| server.spec.id.to_string() == name_or_id);
+    by_name
+        .or_else(by_id)
+        .map(|server| server.name().to_owned())
+        .ok_or_else(|| {
+            let names: Vec<&str> = servers.iter().map(|object| object.name()).collect();
+            Error::not_found(format!("there is no server {name_or_id:?}"))
+                .with_hint(format!("the servers are: {}", names.join(", ")))
+        })
 }
 
 async fn update_peer_address(app: &App, name_or_id: &str, raft: &str) -> Result<()> {
     let management = app.management()?;
-    let name = objects::name(&find(&management, name_or_id).await?).to_owned();
+    let name = find(&management, name_or_id).await?;
     let path = format!("{}/move", api_path(&SERVERS, None, Some(&name)));
     management.post(path, &json!({ "spec": { "raft": raft } })).await?;
     app.output.note(&format!(
@@ -314,80 +297,55 @@ async fn update_peer_address(app: &App, name_or_id: &str, raft: &str) -> Result<
     app.output.line(&format!("{name} updated"))
 }
 
-/// Returns the new leader preference of `region` when `chosen` is to lead `groups`. All other regions lose those
-/// groups.
-fn preferred_groups(region: &Value, groups: &[&str], chosen: Option<&str>) -> Vec<String> {
-    let preference = region["spec"]["leaderPreference"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default();
-    let others = preference
-        .iter()
-        .filter_map(Value::as_str)
-        .filter(|group| !groups.contains(group));
-    let own = groups.iter().copied().filter(|_| chosen == Some(objects::name(region)));
-    let mut led: Vec<String> = others.chain(own).map(str::to_owned).collect();
-    led.sort();
-    led
-}
-
 async fn set_leader_preference(app: &App, args: &LeaderPreferenceArgs) -> Result<()> {
     let management = app.management()?;
-    let groups = args.group.as_deref().map_or(GROUPS.to_vec(), |group| vec![group]);
-    let mut regions: Vec<Value> = management.list(&REGIONS, None).await?;
+    let is_selected = |group| {
+        args.group
+            .as_deref()
+            .is_none_or(|name| name == drain::group_name(group))
+    };
+    let regions = management.api::<Region>().list().await?;
     let chosen = args.region.as_deref();
-    let exists = |name: &str| regions.iter().any(|region| objects::name(region) == name);
+    let exists = |name: &str| regions.iter().any(|region| region.name() == name);
     if let Some(region) = chosen.filter(|name| !exists(name)) {
-        let names: Vec<&str> = regions.iter().map(objects::name).collect();
+        let names: Vec<&str> = regions.iter().map(|object| object.name()).collect();
         let error = Error::new(ErrorClass::NotFound, format!("there is no region {region:?}"));
         return Err(error.with_hint(format!("the regions are: {}", names.join(", "))));
     }
-    for region in &mut regions {
-        let led = preferred_groups(region, &groups, chosen);
-        if region["spec"]
-            .get("leaderPreference")
-            .cloned()
-            .unwrap_or_else(|| json!([]))
-            != json!(led)
-        {
-            region["spec"]["leaderPreference"] = json!(led);
-            (region["apiVersion"], region["kind"]) = (REGIONS.api_version().into(), REGIONS.kind.into());
-            let name = objects::name(region).to_owned();
-            management.replace(&REGIONS, None, &name, region).await?;
-        }
+    // All regions but the chosen one lose the selected groups.
+    let edit = |region: &mut Region| {
+        let old = std::mem::take(&mut region.spec.leader_preference);
+        let leads = |group: &RaftGroupName| match is_selected(*group) {
+            true => chosen == Some(region.name()),
+            false => old.contains(group),
+        };
+        region.spec.leader_preference = GROUPS.into_iter().filter(leads).collect();
+        Ok(region.spec.leader_preference != old)
+    };
+    for region in &regions {
+        management.api().try_update_with(region.name(), edit).await?;
     }
+    let groups = args.group.as_deref().unwrap_or("management and tenants");
     let location = match chosen {
         Some(region) => {
             format!("in {region}, within seconds and whenever a server there is able to lead (see `hanse server list`)")
         }
         None => "anywhere".to_owned(),
     };
-    app.output
-        .line(&format!("leaders of {}: {location}", groups.join(" and ")))
+    app.output.line(&format!("leaders of {groups}: {location}"))
 }
 
 async fn remove(app: &App, args: &RemoveArgs) -> Result<()> {
     let management = app.management()?;
-    let name = objects::name(&find(&management, &args.name_or_id).await?).to_owned();
+    let name = find(&management, &args.name_or_id).await?;
     let mut step = Step::start(app.output, &app.clock, &format!("remove {name}"));
-    let deadline = app.clock.mono() + args.timeout.timeout;
-    loop {
-        let outcome = management.delete(&SERVERS, None, &name).await;
-        let is_transient = |error: &Error| error.kind().retryable();
-        match outcome {
-            // This includes "not found": an earlier attempt has removed the server.
-            Ok(_) => break,
-            Err(error) if !args.wait || !is_transient(&error) => return Err(error),
-            Err(error) if app.clock.mono() >= deadline => {
-                let message = format!(
-                    "{name} is still a member after {}: {error}",
-                    format_duration(args.timeout.timeout)
-                );
-                return Err(Error::new(ErrorClass::TimedOut, message));
-            }
-            Err(error) => step.set_status(&error.to_string()),
-        }
-        app.clock.sleep(POLL_INTERVAL).await;
+    // "Not found" is a success: an earlier attempt has removed the server.
+    let delete = async || management.api::<Server>().delete(&name).await.map(Progress::Done);
+    if args.wait {
+        let message = |waited: &str, error: &str| format!("{name} is still a member after {waited}: {error}");
+        Wait::new(&mut step, args.timeout.timeout, message).poll(delete).await?;
+    } else {
+        delete().await?;
     }
     step.done("no longer a member; its process exits by itself");
     app.output.line(&format!("{name} removed"))?;
@@ -404,32 +362,26 @@ async fn remove(app: &App, args: &RemoveArgs) -> Result<()> {
 /// Requests new tenant keys once the `Server` object is gone, because only then is its key revoked. Transient errors
 /// are retried, because a request may still reach the removed server.
 async fn rotate_keys_after_removal(app: &App, name: &str, timeout: Duration) -> Result<()> {
-    let management = app.management()?;
-    let deadline = app.clock.mono() + timeout;
-    loop {
-        let servers: Result<Vec<Value>> = management.list(&SERVERS, None).await;
-        let outcome = match servers {
-            Ok(servers) if servers.iter().any(|server| objects::name(server) == name) => None,
-            Ok(_) => Some(rotate_keys(app).await),
-            Err(error) => Some(Err(error)),
-        };
-        let is_late = app.clock.mono() >= deadline;
-        match outcome {
-            Some(Err(error)) if !is_late && error.kind().retryable() => {}
-            Some(outcome) => return outcome,
-            None if is_late => return Err(Error::new(ErrorClass::TimedOut, format!("{name} is still listed"))),
-            None => {}
-        }
-        app.clock.sleep(POLL_INTERVAL).await;
-    }
+    Wait::silent(&app.clock, timeout, |_, status| status.to_owned())
+        .wait_for(app.management()?.api::<Server>(), name, async |found| match found {
+            Some(_) => Ok(Progress::Waiting(format!("{name} is still listed"))),
+            None => rotate_keys(app).await.map(Progress::Done),
+        })
+        .await
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Rotation {
+    removed_servers: u64,
 }
 
 /// Requests new service account signing keys for all tenant clusters, if a removed server knows the current ones.
 async fn rotate_keys(app: &App) -> Result<()> {
     let management = app.management()?;
     let path = format!("{}/keyrotation", api_path(&SERVERS, None, Some("removed")));
-    let rotation: Value = management.parse(&management.post(path, &json!({ "spec": {} })).await?)?;
-    let servers = match rotation["status"]["removedServers"].as_u64().unwrap_or_default() {
+    let rotation: Reply<Rotation> = management.call(path, &json!({ "spec": {} })).await?;
+    let servers = match rotation.status.removed_servers {
         0 => {
             return app
                 .output
@@ -446,6 +398,7 @@ async fn rotate_keys(app: &App) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
     use crate::output::style::Painter;
 
     #[test]
@@ -465,7 +418,7 @@ mod tests {
                 "status": { "online": false, "role": "Promoting" },
             }),
         ];
-        let text = table(&servers, now).render(Painter::new(false));
+        let text = table(&servers.map(decoded), now).render(Painter::new(false));
         let expected = "\
 NAME   ID   REGION   ROLE        STATE     LEADS                ADDRESS   APPLIED   LAG   VERSION   AGE
 eu-1   1    eu       Voter       Online    management,tenants   h:8444    70/9      0/0   -         60s

@@ -8,6 +8,7 @@ use self::flags::{FLAGS, FlagKind, check_feature_gates, read_flags, usage_error}
 use crate::daemon::runtime;
 use crate::error::{Error, Result};
 use crate::output::Output;
+use hanse_api::duration::parse_duration;
 use hanse_runtime::supervisor::error_chain;
 use hanse_runtime::telemetry::{self, Format};
 use hanse_server::standalone::config::{
@@ -175,7 +176,7 @@ impl FlagValues {
 
     fn watch_progress_interval(&self) -> Result<Duration> {
         let value = self.get("watch-progress-notify-interval");
-        let interval = go_duration(value).ok_or_else(|| {
+        let interval = parse_duration(value).ok_or_else(|| {
             usage_error(format!(
                 "--watch-progress-notify-interval must be a duration such as 5s, found {value:?}"
             ))
@@ -351,16 +352,11 @@ impl FlagValues {
     }
 }
 
-/// Parses a Go duration, such as `1h30m` or `0.5s`.
-fn go_duration(text: &str) -> Option<Duration> {
-    text.parse::<jiff::SignedDuration>().ok()?.try_into().ok()
-}
-
 /// Parses a compaction retention: a Go duration, or a number of hours.
 fn retention_period(text: &str) -> Option<Duration> {
     match text.parse::<u64>() {
         Ok(hours) => hours.checked_mul(3600).map(Duration::from_secs),
-        Err(_) => go_duration(text),
+        Err(_) => parse_duration(text),
     }
 }
 

@@ -1,18 +1,17 @@
 //! `hanse template list` and `hanse template show`.
 
 use crate::app::App;
-use crate::client::ManagementClient;
-use crate::client::management::path;
+use crate::client::{ManagementClient, Served};
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::OutputArgs;
-use crate::objects;
 use crate::output::style::Painter;
 use crate::output::table::Table;
 use crate::output::{Format, document};
+use crate::suggest::name_list;
 use crate::tenant;
 use clap::Args;
-use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_TEMPLATES};
-use hanse_api::resources::{Parameter, TemplateSpec, instance_metadata, template};
+use hanse_api::resources::{Parameter, Project, TemplateSpec, VirtualClusterTemplate, instance_metadata};
+use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -47,7 +46,7 @@ pub(crate) struct ShowArgs {
 /// The templates that the caller can see.
 #[derive(Debug, Default)]
 struct Catalog {
-    templates: Vec<Value>,
+    templates: Vec<Served<VirtualClusterTemplate>>,
     /// Name of the default template, if they belong to one project.
     default: String,
 }
@@ -59,7 +58,7 @@ async fn load(management: &ManagementClient, project: Option<&str>) -> Result<Ca
         tenant::require_project(management, project).await?;
         return of_project(management, project).await;
     }
-    match management.list::<Value>(&VIRTUAL_CLUSTER_TEMPLATES, None).await {
+    match management.api::<VirtualClusterTemplate>().list().await {
         Err(error) if error.kind() == ErrorClass::Denied => {}
         listed => {
             return listed.map(|templates| Catalog {
@@ -68,9 +67,9 @@ async fn load(management: &ManagementClient, project: Option<&str>) -> Result<Ca
             });
         }
     }
-    let projects: Vec<Value> = management.list(&PROJECTS, None).await?;
+    let projects = management.api::<Project>().list().await?;
     if let [only] = projects.as_slice() {
-        return of_project(management, objects::name(only)).await;
+        return of_project(management, only.name()).await;
     }
     if projects.len() > MAX_PROJECTS {
         return Err(
@@ -79,12 +78,12 @@ async fn load(management: &ManagementClient, project: Option<&str>) -> Result<Ca
     }
     let mut by_name = BTreeMap::new();
     for project in &projects {
-        let templates = match of_project(management, objects::name(project)).await {
+        let templates = match of_project(management, project.name()).await {
             // The caller may see a project without being a member, and it may have been deleted.
             Err(error) if matches!(error.kind(), ErrorClass::Denied | ErrorClass::NotFound) => continue,
             catalog => catalog?.templates,
         };
-        by_name.extend(templates.into_iter().map(|t| (objects::name(&t).to_owned(), t)));
+        by_name.extend(templates.into_iter().map(|t| (t.name().to_owned(), t)));
     }
     Ok(Catalog {
         templates: by_name.into_values().collect(),
@@ -92,20 +91,28 @@ async fn load(management: &ManagementClient, project: Option<&str>) -> Result<Ca
     })
 }
 
-async fn of_project(management: &ManagementClient, project: &str) -> Result<Catalog> {
-    let subresource = format!("{}/templates", path(&PROJECTS, None, Some(project)));
-    let response: Value = management.fetch(&subresource).await?;
-    Ok(Catalog {
-        templates: response["virtualClusterTemplates"]
-            .as_array()
-            .cloned()
-            .unwrap_or_default(),
-        default: objects::text(&response, "/defaultVirtualClusterTemplate").to_owned(),
-    })
+/// The subresource `templates` of a project.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct AllowedTemplates {
+    virtual_cluster_templates: Vec<Served<VirtualClusterTemplate>>,
+    default_virtual_cluster_template: String,
+    pub(crate) space_templates: Vec<Served<VirtualClusterTemplate>>,
+    pub(crate) default_space_template: String,
 }
 
-fn spec(template: &Value) -> TemplateSpec {
-    serde_json::from_value(template["spec"].clone()).unwrap_or_default()
+/// Returns the templates that a project allows.
+pub(crate) async fn allowed_in(management: &ManagementClient, project: &str) -> Result<AllowedTemplates> {
+    let subresource = management.api::<Project>().path(project) + "/templates";
+    management.fetch(&subresource).await
+}
+
+async fn of_project(management: &ManagementClient, project: &str) -> Result<Catalog> {
+    let allowed = allowed_in(management, project).await?;
+    Ok(Catalog {
+        templates: allowed.virtual_cluster_templates,
+        default: allowed.default_virtual_cluster_template,
+    })
 }
 
 fn versions(spec: &TemplateSpec) -> String {
@@ -117,16 +124,9 @@ fn versions(spec: &TemplateSpec) -> String {
 pub(super) async fn list(app: &App, args: &ListArgs) -> Result<()> {
     let catalog = load(&app.management()?, args.project.as_deref()).await?;
     let format = args.output.output;
-    if app.output.print_document(format, &catalog.templates)? {
-        return Ok(());
-    }
-    if catalog.templates.is_empty() {
-        app.output
-            .note("no templates found; an administrator creates them and allows them in a project");
-        return Ok(());
-    }
-    app.output
-        .print(&table(&catalog, format == Format::Wide).render(app.output.out))
+    let table = table(&catalog, format == Format::Wide)
+        .or_note("no templates found; an administrator creates them and allows them in a project");
+    app.output.list(format, &catalog.templates, &table)
 }
 
 fn table(catalog: &Catalog, wide: bool) -> Table {
@@ -136,8 +136,8 @@ fn table(catalog: &Catalog, wide: bool) -> Table {
     }
     let mut table = Table::new(&headers);
     for template in &catalog.templates {
-        let (name, spec) = (objects::name(template), spec(template));
-        let latest = hanse_template::select(&spec, "").ok();
+        let (name, spec) = (template.name(), &template.spec);
+        let latest = hanse_template::select(spec, "").ok();
         let parameters = latest.map(|latest| latest.parameters).unwrap_or_default();
         let variables: Vec<&str> = parameters.iter().map(|parameter| parameter.variable.as_str()).collect();
         let marker = if name == catalog.default { " (default)" } else { "" };
@@ -146,7 +146,7 @@ fn table(catalog: &Catalog, wide: bool) -> Table {
             latest.map_or("", |latest| latest.version).to_owned(),
             variables.join(","),
             spec.description.lines().next().unwrap_or(&spec.display_name).to_owned(),
-            versions(&spec),
+            versions(spec),
         ]);
     }
     table
@@ -157,17 +157,17 @@ pub(super) async fn show(app: &App, args: &ShowArgs) -> Result<()> {
     let management = app.management()?;
     let name = &args.name;
     let catalog = load(&management, args.project.as_deref()).await?;
-    let mut found = catalog.templates.iter().find(|t| objects::name(t) == name).cloned();
-    if found.is_none() && args.project.is_none() && hanse_api::name::check_subdomain(name).is_ok() {
+    let mut found = catalog.templates.iter().find(|t| t.name() == name).cloned();
+    if found.is_none() && args.project.is_none() {
         // Its access list may name the caller.
-        found = match management.get(&VIRTUAL_CLUSTER_TEMPLATES, None, name).await {
+        found = match management.api::<VirtualClusterTemplate>().get(name).await {
             Err(error) if error.kind() == ErrorClass::Denied => None,
             result => result?,
         };
     }
     let Some(template) = found else {
         let error = Error::not_found(format!("there is no template {name:?} that you can use"));
-        return Err(error.with_hint(match objects::name_list(&catalog.templates) {
+        return Err(error.with_hint(match name_list(&catalog.templates) {
             names if names.is_empty() => "no templates are visible to you".to_owned(),
             names => format!("the templates are: {names}"),
         }));
@@ -177,7 +177,7 @@ pub(super) async fn show(app: &App, args: &ShowArgs) -> Result<()> {
     }
     let pattern = args.template_version.as_deref().unwrap_or_default();
     app.output
-        .print(&describe(name, &spec(&template), pattern, app.output.out)?)
+        .print(&describe(name, &template.spec, pattern, app.output.out)?)
 }
 
 fn describe(name: &str, spec: &TemplateSpec, pattern: &str, paint: Painter) -> Result<String> {
@@ -265,6 +265,7 @@ fn parameter_row(parameter: &Parameter) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
     use serde_json::json;
 
     fn small() -> Value {
@@ -281,7 +282,7 @@ mod tests {
     #[test]
     fn list_marks_the_default_template() {
         let catalog = Catalog {
-            templates: vec![small()],
+            templates: vec![decoded(small())],
             default: "small".into(),
         };
         let expected = "NAME              LATEST   PARAMETERS   DESCRIPTION\n\
@@ -291,7 +292,7 @@ mod tests {
 
     #[test]
     fn show_explains_parameters_and_prints_no_escape_sequences() {
-        let text = describe("small", &spec(&small()), "", Painter::new(false)).unwrap();
+        let text = describe("small", &decoded(small()["spec"].take()), "", Painter::new(false)).unwrap();
         for line in [
             "team        string   (required)   -         Team\n",
             "pods        number   5            >=1 <=9   -\n",

@@ -2,8 +2,9 @@
 //!
 //! It renders on the client, with the same rules as the controller, and changes nothing.
 
-use super::rollout::{list_tenants, qualified_name, read_template};
+use super::rollout::{list_tenants, qualified_name};
 use crate::app::App;
+use crate::client::Served;
 use crate::error::{Error, ErrorClass, Result};
 use crate::files;
 use crate::flags::OutputArgs;
@@ -12,12 +13,13 @@ use crate::output::{Format, document};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use clap::Args;
-use hanse_api::kinds::{CLUSTERS, VIRTUAL_CLUSTER_TEMPLATES};
+use hanse_api::kinds::VIRTUAL_CLUSTER_TEMPLATES;
 use hanse_api::name::check_subdomain;
 use hanse_api::resources::Definition;
 use hanse_api::resources::rollout::validate_annotations;
-use hanse_api::resources::virtual_cluster_instance;
-use hanse_api::resources::{Cluster, Parameter, TemplateSpec, VirtualClusterInstance, VirtualClusterTemplate};
+use hanse_api::resources::{
+    Cluster, Parameter, TemplateSpec, VirtualClusterInstance, VirtualClusterTemplate, virtual_cluster_instance,
+};
 use hanse_template::update::{Action, Digests, Target, pattern};
 use serde::Serialize;
 use serde_json::Value;
@@ -76,19 +78,20 @@ struct Report {
 pub(crate) async fn diff(app: &App, args: &DiffArgs) -> Result<()> {
     let proposed = args.file.as_deref().map(read_manifest).transpose()?;
     let management = app.management()?;
-    let (template, stored): (VirtualClusterTemplate, Option<VirtualClusterTemplate>) = match proposed {
+    let templates = management.api::<VirtualClusterTemplate>();
+    let (template, stored) = match proposed {
         Some(proposed) => {
             let name = &proposed.metadata.name;
-            let stored = management.get(&VIRTUAL_CLUSTER_TEMPLATES, None, name).await?;
-            (proposed, stored)
+            let stored = templates.get(name).await?;
+            (proposed, stored.map(Served::into_inner))
         }
         None => {
             let name = args.name.as_deref().unwrap_or_default();
-            (read_template(&management, name).await?, None)
+            (templates.require(name).await?.into_inner(), None)
         }
     };
     let tenants = list_tenants(&management, &template.metadata.name).await?;
-    let clusters: Vec<Cluster> = match management.list(&CLUSTERS, None).await {
+    let clusters: Vec<Cluster> = match management.api().list_strictly().await {
         Err(error) if error.kind() == ErrorClass::Denied => Vec::new(),
         result => result?,
     };

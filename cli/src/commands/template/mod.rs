@@ -6,6 +6,7 @@ mod rollout;
 
 use crate::app::App;
 use crate::error::Result;
+pub(super) use catalog::allowed_in;
 use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]

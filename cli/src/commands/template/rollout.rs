@@ -1,26 +1,23 @@
 //! `hanse template rollout`: shows, pauses and resumes the rollout of a template.
 
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::{ManagementClient, Served};
 use crate::duration::parse_timeout;
-use crate::error::{Error, ErrorClass, Result};
+use crate::error::{Error, Result};
 use crate::flags::OutputArgs;
 use crate::objects;
 use crate::output::progress::{Step, age};
 use crate::output::table::Table;
+use crate::wait::{Progress, Wait};
 use clap::Subcommand;
-use hanse_api::kinds::{VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES};
-use hanse_api::name::{check_subdomain, project_of_namespace};
+use hanse_api::Conditions as _;
 use hanse_api::resources::rollout::{ANNOTATION_PAUSED, ANNOTATION_RESUME, RolloutPhase, RolloutPolicy, RolloutStatus};
 use hanse_api::resources::virtual_cluster_instance::{host, template_name};
 use hanse_api::resources::{VirtualClusterInstance, VirtualClusterTemplate};
 use hanse_template::update::{Digests, Target, pattern};
 use serde::Serialize;
-use serde_json::Value;
 use std::time::Duration;
 
-/// Interval at which `--watch` reads the template.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Conditions of a tenant cluster that explain a failed update, most specific first.
 const EXPLANATIONS: [&str; 4] = ["TemplateResolved", "ConfigurationApplied", "ObjectsSynced", "Ready"];
 
@@ -54,6 +51,7 @@ pub(crate) enum RolloutCommand {
 /// Runs a `template rollout` subcommand.
 pub(crate) async fn rollout(app: &App, command: &RolloutCommand) -> Result<()> {
     let management = app.management()?;
+    let templates = management.api::<VirtualClusterTemplate>();
     match command {
         RolloutCommand::Status {
             name,
@@ -61,9 +59,9 @@ pub(crate) async fn rollout(app: &App, command: &RolloutCommand) -> Result<()> {
             timeout,
             output,
         } => {
-            let mut template = read_template(&management, name).await?;
+            let mut template = templates.require(name).await?;
             if *watch {
-                template = wait(app, &management, template, *timeout).await?;
+                template = wait(app, &management, name, *timeout).await?;
             }
             let report = Report::new(&template, &list_tenants(&management, name).await?);
             if !app.output.print_document(output.output, &report)? {
@@ -76,57 +74,32 @@ pub(crate) async fn rollout(app: &App, command: &RolloutCommand) -> Result<()> {
             Ok(())
         }
         RolloutCommand::Pause { name } => {
-            annotate(&management, name, |template| {
-                template["metadata"]["annotations"][ANNOTATION_PAUSED] = "true".into();
-            })
-            .await?;
+            let pause = |t: &mut VirtualClusterTemplate| objects::annotate(&mut t.metadata, ANNOTATION_PAUSED, "true");
+            templates.update_with(name, pause).await?;
             app.output.line(&format!("rollout of template {name} paused"))
         }
         RolloutCommand::Resume { name } => {
             let token = app.rng.uuid();
-            annotate(&management, name, |template| {
-                let annotations = &mut template["metadata"]["annotations"];
-                annotations[ANNOTATION_RESUME] = token.as_str().into();
-                if let Some(annotations) = annotations.as_object_mut() {
-                    annotations.remove(ANNOTATION_PAUSED);
-                }
-            })
-            .await?;
+            let resume = |template: &mut VirtualClusterTemplate| {
+                objects::annotate(&mut template.metadata, ANNOTATION_RESUME, &token);
+                template.metadata.annotations.remove(ANNOTATION_PAUSED);
+            };
+            templates.update_with(name, resume).await?;
             app.output.line(&format!("rollout of template {name} resumed"))
         }
     }
 }
 
-async fn annotate(management: &ManagementClient, name: &str, edit: impl Fn(&mut Value)) -> Result<()> {
-    let edit = |template: &mut Value| {
-        edit(template);
-        Ok(())
-    };
-    objects::update_with_retry(management, &VIRTUAL_CLUSTER_TEMPLATES, "template", name, edit).await
-}
-
-/// Returns the template called `name`.
-pub(super) async fn read_template(management: &ManagementClient, name: &str) -> Result<VirtualClusterTemplate> {
-    if check_subdomain(name).is_ok()
-        && let Some(template) = management.get(&VIRTUAL_CLUSTER_TEMPLATES, None, name).await?
-    {
-        return Ok(template);
-    }
-    Err(objects::not_found_error(management, &VIRTUAL_CLUSTER_TEMPLATES, "template", name).await)
-}
-
 /// Returns the tenant clusters of a template that the caller can see, without those that are being deleted.
 pub(super) async fn list_tenants(management: &ManagementClient, name: &str) -> Result<Vec<VirtualClusterInstance>> {
-    let mut tenants: Vec<VirtualClusterInstance> = management.list(&VIRTUAL_CLUSTER_INSTANCES, None).await?;
+    let mut tenants: Vec<VirtualClusterInstance> = management.api().list_strictly().await?;
     tenants.retain(|tenant| template_name(tenant) == Some(name) && tenant.metadata.deletion_timestamp.is_none());
     Ok(tenants)
 }
 
 /// Returns `project/name`.
 pub(super) fn qualified_name(tenant: &VirtualClusterInstance) -> String {
-    let namespace = tenant.metadata.namespace.as_deref().unwrap_or_default();
-    let project = project_of_namespace(namespace).unwrap_or(namespace);
-    format!("{project}/{}", tenant.metadata.name)
+    format!("{}/{}", objects::project(&tenant.metadata), tenant.name())
 }
 
 /// Returns the rollout of the template's current content, if the controller has started it.
@@ -157,42 +130,35 @@ fn phase(template: &VirtualClusterTemplate, tenants: &[VirtualClusterInstance]) 
     }
 }
 
-/// Reads the template until its rollout is complete or paused, and shows the progress.
+/// Waits until the template's rollout is complete or paused, and shows the progress.
 async fn wait(
     app: &App,
     management: &ManagementClient,
-    mut template: VirtualClusterTemplate,
+    name: &str,
     timeout: Duration,
-) -> Result<VirtualClusterTemplate> {
-    let name = template.metadata.name.clone();
+) -> Result<Served<VirtualClusterTemplate>> {
     let mut step = Step::start(app.output, &app.clock, &format!("rollout of template {name}"));
-    loop {
-        let mut tenants = Vec::new();
-        if template.status.rollout.is_none() {
-            tenants = list_tenants(management, &name).await?;
-        }
-        if let Some(rollout) = current(&template) {
-            step.set_status(&progress(rollout));
-        }
-        match phase(&template, &tenants) {
-            RolloutPhase::Complete => {
-                step.done("complete");
-                return Ok(template);
-            }
-            RolloutPhase::Paused => return Ok(template),
-            RolloutPhase::Progressing if step.elapsed() >= timeout => {
-                let message = format!("the rollout of template {name} is not complete yet");
-                return Err(Error::new(ErrorClass::TimedOut, message).with_hint("it continues in the background"));
-            }
-            RolloutPhase::Progressing => app.clock.sleep(POLL_INTERVAL).await,
-        }
-        match read_template(management, &name).await {
-            Ok(latest) => template = latest,
-            // A rollout survives the loss of a server, so the wait does too.
-            Err(error) if error.kind().retryable() => {}
-            Err(error) => return Err(error),
-        }
+    let (template, phase) = Wait::new(&mut step, timeout, |_, _| {
+        format!("the rollout of template {name} is not complete yet")
+    })
+    .hint("it continues in the background")
+    .wait_for(management.api::<VirtualClusterTemplate>(), name, async |found| {
+        let template = found.ok_or_else(|| Error::not_found(format!("there is no template {name:?}")))?;
+        let tenants = match template.status.rollout {
+            None => list_tenants(management, name).await?,
+            Some(_) => Vec::new(),
+        };
+        Ok(match phase(&template, &tenants) {
+            RolloutPhase::Progressing => Progress::Waiting(objects::cell(current(&template).map(progress))),
+            phase => Progress::Done((template, phase)),
+        })
+    })
+    .await?;
+    step.set_status(&objects::cell(current(&template).map(progress)));
+    if phase == RolloutPhase::Complete {
+        step.done("complete");
     }
+    Ok(template)
 }
 
 fn progress(rollout: &RolloutStatus) -> String {
@@ -289,7 +255,7 @@ fn row(rollout: &RolloutStatus, tenant: &VirtualClusterInstance) -> Option<Row> 
         None => return None,
     };
     let conditions = &tenant.status.conditions;
-    let unmet = |kind: &&str| conditions.iter().find(|c| c.kind == **kind && !c.is_true());
+    let unmet = |kind: &&str| conditions.unmet(kind);
     let explanation = EXPLANATIONS.iter().find_map(unmet);
     Some(Row {
         name: qualified_name(tenant),
@@ -304,7 +270,6 @@ fn row(rollout: &RolloutStatus, tenant: &VirtualClusterInstance) -> Option<Row> 
 mod tests {
     use super::*;
     use hanse_api::resources::rollout::RolloutFailure;
-    use serde_json::json;
 
     #[test]
     fn status_that_the_controller_has_not_updated_yet_counts_as_progressing() {

@@ -1,14 +1,17 @@
 //! The sample data of `hanse up --demo`.
 
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::{AnyObject, Api, ManagementClient, Served};
 use crate::error::{Error, ErrorClass, Result};
 use crate::objects;
 use crate::output::progress::Step;
+use hanse_api::ObjectMeta;
 use hanse_api::kinds::{
     ANNOTATION_REQUESTED_REGION, KindName, PROJECT_SECRETS, PROJECTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
     VIRTUAL_CLUSTER_TEMPLATES,
 };
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 const MANIFEST: &str = include_str!("demo.yaml");
@@ -32,39 +35,33 @@ const ADDED_FIELDS: [(&str, &str); 4] = [
     ("/spec", "quotas"),
     ("/spec/template", "objects"),
 ];
-/// Maximum number of attempts to write one object while controllers change it.
-const MAX_ATTEMPTS: usize = 5;
 
 /// One object of the manifest.
 struct Sample {
     kind: KindName,
+    metadata: ObjectMeta,
+    /// The document, which is created as it is written.
     object: Value,
 }
 
 impl Sample {
     fn name(&self) -> &str {
-        objects::name(&self.object)
+        &self.metadata.name
     }
 
-    fn namespace(&self) -> Option<&str> {
-        self.object["metadata"]["namespace"].as_str()
-    }
-
-    async fn fetch(&self, management: &ManagementClient) -> Result<Option<Value>> {
-        management.get(&self.kind, self.namespace(), self.name()).await
+    fn api<K: Clone + Serialize + DeserializeOwned>(&self, management: &ManagementClient) -> Api<K> {
+        management.api_of(&self.kind).within(self.metadata.namespace.as_deref())
     }
 
     /// Creates or completes the object. Returns false if there was nothing to do.
     async fn write(&self, management: &ManagementClient) -> Result<bool> {
-        let Some(mut existing) = self.fetch(management).await? else {
-            let created: Result<Value> = management.create(&self.kind, self.namespace(), &self.object).await;
-            return created.map(|_| true);
-        };
-        if has_label(&self.object) || !add_missing_fields(&mut existing, &self.object) {
-            return Ok(false);
+        let api = self.api::<Value>(management);
+        let is_new = api.ensure(self.name(), &self.object).await?;
+        if is_new || has_label(&self.metadata) {
+            return Ok(is_new);
         }
-        let replaced = management.replace(&self.kind, self.namespace(), self.name(), &existing);
-        replaced.await.map(|()| true)
+        api.try_update_with(self.name(), |existing| Ok(add_missing_fields(existing, &self.object)))
+            .await
     }
 }
 
@@ -73,8 +70,9 @@ pub(super) async fn apply(app: &App, management: &ManagementClient, regions: &[S
     let mut step = Step::start(app.output, &app.clock, "demo data");
     let samples = samples(regions)?;
     // A real user or team with the name of a sample would gain its roles, so check before the first write.
-    for sample in samples.iter().filter(|sample| has_label(&sample.object)) {
-        if sample.fetch(management).await?.is_some_and(|found| !has_label(&found)) {
+    for sample in samples.iter().filter(|sample| has_label(&sample.metadata)) {
+        let found = sample.api::<AnyObject>(management).get(sample.name()).await?;
+        if found.is_some_and(|found| !has_label(&found.metadata)) {
             let message = format!(
                 "the demo data was not added, because {} {:?} exists and is not part of it",
                 sample.kind.kind,
@@ -87,15 +85,7 @@ pub(super) async fn apply(app: &App, management: &ManagementClient, regions: &[S
     let mut written = 0_usize;
     for (index, sample) in samples.iter().enumerate() {
         step.set_status(&format!("{} of {}: {}", index + 1, samples.len(), sample.name()));
-        for attempt in 1..=MAX_ATTEMPTS {
-            match sample.write(management).await {
-                Err(error) if error.kind() == ErrorClass::Conflict && attempt < MAX_ATTEMPTS => {}
-                result => {
-                    written += usize::from(result?);
-                    break;
-                }
-            }
-        }
+        written += usize::from(sample.write(management).await?);
     }
     step.done(&match written {
         0 => "already present".to_owned(),
@@ -108,21 +98,27 @@ pub(super) async fn apply(app: &App, management: &ManagementClient, regions: &[S
 fn samples(regions: &[String]) -> Result<Vec<Sample>> {
     let invalid = |reason: String| Error::failed(format!("the demo data is invalid: {reason}"));
     let parse = |document: &str| -> Result<Sample> {
-        let mut object: Value = serde_saphyr::from_str(document).map_err(|e| invalid(e.to_string()))?;
-        let kind = KINDS.into_iter().find(|kind| object["kind"] == kind.kind);
-        let kind = kind.ok_or_else(|| invalid(format!("unexpected kind {}", object["kind"])))?;
-        let requested = object["metadata"]["annotations"][ANNOTATION_REQUESTED_REGION].as_str();
-        let position = MANIFEST_REGIONS.iter().position(|region| Some(*region) == requested);
+        let written: Served<AnyObject> = serde_saphyr::from_str(document).map_err(|e| invalid(e.to_string()))?;
+        let mut new = AnyObject::clone(&written);
+        let kind = KINDS.into_iter().find(|kind| new.kind == kind.kind);
+        let kind = kind.ok_or_else(|| invalid(format!("unexpected kind {}", new.kind)))?;
+        let requested = objects::annotation(&new.metadata, ANNOTATION_REQUESTED_REGION);
+        let position = MANIFEST_REGIONS.iter().position(|region| *region == requested);
         if let Some(region) = position.and_then(|position| regions.iter().cycle().nth(position)) {
-            object["metadata"]["annotations"][ANNOTATION_REQUESTED_REGION] = region.as_str().into();
+            objects::annotate(&mut new.metadata, ANNOTATION_REQUESTED_REGION, region);
         }
-        Ok(Sample { kind, object })
+        let object = hanse_api::json::encode_over(written.document(), &new).map_err(|e| invalid(e.to_string()))?;
+        Ok(Sample {
+            kind,
+            metadata: new.metadata,
+            object,
+        })
     };
     MANIFEST.split("\n---\n").map(parse).collect()
 }
 
-fn has_label(object: &Value) -> bool {
-    object["metadata"]["labels"][LABEL] == "true"
+fn has_label(metadata: &ObjectMeta) -> bool {
+    metadata.labels.get(LABEL).is_some_and(|value| value == "true")
 }
 
 /// Copies those [`ADDED_FIELDS`] of `sample` that `existing` lacks. Returns true if there were any.
@@ -171,7 +167,7 @@ mod tests {
             assert_eq!(Vec::from_iter(used), regions);
             let awake: Vec<String> = awake
                 .into_iter()
-                .map(|tenant| format!("{}@{}", objects::name(tenant), region(tenant)))
+                .map(|tenant| format!("{}@{}", tenant["metadata"]["name"].as_str().unwrap(), region(tenant)))
                 .collect();
             assert_eq!(awake, ["pix-pilot@south-america", "demo@"]);
         }
@@ -185,9 +181,12 @@ mod tests {
             let Some(name) = tenant["spec"]["templateRef"]["name"].as_str() else {
                 continue;
             };
-            let template = all.iter().find(|template| objects::name(template) == name).unwrap();
+            let template = all
+                .iter()
+                .find(|template| template["metadata"]["name"] == name)
+                .unwrap();
             let template: VirtualClusterTemplate = serde_json::from_value(template.clone()).unwrap();
-            let version = objects::text(&tenant, "/spec/templateRef/version");
+            let version = tenant["spec"]["templateRef"]["version"].as_str().unwrap_or_default();
             let selected = hanse_template::select(&template.spec, version).unwrap();
             let typed: VirtualClusterInstance = serde_json::from_value(tenant.clone()).unwrap();
             let config = TenantConfig::parse(&hanse_template::render(selected, &typed, None).unwrap());

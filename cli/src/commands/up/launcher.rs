@@ -3,34 +3,28 @@
 use super::templates;
 use crate::app::App;
 use crate::client::http::HttpRequest;
-use crate::client::management::path;
-use crate::client::{BaseUrl, FailureStage, HttpClient, ManagementClient};
-use crate::commands::agent::ensure_cluster;
+use crate::client::{AnyObject, BaseUrl, FailureStage, HttpClient, ManagementClient, Served};
+use crate::commands::agent::{enrolment_token, new_cluster};
 use crate::commands::create::{NewTenant, create_instance};
+use crate::commands::project::new_project;
 use crate::commands::status::is_revoked;
 use crate::error::{Error, ErrorClass, Result};
-use crate::files;
-use crate::local::generate;
-use crate::local::installation::{Installation, InstallationLock};
-use crate::local::layout::{Layout, Region};
-use crate::local::service::{Role, Service, StartedService};
-use crate::objects;
-use crate::output::progress::{Step, format_duration};
-use crate::tenant;
-use hanse_api::kinds::{
-    APPS, CLUSTERS, NODE_PROVIDERS, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
-};
-use hanse_api::name::project_of_namespace;
-use hanse_api::resources::HostChangeReason;
-use hanse_api::resources::MemberRole;
-use hanse_api::resources::project::AllowedTemplate;
+use crate::output::progress::Step;
+use crate::suggest::name_list;
+use crate::tenant::{self, Instance};
+use crate::wait::{Progress, Wait};
+use crate::{files, objects};
+use hanse_api::kinds::{APPS, NODE_PROVIDERS, VIRTUAL_CLUSTER_TEMPLATES};
+use hanse_api::resources::virtual_cluster_instance::host;
+use hanse_api::resources::{Cluster, HostChangeReason, MemberRole, Project, Server, VirtualClusterInstance};
+use hanse_local::generate;
+use hanse_local::installation::{Installation, InstallationLock};
+use hanse_local::layout::{Layout, Region};
+use hanse_local::service::{Role, Service, StartedService};
 use hanse_runtime::http_client::Trust;
-use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Interval between status polls.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for the servers to elect leaders and become ready.
 const SERVERS_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time for the agents to enrol and connect.
@@ -54,13 +48,9 @@ const MAX_TENANTS_TO_AWAIT: usize = 16;
 ///
 /// An entry without a role is ambiguous. It belongs either to a server that removed itself and that the management
 /// group's leader has not cleaned up yet, or to one that is about to join.
-fn is_removed(servers: &[Value], region: &str) -> Option<bool> {
-    let own = || {
-        servers
-            .iter()
-            .filter(|one| objects::text(one, "/spec/region") == region)
-    };
-    let has_role = |server: &Value| objects::text(server, "/status/role") != MemberRole::None.as_str();
+fn is_removed(servers: &[Served<Server>], region: &str) -> Option<bool> {
+    let own = || servers.iter().filter(|one| one.spec.region == region);
+    let has_role = |server: &Served<Server>| server.status.role != MemberRole::None;
     if region.is_empty() || own().any(has_role) {
         return Some(false);
     }
@@ -68,9 +58,8 @@ fn is_removed(servers: &[Value], region: &str) -> Option<bool> {
 }
 
 /// Returns true if a tenant cluster is expected to become ready without a change by its user.
-fn should_run(vci: &Value) -> bool {
-    !matches!(tenant::phase(vci), "Sleeping" | "Terminating" | "Failed")
-        && objects::text(vci, "/status/reason") != "NoClusterFits"
+fn should_run(vci: &VirtualClusterInstance) -> bool {
+    !matches!(tenant::phase(vci), "Sleeping" | "Terminating" | "Failed") && vci.status.reason != "NoClusterFits"
 }
 
 /// Starts the parts of an installation and waits for them to become ready.
@@ -118,10 +107,14 @@ impl<'a> Launcher<'a> {
         }
         let clock = &self.app.clock;
         let deadline = clock.mono() + SERVERS_TIMEOUT;
-        loop {
+        let names = |all: &[(String, _, _)]| Vec::from_iter(all.iter().map(|(name, ..)| name.as_str())).join(", ");
+        let mut last_reason = String::new();
+        let ready = Wait::new(&mut step, SERVERS_TIMEOUT, |waited, _| {
+            format!("servers not ready after {waited}")
+        })
+        .poll(async || {
             let mut left = Vec::new();
-            let mut last_reason = String::new();
-            for (name, http, log) in waiting {
+            for (name, http, log) in std::mem::take(&mut waiting) {
                 // Exclude the agents check, because the agents may not have been started yet.
                 if let Err(reason) = check_ready(&http, "/readyz?exclude=agents").await {
                     last_reason = reason;
@@ -129,7 +122,7 @@ impl<'a> Launcher<'a> {
                 }
             }
             if left.is_empty() {
-                break;
+                return Ok(Progress::Done(()));
             }
             waiting = left;
             let mut exited = 0;
@@ -144,24 +137,15 @@ impl<'a> Launcher<'a> {
                     Some(false) | None => return Err(error),
                 }
             }
-            let names: Vec<&str> = waiting.iter().map(|(name, ..)| name.as_str()).collect();
-            if clock.mono() >= deadline {
-                let message = format!(
-                    "servers not ready after {}: {} ({last_reason})",
-                    format_duration(SERVERS_TIMEOUT),
-                    names.join(", ")
-                );
-                let log = waiting
-                    .first()
-                    .map(|(.., log)| log.display().to_string())
-                    .unwrap_or_default();
-                return Err(
-                    Error::new(ErrorClass::TimedOut, message).with_hint(format!("see the first server's log at {log}"))
-                );
+            Ok(Progress::Polling(format!("waiting for {}", names(&waiting))))
+        });
+        ready.await.map_err(|error| match (error.kind(), waiting.first()) {
+            (ErrorClass::TimedOut, Some((.., log))) => {
+                Error::new(error.kind(), format!("{error}: {} ({last_reason})", names(&waiting)))
+                    .with_hint(format!("see the first server's log at {}", log.display()))
             }
-            step.set_status(&format!("waiting for {}", names.join(", ")));
-            clock.sleep(POLL_INTERVAL).await;
-        }
+            _ => error,
+        })?;
         step.done(&start_summary(regions.len(), newly_started));
         Ok(())
     }
@@ -177,25 +161,28 @@ impl<'a> Launcher<'a> {
             .collect();
         for (region, service) in regions.iter().zip(&services) {
             if service.running().is_none() {
-                ensure_cluster(&self.management, &region.name, &region.name).await?;
+                let cluster = new_cluster(&region.name, &region.name);
+                self.management.api().ensure(&region.name, &cluster).await?;
                 self.ensure_enrolment_token(region).await?;
             }
         }
         let mut started = start_all(self.app, self.lock, &services).await?;
         let newly_started = started.len();
-        let clock = &self.app.clock;
-        let deadline = clock.mono() + AGENTS_TIMEOUT;
-        loop {
-            let clusters: Vec<Value> = self.management.list(&CLUSTERS, None).await?;
+        let mut waiting = Vec::from_iter(regions.iter().map(|region| region.name.as_str()));
+        let connected = Wait::new(&mut step, AGENTS_TIMEOUT, |waited, _| {
+            format!("agents not connected after {waited}")
+        })
+        .poll(async || {
+            let clusters = self.management.api::<Cluster>().list().await?;
             let online = |region: &&Region| {
                 // The cluster's status may be stale. An agent that has yet to enrol cannot be connected.
                 let enrolled = agent_cert(layout, &region.name).is_file();
-                let own = clusters.iter().find(|c| objects::name(c) == region.name);
-                enrolled && own.and_then(|c| c.pointer("/status/online")).and_then(Value::as_bool) == Some(true)
+                let own = clusters.iter().find(|c| c.name() == region.name);
+                enrolled && own.is_some_and(|cluster| cluster.status.online)
             };
-            let waiting: Vec<&str> = regions.iter().filter(|r| !online(r)).map(|r| r.name.as_str()).collect();
+            waiting = regions.iter().filter(|r| !online(r)).map(|r| r.name.as_str()).collect();
             if waiting.is_empty() {
-                break;
+                return Ok(Progress::Done(()));
             }
             started.iter_mut().try_for_each(StartedService::ensure_running)?;
             if let Some(region) = waiting
@@ -204,19 +191,16 @@ impl<'a> Launcher<'a> {
             {
                 return Err(revoked_error(layout, region));
             }
-            if clock.mono() >= deadline {
-                let message = format!(
-                    "agents not connected after {}: {}",
-                    format_duration(AGENTS_TIMEOUT),
-                    waiting.join(", ")
-                );
-                let log = layout.region(waiting.first().unwrap_or(&""), "log/agent.log");
-                return Err(Error::new(ErrorClass::TimedOut, message)
-                    .with_hint(format!("see the first agent's log at {}", log.display())));
+            Ok(Progress::Polling(format!("waiting for {}", waiting.join(", "))))
+        });
+        connected.await.map_err(|error| match (error.kind(), waiting.first()) {
+            (ErrorClass::TimedOut, Some(region)) => {
+                let log = layout.region(region, "log/agent.log");
+                Error::new(error.kind(), format!("{error}: {}", waiting.join(", ")))
+                    .with_hint(format!("see the first agent's log at {}", log.display()))
             }
-            step.set_status(&format!("waiting for {}", waiting.join(", ")));
-            clock.sleep(POLL_INTERVAL).await;
-        }
+            _ => error,
+        })?;
         for region in regions {
             // The one-time token has been used.
             files::remove(&generate::enrolment_token(layout, &region.name))?;
@@ -232,30 +216,27 @@ impl<'a> Launcher<'a> {
     /// A server eventually stops waiting for agents that cannot reach it.
     async fn wait_agents_reachable(&self, regions: &[Region], step: &mut Step) -> Result<()> {
         let ca = Trust::Pinned(self.installation.ca()?);
-        let clock = &self.app.clock;
-        let deadline = clock.mono() + AGENT_REACHABILITY_TIMEOUT;
         for region in regions {
-            let http = HttpClient::new(BaseUrl::parse(&region.url())?, &ca, None, clock.clone())?;
+            let http = HttpClient::new(BaseUrl::parse(&region.url())?, &ca, None, self.app.clock.clone())?;
             let server = Service::in_region(&self.installation.layout, &region.name, Role::Server);
-            while let Err(last_reason) = check_ready(&http, "/readyz").await {
-                if server.running().is_none() && self.is_removed(&region.name).await == Some(true) {
-                    let text = "no longer has a server: it was removed from the installation";
-                    self.app.output.note(&format!("region {} {text}", region.name));
-                    break;
-                }
-                if clock.mono() >= deadline {
-                    let limit = format_duration(AGENT_REACHABILITY_TIMEOUT);
-                    let message = format!(
-                        "the server of {} is not ready after {limit}: {last_reason}",
-                        region.name
-                    );
-                    let log = self.installation.layout.region(&region.name, "log/server.log");
-                    return Err(Error::new(ErrorClass::TimedOut, message)
-                        .with_hint(format!("see the log at {}", log.display())));
-                }
-                step.set_status(&format!("waiting for {} to reach all agents", region.name));
-                clock.sleep(POLL_INTERVAL).await;
-            }
+            let message = |waited: &str, reason: &str| {
+                format!("the server of {} is not ready after {waited}: {reason}", region.name)
+            };
+            Wait::silent(&self.app.clock, AGENT_REACHABILITY_TIMEOUT, message)
+                .hint(format!("see the log at {}", server.log.display()))
+                .poll(async || {
+                    let Err(reason) = check_ready(&http, "/readyz").await else {
+                        return Ok(Progress::Done(()));
+                    };
+                    if server.running().is_none() && self.is_removed(&region.name).await == Some(true) {
+                        let text = "no longer has a server: it was removed from the installation";
+                        self.app.output.note(&format!("region {} {text}", region.name));
+                        return Ok(Progress::Done(()));
+                    }
+                    step.set_status(&format!("waiting for {} to reach all agents", region.name));
+                    Ok(Progress::Polling(reason))
+                })
+                .await?;
         }
         Ok(())
     }
@@ -263,23 +244,18 @@ impl<'a> Launcher<'a> {
     /// Returns whether the other servers report that the server of `region` was removed, or `None` if that is not known
     /// yet. A removed server exits by itself.
     async fn is_removed(&self, region: &str) -> Option<bool> {
-        let servers: Vec<Value> = self.management.list(&SERVERS, None).await.ok()?;
+        let servers = self.management.api::<Server>().list().await.ok()?;
         is_removed(&servers, region)
     }
 
     /// Waits until the administrator's key is accepted. It is created after the first election.
     async fn wait_for_admin(&self) -> Result<()> {
-        let clock = &self.app.clock;
-        let deadline = clock.mono() + ADMIN_TIMEOUT;
-        loop {
-            match self.management.list::<Value>(&PROJECTS, None).await {
-                Ok(_) => return Ok(()),
-                Err(error) if error.kind() == ErrorClass::Denied && clock.mono() < deadline => {
-                    clock.sleep(POLL_INTERVAL).await
-                }
-                Err(error) => return Err(error),
-            }
-        }
+        Wait::silent(&self.app.clock, ADMIN_TIMEOUT, |_, error| error.to_owned())
+            .poll(async || match self.management.api::<Project>().revision().await {
+                Err(error) if error.kind() == ErrorClass::Denied => Ok(Progress::Polling(error.to_string())),
+                listed => listed.map(|_| Progress::Done(())),
+            })
+            .await
     }
 
     /// Obtains an enrolment token for an agent that has no certificate yet.
@@ -288,21 +264,9 @@ impl<'a> Launcher<'a> {
         if agent_cert(layout, &region.name).is_file() {
             return Ok(());
         }
-        let path = format!("{}/enrolmenttoken", path(&CLUSTERS, None, Some(&region.name)));
-        let reply = self.management.post(path, &json!({})).await?;
-        let response: Value = self.management.parse(&reply)?;
-        let token = find_token(&response).ok_or_else(|| {
-            Error::failed(format!(
-                "the server returned no enrolment token for cluster {}",
-                region.name
-            ))
-            .with_hint("compare the client and server versions with `hanse version`")
-        })?;
-        files::write(
-            &generate::enrolment_token(layout, &region.name),
-            token.as_bytes(),
-            files::PRIVATE,
-        )
+        let created = enrolment_token(&self.management, &region.name, None).await?;
+        let file = generate::enrolment_token(layout, &region.name);
+        files::write(&file, created.status.token.as_bytes(), files::PRIVATE)
     }
 
     /// Installs the built-in node provider and templates, once. Later changes and deletions are left alone.
@@ -311,29 +275,26 @@ impl<'a> Launcher<'a> {
         if marker.exists() {
             return Ok(());
         }
-        let provider = templates::node_provider()?;
-        objects::ensure(&self.management, &NODE_PROVIDERS, objects::name(&provider), &provider).await?;
-        for template in templates::built_in()? {
-            objects::ensure(
-                &self.management,
-                &VIRTUAL_CLUSTER_TEMPLATES,
-                objects::name(&template),
-                &template,
-            )
-            .await?;
+        for (kind, manifests) in [
+            (NODE_PROVIDERS, vec![templates::node_provider()?]),
+            (VIRTUAL_CLUSTER_TEMPLATES, templates::built_in()?),
+            (APPS, vec![templates::sample_app()?]),
+        ] {
+            for manifest in manifests {
+                let object: AnyObject = hanse_api::json::decode(&manifest).map_err(|e| Error::failed(e.to_string()))?;
+                self.management.api_of(&kind).ensure(object.name(), &manifest).await?;
+            }
         }
-        let app = templates::sample_app()?;
-        objects::ensure(&self.management, &APPS, objects::name(&app), &app).await?;
-        templates::allow_in_project(&self.management, DEFAULT_PROJECT).await?;
         files::write(&marker, b"", files::PRIVATE)
     }
 
     /// Creates the initial tenant cluster if there is none, or waits for the existing ones. Returns the name of one to
     /// suggest to the user.
     pub(crate) async fn ensure_tenants(&self, create_initial: bool) -> Result<Option<String>> {
-        let all: Vec<Value> = self.management.list(&VIRTUAL_CLUSTER_INSTANCES, None).await?;
+        let all = self.management.api::<VirtualClusterInstance>().list().await?;
         if all.is_empty() && create_initial {
-            self.ensure_project().await?;
+            let project = new_project(DEFAULT_PROJECT, "Default".to_owned());
+            self.management.api().ensure(DEFAULT_PROJECT, &project).await?;
             let demo = NewTenant {
                 name: DEMO_TENANT.to_owned(),
                 project: DEFAULT_PROJECT.to_owned(),
@@ -341,68 +302,56 @@ impl<'a> Launcher<'a> {
             };
             create_instance(&self.management, &demo).await?;
             let mut step = self.step(&format!("tenant {DEMO_TENANT}"));
-            tenant::wait_ready(
-                &self.management,
-                DEFAULT_PROJECT,
-                DEMO_TENANT,
-                &mut step,
-                NEW_TENANT_TIMEOUT,
-            )
-            .await?;
+            Instance::tenant(&self.management, DEFAULT_PROJECT, DEMO_TENANT)
+                .wait_ready(&mut step, NEW_TENANT_TIMEOUT)
+                .await?;
             step.done("API server is ready");
             return Ok(Some(DEMO_TENANT.to_owned()));
         }
         let existing = self.wait_for_tenants(&all).await;
-        let is_demo = |name: &&String| *name == DEMO_TENANT;
-        let in_default_project: Vec<&String> = existing
-            .iter()
-            .filter(|(p, _)| p == DEFAULT_PROJECT)
-            .map(|(_, name)| name)
-            .collect();
-        Ok(in_default_project
-            .iter()
-            .copied()
-            .find(is_demo)
-            .or(in_default_project.first().copied())
-            .cloned())
+        let demo = existing.iter().find(|name| *name == DEMO_TENANT);
+        Ok(demo.or(existing.first()).cloned())
     }
 
     /// Waits until the tenant clusters hosted in `regions` are ready.
     pub(crate) async fn wait_for_tenants_in(&self, regions: &[Region]) -> Result<()> {
-        let mut all: Vec<Value> = self.management.list(&VIRTUAL_CLUSTER_INSTANCES, None).await?;
-        all.retain(|vci| regions.iter().any(|r| r.name == tenant::host(vci)));
+        let mut all = self.management.api::<VirtualClusterInstance>().list().await?;
+        all.retain(|vci| regions.iter().any(|r| r.name == host(vci)));
         self.wait_for_tenants(&all).await;
         Ok(())
     }
 
     /// Reports the tenant clusters that have failed over from `region`, because they do not move back.
     pub(crate) async fn report_failovers_from(&self, region: &str) -> Result<()> {
-        let mut all: Vec<Value> = self.management.list(&VIRTUAL_CLUSTER_INSTANCES, None).await?;
+        let mut all = self.management.api::<VirtualClusterInstance>().list().await?;
         all.retain(|vci| {
-            let change = tenant::placement(vci).history.pop();
+            let change = vci.status.placement.history.last();
             change.is_some_and(|change| change.reason == HostChangeReason::Failover && change.from_region == region)
         });
         if !all.is_empty() {
             self.app.output.note(&format!(
                 "these tenant clusters have failed over and stay on their new hosts: {}; move one back with \
                  `hanse move NAME --to {region}`",
-                objects::name_list(&all)
+                name_list(&all)
             ));
         }
         Ok(())
     }
 
-    /// Waits for the tenant clusters in `all` that should be running, and returns the ready ones. A failure of one is
-    /// reported but does not fail the command.
-    async fn wait_for_tenants(&self, all: &[Value]) -> Vec<(String, String)> {
+    /// Waits for the tenant clusters in `all` that should be running, and returns the ready ones in the default
+    /// project. A failure of one is reported but does not fail the command.
+    async fn wait_for_tenants(&self, all: &[Served<VirtualClusterInstance>]) -> Vec<String> {
         let mut ready_tenants = Vec::new();
         for vci in all.iter().filter(|vci| should_run(vci)).take(MAX_TENANTS_TO_AWAIT) {
-            let (project, name) = project_and_name(vci);
+            let (project, name) = (objects::project(&vci.metadata), vci.name());
             let mut step = self.step(&format!("tenant {name}"));
-            match tenant::wait_ready(&self.management, &project, &name, &mut step, TENANT_RESTART_TIMEOUT).await {
+            match Instance::tenant(&self.management, project, name)
+                .wait_ready(&mut step, TENANT_RESTART_TIMEOUT)
+                .await
+            {
                 Ok(()) => {
                     step.done("API server is ready");
-                    ready_tenants.push((project, name));
+                    ready_tenants.extend((project == DEFAULT_PROJECT).then(|| name.to_owned()));
                 }
                 Err(error) => {
                     drop(step);
@@ -412,20 +361,6 @@ impl<'a> Launcher<'a> {
         }
         ready_tenants
     }
-
-    async fn ensure_project(&self) -> Result<()> {
-        let object = json!({
-            "apiVersion": PROJECTS.api_version(),
-            "kind": PROJECTS.kind,
-            "metadata": { "name": DEFAULT_PROJECT },
-            "spec": {
-                "displayName": "Default",
-                "allowedClusters": [{ "name": "*" }],
-                "allowedTemplates": [AllowedTemplate::new("*")],
-            },
-        });
-        objects::ensure(&self.management, &PROJECTS, DEFAULT_PROJECT, &object).await
-    }
 }
 
 /// Returns the path of the certificate that the agent of `region` receives at enrolment.
@@ -434,9 +369,9 @@ fn agent_cert(layout: &Layout, region: &str) -> PathBuf {
 }
 
 /// Returns true if the agent of `region` was revoked and has no new token.
-fn is_agent_revoked(layout: &Layout, clusters: &[Value], region: &str) -> bool {
-    let own = clusters.iter().find(|cluster| objects::name(cluster) == region);
-    own.is_some_and(is_revoked) && !generate::enrolment_token(layout, region).exists()
+fn is_agent_revoked(layout: &Layout, clusters: &[Served<Cluster>], region: &str) -> bool {
+    let own = clusters.iter().find(|cluster| cluster.name() == region);
+    own.is_some_and(|cluster| is_revoked(cluster)) && !generate::enrolment_token(layout, region).exists()
 }
 
 fn revoked_error(layout: &Layout, region: &str) -> Error {
@@ -449,14 +384,6 @@ fn revoked_error(layout: &Layout, region: &str) -> Error {
         "enrol it again with a new token: `hanse agent token create --cluster {region} > {}`",
         file.display()
     ))
-}
-
-fn project_and_name(vci: &Value) -> (String, String) {
-    let namespace = objects::text(vci, "/metadata/namespace");
-    (
-        project_of_namespace(namespace).unwrap_or(namespace).to_owned(),
-        objects::name(vci).to_owned(),
-    )
 }
 
 /// Concurrently starts the services that are not running, and returns those.
@@ -494,23 +421,15 @@ async fn check_ready(http: &HttpClient, path: &str) -> std::result::Result<(), S
     }
 }
 
-/// Finds the enrolment token anywhere in the response, by its unique prefix.
-fn find_token(response: &Value) -> Option<&str> {
-    match response {
-        Value::String(text) => text.starts_with("het1.").then_some(text.as_str()),
-        Value::Array(items) => items.iter().find_map(find_token),
-        Value::Object(map) => map.values().find_map(find_token),
-        Value::Null | Value::Bool(_) | Value::Number(_) => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decoded;
+    use serde_json::json;
 
     #[test]
     fn server_without_role_is_inconclusive() {
-        let server = |region, role| json!({ "spec": { "region": region }, "status": { "role": role } });
+        let server = |region, role| decoded(json!({ "spec": { "region": region }, "status": { "role": role } }));
         let servers = [server("eu", "None"), server("us", "Voter"), server("ap", "Learner")];
         for (region, left) in [
             ("eu", None),
@@ -525,18 +444,6 @@ mod tests {
     }
 
     #[test]
-    fn token_is_found_at_any_depth() {
-        assert_eq!(
-            find_token(&json!({"status": {"token": "het1.a.b.c"}})),
-            Some("het1.a.b.c")
-        );
-        assert_eq!(
-            find_token(&json!({"kind": "EnrolmentToken", "x": [1, null, "y"]})),
-            None
-        );
-    }
-
-    #[test]
     fn start_summary_counts_running_processes() {
         assert_eq!(start_summary(3, 0), "all 3 already running");
         assert_eq!(start_summary(3, 1), "1 started, 2 already running");
@@ -544,7 +451,7 @@ mod tests {
 
     #[test]
     fn tenant_that_fits_no_cluster_is_not_awaited() {
-        let tenant = |phase, reason| json!({ "status": { "phase": phase, "reason": reason } });
+        let tenant = |phase, reason| decoded(json!({ "status": { "phase": phase, "reason": reason } }));
         assert!(should_run(&tenant("Pending", "AgentOffline")));
         assert!(!should_run(&tenant("Pending", "NoClusterFits")));
         assert!(!should_run(&tenant("Sleeping", "Sleeping")));

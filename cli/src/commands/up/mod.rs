@@ -1,21 +1,19 @@
 //! `hanse up`: brings the local installation to a running state from any current state.
 
-mod allow_outbound;
 mod demo;
-mod exec_on_host;
 pub(super) mod launcher;
 mod templates;
 
 use crate::app::App;
 use crate::error::{Error, Result};
 use crate::files;
-use crate::local::generate::{self, GenerateDeps};
-use crate::local::installation::{Installation, InstallationLock};
-use crate::local::layout::{Layout, Plan};
-use crate::local::{cleanup, preflight};
 use crate::logins::{Login, Logins};
 use crate::output::progress::{Step, format_duration};
 use clap::Args;
+use hanse_local::generate::{self, GenerateDeps};
+use hanse_local::installation::{Installation, InstallationLock};
+use hanse_local::layout::{Layout, Plan};
+use hanse_local::{allow_outbound, cleanup, exec_on_host, preflight};
 use hanse_runtime::address::Rule;
 use launcher::{DEMO_TENANT, Launcher};
 
@@ -58,8 +56,9 @@ pub(crate) async fn up(app: &App, args: &UpArgs) -> Result<()> {
         cleanup::remove_all(&layout)?;
     }
     let (installation, lock) = prepared?;
-    allow_outbound::apply(app, &installation, &args.allow_outbound).await?;
-    exec_on_host::apply(app, &installation, args.exec_on_host).await?;
+    let note = |text: &str| app.output.note(text);
+    allow_outbound::apply(&installation, &args.allow_outbound, &*app.clock, note).await?;
+    exec_on_host::apply(&installation, args.exec_on_host, &*app.clock, note).await?;
     let regions = installation.plan.regions();
     let launcher = Launcher::new(app, &installation, &lock)?;
     launcher.start_servers(&regions).await?;

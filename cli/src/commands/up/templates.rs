@@ -1,11 +1,7 @@
 //! The templates, the node provider and the app that `hanse up` installs.
 
-use crate::client::ManagementClient;
-use crate::error::{Error, ErrorClass, Result};
-use crate::objects;
-use hanse_api::kinds::PROJECTS;
-use hanse_api::resources::project::AllowedTemplate;
-use serde_json::{Value, json};
+use crate::error::{Error, Result};
+use serde_json::Value;
 
 const MANIFESTS: [&str; 3] = [
     include_str!("templates/small.yaml"),
@@ -33,26 +29,13 @@ pub(super) fn sample_app() -> Result<Value> {
         .map_err(|e| Error::failed(format!("the sample app is invalid: {e}")))
 }
 
-/// Allows all templates in a project that lists none, because it was created before there were templates.
-pub(super) async fn allow_in_project(management: &ManagementClient, project: &str) -> Result<()> {
-    let allow = |object: &mut Value| {
-        if object["spec"]["allowedTemplates"].is_null() {
-            object["spec"]["allowedTemplates"] = json!([AllowedTemplate::new("*")]);
-        }
-        Ok(())
-    };
-    match objects::update_with_retry(management, &PROJECTS, "project", project, allow).await {
-        Err(error) if error.kind() == ErrorClass::NotFound => Ok(()),
-        result => result,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use hanse_api::resources::node_validation::validate_provider;
     use hanse_api::resources::{NodeProvider, VirtualClusterInstance, VirtualClusterTemplate};
     use hanse_api::tenant_config::TenantConfig;
+    use serde_json::json;
 
     #[test]
     fn built_in_provider_is_valid_and_has_no_unknown_fields() {

@@ -3,15 +3,20 @@
 pub(super) mod password;
 
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::{ManagementClient, Served};
 use crate::confirm::ConfirmArgs;
 use crate::error::Result;
 use crate::flags::OutputArgs;
-use crate::objects::{self, update_with_retry};
+use crate::objects;
+use crate::output::table::Table;
 use clap::Subcommand;
 use hanse_api::kinds::USERS;
+use hanse_api::meta::Object;
+use hanse_api::resources::{RoleName, User, UserSpec, UserStatus};
 use password::{PasswordArgs, ResetPasswordArgs};
-use serde_json::{Value, json};
+
+/// A user as it is served, with its computed status.
+type UserView = Object<UserSpec, UserStatus>;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
@@ -69,22 +74,20 @@ pub(crate) async fn user(app: &App, command: UserCommand) -> Result<()> {
     match command {
         UserCommand::List(output) => {
             let headers = &["NAME", "USERNAME", "EMAIL", "STATE", "TEAMS", "ROLES"];
-            let row = |user: &Value| {
-                let state = if user["spec"]["disabled"] == true {
-                    "Locked"
-                } else {
-                    "Active"
-                };
+            let row = |user: &Served<UserView>| {
+                let state = if user.spec.disabled { "Locked" } else { "Active" };
                 vec![
-                    objects::name(user).to_owned(),
-                    objects::text(user, "/spec/username").to_owned(),
-                    objects::text(user, "/spec/email").to_owned(),
+                    user.name().to_owned(),
+                    user.spec.username.clone(),
+                    user.spec.email.clone(),
                     state.to_owned(),
-                    objects::item_names(&user["status"]["teams"]),
-                    objects::item_names(&user["spec"]["clusterRoles"]),
+                    user.status.teams.join(","),
+                    objects::role_names(&user.spec.cluster_roles),
                 ]
             };
-            objects::print_objects(app, &management.list(&USERS, None).await?, output.output, headers, row)
+            let all = management.api_of(&USERS).list().await?;
+            let table = Table::of(headers, &all, row);
+            app.output.list(output.output, &all, &table)
         }
         UserCommand::Create {
             name,
@@ -92,14 +95,14 @@ pub(crate) async fn user(app: &App, command: UserCommand) -> Result<()> {
             email,
             roles,
         } => {
-            let roles: Vec<Value> = roles.iter().map(|r| json!({ "name": r })).collect();
-            let mut spec = json!({ "username": name });
-            objects::set_optional(&mut spec, "displayName", display_name);
-            objects::set_optional(&mut spec, "email", email);
-            if !roles.is_empty() {
-                spec["clusterRoles"] = roles.into();
-            }
-            objects::create(&management, &USERS, &name, spec).await?;
+            let spec = UserSpec {
+                username: name.clone(),
+                display_name: display_name.unwrap_or_default(),
+                email: email.unwrap_or_default(),
+                cluster_roles: roles.into_iter().map(|name| RoleName { name }).collect(),
+                ..UserSpec::default()
+            };
+            objects::create(management.api_of(&USERS), &UserView::new(&USERS, "", &name, spec)).await?;
             app.output.line(&format!("{name} created"))?;
             app.output.note(&format!(
                 "run `hanse user reset-password {name}` to let the user set a password, or `hanse key create \
@@ -113,17 +116,14 @@ pub(crate) async fn user(app: &App, command: UserCommand) -> Result<()> {
         UserCommand::Lock { name } => set_locked(app, &management, &name, true).await,
         UserCommand::Unlock { name } => set_locked(app, &management, &name, false).await,
         UserCommand::Delete { name, confirm } => {
-            objects::delete_owner(app, &management, (&USERS, "user"), &name, confirm).await
+            objects::delete_owner(app, management.api::<User>(), &name, confirm).await
         }
     }
 }
 
 async fn set_locked(app: &App, management: &ManagementClient, name: &str, lock: bool) -> Result<()> {
-    update_with_retry(management, &USERS, "user", name, |user| {
-        user["spec"]["disabled"] = lock.into();
-        Ok(())
-    })
-    .await?;
+    let edit = |user: &mut UserView| user.spec.disabled = lock;
+    management.api_of(&USERS).update_with(name, edit).await?;
     app.output
         .line(&format!("{name} {}", if lock { "locked" } else { "unlocked" }))
 }

@@ -3,14 +3,16 @@
 //! Passwords are read from a prompt, a file or standard input. They never appear in an argument or a URL.
 
 use crate::app::App;
-use crate::client::ManagementClient;
 use crate::client::management::path;
+use crate::client::{ManagementClient, Reply};
+use crate::commands::key::IssuedKey;
 use crate::duration::parse_ttl;
 use crate::error::{Error, ErrorClass, Result};
-use crate::objects::{self, not_found_error, require_exists};
 use crate::output::secret;
 use clap::Args;
 use hanse_api::kinds::{RESET_ACCESS_KEYS, SELVES, USERS};
+use hanse_api::requests::SelfStatus;
+use hanse_api::resources::User;
 use serde_json::{Value, json};
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
@@ -39,26 +41,25 @@ pub(crate) struct ResetPasswordArgs {
     pub(crate) ttl: Option<Duration>,
 }
 
+/// Returns the identity of the caller.
+pub(crate) async fn caller(management: &ManagementClient) -> Result<SelfStatus> {
+    let Reply { status } = management.call(path(&SELVES, None, None), &json!({})).await?;
+    Ok(status)
+}
+
 /// Returns the name of the logged-in user.
 async fn current_user_name(management: &ManagementClient) -> Result<String> {
-    let review: Value = management.create(&SELVES, None, &json!({})).await?;
-    match objects::text(&review, "/status/user/name") {
-        "" => Err(Error::usage(
-            "you are logged in as a team, which has no password; specify a user",
-        )),
-        name => Ok(name.to_owned()),
-    }
+    let name = caller(management).await?.user.map(|user| user.name);
+    name.ok_or_else(|| Error::usage("you are logged in as a team, which has no password; specify a user"))
 }
 
 async fn post(management: &ManagementClient, user: &str, subresource: &str, body: &Value) -> Result<()> {
     if hanse_api::name::check_subdomain(user).is_err() {
-        return Err(not_found_error(management, &USERS, "user", user).await);
+        return Err(management.api::<User>().not_found(user).await);
     }
     let url_path = format!("{}/{subresource}", path(&USERS, None, Some(user)));
     match management.post(url_path, body).await {
-        Err(error) if error.kind() == ErrorClass::NotFound => {
-            Err(not_found_error(management, &USERS, "user", user).await)
-        }
+        Err(error) if error.kind() == ErrorClass::NotFound => Err(management.api::<User>().not_found(user).await),
         result => result.map(|_| ()),
     }
 }
@@ -69,7 +70,7 @@ pub(crate) async fn set(app: &App, args: &PasswordArgs) -> Result<()> {
     let current_user = current_user_name(&management).await;
     let name = match &args.name {
         Some(name) => {
-            require_exists(&management, &USERS, "user", name).await?;
+            management.api::<User>().require_exists(name).await?;
             name.clone()
         }
         None => current_user
@@ -105,16 +106,16 @@ pub(crate) async fn set(app: &App, args: &PasswordArgs) -> Result<()> {
 /// Creates a one-time code with which the user can set a new password.
 pub(crate) async fn reset(app: &App, args: &ResetPasswordArgs) -> Result<()> {
     let management = app.management()?;
-    let mut spec = json!({ "user": args.name });
-    if let Some(lifetime) = args.ttl {
-        spec["ttl"] = lifetime.as_secs().into();
-    }
-    let created: Value = match management
-        .create(&RESET_ACCESS_KEYS, None, &json!({ "spec": spec }))
+    let spec = match args.ttl {
+        Some(ttl) => json!({ "user": args.name, "ttl": ttl.as_secs() }),
+        None => json!({ "user": args.name }),
+    };
+    let created: IssuedKey = match management
+        .call(path(&RESET_ACCESS_KEYS, None, None), &json!({ "spec": spec }))
         .await
     {
         Err(error) if error.kind() == ErrorClass::NotFound => {
-            return Err(not_found_error(&management, &USERS, "user", &args.name).await);
+            return Err(management.api::<User>().not_found(&args.name).await);
         }
         created => created?,
     };
@@ -123,7 +124,7 @@ pub(crate) async fn reset(app: &App, args: &ResetPasswordArgs) -> Result<()> {
         args.name,
         management.http().base()
     ));
-    app.output.line(objects::text(&created, "/spec/key"))
+    app.output.line(&created.spec.key)
 }
 
 /// Ends all sessions of a user.

@@ -1,18 +1,21 @@
 //! `hanse up --exec-on-host`: keeps `simulation.exec_on_host` of the local agents equal to the flag.
 //!
-//! Unlike other edits to `agent.toml`, this one is not kept. Earlier versions generated `exec_on_host = true`, and it
-//! must not stay on unless the user asks for it.
+//! Unlike other edits to `agent.toml`, this one is not kept: it must not stay on unless the user asks for it.
 
-use crate::app::App;
 use crate::error::{Error, Result};
 use crate::files;
-use crate::local::installation::Installation;
-use crate::local::service::{Role, Service};
+use crate::installation::Installation;
+use crate::service::{Role, Service};
+use hanse_runtime::clock::Clock;
 
 const KEY: &str = "exec_on_host";
 
 /// Sets the option in every agent's configuration, and stops the agents for which it changes.
-pub(super) async fn apply(app: &App, installation: &Installation, enabled: bool) -> Result<()> {
+///
+/// # Errors
+///
+/// Returns an error if a configuration cannot be changed, or its process cannot be stopped.
+pub async fn apply(installation: &Installation, enabled: bool, clock: &dyn Clock, note: impl Fn(&str)) -> Result<()> {
     for region in &installation.plan.regions {
         let agent = Service::in_region(&installation.layout, region, Role::Agent);
         let text = files::read_required(&agent.config)?;
@@ -26,14 +29,14 @@ pub(super) async fn apply(app: &App, installation: &Installation, enabled: bool)
             ))
         })?;
         // The agent stops first, so that it never keeps running with a setting that the file no longer shows.
-        agent.stop(&*app.clock).await?;
+        agent.stop(clock).await?;
         files::write(&agent.config, changed.as_bytes(), files::PUBLIC)?;
         let state = if enabled {
             "on"
         } else {
             "off (--exec-on-host turns it on)"
         };
-        app.output.note(&format!("exec on the host in {region} is now {state}"));
+        note(&format!("exec on the host in {region} is now {state}"));
     }
     Ok(())
 }

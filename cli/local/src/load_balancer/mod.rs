@@ -4,12 +4,11 @@
 //! set of gateways and their `/readyz` status.
 
 pub(crate) mod backends;
-pub(crate) mod config;
+pub mod config;
 mod discovery;
 mod health;
 mod proxy;
 
-use crate::daemon::shutdown_signal;
 use crate::error::{Error, Result};
 use backends::{Backend, Backends};
 use config::LoadBalancerConfig;
@@ -24,8 +23,12 @@ use tokio::net::TcpListener;
 /// Timeout for each shutdown phase. It is short because open connections are simply closed.
 const SHUTDOWN_PHASE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs until SIGTERM or SIGINT.
-pub(crate) async fn run(path: &Path, clock: SharedClock) -> Result<()> {
+/// Runs until `stop` completes.
+///
+/// # Errors
+///
+/// Returns an error if the configuration is invalid, the address cannot be bound, or a task fails.
+pub async fn run(path: &Path, clock: SharedClock, stop: impl Future<Output = Result<()>>) -> Result<()> {
     let config: LoadBalancerConfig = load(path).map_err(|e| Error::usage(e.to_string()))?;
     let ca = crate::files::read_required(&config.ca)?;
     let listener = TcpListener::bind(config.listen)
@@ -36,7 +39,7 @@ pub(crate) async fn run(path: &Path, clock: SharedClock) -> Result<()> {
     tracing::info!(listen = %config.listen, backends = config.backends.len(), "load balancer is listening");
     let shutdown = supervisor.shutdown_token();
     tokio::select! {
-        signalled = shutdown_signal() => signalled?,
+        signalled = stop => signalled?,
         () = shutdown.cancelled() => {}
     }
     supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;

@@ -11,14 +11,20 @@ use std::time::Duration;
 
 /// An installation whose files have been generated.
 #[derive(Clone, Debug)]
-pub(crate) struct Installation {
-    pub(crate) layout: Layout,
-    pub(crate) plan: Plan,
+pub struct Installation {
+    /// Its paths.
+    pub layout: Layout,
+    /// Its regions and addresses.
+    pub plan: Plan,
 }
 
 impl Installation {
     /// Loads the installation. Returns `None` if it has not been generated yet.
-    pub(crate) fn load(layout: &Layout) -> Result<Option<Self>> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if its plan cannot be read or is invalid.
+    pub fn load(layout: &Layout) -> Result<Option<Self>> {
         let path = layout.plan();
         let Some(text) = files::read(&path)? else {
             return Ok(None);
@@ -42,7 +48,11 @@ impl Installation {
     }
 
     /// Loads the installation, and fails if there is none.
-    pub(crate) fn require(layout: &Layout) -> Result<Self> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if there is none, or if [`Self::load`] fails.
+    pub fn require(layout: &Layout) -> Result<Self> {
         Self::load(layout)?.ok_or_else(|| {
             Error::not_found(format!("there is no installation in {}", layout.home().display()))
                 .with_hint("run `hanse up` to create one, or select another directory with --home DIR")
@@ -50,12 +60,20 @@ impl Installation {
     }
 
     /// Reads the administrator's access key.
-    pub(crate) fn admin_key(&self) -> Result<String> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the file cannot be read.
+    pub fn admin_key(&self) -> Result<String> {
         Ok(files::read_required(&self.layout.pki("admin.key"))?.trim().to_owned())
     }
 
     /// Reads the CA certificate, in PEM.
-    pub(crate) fn ca(&self) -> Result<String> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the file cannot be read.
+    pub fn ca(&self) -> Result<String> {
         files::read_required(&self.layout.pki("ca.pem"))
     }
 }
@@ -70,13 +88,17 @@ const LOCK_POLL: Duration = Duration::from_millis(50);
 /// each child inherits the lock file as standard input and closes it after writing its PID file. The next holder
 /// therefore sees every process, even one whose parent was killed.
 #[derive(Debug)]
-pub(crate) struct InstallationLock {
+pub struct InstallationLock {
     file: File,
 }
 
 impl InstallationLock {
     /// Acquires the lock. On timeout, the error names the process that holds it.
-    pub(crate) async fn acquire(layout: &Layout, clock: &dyn Clock) -> Result<Self> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the lock file cannot be opened, or another command keeps the lock.
+    pub async fn acquire(layout: &Layout, clock: &dyn Clock) -> Result<Self> {
         let path = layout.lock();
         if let Some(dir) = path.parent() {
             files::create_dir(dir, false)?;

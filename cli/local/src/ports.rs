@@ -5,10 +5,14 @@ use hanse_runtime::procfs;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
-pub(crate) use hanse_runtime::procfs::Protocol;
+pub use hanse_runtime::procfs::Protocol;
 
 /// Checks that `address` can be bound. If it is in use, the error names the owning process when possible.
-pub(crate) fn check(address: SocketAddr, protocol: Protocol, purpose: &str) -> Result<()> {
+///
+/// # Errors
+///
+/// Returns an error if the address cannot be bound.
+pub fn check(address: SocketAddr, protocol: Protocol, purpose: &str) -> Result<()> {
     let bound = match protocol {
         Protocol::Tcp => TcpListener::bind(address).map(drop),
         Protocol::Udp => UdpSocket::bind(address).map(drop),

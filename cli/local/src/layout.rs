@@ -30,44 +30,44 @@ pub(crate) const PLAN_FORMAT: u32 = 1;
 /// Settings that are fixed by the first `up`, stored in `installation.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Plan {
+pub struct Plan {
     /// Format version of this file.
-    pub(crate) format: u32,
+    pub format: u32,
     /// Region names, in address order.
-    pub(crate) regions: Vec<String>,
+    pub regions: Vec<String>,
     /// Second octet of every address.
-    pub(crate) address_block: u8,
+    pub address_block: u8,
 }
 
 /// One region of a plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Region {
+pub struct Region {
     /// Name of the region.
-    pub(crate) name: String,
+    pub name: String,
     /// Raft node ID of the region's server, starting at 1.
-    pub(crate) id: u64,
+    pub id: u64,
     /// IP address of the region's server.
-    pub(crate) ip: Ipv4Addr,
+    pub ip: Ipv4Addr,
 }
 
 impl Region {
     /// Returns the name of the region's server.
-    pub(crate) fn server(&self) -> String {
+    pub fn server(&self) -> String {
         format!("{}-1", self.name)
     }
 
     /// Returns the gateway address.
-    pub(crate) const fn gateway(&self) -> SocketAddr {
+    pub const fn gateway(&self) -> SocketAddr {
         SocketAddr::new(IpAddr::V4(self.ip), GATEWAY_PORT)
     }
 
     /// Returns the Raft address.
-    pub(crate) const fn raft(&self) -> SocketAddr {
+    pub const fn raft(&self) -> SocketAddr {
         SocketAddr::new(IpAddr::V4(self.ip), RAFT_PORT)
     }
 
     /// Returns the address, protocol and description of each port that the server listens on.
-    pub(crate) const fn ports(&self) -> [(SocketAddr, Protocol, &'static str); 5] {
+    pub const fn ports(&self) -> [(SocketAddr, Protocol, &'static str); 5] {
         [
             (self.gateway(), Protocol::Tcp, "the gateway"),
             (self.raft(), Protocol::Tcp, "the Raft service"),
@@ -78,12 +78,12 @@ impl Region {
     }
 
     /// Returns the tunnel address.
-    pub(crate) const fn tunnel(&self) -> SocketAddr {
+    pub const fn tunnel(&self) -> SocketAddr {
         SocketAddr::new(IpAddr::V4(self.ip), TUNNEL_PORT)
     }
 
     /// Returns the address of the etcd endpoint for administrators.
-    pub(crate) const fn store(&self) -> SocketAddr {
+    pub const fn store(&self) -> SocketAddr {
         SocketAddr::new(IpAddr::V4(self.ip), STORE_PORT)
     }
 
@@ -98,14 +98,18 @@ impl Region {
     }
 
     /// Returns the base URL of the gateway.
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         format!("https://{}", self.gateway())
     }
 }
 
 impl Plan {
     /// Validates `regions` and creates a plan.
-    pub(crate) fn new(regions: &[String], address_block: u8) -> Result<Self> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the regions or the address block are invalid.
+    pub fn new(regions: &[String], address_block: u8) -> Result<Self> {
         if regions.is_empty() || regions.len() > MAX_REGIONS {
             return Err(
                 Error::usage(format!("--regions lists {} regions", regions.len())).with_hint(format!(
@@ -131,7 +135,7 @@ impl Plan {
     }
 
     /// Returns the regions with their addresses.
-    pub(crate) fn regions(&self) -> Vec<Region> {
+    pub fn regions(&self) -> Vec<Region> {
         let numbered = self.regions.iter().zip(1u8..);
         numbered
             .map(|(name, n)| Region {
@@ -143,7 +147,11 @@ impl Plan {
     }
 
     /// Returns the region called `name`.
-    pub(crate) fn region(&self, name: &str) -> Result<Region> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if there is no such region.
+    pub fn region(&self, name: &str) -> Result<Region> {
         self.regions().into_iter().find(|r| r.name == name).ok_or_else(|| {
             Error::not_found(format!("there is no region {name:?} in this installation"))
                 .with_hint(format!("the regions are: {}", self.regions.join(", ")))
@@ -151,7 +159,7 @@ impl Plan {
     }
 
     /// Returns the address of the load balancer.
-    pub(crate) const fn load_balancer(&self) -> SocketAddr {
+    pub const fn load_balancer(&self) -> SocketAddr {
         SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, self.address_block, 0, 1)), GATEWAY_PORT)
     }
 
@@ -162,20 +170,24 @@ impl Plan {
     }
 
     /// Returns the URL that clients use.
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         format!("https://{}", self.load_balancer())
     }
 }
 
 /// Paths inside an installation's home directory.
 #[derive(Clone, Debug)]
-pub(crate) struct Layout {
+pub struct Layout {
     home: PathBuf,
 }
 
 impl Layout {
     /// Uses `explicit` as the home directory if set, otherwise the user's data directory.
-    pub(crate) fn find(explicit: Option<&Path>) -> Result<Self> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the directory cannot be determined.
+    pub fn find(explicit: Option<&Path>) -> Result<Self> {
         let variable = |name: &str| std::env::var_os(name).filter(|v| !v.is_empty()).map(PathBuf::from);
         let home = match explicit {
             Some(path) => path.to_owned(),
@@ -210,22 +222,22 @@ impl Layout {
     }
 
     /// Returns the home directory.
-    pub(crate) fn home(&self) -> &Path {
+    pub fn home(&self) -> &Path {
         &self.home
     }
 
     /// Returns the path of the plan. If the file exists, all other files have been generated.
-    pub(crate) fn plan(&self) -> PathBuf {
+    pub fn plan(&self) -> PathBuf {
         self.home.join("installation.toml")
     }
 
     /// Returns the path of the file that records that the built-in templates were installed.
-    pub(crate) fn templates_marker(&self) -> PathBuf {
+    pub fn templates_marker(&self) -> PathBuf {
         self.home.join("templates.installed")
     }
 
     /// Returns the path of the installation's lock file.
-    pub(crate) fn lock(&self) -> PathBuf {
+    pub fn lock(&self) -> PathBuf {
         self.home.join("run/hanse.lock")
     }
 
@@ -235,12 +247,12 @@ impl Layout {
     }
 
     /// Returns the path of a PID or lock file that belongs to no region.
-    pub(crate) fn run(&self, file: &str) -> PathBuf {
+    pub fn run(&self, file: &str) -> PathBuf {
         self.home.join("run").join(file)
     }
 
     /// Returns the path of a log file that belongs to no region.
-    pub(crate) fn log(&self, file: &str) -> PathBuf {
+    pub fn log(&self, file: &str) -> PathBuf {
         self.home.join("log").join(file)
     }
 
@@ -250,17 +262,17 @@ impl Layout {
     }
 
     /// Returns a path inside the directory of `region`.
-    pub(crate) fn region(&self, region: &str, path: &str) -> PathBuf {
+    pub fn region(&self, region: &str, path: &str) -> PathBuf {
         self.home.join("regions").join(region).join(path)
     }
 
     /// Returns the directory that contains all regions.
-    pub(crate) fn regions(&self) -> PathBuf {
+    pub fn regions(&self) -> PathBuf {
         self.home.join("regions")
     }
 
     /// Returns the directory for snapshots and backups, which all servers share.
-    pub(crate) fn storage(&self) -> PathBuf {
+    pub fn storage(&self) -> PathBuf {
         self.home.join("storage")
     }
 }

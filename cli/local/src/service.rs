@@ -5,10 +5,11 @@
 
 use super::installation::InstallationLock;
 use super::layout::{Layout, Plan};
-use super::process::ProcessIdentity;
 use crate::error::{Error, ErrorClass, Result};
 use crate::files;
 use hanse_runtime::clock::{Clock, SharedClock};
+use hanse_runtime::process::{KILL_TIMEOUT, ProcessIdentity, Scope, append_output};
+use hanse_runtime::procfs::ProcessState;
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -22,11 +23,11 @@ const MAX_LOG_BYTES: u64 = 32 * 1024 * 1024;
 /// Interval at which a process checks the size of its log.
 const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Time allowed for a graceful shutdown.
-pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(15);
+pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(15);
 
 /// Role of a local process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
+pub enum Role {
     /// `hanse server`.
     Server,
     /// `hanse agent`.
@@ -37,7 +38,7 @@ pub(crate) enum Role {
 
 impl Role {
     /// Returns the subcommand that runs this role.
-    pub(crate) const fn command(self) -> &'static str {
+    pub const fn command(self) -> &'static str {
         match self {
             Self::Server => "server",
             Self::Agent => "agent",
@@ -48,18 +49,19 @@ impl Role {
 
 /// A process of the local installation, which may or may not be running.
 #[derive(Clone, Debug)]
-pub(crate) struct Service {
+pub struct Service {
     pub(crate) role: Role,
     /// Name of the region. Empty for the load balancer.
     pub(crate) region: String,
     pub(crate) config: PathBuf,
     pub(crate) pid_file: PathBuf,
-    pub(crate) log: PathBuf,
+    /// Path of the log.
+    pub log: PathBuf,
 }
 
 impl Service {
     /// Returns the server or agent of `region`.
-    pub(crate) fn in_region(layout: &Layout, region: &str, role: Role) -> Self {
+    pub fn in_region(layout: &Layout, region: &str, role: Role) -> Self {
         let name = role.command();
         Self {
             role,
@@ -71,7 +73,7 @@ impl Service {
     }
 
     /// Returns the load balancer.
-    pub(crate) fn load_balancer(layout: &Layout) -> Self {
+    pub fn load_balancer(layout: &Layout) -> Self {
         Self {
             role: Role::LoadBalancer,
             region: String::new(),
@@ -82,7 +84,7 @@ impl Service {
     }
 
     /// Returns all services of `plan`, in shutdown order.
-    pub(crate) fn all(layout: &Layout, plan: &Plan) -> Vec<Self> {
+    pub fn all(layout: &Layout, plan: &Plan) -> Vec<Self> {
         let with_role = |role| {
             plan.regions
                 .iter()
@@ -95,7 +97,7 @@ impl Service {
     }
 
     /// Returns the name shown in messages.
-    pub(crate) fn display_name(&self) -> String {
+    pub fn display_name(&self) -> String {
         match self.role {
             Role::LoadBalancer => "load balancer".to_owned(),
             role => format!("{} {}", role.command(), self.region),
@@ -103,15 +105,22 @@ impl Service {
     }
 
     /// Returns the process identity if the service is running.
-    pub(crate) fn running(&self) -> Option<ProcessIdentity> {
-        self.read_pid_file()
-            .filter(|identity| identity.is_alive() && !identity.is_exiting())
+    pub fn running(&self) -> Option<ProcessIdentity> {
+        self.read_pid_file().filter(|identity| {
+            !matches!(
+                identity.state(),
+                Err(_) | Ok(ProcessState::Exiting | ProcessState::Exited)
+            )
+        })
     }
 
     /// Waits until a killed process has released its ports and locks.
-    pub(crate) async fn wait_while_exiting(&self, clock: &dyn Clock) {
-        if let Some(identity) = self.read_pid_file() {
-            identity.wait_while_exiting(clock).await;
+    pub async fn wait_while_exiting(&self, clock: &dyn Clock) {
+        if let Some(identity) = self.read_pid_file()
+            && matches!(identity.state(), Ok(ProcessState::Exiting))
+            && let Err(error) = identity.wait(KILL_TIMEOUT, clock).await
+        {
+            tracing::warn!(%error, "cannot wait for a process");
         }
     }
 
@@ -122,7 +131,11 @@ impl Service {
     }
 
     /// Starts the service. Returns `None` if it was already running.
-    pub(crate) async fn start(&self, lock: &InstallationLock, clock: &SharedClock) -> Result<Option<StartedService>> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the process cannot be started, exits, or does not write its PID file in time.
+    pub async fn start(&self, lock: &InstallationLock, clock: &SharedClock) -> Result<Option<StartedService>> {
         self.wait_while_exiting(&**clock).await;
         if self.running().is_some() {
             return Ok(None);
@@ -157,9 +170,6 @@ impl Service {
                 files::create_dir(dir, false)?;
             }
         }
-        let log = OpenOptions::new().create(true).append(true).open(&self.log);
-        let log = log.map_err(|e| Error::io("open", &self.log, &e))?;
-        let log_copy = log.try_clone().map_err(|e| Error::io("open", &self.log, &e))?;
         let program =
             std::env::current_exe().map_err(|e| Error::failed(format!("cannot locate the hanse binary: {e}")))?;
         let mut command = Command::new(&program);
@@ -169,51 +179,70 @@ impl Service {
             .arg(&self.config)
             .arg("--pid-file")
             .arg(&self.pid_file);
-        command
-            .stdin(lock.inherit()?)
-            .stdout(log)
-            .stderr(log_copy)
-            .current_dir("/");
+        command.stdin(lock.inherit()?).current_dir("/");
+        append_output(&mut command, &self.log).map_err(|e| Error::io("open", &self.log, &e))?;
         command.spawn().map_err(|e| Error::io("start", &program, &e))
     }
 
     /// Stops the service gracefully. Returns `false` if it was not running.
-    pub(crate) async fn stop(&self, clock: &dyn Clock) -> Result<bool> {
-        let Some(identity) = self.running() else {
-            return Ok(false);
-        };
-        let stopped = identity
-            .stop(clock, SHUTDOWN_GRACE)
-            .await
-            .map_err(|e| e.context(&self.display_name()))?;
-        files::remove(&self.pid_file)?;
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the process cannot be signalled or does not exit.
+    pub async fn stop(&self, clock: &dyn Clock) -> Result<bool> {
+        let stopped = self.end(SHUTDOWN_GRACE, clock).await?;
+        if stopped {
+            files::remove(&self.pid_file)?;
+        }
         Ok(stopped)
     }
 
     /// Kills the service. Returns `false` if it was not running.
-    pub(crate) async fn kill(&self, clock: &dyn Clock) -> Result<bool> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the process cannot be signalled or does not exit.
+    pub async fn kill(&self, clock: &dyn Clock) -> Result<bool> {
+        self.end(Duration::ZERO, clock).await
+    }
+
+    async fn end(&self, grace: Duration, clock: &dyn Clock) -> Result<bool> {
         let Some(identity) = self.running() else {
             return Ok(false);
         };
-        identity.kill(clock).await.map_err(|e| e.context(&self.display_name()))
+        let (name, pid) = (self.display_name(), identity.pid);
+        let stopped = identity.stop(Scope::Process, grace, clock).await;
+        stopped.map_err(|error| match error.kind() {
+            std::io::ErrorKind::TimedOut => Error::new(
+                ErrorClass::TimedOut,
+                format!("{name}: process {pid} did not exit after SIGKILL"),
+            )
+            .with_hint("it is blocked in the kernel: check the disk and `dmesg`"),
+            _ => Error::failed(format!("{name}: cannot signal process {pid}: {error}"))
+                .with_hint("if it belongs to another user, run the command as that user"),
+        })
     }
 }
 
 /// A child process that this command started. It allows an early exit to be reported with its cause.
 #[derive(Debug)]
-pub(crate) struct StartedService {
+pub struct StartedService {
     service: Service,
     child: Child,
 }
 
 impl StartedService {
     /// Returns the service's region, which is empty for the load balancer.
-    pub(crate) fn region(&self) -> &str {
+    pub fn region(&self) -> &str {
         &self.service.region
     }
 
     /// Fails if the process has exited. The error includes the end of its log.
-    pub(crate) fn ensure_running(&mut self) -> Result<()> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the process has exited, or its state cannot be read.
+    pub fn ensure_running(&mut self) -> Result<()> {
         /// Number of log lines in the error message.
         const LINES: usize = 4;
         let display_name = self.service.display_name();
@@ -237,7 +266,7 @@ impl StartedService {
 
 /// Lock that a process of the installation holds for as long as it runs.
 #[derive(Debug)]
-pub(crate) struct PidFileGuard {
+pub struct PidFileGuard {
     _lock: File,
 }
 
@@ -245,7 +274,11 @@ pub(crate) struct PidFileGuard {
 /// From then on, the process rotates its log.
 ///
 /// A process of the local installation calls this first.
-pub(crate) fn register_process(pid_file: &Path) -> Result<PidFileGuard> {
+///
+/// # Errors
+///
+/// Returns an error if another instance runs, or the PID file cannot be written.
+pub fn register_process(pid_file: &Path) -> Result<PidFileGuard> {
     // This fails only if the process already leads a process group.
     let _already_leader = rustix::process::setsid().is_err();
     let path = pid_file.with_extension("lock");
@@ -258,8 +291,8 @@ pub(crate) fn register_process(pid_file: &Path) -> Result<PidFileGuard> {
         )
         .with_hint("the service is already running: see `hanse status`, or stop it with `hanse down`"));
     }
-    let identity =
-        ProcessIdentity::current().ok_or_else(|| Error::failed("cannot read /proc/self/stat: is /proc mounted?"))?;
+    let identity = ProcessIdentity::of(std::process::id())
+        .ok_or_else(|| Error::failed("cannot read /proc/self/stat: is /proc mounted?"))?;
     let text =
         serde_json::to_string(&identity).map_err(|e| Error::failed(format!("cannot serialize the PID file: {e}")))?;
     files::write(pid_file, text.as_bytes(), files::PUBLIC)?;
@@ -303,7 +336,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let service = service(dir.path());
         assert!(service.running().is_none());
-        let own = ProcessIdentity::current().unwrap();
+        let own = ProcessIdentity::of(std::process::id()).unwrap();
         let stale = ProcessIdentity {
             start: own.start + 1,
             ..own.clone()

@@ -9,14 +9,18 @@ const HTTPS_PORT: u16 = 443;
 /// Scheme, host and port of a gateway. A path is not allowed, because kubeconfigs and the `vcluster` CLI parse paths by
 /// position.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct BaseUrl {
+pub struct BaseUrl {
     host: String,
     port: u16,
 }
 
 impl BaseUrl {
     /// Parses `text`. The scheme defaults to HTTPS, and one trailing slash is ignored.
-    pub(crate) fn parse(text: &str) -> Result<Self> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the text is not the HTTPS URL of a host.
+    pub fn parse(text: &str) -> Result<Self> {
         let invalid = |reason: &str| {
             Err(Error::usage(format!("invalid server address {text:?}: {reason}"))
                 .with_hint("use the form https://HOST[:PORT]"))
@@ -56,17 +60,17 @@ impl BaseUrl {
     }
 
     /// Returns the host name or IP address, without IPv6 brackets.
-    pub(crate) fn host(&self) -> &str {
+    pub fn host(&self) -> &str {
         self.host.trim_start_matches('[').trim_end_matches(']')
     }
 
     /// Returns the port.
-    pub(crate) const fn port(&self) -> u16 {
+    pub const fn port(&self) -> u16 {
         self.port
     }
 
     /// Returns `host[:port]`, as used in the `Host` header.
-    pub(crate) fn authority(&self) -> String {
+    pub fn authority(&self) -> String {
         if self.port == HTTPS_PORT {
             self.host.clone()
         } else {

@@ -6,22 +6,31 @@
 
 use super::backends::{Backend, Backends, Health};
 use super::config::LoadBalancerConfig;
-use crate::client::management::{ManagementClient, path};
-use crate::client::{BaseUrl, HttpClient};
 use crate::error::{Error, Result};
 use crate::files;
+use crate::url::BaseUrl;
 use futures::FutureExt as _;
 use futures::future::select_ok;
 use hanse_api::kinds::SERVERS;
+use hanse_api::meta::Object;
+use hanse_api::resources::ServerSpec;
 use hanse_api::server_list::{SavedServerList, ServerEndpoint, ServerList, authority};
+use hanse_api::{ObjectMeta, json};
 use hanse_runtime::clock::SharedClock;
-use hanse_runtime::http_client::Trust;
+use hanse_runtime::http_client::{Body, Client, Limits, Trust};
+use serde::Deserialize;
 use serde_json::Value;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// Interval between polls of the server list.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// Limits of one request for the server list.
+const LIMITS: Limits = Limits {
+    timeout: Duration::from_secs(30),
+    max_body_bytes: 1 << 20,
+};
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps the backend pool in sync with the server list.
 pub(super) struct Discovery {
@@ -114,9 +123,14 @@ impl Discovery {
 
     async fn fetch_from(&self, backend: Backend, key: &str) -> Result<ServerList> {
         let base = BaseUrl::parse(&format!("https://{}", backend.address))?;
-        let http = HttpClient::new(base, &Trust::Pinned(self.ca.clone()), Some(key), self.clock.clone())?;
-        let list: Value = ManagementClient::new(http).fetch(&path(&SERVERS, None, None)).await?;
-        parse_members(&list).ok_or_else(|| Error::failed(format!("{} sent an invalid server list", backend.name)))
+        let failed = |reason: &dyn std::fmt::Display| Error::failed(format!("{}: {reason}", backend.name));
+        let url = format!("{base}/kubernetes/management/apis/{}/servers", SERVERS.api_version());
+        let request = http::Request::get(url).header(http::header::AUTHORIZATION, format!("Bearer {key}"));
+        let request = request.body(Body::default()).map_err(|e| failed(&e))?;
+        let client = Client::new(&Trust::Pinned(self.ca.clone()), CONNECT_TIMEOUT, self.clock.clone())?;
+        let response = client.fetch(request, LIMITS).await.map_err(|e| failed(&e))?;
+        let members = json::parse(response.body()).ok().and_then(|list| parse_members(&list));
+        members.ok_or_else(|| failed(&format!("invalid server list (HTTP {})", response.status())))
     }
 
     fn apply(&mut self, members: ServerList, backends: &Backends, start: &impl Fn(Backend)) {
@@ -145,19 +159,25 @@ impl Discovery {
 
 /// Extracts the members from a `Server` list of the management API.
 fn parse_members(list: &Value) -> Option<ServerList> {
-    let revision = list.pointer("/metadata/resourceVersion")?.as_str()?.parse().ok()?;
-    let text = |server: &Value, pointer: &str| server.pointer(pointer).and_then(Value::as_str).map(str::to_owned);
+    #[derive(Deserialize)]
+    struct List {
+        metadata: ObjectMeta,
+        items: Vec<Value>,
+    }
+    let list: List = json::decode(list).ok()?;
+    let revision = list.metadata.resource_version.parse().ok()?;
     let endpoint = |server: &Value| {
+        let server: Object<ServerSpec, Value> = json::decode(server).ok()?;
         Some(ServerEndpoint {
-            name: text(server, "/metadata/name")?,
-            region: text(server, "/spec/region").unwrap_or_default(),
-            gateway: authority(&text(server, "/spec/gateway")?)?,
+            name: server.metadata.name,
+            region: server.spec.region,
+            gateway: authority(&server.spec.gateway)?,
             tunnel: String::new(),
         })
     };
     Some(ServerList {
         revision,
-        servers: list["items"].as_array()?.iter().filter_map(endpoint).collect(),
+        servers: list.items.iter().filter_map(endpoint).collect(),
         ..ServerList::default()
     })
 }

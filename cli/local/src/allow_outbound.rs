@@ -1,14 +1,18 @@
 //! `hanse up --allow-outbound`: adds destinations to `outbound.allow` of the local servers.
 
-use crate::app::App;
 use crate::error::{Error, Result};
 use crate::files;
-use crate::local::installation::Installation;
-use crate::local::service::{Role, Service};
+use crate::installation::Installation;
+use crate::service::{Role, Service};
 use hanse_runtime::address::Rule;
+use hanse_runtime::clock::Clock;
 
 /// Adds `rules` to every server's configuration, and stops the servers for which it changes.
-pub(super) async fn apply(app: &App, installation: &Installation, rules: &[Rule]) -> Result<()> {
+///
+/// # Errors
+///
+/// Returns an error if a configuration cannot be changed, or its process cannot be stopped.
+pub async fn apply(installation: &Installation, rules: &[Rule], clock: &dyn Clock, note: impl Fn(&str)) -> Result<()> {
     for region in &installation.plan.regions {
         let server = Service::in_region(&installation.layout, region, Role::Server);
         for rule in rules {
@@ -20,10 +24,9 @@ pub(super) async fn apply(app: &App, installation: &Installation, rules: &[Rule]
                 Error::failed(format!("cannot change outbound.allow in {}", server.config.display()))
                     .with_hint(format!("add \"{rule}\" to `allow` under [outbound] yourself"))
             })?;
-            server.stop(&*app.clock).await?;
+            server.stop(clock).await?;
             files::write(&server.config, changed.as_bytes(), files::PUBLIC)?;
-            app.output
-                .note(&format!("the server in {region} now allows connections to {rule}"));
+            note(&format!("the server in {region} now allows connections to {rule}"));
         }
     }
     Ok(())

@@ -16,14 +16,16 @@ use std::path::Path;
 /// Lifetime of the CA and of the first server certificates: ten years.
 const CERT_VALIDITY_DAYS: u32 = 3650;
 /// Public ID of the administrator's access key.
-pub(crate) const ADMIN_KEY_ID: &str = "admin";
+pub const ADMIN_KEY_ID: &str = "admin";
 /// Prefix of every access key (see gateway/auth/src/authn/bearer.rs).
-pub(crate) const ACCESS_KEY_PREFIX: &str = "hak1";
+pub const ACCESS_KEY_PREFIX: &str = "hak1";
 
 /// Randomness and current time for generating keys and certificates.
-pub(crate) struct GenerateDeps<'a> {
-    pub(crate) rng: &'a dyn Rng,
-    pub(crate) now: Timestamp,
+pub struct GenerateDeps<'a> {
+    /// Source of keys and secrets.
+    pub rng: &'a dyn Rng,
+    /// Start of the validity of certificates.
+    pub now: Timestamp,
 }
 
 fn pki_error(error: PkiError) -> Error {
@@ -32,7 +34,11 @@ fn pki_error(error: PkiError) -> Error {
 
 /// Writes a new CA, seal key and administrator's access key to `dir`, for `hanse up` and `hanse server init`. Returns
 /// the CA and the SHA-256 of the access key's secret.
-pub(crate) fn write_installation_keys(dir: &Path, deps: &GenerateDeps<'_>) -> Result<(Ca, String)> {
+///
+/// # Errors
+///
+/// Returns an error if a key cannot be created, or a file cannot be written.
+pub fn write_installation_keys(dir: &Path, deps: &GenerateDeps<'_>) -> Result<(Ca, String)> {
     let ca = Ca::generate("Hanse", CERT_VALIDITY_DAYS, deps.now).map_err(pki_error)?;
     files::write(&dir.join("ca.pem"), ca.cert_pem().as_bytes(), PUBLIC)?;
     files::write(&dir.join("ca-key.pem"), ca.key_pair().key.as_bytes(), PRIVATE)?;
@@ -44,7 +50,11 @@ pub(crate) fn write_installation_keys(dir: &Path, deps: &GenerateDeps<'_>) -> Re
 }
 
 /// Generates all files that `plan` needs.
-pub(crate) fn generate(layout: &Layout, plan: &Plan, deps: &GenerateDeps<'_>) -> Result<Installation> {
+///
+/// # Errors
+///
+/// Returns an error if a key cannot be created, or a file cannot be written.
+pub fn generate(layout: &Layout, plan: &Plan, deps: &GenerateDeps<'_>) -> Result<Installation> {
     reject_data_without_plan(layout, plan)?;
     files::create_dir(layout.home(), true)?;
     files::remove_dir(&layout.pki(""))?;
@@ -98,7 +108,11 @@ fn reject_data_without_plan(layout: &Layout, plan: &Plan) -> Result<()> {
 }
 
 /// Writes the configuration files that are missing. Existing ones are left alone, because they may have been edited.
-pub(crate) fn write_missing_configs(installation: &Installation) -> Result<()> {
+///
+/// # Errors
+///
+/// Returns an error if a file cannot be written.
+pub fn write_missing_configs(installation: &Installation) -> Result<()> {
     let Installation { layout, plan } = installation;
     for file in ["ca.pem", "ca-key.pem", "seal.key", "admin.key", "admin.sha256"] {
         if !layout.pki(file).is_file() {
@@ -236,7 +250,7 @@ fn agent_toml(layout: &Layout, plan: &Plan, region: &Region) -> String {
 }
 
 /// Returns the path of the enrolment token for the agent of `region`.
-pub(crate) fn enrolment_token(layout: &Layout, region: &str) -> std::path::PathBuf {
+pub fn enrolment_token(layout: &Layout, region: &str) -> std::path::PathBuf {
     layout.region(region, "run/enrolment.token")
 }
 

@@ -8,15 +8,19 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 /// File mode that gives only the owner read and write access.
-pub(crate) const PRIVATE: u32 = 0o600;
+pub const PRIVATE: u32 = 0o600;
 /// File mode that also gives all users read access.
-pub(crate) const PUBLIC: u32 = 0o644;
+pub const PUBLIC: u32 = 0o644;
 
 /// Suffix of a temporary file. It follows the process ID of the writer, because commands may run concurrently.
 const TEMP_SUFFIX: &str = ".tmp";
 
 /// Atomically replaces the file at `path` with `content`. After a crash, either the old or the new file exists.
-pub(crate) fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
+///
+/// # Errors
+///
+/// Returns an error if the file system reports one.
+pub fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_os_string();
     name.push(format!(".{}{TEMP_SUFFIX}", std::process::id()));
     let temp_path = path.with_file_name(name);
@@ -24,12 +28,20 @@ pub(crate) fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
 }
 
 /// Syncs the parent directory of `path`, which makes its entries durable.
-pub(crate) fn sync_dir(path: &Path) -> Result<()> {
+///
+/// # Errors
+///
+/// Returns an error if the file system reports one.
+pub fn sync_dir(path: &Path) -> Result<()> {
     sync_parent_dir(path).map_err(|e| Error::io("sync the directory of", path, &e))
 }
 
 /// Reads the file at `path`. Returns `None` if it does not exist.
-pub(crate) fn read(path: &Path) -> Result<Option<String>> {
+///
+/// # Errors
+///
+/// Returns an error if the file system reports one.
+pub fn read(path: &Path) -> Result<Option<String>> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -38,12 +50,20 @@ pub(crate) fn read(path: &Path) -> Result<Option<String>> {
 }
 
 /// Reads a file that must exist.
-pub(crate) fn read_required(path: &Path) -> Result<String> {
+///
+/// # Errors
+///
+/// Returns an error if the file system reports one.
+pub fn read_required(path: &Path) -> Result<String> {
     fs::read_to_string(path).map_err(|e| Error::io("read", path, &e))
 }
 
 /// Creates the directory `path` and its parents. If `private` is set, only the owner can access it.
-pub(crate) fn create_dir(path: &Path, private: bool) -> Result<()> {
+///
+/// # Errors
+///
+/// Returns an error if the file system reports one.
+pub fn create_dir(path: &Path, private: bool) -> Result<()> {
     fs::create_dir_all(path).map_err(|e| Error::io("create", path, &e))?;
     if private {
         fs::set_permissions(path, Permissions::from_mode(0o700))
@@ -54,7 +74,11 @@ pub(crate) fn create_dir(path: &Path, private: bool) -> Result<()> {
 
 /// Locks the directory `path` against other commands until the result is dropped. A missing directory is created for
 /// its owner only. An existing one keeps its mode, because it may be a volume that belongs to another user.
-pub(crate) fn lock_dir(path: &Path) -> Result<File> {
+///
+/// # Errors
+///
+/// Returns an error if the directory cannot be opened, or another command holds the lock.
+pub fn lock_dir(path: &Path) -> Result<File> {
     if !path.is_dir() {
         create_dir(path, true)?;
     }
@@ -70,12 +94,20 @@ pub(crate) fn lock_dir(path: &Path) -> Result<File> {
 }
 
 /// Returns `path` as an absolute path, without following symbolic links.
-pub(crate) fn absolute(path: &Path) -> Result<PathBuf> {
+///
+/// # Errors
+///
+/// Returns an error if the file system reports one.
+pub fn absolute(path: &Path) -> Result<PathBuf> {
     std::path::absolute(path).map_err(|e| Error::io("resolve", path, &e))
 }
 
 /// Removes the file at `path` if it exists.
-pub(crate) fn remove(path: &Path) -> Result<()> {
+///
+/// # Errors
+///
+/// Returns an error if the file system reports one.
+pub fn remove(path: &Path) -> Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("remove", path, &error)),
         Ok(()) | Err(_) => Ok(()),
@@ -115,7 +147,7 @@ pub(crate) fn remove_dir(path: &Path) -> Result<()> {
 }
 
 /// Returns the last `count` lines of the file at `path`, reading at most `TAIL_BYTES`.
-pub(crate) fn tail(path: &Path, count: usize) -> String {
+pub fn tail(path: &Path, count: usize) -> String {
     /// Enough for a handful of log lines.
     const TAIL_BYTES: u64 = 16 * 1024;
     use std::io::{Read as _, Seek as _, SeekFrom};

@@ -4,8 +4,8 @@
 //! The shared HTTP client does not report closed connections, so the probe manages its own.
 
 use super::backends::{Backend, Health};
-use crate::client::url::BaseUrl;
 use crate::error::Result;
+use crate::url::BaseUrl;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use hanse_runtime::clock::{SharedClock, timeout};

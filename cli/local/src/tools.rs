@@ -10,7 +10,7 @@ pub(crate) const TOOLS_ENV_VAR: &str = "HANSE_KUBE_TOOLS";
 
 /// Location of the binaries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ToolsLocation {
+pub enum ToolsLocation {
     /// A directory with `bin/` and `kwok-stages/`.
     Directory(PathBuf),
     /// The directories in `PATH`.

@@ -12,10 +12,14 @@ use std::time::Duration;
 
 /// Time for kube-apiserver to finish its requests. It is short, because its store is already unreachable and it has no
 /// local data.
-pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
+pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 
 /// Stops all tenant processes in `region`, allowing `grace` for a clean exit. Returns the number of processes.
-pub(crate) async fn stop(layout: &Layout, region: &str, grace: Duration, clock: &dyn Clock) -> Result<usize> {
+///
+/// # Errors
+///
+/// Returns an error if a process cannot be stopped.
+pub async fn stop(layout: &Layout, region: &str, grace: Duration, clock: &dyn Clock) -> Result<usize> {
     let data = layout.region(region, "agent");
     hanse_agent::stop_all(&data, grace, clock)
         .await
@@ -31,7 +35,11 @@ fn stop_error(region: &str, error: &(dyn std::error::Error + 'static)) -> Error 
 }
 
 /// Returns the regions that have a directory, even if the plan is unreadable.
-pub(crate) fn regions_on_disk(layout: &Layout) -> Result<Vec<String>> {
+///
+/// # Errors
+///
+/// Returns an error if the file system reports one.
+pub fn regions_on_disk(layout: &Layout) -> Result<Vec<String>> {
     let path = layout.regions();
     let entries = match std::fs::read_dir(&path) {
         Ok(entries) => entries,
@@ -51,7 +59,11 @@ pub(crate) fn regions_on_disk(layout: &Layout) -> Result<Vec<String>> {
 }
 
 /// Removes the installation's files, and its home directory if that is then empty.
-pub(crate) fn remove_all(layout: &Layout) -> Result<()> {
+///
+/// # Errors
+///
+/// Returns an error if the file system reports one.
+pub fn remove_all(layout: &Layout) -> Result<()> {
     // Remove the plan last, so that an interrupted removal can be resumed.
     for dir in ["regions", "storage", "log", "pki"] {
         files::remove_dir(&layout.home().join(dir))?;

@@ -1,12 +1,13 @@
-//! Command errors. Each has a message that says what failed, an optional hint, and an exit code.
+//! Errors of the installer and of all commands. Each has a message, an optional hint, and an exit code.
 
 use hanse_api::loss::Refusal;
+use hanse_runtime::http_client::ConfigError;
 use std::fmt;
 use std::process::ExitCode;
 
 /// Error category. It determines the exit code, which scripts can rely on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ErrorClass {
+pub enum ErrorClass {
     /// Any error that has no more specific category.
     Failed,
     /// The command line or an input is invalid.
@@ -25,7 +26,7 @@ pub(crate) enum ErrorClass {
 
 impl ErrorClass {
     /// Returns the process exit code.
-    pub(crate) const fn exit_code(self) -> u8 {
+    pub const fn exit_code(self) -> u8 {
         match self {
             Self::Failed => 1,
             Self::Usage => 2,
@@ -38,7 +39,7 @@ impl ErrorClass {
     }
 
     /// Returns true if retrying the same command later may succeed.
-    pub(crate) const fn retryable(self) -> bool {
+    pub const fn retryable(self) -> bool {
         match self {
             Self::Unreachable | Self::TimedOut => true,
             Self::Failed | Self::Usage | Self::NotFound | Self::Denied | Self::Conflict => false,
@@ -47,24 +48,24 @@ impl ErrorClass {
 }
 
 /// Summary of the exit codes, shown by `--help`.
-pub(crate) const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure, 2 invalid usage or input, 3 not found, 4 not logged in or forbidden, 5 \
+pub const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure, 2 invalid usage or input, 3 not found, 4 not logged in or forbidden, 5 \
      conflict, 6 server unreachable, 124 timed out";
 
 /// Error of a command.
 #[derive(Debug)]
-pub(crate) struct Error {
+pub struct Error {
     kind: ErrorClass,
     message: String,
     hint: Option<String>,
     refusal: Option<Box<Refusal>>,
 }
 
-/// Result type of this crate.
-pub(crate) type Result<T> = std::result::Result<T, Error>;
+/// Result type with [`Error`].
+pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
     /// Creates an error. `message` should say what failed, where and why.
-    pub(crate) fn new(kind: ErrorClass, message: impl Into<String>) -> Self {
+    pub fn new(kind: ErrorClass, message: impl Into<String>) -> Self {
         Self {
             kind,
             message: message.into(),
@@ -74,22 +75,22 @@ impl Error {
     }
 
     /// Creates a general error.
-    pub(crate) fn failed(message: impl Into<String>) -> Self {
+    pub fn failed(message: impl Into<String>) -> Self {
         Self::new(ErrorClass::Failed, message)
     }
 
     /// Creates an invalid-usage error.
-    pub(crate) fn usage(message: impl Into<String>) -> Self {
+    pub fn usage(message: impl Into<String>) -> Self {
         Self::new(ErrorClass::Usage, message)
     }
 
     /// Creates a not-found error.
-    pub(crate) fn not_found(message: impl Into<String>) -> Self {
+    pub fn not_found(message: impl Into<String>) -> Self {
         Self::new(ErrorClass::NotFound, message)
     }
 
     /// Creates an error for a failed file operation, with a hint for common causes.
-    pub(crate) fn io(operation: &str, path: &std::path::Path, error: &std::io::Error) -> Self {
+    pub fn io(operation: &str, path: &std::path::Path, error: &std::io::Error) -> Self {
         let base = Self::failed(format!("cannot {operation} {}: {error}", path.display()));
         match error.kind() {
             std::io::ErrorKind::StorageFull => base.with_hint("free some space on that file system"),
@@ -100,40 +101,40 @@ impl Error {
     }
 
     /// Adds a hint that tells the user how to fix the error.
-    pub(crate) fn with_hint(mut self, hint: impl Into<String>) -> Self {
+    pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
     /// Adds the server's request for a confirmation, if it has made one.
-    pub(crate) fn with_refusal(mut self, refusal: Option<Refusal>) -> Self {
+    pub fn with_refusal(mut self, refusal: Option<Refusal>) -> Self {
         self.refusal = refusal.map(Box::new);
         self
     }
 
     /// Returns the server's request for a confirmation, if that is why the request failed.
-    pub(crate) fn refusal(&self) -> Option<&Refusal> {
+    pub fn refusal(&self) -> Option<&Refusal> {
         self.refusal.as_deref()
     }
 
     /// Prefixes the message with `context`.
-    pub(crate) fn context(mut self, context: &str) -> Self {
+    pub fn context(mut self, context: &str) -> Self {
         self.message = format!("{context}: {}", self.message);
         self
     }
 
     /// Returns the error category.
-    pub(crate) const fn kind(&self) -> ErrorClass {
+    pub const fn kind(&self) -> ErrorClass {
         self.kind
     }
 
     /// Returns the hint that was set with [`Error::with_hint`], if any.
-    pub(crate) fn hint(&self) -> Option<&str> {
+    pub fn hint(&self) -> Option<&str> {
         self.hint.as_deref()
     }
 
     /// Returns the process exit code.
-    pub(crate) fn exit_code(&self) -> ExitCode {
+    pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(self.kind.exit_code())
     }
 }
@@ -145,6 +146,19 @@ impl fmt::Display for Error {
 }
 
 impl std::error::Error for Error {}
+
+impl From<ConfigError> for Error {
+    fn from(error: ConfigError) -> Self {
+        let message = error.to_string();
+        match error {
+            ConfigError::InvalidCa(_) | ConfigError::InvalidProxy => Self::usage(message),
+            ConfigError::NoSystemCa => {
+                Self::failed(message).with_hint("specify the installation's CA with --ca-file, or set SSL_CERT_FILE")
+            }
+            ConfigError::Tls(_) => Self::failed(message),
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 /// Load balancer configuration.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct LoadBalancerConfig {
+pub struct LoadBalancerConfig {
     /// Address to listen on.
     pub(crate) listen: SocketAddr,
     /// Path of the gateways' CA certificate, in PEM.

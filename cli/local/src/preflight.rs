@@ -51,7 +51,11 @@ pub(crate) async fn check_ports(layout: &Layout, plan: &Plan, regions: &[Region]
 }
 
 /// Runs all preflight checks and returns the location of the Kubernetes binaries.
-pub(crate) async fn run(layout: &Layout, plan: &Plan, clock: &dyn Clock) -> Result<ToolsLocation> {
+///
+/// # Errors
+///
+/// Returns an error if the machine fails a check.
+pub async fn run(layout: &Layout, plan: &Plan, clock: &dyn Clock) -> Result<ToolsLocation> {
     layout.check_path_lengths(plan)?;
     let tools = tools::find()?;
     check_disk_space(layout.home())?;

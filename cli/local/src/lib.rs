@@ -1,0 +1,26 @@
+//! The local installation that `hanse up` creates: its files and its processes.
+//!
+//! - [`layout`]: paths and addresses.
+//! - [`installation`]: the installation on disk, and its lock.
+//! - [`generate`]: keys and configuration files.
+//! - [`preflight`], [`ports`], [`tools`]: checks of the machine before anything starts.
+//! - [`service`]: starting, identifying and stopping one process.
+//! - [`cleanup`]: stopping tenant processes and removing files.
+//! - [`allow_outbound`], [`exec_on_host`]: options of `hanse up` that change the configuration files.
+//! - [`load_balancer`]: the TCP load balancer in front of the gateways.
+//! - [`error`], [`files`], [`url`]: errors with hints, and the helpers that return them. All commands use these.
+
+pub mod allow_outbound;
+pub mod cleanup;
+pub mod error;
+pub mod exec_on_host;
+pub mod files;
+pub mod generate;
+pub mod installation;
+pub mod layout;
+pub mod load_balancer;
+pub mod ports;
+pub mod preflight;
+pub mod service;
+pub mod tools;
+pub mod url;
