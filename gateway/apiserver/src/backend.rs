@@ -2,7 +2,7 @@
 
 mod secret_fields;
 
-use crate::kind::{Kind, api_version};
+use crate::kind::Kind;
 use crate::object;
 use crate::registry::KindRegistry;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use hanse_api::{Resource, json};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
-use hanse_state::objects::{AuditAuthor, ObjectKey, Objects, StoredObject};
+use hanse_state::objects::{AuditAuthor, Objects, StoredObject};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::sync::Arc;
@@ -88,7 +88,7 @@ impl Backend {
     ///
     /// Returns 500 if a sealed field cannot be opened.
     pub fn present(&self, kind: &dyn Kind, parsed: Value) -> ApiResult<Value> {
-        secret_fields::open(self, kind, parsed).map(|object| kind.present(object))
+        secret_fields::open(self, kind, parsed).map(|object| (kind.info().present)(object))
     }
 
     /// Decodes a stored object of `kind` with its sealed field. It checks no permissions.
@@ -112,9 +112,8 @@ impl Backend {
         if stored == kind.names() {
             return secret_fields::encode(self, kind, object);
         }
-        let mut object = kind.to_stored(object.clone());
-        object["apiVersion"] = api_version(stored).into();
-        object["kind"] = stored.kind.into();
+        let mut object = (kind.info().to_stored)(object.clone());
+        object::set_type(&mut object, stored);
         secret_fields::encode(self, kind, &object)
     }
 
@@ -131,7 +130,8 @@ impl Backend {
             .map_err(|_| Status::too_large_version(revision, store.revision()).into())
     }
 
-    /// Fails with 409 if any object of `kind` satisfies `uses`. The error message starts with `prefix`.
+    /// Fails with 409 if any object of `kind` satisfies `uses`. The error message starts with `prefix`. The objects are
+    /// not decoded, so that one that does not match its type still counts.
     ///
     /// # Errors
     ///
@@ -180,35 +180,4 @@ pub fn new_meta(backend: &Backend, name: &str) -> ObjectMeta {
         creation_timestamp: Some(backend.clock.wall()),
         ..ObjectMeta::default()
     }
-}
-
-/// Encodes an object for storage.
-///
-/// # Errors
-///
-/// Returns 500 if the object cannot be serialized.
-pub fn stored_json(object: &impl serde::Serialize) -> ApiResult<bytes::Bytes> {
-    serde_json::to_vec(object)
-        .map(Into::into)
-        .map_err(|e| Box::new(Status::new(Reason::InternalError, format!("cannot encode object: {e}"))))
-}
-
-/// Reads a cluster-scoped object as `T`.
-///
-/// # Errors
-///
-/// Returns 404 if the object does not exist, or an error if it cannot be read.
-pub async fn get_typed<T: serde::de::DeserializeOwned>(
-    backend: &Backend,
-    kind: &hanse_api::kinds::KindName,
-    name: &str,
-) -> ApiResult<T> {
-    let stored = backend.objects.get(&ObjectKey::new(kind, "", name)).await?;
-    let stored = stored.ok_or_else(|| Box::new(Status::not_found(kind.group, kind.plural, name)))?;
-    json::decode(&Backend::parse(&stored)?).map_err(|e| {
-        Box::new(Status::new(
-            Reason::InternalError,
-            format!("the stored {} {name:?} cannot be read: {e}", kind.kind),
-        ))
-    })
 }

@@ -57,8 +57,9 @@ fn resources(registry: &KindRegistry, group: &str, version: &str) -> Value {
     for kind in registry.kinds_of(group) {
         let names = kind.names();
         list.push(json!({
-            "name": names.plural, "singularName": kind.singular(), "namespaced": names.namespaced, "kind": names.kind,
-            "verbs": kind.verbs(), "shortNames": kind.short_names(), "categories": kind.categories(),
+            "name": names.plural, "singularName": kind.info().singular(),
+            "namespaced": names.namespaced, "kind": names.kind,
+            "verbs": kind.info().verbs, "shortNames": kind.info().short_names, "categories": kind.info().categories,
         }));
         let entry = |sub: &str, kind: &str, verbs: &[&str]| {
             json!({
@@ -66,10 +67,10 @@ fn resources(registry: &KindRegistry, group: &str, version: &str) -> Value {
                 "verbs": verbs,
             })
         };
-        if kind.has_status() {
+        if kind.info().has_status {
             list.push(entry("status", names.kind, STATUS_VERBS));
         }
-        list.extend(kind.subresources().iter().map(|s| entry(s.name, s.kind, s.verbs)));
+        list.extend(kind.info().subresources.iter().map(|s| entry(s.name, s.kind, s.verbs)));
     }
     list.extend(registry.special_resources(group).map(|s| {
         json!({ "name": s.plural, "singularName": s.singular, "namespaced": false, "kind": s.kind, "verbs": s.verbs })
@@ -97,21 +98,22 @@ fn aggregated_group(registry: &KindRegistry, group: &str) -> Value {
         let names = kind.names();
         let sub = |name: &str, response_kind: &str, verbs: &[&str]| json!({ "subresource": name, "responseKind": gvk(response_kind), "verbs": verbs });
         let mut subresources: Vec<Value> = kind
-            .subresources()
+            .info()
+            .subresources
             .iter()
             .map(|s| sub(s.name, s.kind, s.verbs))
             .collect();
-        if kind.has_status() {
+        if kind.info().has_status {
             subresources.push(sub("status", names.kind, STATUS_VERBS));
         }
         resources.push(json!({
             "resource": names.plural,
             "responseKind": gvk(names.kind),
             "scope": if names.namespaced { "Namespaced" } else { "Cluster" },
-            "singularResource": kind.singular(),
-            "verbs": kind.verbs(),
-            "shortNames": kind.short_names(),
-            "categories": kind.categories(),
+            "singularResource": kind.info().singular(),
+            "verbs": kind.info().verbs,
+            "shortNames": kind.info().short_names,
+            "categories": kind.info().categories,
             "subresources": subresources,
         }));
     }

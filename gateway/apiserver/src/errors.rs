@@ -2,7 +2,9 @@
 
 use crate::kind::{Kind, decode_cause};
 use hanse_api::json;
-use hanse_api::status::{Details, Reason, Status};
+use hanse_api::kinds::KindName;
+use hanse_api::status::{ApiResult, Cause, Details, Reason, Status};
+use hanse_state::objects::ObjectError;
 
 /// Returns the 404 error for an unknown path.
 pub fn unknown_path() -> Box<Status> {
@@ -42,4 +44,40 @@ pub(crate) fn body_error(prefix: &str, error: json::Error) -> Box<Status> {
         ..Details::default()
     };
     Box::new(Status::new(Reason::Invalid, message).with_details(details))
+}
+
+/// Converts the error of a write of the object `name`. A conflict names the object.
+pub(crate) fn write_error(kind: &dyn Kind, name: &str, error: ObjectError) -> Box<Status> {
+    match error {
+        ObjectError::PreconditionFailed { .. } => conflict(kind, name),
+        error => error.into(),
+    }
+}
+
+/// Returns the 403 error for the object `name`.
+pub fn forbidden(kind: &KindName, name: &str, reason: &str) -> Box<Status> {
+    Box::new(Status::forbidden(kind.group, kind.plural, name, reason))
+}
+
+/// Returns the 422 error for the object `name`.
+pub fn invalid(kind: &KindName, name: &str, causes: Vec<Cause>) -> Box<Status> {
+    Box::new(Status::invalid(kind.group, kind.kind, name, causes))
+}
+
+/// Returns the 422 error for one field of the object `name`.
+pub fn invalid_field(kind: &KindName, name: &str, field: &str, problem: &str) -> Box<Status> {
+    let cause = Cause::invalid(field, format!("Invalid value: {problem}"));
+    invalid(kind, name, vec![cause])
+}
+
+/// Checks that the validation of the object `name` has found no errors.
+///
+/// # Errors
+///
+/// Returns 422 if there are `causes`.
+pub fn require_valid(kind: &KindName, name: &str, causes: Vec<Cause>) -> ApiResult<()> {
+    if causes.is_empty() {
+        return Ok(());
+    }
+    Err(invalid(kind, name, causes))
 }

@@ -35,8 +35,8 @@ pub struct DeletePlan {
 #[async_trait]
 pub trait Hooks: Send + Sync {
     /// Completes a create or update from the objects that it refers to, and validates what it adds. For a create, `old`
-    /// is `None` and this runs before [`Hooks::set_defaults`]. For an update it runs after validation, and may change
-    /// `spec` only if the request does.
+    /// is `None` and this runs before validation. For an update it runs after validation, and may change `spec` only
+    /// if the request does.
     ///
     /// # Errors
     ///
@@ -48,13 +48,6 @@ pub trait Hooks: Send + Sync {
         old: Option<&Value>,
         new: &mut Value,
     ) -> ApiResult<()>;
-
-    /// Applies the defaults of a new object that depend on other objects. It runs before validation.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the store fails.
-    async fn set_defaults(&self, kind: &dyn Kind, object: &mut Value) -> ApiResult<()>;
 
     /// Admits a create or update that `principal` is authorized to make. `old` is `None` for a create.
     ///
@@ -99,7 +92,7 @@ pub trait Hooks: Send + Sync {
     /// Adds computed fields to objects before they are returned.
     async fn decorate(&self, kind: &dyn Kind, caller: Caller<'_>, objects: &mut [Value]);
 
-    /// Returns the current status of the objects of a kind that has a [`Kind::status_interval`].
+    /// Returns the current status of the objects of a kind that has a `status_interval`.
     async fn sample_statuses(&self, _kind: &dyn Kind) -> Statuses {
         Statuses::new()
     }

@@ -1,19 +1,20 @@
-//! The [`Kind`] trait, which describes one kind of object to the generic handlers, and helpers for implementing it.
+//! [`KindInfo`] and the [`Kind`] trait, which describe one kind of object to the generic handlers.
 
 pub mod schema;
 pub mod type_check;
 
+use crate::object;
 use crate::protobuf::descriptors::Message;
 use async_trait::async_trait;
-use hanse_api::Timestamp;
 use hanse_api::access::Principal;
-use hanse_api::json;
 use hanse_api::kinds::KindName;
 use hanse_api::status::{ApiResult, Cause};
+use hanse_api::{Timestamp, json};
 use hanse_state::objects::{ObjectKey, Objects};
-use schema::KindSchemas;
+use schema::{HasSchemas, KindSchemas};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::convert::identity;
 use std::time::Duration;
 
 /// Verbs of a fully writable kind.
@@ -30,37 +31,15 @@ pub const ALL_VERBS: &[&str] = &[
 /// Verbs of a read-only kind.
 pub const READ_VERBS: &[&str] = &["get", "list", "watch"];
 
-/// A column in a kind's table output.
+/// The heading of a column in a kind's table output.
 #[derive(Clone, Copy, Debug)]
-pub struct Column {
-    /// Heading.
+pub struct Heading {
+    /// Name of the column.
     pub name: &'static str,
-    /// `string`, `integer`, `boolean` or `date`.
-    pub(crate) column_type: &'static str,
-    /// 0 for a column that is always shown, 1 for `-o wide` only.
-    pub(crate) priority: i32,
     /// Description of the column.
     pub description: &'static str,
-}
-
-/// Describes a column that is always shown.
-pub const fn column(name: &'static str, description: &'static str) -> Column {
-    Column {
-        name,
-        column_type: "string",
-        priority: 0,
-        description,
-    }
-}
-
-/// Describes a column that is shown with `-o wide` only.
-pub const fn wide_column(name: &'static str, description: &'static str) -> Column {
-    Column {
-        name,
-        column_type: "string",
-        priority: 1,
-        description,
-    }
+    /// True if the column is shown with `-o wide` only.
+    pub is_wide: bool,
 }
 
 /// Discovery information for a subresource.
@@ -87,180 +66,194 @@ pub struct WriteInfo<'a> {
     pub now: Timestamp,
 }
 
-/// The parts of a kind that need no I/O: names, schema, defaulting and validation. See [`crate::hooks`] for the rest.
-pub trait Kind: Send + Sync + 'static {
-    /// Returns the group, version, kind and plural name.
-    fn names(&self) -> &'static KindName;
+/// Whether lists and watches may copy the stored bytes of an object. They must not if the kind computes, converts,
+/// hides or seals a field.
+#[derive(Clone, Copy, Debug)]
+pub enum Listing {
+    /// Every object is decoded.
+    Decoded,
+    /// Every object is copied.
+    Copied,
+    /// Objects are copied unless the request has `?extended=true`.
+    CopiedUnlessExtended,
+    /// Objects are copied, but a list adds computed fields to those for which the function returns true.
+    CopiedUnless(fn(&[u8]) -> bool),
+}
+
+/// The constant properties of a served kind.
+#[derive(Clone, Copy)]
+pub struct KindInfo {
+    /// Group, version, kind and plural name.
+    pub names: &'static KindName,
+    /// Description for OpenAPI and the API reference.
+    pub description: &'static str,
+    /// Returns a valid example without `apiVersion` and `kind`. Null if clients cannot create this kind.
+    pub example: fn() -> Value,
+    /// Short names for kubectl.
+    pub short_names: &'static [&'static str],
+    /// Categories, as in `kubectl get all`.
+    pub categories: &'static [&'static str],
+    /// Supported verbs.
+    pub verbs: &'static [&'static str],
+    /// True if clients can write the status, through a `/status` subresource.
+    pub has_status: bool,
+    /// Interval at which a watch samples the status, if that changes without a write. Only for cluster-scoped kinds
+    /// with few objects. See [`crate::hooks::Hooks::sample_statuses`].
+    pub status_interval: Option<Duration>,
+    /// Subresources other than `/status`.
+    pub subresources: &'static [Subresource],
+    /// Name of a Kubernetes subresource that Hanse does not support, and a hint about what to use instead.
+    pub unsupported_subresource: Option<(&'static str, &'static str)>,
+    /// Returns the schemas of `spec` and `status`.
+    pub schemas: fn() -> KindSchemas,
+    /// True if objects have top-level fields besides `metadata`, `spec` and `status`.
+    pub has_extra_fields: bool,
+    /// Properties of a Kubernetes built-in kind.
+    pub native: Option<BuiltinTraits>,
+    /// Source of the objects, if they are computed instead of stored.
+    pub virtual_storage: Option<&'static dyn VirtualStorage>,
+    /// True if only `POST` can create objects, because the response contains a secret that is shown once.
+    pub is_created_by_post_only: bool,
+    /// Ownership test of a kind that shows callers only their own objects. Other objects appear not to exist.
+    pub owner_filter: Option<fn(&Principal, &Value) -> bool>,
+    /// Field that is stored sealed. It is in `spec`, or at the top level for built-in kinds.
+    pub secret_field: Option<&'static str>,
+    /// Fields of `spec` that clients never see.
+    pub hidden_fields: &'static [&'static str],
+    /// Whether lists and watches copy the stored bytes.
+    pub listing: Listing,
+    /// True for an alias of another kind's stored objects. Internal watchers follow the primary kind only.
+    pub is_alias: bool,
+    /// Kind under which the objects are stored.
+    pub stored_as: &'static KindName,
+    /// Maps the name that clients use to a storage key, if that is not the namespace and name of the request.
+    pub key: Option<fn(&str) -> Option<ObjectKey>>,
+    /// Converts a stored object into the form that clients see.
+    pub present: fn(Value) -> Value,
+    /// The inverse of `present`.
+    pub to_stored: fn(Value) -> Value,
+}
+
+impl KindInfo {
+    /// Describes a kind that supports all verbs, and accepts any `spec`.
+    pub const fn new(names: &'static KindName) -> Self {
+        Self {
+            names,
+            description: "",
+            example: Value::default,
+            short_names: &[],
+            categories: &[],
+            verbs: ALL_VERBS,
+            has_status: false,
+            status_interval: None,
+            subresources: &[],
+            unsupported_subresource: None,
+            schemas: KindSchemas::default,
+            has_extra_fields: false,
+            native: None,
+            virtual_storage: None,
+            is_created_by_post_only: false,
+            owner_filter: None,
+            secret_field: None,
+            hidden_fields: &[],
+            listing: Listing::Decoded,
+            is_alias: false,
+            stored_as: names,
+            key: None,
+            present: identity,
+            to_stored: identity,
+        }
+    }
+
+    /// Like [`Self::new`], with the schemas of `T`.
+    pub const fn of<T: HasSchemas>(names: &'static KindName) -> Self {
+        Self {
+            schemas: T::schemas,
+            ..Self::new(names)
+        }
+    }
 
     /// Returns the singular name in lower case.
-    fn singular(&self) -> &'static str;
-
-    /// Returns the description for OpenAPI and the API reference.
-    fn description(&self) -> &'static str;
-
-    /// Returns a valid example without `apiVersion` and `kind`, for the API reference. Null if clients cannot create
-    /// this kind.
-    fn example(&self) -> Value {
-        Value::Null
-    }
-
-    /// Returns the short names for kubectl.
-    fn short_names(&self) -> &'static [&'static str] {
-        &[]
-    }
-
-    /// Returns the categories of the kind, as in `kubectl get all`.
-    fn categories(&self) -> &'static [&'static str] {
-        &[]
-    }
-
-    /// Returns the supported verbs.
-    fn verbs(&self) -> &'static [&'static str] {
-        ALL_VERBS
-    }
-
-    /// Returns true if the status is written only through a `/status` subresource.
-    fn has_status(&self) -> bool {
-        true
-    }
-
-    /// Returns the interval at which a watch samples the status, if that changes without a write. Only for
-    /// cluster-scoped kinds with few objects. See [`crate::hooks::Hooks::sample_statuses`].
-    fn status_interval(&self) -> Option<std::time::Duration> {
-        None
-    }
-
-    /// Returns the subresources other than `/status`.
-    fn subresources(&self) -> &'static [Subresource] {
-        &[]
-    }
-
-    /// Returns a hint about what to use instead of a Kubernetes subresource that Hanse does not support.
-    fn unsupported_subresource_hint(&self, _subresource: &str) -> Option<&'static str> {
-        None
-    }
-
-    /// Returns the schemas of `spec` and `status`.
-    fn schemas(&self) -> KindSchemas {
-        KindSchemas::default()
-    }
-
-    /// Returns the properties of a Kubernetes built-in kind, or `None` for a custom kind.
-    fn native(&self) -> Option<&BuiltinTraits> {
-        None
-    }
-
-    /// Returns the source of the objects, if they are computed instead of stored.
-    fn virtual_storage(&self) -> Option<&dyn VirtualStorage> {
-        None
-    }
-
-    /// Returns warnings about a stored change, besides those for the fields that the schema marks as ignored. For a
-    /// create, `old` is null.
-    fn warnings(&self, _old: &Value, _new: &Value) -> Vec<String> {
-        Vec::new()
-    }
-
-    /// Returns true if objects have top-level fields besides `metadata`, `spec` and `status`.
-    fn has_extra_fields(&self) -> bool {
-        false
-    }
-
-    /// Returns the table columns between Name and Age.
-    fn columns(&self) -> &'static [Column];
-
-    /// Returns the values of [`Kind::columns`] for `object`.
-    fn cells(&self, object: &Value) -> Vec<Value>;
-
-    /// Returns true if objects can be created only by `POST`, because the response contains a secret that is shown
-    /// once.
-    fn is_created_by_post_only(&self) -> bool {
-        false
-    }
-
-    /// Returns true if this kind is an alias of another kind's stored objects. Internal watchers follow the primary
-    /// kind only.
-    fn is_alias(&self) -> bool {
-        false
-    }
-
-    /// For a kind that shows callers only their own objects, returns the ownership test. Other objects appear not to
-    /// exist.
-    fn owner_filter(&self) -> Option<fn(&Principal, &Value) -> bool> {
-        None
-    }
-
-    /// Returns the kind under which the objects are stored.
-    fn stored_as(&self) -> &'static KindName {
-        self.names()
+    pub fn singular(&self) -> String {
+        self.names.kind.to_ascii_lowercase()
     }
 
     /// Returns the storage key of the object that clients call `name`, or `None` if no such object can exist.
-    fn key(&self, namespace: &str, name: &str) -> Option<ObjectKey> {
-        Some(ObjectKey {
-            kind: *self.stored_as(),
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
-        })
+    pub fn key(&self, namespace: &str, name: &str) -> Option<ObjectKey> {
+        match self.key {
+            Some(key) => key(name),
+            None => Some(ObjectKey::new(self.stored_as, namespace, name)),
+        }
     }
 
-    /// Returns the project that an object belongs to. Only kinds that support lists filtered by permission return
-    /// `Some`.
-    fn project<'a>(&self, _namespace: &'a str, _name: &'a str) -> Option<&'a str> {
-        None
+    /// Returns true if lists and watches copy the stored bytes. `extended` is the query parameter of that name.
+    pub const fn is_served_as_stored(&self, extended: bool) -> bool {
+        match self.listing {
+            Listing::Decoded => false,
+            Listing::Copied | Listing::CopiedUnless(_) => true,
+            Listing::CopiedUnlessExtended => !extended,
+        }
     }
 
-    /// Returns the field that is stored sealed (see `backend::secret_fields`). It is in `spec`, or at the top
-    /// level for built-in kinds.
-    fn secret_field(&self) -> Option<&'static str> {
-        None
+    /// Removes the hidden fields.
+    pub fn redact(&self, object: &mut Value) {
+        if let Some(Value::Object(spec)) = object.get_mut("spec") {
+            spec.retain(|field, _| !self.hidden_fields.contains(&field.as_str()));
+        }
+    }
+}
+
+/// The parts of a kind that need no I/O. See [`crate::hooks`] for the rest. `old` is always `None` for a create.
+pub trait Kind: Send + Sync + 'static {
+    /// Returns the constant properties.
+    fn info(&self) -> &KindInfo;
+
+    /// Returns [`KindInfo::names`].
+    fn names(&self) -> &'static KindName {
+        self.info().names
     }
 
-    /// Returns true if clients see objects exactly as stored: no hook below changes them and no field is sealed. Lists
-    /// and watches then copy the raw bytes. `extended` is the query parameter of that name.
-    fn is_served_as_stored(&self, _extended: bool) -> bool {
-        false
+    /// Returns [`KindInfo::stored_as`].
+    fn stored_as(&self) -> &'static KindName {
+        self.info().stored_as
     }
 
-    /// Returns true if a list must add computed fields to this object, although the kind is served as stored.
-    fn has_computed_fields(&self, _stored: &[u8]) -> bool {
-        false
-    }
-
-    /// Converts a stored object into the form that clients see.
-    fn present(&self, object: Value) -> Value {
-        object
-    }
-
-    /// Converts an object into its stored form. This is the inverse of `present`.
-    fn to_stored(&self, object: Value) -> Value {
-        object
-    }
-
-    /// Removes the stored fields that clients must never see.
-    fn redact(&self, _object: &mut Value) {}
-
-    /// Applies defaults to a new object.
-    fn prepare(&self, _object: &mut Value, _caller: &Principal) {}
-
-    /// Applies defaults to an update.
-    fn prepare_update(&self, _old: &Value, _new: &mut Value) {}
-
-    /// Sets the server-owned fields of an update that depend on who makes it.
-    fn record_caller(&self, _old: &Value, _new: &mut Value, _caller: &Principal) {}
-
-    /// Carries out the commands that a validated write gives in annotations, or returns their errors. It may change the
-    /// status and the annotations. `old` is null for a create.
-    fn apply_commands(&self, _old: &Value, _new: &mut Value, _write: WriteInfo<'_>) -> Vec<Cause> {
+    /// Returns the table columns between Name and Age.
+    fn columns(&self) -> Vec<Heading> {
         Vec::new()
     }
 
-    /// Returns all validation errors of an object.
-    fn validate(&self, object: &Value) -> Vec<Cause>;
+    /// Returns the values of [`Kind::columns`] for `object`.
+    fn cells(&self, _object: &Value) -> Vec<String> {
+        Vec::new()
+    }
 
-    /// Returns all validation errors of an update.
-    fn validate_update(&self, _old: &Value, new: &Value) -> Vec<Cause> {
-        self.validate(new)
+    /// Applies defaults, and sets the fields that the server owns.
+    ///
+    /// # Errors
+    ///
+    /// Returns 422 if `new` does not match the type of the kind.
+    fn prepare(&self, _old: Option<&Value>, _new: &mut Value, _caller: &Principal) -> ApiResult<()> {
+        Ok(())
+    }
+
+    /// Returns all validation errors of a write.
+    fn validate(&self, _old: Option<&Value>, _new: &Value) -> Vec<Cause> {
+        Vec::new()
+    }
+
+    /// Carries out the commands that a validated write gives in annotations. It may change those and the status.
+    ///
+    /// # Errors
+    ///
+    /// Returns 422 if a command is invalid.
+    fn apply_commands(&self, _old: Option<&Value>, _new: &mut Value, _write: WriteInfo<'_>) -> ApiResult<()> {
+        Ok(())
+    }
+
+    /// Returns warnings about a stored change, besides those for the fields that the schema marks as ignored.
+    fn warnings(&self, _old: Option<&Value>, _new: &Value) -> Vec<String> {
+        Vec::new()
     }
 }
 
@@ -287,23 +280,9 @@ pub(crate) fn decode_cause(error: json::Error) -> Cause {
     Cause::type_invalid(error.path, format!("Invalid value: {}", error.message))
 }
 
-/// Decodes an object as `T` and runs `check` on it.
-pub fn check<T: DeserializeOwned>(object: &Value, check: impl FnOnce(&T) -> Vec<Cause>) -> Vec<Cause> {
-    typed(object).map_or_else(|error| vec![error], |object| check(&object))
-}
-
-/// Returns the value at a JSON pointer as a table cell.
-pub fn cell(object: &Value, pointer: &str) -> Value {
-    match object.pointer(pointer) {
-        Some(Value::String(text)) => text.as_str().into(),
-        Some(Value::Null) | None => "".into(),
-        Some(other) => other.to_string().into(),
-    }
-}
-
 /// Formats the age of an object in at most two units, as kubectl does.
 pub(crate) fn age(object: &Value, now: Timestamp) -> String {
-    let created: Option<Timestamp> = serde_json::from_value(object["metadata"]["creationTimestamp"].clone()).ok();
+    let created: Option<Timestamp> = json::decode(&object::meta(object)["creationTimestamp"]).ok();
     created.map_or_else(|| "<unknown>".to_owned(), |created| format_age(now.since(created)))
 }
 
@@ -327,7 +306,7 @@ fn format_age(age: Duration) -> String {
 }
 
 /// Properties in which a built-in kind differs from custom resources.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct BuiltinTraits {
     /// Descriptor of the object's fields, which replace `spec` and `status`.
     pub message: &'static Message,

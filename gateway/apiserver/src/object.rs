@@ -3,17 +3,38 @@
 //! Objects are stored as received, so that fields of a later version or of vCluster Platform survive a round trip. Only
 //! the rules of each kind use typed access.
 
-use hanse_api::Timestamp;
-use hanse_api::kinds::FINALIZER_PREFIX;
-use hanse_api::name;
+use hanse_api::kinds::{FINALIZER_PREFIX, KindName};
 use hanse_api::ownership::{self, FINALIZER_FOREGROUND, FINALIZER_ORPHAN};
 use hanse_api::status::Cause;
+use hanse_api::{Timestamp, name};
 use serde_json::{Map, Value, json};
 
 /// Maximum total size in bytes of an object's annotations (as in Kubernetes).
 const MAX_ANNOTATION_BYTES: usize = 256 * 1024;
 /// Maximum number of finalizers per object.
 const MAX_FINALIZERS: usize = 64;
+
+/// Returns `metadata`, or null.
+pub fn meta(object: &Value) -> &Value {
+    &object["metadata"]
+}
+
+/// Returns `spec`, or null.
+pub fn spec(object: &Value) -> &Value {
+    &object["spec"]
+}
+
+/// Returns `metadata.annotations`, or null.
+pub fn annotations(object: &Value) -> &Value {
+    &meta(object)["annotations"]
+}
+
+/// Sets `apiVersion` and `kind`.
+pub(crate) fn set_type(object: &mut Value, kind: &KindName) {
+    let fields = as_map(object);
+    fields.insert("apiVersion".into(), kind.api_version().trim_start_matches('/').into());
+    fields.insert("kind".into(), kind.kind.into());
+}
 
 /// Returns `metadata`, replacing it with an empty map if it is absent or has the wrong type.
 pub fn meta_mut(object: &mut Value) -> &mut Map<String, Value> {
@@ -39,7 +60,7 @@ pub fn as_map(value: &mut Value) -> &mut Map<String, Value> {
 
 /// Returns a string field of `metadata`, or an empty string if it is absent.
 pub fn meta_str<'a>(object: &'a Value, key: &str) -> &'a str {
-    object["metadata"][key].as_str().unwrap_or_default()
+    meta(object)[key].as_str().unwrap_or_default()
 }
 
 /// Returns `metadata.name`.
@@ -49,19 +70,19 @@ pub fn name(object: &Value) -> &str {
 
 /// Returns true if the object is marked for deletion.
 pub fn is_terminating(object: &Value) -> bool {
-    object["metadata"]["deletionTimestamp"].is_string()
+    meta(object)["deletionTimestamp"].is_string()
 }
 
 /// Returns `metadata.finalizers`.
 pub fn finalizers(object: &Value) -> Vec<&str> {
-    object["metadata"]["finalizers"]
+    meta(object)["finalizers"]
         .as_array()
         .map(|f| f.iter().filter_map(Value::as_str).collect())
         .unwrap_or_default()
 }
 
 /// Adds a finalizer unless it is already present.
-pub fn add_finalizer(object: &mut Value, finalizer: &str) {
+fn add_finalizer(object: &mut Value, finalizer: &str) {
     if !finalizers(object).contains(&finalizer) {
         let list = meta_mut(object).entry("finalizers").or_insert_with(|| json!([]));
         if !list.is_array() {
@@ -145,7 +166,7 @@ fn copy_field(from: &Value, to: &mut Value, key: &str) {
 fn keep_server_owned(old: &Value, new: &mut Value) {
     copy_field(old, new, "apiVersion");
     copy_field(old, new, "kind");
-    let old_meta = &old["metadata"];
+    let old_meta = meta(old);
     let meta = meta_mut(new);
     meta.remove("resourceVersion");
     meta.remove("selfLink");
@@ -185,23 +206,22 @@ fn differs_in_spec(old: &Value, new: &Value) -> bool {
 
 /// Increments `generation` if the object has one. Some built-in kinds do not.
 pub fn bump_generation(object: &mut Value) {
-    if let Some(generation) = object["metadata"]["generation"].as_i64() {
+    if let Some(generation) = meta(object)["generation"].as_i64() {
         meta_mut(object).insert("generation".into(), (generation + 1).into());
     }
 }
 
 /// Validates the parts of `metadata` that are common to all kinds.
 pub fn validate_metadata(object: &Value) -> Vec<Cause> {
-    let meta = &object["metadata"];
-    let invalid = |field: String, message: String| Cause::invalid(field, message);
+    let meta = meta(object);
     let mut errors = Vec::new();
     for key in ["labels", "annotations"] {
         let map = &meta[key];
         let all_strings = map.as_object().is_none_or(|m| m.values().all(Value::is_string));
         if !(map.is_null() || map.is_object()) || !all_strings {
-            errors.push(invalid(
+            errors.push(Cause::invalid(
                 format!("metadata.{key}"),
-                "Invalid value: must be a map of strings to strings".into(),
+                "Invalid value: must be a map of strings to strings",
             ));
         }
     }
@@ -222,15 +242,15 @@ pub fn validate_metadata(object: &Value) -> Vec<Cause> {
             .as_array()
             .is_some_and(|f| f.len() <= MAX_FINALIZERS && f.iter().all(Value::is_string));
     if !is_valid {
-        errors.push(invalid(
-            "metadata.finalizers".into(),
+        errors.push(Cause::invalid(
+            "metadata.finalizers",
             format!("Invalid value: must be a list of at most {MAX_FINALIZERS} names"),
         ));
     }
     let has = |finalizer| finalizers(object).contains(&finalizer);
     if has(FINALIZER_ORPHAN) && has(FINALIZER_FOREGROUND) {
-        errors.push(invalid(
-            "metadata.finalizers".into(),
+        errors.push(Cause::invalid(
+            "metadata.finalizers",
             format!(
                 "Invalid value: {list}: finalizer {FINALIZER_ORPHAN} and {FINALIZER_FOREGROUND} cannot be both set"
             ),

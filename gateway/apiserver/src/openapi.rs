@@ -122,7 +122,7 @@ fn build_v3(registry: &KindRegistry, key: &str) -> Value {
         };
         add(format!("/{key}/{base}"), collection(kind));
         add(format!("/{key}/{base}/{{name}}"), item(kind));
-        if kind.has_status() {
+        if kind.info().has_status {
             add(format!("/{key}/{base}/{{name}}/status"), status(kind));
         }
     }
@@ -139,7 +139,7 @@ fn build_v3(registry: &KindRegistry, key: &str) -> Value {
 fn tags(registry: &KindRegistry, group: &str) -> Vec<Value> {
     let mut tags = Vec::new();
     for kind in registry.kinds_of(group) {
-        for subresource in kind.subresources() {
+        for subresource in kind.info().subresources {
             let name = format!("{}/{}", kind.names().plural, subresource.name);
             tags.push(json!({ "name": name, "description": subresource.description }));
         }
@@ -271,10 +271,10 @@ const PATCH_MEDIA_TYPES: &[&str] = &[
 
 fn collection(kind: &dyn Kind) -> Value {
     let mut path = json!({ "get": operation(kind, "list", &[]) });
-    if kind.verbs().contains(&"create") {
+    if kind.info().verbs.contains(&"create") {
         path["post"] = operation(kind, "post", OBJECT_MEDIA_TYPES);
     }
-    if kind.verbs().contains(&"deletecollection") {
+    if kind.info().verbs.contains(&"deletecollection") {
         path["delete"] = operation(kind, "deletecollection", OBJECT_MEDIA_TYPES);
     }
     path
@@ -294,16 +294,16 @@ fn status(kind: &dyn Kind) -> Value {
 
 fn item(kind: &dyn Kind) -> Value {
     let mut path = json!({ "get": operation(kind, "get", &[]) });
-    if kind.verbs().contains(&"update") {
+    if kind.info().verbs.contains(&"update") {
         path["put"] = operation(kind, "put", OBJECT_MEDIA_TYPES);
-        let accepted = if kind.native().is_some() {
+        let accepted = if kind.info().native.is_some() {
             PATCH_MEDIA_TYPES
         } else {
             &PATCH_MEDIA_TYPES[..3]
         };
         path["patch"] = operation(kind, "patch", accepted);
     }
-    if kind.verbs().contains(&"delete") {
+    if kind.info().verbs.contains(&"delete") {
         path["delete"] = operation(kind, "delete", OBJECT_MEDIA_TYPES);
     }
     path

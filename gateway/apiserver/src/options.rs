@@ -163,7 +163,7 @@ impl WriteOptions {
         if validation.is_none() && kind != "DeleteOptions" {
             let given = query.first("fieldValidation").unwrap_or_default();
             let message = format!(r#"Unsupported value: {given:?}: supported values: "", "Ignore", "Strict", "Warn""#);
-            errors.push(cause("FieldValueNotSupported", "fieldValidation", message));
+            errors.push(Cause::not_supported("fieldValidation", message));
         }
         if errors.is_empty() {
             Ok(Self {
@@ -178,13 +178,11 @@ impl WriteOptions {
 
 fn validate_patch_options(is_apply: bool, manager: &str, force: Option<bool>) -> Option<Cause> {
     match (is_apply, force) {
-        (true, _) if manager.is_empty() => Some(cause(
-            "FieldValueRequired",
+        (true, _) if manager.is_empty() => Some(Cause::required(
             "fieldManager",
             "Required value: is required for apply patch",
         )),
-        (false, Some(_)) => Some(cause(
-            "FieldValueForbidden",
+        (false, Some(_)) => Some(Cause::forbidden(
             "force",
             "Forbidden: may not be specified for non-apply patch",
         )),
@@ -196,13 +194,13 @@ fn validate_manager(manager: &str) -> Vec<Cause> {
     let mut errors = Vec::new();
     if manager.len() > MAX_MANAGER_LEN {
         let message = format!("Too long: may not be more than {MAX_MANAGER_LEN} bytes");
-        errors.push(cause("FieldValueTooLong", "fieldManager", message));
+        errors.push(Cause::too_long("fieldManager", message));
     } else if let Some((at, c)) = manager.char_indices().find(|(_, c)| c.is_control()) {
         let message = format!(
             "Invalid value: {manager:?}: invalid character U+{:04X} (at position {at})",
             u32::from(c)
         );
-        errors.push(cause("FieldValueInvalid", "fieldManager", message));
+        errors.push(Cause::invalid("fieldManager", message));
     }
     errors
 }
@@ -211,16 +209,7 @@ fn validate_manager(manager: &str) -> Vec<Cause> {
 pub(crate) fn validate_dry_run(given: &[&str]) -> Option<Cause> {
     let message = format!(r#"Unsupported value: {}: supported values: "All""#, json!(given));
     let is_invalid = given.iter().any(|value| *value != "All");
-    is_invalid.then(|| cause("FieldValueNotSupported", "dryRun", message))
-}
-
-/// Builds a field error.
-pub(crate) fn cause(reason: &str, field: &str, message: impl Into<String>) -> Cause {
-    Cause {
-        reason: reason.into(),
-        message: message.into(),
-        field: field.into(),
-    }
+    is_invalid.then(|| Cause::not_supported("dryRun", message))
 }
 
 fn bad_request(message: impl Into<String>) -> Box<Status> {
@@ -228,8 +217,8 @@ fn bad_request(message: impl Into<String>) -> Box<Status> {
 }
 
 /// Returns the 422 error for a forbidden list parameter.
-fn invalid(field: &str, message: &str) -> Box<Status> {
-    let error = cause("FieldValueForbidden", field, format!("Forbidden: {message}"));
+fn forbidden_option(field: &str, message: &str) -> Box<Status> {
+    let error = Cause::forbidden(field, format!("Forbidden: {message}"));
     Box::new(Status::invalid("meta.k8s.io", "ListOptions", "", vec![error]))
 }
 
@@ -261,7 +250,7 @@ fn parse_read_version(query: &Query, watch: bool, continued: bool, initial: Opti
     };
     let version_match = query.non_empty("resourceVersionMatch");
     if !matches!(version_match, None | Some("Exact" | "NotOlderThan")) {
-        return Err(invalid(
+        return Err(forbidden_option(
             "resourceVersionMatch",
             "supported values are Exact and NotOlderThan",
         ));
@@ -270,16 +259,19 @@ fn parse_read_version(query: &Query, watch: bool, continued: bool, initial: Opti
         check_watch_version_match(initial, version_match)?;
     } else {
         if initial.is_some() {
-            return Err(invalid("sendInitialEvents", "sendInitialEvents is forbidden for list"));
+            return Err(forbidden_option(
+                "sendInitialEvents",
+                "sendInitialEvents is forbidden for list",
+            ));
         }
         if version_match.is_some() && text.is_none() {
-            return Err(invalid(
+            return Err(forbidden_option(
                 "resourceVersionMatch",
                 "resourceVersionMatch is forbidden unless resourceVersion is provided",
             ));
         }
         if version_match.is_some() && continued {
-            return Err(invalid(
+            return Err(forbidden_option(
                 "resourceVersionMatch",
                 "resourceVersionMatch is forbidden when continue is provided",
             ));
@@ -290,7 +282,7 @@ fn parse_read_version(query: &Query, watch: bool, continued: bool, initial: Opti
             ));
         }
         if version_match == Some("Exact") && revision == 0 {
-            return Err(invalid(
+            return Err(forbidden_option(
                 "resourceVersionMatch",
                 "resourceVersionMatch \"Exact\" is forbidden for resourceVersion \"0\"",
             ));
@@ -338,7 +330,7 @@ fn check_watch_version_match(initial: Option<bool>, version_match: Option<&str>)
         (Some(_), _) => "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
         (None, _) => "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
     };
-    Err(invalid("resourceVersionMatch", reason))
+    Err(forbidden_option("resourceVersionMatch", reason))
 }
 
 #[cfg(test)]

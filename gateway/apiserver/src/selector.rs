@@ -2,6 +2,7 @@
 
 use crate::encoding::raw;
 use crate::kind::Kind;
+use crate::object;
 use hanse_api::name;
 use hanse_api::status::ApiResult;
 use hanse_state::objects::StoredObject;
@@ -51,7 +52,7 @@ const COMMON_FIELDS: [&str; 2] = ["metadata.name", "metadata.namespace"];
 
 /// Returns Kubernetes' error message, which differs for built-in kinds without selectable fields of their own.
 fn unsupported(kind: &dyn Kind, name: &str) -> String {
-    match kind.native() {
+    match kind.info().native {
         Some(native) if native.selectable_fields.is_empty() => {
             let [first, second] = COMMON_FIELDS;
             format!("{name:?} is not a known field selector: only {first:?}, {second:?}")
@@ -95,7 +96,7 @@ impl Selector {
 
     /// Returns true if the selector matches `object`.
     pub(crate) fn matches(&self, object: &Value) -> bool {
-        let meta = &object["metadata"];
+        let meta = object::meta(object);
         let text = |key: &str| meta[key].as_str().unwrap_or_default();
         let labels = &meta["labels"];
         self.matches_name(text("namespace"), text("name"))
@@ -282,7 +283,7 @@ mod fuzz;
 
 /// Returns the fields that a kind can be selected by, besides the name and namespace.
 pub(crate) fn selectable_fields(kind: &dyn Kind) -> &'static [&'static str] {
-    kind.native().map_or(&[][..], |native| native.selectable_fields)
+    kind.info().native.map_or(&[][..], |native| native.selectable_fields)
 }
 
 #[cfg(test)]

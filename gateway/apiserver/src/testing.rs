@@ -1,31 +1,19 @@
 //! Kinds for unit tests.
 
-use crate::kind::schema::KindSchemas;
-use crate::kind::{BuiltinTraits, Column, Kind, cell, wide_column};
+use crate::kind::{BuiltinTraits, Heading, Kind, KindInfo};
 use crate::protobuf::descriptors::{FieldType, METADATA, Message, atomic, field, message};
-use hanse_api::kinds::{self, KindName};
-use hanse_api::resources::{ProjectSpec, ProjectStatus, VciSpec, VciStatus};
-use hanse_api::status::Cause;
+use hanse_api::kinds;
+use hanse_api::resources::{Project, VirtualClusterInstance};
 use serde_json::Value;
 
 /// A kind with a schema and one column, and no rules.
-pub(crate) struct TestKind {
-    names: &'static KindName,
-    schemas: fn() -> KindSchemas,
-    native: Option<BuiltinTraits>,
-}
+pub(crate) struct TestKind(KindInfo);
 
-pub(crate) static PROJECT: TestKind = TestKind {
-    names: &kinds::PROJECTS,
-    schemas: KindSchemas::of::<ProjectSpec, ProjectStatus>,
-    native: None,
-};
+pub(crate) static PROJECT: TestKind = TestKind(KindInfo::of::<Project>(&kinds::PROJECTS));
 
-pub(crate) static TENANT_CLUSTER: TestKind = TestKind {
-    names: &kinds::VIRTUAL_CLUSTER_INSTANCES,
-    schemas: KindSchemas::of::<VciSpec, VciStatus>,
-    native: None,
-};
+pub(crate) static TENANT_CLUSTER: TestKind = TestKind(KindInfo::of::<VirtualClusterInstance>(
+    &kinds::VIRTUAL_CLUSTER_INSTANCES,
+));
 
 static REFERENCE: Message = atomic(&[
     field(1, "name", FieldType::String, ""),
@@ -39,48 +27,30 @@ static ACCOUNT: Message = message(&[
 ]);
 
 /// A built-in kind with one list that merges by key and one that is atomic.
-pub(crate) static SERVICE_ACCOUNT: TestKind = TestKind {
-    names: &hanse_api::kinds::SERVICE_ACCOUNTS,
-    schemas: KindSchemas::default,
+pub(crate) static SERVICE_ACCOUNT: TestKind = TestKind(KindInfo {
     native: Some(BuiltinTraits {
         message: &ACCOUNT,
         allows_unconditional_update: true,
         allows_create_on_update: false,
         selectable_fields: &[],
     }),
-};
+    ..KindInfo::new(&kinds::SERVICE_ACCOUNTS)
+});
 
 impl Kind for TestKind {
-    fn names(&self) -> &'static KindName {
-        self.names
+    fn info(&self) -> &KindInfo {
+        &self.0
     }
 
-    fn singular(&self) -> &'static str {
-        "test"
+    fn columns(&self) -> Vec<Heading> {
+        vec![Heading {
+            name: "Display Name",
+            description: "Human-readable name",
+            is_wide: true,
+        }]
     }
 
-    fn description(&self) -> &'static str {
-        "A kind for tests."
-    }
-
-    fn schemas(&self) -> KindSchemas {
-        (self.schemas)()
-    }
-
-    fn native(&self) -> Option<&BuiltinTraits> {
-        self.native.as_ref()
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[wide_column("Display Name", "Human-readable name")];
-        COLUMNS
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        vec![cell(object, "/spec/displayName")]
-    }
-
-    fn validate(&self, _object: &Value) -> Vec<Cause> {
-        Vec::new()
+    fn cells(&self, object: &Value) -> Vec<String> {
+        vec![object["spec"]["displayName"].as_str().unwrap_or_default().to_owned()]
     }
 }

@@ -65,7 +65,7 @@ pub(crate) fn try_present(backend: &Backend, kind: &dyn Kind, stored: &StoredObj
 /// Returns an object or its placeholder, as clients see it.
 pub(crate) fn present(backend: &Backend, kind: &dyn Kind, stored: &StoredObject) -> Value {
     try_present(backend, kind, stored)
-        .unwrap_or_else(|error| kind.present(placeholder(kind.stored_as(), stored, &error)))
+        .unwrap_or_else(|error| (kind.info().present)(placeholder(kind.stored_as(), stored, &error)))
 }
 
 /// The object versions that are known to be decodable, so that lists can copy their bytes without decoding them again.

@@ -205,7 +205,7 @@ fn is_secret(registry: &KindRegistry, group: &str, resource: &str, subresource: 
     let group = if group == STORAGE_GROUP { LOFT_GROUP } else { group };
     kinds::find(group, resource).is_some_and(|kind| kind.traits.secret)
         || SECRET_SUBRESOURCES.contains(&subresource)
-        || kind.is_some_and(|kind| kind.secret_field().is_some())
+        || kind.is_some_and(|kind| kind.info().secret_field.is_some())
 }
 
 /// Returns true if objects of a kind are never recorded, regardless of the rules, because they are secret or not
@@ -284,8 +284,7 @@ impl AuditPolicy {
 mod tests {
     use super::*;
     use hanse_api::kinds::{PROJECT_SECRETS, SECRETS, SHARED_SECRETS};
-    use hanse_api::status::Cause;
-    use hanse_apiserver::kind::{Column, Kind};
+    use hanse_apiserver::kind::{Kind, KindInfo};
     use hanse_apiserver::query::Query;
     use hanse_apiserver::request_info;
     use serde_json::{Value, json};
@@ -295,43 +294,25 @@ mod tests {
     }
 
     /// A kind with a secret field.
-    struct Secret(&'static KindName);
+    struct Secret(KindInfo);
 
     impl Kind for Secret {
-        fn names(&self) -> &'static KindName {
-            self.0
-        }
-
-        fn singular(&self) -> &'static str {
-            "secret"
-        }
-
-        fn description(&self) -> &'static str {
-            ""
-        }
-
-        fn secret_field(&self) -> Option<&'static str> {
-            Some("data")
-        }
-
-        fn columns(&self) -> &'static [Column] {
-            &[]
-        }
-
-        fn cells(&self, _object: &serde_json::Value) -> Vec<serde_json::Value> {
-            Vec::new()
-        }
-
-        fn validate(&self, _object: &serde_json::Value) -> Vec<Cause> {
-            Vec::new()
+        fn info(&self) -> &KindInfo {
+            &self.0
         }
     }
 
-    /// Returns the level for a request by user `ann` in group `devs` to `target`, or `-` if no rule matches.
+    fn secret(names: &'static KindName) -> &'static dyn Kind {
+        Box::leak(Box::new(Secret(KindInfo {
+            secret_field: Some("data"),
+            ..KindInfo::new(names)
+        })))
+    }
+
     fn level_at(policy: &AuditPolicy, target: AuditTarget, method: &str, path: &str) -> String {
         let info = request_info::parse(path, &method.parse().unwrap(), &Query::default()).unwrap();
         let registry = KindRegistry {
-            kinds: vec![&Secret(&PROJECT_SECRETS), &Secret(&SHARED_SECRETS), &Secret(&SECRETS)],
+            kinds: vec![secret(&PROJECT_SECRETS), secret(&SHARED_SECRETS), secret(&SECRETS)],
             special: &[],
         };
         let request = RequestAttributes {

@@ -1,103 +1,197 @@
-//! Admission: the hooks that a kind may implement, and the permission checks that they can make.
+//! Admission: the trait that every kind implements, and the permission checks that its hooks can make.
 
+use crate::columns::Column;
 use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::access::{PolicyRule, Principal, Roles, Target};
+use hanse_api::json;
 use hanse_api::kinds::KindName;
+use hanse_api::meta::ObjectMeta;
 use hanse_api::name::check_subdomain;
-use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_api::{Resource, json};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan, Statuses};
-use hanse_apiserver::kind::Kind;
+use hanse_apiserver::kind::{KindInfo, WriteInfo};
+use hanse_apiserver::object;
 use hanse_auth::authz::roles::RoleCache;
 use hanse_auth::authz::{self, Authorizer};
-use hanse_oidc::config::Oidc;
-use hanse_runtime::http_client::Guard;
-use hanse_state::objects::{Api, Op, Stored};
+use hanse_state::objects::{Api, ObjectError, Op, Stored};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The steps of a request for one kind that need I/O. By default, everything is admitted unchanged.
+/// The description and the rules of one kind. A write passes the functions in the order below, and by default is
+/// admitted unchanged. Fields that they do not change are stored as the client wrote them.
+///
+/// `old` is `None` for a create. A stored object that cannot be decoded grants nothing, so `old` is then an empty
+/// object. Only [`Self::validate`] and [`Self::warnings`] get `None` for it, so that it can be repaired.
 #[async_trait]
-pub(crate) trait KindHooks: Kind {
-    /// Completes a create or update from the objects that it refers to. See [`hanse_apiserver::hooks::Hooks::mutate`].
-    async fn mutate(
-        &self,
-        _context: &Context,
-        _principal: &Principal,
-        _old: Option<&Value>,
-        _new: &mut Value,
-    ) -> ApiResult<()> {
+pub(crate) trait TypedKind: Send + 'static {
+    /// The type of the objects. It is [`Value`] for the kinds that Kubernetes defines.
+    type Object: Clone + Default + PartialEq + Serialize + DeserializeOwned + Send + Sync;
+
+    /// The constant properties.
+    const INFO: KindInfo;
+    /// The table columns between Name and Age.
+    const COLUMNS: &[Column<Self::Object>];
+    /// Paths below `spec`, with dots between their parts, that keep their value if an update omits them. An empty value
+    /// is not omitted.
+    const KEPT_FIELDS: &[&str] = &[];
+
+    /// Returns the values of omitted fields, where the type cannot tell those from empty ones.
+    fn defaults(_name: &str) -> Value {
+        Value::Null
+    }
+
+    /// Applies the other defaults, and sets the fields that the server owns.
+    fn prepare(_old: Option<&Self::Object>, _new: &mut Self::Object, _caller: &Principal) {}
+
+    /// Returns the errors that only the documents show. If there are any, [`Self::validate`] is not called.
+    fn validate_written(_written: Written<'_>) -> Vec<Cause> {
+        Vec::new()
+    }
+
+    /// Returns all validation errors. A write to `/status` passes only the validation.
+    fn validate(_old: Option<&Self::Object>, _new: &Self::Object) -> Vec<Cause> {
+        Vec::new()
+    }
+
+    /// Completes `new` from the objects that it refers to. For a create, this runs before the validation. See
+    /// [`hanse_apiserver::hooks::Hooks::mutate`].
+    async fn mutate(_authz: AuthzContext<'_>, _old: Option<&Self::Object>, _new: &mut Self::Object) -> ApiResult<()> {
         Ok(())
     }
 
-    /// Rejects a create or update by which the caller would gain or grant permissions that the caller lacks. The write
-    /// itself is already authorized.
-    async fn admit_change(
-        &self,
-        _authz_context: AuthzContext<'_>,
-        _old: Option<&Value>,
-        _new: &Value,
-    ) -> ApiResult<()> {
+    /// Rejects a write by which the caller would gain or grant permissions that the caller lacks. The write itself is
+    /// already authorized.
+    async fn admit_change(_authz: AuthzContext<'_>, _change: Change<'_, Self::Object>) -> ApiResult<()> {
         Ok(())
+    }
+
+    /// Carries out the commands in changed annotations, or returns their errors. For a create, this runs before
+    /// [`Self::admit_change`].
+    fn apply_commands(_old: Option<&Self::Object>, _new: &mut Self::Object, _write: WriteInfo<'_>) -> Vec<Cause> {
+        Vec::new()
     }
 
     /// Returns the preconditions for creating the object. They are committed in the same transaction; if one fails,
     /// this is called again.
-    async fn admit_create(&self, _backend: &Backend, _object: &Value) -> ApiResult<Vec<Op>> {
+    async fn admit_create(_backend: &Backend, _new: &Self::Object) -> ApiResult<Vec<Op>> {
         Ok(Vec::new())
     }
 
-    /// Decides whether and how the object may be deleted. The authorization context is `None` when the system itself
-    /// deletes.
+    /// Returns warnings about a stored change.
+    fn warnings(_old: Option<&Self::Object>, _new: &Self::Object) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Decides whether and how the object may be deleted. `authz` is `None` when the system itself deletes. An object
+    /// that cannot be decoded has only metadata.
     async fn admit_delete(
-        &self,
         _backend: &Backend,
-        _authz_context: Option<AuthzContext<'_>>,
-        _object: &Value,
+        _authz: Option<AuthzContext<'_>>,
+        _object: &Self::Object,
     ) -> ApiResult<DeletePlan> {
         Ok(DeletePlan::default())
     }
 
     /// Performs a deletion that involves more than removing the object. Returns true if that also removed the object.
-    async fn custom_delete(&self, _context: &Context, _object: &Value) -> ApiResult<bool> {
+    async fn custom_delete(_context: &Context, _object: &Self::Object) -> ApiResult<bool> {
         Ok(false)
     }
 
-    /// Adds computed fields to objects before they are returned.
-    async fn decorate(&self, _context: &Context, _caller: Caller<'_>, _objects: &mut [Value]) {}
+    /// Adds computed fields to a response. Lists are long, so the kind decodes only what it needs.
+    async fn decorate(_context: &Context, _caller: Caller<'_>, _objects: &mut [Value]) {}
 
     /// Returns the current status of each object by name, for a kind with a `status_interval`.
-    async fn sample_statuses(&self, _context: &Context) -> Statuses {
+    async fn sample_statuses(_context: &Context) -> Statuses {
         Statuses::new()
     }
 }
 
 /// A create or update, decoded as the type that the authorizer and the controllers read.
-pub(crate) struct TypedChange<T> {
+pub(crate) struct Change<'a, T> {
     /// The current object. It is empty for a create, and if it cannot be decoded, because it then grants nothing.
-    pub(crate) old: T,
-    pub(crate) new: T,
+    pub(crate) old: &'a T,
+    pub(crate) new: &'a T,
+    pub(crate) written: Written<'a>,
 }
 
-impl<T: DeserializeOwned + Default> TypedChange<T> {
-    /// Decodes the arguments of [`KindHooks::admit_change`].
-    pub(crate) fn decode(old: Option<&Value>, new: &Value) -> ApiResult<Self> {
-        let invalid = |error| Box::new(Status::new(Reason::Invalid, format!("the object is invalid: {error}")));
-        Ok(Self {
-            old: old.and_then(|old| json::decode(old).ok()).unwrap_or_default(),
-            new: json::decode(new).map_err(invalid)?,
-        })
+/// The documents of a create or update, for the rules that apply to many kinds or also to unknown fields.
+#[derive(Clone, Copy)]
+pub(crate) struct Written<'a> {
+    pub(crate) old: Option<&'a Value>,
+    pub(crate) new: &'a Value,
+}
+
+impl<'a> Written<'a> {
+    pub(crate) const fn is_update(self) -> bool {
+        self.old.is_some()
+    }
+
+    /// Decodes the objects before and after the write, like those of [`Change`].
+    pub(crate) fn decode<T: DeserializeOwned + Default>(self) -> ApiResult<[T; 2]> {
+        let failed = |error| Status::new(Reason::Invalid, format!("the object is invalid: {error}"));
+        let old = self.old.and_then(|old| json::decode(old).ok());
+        Ok([old.unwrap_or_default(), json::decode(self.new).map_err(failed)?])
+    }
+
+    /// Returns `spec` before and after the write. The first is null for a create.
+    pub(crate) fn specs(self) -> [&'a Value; 2] {
+        [self.old.unwrap_or(&Value::Null), self.new].map(object::spec)
+    }
+
+    /// Returns true for an update that leaves `spec` as it is.
+    pub(crate) fn keeps_spec(self) -> bool {
+        self.old.map(object::spec) == Some(object::spec(self.new))
+    }
+
+    /// Returns the fields of `spec` that the write adds, changes or removes.
+    pub(crate) fn changed_fields(self) -> BTreeSet<&'a str> {
+        let [old, new] = self.specs();
+        let fields = [old, new].into_iter().filter_map(Value::as_object).flatten();
+        let names = fields.map(|(name, _)| name.as_str());
+        names.filter(|name| old.get(name) != new.get(name)).collect()
+    }
+
+    /// Returns true if the write sets or changes a field that grants permissions.
+    pub(crate) fn changes_grants(self) -> bool {
+        let [old, new] = self.specs();
+        hanse_api::access::changes_grants(old, new)
     }
 }
 
-/// Reads an object whose name comes from a client. There is none with an invalid name.
-pub(crate) async fn find<K: Resource>(api: Api<'_, K>, name: &str) -> ApiResult<Option<Stored<K>>> {
-    match check_subdomain(name) {
-        Ok(()) => Ok(api.get_opt(name).await?),
-        Err(_) => Ok(None),
+/// An object of any kind, for a reader of its metadata that must not depend on the rest.
+pub(crate) type AnyObject = hanse_api::meta::Object<Value, Value>;
+
+/// Reads the object that a client names. No object has an invalid name.
+pub(crate) async fn find<K: Serialize + DeserializeOwned>(
+    api: Api<'_, K>,
+    name: &str,
+) -> Result<Option<Stored<K>>, ObjectError> {
+    if check_subdomain(name).is_err() {
+        return Ok(None);
+    }
+    api.get_opt(name).await
+}
+
+/// Returns true for the empty object that stands in for an old one that is missing or cannot be decoded.
+pub(crate) const fn is_stand_in(meta: &ObjectMeta) -> bool {
+    meta.name.is_empty()
+}
+
+/// Adds a finalizer unless it is already present.
+pub(crate) fn add_finalizer(meta: &mut ObjectMeta, finalizer: &str) {
+    if !meta.finalizers.iter().any(|name| name == finalizer) {
+        meta.finalizers.push(finalizer.to_owned());
+    }
+}
+
+/// Sets `field` to `default` if it is empty.
+pub(crate) fn default_to(field: &mut String, default: &str) {
+    if field.is_empty() {
+        default.clone_into(field);
     }
 }
 
@@ -115,8 +209,7 @@ pub(crate) fn added<'a>(
 pub(crate) struct AuthzContext<'a> {
     pub(crate) backend: &'a Backend,
     pub(crate) authorizer: &'a Authorizer,
-    pub(crate) oidc: Option<&'a Oidc>,
-    pub(crate) outbound: &'a Guard,
+    pub(crate) context: &'a Context,
     pub(crate) principal: &'a Principal,
 }
 
@@ -125,8 +218,7 @@ impl<'a> AuthzContext<'a> {
         Self {
             backend: &context.backend,
             authorizer: &context.authorizer,
-            oidc: context.oidc.as_deref(),
-            outbound: &context.outbound,
+            context,
             principal,
         }
     }
@@ -137,7 +229,8 @@ impl<'a> AuthzContext<'a> {
         verb: &str,
         kind: &KindName,
         subresource: Option<&str>,
-        (namespace, name): (&str, Option<&str>),
+        namespace: &str,
+        name: Option<&str>,
     ) -> ApiResult<()> {
         let target = Target::Resource {
             group: kind.group,

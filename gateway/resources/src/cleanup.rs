@@ -21,7 +21,7 @@ pub fn served_kinds() -> Vec<ServedKind> {
 }
 
 fn is_deletable(kind: &dyn Kind) -> bool {
-    kind.verbs().contains(&"delete") && !kind.is_alias()
+    kind.info().verbs.contains(&"delete") && !kind.info().is_alias
 }
 
 /// Admits the deletion of a stored object by the system itself, and returns the operations for the caller to commit.

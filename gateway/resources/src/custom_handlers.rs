@@ -2,23 +2,20 @@
 
 use crate::admission::AuthzContext;
 use crate::context::Context;
-use crate::kinds::access_key::create::{self};
-use crate::kinds::access_key::rotate;
+use crate::kinds::access_key::{create, rotate};
 use crate::kinds::cluster::agent_revocation;
 use crate::kinds::confirmation::deletion_plan;
-use crate::kinds::cost;
 use crate::kinds::credentials::{self, TenantRef};
-use crate::kinds::deleted_project;
 use crate::kinds::deleted_virtual_cluster::{is_restore, restore};
-use crate::kinds::nodes::token::{self};
-use crate::kinds::nodes::views;
+use crate::kinds::nodes::{token, views};
 use crate::kinds::placement::{drain, moves};
 use crate::kinds::project::invitations;
 use crate::kinds::project::subresources::{project_clusters, project_templates};
-use crate::kinds::snapshot_restore;
 use crate::kinds::special::ALL;
-use crate::kinds::template_preview;
-use crate::kinds::{access_review, force_deletion, installation, members, scoped_token, self_review, server, user};
+use crate::kinds::{
+    access_review, cost, deleted_project, force_deletion, installation, members, scoped_token, self_review, server,
+    snapshot_restore, template_preview, user,
+};
 use crate::request::{ManagementRequest, SpecialRequest};
 use crate::request_schemas::Empty;
 use hanse_api::access::Principal;
@@ -151,7 +148,7 @@ async fn authorize(context: &Context, principal: &Principal, info: &RequestInfo)
             }
             // Without a name, neither ownership nor the access list grants the permission. The owner controls both.
             authz
-                .require("create", tenants, Some(subresource), (namespace, None))
+                .require("create", tenants, Some(subresource), namespace, None)
                 .await?;
             ("delete", tenants)
         }
@@ -165,7 +162,7 @@ async fn authorize(context: &Context, principal: &Principal, info: &RequestInfo)
         ("virtualclustersnapshots", "restore") => ("get", &SNAPSHOTS),
         _ => return authorizer.authorize(principal, &[&info.verb], &target(info)).await,
     };
-    authz.require(verb, kind, None, (namespace, Some(&info.name))).await
+    authz.require(verb, kind, None, namespace, Some(&info.name)).await
 }
 
 /// Calls the handler of an authorized request.

@@ -4,16 +4,19 @@
 //! - `kinds`: one module per kind, and the registry of all of them.
 //! - `custom_handlers`: dispatch to subresources and to resources that are not stored; `request`: what they receive;
 //!   `request_schemas`: what they accept.
-//! - `admission`: the hooks of a kind; `context`, `cluster_status`: their dependencies.
+//! - `admission`: the trait of a kind; `columns`: its table; `context`, `cluster_status`: its dependencies.
+//! - `adapter`: decodes and encodes objects between the generic API server and the kinds.
 //! - `limits`: reads the configured limits, and admits changes to them.
 //! - `template_metrics`: counts admissions with a template.
 //! - `cleanup`: the interface to the garbage collector.
 //! - `reference`: generates `docs/api` from the kinds.
 
+mod adapter;
 mod admission;
 pub mod api;
 pub mod cleanup;
 pub mod cluster_status;
+mod columns;
 pub mod context;
 pub mod custom_handlers;
 #[cfg(test)]

@@ -52,7 +52,7 @@ fn index() -> String {
     for group in all_groups() {
         let rows = REGISTRY
             .kinds_of(group)
-            .map(|k| (k.names().kind, k.names().plural, k.description()));
+            .map(|k| (k.names().kind, k.names().plural, k.info().description));
         for (kind, plural, description) in rows.chain(
             REGISTRY
                 .special_resources(group)
@@ -81,23 +81,23 @@ fn page(group: &str) -> String {
 
 /// Returns true if `kind` is an alias that is documented on another group's page.
 fn is_documented_elsewhere(kind: &dyn Kind) -> bool {
-    kind.is_alias() && kind.example().is_null()
+    kind.info().is_alias && (kind.info().example)().is_null()
 }
 
 /// Renders one kind: its path, verbs, fields and an example request.
 fn section(kind: &dyn Kind) -> String {
     let names = kind.names();
     let base = base(kind);
-    let mut text = format!("\n## {}\n\n{}\n\n", names.plural, kind.description());
+    let mut text = format!("\n## {}\n\n{}\n\n", names.plural, kind.info().description);
     let scope = if names.namespaced {
         "namespaced"
     } else {
         "cluster-scoped"
     };
     text += &format!("- Kind `{}`, {scope}, `{base}`\n", names.kind);
-    text += &format!("- Verbs: {}\n", code_list(kind.verbs()));
-    if !kind.short_names().is_empty() {
-        text += &format!("- Short names: {}\n", code_list(kind.short_names()));
+    text += &format!("- Verbs: {}\n", code_list(kind.info().verbs));
+    if !kind.info().short_names.is_empty() {
+        text += &format!("- Short names: {}\n", code_list(kind.info().short_names));
     }
     text += &subresources(kind, &base);
     if !is_documented_elsewhere(kind) {
@@ -129,13 +129,16 @@ fn special_section(special: &SpecialResource) -> String {
 
 fn subresources(kind: &dyn Kind, base: &str) -> String {
     let names = kind.names();
-    let status = kind.has_status().then_some(Subresource {
+    let status = kind.info().has_status.then_some(Subresource {
         name: "status",
         kind: names.kind,
         verbs: STATUS_VERBS,
         description: "The object's status, which can be written only through this subresource.",
     });
-    let all: Vec<Subresource> = status.into_iter().chain(kind.subresources().iter().copied()).collect();
+    let all: Vec<Subresource> = status
+        .into_iter()
+        .chain(kind.info().subresources.iter().copied())
+        .collect();
     if all.is_empty() {
         return String::new();
     }
@@ -166,7 +169,7 @@ fn base(kind: &dyn Kind) -> String {
 }
 
 fn example_namespace(kind: &dyn Kind) -> &'static str {
-    match kind.example()["metadata"]["namespace"].as_str() {
+    match (kind.info().example)()["metadata"]["namespace"].as_str() {
         Some("vcluster-platform") => "vcluster-platform",
         _ => "p-default",
     }
@@ -174,7 +177,7 @@ fn example_namespace(kind: &dyn Kind) -> &'static str {
 
 /// Returns the request body that creates the kind's example.
 fn request_body(kind: &dyn Kind) -> Value {
-    let example = kind.example();
+    let example = (kind.info().example)();
     if example.is_null() {
         return Value::Null;
     }
@@ -216,11 +219,12 @@ fn with_defaults(kind: &dyn Kind, mut object: Value, caller: &str) -> Value {
         user: caller.to_owned(),
         ..Default::default()
     };
-    if kind.native().is_none() {
+    if kind.info().native.is_none() {
         object::member_mut(&mut object, "spec");
     }
-    kind.prepare(&mut object, &caller);
-    object
+    // Validation reports an object that does not match its type.
+    let mut prepared = object.clone();
+    kind.prepare(None, &mut prepared, &caller).map_or(object, |()| prepared)
 }
 
 #[cfg(test)]
@@ -233,13 +237,13 @@ mod tests {
     #[test]
     fn every_creatable_kind_has_a_valid_example() {
         for kind in &REGISTRY.kinds {
-            assert!(!kind.description().is_empty(), "{}", kind.names().plural);
+            assert!(!kind.info().description.is_empty(), "{}", kind.names().plural);
             let body = request_body(*kind);
-            let creatable = kind.verbs().contains(&"create") && !is_documented_elsewhere(*kind);
+            let creatable = kind.info().verbs.contains(&"create") && !is_documented_elsewhere(*kind);
             assert_eq!(creatable, !body.is_null(), "{}", kind.names().plural);
             if creatable {
                 assert_eq!(schema::unknown_fields(&schema::for_kind(*kind).root, &body), [""; 0]);
-                let errors = kind.validate(&with_defaults(*kind, body, "ann"));
+                let errors = kind.validate(None, &with_defaults(*kind, body, "ann"));
                 assert!(errors.is_empty(), "{errors:?}");
             }
         }

@@ -48,7 +48,7 @@ async fn every_served_kind_is_audited_collected_and_isolated() {
 
     let (mut collected, mut contents) = (Vec::new(), Vec::new());
     for &kind in &REGISTRY.kinds {
-        let (names, is_deletable) = (kind.names(), kind.verbs().contains(&"delete"));
+        let (names, is_deletable) = (kind.names(), kind.info().verbs.contains(&"delete"));
         let key = create(&fixture, kind, is_deletable).await;
         check_isolation(&fixture, names, &key).await;
         if is_deletable && !NOT_COLLECTED.contains(&names.plural) {
@@ -90,7 +90,7 @@ fn path(names: &KindName, namespace: &str) -> String {
 
 /// Creates the kind's example through the API. Without one, it stores an object if a later check needs it.
 async fn create(fixture: &Fixture, kind: &dyn Kind, is_deletable: bool) -> ObjectKey {
-    let (names, example) = (kind.names(), kind.example());
+    let (names, example) = (kind.names(), (kind.info().example)());
     let default = if names.namespaced { "p-default" } else { "" };
     let namespace = example["metadata"]["namespace"].as_str().unwrap_or(default);
     if example.is_null() {

@@ -36,10 +36,13 @@ pub fn collection(names: &KindName) -> (String, &'static str) {
 /// Returns a valid object of `kind`, or `None` if clients cannot create one.
 fn example(kind: &dyn Kind) -> Option<Value> {
     let primary = REGISTRY.kinds.iter().find(|other| other.names() == kind.stored_as());
-    let mut examples = [kind].into_iter().chain(primary.copied()).map(|kind| kind.example());
+    let mut examples = [kind]
+        .into_iter()
+        .chain(primary.copied())
+        .map(|kind| (kind.info().example)());
     let mut object = examples
         .find(Value::is_object)
-        .filter(|_| kind.verbs().contains(&"create"))?;
+        .filter(|_| kind.info().verbs.contains(&"create"))?;
     object["apiVersion"] = api_version(kind.names()).into();
     object["kind"] = kind.names().kind.into();
     object["metadata"]["labels"] = json!({ "a": "b" });

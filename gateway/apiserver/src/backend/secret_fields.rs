@@ -1,6 +1,6 @@
 //! Seals the secret fields of objects before they enter the Raft log.
 //!
-//! A kind declares its secret field ([`Kind::secret_field`]). The stored object omits that field and holds it in
+//! A kind declares its secret field (`secret_field`). The stored object omits that field and holds it in
 //! `sealed`, in base64, together with kubectl's last-applied annotation, which repeats the field.
 //!
 //! The ciphertext is bound to the object's kind, namespace, name and UID, so an attacker with disk access cannot move
@@ -40,7 +40,7 @@ fn associated_data(kind: &dyn Kind, object: &Value) -> Vec<u8> {
 
 /// Returns the map that contains the secret field.
 fn secret_container<'a>(kind: &dyn Kind, object: &'a mut Value) -> &'a mut Map<String, Value> {
-    match kind.native() {
+    match kind.info().native {
         Some(_) => object::as_map(object),
         None => object::member_mut(object, "spec"),
     }
@@ -55,7 +55,7 @@ fn seal_error(kind: &dyn Kind, object: &Value, error: &dyn std::fmt::Display) ->
 
 /// Encodes an object for storage, with its secrets sealed.
 pub(crate) fn encode(backend: &Backend, kind: &dyn Kind, object: &Value) -> ApiResult<Bytes> {
-    let Some(field) = kind.secret_field() else {
+    let Some(field) = kind.info().secret_field else {
         return Ok(object.to_string().into());
     };
     let mut stored = object.clone();
@@ -78,7 +78,7 @@ pub(crate) fn encode(backend: &Backend, kind: &dyn Kind, object: &Value) -> ApiR
 
 /// Restores the secrets of a stored object.
 pub(crate) fn open(backend: &Backend, kind: &dyn Kind, mut object: Value) -> ApiResult<Value> {
-    let Some(field) = kind.secret_field() else {
+    let Some(field) = kind.info().secret_field else {
         return Ok(object);
     };
     let Some(sealed) = object.as_object_mut().and_then(|o| o.remove(SEALED_FIELD)) else {

@@ -62,15 +62,13 @@ impl ListMeta {
 impl Renderer {
     /// Sets `apiVersion` and `kind`.
     pub(crate) fn with_type_meta(&self, mut value: Value) -> Value {
-        let names = self.kind.names();
-        value["apiVersion"] = api_version(names).into();
-        value["kind"] = names.kind.into();
+        object::set_type(&mut value, self.kind.names());
         value
     }
 
     /// Renders a single object.
     pub(crate) fn object(&self, mut value: Value, now: Timestamp) -> Value {
-        self.kind.redact(&mut value);
+        self.kind.info().redact(&mut value);
         match self.format {
             ResponseFormat::Objects | ResponseFormat::Discovery => self.with_type_meta(value),
             ResponseFormat::Table(version) => {
@@ -83,7 +81,7 @@ impl Renderer {
 
     /// Renders the object of a watch event. Only the `first` event of a table has column definitions.
     pub(crate) fn event(&self, mut value: Value, first: bool, now: Timestamp) -> Value {
-        self.kind.redact(&mut value);
+        self.kind.info().redact(&mut value);
         match self.format {
             ResponseFormat::Table(version) => {
                 let meta = json!({ "resourceVersion": object::meta_str(&value, "resourceVersion") });
@@ -144,7 +142,7 @@ impl Renderer {
 
     /// Renders an object as a list element.
     pub(crate) fn element(&self, mut value: Value, now: Timestamp) -> Value {
-        self.kind.redact(&mut value);
+        self.kind.info().redact(&mut value);
         match self.format {
             ResponseFormat::Objects | ResponseFormat::Discovery => self.with_type_meta(value),
             ResponseFormat::Table(version) => self.row(version, value, now),
@@ -164,28 +162,22 @@ impl Renderer {
     }
 
     fn columns(&self) -> Vec<Value> {
-        let define = |name: &str, column_type: &str, format: &str, description: &str, priority: i32| json!({ "name": name, "type": column_type, "format": format, "description": description, "priority": priority });
-        let mut columns = vec![define(
-            "Name",
-            "string",
-            "name",
-            "Name, unique within its kind and namespace",
-            0,
-        )];
+        let define = |name: &str, format: &str, description: &str, priority: i32| json!({ "name": name, "type": "string", "format": format, "description": description, "priority": priority });
+        let mut columns = vec![define("Name", "name", "Name, unique within its kind and namespace", 0)];
         columns.extend(
             self.kind
                 .columns()
                 .iter()
-                .map(|c| define(c.name, c.column_type, "", c.description, c.priority)),
+                .map(|c| define(c.name, "", c.description, c.is_wide.into())),
         );
-        columns.push(define("Age", "string", "", "Time since creation", 0));
+        columns.push(define("Age", "", "Time since creation", 0));
         columns
     }
 
     fn row(&self, version: &str, item: Value, now: Timestamp) -> Value {
-        let mut cells = vec![Value::from(object::name(&item))];
+        let mut cells = vec![object::name(&item).to_owned()];
         cells.extend(self.kind.cells(&item));
-        cells.push(age(&item, now).into());
+        cells.push(age(&item, now));
         match self.include {
             IncludeObject::Metadata => json!({ "cells": cells, "object": partial_metadata(&item, version) }),
             IncludeObject::Object => json!({ "cells": cells, "object": self.with_type_meta(item) }),

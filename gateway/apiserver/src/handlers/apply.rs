@@ -70,7 +70,7 @@ fn write_context(call: &ResourceRequest<'_>, now: Timestamp) -> WriteContext<'st
     let ignored = if call.is_status() {
         // The status subresource cannot change `metadata` or `spec`, so it does not manage them.
         FieldSet::from_paths(&[&["metadata"], &["spec"]])
-    } else if call.kind.has_status() {
+    } else if call.kind.info().has_status {
         FieldSet::from_paths(&[&["status"]])
     } else {
         FieldSet::default()
@@ -92,7 +92,7 @@ fn without_managed_fields(object: &Value) -> Value {
 }
 
 fn entries(object: &Value) -> &Value {
-    &object["metadata"]["managedFields"]
+    &object::meta(object)["managedFields"]
 }
 
 /// Returns the managed fields that a write starts from: those in the request, or else those of the live object. A
@@ -128,7 +128,8 @@ pub(crate) fn track_update(
             &write_context(call, now),
             &call
                 .kind
-                .native()
+                .info()
+                .native
                 .map_or_else(|| json!({}), |native| native.message.empty()),
             &without_managed_fields(new),
             &manager(call, Operation::Update),

@@ -2,14 +2,13 @@
 
 use super::ResourceRequest;
 use crate::kind::WriteInfo;
-use crate::object;
 use hanse_api::Timestamp;
-use hanse_api::status::{ApiResult, Status};
+use hanse_api::status::ApiResult;
 use http::header::USER_AGENT;
 use serde_json::Value;
 
-/// Calls [`crate::kind::Kind::apply_commands`], and fails with 422 if it returns errors. `old` is null for a create.
-pub(super) fn apply(call: &ResourceRequest<'_>, old: &Value, new: &mut Value, now: Timestamp) -> ApiResult<()> {
+/// Calls [`crate::kind::Kind::apply_commands`], unless the request is for the status.
+pub(super) fn apply(call: &ResourceRequest<'_>, old: Option<&Value>, new: &mut Value, now: Timestamp) -> ApiResult<()> {
     if call.is_status() {
         return Ok(());
     }
@@ -19,11 +18,5 @@ pub(super) fn apply(call: &ResourceRequest<'_>, old: &Value, new: &mut Value, no
         user_agent: user_agent.unwrap_or_default(),
         now,
     };
-    let errors = call.kind.apply_commands(old, new, write);
-    if errors.is_empty() {
-        return Ok(());
-    }
-    let names = call.kind.names();
-    let status = Status::invalid(names.group, names.kind, object::name(new), errors);
-    Err(Box::new(status))
+    call.kind.apply_commands(old, new, write)
 }

@@ -5,7 +5,7 @@ use super::ResourceRequest;
 use crate::backend::Backend;
 use crate::kind::type_check::type_errors;
 use crate::kind::{decode_cause, schema};
-use crate::object;
+use crate::{errors, object};
 use bytes::Bytes;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::{json, stored};
@@ -19,11 +19,11 @@ const MAX_DEPTH: usize = 64;
 /// such as the status and the deletion timestamp.
 const MAX_OBJECT_BYTES: usize = MAX_REQUEST_BYTES - 128 * 1024;
 
-fn invalid(call: &ResourceRequest<'_>, object: &Value, errors: Vec<Cause>) -> Box<Status> {
+fn rejection(call: &ResourceRequest<'_>, object: &Value, errors: Vec<Cause>) -> Box<Status> {
     let names = call.kind.names();
     let name = Some(call.name()).filter(|name| !name.is_empty());
     let name = name.unwrap_or_else(|| object::name(object));
-    Box::new(Status::invalid(names.group, names.kind, name, errors))
+    errors::invalid(names, name, errors)
 }
 
 /// Fails with 422 if the object that a client asks for is nested too deeply or has a field of the wrong type. It must
@@ -36,7 +36,7 @@ pub(super) fn check(call: &ResourceRequest<'_>, object: &Value) -> ApiResult<()>
     if errors.is_empty() {
         return Ok(());
     }
-    Err(invalid(call, object, errors))
+    Err(rejection(call, object, errors))
 }
 
 /// Encodes the final object for storage, and checks that those bytes can be decoded. `previous_bytes` is the size of
@@ -47,7 +47,7 @@ pub(super) fn encode(
     object: &Value,
     previous_bytes: usize,
 ) -> ApiResult<Bytes> {
-    let undecodable = |error| invalid(call, object, vec![decode_cause(error)]);
+    let undecodable = |error| rejection(call, object, vec![decode_cause(error)]);
     json::check_shape(object, MAX_DEPTH).map_err(undecodable)?;
     let bytes = backend.encode(call.kind, object)?;
     if bytes.len() > MAX_OBJECT_BYTES.max(previous_bytes) {

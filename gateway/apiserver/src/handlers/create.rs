@@ -8,18 +8,15 @@ use crate::body::Response;
 use crate::kind::api_version;
 use crate::managed_fields::managers::ManagedFields;
 use crate::object::{self, drop_nulls};
-use crate::options::cause;
-use crate::response;
 use crate::server::ApiServer;
-use hanse_api::status::{ApiResult, Reason, Status};
+use crate::{errors, response};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_runtime::rng::Rng;
-use hanse_state::objects::{ObjectError, ObjectKey, Op};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, retry_on_conflict};
 use http::StatusCode;
 use serde_json::Value;
 
-/// Maximum number of attempts when a generated name is taken or a precondition changes before the commit.
-const MAX_ATTEMPTS: usize = 8;
 /// Alphabet of the random suffix for `generateName`. As in Kubernetes, it has no vowels or look-alike characters.
 const NAME_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const NAME_SUFFIX_LEN: usize = 5;
@@ -43,17 +40,18 @@ pub(crate) async fn create(server: &ApiServer, call: &ResourceRequest<'_>, body:
     Ok(field_validation::add_warnings(response, &warnings))
 }
 
-/// Creates the missing object that an apply or update names. Returns `None` if it was created concurrently.
+/// Creates the missing object that an apply or update names. It is a conflict if it was created concurrently.
 pub(crate) async fn create_named(
     server: &ApiServer,
     call: &ResourceRequest<'_>,
     object: Value,
     apply: Option<&ApplyRequest>,
-) -> ApiResult<Option<Value>> {
+) -> Result<Value, ObjectError> {
     match insert(server, call, object, apply).await {
-        Ok(created) => Ok(Some(created)),
-        Err(status) if status.reason == Reason::AlreadyExists => Ok(None),
-        Err(status) => Err(status),
+        Err(status) if status.reason == Reason::AlreadyExists => {
+            Err(ObjectError::PreconditionFailed { index: 0, found: None })
+        }
+        result => Ok(result?),
     }
 }
 
@@ -65,27 +63,27 @@ async fn insert(
 ) -> ApiResult<Value> {
     check_meta(call, &mut object)?;
     let generated = object::name(&object).is_empty();
-    let mut attempts = 0;
-    let created = loop {
-        attempts += 1;
+    let result = retry_on_conflict(|| async {
         let mut attempt = object.clone();
         if generated {
             generate_name(server.backend.rng.as_ref(), call, &mut attempt)?;
         }
-        match commit(server, call, attempt, apply).await? {
-            CommitOutcome::Created(created) => break created,
-            CommitOutcome::NameTaken(name) if !generated || attempts >= MAX_ATTEMPTS => {
-                return Err(already_exists(&server.backend, call, &name).await);
+        match commit(server, call, attempt, apply).await {
+            Err(ObjectError::PreconditionFailed { index: 0, .. }) if !generated => {
+                Err(already_exists(&server.backend, call, object::name(&object))
+                    .await
+                    .into())
             }
-            CommitOutcome::PreconditionFailed if attempts >= MAX_ATTEMPTS => {
-                return Err(Box::new(Status::new(
-                    Reason::Conflict,
-                    "objects that this one depends on keep changing; try again",
-                )));
-            }
-            CommitOutcome::NameTaken(_) | CommitOutcome::PreconditionFailed => {}
+            result => result,
         }
-    };
+    });
+    let created = result.await.map_err(|error| match error {
+        ObjectError::PreconditionFailed { .. } => {
+            let message = "objects that this one depends on keep changing; try again";
+            Box::new(Status::new(Reason::Conflict, message))
+        }
+        error => error.into(),
+    })?;
     let mut items = [created];
     server.hooks.decorate(call.kind, call.caller(), &mut items).await;
     let [created] = items;
@@ -120,7 +118,11 @@ pub(crate) fn check_type(call: &ResourceRequest<'_>, object: &Value) -> ApiResul
 
 /// Rejects values of the wrong type in built-in kinds, which Kubernetes would fail to decode.
 pub(crate) fn check_values(call: &ResourceRequest<'_>, object: &Value) -> ApiResult<()> {
-    let errors = call.kind.native().map(|native| native.message.type_errors(object, ""));
+    let errors = call
+        .kind
+        .info()
+        .native
+        .map(|native| native.message.type_errors(object, ""));
     let Some(error) = errors.into_iter().flatten().next() else {
         return Ok(());
     };
@@ -155,7 +157,7 @@ pub(crate) fn check_kind(call: &ResourceRequest<'_>, object: &Value) -> ApiResul
     let actual = object["kind"].as_str().unwrap_or_default();
     if !actual.is_empty() && actual != names.kind {
         let message = format!("Invalid value: {actual:?}: must be {}", names.kind);
-        let errors = vec![cause("FieldValueInvalid", "kind", message)];
+        let errors = vec![Cause::invalid("kind", message)];
         return Err(Box::new(Status::invalid(
             names.group,
             actual,
@@ -175,12 +177,13 @@ fn check_meta(call: &ResourceRequest<'_>, object: &mut Value) -> ApiResult<()> {
     let namespace = object::meta_str(object, "namespace").to_owned();
     check_namespace(call, &namespace)?;
     if object::name(object).is_empty() && object::meta_str(object, "generateName").is_empty() {
-        return Err(invalid(
-            call,
+        return Err(errors::invalid(
+            call.kind.names(),
             "",
-            "metadata.name",
-            "FieldValueRequired",
-            "Required value: name or generateName is required",
+            vec![Cause::required(
+                "metadata.name",
+                "Required value: name or generateName is required",
+            )],
         ));
     }
     let meta = object::meta_mut(object);
@@ -208,21 +211,13 @@ pub(crate) fn check_namespace(call: &ResourceRequest<'_>, namespace: &str) -> Ap
     Err(Box::new(Status::new(Reason::BadRequest, message)))
 }
 
-fn invalid(call: &ResourceRequest<'_>, name: &str, field: &str, reason: &str, message: &str) -> Box<Status> {
-    let names = call.kind.names();
-    let errors = vec![cause(reason, field, message)];
-    Box::new(Status::invalid(names.group, names.kind, name, errors))
-}
-
 fn generate_name(rng: &dyn Rng, call: &ResourceRequest<'_>, object: &mut Value) -> ApiResult<()> {
     let prefix = object::meta_str(object, "generateName").to_owned();
     if !prefix.is_ascii() {
-        return Err(invalid(
-            call,
+        return Err(errors::invalid(
+            call.kind.names(),
             "",
-            "metadata.generateName",
-            "FieldValueInvalid",
-            "Invalid value: must be ASCII",
+            vec![Cause::invalid("metadata.generateName", "Invalid value: must be ASCII")],
         ));
     }
     let mut bytes = [0; NAME_SUFFIX_LEN];
@@ -235,49 +230,34 @@ fn generate_name(rng: &dyn Rng, call: &ResourceRequest<'_>, object: &mut Value) 
     Ok(())
 }
 
-/// Fills in what the client has left to the server.
-async fn complete(server: &ApiServer, call: &ResourceRequest<'_>, object: &mut Value) -> ApiResult<()> {
-    call.kind.prepare(object, call.principal);
-    server.hooks.mutate(call.kind, call.principal, None, object).await?;
-    server.hooks.set_defaults(call.kind, object).await
-}
-
-enum CommitOutcome {
-    Created(Value),
-    /// An object with that name already exists.
-    NameTaken(String),
-    /// A precondition is no longer satisfied.
-    PreconditionFailed,
-}
-
+/// Admits and stores an object. The precondition with index 0 is that its name is free.
 async fn commit(
     server: &ApiServer,
     call: &ResourceRequest<'_>,
     mut object: Value,
     apply: Option<&ApplyRequest>,
-) -> ApiResult<CommitOutcome> {
+) -> Result<Value, ObjectError> {
     let names = call.kind.names();
     object::init_metadata(&mut object, server.backend.rng.uuid(), server.backend.clock.wall());
-    if let Some(map) = object.as_object_mut() {
-        map.insert("apiVersion".into(), api_version(names).into());
-        map.insert("kind".into(), names.kind.into());
-        map.remove("status");
-    }
-    if call.kind.native().is_some() {
+    object::set_type(&mut object, names);
+    object::as_map(&mut object).remove("status");
+    if call.kind.info().native.is_some() {
         // Kubernetes does not track the generation of these kinds.
         object::meta_mut(&mut object).remove("generation");
     } else {
         object::member_mut(&mut object, "spec");
     }
-    complete(server, call, &mut object).await?;
+    call.kind.prepare(None, &mut object, call.principal)?;
+    server
+        .hooks
+        .mutate(call.kind, call.principal, None, &mut object)
+        .await?;
     let mut errors = object::validate_metadata(&object);
-    errors.extend(call.kind.validate(&object));
+    errors.extend(call.kind.validate(None, &object));
     let name = object::name(&object).to_owned();
-    if !errors.is_empty() {
-        return Err(Box::new(Status::invalid(names.group, names.kind, &name, errors)));
-    }
+    errors::require_valid(names, &name, errors)?;
     let now = server.backend.clock.wall();
-    super::commands::apply(call, &Value::Null, &mut object, now)?;
+    super::commands::apply(call, None, &mut object, now)?;
     unsupported_fields::admit(call, &Value::Null, &mut object, now)?;
     match apply {
         Some(apply) => apply::set_managed_fields(None, &mut object, &apply::initial_managed_fields(call, apply, now)),
@@ -296,14 +276,9 @@ async fn commit(
     // A dry run also commits, without effect, so that quotas are checked.
     let is_lost = planted(Bug::LostWrite) && names.kind == "ConfigMap" && server.backend.rng.unit() < 0.25;
     let dry_run = (call.dry_run || is_lost).then(|| server.backend.objects.dry_run());
-    match dry_run.as_ref().unwrap_or(&server.backend.objects).commit(ops).await {
-        Ok(_) if call.dry_run => Ok(CommitOutcome::Created(object)),
-        Ok(revision) => {
-            object::meta_mut(&mut object).insert("resourceVersion".into(), revision.to_string().into());
-            Ok(CommitOutcome::Created(object))
-        }
-        Err(ObjectError::PreconditionFailed { index: 0, .. }) => Ok(CommitOutcome::NameTaken(name)),
-        Err(ObjectError::PreconditionFailed { .. }) => Ok(CommitOutcome::PreconditionFailed),
-        Err(error) => Err(error.into()),
+    let revision = dry_run.as_ref().unwrap_or(&server.backend.objects).commit(ops).await?;
+    if !call.dry_run {
+        object::meta_mut(&mut object).insert("resourceVersion".into(), revision.to_string().into());
     }
+    Ok(object)
 }

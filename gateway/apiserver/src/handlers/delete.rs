@@ -6,10 +6,10 @@ use super::{ResourceRequest, field_validation};
 use crate::backend::Backend;
 use crate::body::Response;
 use crate::encoding::stream;
-use crate::errors::{conflict, not_found};
-use crate::kind::{Kind, api_version};
+use crate::errors::{not_found, write_error};
+use crate::kind::Kind;
 use crate::negotiation::{content_type, decode};
-use crate::options::{cause, parse_resource_version, validate_dry_run};
+use crate::options::{parse_resource_version, validate_dry_run};
 use crate::protobuf::descriptors::DELETE_OPTIONS;
 use crate::request_info::RequestInfo;
 use crate::server::ApiServer;
@@ -17,13 +17,10 @@ use crate::{object, protobuf, response, undecodable};
 use hanse_api::access::Principal;
 use hanse_api::ownership::{Propagation, finalizers_for};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
-use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
+use hanse_state::objects::{ObjectKey, Op, StoredObject, retry_on_conflict};
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
-
-/// Maximum number of attempts when the object or its preconditions change concurrently.
-const MAX_ATTEMPTS: usize = 10;
 
 /// Options for deleting an object.
 #[derive(Clone, Debug, Default)]
@@ -61,7 +58,11 @@ impl<'a> ObjectRef<'a> {
     /// Returns the stored object. Fails with 404 if it does not exist.
     pub(crate) async fn read(&self, backend: &Backend) -> ApiResult<StoredObject> {
         let not_found_error = || not_found(self.kind, self.name);
-        let key = self.kind.key(self.namespace, self.name).ok_or_else(not_found_error)?;
+        let key = self
+            .kind
+            .info()
+            .key(self.namespace, self.name)
+            .ok_or_else(not_found_error)?;
         let stored = backend.objects.get(&key).await?;
         stored.ok_or_else(not_found_error)
     }
@@ -75,8 +76,7 @@ impl<'a> ObjectRef<'a> {
             return Ok(Op::Delete { key, expected });
         }
         let mut to_store = object.clone();
-        to_store["apiVersion"] = api_version(self.kind.names()).into();
-        to_store["kind"] = self.kind.names().kind.into();
+        object::set_type(&mut to_store, self.kind.names());
         object::meta_mut(&mut to_store).remove("resourceVersion");
         let value = backend.encode(self.kind, &to_store)?;
         Ok(Op::Update { key, value, expected })
@@ -86,7 +86,7 @@ impl<'a> ObjectRef<'a> {
 /// Handles `DELETE` on one object.
 pub(crate) async fn delete(server: &ApiServer, call: &ResourceRequest<'_>, body: &[u8]) -> ApiResult<Response> {
     let mut options = parse_options(call, body)?;
-    if call.kind.owner_filter().is_some() {
+    if call.kind.info().owner_filter.is_some() {
         // Pin the UID, so that only the object that passed the owner filter is deleted.
         let (_, owned) = read(&server.backend, call).await?;
         options
@@ -154,23 +154,19 @@ pub(crate) async fn remove(
     options: &DeleteOptions,
     principal: Option<&Principal>,
 ) -> ApiResult<Deletion> {
-    for _ in 0..MAX_ATTEMPTS {
+    let result = retry_on_conflict(|| async {
         let (mut deletion, ops) = prepare(server, object_ref, options, principal).await?;
-        if ops.is_empty() {
-            return Ok(deletion);
-        }
-        match server.backend.objects.commit(ops).await {
-            Ok(revision) => {
-                if let Some(marked) = &mut deletion.marked {
-                    object::meta_mut(marked).insert("resourceVersion".into(), revision.to_string().into());
-                }
-                return Ok(deletion);
+        if !ops.is_empty() {
+            let revision = server.backend.objects.commit(ops).await?;
+            if let Some(marked) = &mut deletion.marked {
+                object::meta_mut(marked).insert("resourceVersion".into(), revision.to_string().into());
             }
-            Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(error.into()),
         }
-    }
-    Err(conflict(object_ref.kind, object_ref.name))
+        Ok(deletion)
+    });
+    result
+        .await
+        .map_err(|error| write_error(object_ref.kind, object_ref.name, error))
 }
 
 /// Admits a deletion, and returns its result and the operations that perform it. The first operation deletes or marks
@@ -278,20 +274,20 @@ fn parse_options(call: &ResourceRequest<'_>, body: &[u8]) -> ApiResult<DeleteOpt
 
 /// Returns the policy from `propagationPolicy` or the deprecated `orphanDependents`.
 fn parse_policy(name: Option<&str>, orphan: Option<bool>) -> Result<Option<Propagation>, Cause> {
-    let invalid = |reason: &str, message: String| Err(cause(reason, "propagationPolicy", message));
+    let field = "propagationPolicy";
     match (name, orphan) {
-        (Some(name), Some(_)) => invalid(
-            "FieldValueInvalid",
+        (Some(name), Some(_)) => Err(Cause::invalid(
+            field,
             format!("Invalid value: {name:?}: orphanDependents and deletionPropagation cannot be both set"),
-        ),
+        )),
         (Some(name), None) => match Propagation::parse(name) {
             Some(policy) => Ok(Some(policy)),
-            None => invalid(
-                "FieldValueNotSupported",
+            None => Err(Cause::not_supported(
+                field,
                 format!(
                     "Unsupported value: {name:?}: supported values: \"Foreground\", \"Background\", \"Orphan\", \"nil\""
                 ),
-            ),
+            )),
         },
         (None, Some(true)) => Ok(Some(Propagation::Orphan)),
         (None, Some(false)) => Ok(Some(Propagation::Background)),

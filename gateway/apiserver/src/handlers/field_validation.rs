@@ -24,7 +24,7 @@ const MAX_TOTAL_WARNING_BYTES: usize = 4096;
 
 /// Decodes an object from a request body. Returns it with the warnings for the client.
 pub(crate) fn read(call: &ResourceRequest<'_>, body: &[u8]) -> ApiResult<(Value, Vec<String>)> {
-    let value = match call.kind.native() {
+    let value = match call.kind.info().native {
         Some(native) if content_type(call.headers) == protobuf::MEDIA_TYPE => protobuf::decode(native.message, body)?,
         _ => decode(call.headers, body)?,
     };

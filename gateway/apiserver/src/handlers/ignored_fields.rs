@@ -2,6 +2,7 @@
 
 use super::ResourceRequest;
 use crate::kind::schema;
+use crate::object;
 use serde_json::Value;
 
 /// Returns a warning for each ignored field that `new` sets or changes compared with `old`.
@@ -12,12 +13,13 @@ pub(crate) fn warnings(call: &ResourceRequest<'_>, old: &Value, new: &Value) -> 
     };
     let fields = schema::for_kind(call.kind).ignored_fields.iter().filter(is_new);
     let warnings = fields.map(|name| format!("spec.{name} is stored but has no effect in this version"));
+    let old = Some(old).filter(|old| !old.is_null());
     warnings.chain(call.kind.warnings(old, new)).collect()
 }
 
 /// Returns the field of `spec` at a path with dots between its parts.
 pub(super) fn spec_field<'a>(object: &'a Value, path: &str) -> &'a Value {
-    path.split('.').fold(&object["spec"], |value, name| &value[name])
+    path.split('.').fold(object::spec(object), |value, name| &value[name])
 }
 
 /// Returns true if a value is empty or disables its feature.

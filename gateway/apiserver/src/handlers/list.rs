@@ -9,7 +9,7 @@ use crate::encoding::stream::{self, ListResult};
 use crate::encoding::table::ListMeta;
 use crate::errors::not_found;
 use crate::hooks::Caller;
-use crate::kind::Kind;
+use crate::kind::{Kind, Listing};
 use crate::list_plan::ListPlan;
 use crate::options::{ContinueToken, ListOptions, ReadVersion};
 use crate::selector::Selector;
@@ -44,6 +44,7 @@ pub(crate) async fn get(server: &ApiServer, call: &ResourceRequest<'_>) -> ApiRe
 pub(crate) async fn read(backend: &Backend, call: &ResourceRequest<'_>) -> ApiResult<(StoredObject, Value)> {
     let key = call
         .kind
+        .info()
         .key(call.namespace(), call.name())
         .ok_or_else(|| not_found(call.kind, call.name()))?;
     // Revision 0 allows a possibly stale read from the local replica.
@@ -54,7 +55,7 @@ pub(crate) async fn read(backend: &Backend, call: &ResourceRequest<'_>) -> ApiRe
     };
     let stored = stored?.ok_or_else(|| not_found(call.kind, call.name()))?;
     let value = Backend::parse(&stored).and_then(|parsed| backend.present(call.kind, parsed));
-    match call.kind.owner_filter() {
+    match call.kind.info().owner_filter {
         Some(is_owned) if !value.as_ref().is_ok_and(|value| is_owned(call.principal, value)) => {
             Err(not_found(call.kind, call.name()))
         }
@@ -95,7 +96,7 @@ struct ListFilter<'a> {
 
 impl ListFilter<'_> {
     async fn apply(&mut self, stored: StoredObject) -> ApiResult<Option<Item>> {
-        if self.kind.is_served_as_stored(self.caller.extended) {
+        if self.kind.info().is_served_as_stored(self.caller.extended) {
             let stored = self.server.caches.decodable.screen(self.kind.stored_as(), stored);
             if !self.selector.matches_stored(&stored)? {
                 return Ok(None);
@@ -109,7 +110,7 @@ impl ListFilter<'_> {
         }
         let value = undecodable::present(&self.server.backend, self.kind, &stored);
         let is_owned = |owner_filter: fn(&Principal, &Value) -> bool| owner_filter(self.caller.principal, &value);
-        if !self.selector.matches(&value) || !self.kind.owner_filter().is_none_or(is_owned) {
+        if !self.selector.matches(&value) || !self.kind.info().owner_filter.is_none_or(is_owned) {
             return Ok(None);
         }
         let visible = match &mut self.permissions {
@@ -167,7 +168,7 @@ pub async fn collect(
 ) -> ApiResult<ListResult> {
     let mut page = first_page(&server.backend, options).await?;
     let limit = usize::try_from(options.limit).unwrap_or(usize::MAX);
-    let unfiltered = options.selector.is_everything() && !scope.filtered && kind.owner_filter().is_none();
+    let unfiltered = options.selector.is_everything() && !scope.filtered && kind.info().owner_filter.is_none();
     let mut filter = ListFilter {
         server,
         kind,
@@ -218,10 +219,10 @@ pub async fn collect(
 
 /// Adds computed fields, for kinds that have them.
 async fn decorate(server: &ApiServer, kind: &dyn Kind, caller: Caller<'_>, items: &mut Vec<Item>) -> ApiResult<()> {
-    if kind.is_served_as_stored(caller.extended) {
+    if kind.info().is_served_as_stored(caller.extended) {
         for item in items {
             if let Item::Stored(stored) = &*item
-                && kind.has_computed_fields(&stored.value)
+                && matches!(kind.info().listing, Listing::CopiedUnless(is_computed) if is_computed(&stored.value))
             {
                 let mut values = [Backend::parse(stored)?];
                 server.hooks.decorate(kind, caller, &mut values).await;

@@ -130,7 +130,8 @@ pub async fn serve(server: &ApiServer, request: ApiRequest<'_>) -> ApiResult<Res
     let kind = server.backend.registry.find(&info.group, &info.version, &info.resource);
     let kind = kind.ok_or_else(unknown_path)?;
     let translated = kind
-        .native()
+        .info()
+        .native
         .zip(protobuf::transcode::json_accept_headers(request.headers));
     let request = match &translated {
         Some((_, headers)) => ApiRequest { headers, ..request },
@@ -166,14 +167,17 @@ async fn serve_resource(
         }
         Err(status) => return Err(status),
     };
-    let status = info.subresource == "status" && kind.has_status();
+    let status = info.subresource == "status" && kind.info().has_status;
     if !info.subresource.is_empty() && !status {
-        let hint = kind.unsupported_subresource_hint(&info.subresource);
-        return Err(hint.map_or_else(unknown_path, |message| {
+        let hint = kind
+            .info()
+            .unsupported_subresource
+            .filter(|(name, _)| *name == info.subresource);
+        return Err(hint.map_or_else(unknown_path, |(_, message)| {
             Box::new(Status::new(Reason::MethodNotAllowed, message))
         }));
     }
-    if !kind.verbs().contains(&info.verb.as_str())
+    if !kind.info().verbs.contains(&info.verb.as_str())
         || (status && !matches!(info.verb.as_str(), "get" | "update" | "patch"))
     {
         return Err(method_not_allowed());
@@ -193,7 +197,7 @@ async fn serve_resource(
         validation: options.validation,
         filtered,
     };
-    if let Some(storage) = kind.virtual_storage() {
+    if let Some(storage) = kind.info().virtual_storage {
         return virtual_resources::serve(&server.backend, &call, storage, request.terminator).await;
     }
     let read = body::read(request.headers, request.body, request.body_limit);

@@ -3,7 +3,7 @@
 //! A reference can get an object deleted, and a blocking reference can delay the deletion of its owner. The permission
 //! to update an object grants neither.
 
-use crate::object::{meta_str, name};
+use crate::object::{self, meta_str, name};
 use crate::registry::KindRegistry;
 use crate::server::ApiServer;
 use hanse_api::access::{Principal, Target};
@@ -21,8 +21,8 @@ pub(crate) async fn admit(
     old: Option<&Value>,
     new: &Value,
 ) -> ApiResult<()> {
-    let old_refs = old.map(|old| owners(&old["metadata"])).unwrap_or_default();
-    let new_refs = owners(&new["metadata"]);
+    let old_refs = old.map(|old| owners(object::meta(old))).unwrap_or_default();
+    let new_refs = owners(object::meta(new));
     if old_refs == new_refs {
         return Ok(());
     }

@@ -6,12 +6,11 @@
 use super::ResourceRequest;
 use super::ignored_fields::{is_unset, spec_field};
 use crate::kind::schema;
-use crate::object;
-use crate::options::cause;
+use crate::{errors, object};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::meta::Condition;
-use hanse_api::status::{ApiResult, Status};
-use hanse_api::{Conditions, Timestamp};
+use hanse_api::status::{ApiResult, Cause};
+use hanse_api::{Conditions, Timestamp, json};
 use serde_json::{Value, json};
 
 const SPEC_SUPPORTED: &str = "SpecSupported";
@@ -38,24 +37,20 @@ pub(crate) fn admit(call: &ResourceRequest<'_>, old: &Value, new: &mut Value, no
         return Ok(());
     }
     let message = "Forbidden: not supported in this version; remove the field";
-    let errors = set
-        .iter()
-        .map(|path| cause("FieldValueForbidden", &format!("spec.{path}"), message));
-    let status = Status::invalid(names.group, names.kind, object::name(new), errors.collect());
-    Err(Box::new(status))
+    let errors = set.iter().map(|path| Cause::forbidden(format!("spec.{path}"), message));
+    Err(errors::invalid(names, object::name(new), errors.collect()))
 }
 
 /// Sets the condition if there are unsupported fields, and removes it otherwise.
 fn record(object: &mut Value, paths: &[&str], now: Timestamp) {
-    let stored = object["status"]["conditions"].clone();
-    let before: Vec<Condition> = serde_json::from_value(stored).unwrap_or_default();
+    let before: Vec<Condition> = json::decode(&object["status"]["conditions"]).unwrap_or_default();
     let mut conditions = before.clone();
     if paths.is_empty() {
         conditions.unset(SPEC_SUPPORTED);
     } else {
         let paths = Vec::from_iter(paths.iter().map(|path| format!("spec.{path}"))).join(", ");
         let message = format!("these fields have no effect in this version: {paths}; remove them");
-        let generation = object["metadata"]["generation"].as_i64().unwrap_or_default();
+        let generation = object::meta(object)["generation"].as_i64().unwrap_or_default();
         conditions.set(
             Condition::no(SPEC_SUPPORTED, "UnsupportedFields", message),
             generation,

@@ -7,24 +7,21 @@ use super::{ResourceRequest, conformance, field_validation, ignored_fields, owne
 use crate::authorization::target;
 use crate::backend::Backend;
 use crate::body::Response;
-use crate::errors::{conflict, not_found};
+use crate::errors::{self, conflict, not_found, write_error};
 use crate::kind::schema;
 use crate::managed_fields::managers::ManagedFields;
 use crate::negotiation::content_type;
 use crate::object::{self, drop_nulls};
-use crate::options::{cause, parse_resource_version};
+use crate::options::parse_resource_version;
 use crate::patch::Patch;
 use crate::response;
 use crate::server::ApiServer;
 use hanse_api::Timestamp;
 use hanse_api::access::GROUP_ADMINS;
-use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject, retry_on_conflict};
 use http::StatusCode;
 use serde_json::Value;
-
-/// Maximum number of attempts for an unconditional change that conflicts with concurrent writes.
-const MAX_ATTEMPTS: usize = 10;
 
 /// Handles `PUT` on an object or its status.
 pub(crate) async fn update(server: &ApiServer, call: &ResourceRequest<'_>, body: &[u8]) -> ApiResult<Response> {
@@ -44,7 +41,7 @@ pub(crate) async fn patch(server: &ApiServer, call: &ResourceRequest<'_>, body: 
         let (applied, warnings) = apply::read(call, body)?;
         return read_modify_write(server, call, Change::Apply(applied), warnings).await;
     }
-    let patch = match call.kind.native() {
+    let patch = match call.kind.info().native {
         Some(_) => Patch::read_native(&media, body, &schema::for_kind(call.kind).root)?,
         None => Patch::read(&media, body)?,
     };
@@ -76,7 +73,11 @@ impl Change {
     fn creates_if_missing(&self, call: &ResourceRequest<'_>) -> bool {
         match self {
             Self::Apply(_) => !call.is_status(),
-            Self::Replace(_) => call.kind.native().is_some_and(|native| native.allows_create_on_update),
+            Self::Replace(_) => call
+                .kind
+                .info()
+                .native
+                .is_some_and(|native| native.allows_create_on_update),
             Self::Patch(_) => false,
         }
     }
@@ -119,61 +120,66 @@ async fn read_modify_write(
     server: &ApiServer,
     call: &ResourceRequest<'_>,
     change: Change,
-    mut warnings: Vec<String>,
+    warnings: Vec<String>,
 ) -> ApiResult<Response> {
+    let result = retry_on_conflict(|| attempt(server, call, &change, warnings.clone())).await;
+    result.map_err(|error| write_error(call.kind, call.name(), error))
+}
+
+async fn attempt(
+    server: &ApiServer,
+    call: &ResourceRequest<'_>,
+    change: &Change,
+    mut warnings: Vec<String>,
+) -> Result<Response, ObjectError> {
     let renderer = call.renderer()?;
-    for _ in 0..MAX_ATTEMPTS {
-        let now = server.backend.clock.wall();
-        let (stored, current) = match read(&server.backend, call).await {
-            Ok(found) => found,
-            Err(status) if status.reason == Reason::NotFound && change.creates_if_missing(call) => {
-                let created = create_missing(server, call, &change).await?;
-                let Some(created) = created else { continue };
-                warnings.extend(ignored_fields::warnings(call, &Value::Null, &created));
-                let response = response::json(StatusCode::CREATED, &renderer.object(created, now));
-                return Ok(field_validation::add_warnings(response, &warnings));
-            }
-            Err(status) => return Err(status),
-        };
-        check_repair(call, &current)?;
-        // Apply the change to the redacted object, so that a patch can neither copy nor test hidden fields.
-        let mut redacted = current.clone();
-        call.kind.redact(&mut redacted);
-        let typed = renderer.with_type_meta(redacted);
-        let (mut new, managed) = change.apply_to(call, &typed, now)?;
-        let duplicate_warning = object::deduplicate_owners(&mut new);
-        if matches!(change, Change::Patch(_)) {
-            warnings = field_validation::check_patched(call, &typed, &new, warnings)?;
+    let now = server.backend.clock.wall();
+    let (stored, current) = match read(&server.backend, call).await {
+        Ok(found) => found,
+        Err(status) if status.reason == Reason::NotFound && change.creates_if_missing(call) => {
+            let (object, apply) = missing_object(server, call, change).await?;
+            let created = create_named(server, call, object, apply).await?;
+            warnings.extend(ignored_fields::warnings(call, &Value::Null, &created));
+            let response = response::json(StatusCode::CREATED, &renderer.object(created, now));
+            return Ok(field_validation::add_warnings(response, &warnings));
         }
-        check_preconditions(call, &change, &stored, &current, &new)?;
-        check_kind(call, &new)?;
-        let base = apply::base_managed_fields(&typed, &new);
-        let mut merged = merge_and_validate(call, &current, new)?;
-        let old = stored_form(call, &current)?;
-        if !call.is_status() {
-            admit(server, call, &old, &mut merged).await?;
-        }
-        super::commands::apply(call, &old, &mut merged, now)?;
-        unsupported_fields::admit(call, &old, &mut merged, now)?;
-        match managed {
-            Some(managed) => apply::set_managed_fields(Some(&old), &mut merged, &managed),
-            None => apply::track_update(call, base, Some(&old), &mut merged, now)?,
-        }
-        let Some(written) = write(&server.backend, call, &stored, &current, merged).await? else {
-            if change.is_conditional(call) {
-                return Err(conflict(call.kind, call.name()));
-            }
-            continue;
-        };
-        warnings.extend(ignored_fields::warnings(call, &current, &written));
-        let mut items = [written];
-        server.hooks.decorate(call.kind, call.caller(), &mut items).await;
-        let [written] = items;
-        let response = response::json(StatusCode::OK, &renderer.object(written, server.backend.clock.wall()));
-        warnings.extend(duplicate_warning);
-        return Ok(field_validation::add_warnings(response, &warnings));
+        Err(status) => return Err(status.into()),
+    };
+    check_repair(call, &current)?;
+    // Apply the change to the redacted object, so that a patch can neither copy nor test hidden fields.
+    let mut redacted = current.clone();
+    call.kind.info().redact(&mut redacted);
+    let typed = renderer.with_type_meta(redacted);
+    let (mut new, managed) = change.apply_to(call, &typed, now)?;
+    let duplicate_warning = object::deduplicate_owners(&mut new);
+    if matches!(change, Change::Patch(_)) {
+        warnings = field_validation::check_patched(call, &typed, &new, warnings)?;
     }
-    Err(conflict(call.kind, call.name()))
+    check_preconditions(call, change, &stored, &current, &new)?;
+    check_kind(call, &new)?;
+    let base = apply::base_managed_fields(&typed, &new);
+    let old = stored_form(call, &current)?;
+    let mut merged = merge_and_validate(call, &old, new)?;
+    if !call.is_status() {
+        admit(server, call, &old, &mut merged).await?;
+    }
+    super::commands::apply(call, Some(&old), &mut merged, now)?;
+    unsupported_fields::admit(call, &old, &mut merged, now)?;
+    match managed {
+        Some(managed) => apply::set_managed_fields(Some(&old), &mut merged, &managed),
+        None => apply::track_update(call, base, Some(&old), &mut merged, now)?,
+    }
+    let written = match write(&server.backend, call, &stored, &old, merged).await {
+        Err(error) if change.is_conditional(call) => return Err(write_error(call.kind, call.name(), error).into()),
+        result => result?,
+    };
+    warnings.extend(ignored_fields::warnings(call, &current, &written));
+    let mut items = [written];
+    server.hooks.decorate(call.kind, call.caller(), &mut items).await;
+    let [written] = items;
+    let response = response::json(StatusCode::OK, &renderer.object(written, server.backend.clock.wall()));
+    warnings.extend(duplicate_warning);
+    Ok(field_validation::add_warnings(response, &warnings))
 }
 
 /// Completes and admits an update of anything but the status.
@@ -193,19 +199,18 @@ fn check_repair(call: &ResourceRequest<'_>, current: &Value) -> ApiResult<()> {
         Err(error) if !call.principal.is_in(GROUP_ADMINS) => {
             let names = call.kind.names();
             let reason = format!("it cannot be decoded ({error}), and only an administrator can repair it");
-            Err(Box::new(Status::forbidden(
-                names.group,
-                names.plural,
-                call.name(),
-                &reason,
-            )))
+            Err(errors::forbidden(names, call.name(), &reason))
         }
         Ok(()) | Err(_) => Ok(()),
     }
 }
 
-/// Creates the object that an apply or update names. Returns `None` if it was created concurrently.
-async fn create_missing(server: &ApiServer, call: &ResourceRequest<'_>, change: &Change) -> ApiResult<Option<Value>> {
+/// Authorizes the creation of the object that an apply or update names, and returns it.
+async fn missing_object<'a>(
+    server: &ApiServer,
+    call: &ResourceRequest<'_>,
+    change: &'a Change,
+) -> ApiResult<(Value, Option<&'a ApplyRequest>)> {
     let (mut object, apply) = match change {
         Change::Apply(apply) => (apply.config.clone(), Some(apply)),
         Change::Replace(object) => (object.clone(), None),
@@ -222,20 +227,20 @@ async fn create_missing(server: &ApiServer, call: &ResourceRequest<'_>, change: 
         .access
         .authorize(call.principal, &["create"], &target(call.info))
         .await?;
-    if !call.kind.verbs().contains(&"create") {
+    if !call.kind.info().verbs.contains(&"create") {
         return Err(not_found(call.kind, call.name()));
     }
-    if call.kind.is_created_by_post_only() {
+    if call.kind.info().is_created_by_post_only {
         let message = format!(
             "{} {:?} does not exist and can be created only with POST, because only that response contains its secret",
-            call.kind.singular(),
+            call.kind.info().singular(),
             call.name()
         );
         return Err(Box::new(Status::new(Reason::MethodNotAllowed, message)));
     }
     check_kind(call, &object)?;
     check_name(call, &object)?;
-    create_named(server, call, object, apply).await
+    Ok((object, apply))
 }
 
 /// Returns true if an update may replace the object regardless of its `resourceVersion`.
@@ -244,7 +249,8 @@ fn is_unconditional(call: &ResourceRequest<'_>, object: &Value) -> bool {
     matches!(version, "" | "0")
         && call
             .kind
-            .native()
+            .info()
+            .native
             .is_some_and(|native| native.allows_unconditional_update)
 }
 
@@ -281,7 +287,7 @@ fn check_preconditions(
     check_namespace(call, object::meta_str(new, "namespace"))?;
     let names = call.kind.names();
     let invalid = |kind: &str, field: &str, message: String| {
-        let errors = vec![cause("FieldValueInvalid", field, format!("Invalid value: {message}"))];
+        let errors = vec![Cause::invalid(field, format!("Invalid value: {message}"))];
         Err(Box::new(Status::invalid(names.group, kind, call.name(), errors)))
     };
     let is_replace = matches!(change, Change::Replace(_));
@@ -292,7 +298,7 @@ fn check_preconditions(
         }
         return invalid(names.kind, "metadata.uid", format!("{uid:?}: field is immutable"));
     }
-    let version = &new["metadata"]["resourceVersion"];
+    let version = &object::meta(new)["resourceVersion"];
     let text = match version {
         Value::Null => "",
         Value::String(text) => text.as_str(),
@@ -320,38 +326,33 @@ fn check_preconditions(
 }
 
 /// Merges the change into the stored object and validates the result.
-fn merge_and_validate(call: &ResourceRequest<'_>, current: &Value, mut new: Value) -> ApiResult<Value> {
-    let names = call.kind.names();
-    let old = stored_form(call, current)?;
+fn merge_and_validate(call: &ResourceRequest<'_>, old: &Value, new: Value) -> ApiResult<Value> {
     let merged = if call.is_status() {
-        object::merge_status(&old, &new)
+        object::merge_status(old, &new)
     } else {
-        call.kind.prepare_update(&old, &mut new);
-        call.kind.record_caller(&old, &mut new, call.principal);
-        object::merge_update(&old, new)
+        // The kind must not see what the client sent for the fields that the server owns. The second merge counts the
+        // generation with the defaults in place.
+        let mut new = object::merge_update(old, new);
+        call.kind.prepare(Some(old), &mut new, call.principal)?;
+        object::merge_update(old, new)
     };
-    let mut errors = object::validate_metadata(&merged);
-    errors.extend(object::validate_finalizer_update(&old, &merged));
-    errors.extend(call.kind.validate_update(&old, &merged));
-    if errors.is_empty() {
-        Ok(merged)
-    } else {
-        Err(Box::new(Status::invalid(names.group, names.kind, call.name(), errors)))
-    }
+    let mut causes = object::validate_metadata(&merged);
+    causes.extend(object::validate_finalizer_update(old, &merged));
+    causes.extend(call.kind.validate(Some(old), &merged));
+    errors::require_valid(call.kind.names(), call.name(), causes).map(|()| merged)
 }
 
-/// Writes the object, or deletes it if it is terminating and has no finalizers. Returns `None` on a conflict.
+/// Writes the object, or deletes it if it is terminating and has no finalizers.
 async fn write(
     backend: &Backend,
     call: &ResourceRequest<'_>,
     stored: &StoredObject,
-    current: &Value,
+    old: &Value,
     mut merged: Value,
-) -> ApiResult<Option<Value>> {
-    let old = stored_form(call, current)?;
+) -> Result<Value, ObjectError> {
     let should_delete = object::is_terminating(&merged) && object::finalizers(&merged).is_empty();
     let mut revision = stored.revision;
-    if should_delete || merged != old {
+    if should_delete || merged != *old {
         let key = ObjectKey::new(call.kind.stored_as(), &stored.namespace, &stored.name);
         let expected = stored.revision;
         let op = if should_delete {
@@ -365,13 +366,11 @@ async fn write(
         };
         // A dry run also commits, without effect, so that quotas are checked.
         let dry_run = call.dry_run.then(|| backend.objects.dry_run());
-        match dry_run.as_ref().unwrap_or(&backend.objects).commit(vec![op]).await {
-            Ok(_) if call.dry_run => {}
-            Ok(new_revision) => revision = new_revision,
-            Err(ObjectError::PreconditionFailed { .. }) => return Ok(None),
-            Err(error) => return Err(error.into()),
+        let committed = dry_run.as_ref().unwrap_or(&backend.objects).commit(vec![op]).await?;
+        if !call.dry_run {
+            revision = committed;
         }
     }
     object::meta_mut(&mut merged).insert("resourceVersion".into(), revision.to_string().into());
-    Ok(Some(merged))
+    Ok(merged)
 }

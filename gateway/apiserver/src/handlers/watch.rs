@@ -54,7 +54,7 @@ pub(crate) async fn watch(
     let filter = WatchFilter {
         server: server.clone(),
         kind: call.kind,
-        as_stored: call.kind.is_served_as_stored(call.caller().extended),
+        as_stored: call.kind.info().is_served_as_stored(call.caller().extended),
         selector: options.selector.clone(),
         principal: call.principal.clone(),
         filtered: call.filtered,
@@ -492,7 +492,7 @@ impl Watcher {
     /// Schedules the next sample, if the kind's status is not stored. A slow sample does not delay other events.
     fn schedule_sample(&mut self) {
         let kind = self.filter.kind;
-        if let Some(interval) = kind.status_interval() {
+        if let Some(interval) = kind.info().status_interval {
             let timer = self.filter.server.backend.clock.sleep(interval);
             let hooks = std::sync::Arc::clone(&self.filter.server.hooks);
             let sample = async move {

@@ -5,7 +5,7 @@
 //! version.
 
 use super::Kind;
-use hanse_api::meta::IGNORED_FIELD_NOTE;
+use hanse_api::meta::{IGNORED_FIELD_NOTE, Object};
 use parking_lot::RwLock;
 use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
@@ -88,16 +88,16 @@ pub fn for_kind(kind: &dyn Kind) -> &'static Schema {
 }
 
 fn build(kind: &dyn Kind) -> Schema {
-    let mut properties = match kind.native() {
+    let mut properties = match kind.info().native {
         Some(native) => native.message.schemas(),
-        None => kind.schemas().into_properties(),
+        None => (kind.info().schemas)().into_properties(),
     };
     let text = |description: &str| json!({ "type": "string", "description": description });
     properties.insert("apiVersion".to_owned(), text("Group and version of this object."));
     properties.insert("kind".to_owned(), text("Kind of this object."));
     properties.insert("metadata".to_owned(), object_meta());
-    let mut json = json!({ "type": "object", "description": kind.description(), "properties": properties });
-    if kind.has_extra_fields() {
+    let mut json = json!({ "type": "object", "description": kind.info().description, "properties": properties });
+    if kind.info().has_extra_fields {
         json[PRESERVE_UNKNOWN] = true.into();
     }
     let (root, ignored_fields) = (compile(&json), ignored_fields(&json["properties"]["spec"]));
@@ -378,11 +378,23 @@ impl Default for KindSchemas {
 
 impl KindSchemas {
     /// Generates the schemas from the Rust types.
-    pub fn of<Spec: JsonSchema, Status: JsonSchema>() -> Self {
+    pub fn of<Spec: JsonSchema, Stat: JsonSchema>() -> Self {
         Self {
             spec: json_schema::<Spec>(),
-            status: json_schema::<Status>(),
+            status: json_schema::<Stat>(),
         }
+    }
+}
+
+/// A type that determines the schemas of a kind.
+pub trait HasSchemas {
+    /// Generates the schemas.
+    fn schemas() -> KindSchemas;
+}
+
+impl<Spec: JsonSchema, Stat: JsonSchema> HasSchemas for Object<Spec, Stat> {
+    fn schemas() -> KindSchemas {
+        KindSchemas::of::<Spec, Stat>()
     }
 }
 

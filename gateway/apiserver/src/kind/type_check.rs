@@ -28,23 +28,20 @@ struct Checker {
 }
 
 impl Checker {
-    fn report(&mut self, reason: &str, message: String) {
-        self.errors.push(Cause {
-            reason: reason.to_owned(),
-            message,
-            field: self.path.trim_start_matches('.').to_owned(),
-        });
+    fn report(&mut self, cause: fn(String, String) -> Cause, message: String) {
+        let field = self.path.trim_start_matches('.').to_owned();
+        self.errors.push(cause(field, message));
     }
 
     fn check(&mut self, schema: &Value, value: &Value) {
         if let Some(expected) = type_mismatch(schema, value) {
             let message = format!("Invalid value: {:?}: must be {expected}", type_name(value));
-            return self.report("FieldValueTypeInvalid", message);
+            return self.report(Cause::type_invalid, message);
         }
         if let Some(allowed) = schema["enum"].as_array().filter(|allowed| !allowed.contains(value)) {
             let allowed: Vec<String> = allowed.iter().map(Value::to_string).collect();
             let message = format!("Unsupported value: supported values: {}", allowed.join(", "));
-            return self.report("FieldValueNotSupported", message);
+            return self.report(Cause::not_supported, message);
         }
         match value {
             Value::Object(members) => {
@@ -71,7 +68,7 @@ impl Checker {
         self.path.push_str(segment);
         if *schema == Value::Bool(false) {
             let message = "Forbidden: unknown field; check its spelling, or remove it";
-            self.report("FieldValueForbidden", message.to_owned());
+            self.report(Cause::forbidden, message.to_owned());
         } else {
             self.check(schema, value);
         }

@@ -7,18 +7,21 @@ pub(crate) mod binding;
 pub(crate) mod create;
 pub(crate) mod rotate;
 
-use crate::admission::{AuthzContext, KindHooks};
+use crate::admission::{AuthzContext, Change, TypedKind, Written, is_stand_in};
+use crate::columns::{Column, cell, cell_if_set, column, wide_column};
 use crate::context::Context;
 use async_trait::async_trait;
 use create::SECRET_FIELDS;
-use hanse_api::access::{ObjectAccess, Principal};
-use hanse_api::kinds::{ACCESS_KEYS, KindName, OWNED_ACCESS_KEYS, STORAGE_ACCESS_KEYS};
-use hanse_api::resources::{AccessKey, AccessKeySpec, AccessKeyStatus};
-use hanse_api::status::{ApiResult, Cause, Status};
+use hanse_api::access::{Owner, Principal};
+use hanse_api::json;
+use hanse_api::kinds::{ACCESS_KEYS, OWNED_ACCESS_KEYS, STORAGE_ACCESS_KEYS};
+use hanse_api::meta::Object;
+use hanse_api::resources::{AccessKeySpec, AccessKeyStatus};
+use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::hooks::Caller;
 use hanse_apiserver::kind::schema::KindSchemas;
-use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column, wide_column};
-use hanse_apiserver::object;
+use hanse_apiserver::kind::{KindInfo, Subresource};
+use hanse_apiserver::{errors, object};
 use hanse_auth::authz::is_admin;
 use hanse_state::objects::ObjectKey;
 use serde_json::{Value, json};
@@ -38,220 +41,146 @@ const IMMUTABLE_FIELDS: [&str; 11] = [
     SECRET_FIELDS[1],
 ];
 
-/// Server-owned field that allows the owner to enable a disabled key.
-const DISABLED_BY_OWNER: &str = "disabledByOwner";
+/// An access key with the status that reads compute.
+type ServedKey = Object<AccessKeySpec, Option<AccessKeyStatus>>;
 
-/// The two views of access keys.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum AccessKeys {
-    /// All keys.
-    All,
-    /// The keys of the caller and of the caller's teams.
-    Own,
-}
+/// All keys.
+pub(crate) struct AccessKeys;
+
+/// The keys of the caller and of the caller's teams.
+pub(crate) struct OwnedAccessKeys;
 
 fn is_owned_by(caller: &Principal, key: &Value) -> bool {
-    let spec = &key["spec"];
-    ObjectAccess::from_spec(&json!({ "owner": { "user": spec["user"].as_str().unwrap_or_default(),
-        "team": spec["team"].as_str().unwrap_or_default() } }))
-    .owner
-    .is(caller)
+    json::decode::<Owner>(object::spec(key)).is_ok_and(|owner| owner.is(caller))
 }
 
-impl Kind for AccessKeys {
-    fn names(&self) -> &'static KindName {
-        match self {
-            Self::All => &STORAGE_ACCESS_KEYS,
-            Self::Own => &OWNED_ACCESS_KEYS,
-        }
-    }
+#[async_trait]
+impl TypedKind for AccessKeys {
+    type Object = ServedKey;
 
-    fn singular(&self) -> &'static str {
-        match self {
-            Self::All => "accesskey",
-            Self::Own => "ownedaccesskey",
-        }
-    }
-
-    fn description(&self) -> &'static str {
-        match self {
-            Self::All => {
-                "An access key of a user or team. The key is returned only once, in `spec.key` of the response to \
-                 its creation. Its owner, type, scope and expiry are immutable."
-            }
-            Self::Own => {
-                "The access keys of the caller and of the caller's teams. A key is returned only once, in the \
-                 response to its creation."
-            }
-        }
-    }
-
-    fn example(&self) -> Value {
-        match self {
-            Self::All => {
-                json!({ "metadata": { "name": "ci" }, "spec": { "displayName": "CI", "user": "ann", "ttl": 3600 } })
-            }
-            Self::Own => json!({ "metadata": { "name": "laptop" }, "spec": { "displayName": "Laptop", "ttl": 3600 } }),
-        }
-    }
-
-    fn verbs(&self) -> &'static [&'static str] {
-        match self {
-            Self::All => hanse_apiserver::kind::ALL_VERBS,
-            Self::Own => &["create", "delete", "get", "list", "patch", "update"],
-        }
-    }
-
-    fn has_status(&self) -> bool {
-        false
-    }
-
-    fn is_created_by_post_only(&self) -> bool {
-        true
-    }
-
-    fn subresources(&self) -> &'static [Subresource] {
-        &[Subresource {
+    const INFO: KindInfo = KindInfo {
+        description: "An access key of a user or team. The key is returned only once, in `spec.key` of the response \
+            to its creation. Its owner, type, scope and expiry are immutable.",
+        example: || {
+            json!({
+                "metadata": { "name": "ci" },
+                "spec": { "displayName": "CI", "user": "ann", "ttl": 3600 },
+            })
+        },
+        subresources: &[Subresource {
             name: "rotate",
             kind: "AccessKey",
             verbs: &["create"],
             description: "Replaces the key's secret and returns the new one. The old secret stays valid for \
                  `spec.gracePeriodSeconds` (one hour by default).",
-        }]
+        }],
+        is_created_by_post_only: true,
+        schemas: KindSchemas::of::<AccessKeySpec, AccessKeyStatus>,
+        hidden_fields: &SECRET_FIELDS,
+        stored_as: &ACCESS_KEYS,
+        key: Some(|name| Some(ObjectKey::new(&ACCESS_KEYS, "", name))),
+        ..KindInfo::new(&STORAGE_ACCESS_KEYS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("User", "User that the key authenticates as", |key| cell(&key.spec.user)),
+        column("Team", "Team that the key authenticates as", |key| cell(&key.spec.team)),
+        column("Disabled", "Whether the key is disabled", |key| {
+            cell_if_set(key.spec.disabled)
+        }),
+        column("Expires", "Expiry time", |key| cell(key.spec.expires)),
+        wide_column("Last Activity", "Time of last use", |key| {
+            cell(key.status.as_ref().map(|status| status.last_activity))
+        }),
+        wide_column("Display Name", "Human-readable name", |key| {
+            cell(&key.spec.display_name)
+        }),
+    ];
+    const KEPT_FIELDS: &[&str] = &IMMUTABLE_FIELDS;
+
+    /// Any update by an administrator that leaves the key disabled counts as the administrator's decision.
+    fn prepare(_old: Option<&ServedKey>, new: &mut ServedKey, _caller: &Principal) {
+        new.spec.disabled_by_owner = false;
     }
 
-    fn schemas(&self) -> KindSchemas {
-        KindSchemas::of::<AccessKeySpec, AccessKeyStatus>()
+    fn validate_written(written: Written<'_>) -> Vec<Cause> {
+        let changed = written.changed_fields();
+        let fields = IMMUTABLE_FIELDS
+            .iter()
+            .filter(|field| written.is_update() && changed.contains(*field));
+        let message = "Invalid value: field is immutable; create a new key";
+        fields
+            .map(|field| Cause::invalid(format!("spec.{field}"), message))
+            .collect()
     }
 
-    fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[
-            column("User", "User that the key authenticates as"),
-            column("Team", "Team that the key authenticates as"),
-            column("Disabled", "Whether the key is disabled"),
-            column("Expires", "Expiry time"),
-            wide_column("Last Activity", "Time of last use"),
-            wide_column("Display Name", "Human-readable name"),
-        ];
-        COLUMNS
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        [
-            "/spec/user",
-            "/spec/team",
-            "/spec/disabled",
-            "/spec/expires",
-            "/status/lastActivity",
-            "/spec/displayName",
-        ]
-        .map(|field| cell(object, field))
-        .into()
-    }
-
-    fn stored_as(&self) -> &'static KindName {
-        &ACCESS_KEYS
-    }
-
-    fn is_alias(&self) -> bool {
-        *self == Self::Own
-    }
-
-    fn key(&self, _namespace: &str, name: &str) -> Option<ObjectKey> {
-        Some(ObjectKey::new(&ACCESS_KEYS, "", name))
-    }
-
-    fn owner_filter(&self) -> Option<fn(&Principal, &Value) -> bool> {
-        (*self == Self::Own).then_some(is_owned_by)
-    }
-
-    fn redact(&self, object: &mut Value) {
-        if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
-            spec.retain(|field, _| !SECRET_FIELDS.contains(&field.as_str()));
+    async fn decorate(context: &Context, _caller: Caller<'_>, objects: &mut [Value]) {
+        for key in objects {
+            let spec = json::decode::<AccessKeySpec>(object::spec(key)).ok();
+            let name = object::name(key);
+            let status = AccessKeyStatus {
+                previous_expires: spec.and_then(|spec| Some(spec.previous_secret?.expires)),
+                // Omit the last activity if it is unavailable, rather than fail the read.
+                last_activity: context.activity.last_use(name).await.ok().flatten(),
+                invalid_reason: context.authenticator.invalid_reason(name).await.unwrap_or_default(),
+            };
+            key["status"] = json!(status);
         }
-    }
-
-    fn prepare_update(&self, old: &Value, new: &mut Value) {
-        let spec = object::member_mut(new, "spec");
-        for field in IMMUTABLE_FIELDS {
-            if let (Some(old), None) = (old["spec"].get(field), spec.get(field)) {
-                spec.insert(field.to_owned(), old.clone());
-            }
-        }
-    }
-
-    /// Records whether the owner alone disabled the key. Any update by an administrator that leaves it disabled counts
-    /// as the administrator's decision.
-    fn record_caller(&self, old: &Value, new: &mut Value, caller: &Principal) {
-        let is_owner = *self == Self::Own && !is_admin(caller);
-        let was_open_to_owner = old["spec"]["disabled"] != true || old["spec"][DISABLED_BY_OWNER] == true;
-        let is_disabled = new["spec"]["disabled"] == true;
-        let spec = object::member_mut(new, "spec");
-        if is_disabled && is_owner && was_open_to_owner {
-            spec.insert(DISABLED_BY_OWNER.into(), true.into());
-        } else {
-            spec.remove(DISABLED_BY_OWNER);
-        }
-    }
-
-    fn validate(&self, object: &Value) -> Vec<Cause> {
-        check(object, |_: &AccessKey| Vec::new())
-    }
-
-    fn validate_update(&self, old: &Value, new: &Value) -> Vec<Cause> {
-        let mut errors = self.validate(new);
-        let changed = IMMUTABLE_FIELDS
-            .into_iter()
-            .filter(|f| old["spec"].get(f) != new["spec"].get(f));
-        errors.extend(changed.map(|field| {
-            Cause::invalid(
-                format!("spec.{field}"),
-                "Invalid value: field is immutable; create a new key",
-            )
-        }));
-        errors
     }
 }
 
 #[async_trait]
-impl KindHooks for AccessKeys {
-    /// Only an administrator of keys may enable a key that its owner did not disable.
-    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
-        let spec = |key: &Value| hanse_api::json::decode::<AccessKeySpec>(&key["spec"]).ok();
-        let was_locked = old.is_some_and(|old| spec(old).is_none_or(|old| old.disabled && !old.disabled_by_owner));
-        if *self == Self::All || !was_locked || spec(new).is_some_and(|new| new.disabled) {
-            return Ok(());
-        }
-        let (names, name) = (self.names(), object::name(new));
-        let allowed = authz_context
-            .require("update", &STORAGE_ACCESS_KEYS, None, ("", Some(name)))
-            .await;
-        let reason = "an administrator disabled it, and only an administrator may enable it";
-        allowed.map_err(|_| Box::new(Status::forbidden(names.group, names.plural, name, reason)))
+impl TypedKind for OwnedAccessKeys {
+    type Object = ServedKey;
+
+    const INFO: KindInfo = KindInfo {
+        names: &OWNED_ACCESS_KEYS,
+        description: "The access keys of the caller and of the caller's teams. A key is returned only once, in the \
+            response to its creation.",
+        example: || json!({ "metadata": { "name": "laptop" }, "spec": { "displayName": "Laptop", "ttl": 3600 } }),
+        verbs: &["create", "delete", "get", "list", "patch", "update"],
+        is_alias: true,
+        owner_filter: Some(is_owned_by),
+        ..AccessKeys::INFO
+    };
+    const COLUMNS: &[Column<Self::Object>] = AccessKeys::COLUMNS;
+    const KEPT_FIELDS: &[&str] = &IMMUTABLE_FIELDS;
+
+    /// Records whether the owner alone disabled the key.
+    fn prepare(old: Option<&ServedKey>, new: &mut ServedKey, caller: &Principal) {
+        new.spec.disabled_by_owner = new.spec.disabled && !is_admin(caller) && !old.is_some_and(is_locked);
     }
 
-    async fn decorate(&self, context: &Context, _caller: Caller<'_>, objects: &mut [Value]) {
-        for object in objects {
-            let previous_expiry = &object["spec"][SECRET_FIELDS[1]]["expires"];
-            let mut status = json!({});
-            if previous_expiry.is_string() {
-                status["previousExpires"] = previous_expiry.clone();
-            }
-            // Omit the last activity if it is unavailable, rather than fail the read.
-            if let Ok(Some(last)) = context.activity.last_use(object::name(object)).await {
-                status["lastActivity"] = last.to_string().into();
-            }
-            if let Some(reason) = context.authenticator.invalid_reason(object::name(object)).await {
-                status["invalidReason"] = reason.into();
-            }
-            object["status"] = status;
-        }
+    fn validate_written(written: Written<'_>) -> Vec<Cause> {
+        AccessKeys::validate_written(written)
     }
+
+    /// Only an administrator of keys may enable a key that its owner did not disable.
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, ServedKey>) -> ApiResult<()> {
+        let Change { old, new, written } = change;
+        if !written.is_update() || !is_locked(old) || new.spec.disabled {
+            return Ok(());
+        }
+        let allowed = authz.require("update", &STORAGE_ACCESS_KEYS, None, "", Some(new.name()));
+        let reason = "an administrator disabled it, and only an administrator may enable it";
+        allowed
+            .await
+            .map_err(|_| errors::forbidden(&OWNED_ACCESS_KEYS, new.name(), reason))
+    }
+
+    async fn decorate(context: &Context, caller: Caller<'_>, objects: &mut [Value]) {
+        AccessKeys::decorate(context, caller, objects).await;
+    }
+}
+
+/// Returns true if the owner may not enable the key.
+fn is_locked(key: &ServedKey) -> bool {
+    is_stand_in(&key.metadata) || (key.spec.disabled && !key.spec.disabled_by_owner)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::adapter::served;
 
     #[test]
     fn identity_fields_are_immutable_and_hashes_are_redacted() {
@@ -259,11 +188,13 @@ mod tests {
             "user": "ann", "secretSha256": "h", "previousSecret": { "sha256": "g", "expires": "2030-01-01T00:00:00Z" },
         } });
         let mut redacted = old.clone();
-        AccessKeys::All.redact(&mut redacted);
+        AccessKeys::INFO.redact(&mut redacted);
         assert_eq!(redacted["spec"], json!({ "user": "ann" }));
         redacted["spec"]["disabled"] = true.into();
-        AccessKeys::All.prepare_update(&old, &mut redacted);
-        assert!(AccessKeys::All.validate_update(&old, &redacted).is_empty());
+        served::<AccessKeys>()
+            .prepare(Some(&old), &mut redacted, &Principal::default())
+            .unwrap();
+        assert!(served::<AccessKeys>().validate(Some(&old), &redacted).is_empty());
         assert_eq!(redacted["spec"]["secretSha256"], "h");
         for (field, value) in [
             ("user", json!("eve")),
@@ -276,7 +207,11 @@ mod tests {
         ] {
             let mut hijacked = old.clone();
             hijacked["spec"][field] = value;
-            assert_eq!(AccessKeys::All.validate_update(&old, &hijacked).len(), 1, "{field}");
+            assert_eq!(
+                served::<AccessKeys>().validate(Some(&old), &hijacked).len(),
+                1,
+                "{field}"
+            );
         }
     }
 

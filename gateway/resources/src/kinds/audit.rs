@@ -1,63 +1,101 @@
 //! Audit events, the ends of their hash chain, and the progress of audit sinks. Only the server writes them. Only
 //! administrators can read them, unless a role grants access.
 
-use super::read_only::ReadOnly;
+use crate::admission::TypedKind;
+use crate::columns::{Column, cell, column, wide_column};
+use hanse_api::audit_event::{AuditEvent, TARGET};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, AUDIT_SINKS};
-use hanse_apiserver::kind::{cell, column, wide_column};
+use hanse_api::meta::Object;
+use hanse_apiserver::kind::{KindInfo, READ_VERBS};
+use hanse_apiserver::object;
 use serde_json::Value;
 
-pub(super) static EVENTS: ReadOnly = ReadOnly {
-    names: &AUDIT_EVENTS,
-    singular: "event",
-    short_names: &[],
-    description: "An audit event: who performed which action, and with what result.",
-    columns: &[
-        column("User", "User who made the request"),
-        column("Verb", "Verb of the request"),
-        column("Resource", "Resource and subresource"),
-        column("Object", "Namespace and name of the object"),
-        column("Code", "HTTP status code of the response"),
-        wide_column("Source", "IP address of the client"),
-        wide_column("Target", "API that the request was for"),
-    ],
-    cells: event_cells,
-};
+pub(crate) struct Events;
 
-pub(super) static CHAINS: ReadOnly = ReadOnly {
-    names: &AUDIT_CHAINS,
-    singular: "auditchain",
-    short_names: &[],
-    description: "The first or last position of the audit log's hash chain.",
-    columns: &[
-        column("Sequence", "Sequence number of the event"),
-        column("Hash", "Hash of the event"),
-    ],
-    cells: |object| vec![cell(object, "/spec/sequence"), cell(object, "/spec/hash")],
-};
+impl TypedKind for Events {
+    type Object = Object<Value, AuditEvent>;
 
-pub(super) static SINKS: ReadOnly = ReadOnly {
-    names: &AUDIT_SINKS,
-    singular: "auditsink",
-    short_names: &[],
-    description: "The delivery progress of an audit sink.",
-    columns: &[column("Sequence", "Sequence number of the last delivered event")],
-    cells: |object| vec![cell(object, "/spec/sequence")],
-};
+    const INFO: KindInfo = KindInfo {
+        description: "An audit event: who performed which action, and with what result.",
+        verbs: READ_VERBS,
+        has_extra_fields: true,
+        ..KindInfo::new(&AUDIT_EVENTS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("User", "User who made the request", |event| {
+            cell(&event.status.user.username)
+        }),
+        column("Verb", "Verb of the request", |event| cell(&event.status.verb)),
+        column("Resource", "Resource and subresource", |event| {
+            cell(
+                event
+                    .status
+                    .object_ref
+                    .as_ref()
+                    .map(|object| joined(&object.resource, &object.subresource)),
+            )
+        }),
+        column("Object", "Namespace and name of the object", |event| {
+            cell(
+                event
+                    .status
+                    .object_ref
+                    .as_ref()
+                    .map(|object| joined(&object.namespace, &object.name)),
+            )
+        }),
+        column("Code", "HTTP status code of the response", |event| {
+            cell(event.status.response_status.as_ref().map(|status| status.code))
+        }),
+        wide_column("Source", "IP address of the client", |event| {
+            cell(event.status.source_ips.first())
+        }),
+        wide_column("Target", "API that the request was for", |event| {
+            cell(event.status.annotations.get(TARGET))
+        }),
+    ];
+}
 
-fn event_cells(object: &Value) -> Vec<Value> {
-    let event = &object["status"];
-    let part = |name: &str| event["objectRef"][name].as_str().unwrap_or_default();
-    let joined = |first: &str, second: &str| match (first, second) {
+pub(crate) struct Chains;
+
+impl TypedKind for Chains {
+    type Object = Value;
+
+    const INFO: KindInfo = KindInfo {
+        description: "The first or last position of the audit log's hash chain.",
+        verbs: READ_VERBS,
+        has_extra_fields: true,
+        ..KindInfo::new(&AUDIT_CHAINS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Sequence", "Sequence number of the event", |chain| {
+            cell(&object::spec(chain)["sequence"])
+        }),
+        column("Hash", "Hash of the event", |chain| cell(&object::spec(chain)["hash"])),
+    ];
+}
+
+pub(crate) struct Sinks;
+
+impl TypedKind for Sinks {
+    type Object = Value;
+
+    const INFO: KindInfo = KindInfo {
+        description: "The delivery progress of an audit sink.",
+        verbs: READ_VERBS,
+        has_extra_fields: true,
+        ..KindInfo::new(&AUDIT_SINKS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[column(
+        "Sequence",
+        "Sequence number of the last delivered event",
+        |sink| cell(&object::spec(sink)["sequence"]),
+    )];
+}
+
+fn joined(first: &str, second: &str) -> String {
+    match (first, second) {
         ("", text) | (text, "") => text.to_owned(),
         (first, second) => format!("{first}/{second}"),
-    };
-    vec![
-        cell(event, "/user/username"),
-        cell(event, "/verb"),
-        joined(part("resource"), part("subresource")).into(),
-        joined(part("namespace"), part("name")).into(),
-        cell(event, "/responseStatus/code"),
-        cell(event, "/sourceIPs/0"),
-        cell(event, "/annotations/hanse.dev~1target"),
-    ]
+    }
 }

@@ -1,10 +1,10 @@
 //! Rejects requests that would lose machines, running work or volumes until the caller confirms that, and serves the
 //! `deletionplan` subresource. [`hanse_api::loss`] has the rules.
 
-use super::deletion_protection::check_deletion_protection;
 use super::tenant_deletion::undelete_notice;
-use crate::admission::TypedChange;
+use crate::admission::is_stand_in;
 use crate::context::Context;
+use crate::kinds::deletion_protection::check_tenant_protection;
 use crate::request::SpecialRequest;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::loss::{ANNOTATION_CONFIRM, Operation, pools_digest};
@@ -13,7 +13,6 @@ use hanse_api::resources::virtual_cluster_instance::{definition, host, template_
 use hanse_api::sleep::Client;
 use hanse_api::status::ApiResult;
 use hanse_apiserver::kind::Subresource;
-use hanse_apiserver::object;
 use hanse_state::objects::Stored;
 use serde_json::{Value, json};
 
@@ -39,37 +38,19 @@ pub(super) async fn require(
     Ok(!loss.is_empty())
 }
 
-/// Removes the confirmation code from a tenant cluster or a space, and returns it.
-pub(super) fn take_code(new: &mut Value) -> String {
-    let annotations = new.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
-    let Some(Value::String(code)) = annotations.and_then(|all| all.remove(ANNOTATION_CONFIRM)) else {
-        return String::new();
-    };
-    if new["metadata"]["annotations"] == json!({}) {
-        object::meta_mut(new).remove("annotations");
-    }
-    code
-}
-
 /// Admits an update that may be a sleep or a change of host or pools. `future` is `new` with its template applied.
 pub(super) async fn admit_update(
     context: &Context,
-    (old, new): (&Value, &mut Value),
-    future: Option<&Value>,
+    before: &VirtualClusterInstance,
+    new: &mut VirtualClusterInstance,
+    future: Option<Box<VirtualClusterInstance>>,
     code: &str,
 ) -> ApiResult<()> {
-    let mut change = Box::new(TypedChange::<VirtualClusterInstance>::decode(
-        Some(old),
-        future.unwrap_or(new),
-    )?);
-    let TypedChange {
-        old: before,
-        new: after,
-    } = change.as_mut();
-    if before.metadata.uid.is_empty() {
+    if is_stand_in(&before.metadata) {
         // An undecodable stored object must remain repairable.
         return Ok(());
     }
+    let after = &mut *future.unwrap_or_else(|| Box::new(new.clone()));
     hanse_api::sleep::apply_commands(
         &before.metadata.annotations,
         after,
@@ -90,20 +71,18 @@ pub(super) async fn admit_update(
     let place = format!("the annotation {ANNOTATION_CONFIRM}");
     let is_confirmed = require(context, before, operation, &place, code).await?;
     if is_confirmed && is_redefined && template_name(after).is_some() && after.kind == VIRTUAL_CLUSTER_INSTANCES.kind {
-        let digest = pools_digest(after.metadata.generation, after);
-        object::member_mut(new, "status").insert("confirmedPools".into(), digest.into());
+        new.status.confirmed_pools = pools_digest(after.metadata.generation, after);
     }
     Ok(())
 }
 
 /// Handles an authorized request for the subresource.
 pub(crate) async fn deletion_plan(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (info, kind) = (request.info, &VIRTUAL_CLUSTER_INSTANCES);
+    let info = request.info;
     let tenant: Stored<VirtualClusterInstance> = context.api().within(&info.namespace).get(&info.name).await?;
-    let object = json!(tenant.object);
-    check_deletion_protection(kind, &object)?;
+    check_tenant_protection(&tenant)?;
     let losses = context.inspector.loss(&tenant, Operation::Delete).await?.lines();
-    let notice = undelete_notice(&context.backend, &object).await?;
+    let notice = undelete_notice(&context.backend, &tenant).await?;
     let notice = notice.as_deref().unwrap_or("it cannot be restored");
     Ok(request.flat_response(DELETION_PLAN.kind, json!({ "losses": losses, "notice": notice })))
 }

@@ -2,18 +2,18 @@
 
 use super::nodes::declared_types;
 use super::nodes::views::may_list;
-use crate::admission::{KindHooks, find};
+use crate::admission::{TypedKind, find};
+use crate::columns::{Column, cell, column};
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use hanse_api::access::Principal;
 use hanse_api::cost::CostGrouping;
-use hanse_api::kinds::{COST_REPORTS, KindName, PRICE_LISTS, USAGE_RECORDS};
+use hanse_api::kinds::{COST_REPORTS, PRICE_LISTS, USAGE_RECORDS};
 use hanse_api::nodes::gpus::SHARED_MODEL;
 use hanse_api::resources::Project;
-use hanse_api::resources::price_list::{self, PRICE_LIST_NAME, PriceListSpec};
+use hanse_api::resources::price_list::{self, PRICE_LIST_NAME, PriceList, PriceListSpec};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
-use hanse_apiserver::kind::schema::KindSchemas;
-use hanse_apiserver::kind::{Column, Kind, check, column};
+use hanse_apiserver::kind::{KindInfo, Listing};
 use hanse_apiserver::query::Query;
 use hanse_auth::authz::roles::RoleCache;
 use hanse_autoscaler::allocation;
@@ -24,66 +24,40 @@ use std::collections::BTreeMap;
 
 pub(super) struct PriceLists;
 
-impl Kind for PriceLists {
-    fn names(&self) -> &'static KindName {
-        &PRICE_LISTS
-    }
+impl TypedKind for PriceLists {
+    type Object = PriceList;
 
-    fn singular(&self) -> &'static str {
-        "pricelist"
-    }
+    const INFO: KindInfo = KindInfo {
+        description: "The prices at which usage is recorded. Its name is `default`, and without it the defaults \
+            apply. A change affects only later usage.",
+        example: || {
+            json!({
+                "metadata": { "name": PRICE_LIST_NAME },
+                "spec": { "controlPlaneHour": "0.25", "gpuHour": { "h100": "0.50" } },
+            })
+        },
+        listing: Listing::Copied,
+        ..KindInfo::of::<Self::Object>(&PRICE_LISTS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Currency", "Currency of all prices", |prices| {
+            cell(&prices.spec.currency)
+        }),
+        column("Control Plane", "Price of a control plane per hour", |prices| {
+            cell(&prices.spec.control_plane_hour)
+        }),
+        column("CPU", "Price of a requested CPU per hour", |prices| {
+            cell(&prices.spec.cpu_hour)
+        }),
+        column("Memory", "Price of a requested GiB per hour", |prices| {
+            cell(&prices.spec.memory_gib_hour)
+        }),
+    ];
 
-    fn description(&self) -> &'static str {
-        "The prices at which usage is recorded. Its name is `default`, and without it the defaults apply. A change \
-         affects only later usage."
-    }
-
-    fn example(&self) -> Value {
-        json!({
-            "metadata": { "name": PRICE_LIST_NAME },
-            "spec": { "controlPlaneHour": "0.25", "gpuHour": { "h100": "0.50" } },
-        })
-    }
-
-    fn has_status(&self) -> bool {
-        false
-    }
-
-    fn schemas(&self) -> KindSchemas {
-        KindSchemas::of::<PriceListSpec, ()>()
-    }
-
-    fn is_served_as_stored(&self, _extended: bool) -> bool {
-        true
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[
-            column("Currency", "Currency of all prices"),
-            column("Control Plane", "Price of a control plane per hour"),
-            column("CPU", "Price of a requested CPU per hour"),
-            column("Memory", "Price of a requested GiB per hour"),
-        ];
-        COLUMNS
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        let spec: PriceListSpec = hanse_api::json::decode(&object["spec"]).unwrap_or_default();
-        let cells = [
-            spec.currency,
-            spec.control_plane_hour,
-            spec.cpu_hour,
-            spec.memory_gib_hour,
-        ];
-        cells.map(Value::from).to_vec()
-    }
-
-    fn validate(&self, object: &Value) -> Vec<Cause> {
-        check(object, price_list::validate)
+    fn validate(_old: Option<&PriceList>, new: &PriceList) -> Vec<Cause> {
+        price_list::validate(new)
     }
 }
-
-impl KindHooks for PriceLists {}
 
 /// Handles `get` of a cost report, whose name is its grouping.
 pub(crate) async fn report(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {

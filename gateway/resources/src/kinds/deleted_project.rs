@@ -4,7 +4,8 @@
 //! purges them. Until then, the project has no members.
 
 use super::deleted_virtual_cluster;
-use crate::admission::{AuthzContext, KindHooks};
+use crate::admission::{AuthzContext, TypedKind};
+use crate::columns::{Column, cell, column};
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use crate::request_schemas::Empty;
@@ -13,12 +14,11 @@ use hanse_api::deletion::project;
 use hanse_api::kinds::{DELETED_PROJECTS, KindName, PROJECTS};
 use hanse_api::name::project_namespace;
 use hanse_api::requests::RestoredTenant;
-use hanse_api::resources::{DeletedProject, DeletedProjectSpec, DeletedVirtualCluster};
-use hanse_api::status::{ApiResult, Cause, Reason, Status};
+use hanse_api::resources::{DeletedProject, DeletedVirtualCluster};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;
-use hanse_apiserver::kind::schema::KindSchemas;
-use hanse_apiserver::kind::{Column, Kind, Subresource, cell, column};
+use hanse_apiserver::kind::{KindInfo, Subresource};
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::Value;
@@ -35,62 +35,28 @@ const RESTORE: Subresource = Subresource {
 
 pub(super) struct DeletedProjects;
 
-impl Kind for DeletedProjects {
-    fn names(&self) -> &'static KindName {
-        KIND
-    }
-
-    fn singular(&self) -> &'static str {
-        "deletedproject"
-    }
-
-    fn description(&self) -> &'static str {
-        "A deleted project that can be restored with its members, tenant clusters, secrets and snapshots until \
-         `spec.expires`. Only the server creates these objects. Deleting one purges the data, and frees the name."
-    }
-
-    fn verbs(&self) -> &'static [&'static str] {
-        &["delete", "deletecollection", "get", "list", "watch"]
-    }
-
-    fn has_status(&self) -> bool {
-        false
-    }
-
-    fn subresources(&self) -> &'static [Subresource] {
-        &[RESTORE]
-    }
-
-    fn schemas(&self) -> KindSchemas {
-        KindSchemas {
-            spec: KindSchemas::of::<DeletedProjectSpec, ()>().spec,
-            ..KindSchemas::default()
-        }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[column("Expires", "Time at which its data is purged")];
-        COLUMNS
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        vec![cell(object, "/spec/expires")]
-    }
-
-    fn validate(&self, _object: &Value) -> Vec<Cause> {
-        Vec::new()
-    }
-}
-
 #[async_trait]
-impl KindHooks for DeletedProjects {
+impl TypedKind for DeletedProjects {
+    type Object = DeletedProject;
+
+    const INFO: KindInfo = KindInfo {
+        description: "A deleted project that can be restored with its members, tenant clusters, secrets and snapshots \
+            until `spec.expires`. Only the server creates these objects. Deleting one purges the data, and frees the \
+            name.",
+        verbs: &["delete", "deletecollection", "get", "list", "watch"],
+        subresources: &[RESTORE],
+        ..KindInfo::of::<Self::Object>(KIND)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[column("Expires", "Time at which its data is purged", |record| {
+        cell(record.spec.expires)
+    })];
+
     async fn admit_delete(
-        &self,
         backend: &Backend,
-        authz_context: Option<AuthzContext<'_>>,
-        object: &Value,
+        authz: Option<AuthzContext<'_>>,
+        object: &DeletedProject,
     ) -> ApiResult<DeletePlan> {
-        let plan = super::project::contents::delete_plan(backend, authz_context, object).await?;
+        let plan = super::project::contents::delete_plan(backend, authz, object.name(), false).await?;
         Ok(DeletePlan {
             warnings: Vec::new(),
             ..plan
@@ -121,7 +87,7 @@ pub(crate) fn is_restore(info: &RequestInfo) -> bool {
 pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let (backend, name) = (&context.backend, &request.info.name);
     AuthzContext::new(context, request.principal)
-        .require("create", &PROJECTS, None, ("", None))
+        .require("create", &PROJECTS, None, "", None)
         .await?;
     request.spec::<Empty>()?;
     let record = context.api::<DeletedProject>().get(name).await?;

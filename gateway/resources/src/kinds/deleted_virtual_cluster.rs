@@ -5,7 +5,9 @@
 
 use super::template_admission;
 use super::virtual_cluster_instance::VirtualClusterInstances;
-use crate::admission::{AuthzContext, KindHooks};
+use crate::adapter::served;
+use crate::admission::{AuthzContext, TypedKind};
+use crate::columns::{Column, cell, column, wide_column};
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use async_trait::async_trait;
@@ -15,14 +17,13 @@ use hanse_api::kinds::{
     DELETED_VIRTUAL_CLUSTERS, HANSE_GROUP, KindName, RETAINED_STORES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::{DeletedVirtualCluster, DeletedVirtualClusterSpec, Project, TenantStore};
-use hanse_api::status::{ApiResult, Cause, Reason, Status};
+use hanse_api::resources::{DeletedVirtualCluster, Project, TenantStore};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{DeletePlan, Hooks};
-use hanse_apiserver::kind::schema::KindSchemas;
-use hanse_apiserver::kind::{Column, Kind, Subresource, cell, column, wide_column};
-use hanse_apiserver::object;
+use hanse_apiserver::kind::{KindInfo, Subresource};
 use hanse_apiserver::request_info::RequestInfo;
+use hanse_apiserver::{errors, object};
 use hanse_state::objects::{ObjectError, ObjectKey, Op, Stored, retry_on_conflict};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -35,105 +36,60 @@ const RESTORE: &str = "restore";
 
 pub(super) struct DeletedVirtualClusters;
 
-impl Kind for DeletedVirtualClusters {
-    fn names(&self) -> &'static KindName {
-        KIND
-    }
+#[async_trait]
+impl TypedKind for DeletedVirtualClusters {
+    type Object = DeletedVirtualCluster;
 
-    fn singular(&self) -> &'static str {
-        "deletedvirtualcluster"
-    }
-
-    fn description(&self) -> &'static str {
-        "A deleted tenant cluster that can be restored with its data and certificates until `spec.expires`. Only the \
-         server creates these objects. Deleting one purges the data for good."
-    }
-
-    fn short_names(&self) -> &'static [&'static str] {
-        &["dvc"]
-    }
-
-    fn verbs(&self) -> &'static [&'static str] {
-        &["delete", "deletecollection", "get", "list", "watch"]
-    }
-
-    fn has_status(&self) -> bool {
-        false
-    }
-
-    fn subresources(&self) -> &'static [Subresource] {
-        &[Subresource {
+    const INFO: KindInfo = KindInfo {
+        description: "A deleted tenant cluster that can be restored with its data and certificates until \
+            `spec.expires`. Only the server creates these objects. Deleting one purges the data for good.",
+        short_names: &["dvc"],
+        verbs: &["delete", "deletecollection", "get", "list", "watch"],
+        subresources: &[Subresource {
             name: RESTORE,
             kind: "VirtualClusterRestore",
             verbs: &["create"],
             description: "Restores the tenant cluster, under `spec.name` if that is set. The caller must also be \
-                 allowed to create it.",
-        }]
-    }
+                    allowed to create it.",
+        }],
+        ..KindInfo::of::<Self::Object>(KIND)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Tenant", "Name of the tenant cluster", |record| cell(&record.spec.name)),
+        column("Owner", "User or team that owned it", |record| {
+            cell(record.spec.owner.as_ref().map(|owner| owner.kind_and_name().1))
+        }),
+        column("Expires", "Time at which its data is purged", |record| {
+            cell(record.spec.expires)
+        }),
+        wide_column("Cluster", "Connected cluster that hosted it", |record| {
+            cell(&record.spec.cluster)
+        }),
+        wide_column("Automatic", "Whether it was deleted for inactivity", |record| {
+            cell(record.spec.automatic)
+        }),
+    ];
 
-    fn project<'a>(&self, namespace: &'a str, _name: &'a str) -> Option<&'a str> {
-        project_of_namespace(namespace)
-    }
-
-    fn schemas(&self) -> KindSchemas {
-        KindSchemas {
-            spec: KindSchemas::of::<DeletedVirtualClusterSpec, ()>().spec,
-            ..KindSchemas::default()
-        }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[
-            column("Tenant", "Name of the tenant cluster"),
-            column("Owner", "User or team that owned it"),
-            column("Expires", "Time at which its data is purged"),
-            wide_column("Cluster", "Connected cluster that hosted it"),
-            wide_column("Automatic", "Whether it was deleted for inactivity"),
-        ];
-        COLUMNS
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        let owner = match cell(object, "/spec/owner/team") {
-            team if team == "" => cell(object, "/spec/owner/user"),
-            team => team,
-        };
-        vec![
-            cell(object, "/spec/name"),
-            owner,
-            cell(object, "/spec/expires"),
-            cell(object, "/spec/cluster"),
-            cell(object, "/spec/automatic"),
-        ]
-    }
-
-    fn validate(&self, _object: &Value) -> Vec<Cause> {
-        Vec::new()
-    }
-}
-
-#[async_trait]
-impl KindHooks for DeletedVirtualClusters {
     async fn admit_delete(
-        &self,
         _backend: &Backend,
-        authz_context: Option<AuthzContext<'_>>,
-        object: &Value,
+        authz: Option<AuthzContext<'_>>,
+        object: &Self::Object,
     ) -> ApiResult<DeletePlan> {
-        if let Some(authz_context) = authz_context.filter(|_| object["spec"]["orphaned"] == true) {
-            admit_orphan(authz_context, object::name(object))?;
+        // A record that cannot be decoded has no name in its spec, and may be an orphan.
+        if let Some(authz) = authz.filter(|_| object.spec.orphaned || object.spec.name.is_empty()) {
+            admit_orphan(authz, object.name())?;
         }
         Ok(DeletePlan::default())
     }
 }
 
 /// Leaves an orphaned key space to administrators. It may come from an earlier project with the same name.
-fn admit_orphan(authz_context: AuthzContext<'_>, id: &str) -> ApiResult<()> {
-    if authz_context.is_admin() {
+fn admit_orphan(authz: AuthzContext<'_>, id: &str) -> ApiResult<()> {
+    if authz.is_admin() {
         return Ok(());
     }
     let reason = "its owner is not known; ask an administrator of the installation to restore or purge it";
-    Err(Box::new(Status::forbidden(KIND.group, KIND.plural, id, reason)))
+    Err(errors::forbidden(KIND, id, reason))
 }
 
 /// Returns true if the request is for the `restore` subresource.
@@ -165,7 +121,7 @@ pub(super) async fn undelete(
     name: &str,
 ) -> ApiResult<String> {
     let authz = AuthzContext::new(context, principal);
-    authz.require("create", TENANTS, None, (namespace, None)).await?;
+    authz.require("create", TENANTS, None, namespace, None).await?;
     Ok(retry_on_conflict(|| Box::pin(try_undelete(context, principal, namespace, id, name))).await?)
 }
 
@@ -191,13 +147,9 @@ async fn try_undelete(
         let message = format!("the deleted tenant cluster {id:?} cannot be read");
         Status::new(Reason::InternalError, message)
     })?;
-    let tenant = json!(tenant);
-    let kind = &VirtualClusterInstances;
-    let errors = kind.validate(&tenant);
-    if !errors.is_empty() {
-        return Err(Status::invalid(TENANTS.group, TENANTS.kind, name, errors).into());
-    }
+    errors::require_valid(TENANTS, name, VirtualClusterInstances::validate(None, &tenant))?;
     template_admission::admit_restore(context, principal, &tenant).await?;
+    let (kind, tenant) = (served::<VirtualClusterInstances>(), json!(tenant));
     Hooks::admit_change(context, kind, principal, None, &tenant).await?;
     let guards = Hooks::admit_create(context, kind, &tenant).await?;
     let (tenant_key, store_key) = (key(TENANTS, name), key(&TENANT_STORES, name));

@@ -1,7 +1,8 @@
 //! Connects the generic API server to the hooks of each kind.
 
 use super::{grants, hooks_of, members};
-use crate::admission::{AuthzContext, KindHooks};
+use crate::adapter::KindHooks;
+use crate::admission::{AuthzContext, Written};
 use crate::context::Context;
 use crate::limits;
 use async_trait::async_trait;
@@ -39,12 +40,9 @@ impl Hooks for Context {
         old: Option<&Value>,
         new: &mut Value,
     ) -> ApiResult<()> {
-        hooks(kind)?.mutate(self, principal, old, new).await?;
-        grants::record_grantors(AuthzContext::new(self, principal), kind.stored_as(), old, new).await
-    }
-
-    async fn set_defaults(&self, kind: &dyn Kind, object: &mut Value) -> ApiResult<()> {
-        limits::set_defaults(&self.backend.objects, kind.stored_as(), object).await
+        let authz = AuthzContext::new(self, principal);
+        hooks(kind)?.mutate(authz, old, new).await?;
+        grants::record_grantors(authz, kind.stored_as(), old, new).await
     }
 
     async fn admit_change(
@@ -54,18 +52,17 @@ impl Hooks for Context {
         old: Option<&Value>,
         new: &Value,
     ) -> ApiResult<()> {
+        let (authz, written) = (AuthzContext::new(self, principal), Written { old, new });
         super::nodes::claim::admit_dependent(kind.names(), new)?;
-        limits::admit_change(AuthzContext::new(self, principal), kind.stored_as(), old, new).await?;
-        hooks(kind)?
-            .admit_change(AuthzContext::new(self, principal), old, new)
-            .await?;
+        limits::admit_change(authz, kind.stored_as(), written).await?;
+        hooks(kind)?.admit_change(authz, written).await?;
         // The server copies the owner of a snapshot, and the owner and shares of an undeleted tenant cluster.
         let is_undelete = old.is_none() && new["status"]["deletion"]["restores"].is_number();
         if *kind.stored_as() == SNAPSHOTS || (*kind.stored_as() == VIRTUAL_CLUSTER_INSTANCES && is_undelete) {
             return Ok(());
         }
-        grants::admit_owner(AuthzContext::new(self, principal), old, new).await?;
-        members::admit_subjects(AuthzContext::new(self, principal), kind.stored_as(), old, new).await
+        grants::admit_owner(authz, written).await?;
+        members::admit_subjects(authz, kind.stored_as(), written).await
     }
 
     async fn admit_create(&self, kind: &dyn Kind, object: &Value) -> ApiResult<Vec<Op>> {
@@ -78,9 +75,9 @@ impl Hooks for Context {
         principal: Option<&Principal>,
         object: &Value,
     ) -> ApiResult<DeletePlan> {
-        let authz_context = principal.map(|principal| AuthzContext::new(self, principal));
-        limits::admit_delete(authz_context, kind.stored_as(), object).await?;
-        hooks(kind)?.admit_delete(&self.backend, authz_context, object).await
+        let authz = principal.map(|principal| AuthzContext::new(self, principal));
+        limits::admit_delete(authz, kind.stored_as(), object).await?;
+        hooks(kind)?.admit_delete(&self.backend, authz, object).await
     }
 
     async fn custom_delete(&self, kind: &dyn Kind, object: &Value) -> ApiResult<bool> {

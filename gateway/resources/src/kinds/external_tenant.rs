@@ -8,7 +8,8 @@ use hanse_api::external::{self, is_external};
 use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::resources::deletion::ANNOTATION_FIRST_OWNER;
-use hanse_api::status::{ApiResult, Status};
+use hanse_api::status::ApiResult;
+use hanse_apiserver::errors;
 use hanse_state::objects::{ObjectError, Stored, retry_on_conflict};
 
 const KIND: &KindName = &VIRTUAL_CLUSTER_INSTANCES;
@@ -52,5 +53,5 @@ fn check_creator(tenant: &VirtualClusterInstance, caller: &Principal) -> ApiResu
     let reason = "only its first owner can register a vCluster as this external tenant cluster; delete it, or choose \
          another name with --import-name";
     let name = &tenant.metadata.name;
-    Err(Box::new(Status::forbidden(KIND.group, KIND.plural, name, reason)))
+    Err(errors::forbidden(KIND, name, reason))
 }

@@ -5,6 +5,7 @@
 
 use super::dispatch::api_server;
 use super::virtual_cluster_instance::VirtualClusterInstances;
+use crate::adapter::served;
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use hanse_api::resources::TenantStore;
@@ -20,7 +21,7 @@ pub(crate) const SUBRESOURCE: &str = "forcedeletion";
 pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let (namespace, name) = (&request.info.namespace, &request.info.name);
     let object_ref = ObjectRef {
-        kind: &VirtualClusterInstances,
+        kind: served::<VirtualClusterInstances>(),
         namespace,
         name,
     };

@@ -1,80 +1,59 @@
 //! Defaulting and admission of an object's owner and access list, and the record of its grantors.
 
-use crate::admission::AuthzContext;
+use crate::admission::{AuthzContext, Written};
 use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Grantors, Grants, WEBHOOK};
-use hanse_api::access::{GROUP_TEAM_PREFIX, Member, OWNERSHIP_OFFER, ObjectAccess, Principal, Subject, changes_grants};
+use hanse_api::access::{AccessEntry, Member, OWNERSHIP_OFFER, ObjectAccess, Owner, Principal, Subject};
 use hanse_api::kinds::{KindName, PROJECTS, TEAMS, USERS, WEBHOOKS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_apiserver::object::{self, member_mut, meta_str};
+use hanse_apiserver::object::{self, meta_str};
 use hanse_auth::authz::roles::RoleCache;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
-/// Makes the caller the owner of a new object that has none. vCluster Platform clients omit the owner and rely on this
-/// default.
-pub(super) fn default_owner(object: &mut Value, caller: &Principal) {
-    let spec = member_mut(object, "spec");
-    if spec
-        .get("owner")
-        .is_none_or(|o| o.as_object().is_none_or(Map::is_empty))
-    {
-        let owner = match caller.user.strip_prefix(GROUP_TEAM_PREFIX) {
-            Some(team) => json!({ "team": team }),
-            None => json!({ "user": caller.user }),
-        };
-        spec.insert("owner".into(), owner);
-    }
-}
-
-/// Keeps the old owner if an update omits it. A change of owner ends the offers of ownership.
-pub(super) fn keep_owner(old: &Value, new: &mut Value) {
-    if let (None, Some(owner)) = (new["spec"].get("owner"), old["spec"].get("owner")) {
-        member_mut(new, "spec").insert("owner".into(), owner.clone());
-    }
-    if new["spec"]["owner"] != old["spec"]["owner"]
-        && let Some(entries) = new.pointer_mut("/spec/access").and_then(Value::as_array_mut)
-    {
-        entries.retain(|entry| entry["name"] != OWNERSHIP_OFFER);
+/// Makes the caller the owner of a new object that has none, which vCluster Platform clients rely on. In an update, a
+/// change of owner ends the offers of ownership.
+pub(super) fn prepare_owner(
+    old: Option<&Option<Owner>>,
+    owner: &mut Option<Owner>,
+    access: &mut Vec<AccessEntry>,
+    caller: &Principal,
+) {
+    match old {
+        None if owner.as_ref().is_none_or(|owner| *owner == Owner::default()) => *owner = Some(Owner::of(caller)),
+        Some(old) if old != owner => access.retain(|entry| entry.name != OWNERSHIP_OFFER),
+        None | Some(_) => {}
     }
 }
 
 /// Requires permission on the `access` subresource to create an object for another owner, or to change its owner or
 /// access list.
-pub(super) async fn admit_grants(
-    authz_context: AuthzContext<'_>,
-    kind: &KindName,
-    old: Option<&Value>,
-    new: &Value,
-) -> ApiResult<()> {
+pub(super) async fn admit_grants(authz: AuthzContext<'_>, kind: &KindName, written: Written<'_>) -> ApiResult<()> {
+    let Written { old, new } = written;
     let (namespace, subresource) = (meta_str(new, "namespace"), Some("access"));
     if project_of_namespace(namespace).is_some() {
-        admit_lasting_access(authz_context, kind, old, new).await?;
+        admit_lasting_access(authz, kind, written).await?;
     }
     let (verb, name) = match old {
-        None if !ObjectAccess::from_spec(&new["spec"])
+        None if !ObjectAccess::from_spec(object::spec(new))
             .owner
-            .is_only(authz_context.principal) =>
+            .is_only(authz.principal) =>
         {
             ("create", None)
         }
-        Some(old) if changes_grants(&old["spec"], &new["spec"]) => ("update", Some(meta_str(new, "name"))),
+        Some(_) if written.changes_grants() => ("update", Some(meta_str(new, "name"))),
         None | Some(_) => return Ok(()),
     };
-    authz_context.require(verb, kind, subresource, (namespace, name)).await
+    authz.require(verb, kind, subresource, namespace, name).await
 }
 
 /// Prevents members from arranging access that would outlast their membership.
 ///
-/// Shares from earlier versions have no grantor, and end only when the object's owner leaves the project. A member may
+/// A share that has no record of its grantor ends only when the object's owner leaves the project. A member may
 /// therefore neither hand over a shared object, nor share an object of another owner with themselves.
-async fn admit_lasting_access(
-    authz_context: AuthzContext<'_>,
-    kind: &KindName,
-    old: Option<&Value>,
-    new: &Value,
-) -> ApiResult<()> {
-    let access = |object: &Value| ObjectAccess::from_spec(&object["spec"]);
-    let (before, after, caller) = (old.map(access), access(new), &authz_context.principal.user);
+async fn admit_lasting_access(authz: AuthzContext<'_>, kind: &KindName, written: Written<'_>) -> ApiResult<()> {
+    let Written { old, new } = written;
+    let access = |object: &Value| ObjectAccess::from_spec(object::spec(object));
+    let (before, after, caller) = (old.map(access), access(new), &authz.principal.user);
     let names_caller = |access: &ObjectAccess| Subject::shared_with(access).contains(&Subject::User(caller.clone()));
     let changes_owner = before.as_ref().is_some_and(|before| before.owner != after.owner);
     let problem = if after.owner.user == *caller {
@@ -87,28 +66,20 @@ async fn admit_lasting_access(
         return Ok(());
     };
     let namespace = meta_str(new, "namespace");
-    let allowed = authz_context
-        .require("create", kind, Some("access"), (namespace, None))
-        .await;
+    let allowed = authz.require("create", kind, Some("access"), namespace, None).await;
     let message = format!("only a project's administrators may {problem}");
     allowed.map_err(|_| Box::new(Status::new(Reason::Forbidden, message)))
 }
 
 /// Requires the `makeowner` verb to make a user or team an owner, other than the caller and the caller's teams. An
 /// owner pays for the object, and lends it their rights.
-pub(super) async fn admit_owner(authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
-    let owner = ObjectAccess::from_spec(&new["spec"]).owner;
-    let unchanged = old.is_some_and(|old| ObjectAccess::from_spec(&old["spec"]).owner == owner);
-    if unchanged || owner.is_only(authz_context.principal) {
+pub(super) async fn admit_owner(authz: AuthzContext<'_>, written: Written<'_>) -> ApiResult<()> {
+    let [before, owner] = written.specs().map(|spec| ObjectAccess::from_spec(spec).owner);
+    if before == owner || owner.is_only(authz.principal) {
         return Ok(());
     }
     for (kind, name) in [(&USERS, &owner.user), (&TEAMS, &owner.team)] {
-        if !name.is_empty()
-            && authz_context
-                .require("makeowner", kind, None, ("", Some(name)))
-                .await
-                .is_err()
-        {
+        if !name.is_empty() && authz.require("makeowner", kind, None, "", Some(name)).await.is_err() {
             let message = format!(
                 "spec.owner: making {name:?} an owner needs the verb makeowner; the new owner must make this change, \
                  for example after `hanse owner offer`"
@@ -121,7 +92,7 @@ pub(super) async fn admit_owner(authz_context: AuthzContext<'_>, old: Option<&Va
 
 /// Returns the grants in the `spec` of an object that end with their grantor, or `None` if its kind has none.
 fn grants_in(kind: &KindName, object: &Value) -> Option<Grants> {
-    let spec = &object["spec"];
+    let spec = object::spec(object);
     let invitation = |entry: &Value| {
         let member: Member = hanse_api::json::decode(entry).ok()?;
         Some((
@@ -145,7 +116,7 @@ fn grants_in(kind: &KindName, object: &Value) -> Option<Grants> {
 
 /// Records the caller as the grantor of what a write adds, changes or takes over, whatever record the client sends.
 pub(super) async fn record_grantors(
-    authz_context: AuthzContext<'_>,
+    authz: AuthzContext<'_>,
     kind: &KindName,
     old: Option<&Value>,
     new: &mut Value,
@@ -163,7 +134,7 @@ pub(super) async fn record_grantors(
     }
     let AuthzContext {
         authorizer, principal, ..
-    } = authz_context;
+    } = authz;
     let project = project_of_namespace(namespace).filter(|_| kind.traits.shareable);
     if let Some(project) = project
         && !RoleCache::new(authorizer, principal).belongs_to(project).await
@@ -175,12 +146,12 @@ pub(super) async fn record_grantors(
     grantors.update(&before, &after, Some(&caller));
     if let Some(request) = take_over.as_ref().and_then(Value::as_str) {
         if project.is_some() {
-            authz_context
-                .require("update", kind, Some("access"), (namespace, Some(object::name(new))))
+            authz
+                .require("update", kind, Some("access"), namespace, Some(object::name(new)))
                 .await?;
         }
         // An external vCluster is its grantor's, so the project cannot decide to keep it.
-        if !grantors.take_over(request, &caller, authz_context.is_admin()) {
+        if !grantors.take_over(request, &caller, authz.is_admin()) {
             let message = format!("{ANNOTATION_TAKE_OVER}: {request:?} matches no grant that you can take over");
             return Err(Box::new(Status::new(Reason::BadRequest, message)));
         }
@@ -191,21 +162,20 @@ pub(super) async fn record_grantors(
 /// Requires `impersonate` on a user or team to change its owner or access list, because full access to one is
 /// equivalent to impersonating it.
 pub(super) async fn admit_subject_grants(
-    authz_context: AuthzContext<'_>,
+    authz: AuthzContext<'_>,
     kind: &KindName,
-    old: Option<&Value>,
-    new: &Value,
+    written: Written<'_>,
 ) -> ApiResult<()> {
-    let old_spec = old.map_or(&Value::Null, |old| &old["spec"]);
-    if !changes_grants(old_spec, &new["spec"]) {
+    let Written { old, new } = written;
+    if !written.changes_grants() {
         return Ok(());
     }
     let (verb, name) = match old {
         Some(_) => ("update", Some(object::name(new))),
         None => ("create", None),
     };
-    authz_context.require(verb, kind, Some("access"), ("", name)).await?;
-    authz_context
-        .require("impersonate", kind, None, ("", Some(object::name(new))))
+    authz.require(verb, kind, Some("access"), "", name).await?;
+    authz
+        .require("impersonate", kind, None, "", Some(object::name(new)))
         .await
 }

@@ -2,21 +2,20 @@
 //! provider can assert any identity, so only administrators may write one.
 
 use super::oidc::redact_last_applied;
-use crate::admission::{AuthzContext, KindHooks, TypedChange};
+use crate::admission::{AuthzContext, Change, TypedKind};
+use crate::columns::{Column, cell, cell_if_set, column, wide_column};
 use async_trait::async_trait;
 use hanse_api::access::Principal;
-use hanse_api::kinds::{IDENTITY_PROVIDERS, KindName};
-use hanse_api::resources::{IdentityProvider, IdentityProviderSpec, identity_provider};
+use hanse_api::kinds::IDENTITY_PROVIDERS;
+use hanse_api::resources::{IdentityProvider, identity_provider};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
-use hanse_apiserver::kind::schema::KindSchemas;
-use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column, wide_column};
-use hanse_apiserver::object;
+use hanse_apiserver::errors;
+use hanse_apiserver::kind::{KindInfo, Subresource};
 use hanse_oidc::relying_party::registry::MAX_PROVIDERS;
 use hanse_oidc::relying_party::settings::{
     OidcIssuer, api_field_for, default_groups_claim, default_scopes, default_username_claim, match_all,
 };
 use hanse_runtime::pki::load_certs;
-use hanse_state::objects::Page;
 use serde_json::{Value, json};
 
 /// Field that holds the client secret.
@@ -24,152 +23,95 @@ const SECRET_FIELD: &str = "clientSecret";
 
 pub(super) struct IdentityProviders;
 
-fn invalid_field(field: &str, message: String) -> Cause {
-    Cause::invalid(field, format!("Invalid value: {message}"))
-}
+#[async_trait]
+impl TypedKind for IdentityProviders {
+    type Object = IdentityProvider;
 
-/// Applies defaults, so that the effective settings are visible.
-fn apply_defaults(object: &mut Value) {
-    let name = object::name(object).to_owned();
-    let spec = object::member_mut(object, "spec");
-    for (field, value) in [
-        ("scopes", json!(default_scopes())),
-        ("usernameClaim", json!(default_username_claim())),
-        ("groupsClaim", json!(default_groups_claim())),
-        ("groupsPrefix", json!(format!("{name}:"))),
-        ("groups", json!(match_all())),
-        ("allowedGroups", json!(match_all())),
-    ] {
-        spec.entry(field).or_insert(value);
-    }
-    redact_last_applied(object, SECRET_FIELD);
-}
-
-impl Kind for IdentityProviders {
-    fn names(&self) -> &'static KindName {
-        &IDENTITY_PROVIDERS
-    }
-
-    fn singular(&self) -> &'static str {
-        "identityprovider"
-    }
-
-    fn description(&self) -> &'static str {
-        "An OpenID Connect provider for user login. All servers use it immediately, in addition to the providers \
-         in their configuration files. Its secret is stored sealed and never returned."
-    }
-
-    fn example(&self) -> Value {
-        json!({
-            "metadata": { "name": "partners" },
-            "spec": { "issuerUrl": "https://id.partners.example.com", "clientId": "hanse", "disabled": true },
-        })
-    }
-
-    fn has_status(&self) -> bool {
-        false
-    }
-
-    fn subresources(&self) -> &'static [Subresource] {
-        &[Subresource {
+    const INFO: KindInfo = KindInfo {
+        description: "An OpenID Connect provider for user login. All servers use it immediately, in addition to the \
+            providers in their configuration files. Its secret is stored sealed and never returned.",
+        example: || {
+            json!({
+                "metadata": { "name": "partners" },
+                "spec": { "issuerUrl": "https://id.partners.example.com", "clientId": "hanse", "disabled": true },
+            })
+        },
+        subresources: &[Subresource {
             name: "test",
             kind: "IdentityProviderTest",
             verbs: &["create"],
-            description: "Tests the provider, which may also be one from the configuration files. Reports what works and \
-                 what to fix, and returns a test login in `status.loginURL` that creates no session. For \
-                 administrators.",
-        }]
+            description: "Tests the provider, which may also be one from the configuration files. Reports what \
+                    works and what to fix, and returns a test login in `status.loginURL` that creates no session. For \
+                    administrators.",
+        }],
+        secret_field: Some(SECRET_FIELD),
+        hidden_fields: &[SECRET_FIELD],
+        ..KindInfo::of::<Self::Object>(&IDENTITY_PROVIDERS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Title", "Human-readable name", |provider| {
+            cell(&provider.spec.display_name)
+        }),
+        column("Issuer", "Issuer URL", |provider| cell(&provider.spec.issuer_url)),
+        column("Disabled", "Whether login through it is disabled", |provider| {
+            cell_if_set(provider.spec.disabled)
+        }),
+        wide_column("Client", "Hanse's client ID at the provider", |provider| {
+            cell(&provider.spec.client_id)
+        }),
+    ];
+    const KEPT_FIELDS: &[&str] = &[SECRET_FIELD];
+
+    /// Makes the effective settings visible.
+    fn defaults(name: &str) -> Value {
+        json!({ "spec": {
+            "scopes": default_scopes(),
+            "usernameClaim": default_username_claim(),
+            "groupsClaim": default_groups_claim(),
+            "groupsPrefix": format!("{name}:"),
+            "groups": match_all(),
+            "allowedGroups": match_all(),
+        } })
     }
 
-    fn schemas(&self) -> KindSchemas {
-        KindSchemas::of::<IdentityProviderSpec, ()>()
+    fn prepare(_old: Option<&IdentityProvider>, new: &mut IdentityProvider, _caller: &Principal) {
+        redact_last_applied(&mut new.metadata, SECRET_FIELD);
     }
 
-    fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[
-            column("Title", "Human-readable name"),
-            column("Issuer", "Issuer URL"),
-            column("Disabled", "Whether login through it is disabled"),
-            wide_column("Client", "Hanse's client ID at the provider"),
-        ];
-        COLUMNS
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        ["displayName", "issuerUrl", "disabled", "clientId"]
-            .map(|field| cell(object, &format!("/spec/{field}")))
-            .into()
-    }
-
-    fn secret_field(&self) -> Option<&'static str> {
-        Some(SECRET_FIELD)
-    }
-
-    fn redact(&self, object: &mut Value) {
-        if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
-            spec.remove(SECRET_FIELD);
+    fn validate(_old: Option<&IdentityProvider>, new: &IdentityProvider) -> Vec<Cause> {
+        let mut errors = identity_provider::validate(new);
+        if errors.is_empty() {
+            let settings = OidcIssuer::from(new).validate();
+            errors.extend(
+                settings
+                    .into_iter()
+                    .map(|(key, reason)| Cause::invalid(api_field_for(key), format!("Invalid value: {reason}"))),
+            );
         }
-    }
-
-    fn prepare(&self, object: &mut Value, _caller: &Principal) {
-        apply_defaults(object);
-    }
-
-    /// Keeps the secret if the update omits it. An empty secret clears it.
-    fn prepare_update(&self, old: &Value, new: &mut Value) {
-        if let (None, Some(secret)) = (new["spec"].get(SECRET_FIELD), old["spec"].get(SECRET_FIELD)) {
-            object::member_mut(new, "spec").insert(SECRET_FIELD.into(), secret.clone());
+        let ca = &new.spec.ca_certificates;
+        if !ca.is_empty() && !load_certs(ca).is_ok_and(|certs| !certs.is_empty()) {
+            let reason = "Invalid value: must be PEM certificates";
+            errors.push(Cause::invalid("spec.caCertificates", reason));
         }
-        apply_defaults(new);
+        errors
     }
 
-    fn validate(&self, object: &Value) -> Vec<Cause> {
-        check(object, |provider: &IdentityProvider| {
-            let mut errors = identity_provider::validate(provider);
-            if errors.is_empty() {
-                let settings = OidcIssuer::from(provider).validate();
-                errors.extend(
-                    settings
-                        .into_iter()
-                        .map(|(key, reason)| invalid_field(api_field_for(key), reason)),
-                );
-            }
-            let ca = &provider.spec.ca_certificates;
-            if !ca.is_empty() && !load_certs(ca).is_ok_and(|certs| !certs.is_empty()) {
-                let reason = "must be PEM certificates";
-                errors.push(invalid_field("spec.caCertificates", reason.into()));
-            }
-            errors
-        })
-    }
-}
-
-#[async_trait]
-impl KindHooks for IdentityProviders {
     /// Requires an administrator and a unique issuer, because an ID token identifies its provider only by issuer.
-    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
-        if !authz_context.is_admin() {
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, IdentityProvider>) -> ApiResult<()> {
+        let Change { new, written, .. } = change;
+        if !authz.is_admin() {
             let message = format!(
                 "only administrators can write identity providers, because a provider can assert any identity; \
                  user {:?} is not an administrator",
-                authz_context.principal.user
+                authz.principal.user
             );
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
-        let spec = TypedChange::<IdentityProvider>::decode(None, new)?.new.spec;
-        let (name, issuer) = (object::name(new), spec.issuer_url.as_str());
-        let reject = |field: &str, reason: String| {
-            let names = &IDENTITY_PROVIDERS;
-            Err(Box::new(Status::invalid(
-                names.group,
-                names.kind,
-                name,
-                vec![invalid_field(field, reason)],
-            )))
-        };
-        let configured_id = authz_context
-            .oidc
-            .and_then(|oidc| oidc.configured_provider_id(name, issuer));
+        let (name, issuer) = (new.name(), new.spec.issuer_url.as_str());
+        let reject =
+            |field: &str, reason: String| Err(errors::invalid_field(&IDENTITY_PROVIDERS, name, field, &reason));
+        let oidc = authz.context.oidc.as_ref();
+        let configured_id = oidc.and_then(|oidc| oidc.configured_provider_id(name, issuer));
         if let Some(id) = configured_id {
             let field = if id == name { "metadata.name" } else { "spec.issuerUrl" };
             return reject(
@@ -177,30 +119,29 @@ impl KindHooks for IdentityProviders {
                 format!("already defined in the servers' configuration files, in [[oidc]] {id:?}"),
             );
         }
-        let page = Page {
-            limit: i64::try_from(MAX_PROVIDERS).unwrap_or(i64::MAX) + 1,
-            ..Page::default()
-        };
-        let list = authz_context
-            .backend
-            .objects
-            .list(&IDENTITY_PROVIDERS, None, page)
-            .await;
-        let others = list?.items;
-        if old.is_none() && others.len() >= MAX_PROVIDERS {
+        let (mut count, mut other) = (0, None);
+        let providers = authz.backend.objects.api::<IdentityProvider>();
+        let scan = providers.scan(|found| {
+            count += 1;
+            if let Some(found) = found
+                .ok()
+                .filter(|found| found.name() != name && found.spec.issuer_url == issuer)
+            {
+                other.get_or_insert(found.key.name);
+            }
+            Ok(())
+        });
+        scan.await?;
+        if !written.is_update() && count >= MAX_PROVIDERS {
             return reject(
                 "metadata.name",
                 format!("the limit of {MAX_PROVIDERS} identity providers is reached"),
             );
         }
-        let other = others.iter().filter(|other| other.name != name).find(|other| {
-            let other = hanse_api::json::from_slice::<IdentityProvider>(&other.value);
-            other.is_ok_and(|other| other.spec.issuer_url == issuer)
-        });
         match other {
             Some(other) => reject(
                 "spec.issuerUrl",
-                format!("{issuer:?} is already the issuer of {:?}", other.name),
+                format!("{issuer:?} is already the issuer of {other:?}"),
             ),
             None => Ok(()),
         }
@@ -210,6 +151,7 @@ impl KindHooks for IdentityProviders {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::adapter::served;
 
     fn provider(spec: Value) -> Value {
         json!({ "metadata": { "name": "corp" }, "spec": spec })
@@ -221,16 +163,22 @@ mod tests {
         let mut created = provider(good);
         let applied = "{\"spec\":{\"clientSecret\":\"canary\"}}";
         created["metadata"]["annotations"] = json!({ "kubectl.kubernetes.io/last-applied-configuration": applied });
-        IdentityProviders.prepare(&mut created, &Principal::default());
-        assert_eq!(IdentityProviders.validate(&created), []);
+        served::<IdentityProviders>()
+            .prepare(None, &mut created, &Principal::default())
+            .unwrap();
+        assert_eq!(served::<IdentityProviders>().validate(None, &created), []);
         assert_eq!(created["spec"]["groupsPrefix"], "corp:");
         let mut redacted = created.clone();
-        IdentityProviders.redact(&mut redacted);
+        IdentityProviders::INFO.redact(&mut redacted);
         assert!(!redacted.to_string().contains("canary"), "{redacted}");
-        IdentityProviders.prepare_update(&created, &mut redacted);
+        served::<IdentityProviders>()
+            .prepare(Some(&created), &mut redacted, &Principal::default())
+            .unwrap();
         assert_eq!(redacted["spec"][SECRET_FIELD], "canary");
         redacted["spec"][SECRET_FIELD] = "".into();
-        IdentityProviders.prepare_update(&created, &mut redacted);
+        served::<IdentityProviders>()
+            .prepare(Some(&created), &mut redacted, &Principal::default())
+            .unwrap();
         assert_eq!(redacted["spec"][SECRET_FIELD], "");
     }
 
@@ -245,13 +193,24 @@ mod tests {
         ] {
             let mut bad = provider(json!({ "issuerUrl": "https://id.example.com", "clientId": "hanse" }));
             bad["spec"][field] = value;
-            IdentityProviders.prepare(&mut bad, &Principal::default());
-            let fields: Vec<_> = IdentityProviders.validate(&bad).into_iter().map(|c| c.field).collect();
+            served::<IdentityProviders>()
+                .prepare(None, &mut bad, &Principal::default())
+                .unwrap();
+            let fields: Vec<_> = served::<IdentityProviders>()
+                .validate(None, &bad)
+                .into_iter()
+                .map(|c| c.field)
+                .collect();
             assert_eq!(fields, [expected_field]);
         }
         let mut device = provider(json!({ "issuerUrl": "https://id.example.com", "clientId": "hanse" }));
         device["metadata"]["name"] = "device".into();
-        IdentityProviders.prepare(&mut device, &Principal::default());
-        assert_eq!(IdentityProviders.validate(&device)[0].field, "metadata.name");
+        served::<IdentityProviders>()
+            .prepare(None, &mut device, &Principal::default())
+            .unwrap();
+        assert_eq!(
+            served::<IdentityProviders>().validate(None, &device)[0].field,
+            "metadata.name"
+        );
     }
 }

@@ -1,36 +1,31 @@
 //! Admission of the Kubernetes version that a tenant cluster requests.
 
-use hanse_api::json;
-use hanse_api::kinds::{ANNOTATION_REGION, ANNOTATION_REQUESTED_REGION, CLUSTERS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{ANNOTATION_REGION, ANNOTATION_REQUESTED_REGION, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::kubernetes_version::{self as rules, Version};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::virtual_cluster_instance::{host, template_name};
 use hanse_api::resources::{Cluster, Project, VirtualClusterInstance};
-use hanse_api::status::{ApiResult, Cause, Status};
+use hanse_api::status::{ApiResult, Cause};
 use hanse_api::tenant_config::TenantConfig;
-use hanse_apiserver::backend::{Backend, get_typed};
-use serde_json::Value;
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors;
 
 /// Rejects a change of the requested version that no host could carry out. A request that stays the same is not judged
 /// again, so a host that loses a version does not block unrelated changes.
-pub(super) async fn admit_version(backend: &Backend, old: Option<&Value>, new: &Value) -> ApiResult<()> {
-    // Validation rejects an object that cannot be decoded.
-    let Ok(new) = json::decode::<VirtualClusterInstance>(new) else {
-        return Ok(());
-    };
-    let old: VirtualClusterInstance = old.and_then(|old| json::decode(old).ok()).unwrap_or_default();
-    let (before, after) = (TenantConfig::of(&old), TenantConfig::of(&new));
+pub(super) async fn admit_version(
+    backend: &Backend,
+    old: &VirtualClusterInstance,
+    new: &VirtualClusterInstance,
+) -> ApiResult<()> {
+    let (before, after) = (TenantConfig::of(old), TenantConfig::of(new));
     let annotated = rules::annotated(&new.metadata);
     let is_unchanged =
         annotated == rules::annotated(&old.metadata) && after.kubernetes_version == before.kubernetes_version;
     let Some(requested) = after.requested_version(&new.metadata).filter(|_| !is_unchanged) else {
         return Ok(());
     };
-    let reject = |cause: Cause| {
-        let kind = &VIRTUAL_CLUSTER_INSTANCES;
-        Box::new(Status::invalid(kind.group, kind.kind, &new.metadata.name, vec![cause]))
-    };
-    let (field, source) = match (&after.kubernetes_version, template_name(&new)) {
+    let reject = |cause: Cause| errors::invalid(&VIRTUAL_CLUSTER_INSTANCES, new.name(), vec![cause]);
+    let (field, source) = match (&after.kubernetes_version, template_name(new)) {
         (None, _) => (rules::annotation_field(), String::new()),
         (Some(_), Some(template)) => ("spec.templateRef".to_owned(), format!("the template {template:?}")),
         (Some(_), None) => (
@@ -49,7 +44,7 @@ pub(super) async fn admit_version(backend: &Backend, old: Option<&Value>, new: &
         return Ok(());
     }
     let running = Version::parse(&old.status.kubernetes_version);
-    match rules::choose(requested, running, &available(backend, &new).await?) {
+    match rules::choose(requested, running, &available(backend, new).await?) {
         Ok(_version) => Ok(()),
         Err(reason) => Err(reject(rules::cause(&field, requested, &reason))),
     }
@@ -57,9 +52,9 @@ pub(super) async fn admit_version(backend: &Backend, old: Option<&Value>, new: &
 
 /// Returns the versions of the tenant cluster's host, or of all hosts on which it could be placed.
 async fn available(backend: &Backend, tenant: &VirtualClusterInstance) -> ApiResult<Vec<Version>> {
-    let name = project_of_namespace(tenant.metadata.namespace.as_deref().unwrap_or_default());
+    let name = project_of_namespace(tenant.namespace());
     let Some(name) = name else { return Ok(Vec::new()) };
-    let project: Project = get_typed(backend, &PROJECTS, name).await?;
+    let project = backend.objects.api::<Project>().get(name).await?;
     let host = host(tenant);
     let region = tenant.metadata.annotations.get(ANNOTATION_REQUESTED_REGION);
     let region = region.filter(|region| !region.is_empty());
@@ -73,14 +68,7 @@ async fn available(backend: &Backend, tenant: &VirtualClusterInstance) -> ApiRes
         let is_in_region = region.is_none() || region == meta.annotations.get(ANNOTATION_REGION);
         is_allowed && is_in_region && !cluster.spec.unusable
     };
-    let mut versions = Vec::new();
-    let mut pages = backend.objects.pager(&CLUSTERS, None);
-    while let Some(list) = pages.next().await? {
-        let clusters = list.items.iter();
-        let clusters = clusters.filter_map(|stored| serde_json::from_slice::<Cluster>(&stored.value).ok());
-        for cluster in clusters.filter(|cluster| is_candidate(cluster)) {
-            versions.extend(cluster.status.kubernetes_versions);
-        }
-    }
+    let clusters = backend.objects.api::<Cluster>().select(is_candidate).await?.into_iter();
+    let versions = Vec::from_iter(clusters.flat_map(|cluster| cluster.object.status.kubernetes_versions));
     Ok(Version::parse_all(&versions))
 }

@@ -1,6 +1,6 @@
 //! The `members` subresource of projects and connected clusters, and the users and teams that a write may name.
 
-use crate::admission::{AuthzContext, TypedChange, added};
+use crate::admission::{AuthzContext, Written, added};
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use hanse_api::access::{ObjectAccess, Owner, Subject};
@@ -8,8 +8,7 @@ use hanse_api::kinds::{KindName, PROJECTS, TEAMS};
 use hanse_api::name::{check_subdomain, project_of_namespace};
 use hanse_api::resources::{Cluster, EntityInfo, Project, Team, User};
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_apiserver::backend::get_typed;
-use hanse_apiserver::object::meta_str;
+use hanse_apiserver::object::{self, meta_str};
 use hanse_auth::authz::roles::RoleCache;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -84,23 +83,18 @@ pub(crate) async fn of_cluster(context: &Context, request: &SpecialRequest<'_>) 
 
 /// Rejects a write that names a further user or team, unless the project or the caller can already see it. The error is
 /// the same whether or not it exists.
-pub(super) async fn admit_subjects(
-    authz_context: AuthzContext<'_>,
-    kind: &KindName,
-    old: Option<&Value>,
-    new: &Value,
-) -> ApiResult<()> {
-    if authz_context.is_admin() {
+pub(super) async fn admit_subjects(authz: AuthzContext<'_>, kind: &KindName, written: Written<'_>) -> ApiResult<()> {
+    if authz.is_admin() {
         return Ok(());
     }
-    let (existing, mut named) = named_subjects(kind, old, new)?;
+    let (existing, mut named) = named_subjects(kind, written)?;
     named.retain(|subject| !existing.contains(subject));
     if named.is_empty() {
         return Ok(());
     }
-    let visible = match project_of_namespace(meta_str(new, "namespace")) {
+    let visible = match project_of_namespace(meta_str(written.new, "namespace")) {
         Some(project) => {
-            let project: Project = get_typed(authz_context.backend, &PROJECTS, project).await?;
+            let project = authz.backend.objects.api::<Project>().get(project).await?;
             let visible = BTreeSet::from_iter(Subject::in_project(&project.spec));
             // Every user is a member, and a share does not reveal whether its subject exists.
             if visible.contains(&everyone()) {
@@ -109,11 +103,11 @@ pub(super) async fn admit_subjects(
             visible
         }
         None if *kind == PROJECTS => existing,
-        None => fellow_members(authz_context).await?,
+        None => fellow_members(authz).await?,
     };
-    let mut roles = RoleCache::new(authz_context.authorizer, authz_context.principal);
+    let mut roles = RoleCache::new(authz.authorizer, authz.principal);
     for subject in named {
-        if !roles.sees(&subject).await && !is_among(authz_context, &subject, &visible).await? {
+        if !roles.sees(&subject).await && !is_among(authz, &subject, &visible).await? {
             let message = match subject == everyone() {
                 true => {
                     "only a global administrator can name all users or a group; name users or teams instead".to_owned()
@@ -134,18 +128,19 @@ fn everyone() -> Subject {
 }
 
 /// Returns the subjects that an object names before and after a write.
-fn named_subjects(kind: &KindName, old: Option<&Value>, new: &Value) -> ApiResult<(BTreeSet<Subject>, Vec<Subject>)> {
+fn named_subjects(kind: &KindName, written: Written<'_>) -> ApiResult<(BTreeSet<Subject>, Vec<Subject>)> {
+    let Written { old, new } = written;
     let shared = |object: &Value| match kind.traits.shareable {
-        true => Subject::shared_with(&ObjectAccess::from_spec(&object["spec"])),
-        false => Subject::shared_with(&ObjectAccess::from_non_cluster_spec(&object["spec"])),
+        true => Subject::shared_with(&ObjectAccess::from_spec(object::spec(object))),
+        false => Subject::shared_with(&ObjectAccess::from_non_cluster_spec(object::spec(object))),
     };
     let (mut before, mut after) = (old.map(shared).unwrap_or_default(), shared(new));
     if *kind == PROJECTS {
-        let change = TypedChange::<Project>::decode(old, new)?;
-        before = Subject::in_project(&change.old.spec);
-        after.extend(change.new.spec.members.iter().map(Subject::from));
+        let [old, new] = written.decode::<Project>()?;
+        before = Subject::in_project(&old.spec);
+        after.extend(new.spec.members.iter().map(Subject::from));
     } else if *kind == TEAMS {
-        let TypedChange { old, new } = TypedChange::<Team>::decode(old, new)?;
+        let [old, new] = written.decode::<Team>()?;
         // A group can contain any user.
         if !added(&old.spec.groups, &new.spec.groups).is_empty() {
             return Ok((BTreeSet::new(), vec![everyone()]));
@@ -157,7 +152,7 @@ fn named_subjects(kind: &KindName, old: Option<&Value>, new: &Value) -> ApiResul
 }
 
 /// Returns true if `subject` is in `visible` by name or through a team. A wildcard does not count.
-async fn is_among(authz_context: AuthzContext<'_>, subject: &Subject, visible: &BTreeSet<Subject>) -> ApiResult<bool> {
+async fn is_among(authz: AuthzContext<'_>, subject: &Subject, visible: &BTreeSet<Subject>) -> ApiResult<bool> {
     let Subject::User(name) = subject else {
         return Ok(visible.contains(subject));
     };
@@ -165,10 +160,10 @@ async fn is_among(authz_context: AuthzContext<'_>, subject: &Subject, visible: &
         return Ok(name != "*" && visible.contains(subject));
     }
     // One linearizable read, which takes equally long for a user who does not exist.
-    let Some(user) = authz_context.backend.objects.api::<User>().get_opt(name).await? else {
+    let Some(user) = authz.backend.objects.api::<User>().get_opt(name).await? else {
         return Ok(false);
     };
-    let rbac = authz_context.authorizer.rbac().snapshot().await?;
+    let rbac = authz.authorizer.rbac().snapshot().await?;
     let teams = rbac.teams_of(name, &user.spec.own_groups());
     Ok(teams
         .into_iter()
@@ -176,11 +171,11 @@ async fn is_among(authz_context: AuthzContext<'_>, subject: &Subject, visible: &
 }
 
 /// Returns the subjects of all projects that name the caller or one of the caller's teams.
-async fn fellow_members(authz_context: AuthzContext<'_>) -> ApiResult<BTreeSet<Subject>> {
-    let mut own = Subject::for_principal(authz_context.principal);
+async fn fellow_members(authz: AuthzContext<'_>) -> ApiResult<BTreeSet<Subject>> {
+    let mut own = Subject::for_principal(authz.principal);
     own.retain(|subject| *subject != everyone());
     let subjects = |project: &Project| Subject::in_project(&project.spec);
     let is_own = |project: &Project| subjects(project).iter().any(|subject| own.contains(subject));
-    let projects = authz_context.backend.objects.api().select(is_own).await?;
+    let projects = authz.backend.objects.api().select(is_own).await?;
     Ok(projects.iter().flat_map(|project| subjects(project)).collect())
 }

@@ -1,7 +1,7 @@
 //! The kinds of the management API. Each module holds everything that is specific to one kind.
 //!
-//! Shared between kinds: `grants` (owners and access lists), `credentials`, `members`, `deletion_protection` and
-//! `read_only`. `special` lists the resources that are not stored, and `dispatch` connects the kinds to the API server.
+//! Shared between kinds: `grants` (owners and access lists), `credentials`, `members` and `deletion_protection`.
+//! `special` lists the resources that are not stored, and `dispatch` connects the kinds to the API server.
 
 pub(crate) mod access_key;
 pub(crate) mod access_review;
@@ -32,7 +32,6 @@ pub(crate) mod nodes;
 mod oidc;
 pub(crate) mod placement;
 pub(crate) mod project;
-mod read_only;
 mod region;
 pub(crate) mod scoped_token;
 mod secret;
@@ -42,7 +41,6 @@ mod snapshot;
 pub(crate) mod snapshot_restore;
 mod space;
 pub(crate) mod special;
-mod storage_alias;
 mod team;
 mod template;
 mod template_admission;
@@ -58,7 +56,7 @@ mod webhook;
 
 pub use apps::build_job as build_app_job;
 
-use crate::admission::KindHooks;
+use crate::adapter::{KindHooks, served, storage_alias};
 use hanse_api::kinds::KindName;
 use hanse_apiserver::kind::Kind;
 use hanse_apiserver::registry::KindRegistry;
@@ -66,70 +64,70 @@ use std::sync::LazyLock;
 
 /// All kinds, in discovery order.
 static KINDS: &[&dyn KindHooks] = &[
-    &namespace::Namespaces,
-    &builtin::secret::SECRETS,
-    &builtin::config_map::CONFIG_MAPS,
-    &builtin::event::CORE_EVENTS,
-    &builtin::event::EVENTS_API_EVENTS,
-    &builtin::service_account::SERVICE_ACCOUNTS,
-    &builtin::lease::LEASE,
-    &builtin::rbac::CLUSTER_ROLES,
-    &builtin::rbac::CLUSTER_ROLE_BINDINGS,
-    &builtin::rbac::ROLES,
-    &builtin::rbac::ROLE_BINDINGS,
-    &builtin::custom_resource_definition::Definitions,
-    &project::Projects,
-    &deleted_project::DeletedProjects,
-    &cluster::Clusters,
-    &virtual_cluster_instance::VirtualClusterInstances,
+    served::<namespace::Namespaces>(),
+    served::<builtin::secret::Secrets>(),
+    served::<builtin::config_map::ConfigMaps>(),
+    served::<builtin::event::CoreEvents>(),
+    served::<builtin::event::EventsApiEvents>(),
+    served::<builtin::service_account::ServiceAccounts>(),
+    served::<builtin::lease::Leases>(),
+    served::<builtin::rbac::ClusterRolesView>(),
+    served::<builtin::rbac::ClusterRoleBindingsView>(),
+    served::<builtin::rbac::RolesView>(),
+    served::<builtin::rbac::RoleBindingsView>(),
+    served::<builtin::custom_resource_definition::Definitions>(),
+    served::<project::Projects>(),
+    served::<deleted_project::DeletedProjects>(),
+    served::<cluster::Clusters>(),
+    served::<virtual_cluster_instance::VirtualClusterInstances>(),
     // The garbage collector empties a project in this order, and deleting a tenant cluster can create one of these.
-    &deleted_virtual_cluster::DeletedVirtualClusters,
-    &snapshot::Snapshots,
-    &space::SpaceInstances,
-    &space::SpaceTemplates,
-    &nodes::claim::NodeClaims,
-    &nodes::derived::ENVIRONMENTS,
-    &nodes::derived::POOL_SETS,
-    &nodes::provider::NodeProviders,
-    &nodes::derived::TYPES,
-    &nodes::profile::NodeProfiles,
-    &nodes::reservation::GpuReservations,
-    &template::VirtualClusterTemplates,
-    &apps::catalog::Apps,
-    &apps::instance::AppInstances,
-    &secret::PROJECT,
-    &secret::SHARED,
-    &webhook::Webhooks,
-    &user::Users,
-    &team::Teams,
-    &cluster_role_template::ClusterRoleTemplates,
-    &cluster_access::ClusterAccesses,
-    &access_key::AccessKeys::All,
-    &access_key::AccessKeys::Own,
-    &storage_alias::CLUSTER_ACCESSES,
-    &storage_alias::CLUSTER_ROLE_TEMPLATES,
-    &storage_alias::CLUSTERS,
-    &storage_alias::PROJECTS,
-    &storage_alias::SHARED_SECRETS,
-    &storage_alias::SPACE_INSTANCES,
-    &storage_alias::SPACE_TEMPLATES,
-    &storage_alias::TEAMS,
-    &storage_alias::USERS,
-    &storage_alias::VIRTUAL_CLUSTER_INSTANCES,
-    &storage_alias::VIRTUAL_CLUSTER_TEMPLATES,
-    &identity::Identities,
-    &identity_provider::IdentityProviders,
-    &oidc::Clients,
-    &oidc::GRANTS,
-    &oidc::KEYS,
-    &audit::EVENTS,
-    &audit::CHAINS,
-    &audit::SINKS,
-    &region::Regions,
-    &placement::policy::PlacementPolicies,
-    &cost::PriceLists,
-    &drill::Drills,
-    &server::Servers,
+    served::<deleted_virtual_cluster::DeletedVirtualClusters>(),
+    served::<snapshot::Snapshots>(),
+    served::<space::SpaceInstances>(),
+    served::<space::SpaceTemplates>(),
+    served::<nodes::claim::NodeClaims>(),
+    served::<nodes::derived::NodeEnvironments>(),
+    served::<nodes::derived::NodePoolSets>(),
+    served::<nodes::provider::NodeProviders>(),
+    served::<nodes::derived::NodeTypes>(),
+    served::<nodes::profile::NodeProfiles>(),
+    served::<nodes::reservation::GpuReservations>(),
+    served::<template::VirtualClusterTemplates>(),
+    served::<apps::catalog::Apps>(),
+    served::<apps::instance::AppInstances>(),
+    served::<secret::ProjectSecrets>(),
+    served::<secret::SharedSecrets>(),
+    served::<webhook::Webhooks>(),
+    served::<user::Users>(),
+    served::<team::Teams>(),
+    served::<cluster_role_template::ClusterRoleTemplates>(),
+    served::<cluster_access::ClusterAccesses>(),
+    served::<access_key::AccessKeys>(),
+    served::<access_key::OwnedAccessKeys>(),
+    storage_alias::<cluster_access::ClusterAccesses>(),
+    storage_alias::<cluster_role_template::ClusterRoleTemplates>(),
+    storage_alias::<cluster::Clusters>(),
+    storage_alias::<project::Projects>(),
+    storage_alias::<secret::SharedSecrets>(),
+    storage_alias::<space::SpaceInstances>(),
+    storage_alias::<space::SpaceTemplates>(),
+    storage_alias::<team::Teams>(),
+    storage_alias::<user::Users>(),
+    storage_alias::<virtual_cluster_instance::VirtualClusterInstances>(),
+    storage_alias::<template::VirtualClusterTemplates>(),
+    served::<identity::Identities>(),
+    served::<identity_provider::IdentityProviders>(),
+    served::<oidc::Clients>(),
+    served::<oidc::Grants>(),
+    served::<oidc::Keys>(),
+    served::<audit::Events>(),
+    served::<audit::Chains>(),
+    served::<audit::Sinks>(),
+    served::<region::Regions>(),
+    served::<placement::policy::PlacementPolicies>(),
+    served::<cost::PriceLists>(),
+    served::<drill::Drills>(),
+    served::<server::Servers>(),
 ];
 
 /// Everything that the management API serves.

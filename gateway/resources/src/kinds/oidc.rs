@@ -2,15 +2,16 @@
 //! clients) and signing keys, which administrators can read and delete. A deleted key is replaced when one is next
 //! needed.
 
-use crate::admission::KindHooks;
+use crate::admission::{TypedKind, default_to};
+use crate::columns::{Column, cell, cell_if_set, column, wide_column};
 use hanse_api::access::Principal;
-use hanse_api::kinds::{KindName, OIDC_CLIENTS, OIDC_GRANTS, OIDC_KEYS};
-use hanse_api::resources::oidc::{MAX_REDIRECT_URI_LEN, is_client_secret, validate_client};
-use hanse_api::resources::{OidcClient, OidcClientSpec, OidcGrantSpec, OidcKeySpec};
+use hanse_api::json;
+use hanse_api::kinds::{OIDC_CLIENTS, OIDC_GRANTS, OIDC_KEYS};
+use hanse_api::meta::ObjectMeta;
+use hanse_api::resources::OidcClient;
+use hanse_api::resources::oidc::{MAX_REDIRECT_URI_LEN, OidcGrant, OidcKey, is_client_secret, validate_client};
 use hanse_api::status::Cause;
-use hanse_apiserver::kind::schema::KindSchemas;
-use hanse_apiserver::kind::{Column, Kind, cell, check, column, typed, wide_column};
-use hanse_apiserver::object;
+use hanse_apiserver::kind::KindInfo;
 use hanse_runtime::pki::sha256_hex;
 use openidconnect::url::{Host, Url};
 use serde_json::{Value, json};
@@ -25,28 +26,12 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// Applications that use Hanse as their OpenID provider.
 pub(super) struct Clients;
 
-/// Replaces the secret with its hash. An invalid secret is left in place for validation to reject.
-fn hash_secret(object: &mut Value) {
-    let spec = object::member_mut(object, "spec");
-    let secret = spec.get(SECRET_FIELD).and_then(Value::as_str).unwrap_or_default();
-    if is_client_secret(secret) && spec.get("public") != Some(&true.into()) {
-        let hash = sha256_hex(secret.as_bytes());
-        spec.insert(HASH_FIELD.to_owned(), hash.into());
-        spec.remove(SECRET_FIELD);
-    }
-    redact_last_applied(object, SECRET_FIELD);
-}
-
 /// Removes the secret from kubectl's last-applied annotation. The next apply does not need it there.
-pub(super) fn redact_last_applied(object: &mut Value, field: &str) {
-    let annotation = object
-        .pointer_mut("/metadata/annotations")
-        .and_then(|all| all.get_mut(LAST_APPLIED));
-    let Some(annotation) = annotation else { return };
-    let applied = annotation
-        .as_str()
-        .and_then(|text| hanse_api::json::parse(text.as_bytes()).ok());
-    let Some(mut applied) = applied else {
+pub(super) fn redact_last_applied(meta: &mut ObjectMeta, field: &str) {
+    let Some(annotation) = meta.annotations.get_mut(LAST_APPLIED) else {
+        return;
+    };
+    let Ok(mut applied) = json::parse(annotation.as_bytes()) else {
         // This is not kubectl's format, so the secret cannot be located. Clear the annotation.
         *annotation = "{}".into();
         return;
@@ -54,17 +39,8 @@ pub(super) fn redact_last_applied(object: &mut Value, field: &str) {
     if let Some(spec) = applied.get_mut("spec").and_then(Value::as_object_mut)
         && spec.remove(field).is_some()
     {
-        *annotation = format!("{applied}\n").into();
+        *annotation = format!("{applied}\n");
     }
-}
-
-fn apply_defaults(object: &mut Value) {
-    let name = object::name(object).to_owned();
-    let spec = object::member_mut(object, "spec");
-    if spec.get("clientId").is_none_or(|id| id == "") {
-        spec.insert("clientId".into(), name.into());
-    }
-    hash_secret(object);
 }
 
 /// Validates a redirect URI and returns the problem, if any.
@@ -93,173 +69,93 @@ fn redirect_uri_error(address: &str) -> Option<&'static str> {
     }
 }
 
-impl Kind for Clients {
-    fn names(&self) -> &'static KindName {
-        &OIDC_CLIENTS
-    }
+impl TypedKind for Clients {
+    type Object = OidcClient;
 
-    fn singular(&self) -> &'static str {
-        "oidcclient"
-    }
+    const INFO: KindInfo = KindInfo {
+        description: "An application that uses Hanse as its OpenID provider. Its secret is stored as a hash and never \
+            returned.",
+        example: || {
+            json!({
+                "metadata": { "name": "kubelogin" },
+                "spec": { "public": true, "redirectURIs": ["http://localhost:8000"] },
+            })
+        },
+        hidden_fields: &[HASH_FIELD],
+        ..KindInfo::of::<Self::Object>(&OIDC_CLIENTS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Title", "Human-readable name", |client| cell(&client.spec.name)),
+        column("Public", "Whether it is a public client without a secret", |client| {
+            cell_if_set(client.spec.public)
+        }),
+        wide_column("Redirects", "Allowed redirect URIs", |client| {
+            cell(&client.spec.redirect_uris)
+        }),
+    ];
 
-    fn description(&self) -> &'static str {
-        "An application that uses Hanse as its OpenID provider. Its secret is stored as a hash and never returned."
-    }
-
-    fn example(&self) -> Value {
-        json!({
-            "metadata": { "name": "kubelogin" },
-            "spec": { "public": true, "redirectURIs": ["http://localhost:8000"] },
-        })
-    }
-
-    fn has_status(&self) -> bool {
-        false
-    }
-
-    fn schemas(&self) -> KindSchemas {
-        KindSchemas::of::<OidcClientSpec, ()>()
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[
-            column("Title", "Human-readable name"),
-            column("Public", "Whether it is a public client without a secret"),
-            wide_column("Redirects", "Allowed redirect URIs"),
-        ];
-        COLUMNS
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        ["name", "public", "redirectURIs"]
-            .map(|field| cell(object, &format!("/spec/{field}")))
-            .into()
-    }
-
-    fn redact(&self, object: &mut Value) {
-        if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
-            spec.remove(HASH_FIELD);
-        }
-    }
-
-    fn prepare(&self, object: &mut Value, _caller: &Principal) {
+    /// Replaces the secret with its hash. An update without a secret keeps the hash, unless the client becomes public.
+    fn prepare(old: Option<&OidcClient>, new: &mut OidcClient, _caller: &Principal) {
+        let spec = &mut new.spec;
+        default_to(&mut spec.client_id, &new.metadata.name);
         // Never accept a hash from the client.
-        object::member_mut(object, "spec").remove(HASH_FIELD);
-        apply_defaults(object);
-    }
-
-    /// Keeps the secret if the update omits it, unless the client becomes public.
-    fn prepare_update(&self, old: &Value, new: &mut Value) {
-        let public = new["spec"]["public"] == true;
-        let spec = object::member_mut(new, "spec");
-        spec.remove(HASH_FIELD);
-        if let (Some(hash), false) = (old["spec"].get(HASH_FIELD), public) {
-            spec.insert(HASH_FIELD.to_owned(), hash.clone());
+        let kept = old.filter(|_| !spec.public).map(|old| &old.spec.client_secret_sha256);
+        spec.client_secret_sha256 = kept.cloned().unwrap_or_default();
+        // An invalid secret is left in place for validation to reject.
+        if is_client_secret(&spec.client_secret) && !spec.public {
+            spec.client_secret_sha256 = sha256_hex(std::mem::take(&mut spec.client_secret).as_bytes());
         }
-        apply_defaults(new);
+        redact_last_applied(&mut new.metadata, SECRET_FIELD);
     }
 
-    fn validate(&self, object: &Value) -> Vec<Cause> {
-        check(object, |client: &OidcClient| {
-            let mut errors = validate_client(client);
-            for (i, address) in client.spec.redirect_uris.iter().enumerate() {
-                errors.extend(redirect_uri_error(address).map(|reason| {
-                    Cause::invalid(
-                        format!("spec.redirectURIs[{i}]"),
-                        format!("Invalid value: {address:?}: {reason}"),
-                    )
-                }));
-            }
-            errors
-        })
-    }
-}
-
-impl KindHooks for Clients {}
-
-/// A kind that the server creates, and that administrators can read and delete.
-pub(super) struct ServerManagedKind {
-    names: &'static KindName,
-    singular: &'static str,
-    description: &'static str,
-    columns: &'static [Column],
-    fields: &'static [&'static str],
-    schemas: fn() -> KindSchemas,
-}
-
-/// Logins at OpenID clients.
-pub(super) static GRANTS: ServerManagedKind = ServerManagedKind {
-    names: &OIDC_GRANTS,
-    singular: "oidcgrant",
-    description: "A user's login at an OpenID client. Deleting it invalidates all tokens of that login.",
-    columns: &[
-        column("User", "User who logged in"),
-        column("Client", "OpenID client"),
-        column("Expires", "Expiry time"),
-    ],
-    fields: &["user", "client", "expires"],
-    schemas: KindSchemas::of::<OidcGrantSpec, ()>,
-};
-/// Token signing keys.
-pub(super) static KEYS: ServerManagedKind = ServerManagedKind {
-    names: &OIDC_KEYS,
-    singular: "oidckey",
-    description: "A key that signs ID tokens. If it is deleted, a new one is generated when needed.",
-    columns: &[column("Key ID", "Key ID in token headers")],
-    fields: &["kid"],
-    schemas: KindSchemas::of::<OidcKeySpec, ()>,
-};
-
-impl Kind for ServerManagedKind {
-    fn names(&self) -> &'static KindName {
-        self.names
-    }
-
-    fn singular(&self) -> &'static str {
-        self.singular
-    }
-
-    fn description(&self) -> &'static str {
-        self.description
-    }
-
-    fn verbs(&self) -> &'static [&'static str] {
-        &["delete", "get", "list", "watch"]
-    }
-
-    fn has_status(&self) -> bool {
-        false
-    }
-
-    fn schemas(&self) -> KindSchemas {
-        (self.schemas)()
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        self.columns
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        let value = |field: &&str| cell(object, &format!("/spec/{field}"));
-        self.fields.iter().map(value).collect()
-    }
-
-    fn redact(&self, object: &mut Value) {
-        if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
-            spec.remove("sealed");
+    fn validate(_old: Option<&OidcClient>, new: &OidcClient) -> Vec<Cause> {
+        let mut errors = validate_client(new);
+        for (i, address) in new.spec.redirect_uris.iter().enumerate() {
+            errors.extend(redirect_uri_error(address).map(|reason| {
+                Cause::invalid(
+                    format!("spec.redirectURIs[{i}]"),
+                    format!("Invalid value: {address:?}: {reason}"),
+                )
+            }));
         }
-    }
-
-    fn validate(&self, object: &Value) -> Vec<Cause> {
-        typed::<Value>(object).err().into_iter().collect()
+        errors
     }
 }
 
-impl KindHooks for ServerManagedKind {}
+pub(crate) struct Grants;
+
+impl TypedKind for Grants {
+    type Object = OidcGrant;
+
+    const INFO: KindInfo = KindInfo {
+        description: "A user's login at an OpenID client. Deleting it invalidates all tokens of that login.",
+        verbs: &["delete", "get", "list", "watch"],
+        ..KindInfo::of::<Self::Object>(&OIDC_GRANTS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("User", "User who logged in", |grant| cell(&grant.spec.user)),
+        column("Client", "OpenID client", |grant| cell(&grant.spec.client)),
+        column("Expires", "Expiry time", |grant| cell(grant.spec.expires)),
+    ];
+}
+pub(crate) struct Keys;
+
+impl TypedKind for Keys {
+    type Object = OidcKey;
+
+    const INFO: KindInfo = KindInfo {
+        description: "A key that signs ID tokens. If it is deleted, a new one is generated when needed.",
+        verbs: &["delete", "get", "list", "watch"],
+        hidden_fields: &["sealed"],
+        ..KindInfo::of::<Self::Object>(&OIDC_KEYS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[column("Key ID", "Key ID in token headers", |key| cell(&key.spec.kid))];
+}
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::adapter::served;
 
     fn client(spec: Value) -> Value {
         json!({ "metadata": { "name": "grafana" }, "spec": spec })
@@ -271,24 +167,32 @@ mod tests {
         let applied = format!("{{\"spec\":{{\"clientSecret\":\"{secret}\",\"name\":\"x\"}}}}");
         let mut created = client(json!({ "clientSecret": secret, "redirectURIs": ["https://a/cb"] }));
         created["metadata"]["annotations"] = json!({ LAST_APPLIED: applied });
-        Clients.prepare(&mut created, &Principal::default());
+        served::<Clients>()
+            .prepare(None, &mut created, &Principal::default())
+            .unwrap();
         assert!(!created.to_string().contains(&secret), "{created}");
-        assert_eq!(Clients.validate(&created), []);
+        assert_eq!(served::<Clients>().validate(None, &created), []);
         assert_eq!(created["spec"][HASH_FIELD], sha256_hex(secret.as_bytes()));
         assert_eq!(created["spec"]["clientId"], "grafana");
         let mut redacted = created.clone();
-        Clients.redact(&mut redacted);
+        Clients::INFO.redact(&mut redacted);
         assert!(redacted["spec"].get(HASH_FIELD).is_none());
-        Clients.prepare_update(&created, &mut redacted);
+        served::<Clients>()
+            .prepare(Some(&created), &mut redacted, &Principal::default())
+            .unwrap();
         assert_eq!(redacted["spec"][HASH_FIELD], created["spec"][HASH_FIELD]);
         let mut other = created.clone();
         other["spec"][SECRET_FIELD] = "t".repeat(32).into();
-        Clients.prepare_update(&created, &mut other);
+        served::<Clients>()
+            .prepare(Some(&created), &mut other, &Principal::default())
+            .unwrap();
         assert_ne!(other["spec"][HASH_FIELD], created["spec"][HASH_FIELD]);
         let mut public = created.clone();
         public["spec"]["public"] = true.into();
-        Clients.prepare_update(&created, &mut public);
-        assert!(public["spec"].get(HASH_FIELD).is_none() && Clients.validate(&public).is_empty());
+        served::<Clients>()
+            .prepare(Some(&created), &mut public, &Principal::default())
+            .unwrap();
+        assert!(public["spec"].get(HASH_FIELD).is_none() && served::<Clients>().validate(None, &public).is_empty());
     }
 
     #[test]
@@ -315,8 +219,14 @@ mod tests {
             bad[field] = value;
             let mut bad = client(bad);
             bad["spec"][HASH_FIELD] = "0".repeat(64).into();
-            Clients.prepare(&mut bad, &Principal::default());
-            let fields: Vec<_> = Clients.validate(&bad).into_iter().map(|c| c.field).collect();
+            served::<Clients>()
+                .prepare(None, &mut bad, &Principal::default())
+                .unwrap();
+            let fields: Vec<_> = served::<Clients>()
+                .validate(None, &bad)
+                .into_iter()
+                .map(|c| c.field)
+                .collect();
             assert_eq!(fields, [expected_field], "{bad}");
         }
     }

@@ -9,20 +9,19 @@ pub(super) mod quotas;
 pub(crate) mod subresources;
 
 use super::deletion_protection::check_deletion_protection;
-use crate::admission::{AuthzContext, KindHooks};
+use crate::admission::{AnyObject, AuthzContext, Change, TypedKind};
+use crate::columns::{Column, cell, wide_column};
 use crate::context::Context;
 use async_trait::async_trait;
-use hanse_api::access::Principal;
+use hanse_api::deletion::project::is_configured;
 use hanse_api::kinds::{FINALIZER_CONTENTS, KindName, PROJECTS};
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::project;
+use hanse_api::resources::{Project, project};
 use hanse_api::status::{ApiResult, Cause, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
-use hanse_apiserver::kind::schema::KindSchemas;
-use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, wide_column};
-use hanse_apiserver::object;
-use hanse_state::objects::{ObjectKey, Op};
+use hanse_apiserver::kind::{KindInfo, Listing, Subresource};
+use hanse_state::objects::Op;
 use serde_json::{Value, json};
 
 /// Fields that need only the permission to update the project.
@@ -32,33 +31,25 @@ const TERMINATING_CAUSE: &str = "NamespaceTerminating";
 
 pub(super) struct Projects;
 
-impl Kind for Projects {
-    fn names(&self) -> &'static KindName {
-        &PROJECTS
-    }
+#[async_trait]
+impl TypedKind for Projects {
+    type Object = Project;
 
-    fn singular(&self) -> &'static str {
-        "project"
-    }
-
-    fn description(&self) -> &'static str {
-        "A project, which defines who may create tenant clusters in it and on which connected clusters they may \
-         run. Its objects are in the namespace `p-NAME` and are deleted with it."
-    }
-
-    fn example(&self) -> Value {
-        json!({
-            "metadata": { "name": "shop" },
-            "spec": {
-                "displayName": "Shop",
-                "members": [{ "kind": "User", "name": "*", "clusterRole": "loft-management-project-viewer" }],
-                "allowedClusters": [{ "name": "*" }],
-            },
-        })
-    }
-
-    fn subresources(&self) -> &'static [Subresource] {
-        &[
+    const INFO: KindInfo = KindInfo {
+        description: "A project, which defines who may create tenant clusters in it and on which connected clusters \
+            they may run. Its objects are in the namespace `p-NAME` and are deleted with it.",
+        example: || {
+            json!({
+                "metadata": { "name": "shop" },
+                "spec": {
+                    "displayName": "Shop",
+                    "members": [{ "kind": "User", "name": "*", "clusterRole": "loft-management-project-viewer" }],
+                    "allowedClusters": [{ "name": "*" }],
+                },
+            })
+        },
+        has_status: true,
+        subresources: &[
             Subresource {
                 name: "clusters",
                 kind: "ProjectClusters",
@@ -83,47 +74,29 @@ impl Kind for Projects {
                 verbs: &["get"],
                 description: "The users and teams that the project names as members.",
             },
-        ]
-    }
+        ],
+        listing: Listing::CopiedUnless(|stored| {
+            std::str::from_utf8(stored).is_ok_and(|text| text.contains("\"quotas\":"))
+        }),
+        ..KindInfo::of::<Self::Object>(&PROJECTS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[wide_column("Display Name", "Human-readable name", |project| {
+        cell(&project.spec.display_name)
+    })];
 
-    fn project<'a>(&self, _namespace: &'a str, name: &'a str) -> Option<&'a str> {
-        Some(name)
-    }
-
-    fn schemas(&self) -> KindSchemas {
-        KindSchemas::of::<hanse_api::resources::ProjectSpec, hanse_api::resources::ProjectStatus>()
-    }
-
-    fn is_served_as_stored(&self, _extended: bool) -> bool {
-        true
-    }
-
-    fn has_computed_fields(&self, stored: &[u8]) -> bool {
-        std::str::from_utf8(stored).is_ok_and(|text| text.contains("\"quotas\":"))
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[wide_column("Display Name", "Human-readable name")];
-        COLUMNS
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        vec![cell(object, "/spec/displayName")]
-    }
-
-    fn validate(&self, object: &Value) -> Vec<Cause> {
-        check(object, project::validate)
-    }
-
-    /// Forbids removing the contents finalizer from a terminating project, which would orphan its objects.
-    fn validate_update(&self, old: &Value, new: &Value) -> Vec<Cause> {
-        let mut errors = self.validate(new);
-        // Limits that an earlier version stored unchecked must not block unrelated changes.
-        let existing = quotas::of(old).validate();
-        errors.retain(|error| !existing.contains(error));
+    /// Also forbids removing the contents finalizer from a terminating project, which would orphan its objects.
+    fn validate(old: Option<&Project>, new: &Project) -> Vec<Cause> {
+        let mut errors = project::validate(new);
+        let Some(old) = old else { return errors };
         errors.extend(argocd::validate_status(old, new));
-        let has_finalizer = |object: &Value| object::finalizers(object).contains(&FINALIZER_CONTENTS);
-        if object::is_terminating(old) && has_finalizer(old) && !has_finalizer(new) {
+        let has_finalizer = |project: &Project| {
+            project
+                .metadata
+                .finalizers
+                .iter()
+                .any(|name| name == FINALIZER_CONTENTS)
+        };
+        if old.metadata.deletion_timestamp.is_some() && has_finalizer(old) && !has_finalizer(new) {
             errors.push(Cause::forbidden(
                 "metadata.finalizers",
                 format!("Forbidden: {FINALIZER_CONTENTS} is removed automatically when the project is empty"),
@@ -131,86 +104,68 @@ impl Kind for Projects {
         }
         errors
     }
-}
 
-#[async_trait]
-impl KindHooks for Projects {
-    async fn mutate(
-        &self,
-        context: &Context,
-        principal: &Principal,
-        old: Option<&Value>,
-        new: &mut Value,
-    ) -> ApiResult<()> {
-        argocd::admit_project(AuthzContext::new(context, principal), old, new).await
+    async fn mutate(authz: AuthzContext<'_>, old: Option<&Project>, new: &mut Project) -> ApiResult<()> {
+        argocd::admit_project(authz, old, new).await
     }
 
     /// Project administrators may change the members, invitations, display name and description. Any other field, such
     /// as the allowed clusters, requires `update` on `projects/<field>`.
-    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
-        super::placement::policy::admit_project(authz_context, old, new).await?;
-        let Some(old) = old else {
-            let grants = new["spec"]["access"]
-                .as_array()
-                .is_some_and(|access| !access.is_empty());
-            if grants {
-                authz_context
-                    .require("create", &PROJECTS, Some("access"), ("", None))
-                    .await?;
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Project>) -> ApiResult<()> {
+        let Change { old, new, written } = change;
+        super::placement::policy::admit_project(authz, &change).await?;
+        if !written.is_update() {
+            if !new.spec.access.is_empty() {
+                authz.require("create", &PROJECTS, Some("access"), "", None).await?;
             }
             return Ok(());
-        };
-        let fields = |object: &Value| object["spec"].as_object().cloned().unwrap_or_default();
-        let (old_fields, new_fields) = (fields(old), fields(new));
-        let changed = old_fields
-            .keys()
-            .chain(new_fields.keys())
-            .filter(|f| old_fields.get(*f) != new_fields.get(*f));
-        for field in changed.filter(|f| !UNRESTRICTED_FIELDS.contains(&f.as_str())) {
-            authz_context
-                .require("update", &PROJECTS, Some(field), ("", Some(object::name(new))))
-                .await?;
         }
-        super::tenant_helm::admit_quotas(authz_context.backend, old, new).await
+        for field in written.changed_fields() {
+            if !UNRESTRICTED_FIELDS.contains(&field) {
+                authz
+                    .require("update", &PROJECTS, Some(field), "", Some(new.name()))
+                    .await?;
+            }
+        }
+        super::tenant_helm::admit_quotas(authz.backend, old, new).await
     }
 
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
-        super::deleted_project::require_free_name(backend, object::name(object)).await
-    }
-
-    async fn decorate(&self, context: &Context, _caller: Caller<'_>, objects: &mut [Value]) {
-        for project in objects {
-            quotas::add_status(&context.backend.objects, project).await;
-        }
+    async fn admit_create(backend: &Backend, new: &Project) -> ApiResult<Vec<Op>> {
+        super::deleted_project::require_free_name(backend, new.name()).await
     }
 
     async fn admit_delete(
-        &self,
         backend: &Backend,
-        authz_context: Option<AuthzContext<'_>>,
-        object: &Value,
+        authz: Option<AuthzContext<'_>>,
+        object: &Project,
     ) -> ApiResult<DeletePlan> {
-        check_deletion_protection(&PROJECTS, object)?;
-        contents::delete_plan(backend, authz_context, object).await
+        check_deletion_protection(&PROJECTS, &object.metadata)?;
+        contents::delete_plan(backend, authz, object.name(), is_configured(&json!(object))).await
+    }
+
+    async fn decorate(context: &Context, _caller: Caller<'_>, objects: &mut [Value]) {
+        for project in objects {
+            quotas::add_status(&context.backend.objects, project).await;
+        }
     }
 }
 
 /// Returns the precondition for creating an object in a project's namespace: the project exists and is not being
 /// deleted.
-pub(super) async fn require_active_project(backend: &Backend, kind: &KindName, object: &Value) -> ApiResult<Vec<Op>> {
-    let namespace = object::meta_str(object, "namespace");
+pub(super) async fn require_active_project(
+    backend: &Backend,
+    kind: &KindName,
+    namespace: &str,
+    name: &str,
+) -> ApiResult<Vec<Op>> {
     let Some(project) = project_of_namespace(namespace) else {
         return Err(Box::new(Status::not_found("", "namespaces", namespace)));
     };
-    let key = ObjectKey::new(&PROJECTS, "", project);
-    let Some(stored) = backend.objects.get(&key).await? else {
-        return Err(Box::new(Status::not_found(PROJECTS.group, PROJECTS.plural, project)));
-    };
-    if object::is_terminating(&Backend::parse(&stored)?) {
-        return Err(terminating_error(kind, object::name(object), namespace));
+    let project = backend.objects.api_of::<AnyObject>(&PROJECTS).get(project).await?;
+    if project.metadata.deletion_timestamp.is_some() {
+        return Err(terminating_error(kind, name, namespace));
     }
-    let revision = stored.revision;
-    Ok(vec![Op::Require { key, revision }])
+    Ok(vec![project.require()])
 }
 
 /// Returns Kubernetes' 403 error for a terminating namespace, with the cause that clients recognize.

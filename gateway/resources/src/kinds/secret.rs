@@ -1,196 +1,159 @@
 //! Project secrets and shared secrets: named values that are stored sealed
-//! ([`Kind::secret_field`]).
+//! (`secret_field`).
 
-use super::grants::{admit_grants, default_owner, keep_owner};
+use super::grants::admit_grants;
 use super::project::require_active_project;
-use crate::admission::{AuthzContext, KindHooks};
-use crate::context::Context;
+use crate::admission::{AnyObject, AuthzContext, Change, TypedKind};
+use crate::columns::{Column, cell, column, wide_column};
+use crate::kinds::grants::prepare_owner;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
-use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS};
-use hanse_api::name::{check_label, project_of_namespace};
+use hanse_api::kinds::{PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS};
+use hanse_api::name::check_label;
 use hanse_api::resources::{ProjectSecret, SecretSpec, secret};
 use hanse_api::status::{ApiResult, Cause, Status};
-use hanse_apiserver::backend::{Backend, get_typed};
+use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;
-use hanse_apiserver::kind::schema::KindSchemas;
-use hanse_apiserver::kind::{Column, Kind, cell, check, column, wide_column};
-use hanse_apiserver::object::meta_str;
+use hanse_apiserver::kind::KindInfo;
 use hanse_state::objects::Op;
-use serde_json::{Value, json};
-
-/// Field that holds the values.
-const DATA_FIELD: &str = "data";
+use serde_json::json;
 
 /// Maximum number of projects that a shared secret is granted to.
 const MAX_PROJECTS: usize = 1000;
 
-/// A kind of secret, for a project or for the whole installation.
-pub(super) struct Secrets {
-    names: &'static KindName,
-    singular: &'static str,
+/// Secrets of a project, in its namespace.
+pub(super) struct ProjectSecrets;
+
+#[async_trait]
+impl TypedKind for ProjectSecrets {
+    type Object = ProjectSecret;
+
+    const INFO: KindInfo = KindInfo {
+        description: "Named values of a project, stored sealed.",
+        example: || {
+            json!({
+                "metadata": { "name": "mail", "namespace": "p-default" },
+                "spec": { "displayName": "Mail", "data": { "password": "c2VjcmV0" } },
+            })
+        },
+        secret_field: Some("data"),
+        ..KindInfo::of::<Self::Object>(&PROJECT_SECRETS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Keys", "Keys of the secret's values", |secret| {
+            Vec::from_iter(secret.spec.data.keys().map(String::as_str)).join(",")
+        }),
+        wide_column("Display Name", "Human-readable name", |secret| {
+            cell(&secret.spec.display_name)
+        }),
+    ];
+    const KEPT_FIELDS: &[&str] = &["owner"];
+
+    fn prepare(old: Option<&ProjectSecret>, new: &mut ProjectSecret, caller: &Principal) {
+        prepare_owner(
+            old.map(|old| &old.spec.owner),
+            &mut new.spec.owner,
+            &mut new.spec.access,
+            caller,
+        );
+    }
+
+    fn validate(_old: Option<&ProjectSecret>, new: &ProjectSecret) -> Vec<Cause> {
+        validate_secret(&new.spec, 0)
+    }
+
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, ProjectSecret>) -> ApiResult<()> {
+        admit_grants(authz, &PROJECT_SECRETS, change.written).await
+    }
+
+    async fn admit_create(backend: &Backend, new: &ProjectSecret) -> ApiResult<Vec<Op>> {
+        require_active_project(backend, &PROJECT_SECRETS, new.namespace(), new.name()).await
+    }
+
+    async fn admit_delete(
+        backend: &Backend,
+        authz: Option<AuthzContext<'_>>,
+        object: &ProjectSecret,
+    ) -> ApiResult<DeletePlan> {
+        super::snapshot::admit_secret_deletion(backend, authz.is_some(), object).await
+    }
 }
 
-/// Secrets of a project, in its namespace.
-pub(super) static PROJECT: Secrets = Secrets {
-    names: &PROJECT_SECRETS,
-    singular: "projectsecret",
-};
 /// Secrets of the installation, in the namespace where vCluster Platform clients expect them.
-pub(super) static SHARED: Secrets = Secrets {
-    names: &SHARED_SECRETS,
-    singular: "sharedsecret",
-};
+pub(super) struct SharedSecrets;
 
-const COLUMNS: &[Column] = &[
-    column("Keys", "Keys of the secret's values"),
-    wide_column("Display Name", "Human-readable name"),
-];
+#[async_trait]
+impl TypedKind for SharedSecrets {
+    type Object = ProjectSecret;
 
-impl Kind for Secrets {
-    fn names(&self) -> &'static KindName {
-        self.names
-    }
+    const INFO: KindInfo = KindInfo {
+        description: "Named values of the installation, stored sealed, in the namespace `vcluster-platform`.",
+        example: || {
+            json!({
+                "metadata": { "name": "mail", "namespace": PLATFORM_NAMESPACE },
+                "spec": { "displayName": "Mail", "data": { "password": "c2VjcmV0" } },
+            })
+        },
+        secret_field: Some("data"),
+        ..KindInfo::of::<Self::Object>(&SHARED_SECRETS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = ProjectSecrets::COLUMNS;
+    const KEPT_FIELDS: &[&str] = &["owner"];
 
-    fn singular(&self) -> &'static str {
-        self.singular
-    }
-
-    fn description(&self) -> &'static str {
-        match self.singular {
-            "projectsecret" => "Named values of a project, stored sealed.",
-            _ => "Named values of the installation, stored sealed, in the namespace `vcluster-platform`.",
-        }
-    }
-
-    fn example(&self) -> Value {
-        json!({
-            "metadata": {
-                "name": "mail",
-                "namespace": if self.names == &PROJECT_SECRETS { "p-default" } else { PLATFORM_NAMESPACE },
-            },
-            "spec": { "displayName": "Mail", "data": { "password": "c2VjcmV0" } },
-        })
-    }
-
-    fn has_status(&self) -> bool {
-        false
-    }
-
-    fn secret_field(&self) -> Option<&'static str> {
-        Some(DATA_FIELD)
-    }
-
-    /// Shared secrets belong to no project.
-    fn project<'a>(&self, namespace: &'a str, _name: &'a str) -> Option<&'a str> {
-        project_of_namespace(namespace)
-    }
-
-    fn schemas(&self) -> KindSchemas {
-        KindSchemas::of::<SecretSpec, ()>()
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    /// Shows the keys, never the values.
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        let names: Vec<&str> = object["spec"][DATA_FIELD]
-            .as_object()
-            .map(|data| data.keys().map(String::as_str).collect())
-            .unwrap_or_default();
-        vec![names.join(",").into(), cell(object, "/spec/displayName")]
-    }
-
-    fn prepare(&self, object: &mut Value, caller: &Principal) {
-        default_owner(object, caller);
-    }
-
-    fn prepare_update(&self, old: &Value, new: &mut Value) {
-        keep_owner(old, new);
+    fn prepare(old: Option<&ProjectSecret>, new: &mut ProjectSecret, caller: &Principal) {
+        ProjectSecrets::prepare(old, new, caller);
+        let Some(old) = old else { return };
         // Applying a manifest again must not grant the secret to a later project of the same name.
         for entry in unbound_projects(new) {
-            let mut existing = old["spec"]["projects"].as_array().into_iter().flatten();
-            if let Some(bound) = existing.find(|bound| bound["name"] == entry["name"]) {
+            if let Some(bound) = old.spec.projects.iter().find(|bound| bound.name == entry.name) {
                 entry.clone_from(bound);
             }
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<Cause> {
-        check(object, |object: &ProjectSecret| {
-            let (mut errors, projects) = (secret::validate(&object.spec), &object.spec.projects);
-            let max = if self.names == &SHARED_SECRETS { MAX_PROJECTS } else { 0 };
-            if projects.len() > max || projects.iter().any(|project| check_label(&project.name).is_err()) {
-                errors.push(Cause::invalid(
-                    "spec.projects",
-                    format!("Invalid value: only a SharedSecret can name projects, at most {MAX_PROJECTS}"),
-                ));
-            }
-            errors
-        })
+    fn validate(_old: Option<&ProjectSecret>, new: &ProjectSecret) -> Vec<Cause> {
+        validate_secret(&new.spec, MAX_PROJECTS)
     }
-}
 
-/// Returns the entries of `spec.projects` that have no UID yet.
-fn unbound_projects(secret: &mut Value) -> Vec<&mut Value> {
-    let entries = secret
-        .pointer_mut("/spec/projects")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten();
-    entries
-        .take(MAX_PROJECTS)
-        .filter(|entry| entry["uid"].as_str().is_none_or(str::is_empty))
-        .collect()
-}
-
-#[async_trait]
-impl KindHooks for Secrets {
     /// Binds new grants to the UIDs of their projects.
-    async fn mutate(
-        &self,
-        context: &Context,
-        principal: &Principal,
-        _old: Option<&Value>,
-        new: &mut Value,
-    ) -> ApiResult<()> {
+    async fn mutate(authz: AuthzContext<'_>, _old: Option<&ProjectSecret>, new: &mut ProjectSecret) -> ApiResult<()> {
         // The handler validates a create only later.
-        if unbound_projects(new).is_empty() || !self.validate(new).is_empty() {
+        if !Self::validate(None, new).is_empty() {
             return Ok(());
         }
         for entry in unbound_projects(new) {
-            let name = entry["name"].as_str().unwrap_or_default();
-            AuthzContext::new(context, principal)
-                .require("get", &PROJECTS, None, ("", Some(name)))
-                .await?;
-            let project: Value = get_typed(&context.backend, &PROJECTS, name).await?;
-            entry["uid"] = meta_str(&project, "uid").into();
+            authz.require("get", &PROJECTS, None, "", Some(&entry.name)).await?;
+            let projects = authz.backend.objects.api_of::<AnyObject>(&PROJECTS);
+            entry.uid = projects.get(&entry.name).await?.object.metadata.uid;
         }
         Ok(())
     }
 
-    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
-        admit_grants(authz_context, self.names, old, new).await
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, ProjectSecret>) -> ApiResult<()> {
+        admit_grants(authz, &SHARED_SECRETS, change.written).await
     }
 
-    async fn admit_delete(
-        &self,
-        backend: &Backend,
-        authz_context: Option<AuthzContext<'_>>,
-        object: &Value,
-    ) -> ApiResult<DeletePlan> {
-        super::snapshot::admit_secret_deletion(backend, authz_context.is_some(), object).await
-    }
-
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
-        if self.names == &PROJECT_SECRETS {
-            return require_active_project(backend, self.names, object).await;
-        }
-        match meta_str(object, "namespace") {
+    async fn admit_create(_backend: &Backend, new: &ProjectSecret) -> ApiResult<Vec<Op>> {
+        match new.namespace() {
             PLATFORM_NAMESPACE => Ok(Vec::new()),
             other => Err(Box::new(Status::not_found("", "namespaces", other))),
         }
     }
+}
+
+/// Returns the entries of `spec.projects` that have no UID yet.
+fn unbound_projects(secret: &mut ProjectSecret) -> Vec<&mut secret::GrantedProject> {
+    let entries = secret.spec.projects.iter_mut().take(MAX_PROJECTS);
+    entries.filter(|entry| entry.uid.is_empty()).collect()
+}
+
+fn validate_secret(spec: &SecretSpec, max_projects: usize) -> Vec<Cause> {
+    let (mut errors, projects) = (secret::validate(spec), &spec.projects);
+    if projects.len() > max_projects || projects.iter().any(|project| check_label(&project.name).is_err()) {
+        errors.push(Cause::invalid(
+            "spec.projects",
+            format!("Invalid value: only a SharedSecret can name projects, at most {MAX_PROJECTS}"),
+        ));
+    }
+    errors
 }

@@ -3,30 +3,28 @@
 //! A snapshot holds every Secret of its tenant cluster, so each write needs *full control* of that tenant cluster:
 //! `update` on its object, and cluster-admin inside it. There is no `/status`, because the status locates the file.
 
-use super::nodes::{find, invalid, list};
 use super::project::require_active_project;
-use crate::admission::{AuthzContext, KindHooks, TypedChange};
-use crate::context::Context;
+use crate::admission::{AuthzContext, Change, TypedKind, add_finalizer, added, find};
+use crate::columns::{Column, cell, cell_if_set, column, wide_column};
 use crate::limits;
 use async_trait::async_trait;
 use hanse_api::access::{Action, CLUSTER_ADMIN, Principal, Target, decide, tenant_roles};
 use hanse_api::kinds::{KindName, PROJECT_SECRETS, PROJECTS, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::limits::MANUAL_SNAPSHOTS;
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::resources::snapshot::{
-    FINALIZER_SNAPSHOT, LABEL_TENANT_UID, Snapshot, SnapshotPhase, SnapshotSpec, SnapshotStatus, SnapshotTrigger,
+    FINALIZER_SNAPSHOT, LABEL_TENANT_UID, Snapshot, SnapshotPhase, SnapshotStatus, SnapshotTrigger,
 };
 use hanse_api::resources::virtual_cluster_instance::{definition, template_name};
+use hanse_api::resources::{ProjectSecret, VirtualClusterInstance};
 use hanse_api::snapshots as rules;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenant_config::TenantConfig;
 use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors;
 use hanse_apiserver::hooks::DeletePlan;
-use hanse_apiserver::kind::schema::KindSchemas;
-use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column, typed, wide_column};
-use hanse_apiserver::object::{self, member_mut, meta_str};
-use hanse_state::objects::Op;
+use hanse_apiserver::kind::{KindInfo, Listing};
+use hanse_state::objects::{ObjectError, Op};
 use serde_json::{Value, json};
 
 const TENANTS: &KindName = &VIRTUAL_CLUSTER_INSTANCES;
@@ -35,190 +33,129 @@ const DELETED_NAME: &str = "?";
 
 pub(super) struct Snapshots;
 
-impl Kind for Snapshots {
-    fn names(&self) -> &'static KindName {
-        &SNAPSHOTS
-    }
+#[async_trait]
+impl TypedKind for Snapshots {
+    type Object = Snapshot;
 
-    fn singular(&self) -> &'static str {
-        "virtualclustersnapshot"
-    }
-
-    fn description(&self) -> &'static str {
-        "An encrypted copy of all objects of a tenant cluster. Creating this object takes it, and deleting the object \
-         deletes its file. Both need `update` on the tenant cluster, and cluster-admin inside it."
-    }
-
-    fn example(&self) -> Value {
-        json!({
-            "metadata": { "name": "before-upgrade", "namespace": "p-default" },
-            "spec": { "tenant": "staging", "description": "Before the upgrade of the operator" },
-        })
-    }
-
-    fn short_names(&self) -> &'static [&'static str] {
-        &["vcs"]
-    }
-
-    fn subresources(&self) -> &'static [Subresource] {
-        &[super::snapshot_restore::CLONE]
-    }
-
-    fn has_status(&self) -> bool {
-        false
-    }
-
-    fn project<'a>(&self, namespace: &'a str, _name: &'a str) -> Option<&'a str> {
-        project_of_namespace(namespace)
-    }
-
-    fn schemas(&self) -> KindSchemas {
-        KindSchemas::of::<SnapshotSpec, SnapshotStatus>()
-    }
-
-    fn is_served_as_stored(&self, _extended: bool) -> bool {
-        true
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[
-            column("Tenant", "Name of the tenant cluster"),
-            column("Phase", "Progress"),
-            column("Trigger", "Why it was taken"),
-            column("Bytes", "Size of the file"),
-            wide_column("Version", "Kubernetes version"),
-            wide_column("Message", "Why it has failed"),
-        ];
-        COLUMNS
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        let phase = match object::is_terminating(object) {
-            true => "Deleting".into(),
-            false => cell(object, "/status/phase"),
-        };
-        vec![
-            cell(object, "/spec/tenant"),
-            phase,
-            cell(object, "/status/trigger"),
-            cell(object, "/status/bytes"),
-            cell(object, "/status/kubernetesVersion"),
-            cell(object, "/status/message"),
-        ]
-    }
-
-    fn prepare_update(&self, old: &Value, new: &mut Value) {
-        for field in ["tenantUID", "owner"] {
-            if let Some(value) = old["spec"].get(field) {
-                member_mut(new, "spec").entry(field).or_insert_with(|| value.clone());
+    const INFO: KindInfo = KindInfo {
+        description: "An encrypted copy of all objects of a tenant cluster. Creating this object takes it, and \
+            deleting the object deletes its file. Both need `update` on the tenant cluster, and cluster-admin inside \
+            it.",
+        example: || {
+            json!({
+                "metadata": { "name": "before-upgrade", "namespace": "p-default" },
+                "spec": { "tenant": "staging", "description": "Before the upgrade of the operator" },
+            })
+        },
+        short_names: &["vcs"],
+        subresources: &[super::snapshot_restore::CLONE],
+        listing: Listing::Copied,
+        ..KindInfo::of::<Self::Object>(&SNAPSHOTS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Tenant", "Name of the tenant cluster", |snapshot| {
+            cell(&snapshot.spec.tenant)
+        }),
+        column("Phase", "Progress", |snapshot| {
+            match snapshot.metadata.deletion_timestamp {
+                Some(_) => "Deleting".to_owned(),
+                None => cell(snapshot.status.phase),
             }
-        }
-        new["status"] = old["status"].clone();
-        if !object::is_terminating(old) {
+        }),
+        column("Trigger", "Why it was taken", |snapshot| cell(snapshot.status.trigger)),
+        column("Bytes", "Size of the file", |snapshot| {
+            cell_if_set(snapshot.status.bytes)
+        }),
+        wide_column("Version", "Kubernetes version", |snapshot| {
+            cell(&snapshot.status.kubernetes_version)
+        }),
+        wide_column("Message", "Why it has failed", |snapshot| {
+            cell(&snapshot.status.message)
+        }),
+    ];
+    const KEPT_FIELDS: &[&str] = &["tenantUID", "owner"];
+
+    fn defaults(_name: &str) -> Value {
+        json!({ "status": SnapshotStatus::default() })
+    }
+
+    fn prepare(old: Option<&Snapshot>, new: &mut Snapshot, _caller: &Principal) {
+        if old.is_some() && new.metadata.deletion_timestamp.is_none() {
             set_metadata(new);
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<Cause> {
-        check(object, |new: &Snapshot| rules::validate(None, new))
+    fn validate(old: Option<&Snapshot>, new: &Snapshot) -> Vec<Cause> {
+        rules::validate(old, new)
     }
 
-    fn validate_update(&self, old: &Value, new: &Value) -> Vec<Cause> {
-        let old: Snapshot = typed(old).unwrap_or_default();
-        check(new, |new: &Snapshot| rules::validate(Some(&old), new))
-    }
-}
-
-fn set_metadata(snapshot: &mut Value) {
-    object::add_finalizer(snapshot, FINALIZER_SNAPSHOT);
-    let uid = snapshot["spec"]["tenantUID"].clone();
-    member_mut(&mut snapshot["metadata"], "labels").insert(LABEL_TENANT_UID.into(), uid);
-}
-
-#[async_trait]
-impl KindHooks for Snapshots {
     /// Binds a new snapshot to its tenant cluster.
-    async fn mutate(
-        &self,
-        context: &Context,
-        principal: &Principal,
-        old: Option<&Value>,
-        new: &mut Value,
-    ) -> ApiResult<()> {
+    async fn mutate(authz: AuthzContext<'_>, old: Option<&Snapshot>, new: &mut Snapshot) -> ApiResult<()> {
         // The handler reports the validation errors.
-        if old.is_some() || !self.validate(new).is_empty() {
+        if old.is_some() || !rules::validate(None, new).is_empty() {
             return Ok(());
         }
-        let requested = TypedChange::<Snapshot>::decode(None, new)?.new.spec;
-        let (namespace, name) = (meta_str(new, "namespace"), requested.tenant.as_str());
-        let authz_context = AuthzContext::new(context, principal);
-        let Some((tenant, _)) = find::<Value>(&context.backend, TENANTS, namespace, name).await? else {
-            require_control_of(authz_context, namespace, name, &Value::Null).await?;
-            let problem = format!("there is no tenant cluster {name:?} in this project");
-            return Err(invalid(&SNAPSHOTS, new, "spec.tenant", &problem));
+        let (namespace, name) = (new.namespace(), new.spec.tenant.as_str());
+        let reject = |field: &str, problem: &str| Err(errors::invalid_field(&SNAPSHOTS, new.name(), field, problem));
+        let tenants = authz.backend.objects.api::<VirtualClusterInstance>().within(namespace);
+        let Some(tenant) = find(tenants, name).await? else {
+            require_control_of(authz, namespace, name, &Value::Null).await?;
+            return reject(
+                "spec.tenant",
+                &format!("there is no tenant cluster {name:?} in this project"),
+            );
         };
-        require_tenant_control(authz_context, &tenant).await?;
-        let tenant = TypedChange::<VirtualClusterInstance>::decode(None, &tenant)?.new;
+        require_tenant_control(authz, &tenant).await?;
         if let Some(reason) = rules::blocker(&tenant) {
-            let problem = format!("cannot take a snapshot of {name:?}: {reason}");
-            return Err(invalid(&SNAPSHOTS, new, "spec.tenant", &problem));
+            return reject("spec.tenant", &format!("cannot take a snapshot of {name:?}: {reason}"));
         }
-        let spec = SnapshotSpec {
-            tenant_uid: tenant.metadata.uid.clone(),
-            owner: rules::owner_of(&tenant),
-            ..requested.clone()
-        };
-        for (field, is_valid) in [
-            (
-                "spec.tenantUID",
-                requested.tenant_uid.is_empty() || requested.tenant_uid == spec.tenant_uid,
-            ),
-            ("spec.owner", requested.owner.is_none() || requested.owner == spec.owner),
-        ] {
-            if !is_valid {
-                return Err(invalid(
-                    &SNAPSHOTS,
-                    new,
-                    field,
-                    "it differs from the tenant cluster's; omit it",
-                ));
-            }
+        let (owner, problem) = (
+            rules::owner_of(&tenant),
+            "it differs from the tenant cluster's; omit it",
+        );
+        if !new.spec.tenant_uid.is_empty() && new.spec.tenant_uid != tenant.metadata.uid {
+            return reject("spec.tenantUID", problem);
         }
-        new["spec"] = json!(spec);
-        new["status"] = json!(SnapshotStatus {
-            bucket: TenantConfig::of(&tenant).snapshots.bucket,
-            ..SnapshotStatus::default()
-        });
+        if new.spec.owner.is_some() && new.spec.owner != owner {
+            return reject("spec.owner", problem);
+        }
+        new.spec.owner = owner;
+        new.spec.tenant_uid.clone_from(&tenant.metadata.uid);
+        new.status.bucket = TenantConfig::of(&tenant).snapshots.bucket;
         set_metadata(new);
         Ok(())
     }
 
-    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
-        let existing = old.map(object::finalizers).unwrap_or_default();
-        let is_foreign = |name: &&str| *name != FINALIZER_SNAPSHOT && !existing.contains(name);
-        if object::finalizers(new).iter().any(is_foreign) {
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Snapshot>) -> ApiResult<()> {
+        let Change { old, new, .. } = change;
+        let finalizers = added(&old.metadata.finalizers, &new.metadata.finalizers);
+        if finalizers.into_iter().any(|name| name != FINALIZER_SNAPSHOT) {
             let problem = "a finalizer would block retention and the deletion of the project; remove it";
-            return Err(invalid(&SNAPSHOTS, new, "metadata.finalizers", problem));
+            return Err(errors::invalid_field(
+                &SNAPSHOTS,
+                new.name(),
+                "metadata.finalizers",
+                problem,
+            ));
         }
-        let snapshot = TypedChange::<Snapshot>::decode(None, new)?.new;
-        require_control(authz_context, &snapshot).await
+        require_control(authz, new).await
     }
 
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
-        let mut guards = require_active_project(backend, &SNAPSHOTS, object).await?;
-        let namespace = meta_str(object, "namespace");
+    async fn admit_create(backend: &Backend, new: &Snapshot) -> ApiResult<Vec<Op>> {
+        let mut guards = require_active_project(backend, &SNAPSHOTS, new.namespace(), new.name()).await?;
+        let namespace = new.namespace();
         let revision = backend.objects.revision().await?;
         guards.push(Op::none_created_since(&SNAPSHOTS, namespace, revision));
         let project = project_of_namespace(namespace).unwrap_or_default();
         let limits = limits::load(&backend.objects, &PROJECTS, project).await;
         let max = limits?.get(&MANUAL_SNAPSHOTS);
-        let mut counted: Vec<Snapshot> = list(backend, &SNAPSHOTS, Some(namespace)).await?;
-        counted.retain(|other| {
-            object["spec"]["tenantUID"] == other.spec.tenant_uid
+        let snapshots = backend.objects.api::<Snapshot>().within(namespace);
+        let counted = snapshots.select(|other| {
+            new.spec.tenant_uid == other.spec.tenant_uid
                 && other.status.trigger == SnapshotTrigger::Manual
                 && other.status.phase != SnapshotPhase::Failed
         });
-        if (counted.len() as u64) < max {
+        if (counted.await?.len() as u64) < max {
             return Ok(guards);
         }
         let reason = format!(
@@ -226,28 +163,23 @@ impl KindHooks for Snapshots {
              ask an administrator to raise the limit",
             MANUAL_SNAPSHOTS.annotation()
         );
-        Err(Box::new(Status::forbidden(
-            SNAPSHOTS.group,
-            SNAPSHOTS.plural,
-            object::name(object),
-            &reason,
-        )))
+        Err(errors::forbidden(&SNAPSHOTS, new.name(), &reason))
     }
 
     async fn admit_delete(
-        &self,
         backend: &Backend,
-        authz_context: Option<AuthzContext<'_>>,
-        object: &Value,
+        authz: Option<AuthzContext<'_>>,
+        object: &Snapshot,
     ) -> ApiResult<DeletePlan> {
-        let (Some(authz_context), Ok(snapshot)) = (authz_context, typed::<Snapshot>(object)) else {
+        let Some(authz) = authz else {
             return Ok(DeletePlan::default());
         };
-        require_control(authz_context, &snapshot).await?;
+        require_control(authz, object).await?;
         // If a restore starts after this check, the controller keeps the file until it has ended.
-        let (namespace, name) = (meta_str(object, "namespace"), object::name(object));
-        let tenants: Vec<VirtualClusterInstance> = list(backend, TENANTS, Some(namespace)).await?;
-        if tenants.iter().any(|tenant| rules::is_used_by(tenant, name)) {
+        let (namespace, name) = (object.namespace(), object.name());
+        let tenants = backend.objects.api::<VirtualClusterInstance>().within(namespace);
+        let users = tenants.select(|tenant| rules::is_used_by(tenant, name)).await?;
+        if !users.is_empty() {
             let message = format!("a restore is using snapshot {name:?}; delete it when the restore has ended");
             return Err(Box::new(Status::new(Reason::Conflict, message)));
         }
@@ -255,45 +187,36 @@ impl KindHooks for Snapshots {
     }
 }
 
+fn set_metadata(snapshot: &mut Snapshot) {
+    add_finalizer(&mut snapshot.metadata, FINALIZER_SNAPSHOT);
+    let uid = snapshot.spec.tenant_uid.clone();
+    snapshot.metadata.labels.insert(LABEL_TENANT_UID.into(), uid);
+}
+
 /// Fails with 403 unless the caller has full control of a snapshot's tenant cluster, which may have been deleted.
-pub(super) async fn require_control(authz_context: AuthzContext<'_>, snapshot: &Snapshot) -> ApiResult<()> {
-    let (namespace, spec) = (
-        snapshot.metadata.namespace.as_deref().unwrap_or_default(),
-        &snapshot.spec,
-    );
-    match find::<Value>(authz_context.backend, TENANTS, namespace, &spec.tenant).await? {
-        Some((tenant, _)) if meta_str(&tenant, "uid") == spec.tenant_uid => {
-            require_tenant_control(authz_context, &tenant).await
-        }
-        _ => {
+pub(super) async fn require_control(authz: AuthzContext<'_>, snapshot: &Snapshot) -> ApiResult<()> {
+    let (namespace, spec) = (snapshot.namespace(), &snapshot.spec);
+    let tenants = authz.backend.objects.api::<VirtualClusterInstance>().within(namespace);
+    match find(tenants, &spec.tenant).await {
+        Ok(Some(tenant)) if tenant.metadata.uid == spec.tenant_uid => require_tenant_control(authz, &tenant).await,
+        // A tenant cluster that cannot be decoded grants nothing.
+        Err(ObjectError::Json { .. }) => require_control_of(authz, namespace, DELETED_NAME, &Value::Null).await,
+        Err(error) => Err(error.into()),
+        Ok(_) => {
             let remains = json!({ "spec": { "owner": spec.owner } });
-            require_control_of(authz_context, namespace, DELETED_NAME, &remains).await
+            require_control_of(authz, namespace, DELETED_NAME, &remains).await
         }
     }
 }
 
 /// Fails with 403 unless the caller has full control of a stored tenant cluster.
-pub(super) async fn require_tenant_control(authz_context: AuthzContext<'_>, tenant: &Value) -> ApiResult<()> {
-    require_control_of(
-        authz_context,
-        meta_str(tenant, "namespace"),
-        object::name(tenant),
-        tenant,
-    )
-    .await
+pub(super) async fn require_tenant_control(authz: AuthzContext<'_>, tenant: &VirtualClusterInstance) -> ApiResult<()> {
+    require_control_of(authz, tenant.namespace(), tenant.name(), &json!(tenant)).await
 }
 
-async fn require_control_of(
-    authz_context: AuthzContext<'_>,
-    namespace: &str,
-    name: &str,
-    tenant: &Value,
-) -> ApiResult<()> {
-    let (principal, project) = (
-        authz_context.principal,
-        project_of_namespace(namespace).unwrap_or_default(),
-    );
-    let roles = Box::pin(authz_context.roles_for(project, tenant)).await;
+async fn require_control_of(authz: AuthzContext<'_>, namespace: &str, name: &str, tenant: &Value) -> ApiResult<()> {
+    let (principal, project) = (authz.principal, project_of_namespace(namespace).unwrap_or_default());
+    let roles = Box::pin(authz.roles_for(project, tenant)).await;
     let api = Target::Tenant { project, name };
     let object = Target::Resource {
         group: TENANTS.group,
@@ -318,38 +241,47 @@ async fn require_control_of(
 }
 
 /// Admits a change of a tenant cluster's `snapshots.auto`, which takes and deletes snapshots, and uses a secret.
-pub(super) async fn admit_settings(authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
-    let change = Box::new(TypedChange::<VirtualClusterInstance>::decode(old, new)?);
-    if definition(&change.old) == definition(&change.new) {
+pub(super) async fn admit_settings(
+    authz: AuthzContext<'_>,
+    old: Option<&VirtualClusterInstance>,
+    new: &VirtualClusterInstance,
+) -> ApiResult<()> {
+    if old.map_or(definition(new).is_empty(), |old| definition(old) == definition(new)) {
         return Ok(());
     }
-    let [before, after] = [&change.old, &change.new].map(|tenant| TenantConfig::of(tenant).snapshots);
+    let before = old.map(TenantConfig::of).unwrap_or_default().snapshots;
+    let after = TenantConfig::of(new).snapshots;
     if before == after {
         return Ok(());
     }
-    let (namespace, has_template) = (meta_str(new, "namespace"), template_name(&change.new).is_some());
+    let (namespace, has_template) = (new.namespace(), template_name(new).is_some());
     // One template serves tenant clusters of all runtimes, so there the condition reports this.
-    if let Some(reason) = rules::unsupported_reason(&change.new).filter(|_| !has_template && after.schedule.is_some()) {
-        return Err(invalid(
+    if let Some(reason) = rules::unsupported_reason(new).filter(|_| !has_template && after.schedule.is_some()) {
+        return Err(errors::invalid_field(
             TENANTS,
-            new,
+            new.name(),
             "spec.template.helmRelease.values[snapshots.auto]",
             reason,
         ));
     }
     if let Some(bucket) = after.bucket.as_ref().filter(|_| after.bucket != before.bucket) {
-        let secret = (namespace, Some(bucket.secret_name.as_str()));
-        authz_context.require("get", &PROJECT_SECRETS, None, secret).await?;
+        let secret = Some(bucket.secret_name.as_str());
+        authz.require("get", &PROJECT_SECRETS, None, namespace, secret).await?;
     }
     let Some(old) = old else {
         return Ok(());
     };
     // An owner to whom the template gives a weaker role must still be able to follow that template.
-    let tenant = (namespace, Some(object::name(old)));
-    if has_template && authz_context.require("delete", TENANTS, None, tenant).await.is_ok() {
+    let name = new.name();
+    if has_template
+        && authz
+            .require("delete", TENANTS, None, namespace, Some(name))
+            .await
+            .is_ok()
+    {
         return Ok(());
     }
-    require_tenant_control(authz_context, old).await
+    require_control_of(authz, namespace, name, &json!(old)).await
 }
 
 /// Plans the deletion of a ProjectSecret. The garbage collector waits for the snapshots whose files need the secret to
@@ -357,16 +289,18 @@ pub(super) async fn admit_settings(authz_context: AuthzContext<'_>, old: Option<
 pub(super) async fn admit_secret_deletion(
     backend: &Backend,
     is_by_user: bool,
-    secret: &Value,
+    secret: &ProjectSecret,
 ) -> ApiResult<DeletePlan> {
-    let snapshots: Vec<Snapshot> = list(backend, &SNAPSHOTS, Some(meta_str(secret, "namespace"))).await?;
+    let snapshots = backend
+        .objects
+        .api::<Snapshot>()
+        .within(secret.namespace())
+        .select(|_| true)
+        .await?;
     let mut buckets = snapshots.iter().filter_map(|snapshot| snapshot.status.bucket.as_ref());
-    let warning = buckets
-        .any(|bucket| bucket.secret_name == object::name(secret))
-        .then(|| {
-            "snapshots use this secret; without it, they cannot be restored and their files cannot be deleted"
-                .to_owned()
-        });
+    let warning = buckets.any(|bucket| bucket.secret_name == secret.name()).then(|| {
+        "snapshots use this secret; without it, they cannot be restored and their files cannot be deleted".to_owned()
+    });
     match warning {
         Some(message) if !is_by_user => Err(Box::new(Status::new(Reason::Conflict, message))),
         warning => Ok(DeletePlan {

@@ -3,6 +3,7 @@
 
 use super::snapshot::{require_control, require_tenant_control};
 use super::virtual_cluster_instance::VirtualClusterInstances;
+use crate::adapter::served;
 use crate::admission::{AuthzContext, find};
 use crate::context::Context;
 use crate::request::SpecialRequest;
@@ -19,9 +20,9 @@ use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenant_config::TenantConfig;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::Hooks;
-use hanse_apiserver::kind::{Kind, Subresource, WriteInfo, typed};
-use hanse_apiserver::object;
+use hanse_apiserver::kind::{Subresource, WriteInfo, typed};
 use hanse_apiserver::request_info::RequestInfo;
+use hanse_apiserver::{errors, object};
 use hanse_state::objects::{ObjectError, ObjectKey, Op, Stored, retry_on_conflict};
 use serde_json::{Value, json};
 
@@ -111,7 +112,7 @@ impl Call<'_> {
     /// Admits the request. Returns the new restore, and the operations that start it.
     async fn prepare(&self) -> ApiResult<(RestoreStatus, Vec<Op>)> {
         let (backend, info) = (&self.context.backend, self.info);
-        let authz_context = AuthzContext::new(self.context, self.principal);
+        let authz = AuthzContext::new(self.context, self.principal);
         if info.resource == SNAPSHOTS.plural {
             if self.sent.into.is_empty() {
                 return Err(self.invalid("into", "\"\": must be the name of the new tenant cluster"));
@@ -120,7 +121,7 @@ impl Call<'_> {
                 return Err(self.invalid("snapshot", "must be empty, or the name in the URL"));
             }
             let snapshot = self.snapshot(&info.name, None).await?;
-            require_control(authz_context, &snapshot).await?;
+            require_control(authz, &snapshot).await?;
             return Box::pin(self.prepare_clone(&snapshot, &Value::Null)).await;
         }
         let key = ObjectKey::new(TENANTS, &info.namespace, &info.name);
@@ -128,7 +129,7 @@ impl Call<'_> {
         let stored = stored.ok_or_else(|| Status::not_found(TENANTS.group, TENANTS.plural, &info.name))?;
         let value = Backend::parse(&stored)?;
         let mut tenant = Stored::<VirtualClusterInstance>::decode(TENANTS, stored)?;
-        require_tenant_control(authz_context, &value).await?;
+        require_tenant_control(authz, &tenant).await?;
         let uid = &tenant.metadata.uid;
         let name = match self.sent.snapshot.as_str() {
             "" => self.latest(uid).await?,
@@ -208,10 +209,10 @@ impl Call<'_> {
     /// Admits a clone like any new tenant cluster. It has the definition that the snapshot recorded, or else that of
     /// the `current` tenant cluster.
     async fn prepare_clone(&self, snapshot: &Stored<Snapshot>, current: &Value) -> ApiResult<(RestoreStatus, Vec<Op>)> {
-        let (context, principal, kind) = (self.context, self.principal, &VirtualClusterInstances);
+        let (context, principal, kind) = (self.context, self.principal, served::<VirtualClusterInstances>());
         let (namespace, name, source) = (&self.info.namespace, &self.sent.into, &snapshot.status);
         AuthzContext::new(context, principal)
-            .require("create", TENANTS, None, (namespace, None))
+            .require("create", TENANTS, None, namespace, None)
             .await?;
         let original = [&source.instance, current].into_iter().find(|found| !found.is_null());
         let problem = "the definition of its tenant cluster was too large to record; clone it through the tenant \
@@ -223,17 +224,14 @@ impl Call<'_> {
         );
         let now = context.backend.clock.wall();
         object::init_metadata(&mut tenant, context.backend.rng.uuid(), now);
-        kind.prepare(&mut tenant, principal);
+        kind.prepare(None, &mut tenant, principal)?;
         Hooks::mutate(context, kind, principal, None, &mut tenant).await?;
-        Hooks::set_defaults(context, kind, &mut tenant).await?;
-        let reject = |errors| Box::new(Status::invalid(TENANTS.group, TENANTS.kind, name, errors));
+        let reject = |errors| errors::invalid(TENANTS, name, errors);
         let version = pin_version(&mut tenant, snapshot).map_err(|error| reject(vec![error]))?;
-        let mut errors = [object::validate_metadata(&tenant), kind.validate(&tenant)].concat();
+        let causes = [object::validate_metadata(&tenant), kind.validate(None, &tenant)].concat();
+        errors::require_valid(TENANTS, name, causes)?;
         let (user, user_agent) = (principal.user.as_str(), "");
-        errors.extend(kind.apply_commands(&Value::Null, &mut tenant, WriteInfo { user, user_agent, now }));
-        if !errors.is_empty() {
-            return Err(reject(errors));
-        }
+        kind.apply_commands(None, &mut tenant, WriteInfo { user, user_agent, now })?;
         let mut restore = self.new_restore(snapshot, &version)?;
         restore.cloned_from.clone_from(&snapshot.spec.tenant);
         let mut clone: VirtualClusterInstance = typed(&tenant).map_err(|error| reject(vec![error]))?;

@@ -1,26 +1,28 @@
 //! Spaces and their templates. Most of their admission is that of tenant clusters.
 
 use super::deletion_protection::check_deletion_protection;
-use super::grants::{admit_grants, default_owner, keep_owner};
+use super::grants::admit_grants;
 use super::project::{quotas, require_active_project};
 use super::template::{VirtualClusterTemplates, admit_template};
 use super::template_admission;
-use super::virtual_cluster_instance::{VirtualClusterInstances, keep_cluster_ref};
-use crate::admission::{AuthzContext, KindHooks, TypedChange};
+use super::virtual_cluster_instance::{VirtualClusterInstances, phase_cell};
+use crate::admission::{AuthzContext, Change, TypedKind, add_finalizer, default_to};
+use crate::columns::{Column, cell, column, wide_column};
 use crate::context::Context;
+use crate::kinds::grants::prepare_owner;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
-use hanse_api::kinds::{CLUSTERS, FINALIZER_SPACE, KindName, SPACE_INSTANCES, SPACE_TEMPLATES};
+use hanse_api::kinds::{CLUSTERS, FINALIZER_SPACE, SPACE_INSTANCES, SPACE_TEMPLATES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::virtual_cluster_instance::definition;
-use hanse_api::resources::{SpaceInstance, SpaceTemplate};
+use hanse_api::resources::{VirtualClusterInstance, VirtualClusterTemplate};
 use hanse_api::space;
-use hanse_api::status::{ApiResult, Cause, Status};
+use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
 use hanse_apiserver::kind::schema::KindSchemas;
-use hanse_apiserver::kind::{Column, Kind, WriteInfo, cell, check, column, typed, wide_column};
-use hanse_apiserver::object;
+use hanse_apiserver::kind::{KindInfo, Listing, WriteInfo};
+use hanse_apiserver::{errors, object};
 use hanse_state::objects::Op;
 use serde_json::{Value, json};
 
@@ -43,185 +45,129 @@ const STATUS_FIELDS: &[&str] = &[
 
 pub(super) struct SpaceInstances;
 
-impl Kind for SpaceInstances {
-    fn names(&self) -> &'static KindName {
-        &SPACE_INSTANCES
-    }
-
-    fn singular(&self) -> &'static str {
-        "spaceinstance"
-    }
-
-    fn description(&self) -> &'static str {
-        "A space: a managed namespace in a connected cluster. The server fills in `spec.clusterRef`, which is then \
-         immutable. With `?extended=true`, responses include what the caller may do with it."
-    }
-
-    fn example(&self) -> Value {
-        json!({ "metadata": { "name": "sandbox", "namespace": "p-default" }, "spec": { "displayName": "Sandbox" } })
-    }
-
-    fn project<'a>(&self, namespace: &'a str, _name: &'a str) -> Option<&'a str> {
-        project_of_namespace(namespace)
-    }
-
-    fn schemas(&self) -> KindSchemas {
-        let KindSchemas { mut spec, mut status } = VirtualClusterInstances.schemas();
-        let rendered = status["properties"]["virtualCluster"].take();
-        retain_fields(&mut spec, &space::SPEC_FIELDS);
-        retain_fields(&mut spec["properties"]["clusterRef"], &["cluster", "namespace"]);
-        retain_fields(&mut status, STATUS_FIELDS);
-        status["properties"]["space"] = rendered;
-        status["properties"]["reservedQuota"] = json!({
-            "type": "object", "additionalProperties": { "type": "string" },
-            "description": "The part of its project's compute quotas that the space holds.",
-        });
-        status["properties"]["hostQuota"] = json!({
-            "type": "object", "x-kubernetes-preserve-unknown-fields": true,
-            "description": "The limits of its namespace (`grant.limits`), and the most that it uses (`held`).",
-        });
-        for_spaces(KindSchemas { spec, status })
-    }
-
-    fn is_served_as_stored(&self, extended: bool) -> bool {
-        !extended
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[
-            column("Phase", "Lifecycle phase"),
-            column("Cluster", "Connected cluster that hosts it"),
-            column("Host Namespace", "Its namespace in that cluster"),
-            wide_column("Template", "Template that it is created from"),
-            wide_column("Message", "Human-readable reason why it is not ready"),
-        ];
-        COLUMNS
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        let phase = match object::is_terminating(object) {
-            true => "Terminating".into(),
-            false => cell(object, "/status/phase"),
-        };
-        vec![
-            phase,
-            cell(object, "/spec/clusterRef/cluster"),
-            cell(object, "/spec/clusterRef/namespace"),
-            cell(object, "/spec/templateRef/name"),
-            cell(object, "/status/message"),
-        ]
-    }
-
-    fn prepare(&self, object: &mut Value, caller: &Principal) {
-        // A request may omit the kind, on which admission depends.
-        object["kind"] = SPACE_INSTANCES.kind.into();
-        object["status"] = json!({ "phase": "Pending" });
-        object::add_finalizer(object, FINALIZER_SPACE);
-        default_owner(object, caller);
-        let namespace = default_namespace(object);
-        let cluster_ref = object::member_mut(&mut object["spec"], "clusterRef");
-        if cluster_ref
-            .get("namespace")
-            .is_none_or(|name| name.is_null() || name == "")
-        {
-            cluster_ref.insert("namespace".into(), namespace.into());
-        }
-    }
-
-    fn prepare_update(&self, old: &Value, new: &mut Value) {
-        keep_cluster_ref(old, new);
-        keep_owner(old, new);
-        template_admission::keep_version(old, new);
-    }
-
-    fn apply_commands(&self, old: &Value, new: &mut Value, write: WriteInfo<'_>) -> Vec<Cause> {
-        super::tenant_sleep::apply_commands(old, new, write)
-    }
-
-    fn validate(&self, object: &Value) -> Vec<Cause> {
-        check(object, |new| space::validate(None, new))
-    }
-
-    fn validate_update(&self, old: &Value, new: &Value) -> Vec<Cause> {
-        let old: Option<SpaceInstance> = typed(old).ok();
-        typed(new).map_or_else(|error| vec![error], |new| space::validate(old.as_ref(), &new))
-    }
-}
-
 #[async_trait]
-impl KindHooks for SpaceInstances {
-    async fn mutate(
-        &self,
-        context: &Context,
-        principal: &Principal,
-        old: Option<&Value>,
-        new: &mut Value,
-    ) -> ApiResult<()> {
-        template_admission::admit(self, context, principal, old, new).await?;
-        let mut change = Box::new(TypedChange::<SpaceInstance>::decode(old, new)?);
-        if definition(&change.old) != definition(&change.new) {
-            space::reserve_quota(&mut change.new);
-            object::member_mut(new, "status").insert("reservedQuota".into(), json!(change.new.status.reserved_quota));
+impl TypedKind for SpaceInstances {
+    type Object = VirtualClusterInstance;
+
+    const INFO: KindInfo = KindInfo {
+        description: "A space: a managed namespace in a connected cluster. The server fills in `spec.clusterRef`, \
+            which is then immutable. With `?extended=true`, responses include what the caller may do with it.",
+        example: || {
+            json!({
+                "metadata": { "name": "sandbox", "namespace": "p-default" },
+                "spec": { "displayName": "Sandbox" },
+            })
+        },
+        has_status: true,
+        listing: Listing::CopiedUnlessExtended,
+        schemas: instance_schemas,
+        ..KindInfo::new(&SPACE_INSTANCES)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Phase", "Lifecycle phase", phase_cell),
+        column("Cluster", "Connected cluster that hosts it", |space| {
+            cell(&space.spec.cluster_ref.cluster)
+        }),
+        column("Host Namespace", "Its namespace in that cluster", |space| {
+            cell(&space.spec.cluster_ref.namespace)
+        }),
+        wide_column("Template", "Template that it is created from", |space| {
+            cell(space.spec.template_ref.as_ref().map(|reference| &reference.name))
+        }),
+        wide_column("Message", "Human-readable reason why it is not ready", |space| {
+            cell(&space.status.message)
+        }),
+    ];
+    const KEPT_FIELDS: &[&str] = VirtualClusterInstances::KEPT_FIELDS;
+
+    fn defaults(name: &str) -> Value {
+        VirtualClusterInstances::defaults(name)
+    }
+
+    fn prepare(old: Option<&Self::Object>, new: &mut Self::Object, caller: &Principal) {
+        prepare_owner(
+            old.map(|old| &old.spec.owner),
+            &mut new.spec.owner,
+            &mut new.spec.access,
+            caller,
+        );
+        if let Some(old) = old {
+            return template_admission::keep_version(old, new);
+        }
+        // A request may omit the kind, on which admission depends.
+        new.kind = SPACE_INSTANCES.kind.to_owned();
+        add_finalizer(&mut new.metadata, FINALIZER_SPACE);
+        let namespace = default_namespace(new);
+        default_to(&mut new.spec.cluster_ref.namespace, &namespace);
+    }
+
+    fn validate(old: Option<&Self::Object>, new: &Self::Object) -> Vec<Cause> {
+        space::validate(old, new)
+    }
+
+    async fn mutate(authz: AuthzContext<'_>, old: Option<&Self::Object>, new: &mut Self::Object) -> ApiResult<()> {
+        Box::pin(template_admission::admit(authz, old, new, Self::validate)).await?;
+        if old.is_none_or(|old| definition(old) != definition(new)) {
+            space::reserve_quota(new);
         }
         Ok(())
     }
 
-    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
-        if old.is_none() {
-            admit_namespace(authz_context, new).await?;
-            require_limits(authz_context.backend, new).await?;
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
+        let Change { new, written, .. } = change;
+        if !written.is_update() {
+            admit_namespace(authz, new).await?;
+            require_limits(authz.backend, new).await?;
         }
-        quotas::admit_owner(authz_context, old, new).await?;
-        admit_grants(authz_context, &SPACE_INSTANCES, old, new).await
+        quotas::admit_owner(authz, &change).await?;
+        admit_grants(authz, &SPACE_INSTANCES, written).await
     }
 
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
-        require_active_project(backend, &SPACE_INSTANCES, object).await
+    fn apply_commands(old: Option<&Self::Object>, new: &mut Self::Object, write: WriteInfo<'_>) -> Vec<Cause> {
+        super::tenant_sleep::apply_commands(old, new, write)
+    }
+
+    async fn admit_create(backend: &Backend, new: &Self::Object) -> ApiResult<Vec<Op>> {
+        require_active_project(backend, &SPACE_INSTANCES, new.namespace(), new.name()).await
     }
 
     async fn admit_delete(
-        &self,
         _backend: &Backend,
-        _authz_context: Option<AuthzContext<'_>>,
-        object: &Value,
+        _authz: Option<AuthzContext<'_>>,
+        object: &Self::Object,
     ) -> ApiResult<DeletePlan> {
-        check_deletion_protection(&SPACE_INSTANCES, object)?;
+        check_deletion_protection(&SPACE_INSTANCES, &object.metadata)?;
         Ok(DeletePlan::default())
     }
 
-    async fn decorate(&self, context: &Context, caller: Caller<'_>, objects: &mut [Value]) {
-        VirtualClusterInstances.decorate(context, caller, objects).await;
+    async fn decorate(context: &Context, caller: Caller<'_>, objects: &mut [Value]) {
+        VirtualClusterInstances::decorate(context, caller, objects).await;
     }
 }
 
-fn default_namespace(space: &Value) -> String {
-    let project = project_of_namespace(object::meta_str(space, "namespace")).unwrap_or_default();
-    space::default_namespace(project, object::name(space))
-}
-
-fn forbidden(space: &Value, reason: &str) -> Box<Status> {
-    let kind = SPACE_INSTANCES;
-    Box::new(Status::forbidden(kind.group, kind.plural, object::name(space), reason))
+fn default_namespace(space: &VirtualClusterInstance) -> String {
+    let project = project_of_namespace(space.namespace()).unwrap_or_default();
+    space::default_namespace(project, space.name())
 }
 
 /// Reserves the choice of a namespace for those who may update the connected cluster. Role bindings and exemptions
 /// from admission can name a namespace that does not exist yet.
-async fn admit_namespace(authz_context: AuthzContext<'_>, space: &Value) -> ApiResult<()> {
-    let cluster_ref = &space["spec"]["clusterRef"];
-    if cluster_ref["namespace"] == default_namespace(space) {
+async fn admit_namespace(authz: AuthzContext<'_>, space: &VirtualClusterInstance) -> ApiResult<()> {
+    let cluster_ref = &space.spec.cluster_ref;
+    if cluster_ref.namespace == default_namespace(space) {
         return Ok(());
     }
-    let cluster = cluster_ref["cluster"].as_str().filter(|name| !name.is_empty());
-    let allowed = authz_context.require("update", &CLUSTERS, None, ("", cluster)).await;
+    let cluster = Some(cluster_ref.cluster.as_str()).filter(|name| !name.is_empty());
+    let allowed = authz.require("update", &CLUSTERS, None, "", cluster).await;
     let reason = "spec.clusterRef.namespace: only an administrator of the connected cluster may set it; omit it";
-    allowed.map_err(|_denied| forbidden(space, reason))
+    allowed.map_err(|_denied| errors::forbidden(&SPACE_INSTANCES, space.name(), reason))
 }
 
 /// Rejects a new space that reserves nothing of something that its project limits, because it could use none of it.
-async fn require_limits(backend: &Backend, space: &Value) -> ApiResult<()> {
-    let quotas = hanse_quota::project_quotas(&backend.objects, object::meta_str(space, "namespace")).await;
+async fn require_limits(backend: &Backend, space: &VirtualClusterInstance) -> ApiResult<()> {
+    let quotas = hanse_quota::project_quotas(&backend.objects, space.namespace()).await;
     let mut missing = quotas?.compute_limits().names();
-    missing.retain(|name| space["status"]["reservedQuota"].get(name).is_none());
+    missing.retain(|name| !space.status.reserved_quota.contains_key(name));
     if missing.is_empty() {
         return Ok(());
     }
@@ -230,7 +176,7 @@ async fn require_limits(backend: &Backend, space: &Value) -> ApiResult<()> {
          with these names, or `hanse space create --quota`",
         Vec::from_iter(missing).join(", ")
     );
-    Err(forbidden(space, &reason))
+    Err(errors::forbidden(&SPACE_INSTANCES, space.name(), &reason))
 }
 
 fn retain_fields(schema: &mut Value, fields: &[&str]) {
@@ -258,63 +204,63 @@ fn for_spaces(mut schemas: KindSchemas) -> KindSchemas {
 
 pub(super) struct SpaceTemplates;
 
-impl Kind for SpaceTemplates {
-    fn names(&self) -> &'static KindName {
-        &SPACE_TEMPLATES
+#[async_trait]
+impl TypedKind for SpaceTemplates {
+    type Object = VirtualClusterTemplate;
+
+    const INFO: KindInfo = KindInfo {
+        description: "A reusable definition of spaces, with typed parameters and optional versions. A project lists \
+            the templates that it allows, and its members see them through its `templates` subresource.",
+        example: || {
+            let objects = "apiVersion: v1\nkind: ResourceQuota\nmetadata: {name: size}\nspec: {hard: {pods: 10}}\n";
+            json!({ "metadata": { "name": "ten-pods" }, "spec": { "template": { "objects": objects } } })
+        },
+        has_status: true,
+        listing: Listing::Copied,
+        schemas: template_schemas,
+        ..KindInfo::new(&SPACE_TEMPLATES)
+    };
+    const COLUMNS: &[Column<Self::Object>] = VirtualClusterTemplates::COLUMNS;
+
+    fn validate(_old: Option<&Self::Object>, new: &Self::Object) -> Vec<Cause> {
+        let versions = (0..).map(|index: usize| format!("spec.versions[{index}]"));
+        let paths = std::iter::once("spec".to_owned()).chain(versions);
+        let errors = new.spec.definitions().zip(paths).filter_map(|(definition, path)| {
+            let error = space::check_definition_fields(definition)?;
+            Some(Cause {
+                field: format!("{path}.template.{}", error.field),
+                ..error
+            })
+        });
+        errors.collect()
     }
 
-    fn singular(&self) -> &'static str {
-        "spacetemplate"
-    }
-
-    fn description(&self) -> &'static str {
-        "A reusable definition of spaces, with typed parameters and optional versions. A project lists the templates \
-         that it allows, and its members see them through its `templates` subresource."
-    }
-
-    fn example(&self) -> Value {
-        let objects = "apiVersion: v1\nkind: ResourceQuota\nmetadata: {name: size}\nspec: {hard: {pods: 10}}\n";
-        json!({ "metadata": { "name": "ten-pods" }, "spec": { "template": { "objects": objects } } })
-    }
-
-    fn schemas(&self) -> KindSchemas {
-        for_spaces(KindSchemas {
-            spec: VirtualClusterTemplates.schemas().spec,
-            ..KindSchemas::default()
-        })
-    }
-
-    fn is_served_as_stored(&self, _extended: bool) -> bool {
-        true
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        VirtualClusterTemplates.columns()
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        VirtualClusterTemplates.cells(object)
-    }
-
-    fn validate(&self, object: &Value) -> Vec<Cause> {
-        check(object, |template: &SpaceTemplate| {
-            let versions = (0..).map(|index: usize| format!("spec.versions[{index}]"));
-            let paths = std::iter::once("spec".to_owned()).chain(versions);
-            let errors = template.spec.definitions().zip(paths).filter_map(|(definition, path)| {
-                let error = space::check_definition_fields(definition)?;
-                Some(Cause {
-                    field: format!("{path}.template.{}", error.field),
-                    ..error
-                })
-            });
-            errors.collect()
-        })
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
+        admit_template(authz, &SPACE_TEMPLATES, change).await
     }
 }
 
-#[async_trait]
-impl KindHooks for SpaceTemplates {
-    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
-        admit_template(authz_context, &SPACE_TEMPLATES, old, new).await
-    }
+fn instance_schemas() -> KindSchemas {
+    let KindSchemas { mut spec, mut status } = (VirtualClusterInstances::INFO.schemas)();
+    let rendered = status["properties"]["virtualCluster"].take();
+    retain_fields(&mut spec, &space::SPEC_FIELDS);
+    retain_fields(&mut spec["properties"]["clusterRef"], &["cluster", "namespace"]);
+    retain_fields(&mut status, STATUS_FIELDS);
+    status["properties"]["space"] = rendered;
+    status["properties"]["reservedQuota"] = json!({
+        "type": "object", "additionalProperties": { "type": "string" },
+        "description": "The part of its project's compute quotas that the space holds.",
+    });
+    status["properties"]["hostQuota"] = json!({
+        "type": "object", "x-kubernetes-preserve-unknown-fields": true,
+        "description": "The limits of its namespace (`grant.limits`), and the most that it uses (`held`).",
+    });
+    for_spaces(KindSchemas { spec, status })
+}
+
+fn template_schemas() -> KindSchemas {
+    for_spaces(KindSchemas {
+        spec: (VirtualClusterTemplates::INFO.schemas)().spec,
+        ..KindSchemas::default()
+    })
 }

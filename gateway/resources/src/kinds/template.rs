@@ -1,137 +1,89 @@
 //! VirtualClusterTemplate: reusable definitions of tenant clusters.
 
 use super::grants::admit_grants;
-use crate::admission::{AuthzContext, KindHooks, TypedChange};
+use crate::admission::{AuthzContext, Change, TypedKind};
+use crate::columns::{Column, cell, column, wide_column};
 use crate::limits;
 use async_trait::async_trait;
-use hanse_api::access::changes_grants;
 use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_TEMPLATES};
 use hanse_api::resources::rollout::validate_annotations;
-use hanse_api::resources::{TemplateSpec, TemplateStatus, VirtualClusterTemplate, instance_metadata};
-use hanse_api::status::{ApiResult, Cause, Status};
-use hanse_apiserver::kind::schema::KindSchemas;
-use hanse_apiserver::kind::{Column, Kind, cell, check, column, typed, wide_column};
-use hanse_apiserver::object;
-use serde_json::{Value, json};
+use hanse_api::resources::{TemplateSpec, VirtualClusterTemplate, instance_metadata};
+use hanse_api::status::{ApiResult, Cause};
+use hanse_apiserver::errors;
+use hanse_apiserver::kind::{KindInfo, Listing};
+use serde_json::json;
 use std::collections::BTreeSet;
 
 pub(super) struct VirtualClusterTemplates;
 
-impl Kind for VirtualClusterTemplates {
-    fn names(&self) -> &'static KindName {
-        &VIRTUAL_CLUSTER_TEMPLATES
-    }
-
-    fn singular(&self) -> &'static str {
-        "virtualclustertemplate"
-    }
-
-    fn description(&self) -> &'static str {
-        "A reusable definition of tenant clusters, with typed parameters and optional versions. A project lists the \
-         templates that it allows, and its members see them through its `templates` subresource."
-    }
-
-    fn example(&self) -> Value {
-        json!({
-            "metadata": { "name": "sleepy" },
-            "spec": {
-                "displayName": "Sleeps when idle",
-                "parameters": [{ "variable": "idle", "options": ["30m", "2h"], "defaultValue": "30m" }],
-                "template": {
-                    "helmRelease": { "values": "sleep:\n  auto:\n    afterInactivity: {{ .Values.idle }}\n" },
-                },
-            },
-        })
-    }
-
-    fn short_names(&self) -> &'static [&'static str] {
-        &["vct"]
-    }
-
-    fn schemas(&self) -> KindSchemas {
-        KindSchemas::of::<TemplateSpec, TemplateStatus>()
-    }
-
-    fn is_served_as_stored(&self, _extended: bool) -> bool {
-        true
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[
-            column("Display Name", "Human-readable name"),
-            column("Latest", "Latest version"),
-            wide_column("Description", "Human-readable description"),
-        ];
-        COLUMNS
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        let spec: TemplateSpec = typed(&object["spec"]).unwrap_or_default();
-        let latest = hanse_template::select(&spec, "").map_or("", |selected| selected.version);
-        vec![
-            cell(object, "/spec/displayName"),
-            latest.into(),
-            cell(object, "/spec/description"),
-        ]
-    }
-
-    /// Checks the types and the rollout settings. Parsing is too slow for an async worker, so admission does it.
-    fn validate(&self, object: &Value) -> Vec<Cause> {
-        check(object, |template: &VirtualClusterTemplate| {
-            validate_annotations(&template.metadata)
-        })
-    }
-}
-
 #[async_trait]
-impl KindHooks for VirtualClusterTemplates {
-    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
-        admit_template(authz_context, &VIRTUAL_CLUSTER_TEMPLATES, old, new).await
+impl TypedKind for VirtualClusterTemplates {
+    type Object = VirtualClusterTemplate;
+
+    const INFO: KindInfo = KindInfo {
+        description: "A reusable definition of tenant clusters, with typed parameters and optional versions. A \
+            project lists the templates that it allows, and its members see them through its `templates` \
+            subresource.",
+        example: || {
+            json!({
+                "metadata": { "name": "sleepy" },
+                "spec": {
+                    "displayName": "Sleeps when idle",
+                    "parameters": [{ "variable": "idle", "options": ["30m", "2h"], "defaultValue": "30m" }],
+                    "template": {
+                        "helmRelease": { "values": "sleep:\n  auto:\n    afterInactivity: {{ .Values.idle }}\n" },
+                    },
+                },
+            })
+        },
+        short_names: &["vct"],
+        has_status: true,
+        listing: Listing::Copied,
+        ..KindInfo::of::<Self::Object>(&VIRTUAL_CLUSTER_TEMPLATES)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Display Name", "Human-readable name", |template| {
+            cell(&template.spec.display_name)
+        }),
+        column("Latest", "Latest version", |template| {
+            cell(hanse_template::select(&template.spec, "").map_or("", |selected| selected.version))
+        }),
+        wide_column("Description", "Human-readable description", |template| {
+            cell(&template.spec.description)
+        }),
+    ];
+
+    /// Checks the rollout settings. Parsing is too slow for an async worker, so admission does it.
+    fn validate(_old: Option<&Self::Object>, new: &Self::Object) -> Vec<Cause> {
+        validate_annotations(&new.metadata)
+    }
+
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
+        admit_template(authz, &VIRTUAL_CLUSTER_TEMPLATES, change).await
     }
 }
 
 /// Admits a change of a template of tenant clusters or spaces.
 pub(super) async fn admit_template(
-    authz_context: AuthzContext<'_>,
+    authz: AuthzContext<'_>,
     kind: &KindName,
-    old: Option<&Value>,
-    new: &Value,
+    change: Change<'_, VirtualClusterTemplate>,
 ) -> ApiResult<()> {
-    let (before, after) = (old.map(own_grants), own_grants(new));
-    if old.is_some() || changes_grants(&Value::Null, &after["spec"]) {
-        admit_grants(authz_context, kind, before.as_ref(), &after).await?;
+    let Change { old, new, written } = change;
+    // The roles and objects in the definition grant no access to the template itself.
+    if old.spec.owner != new.spec.owner || old.spec.access != new.spec.access {
+        admit_grants(authz, kind, written).await?;
     }
-    if old.is_some_and(|old| old["spec"] == new["spec"]) {
+    if written.keeps_spec() {
         return Ok(());
     }
-    let change = TypedChange::<VirtualClusterTemplate>::decode(old, new)?;
+    errors::require_valid(kind, new.name(), hanse_template::validate(&new.spec))?;
     let annotations = |spec: &TemplateSpec| -> BTreeSet<_> {
-        let all = spec.definitions();
-        all.map(|definition| instance_metadata::of(definition).annotations)
-            .collect()
+        let all = spec.definitions().map(instance_metadata::of);
+        all.map(|metadata| metadata.annotations).collect()
     };
-    let (existing, requested) = (annotations(&change.old.spec), annotations(&change.new.spec));
-    let spec = change.new.spec;
-    let errors = hanse_template::validate(&spec);
-    if !errors.is_empty() {
-        return Err(Box::new(Status::invalid(
-            kind.group,
-            kind.kind,
-            object::name(new),
-            errors,
-        )));
-    }
-    for added in requested.difference(&existing) {
-        limits::admit_template_annotations(authz_context, added).await?;
+    for added in annotations(&new.spec).difference(&annotations(&old.spec)) {
+        limits::admit_template_annotations(authz, added).await?;
     }
     Ok(())
-}
-
-/// Returns a template with only the fields that grant access to the template itself.
-fn own_grants(template: &Value) -> Value {
-    let spec = &template["spec"];
-    json!({
-        "metadata": { "name": object::name(template) },
-        "spec": { "owner": spec["owner"], "access": spec["access"] },
-    })
 }

@@ -1,8 +1,7 @@
 //! Admission of a tenant cluster's deletion, and of the changes that lead to it.
 
-use crate::admission::{AuthzContext, TypedChange};
+use crate::admission::{AuthzContext, is_stand_in};
 use crate::limits;
-use hanse_api::access::ObjectAccess;
 use hanse_api::deletion::{auto, retention};
 use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::limits::UNDELETE_SECONDS;
@@ -12,29 +11,30 @@ use hanse_api::resources::deletion::ANNOTATION_FIRST_OWNER;
 use hanse_api::status::ApiResult;
 use hanse_api::tenant_config::TenantConfig;
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::kind::typed;
-use hanse_apiserver::object;
-use serde_json::Value;
 use std::time::Duration;
 
 /// Requires `delete` on a tenant cluster for an update that can make it be deleted sooner.
 pub(super) async fn admit_auto_deletion(
-    authz_context: AuthzContext<'_>,
-    old: Option<&Value>,
-    new: &Value,
+    authz: AuthzContext<'_>,
+    old: Option<&VirtualClusterInstance>,
+    new: &VirtualClusterInstance,
 ) -> ApiResult<()> {
-    if old.is_none() {
+    let Some(old) = old else {
         return Ok(());
-    }
-    let object = (object::meta_str(new, "namespace"), Some(object::name(new)));
-    let Err(mut status) = authz_context
-        .require("delete", &VIRTUAL_CLUSTER_INSTANCES, None, object)
+    };
+    let Err(mut status) = authz
+        .require(
+            "delete",
+            &VIRTUAL_CLUSTER_INSTANCES,
+            None,
+            new.namespace(),
+            Some(new.name()),
+        )
         .await
     else {
         return Ok(());
     };
-    let TypedChange { old, new } = TypedChange::<VirtualClusterInstance>::decode(old, new)?;
-    let (before, after) = (TenantConfig::of(&old), TenantConfig::of(&new));
+    let (before, after) = (TenantConfig::of(old), TenantConfig::of(new));
     if !auto::hastens_deletion((&old.metadata, &before), (&new.metadata, &after)) {
         return Ok(());
     }
@@ -45,36 +45,35 @@ pub(super) async fn admit_auto_deletion(
 }
 
 /// Maintains the annotation that names the first owner, whatever the client sends. `old` is `None` for a create.
-pub(super) fn track_first_owner(old: Option<&Value>, new: &mut Value) {
-    let first = old.and_then(
-        |old| match old["metadata"]["annotations"][ANNOTATION_FIRST_OWNER].as_str() {
-            Some(first) => Some(first.to_owned()),
-            None => Some(retention::owner_id(Some(&ObjectAccess::from_spec(&old["spec"]).owner)))
-                .filter(|owner| *owner != retention::owner_id(Some(&ObjectAccess::from_spec(&new["spec"]).owner))),
-        },
-    );
-    if let Some(first) = first {
-        object::member_mut(&mut new["metadata"], "annotations").insert(ANNOTATION_FIRST_OWNER.into(), first.into());
-    } else if let Some(annotations) = new.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
-        annotations.remove(ANNOTATION_FIRST_OWNER);
-    }
+pub(super) fn track_first_owner(old: Option<&VirtualClusterInstance>, new: &mut VirtualClusterInstance) {
+    let first = match old {
+        // Only an administrator can repair an object, and then decides on this too.
+        Some(old) if is_stand_in(&old.metadata) => return,
+        Some(old) => {
+            let [before, after] = [old, &*new].map(|tenant| retention::owner_id(tenant.spec.owner.as_ref()));
+            let recorded = old.metadata.annotations.get(ANNOTATION_FIRST_OWNER).cloned();
+            recorded.or((before != after).then_some(before))
+        }
+        None => None,
+    };
+    match first {
+        Some(first) => new.metadata.annotations.insert(ANNOTATION_FIRST_OWNER.into(), first),
+        None => new.metadata.annotations.remove(ANNOTATION_FIRST_OWNER),
+    };
 }
 
 /// Returns the warning that tells the client until when the deletion can be undone, if it can.
-pub(super) async fn undelete_notice(backend: &Backend, object: &Value) -> ApiResult<Option<String>> {
-    let Some(vci) = typed::<VirtualClusterInstance>(object).ok().filter(retention::has_run) else {
+pub(super) async fn undelete_notice(backend: &Backend, vci: &VirtualClusterInstance) -> ApiResult<Option<String>> {
+    if !retention::has_run(vci) {
         return Ok(None);
-    };
-    if hanse_api::external::is_external(&vci) {
+    }
+    if hanse_api::external::is_external(vci) {
         return Ok(Some("it is external, so its vCluster keeps running".to_owned()));
     }
-    let project = project_of_namespace(object::meta_str(object, "namespace")).unwrap_or_default();
+    let project = project_of_namespace(vci.namespace()).unwrap_or_default();
     let values = limits::load(&backend.objects, &PROJECTS, project).await;
     let seconds = values?.get(&UNDELETE_SECONDS);
-    let (name, until) = (
-        object::name(object),
-        backend.clock.wall().plus(Duration::from_secs(seconds)),
-    );
+    let (name, until) = (vci.name(), backend.clock.wall().plus(Duration::from_secs(seconds)));
     let notice = format!("its data is kept until {until}; restore it with `hanse undelete {name} --project {project}`");
     Ok((seconds > 0).then_some(notice))
 }

@@ -3,57 +3,28 @@
 use hanse_api::Timestamp;
 use hanse_api::json::decode;
 use hanse_api::limits::StringMap;
+use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::resources::virtual_cluster_instance::definition;
-use hanse_api::resources::{VciStatus, VirtualClusterInstance};
-use hanse_api::sleep::{self, Client, annotations};
+use hanse_api::sleep::{self, Client};
 use hanse_api::status::Cause;
 use hanse_api::tenant_config::TenantConfig;
-use hanse_apiserver::kind::{WriteInfo, typed};
+use hanse_apiserver::kind::WriteInfo;
 use hanse_apiserver::object;
-use serde_json::{Value, json};
-
-/// Fields of the status that a sleep or a wake changes.
-const STATUS_FIELDS: [&str; 6] = ["phase", "reason", "message", "online", "sleep", "conditions"];
+use serde_json::Value;
 
 /// Validates the sleep annotations that a write changes, and carries out their commands.
-pub(super) fn apply_commands(old: &Value, new: &mut Value, write: WriteInfo<'_>) -> Vec<Cause> {
-    let old_annotations = &old["metadata"]["annotations"];
-    if *old_annotations == new["metadata"]["annotations"] {
-        return Vec::new();
+pub(super) fn apply_commands(
+    old: Option<&VirtualClusterInstance>,
+    new: &mut VirtualClusterInstance,
+    write: WriteInfo<'_>,
+) -> Vec<Cause> {
+    let (WriteInfo { user, user_agent, now }, none) = (write, StringMap::new());
+    let before = old.map_or(&none, |old| &old.metadata.annotations);
+    let errors = sleep::validate_annotations(before, new, || TenantConfig::of(new).sleep);
+    if errors.is_empty() {
+        sleep::apply_commands(before, new, Client { user, user_agent }, now);
     }
-    let old_annotations: StringMap = decode(old_annotations).unwrap_or_default();
-    let before: VirtualClusterInstance = match typed(new) {
-        Ok(vci) => vci,
-        Err(error) => return vec![error],
-    };
-    let errors = hanse_api::sleep::validate_annotations(&old_annotations, &before, || TenantConfig::of(&before).sleep);
-    if !errors.is_empty() {
-        return errors;
-    }
-    let client = Client {
-        user: write.user,
-        user_agent: write.user_agent,
-    };
-    let mut after = before.clone();
-    hanse_api::sleep::apply_commands(&old_annotations, &mut after, client, write.now);
-    if after.metadata.annotations.is_empty() {
-        object::meta_mut(new).remove("annotations");
-    } else {
-        object::meta_mut(new).insert("annotations".into(), json!(after.metadata.annotations));
-    }
-    if after.status != before.status {
-        copy_status(&after.status, new);
-    }
-    Vec::new()
-}
-
-fn copy_status(status: &VciStatus, object: &mut Value) {
-    let (from, to) = (json!(status), object::member_mut(object, "status"));
-    for field in STATUS_FIELDS {
-        if let Some(value) = from.get(field) {
-            to.insert(field.to_owned(), value.clone());
-        }
-    }
+    errors
 }
 
 /// Adds `status.sleepModeConfig` to a tenant cluster, unless it cannot be decoded.

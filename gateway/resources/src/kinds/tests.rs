@@ -1,9 +1,11 @@
 //! Tests that apply to every kind.
 
 use super::{KINDS, REGISTRY};
+use crate::adapter::served;
 use bytes::Bytes;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{PROJECT_SECRETS, SHARED_SECRETS};
+use hanse_api::status::Reason;
 use hanse_apiserver::discovery;
 use hanse_apiserver::negotiation::ResponseFormat;
 use hanse_apiserver::openapi::OpenApi;
@@ -34,12 +36,16 @@ fn kinds_served_as_stored_do_not_transform_objects() {
     let object =
         json!({ "metadata": { "name": "a", "namespace": "p-a" }, "spec": { "secretSha256": "h" }, "sealed": "s" });
     let mut count = 0;
-    for kind in KINDS.iter().filter(|kind| kind.is_served_as_stored(false)) {
+    for kind in KINDS.iter().filter(|kind| kind.info().is_served_as_stored(false)) {
         let name = kind.names().kind;
-        let mut shown = kind.present(object.clone());
-        kind.redact(&mut shown);
+        let mut shown = (kind.info().present)(object.clone());
+        kind.info().redact(&mut shown);
         assert_eq!(shown, object, "{name}");
-        assert_eq!((kind.secret_field(), kind.stored_as()), (None, kind.names()), "{name}");
+        assert_eq!(
+            (kind.info().secret_field, kind.stored_as()),
+            (None, kind.names()),
+            "{name}"
+        );
         count += 1;
     }
     assert!(count >= 6, "{count}");
@@ -152,13 +158,13 @@ fn paths_declare_their_parameters_and_operation_ids_are_unique() {
 fn every_example_round_trips() {
     let mut seen = 0;
     for kind in KINDS {
-        let (Some(native), mut object) = (kind.native(), kind.example()) else {
+        let (Some(native), mut object) = (kind.info().native, (kind.info().example)()) else {
             continue;
         };
         if object.is_null() {
             continue;
         }
-        kind.prepare(&mut object, &Principal::default());
+        kind.prepare(None, &mut object, &Principal::default()).unwrap();
         object["apiVersion"] = "v1".into();
         object["kind"] = kind.names().kind.into();
         object["metadata"]["labels"] = json!({ "a": "", "b": "c" });
@@ -189,7 +195,12 @@ fn secrets_declare_their_secret_field() {
         (shared.group, shared.plural),
     ] {
         assert!(
-            REGISTRY.find(group, "v1", plural).unwrap().secret_field().is_some(),
+            REGISTRY
+                .find(group, "v1", plural)
+                .unwrap()
+                .info()
+                .secret_field
+                .is_some(),
             "{plural}"
         );
     }
@@ -200,7 +211,7 @@ proptest! {
 
     #[test]
     fn arbitrary_protobuf_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-        for kind in KINDS.iter().filter_map(|kind| kind.native()) {
+        for kind in KINDS.iter().filter_map(|kind| kind.info().native) {
             let envelope = encode_envelope(&json!({}), bytes.clone());
             for body in [&bytes, &envelope] {
                 if let Ok(object) = decode(kind.message, body) {
@@ -209,4 +220,28 @@ proptest! {
             }
         }
     }
+}
+
+#[test]
+fn defaults_keep_the_spelling_of_other_fields() {
+    let mut user = json!({ "metadata": { "name": "ann" }, "spec": { "disabled": false, "groups": [] } });
+    served::<super::user::Users>()
+        .prepare(None, &mut user, &Principal::default())
+        .unwrap();
+    assert_eq!(
+        user["spec"],
+        json!({ "disabled": false, "groups": [], "username": "ann" })
+    );
+}
+
+#[test]
+fn undecodable_object_can_be_replaced_but_not_written() {
+    let (kind, caller) = (served::<super::secret::ProjectSecrets>(), Principal::default());
+    let mut damaged = json!({ "metadata": { "name": "a" }, "spec": { "owner": { "user": "ann" }, "data": 1 } });
+    let mut repaired = json!({ "metadata": { "name": "a" } });
+    kind.prepare(Some(&damaged), &mut repaired, &caller).unwrap();
+    assert_eq!(repaired["spec"], json!({ "owner": { "user": "ann" } }));
+    assert_eq!(kind.validate(Some(&damaged), &repaired), []);
+    let error = kind.prepare(Some(&repaired), &mut damaged, &caller).unwrap_err();
+    assert_eq!(error.reason, Reason::Invalid);
 }

@@ -1,27 +1,27 @@
 //! Tenant clusters.
 
-use super::deletion_protection::check_deletion_protection;
-use super::grants::{admit_grants, default_owner, keep_owner};
+use super::grants::admit_grants;
 use super::kubernetes_version::admit_version;
 use super::project::require_active_project;
 use super::template_admission;
 use super::tenant_deletion::{admit_auto_deletion, track_first_owner, undelete_notice};
-use crate::admission::{AuthzContext, KindHooks};
+use crate::admission::{AuthzContext, Change, TypedKind, add_finalizer, default_to};
+use crate::columns::{Column, cell, column, wide_column};
 use crate::context::Context;
+use crate::kinds::deletion_protection::check_tenant_protection;
+use crate::kinds::grants::prepare_owner;
 use async_trait::async_trait;
 use hanse_api::access::{Action, Principal, Target, decide};
 use hanse_api::encryption::{self, ANNOTATION_ROTATE, MAX_REQUEST_BYTES};
 use hanse_api::external;
-use hanse_api::kinds::{FINALIZER_TENANT, KindName, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::virtual_cluster_instance as rules;
-use hanse_api::resources::{InstanceKind, VirtualClusterInstance};
+use hanse_api::resources::{InstanceKind, VirtualClusterInstance, virtual_cluster_instance as rules};
 use hanse_api::status::{ApiResult, Cause};
 use hanse_api::tenant_config::admission as config_rules;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
-use hanse_apiserver::kind::schema::KindSchemas;
-use hanse_apiserver::kind::{Column, Kind, Subresource, WriteInfo, cell, check, column, typed, wide_column};
+use hanse_apiserver::kind::{KindInfo, Listing, Subresource, WriteInfo};
 use hanse_apiserver::object;
 use hanse_auth::authz::roles::RoleCache;
 use hanse_state::objects::Op;
@@ -29,43 +29,30 @@ use serde_json::{Value, json};
 
 pub(super) struct VirtualClusterInstances;
 
-impl Kind for VirtualClusterInstances {
-    fn names(&self) -> &'static KindName {
-        &VIRTUAL_CLUSTER_INSTANCES
-    }
+#[async_trait]
+impl TypedKind for VirtualClusterInstances {
+    type Object = VirtualClusterInstance;
 
-    fn singular(&self) -> &'static str {
-        "virtualclusterinstance"
-    }
-
-    fn description(&self) -> &'static str {
-        "A tenant cluster in a project. `spec.clusterRef` is its first host and is immutable, and `status.placement` \
-         has the current one. With `?extended=true`, responses include what the caller may do with it."
-    }
-
-    fn example(&self) -> Value {
-        json!({
-            "metadata": { "name": "dev", "namespace": "p-default" },
-            "spec": { "displayName": "Development", "clusterRef": { "cluster": "eu" } },
-        })
-    }
-
-    fn short_names(&self) -> &'static [&'static str] {
-        &["vci"]
-    }
-
-    fn categories(&self) -> &'static [&'static str] {
-        &["all"]
-    }
-
-    fn subresources(&self) -> &'static [Subresource] {
-        &[
+    const INFO: KindInfo = KindInfo {
+        description: "A tenant cluster in a project. `spec.clusterRef` is its first host and is immutable, and \
+            `status.placement` has the current one. With `?extended=true`, responses include what the caller may do \
+            with it.",
+        example: || {
+            json!({
+                "metadata": { "name": "dev", "namespace": "p-default" },
+                "spec": { "displayName": "Development", "clusterRef": { "cluster": "eu" } },
+            })
+        },
+        short_names: &["vci"],
+        categories: &["all"],
+        has_status: true,
+        subresources: &[
             Subresource {
                 name: "accesskey",
                 kind: "VirtualClusterAccessKey",
                 verbs: &["get"],
                 description: "Creates an access key that is scoped to this tenant cluster, or the registration token \
-                     of an external one.",
+                    of an external one.",
             },
             super::confirmation::DELETION_PLAN,
             Subresource {
@@ -73,7 +60,7 @@ impl Kind for VirtualClusterInstances {
                 kind: "ForceDeletion",
                 verbs: &["create"],
                 description: "Deletes this tenant cluster without waiting for its host to stop it. It requires a role \
-                     that allows it, in addition to `delete`. Being the owner is not enough.",
+                    that allows it, in addition to `delete`. Being the owner is not enough.",
             },
             Subresource {
                 name: "kubeconfig",
@@ -86,156 +73,123 @@ impl Kind for VirtualClusterInstances {
                 kind: "VirtualClusterInstanceLog",
                 verbs: &["get"],
                 description: "The logs of the control plane, as text. `container` is kube-apiserver (the default), \
-                     kube-controller-manager, kube-scheduler or kwok. `tailLines` and `follow` work as for pod \
-                     logs.",
+                    kube-controller-manager, kube-scheduler or kwok. `tailLines` and `follow` work as for pod logs.",
             },
             super::placement::moves::MOVE,
             super::nodes::token::NODE_TOKEN,
             super::snapshot_restore::RESTORE,
-        ]
+        ],
+        listing: Listing::CopiedUnlessExtended,
+        ..KindInfo::of::<Self::Object>(&VIRTUAL_CLUSTER_INSTANCES)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Phase", "Lifecycle phase", phase_cell),
+        column("Online", "Whether its API server is reachable", |tenant| {
+            cell(tenant.status.online)
+        }),
+        column("Cluster", "Connected cluster that hosts it", |tenant| {
+            cell(rules::host(tenant))
+        }),
+        column("Version", "Kubernetes version", |tenant| {
+            cell(&tenant.status.kubernetes_version)
+        }),
+        wide_column("Template", "Template that it is created from", |tenant| {
+            cell(tenant.spec.template_ref.as_ref().map(|reference| &reference.name))
+        }),
+        wide_column("Reason", "Reason why it is not ready", |tenant| {
+            cell(&tenant.status.reason)
+        }),
+        wide_column("Message", "Human-readable reason why it is not ready", |tenant| {
+            cell(&tenant.status.message)
+        }),
+    ];
+    const KEPT_FIELDS: &[&str] = &[
+        "owner",
+        "clusterRef.cluster",
+        "clusterRef.namespace",
+        "clusterRef.virtualCluster",
+    ];
+
+    fn defaults(_name: &str) -> Value {
+        json!({ "status": { "phase": "Pending" } })
     }
 
-    fn project<'a>(&self, namespace: &'a str, _name: &'a str) -> Option<&'a str> {
-        project_of_namespace(namespace)
-    }
-
-    fn schemas(&self) -> KindSchemas {
-        KindSchemas::of::<hanse_api::resources::VciSpec, hanse_api::resources::VciStatus>()
-    }
-
-    fn warnings(&self, old: &Value, new: &Value) -> Vec<String> {
-        let old = typed(old).ok();
-        typed(new).map_or_else(|_| Vec::new(), |new| config_rules::warnings(old.as_ref(), &new))
-    }
-
-    fn is_served_as_stored(&self, extended: bool) -> bool {
-        !extended
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[
-            column("Phase", "Lifecycle phase"),
-            column("Online", "Whether its API server is reachable"),
-            column("Cluster", "Connected cluster that hosts it"),
-            column("Version", "Kubernetes version"),
-            wide_column("Template", "Template that it is created from"),
-            wide_column("Reason", "Reason why it is not ready"),
-            wide_column("Message", "Human-readable reason why it is not ready"),
-        ];
-        COLUMNS
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        let phase = match cell(object, "/status/phase") {
-            _ if object::is_terminating(object) => "Terminating".into(),
-            Value::String(phase) if phase.is_empty() => "Pending".into(),
-            phase => phase,
-        };
-        vec![
-            phase,
-            cell(object, "/status/online"),
-            super::placement::host_of(object).into(),
-            cell(object, "/status/kubernetesVersion"),
-            cell(object, "/spec/templateRef/name"),
-            cell(object, "/status/reason"),
-            cell(object, "/status/message"),
-        ]
-    }
-
-    fn prepare(&self, object: &mut Value, caller: &Principal) {
-        object::add_finalizer(object, FINALIZER_TENANT);
-        default_owner(object, caller);
-        track_first_owner(None, object);
-        let name = object::name(object).to_owned();
+    fn prepare(old: Option<&Self::Object>, new: &mut Self::Object, caller: &Principal) {
+        prepare_owner(
+            old.map(|old| &old.spec.owner),
+            &mut new.spec.owner,
+            &mut new.spec.access,
+            caller,
+        );
+        track_first_owner(old, new);
+        if let Some(old) = old {
+            return template_admission::keep_version(old, new);
+        }
+        add_finalizer(&mut new.metadata, FINALIZER_TENANT);
         // vCluster Platform clients display this as the name.
-        let cluster_ref = object::member_mut(&mut object["spec"], "clusterRef");
-        if cluster_ref.get("virtualCluster").is_none_or(|v| v == "") {
-            cluster_ref.insert("virtualCluster".into(), name.into());
+        default_to(&mut new.spec.cluster_ref.virtual_cluster, &new.metadata.name);
+    }
+
+    fn validate(old: Option<&Self::Object>, new: &Self::Object) -> Vec<Cause> {
+        [
+            old.map_or_else(|| rules::validate(new), |old| rules::validate_update(old, new)),
+            external::validate(new),
+            old.map_or_else(Vec::new, |old| external::validate_change(old, new)),
+            config_rules::validate(old, new),
+            old.map_or_else(Vec::new, |old| validate_placement(old, new)),
+            validate_rotation(old, new),
+        ]
+        .concat()
+    }
+
+    async fn mutate(authz: AuthzContext<'_>, old: Option<&Self::Object>, new: &mut Self::Object) -> ApiResult<()> {
+        Box::pin(template_admission::admit(authz, old, new, Self::validate)).await?;
+        if old.is_none() {
+            crate::limits::set_defaults(&authz.backend.objects, new).await?;
         }
-        object["status"] = json!({ "phase": "Pending" });
-    }
-
-    fn prepare_update(&self, old: &Value, new: &mut Value) {
-        keep_cluster_ref(old, new);
-        keep_owner(old, new);
-        track_first_owner(Some(old), new);
-        template_admission::keep_version(old, new);
-    }
-
-    fn apply_commands(&self, old: &Value, new: &mut Value, write: WriteInfo<'_>) -> Vec<Cause> {
-        super::tenant_sleep::apply_commands(old, new, write)
-    }
-
-    fn validate(&self, object: &Value) -> Vec<Cause> {
-        check(object, validate_new)
-    }
-
-    fn validate_update(&self, old: &Value, new: &Value) -> Vec<Cause> {
-        match (typed(old), typed(new)) {
-            (Ok(old), Ok(new)) => [
-                rules::validate_update(&old, &new),
-                external::validate(&new),
-                external::validate_change(&old, &new),
-                config_rules::validate(Some(&old), &new),
-                validate_placement(&old, &new),
-                validate_rotation(Some(&old), &new),
-            ]
-            .concat(),
-            // An undecodable stored object must remain repairable.
-            (Err(_), Ok(new)) => validate_new(&new),
-            (_, Err(error)) => vec![error],
-        }
-    }
-}
-
-#[async_trait]
-impl KindHooks for VirtualClusterInstances {
-    async fn mutate(
-        &self,
-        context: &Context,
-        principal: &Principal,
-        old: Option<&Value>,
-        new: &mut Value,
-    ) -> ApiResult<()> {
-        template_admission::admit(self, context, principal, old, new).await
+        Ok(())
     }
 
     /// Owners and project administrators control access to a tenant cluster. Members may create one for themselves or
     /// their teams.
-    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
-        let kind = &VIRTUAL_CLUSTER_INSTANCES;
-        admit_auto_deletion(authz_context, old, new).await?;
-        Box::pin(super::snapshot::admit_settings(authz_context, old, new)).await?;
-        admit_version(authz_context.backend, old, new).await?;
-        super::tenant_helm::admit_release(authz_context.backend, old, new).await?;
-        super::placement::policy::admit_tenant(authz_context.backend, old, new).await?;
-        super::project::argocd::admit_tenant(authz_context, old, new).await?;
-        super::project::quotas::admit_owner(authz_context, old, new).await?;
-        admit_grants(authz_context, kind, old, new).await
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
+        let Change { old, new, written } = change;
+        let existing = written.is_update().then_some(old);
+        admit_auto_deletion(authz, existing, new).await?;
+        Box::pin(super::snapshot::admit_settings(authz, existing, new)).await?;
+        admit_version(authz.backend, old, new).await?;
+        super::tenant_helm::admit_release(authz.backend, old, new).await?;
+        super::placement::policy::admit_tenant(authz.backend, &change).await?;
+        super::project::argocd::admit_tenant(authz, &change).await?;
+        super::project::quotas::admit_owner(authz, &change).await?;
+        admit_grants(authz, &VIRTUAL_CLUSTER_INSTANCES, written).await
     }
 
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
-        require_active_project(backend, &VIRTUAL_CLUSTER_INSTANCES, object).await
+    fn apply_commands(old: Option<&Self::Object>, new: &mut Self::Object, write: WriteInfo<'_>) -> Vec<Cause> {
+        super::tenant_sleep::apply_commands(old, new, write)
+    }
+
+    async fn admit_create(backend: &Backend, new: &Self::Object) -> ApiResult<Vec<Op>> {
+        require_active_project(backend, &VIRTUAL_CLUSTER_INSTANCES, new.namespace(), new.name()).await
+    }
+
+    fn warnings(old: Option<&Self::Object>, new: &Self::Object) -> Vec<String> {
+        config_rules::warnings(old, new)
     }
 
     async fn admit_delete(
-        &self,
         backend: &Backend,
-        _authz_context: Option<AuthzContext<'_>>,
-        object: &Value,
+        _authz: Option<AuthzContext<'_>>,
+        object: &Self::Object,
     ) -> ApiResult<DeletePlan> {
-        check_deletion_protection(&VIRTUAL_CLUSTER_INSTANCES, object)?;
+        check_tenant_protection(object)?;
         Ok(DeletePlan {
             warnings: Vec::from_iter(undelete_notice(backend, object).await?),
-            // Earlier versions let an update remove it.
-            finalizer: object["status"]["placement"]["epoch"]
-                .is_u64()
-                .then_some(FINALIZER_TENANT),
             ..DeletePlan::default()
         })
     }
 
-    async fn decorate(&self, context: &Context, caller: Caller<'_>, objects: &mut [Value]) {
+    async fn decorate(context: &Context, caller: Caller<'_>, objects: &mut [Value]) {
         if !caller.extended {
             return;
         }
@@ -274,16 +228,6 @@ impl KindHooks for VirtualClusterInstances {
             status.entry("online").or_insert(false.into());
         }
     }
-}
-
-fn validate_new(new: &VirtualClusterInstance) -> Vec<Cause> {
-    [
-        rules::validate(new),
-        external::validate(new),
-        config_rules::validate(None, new),
-        validate_rotation(None, new),
-    ]
-    .concat()
 }
 
 /// Rejects a new request to rotate the encryption key that would have no effect.
@@ -328,32 +272,30 @@ fn validate_placement(old: &VirtualClusterInstance, new: &VirtualClusterInstance
     )]
 }
 
-/// Keeps the fields of `spec.clusterRef` that an update omits.
-pub(super) fn keep_cluster_ref(old: &Value, new: &mut Value) {
-    let old_ref = old["spec"]["clusterRef"].as_object().cloned().unwrap_or_default();
-    let cluster_ref = object::member_mut(spec_mut(new), "clusterRef");
-    for (key, value) in old_ref {
-        cluster_ref.entry(key).or_insert(value);
+/// Returns the table cell with the phase of a tenant cluster or a space.
+pub(super) fn phase_cell(instance: &VirtualClusterInstance) -> String {
+    match instance.metadata.deletion_timestamp {
+        Some(_) => "Terminating".to_owned(),
+        None => cell(instance.status.phase),
     }
-}
-
-fn spec_mut(object: &mut Value) -> &mut Value {
-    object::member_mut(object, "spec");
-    &mut object["spec"]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::adapter::served;
 
     fn prepared(mut object: Value) -> Value {
-        VirtualClusterInstances.prepare(
-            &mut object,
-            &Principal {
-                user: "ann".into(),
-                ..Default::default()
-            },
-        );
+        served::<VirtualClusterInstances>()
+            .prepare(
+                None,
+                &mut object,
+                &Principal {
+                    user: "ann".into(),
+                    ..Default::default()
+                },
+            )
+            .unwrap();
         object
     }
 
@@ -371,13 +313,17 @@ mod tests {
     fn update_without_placement_keeps_the_existing_placement() {
         let old = json!({ "spec": { "owner": { "user": "ann" }, "clusterRef": { "cluster": "eu", "virtualCluster": "demo" } } });
         let mut new = json!({ "spec": { "displayName": "x" } });
-        VirtualClusterInstances.prepare_update(&old, &mut new);
+        served::<VirtualClusterInstances>()
+            .prepare(Some(&old), &mut new, &Principal::default())
+            .unwrap();
         assert_eq!(new["spec"]["clusterRef"], old["spec"]["clusterRef"]);
         assert_eq!(new["spec"]["owner"]["user"], "ann");
         let mut moved = json!({ "spec": { "clusterRef": { "cluster": "us" } } });
-        VirtualClusterInstances.prepare_update(&old, &mut moved);
+        served::<VirtualClusterInstances>()
+            .prepare(Some(&old), &mut moved, &Principal::default())
+            .unwrap();
         assert_eq!(
-            VirtualClusterInstances.validate_update(&old, &moved).len(),
+            served::<VirtualClusterInstances>().validate(Some(&old), &moved).len(),
             2,
             "only the host change is an error; both lack the name"
         );
@@ -385,11 +331,13 @@ mod tests {
 
     #[test]
     fn phase_column_shows_pending_and_terminating() {
-        let phase = |object: Value| VirtualClusterInstances.cells(&object)[0].clone();
+        let phase = |object: Value| served::<VirtualClusterInstances>().cells(&object)[0].clone();
         assert_eq!(phase(json!({})), "Pending");
         assert_eq!(phase(json!({ "status": { "phase": "Ready" } })), "Ready");
         assert_eq!(
-            phase(json!({ "metadata": { "deletionTimestamp": "t" }, "status": { "phase": "Ready" } })),
+            phase(
+                json!({ "metadata": { "deletionTimestamp": "2026-01-02T03:04:05Z" }, "status": { "phase": "Ready" } })
+            ),
             "Terminating"
         );
     }

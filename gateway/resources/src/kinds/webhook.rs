@@ -2,166 +2,112 @@
 
 use super::oidc::redact_last_applied;
 use super::project::require_active_project;
-use crate::admission::{AuthzContext, KindHooks, TypedChange};
+use crate::admission::{AuthzContext, Change, TypedKind, Written};
+use crate::columns::{Column, cell, column, wide_column};
 use async_trait::async_trait;
 use hanse_api::access::Principal;
-use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, VIRTUAL_CLUSTER_INSTANCES, WEBHOOKS};
-use hanse_api::name::project_of_namespace;
-use hanse_api::resources::webhook::{self, MAX_WEBHOOK_BYTES, MAX_WEBHOOKS, Webhook, WebhookSpec, WebhookStatus};
+use hanse_api::kinds::{PLATFORM_NAMESPACE, VIRTUAL_CLUSTER_INSTANCES, WEBHOOKS};
+use hanse_api::resources::webhook::{self, MAX_WEBHOOK_BYTES, MAX_WEBHOOKS, Webhook};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::kind::schema::KindSchemas;
-use hanse_apiserver::kind::{Column, Kind, cell, check, column, wide_column};
-use hanse_apiserver::object;
+use hanse_apiserver::kind::KindInfo;
+use hanse_apiserver::{errors, object};
 use hanse_runtime::http_client::{Trust, tls_config};
 use hanse_state::objects::{Op, Page};
-use serde_json::{Value, json};
+use serde_json::json;
 
 const SECRET_FIELD: &str = "secret";
 
 pub(super) struct Webhooks;
 
-fn invalid(field: &str, message: String) -> Cause {
-    Cause::invalid(field, message)
-}
-
-impl Kind for Webhooks {
-    fn names(&self) -> &'static KindName {
-        &WEBHOOKS
-    }
-
-    fn singular(&self) -> &'static str {
-        "webhook"
-    }
-
-    fn description(&self) -> &'static str {
-        "An HTTPS endpoint that receives the signed lifecycle events of its project, at least once. In the namespace \
-         `vcluster-platform`, it receives those of all projects."
-    }
-
-    fn example(&self) -> Value {
-        json!({
-            "metadata": { "name": "alerts", "namespace": "p-default" },
-            "spec": {
-                "url": "https://hooks.example.com/hanse",
-                "events": ["tenant.failed", "tenant.failed_over"],
-                "secret": "whsec_ReplaceThisWithYourOwnRandomData",
-            },
-        })
-    }
-
-    fn project<'a>(&self, namespace: &'a str, _name: &'a str) -> Option<&'a str> {
-        project_of_namespace(namespace)
-    }
-
-    fn schemas(&self) -> KindSchemas {
-        KindSchemas::of::<WebhookSpec, WebhookStatus>()
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[
-            column("Delivering", "Whether the last request succeeded"),
-            column("Pending", "Events that wait for delivery"),
-            column("Dropped", "Events that were discarded"),
-            wide_column("URL", "URL of the receiver"),
-            wide_column("Message", "Result of the last request"),
-        ];
-        COLUMNS
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        let count = |field: &str| Value::from(object["status"][field].as_u64().unwrap_or(0).to_string());
-        vec![
-            cell(object, "/status/conditions/0/status"),
-            count("pending"),
-            count("dropped"),
-            cell(object, "/spec/url"),
-            cell(object, "/status/conditions/0/message"),
-        ]
-    }
-
-    fn secret_field(&self) -> Option<&'static str> {
-        Some(SECRET_FIELD)
-    }
-
-    fn redact(&self, object: &mut Value) {
-        if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
-            spec.remove(SECRET_FIELD);
-        }
-    }
-
-    fn prepare(&self, object: &mut Value, _caller: &Principal) {
-        redact_last_applied(object, SECRET_FIELD);
-    }
-
-    fn prepare_update(&self, old: &Value, new: &mut Value) {
-        if let (None, Some(secret)) = (new["spec"].get(SECRET_FIELD), old["spec"].get(SECRET_FIELD)) {
-            object::member_mut(new, "spec").insert(SECRET_FIELD.into(), secret.clone());
-        }
-        redact_last_applied(new, SECRET_FIELD);
-    }
-
-    fn validate(&self, object: &Value) -> Vec<Cause> {
-        if object["metadata"].to_string().len() + object["spec"].to_string().len() > MAX_WEBHOOK_BYTES {
-            let message = format!("Too long: must have at most {MAX_WEBHOOK_BYTES} bytes, including the metadata");
-            return vec![invalid("spec", message)];
-        }
-        check(object, |hook: &Webhook| {
-            let (mut errors, ca) = (webhook::validate(hook), &hook.spec.ca_certificates);
-            if !ca.is_empty() && tls_config(&Trust::Pinned(ca.clone())).is_err() {
-                errors.push(invalid(
-                    "spec.caCertificates",
-                    "Invalid value: must be PEM certificates".into(),
-                ));
-            }
-            errors
-        })
-    }
-}
-
 #[async_trait]
-impl KindHooks for Webhooks {
-    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
-        let change = TypedChange::<Webhook>::decode(old, new)?;
-        if old.is_some() && change.old.spec == change.new.spec {
+impl TypedKind for Webhooks {
+    type Object = Webhook;
+
+    const INFO: KindInfo = KindInfo {
+        description: "An HTTPS endpoint that receives the signed lifecycle events of its project, at least once. In \
+            the namespace `vcluster-platform`, it receives those of all projects.",
+        example: || {
+            json!({
+                "metadata": { "name": "alerts", "namespace": "p-default" },
+                "spec": {
+                    "url": "https://hooks.example.com/hanse",
+                    "events": ["tenant.failed", "tenant.failed_over"],
+                    "secret": "whsec_ReplaceThisWithYourOwnRandomData",
+                },
+            })
+        },
+        has_status: true,
+        secret_field: Some(SECRET_FIELD),
+        hidden_fields: &[SECRET_FIELD],
+        ..KindInfo::of::<Self::Object>(&WEBHOOKS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Delivering", "Whether the last request succeeded", |hook| {
+            cell(hook.status.conditions.first().map(|condition| &condition.status))
+        }),
+        column("Pending", "Events that wait for delivery", |hook| {
+            cell(hook.status.pending)
+        }),
+        column("Dropped", "Events that were discarded", |hook| {
+            cell(hook.status.dropped)
+        }),
+        wide_column("URL", "URL of the receiver", |hook| cell(&hook.spec.url)),
+        wide_column("Message", "Result of the last request", |hook| {
+            cell(hook.status.conditions.first().map(|condition| &condition.message))
+        }),
+    ];
+    const KEPT_FIELDS: &[&str] = &[SECRET_FIELD];
+
+    fn prepare(_old: Option<&Webhook>, new: &mut Webhook, _caller: &Principal) {
+        redact_last_applied(&mut new.metadata, SECRET_FIELD);
+    }
+
+    fn validate_written(written: Written<'_>) -> Vec<Cause> {
+        let bytes = object::meta(written.new).to_string().len() + object::spec(written.new).to_string().len();
+        let message = format!("Too long: must have at most {MAX_WEBHOOK_BYTES} bytes, including the metadata");
+        Vec::from_iter((bytes > MAX_WEBHOOK_BYTES).then(|| Cause::invalid("spec", message)))
+    }
+
+    fn validate(_old: Option<&Webhook>, new: &Webhook) -> Vec<Cause> {
+        let (mut errors, ca) = (webhook::validate(new), &new.spec.ca_certificates);
+        if !ca.is_empty() && tls_config(&Trust::Pinned(ca.clone())).is_err() {
+            errors.push(Cause::invalid(
+                "spec.caCertificates",
+                "Invalid value: must be PEM certificates",
+            ));
+        }
+        errors
+    }
+
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Webhook>) -> ApiResult<()> {
+        let Change { old, new, written } = change;
+        if written.is_update() && old.spec == new.spec {
             return Ok(());
         }
         // Events reveal every tenant cluster in the webhook's scope.
-        let namespace = object::meta_str(new, "namespace");
+        let namespace = new.namespace();
         if namespace != PLATFORM_NAMESPACE {
-            authz_context
-                .require("get", &VIRTUAL_CLUSTER_INSTANCES, None, (namespace, None))
+            authz
+                .require("get", &VIRTUAL_CLUSTER_INSTANCES, None, namespace, None)
                 .await?;
-        } else if !authz_context.is_admin() {
+        } else if !authz.is_admin() {
             let message = "only platform administrators can subscribe to the events of all projects";
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
-        authz_context.outbound.check_url(&change.new.spec.url).map_err(|error| {
-            let errors = vec![invalid("spec.url", format!("Invalid value: {error}"))];
-            Box::new(Status::invalid(
-                WEBHOOKS.group,
-                WEBHOOKS.kind,
-                object::name(new),
-                errors,
-            ))
-        })
+        let allowed = authz.context.outbound.check_url(&new.spec.url);
+        allowed.map_err(|error| errors::invalid_field(&WEBHOOKS, new.name(), "spec.url", &error.to_string()))
     }
 
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
-        let namespace = object::meta_str(object, "namespace");
+    async fn admit_create(backend: &Backend, new: &Webhook) -> ApiResult<Vec<Op>> {
+        let namespace = new.namespace();
         let mut guards = match namespace {
             PLATFORM_NAMESPACE => Vec::new(),
-            _ => require_active_project(backend, &WEBHOOKS, object).await?,
+            _ => require_active_project(backend, &WEBHOOKS, new.namespace(), new.name()).await?,
         };
         let existing = backend.objects.list(&WEBHOOKS, Some(namespace), Page::default()).await;
         let existing = existing?;
-        if existing
-            .items
-            .iter()
-            .filter(|other| other.name != object::name(object))
-            .count()
-            >= MAX_WEBHOOKS
-        {
+        if existing.items.iter().filter(|other| other.name != new.name()).count() >= MAX_WEBHOOKS {
             let message = format!("namespace {namespace} has the maximum of {MAX_WEBHOOKS} webhooks; delete one first");
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }

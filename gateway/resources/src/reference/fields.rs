@@ -77,11 +77,14 @@ impl TableBuilder<'_> {
 
     /// Returns true if the example fails validation without this field.
     fn is_required(&self, path: &str) -> bool {
-        let mut object = self.kind.example();
+        let mut object = (self.kind.info().example)();
         if !remove_field(&mut object, path) {
             return false;
         }
-        !self.kind.validate(&with_defaults(self.kind, object, CALLER)).is_empty()
+        !self
+            .kind
+            .validate(None, &with_defaults(self.kind, object, CALLER))
+            .is_empty()
     }
 
     fn default_of(&self, path: &str, schema: &Value) -> String {

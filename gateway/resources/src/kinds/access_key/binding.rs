@@ -41,7 +41,7 @@ pub(crate) async fn scope_uids(
         scope: Scope::default(),
         ..principal.clone()
     };
-    let (objects, authz_context) = (scope.objects(), AuthzContext::new(context, &unscoped));
+    let (objects, authz) = (scope.objects(), AuthzContext::new(context, &unscoped));
     if objects.len() > MAX_SCOPE_OBJECTS {
         let message = format!("Too many: must name at most {MAX_SCOPE_OBJECTS} objects");
         return Err(invalid(kind, "", "spec.scope", message));
@@ -53,9 +53,9 @@ pub(crate) async fn scope_uids(
             Err(ObjectError::InvalidKey(_)) => None,
             stored => stored?,
         };
-        let name = (object.namespace.as_str(), Some(object.name.as_str()));
-        let is_visible = authz_context.require("get", object.kind, None, name).await.is_ok()
-            || authz_context.require("use", object.kind, None, name).await.is_ok();
+        let (namespace, name) = (object.namespace.as_str(), Some(object.name.as_str()));
+        let is_visible = authz.require("get", object.kind, None, namespace, name).await.is_ok()
+            || authz.require("use", object.kind, None, namespace, name).await.is_ok();
         let Some(uid) = stored
             .as_ref()
             .and_then(|stored| scope_uid(&stored.value))

@@ -279,15 +279,15 @@ pub(crate) fn scope_error(scope: &Value) -> Option<String> {
 
 /// Fails unless the caller is the key's owner or may impersonate the owner. Holding a key is equivalent to being its
 /// owner.
-pub(crate) async fn authorize_as_owner(authz_context: AuthzContext<'_>, key: &AccessKeySpec) -> ApiResult<()> {
-    if key.owner().is(authz_context.principal) {
+pub(crate) async fn authorize_as_owner(authz: AuthzContext<'_>, key: &AccessKeySpec) -> ApiResult<()> {
+    if key.owner().is(authz.principal) {
         return Ok(());
     }
     let (kind, name) = match key.team.as_str() {
         "" => (&USERS, key.user.as_str()),
         team => (&TEAMS, team),
     };
-    authz_context.require("impersonate", kind, None, ("", Some(name))).await
+    authz.require("impersonate", kind, None, "", Some(name)).await
 }
 
 /// Binds a new key to its owner, its scope and the caller, and limits its lifetime to what the caller may grant.

@@ -1,107 +1,83 @@
 //! App: an entry of the catalog, which every user may read and install.
 
 use super::secret_target;
-use crate::admission::{AuthzContext, KindHooks, TypedChange};
+use crate::admission::{AuthzContext, Change, TypedKind};
+use crate::columns::{Column, cell, column, wide_column};
 use crate::kinds::grants::admit_grants;
 use async_trait::async_trait;
-use hanse_api::access::changes_grants;
 use hanse_api::apps::validation::validate_app;
-use hanse_api::kinds::{APPS, KindName};
+use hanse_api::kinds::APPS;
 use hanse_api::name::project_namespace;
-use hanse_api::resources::app::{App, AppChart, AppSpec, AppStatus};
-use hanse_api::status::{ApiResult, Cause, Status};
-use hanse_apiserver::kind::schema::KindSchemas;
-use hanse_apiserver::kind::{Column, Kind, cell, check, column, typed, wide_column};
-use hanse_apiserver::object;
-use serde_json::{Value, json};
+use hanse_api::resources::Definition;
+use hanse_api::resources::app::{App, AppChart};
+use hanse_api::status::{ApiResult, Cause};
+use hanse_apiserver::errors;
+use hanse_apiserver::kind::{KindInfo, Listing};
+use serde_json::json;
 
 pub(crate) struct Apps;
 
-impl Kind for Apps {
-    fn names(&self) -> &'static KindName {
-        &APPS
-    }
-
-    fn singular(&self) -> &'static str {
-        "app"
-    }
-
-    fn description(&self) -> &'static str {
-        "A Helm chart or manifests, with typed parameters and optional versions. Every user may read apps, and install \
-         them with an AppInstance."
-    }
-
-    fn example(&self) -> Value {
-        json!({
-            "metadata": { "name": "web" },
-            "spec": {
-                "config": { "chart": { "name": "web", "version": "1.2.0", "repoURL": "https://charts.example.com" } },
-                "parameters": [{ "variable": "replicaCount", "type": "number", "defaultValue": "1" }],
-            },
-        })
-    }
-
-    fn schemas(&self) -> KindSchemas {
-        KindSchemas::of::<AppSpec, AppStatus>()
-    }
-
-    fn is_served_as_stored(&self, _extended: bool) -> bool {
-        true
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[
-            column("Display Name", "Human-readable name"),
-            column("Latest", "Latest version"),
-            wide_column("Description", "Human-readable description"),
-        ];
-        COLUMNS
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        let spec: AppSpec = typed(&object["spec"]).unwrap_or_default();
-        let latest = hanse_template::app::select(&spec, "").map_or("", |(version, _)| version);
-        vec![
-            cell(object, "/spec/displayName"),
-            latest.into(),
-            cell(object, "/spec/description"),
-        ]
-    }
-
-    fn validate(&self, object: &Value) -> Vec<Cause> {
-        check(object, |app: &App| validate_app(&app.spec))
-    }
-}
-
 #[async_trait]
-impl KindHooks for Apps {
-    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
-        if old.is_some_and(|old| old["spec"] == new["spec"]) {
+impl TypedKind for Apps {
+    type Object = App;
+
+    const INFO: KindInfo = KindInfo {
+        description: "A Helm chart or manifests, with typed parameters and optional versions. Every user may read \
+            apps, and install them with an AppInstance.",
+        example: || {
+            json!({
+                "metadata": { "name": "web" },
+                "spec": {
+                    "config": {
+                        "chart": { "name": "web", "version": "1.2.0", "repoURL": "https://charts.example.com" },
+                    },
+                    "parameters": [{ "variable": "replicaCount", "type": "number", "defaultValue": "1" }],
+                },
+            })
+        },
+        has_status: true,
+        listing: Listing::Copied,
+        ..KindInfo::of::<Self::Object>(&APPS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Display Name", "Human-readable name", |app| {
+            cell(&app.spec.display_name)
+        }),
+        column("Latest", "Latest version", |app| {
+            cell(hanse_template::app::select(&app.spec, "").map_or("", |(version, _)| version))
+        }),
+        wide_column("Description", "Human-readable description", |app| {
+            cell(&app.spec.description)
+        }),
+    ];
+
+    fn validate(_old: Option<&App>, new: &App) -> Vec<Cause> {
+        validate_app(&new.spec)
+    }
+
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, App>) -> ApiResult<()> {
+        let Change { new, written, .. } = change;
+        if written.keeps_spec() {
             return Ok(());
         }
-        if old.is_some() || changes_grants(&Value::Null, &new["spec"]) {
-            admit_grants(authz_context, &APPS, old, new).await?;
+        if written.changes_grants() {
+            admit_grants(authz, &APPS, written).await?;
         }
-        let spec = TypedChange::<App>::decode(None, new)?.new.spec;
+        let spec = &new.spec;
         let charts: Vec<&AppChart> = spec.definitions().map(|definition| &definition.config.chart).collect();
         for chart in charts {
-            require_secrets(authz_context, None, chart).await?;
+            require_secrets(authz, None, chart).await?;
         }
-        let errors = hanse_template::app::validate(&spec, "spec");
-        reject(&APPS, new, errors)
+        errors::require_valid(&APPS, new.name(), hanse_template::app::validate(spec, "spec"))
     }
 }
 
 /// Requires `use` on the secrets of `chart`, because its author chooses the server that receives them. A chart in a
 /// `project` is limited to the secrets of that project.
-pub(super) async fn require_secrets(
-    authz_context: AuthzContext<'_>,
-    project: Option<&str>,
-    chart: &AppChart,
-) -> ApiResult<()> {
+pub(super) async fn require_secrets(authz: AuthzContext<'_>, project: Option<&str>, chart: &AppChart) -> ApiResult<()> {
     for secret in Vec::from_iter(chart.secrets()) {
         let (namespace, project) = (project_namespace(&secret.project), project.unwrap_or(&secret.project));
-        authz_context
+        authz
             .require_reference(project, &secret_target(&namespace, &secret.name))
             .await?;
     }
@@ -110,36 +86,15 @@ pub(super) async fn require_secrets(
 
 /// Checks the secrets of the charts that a write adds to, or changes in, the definition of a tenant cluster or space.
 pub(crate) async fn admit_charts(
-    authz_context: AuthzContext<'_>,
+    authz: AuthzContext<'_>,
     project: &str,
-    old: &Value,
-    new: &Value,
+    old: &Definition,
+    new: &Definition,
 ) -> ApiResult<()> {
-    let charts = |definition: &Value| -> Vec<AppChart> {
-        // Nothing is installed from an entry that cannot be decoded.
-        let entries = definition["charts"].as_array().into_iter().flatten();
-        entries
-            .filter_map(|entry| hanse_api::json::decode(entry).ok())
-            .collect()
-    };
-    let existing = charts(old);
-    for chart in charts(new) {
-        if !existing.contains(&chart) {
-            require_secrets(authz_context, Some(project), &chart).await?;
+    for entry in &new.charts {
+        if !old.charts.iter().any(|existing| existing.chart == entry.chart) {
+            require_secrets(authz, Some(project), &entry.chart).await?;
         }
     }
     Ok(())
-}
-
-/// Fails with 422 if there are `errors`.
-pub(super) fn reject(kind: &KindName, object: &Value, errors: Vec<Cause>) -> ApiResult<()> {
-    match errors.is_empty() {
-        true => Ok(()),
-        false => Err(Box::new(Status::invalid(
-            kind.group,
-            kind.kind,
-            object::name(object),
-            errors,
-        ))),
-    }
 }

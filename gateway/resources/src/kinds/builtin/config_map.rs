@@ -1,10 +1,11 @@
 //! ConfigMaps.
 
 use super::secret::{count, too_long, validate_immutable, validate_key};
-use super::{BuiltinKind, invalid};
+use super::{BuiltinKind, Validate, invalid};
+use crate::columns::{Column, cell, column};
 use hanse_api::resources::secret::MAX_SECRET_BYTES;
 use hanse_api::status::Cause;
-use hanse_apiserver::kind::{BuiltinTraits, column};
+use hanse_apiserver::kind::{BuiltinTraits, KindInfo, Listing};
 use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, decode_base64, explicit, field, message};
 use serde_json::{Value, json};
 
@@ -23,29 +24,31 @@ static MESSAGE: Message = message(&[
     ),
 ]);
 
-pub(crate) static CONFIG_MAPS: BuiltinKind = BuiltinKind {
-    names: &hanse_api::kinds::CONFIG_MAPS,
-    singular: "configmap",
-    short_names: &["cm"],
-    description: "Non-secret key-value data, as used by Kubernetes tools.",
-    native: BuiltinTraits {
-        message: &MESSAGE,
-        allows_unconditional_update: true,
-        allows_create_on_update: false,
-        selectable_fields: &[],
-    },
-    secret_field: None,
-    example: || {
-        json!({
-            "metadata": { "name": "settings", "namespace": "p-default" }, "data": { "level": "info" },
-        })
-    },
-    columns: &[column("Data", "Number of values")],
-    cells: |map| vec![(count(&map[DATA]) + count(&map[BINARY])).to_string().into()],
-    prepare: |_| {},
-    validate: faults,
-    conversion: None,
-};
+pub(crate) struct ConfigMaps;
+
+impl BuiltinKind for ConfigMaps {
+    const KIND: KindInfo = KindInfo {
+        description: "Non-secret key-value data, as used by Kubernetes tools.",
+        example: || {
+            json!({
+                "metadata": { "name": "settings", "namespace": "p-default" }, "data": { "level": "info" },
+            })
+        },
+        short_names: &["cm"],
+        native: Some(BuiltinTraits {
+            message: &MESSAGE,
+            allows_unconditional_update: true,
+            allows_create_on_update: false,
+            selectable_fields: &[],
+        }),
+        listing: Listing::Copied,
+        ..KindInfo::new(&hanse_api::kinds::CONFIG_MAPS)
+    };
+    const TABLE: &[Column<Value>] = &[column("Data", "Number of values", |map| {
+        cell(count(&map[DATA]) + count(&map[BINARY]))
+    })];
+    const VALIDATE: Validate = faults;
+}
 
 fn faults(old: Option<&Value>, map: &Value) -> Vec<Cause> {
     let mut validate = validate_immutable(old, map, &[DATA, BINARY]);
@@ -79,7 +82,7 @@ mod tests {
 
     #[test]
     fn keys_are_unique_and_total_size_is_limited() {
-        let fields = |object: Value| create(&CONFIG_MAPS, object).1;
+        let fields = |object: Value| create::<ConfigMaps>(object).1;
         let both = json!({ "data": { "a": "x", "b": "x" }, "binaryData": { "b": "YQ==", "/": "" } });
         assert_eq!(fields(both), ["data[b]", "binaryData[/]"]);
         let long = "x".repeat(MAX_SECRET_BYTES);

@@ -1,70 +1,38 @@
 //! Read-only CustomResourceDefinitions for Hanse's own kinds. The kinds are built in, but GitOps controllers, Terraform
 //! and client generators discover kinds and schemas through CRDs.
 
-use crate::admission::KindHooks;
+use crate::admission::TypedKind;
+use crate::columns::{Column, cell, column};
 use crate::kinds::REGISTRY;
 use async_trait::async_trait;
 use hanse_api::kinds::KindName;
-use hanse_api::status::{ApiResult, Cause};
-use hanse_apiserver::kind::schema::{self, KindSchemas};
-use hanse_apiserver::kind::{Column, Kind, READ_VERBS, VirtualStorage, cell, column};
+use hanse_api::status::ApiResult;
+use hanse_apiserver::kind::{Kind, KindInfo, READ_VERBS, VirtualStorage, schema};
 use hanse_state::objects::Objects;
 use serde_json::{Value, json};
 
 pub(crate) struct Definitions;
 
-impl Kind for Definitions {
-    fn names(&self) -> &'static KindName {
-        &hanse_api::kinds::CUSTOM_RESOURCE_DEFINITIONS
-    }
+impl TypedKind for Definitions {
+    type Object = Value;
 
-    fn singular(&self) -> &'static str {
-        "customresourcedefinition"
-    }
-
-    fn description(&self) -> &'static str {
-        "A kind of the management API with its schema, for tools that discover CRDs. It is computed, not stored, \
-         because the kinds are built in."
-    }
-
-    fn short_names(&self) -> &'static [&'static str] {
-        &["crd", "crds"]
-    }
-
-    fn verbs(&self) -> &'static [&'static str] {
-        READ_VERBS
-    }
-
-    fn has_status(&self) -> bool {
-        false
-    }
-
-    fn schemas(&self) -> KindSchemas {
-        KindSchemas::default()
-    }
-
-    fn virtual_storage(&self) -> Option<&dyn VirtualStorage> {
-        Some(self)
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[
-            column("Kind", "Name of the kind"),
-            column("Scope", "Namespaced or Cluster"),
-        ];
-        COLUMNS
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        vec![cell(object, "/spec/names/kind"), cell(object, "/spec/scope")]
-    }
-
-    fn validate(&self, _object: &Value) -> Vec<Cause> {
-        Vec::new()
-    }
+    const INFO: KindInfo = KindInfo {
+        description: "A kind of the management API with its schema, for tools that discover CRDs. It is computed, not \
+            stored, because the kinds are built in.",
+        short_names: &["crd", "crds"],
+        verbs: READ_VERBS,
+        virtual_storage: Some(&Self),
+        ..KindInfo::new(&hanse_api::kinds::CUSTOM_RESOURCE_DEFINITIONS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Kind", "Name of the kind", |definition| {
+            cell(definition.pointer("/spec/names/kind"))
+        }),
+        column("Scope", "Namespaced or Cluster", |definition| {
+            cell(definition.pointer("/spec/scope"))
+        }),
+    ];
 }
-
-impl KindHooks for Definitions {}
 
 #[async_trait]
 impl VirtualStorage for Definitions {
@@ -105,16 +73,16 @@ fn definition(kind: &dyn Kind) -> Value {
     let mut served = json!({
         "name": version, "served": true, "storage": true, "schema": { "openAPIV3Schema": schema },
     });
-    if kind.has_status() {
+    if kind.info().has_status {
         served["subresources"] = json!({ "status": {} });
     }
-    let mut names =
-        json!({ "plural": plural, "singular": kind.singular(), "kind": name, "listKind": format!("{name}List") });
-    if !kind.short_names().is_empty() {
-        names["shortNames"] = json!(kind.short_names());
+    let singular = kind.info().singular();
+    let mut names = json!({ "plural": plural, "singular": singular, "kind": name, "listKind": format!("{name}List") });
+    if !kind.info().short_names.is_empty() {
+        names["shortNames"] = json!(kind.info().short_names);
     }
-    if !kind.categories().is_empty() {
-        names["categories"] = json!(kind.categories());
+    if !kind.info().categories.is_empty() {
+        names["categories"] = json!(kind.info().categories);
     }
     let condition = |condition_type: &str, reason: &str, message: &str| {
         json!({
@@ -143,7 +111,7 @@ mod tests {
 
     #[test]
     fn only_custom_kinds_have_definitions() {
-        let names: Vec<String> = all().iter().map(|d| cell(d, "/metadata/name").to_string()).collect();
+        let names: Vec<String> = all().iter().map(|d| d["metadata"]["name"].to_string()).collect();
         assert!(
             names.contains(&"\"projects.management.loft.sh\"".to_owned()),
             "{names:?}"

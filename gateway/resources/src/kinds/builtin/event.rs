@@ -1,11 +1,12 @@
 //! Events, served as both `v1` and `events.k8s.io/v1` and stored as `v1`. They are deleted an hour after they were last
 //! observed, by the `expiry` controller.
 
-use super::{BuiltinKind, Conversion, invalid, required};
+use super::{BuiltinKind, Validate, invalid, required};
+use crate::columns::{Column, cell, column, wide_column};
 use hanse_api::kinds::{EVENTS, KindName};
 use hanse_api::name::qualified_name_errors;
 use hanse_api::status::Cause;
-use hanse_apiserver::kind::{BuiltinTraits, Column, cell, column, wide_column};
+use hanse_apiserver::kind::{BuiltinTraits, KindInfo};
 use hanse_apiserver::object::{as_map, meta_str};
 use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, atomic, embedded, field, message};
 use serde_json::{Value, json};
@@ -121,95 +122,113 @@ const RENAMED_FIELDS: [(&str, &str); 7] = [
     ("reportingComponent", "reportingController"),
 ];
 
-const COLUMNS: &[Column] = &[
-    column("Last Seen", "Time of the last occurrence"),
-    column("Type", "Normal or Warning"),
-    column("Reason", "Reason for the event"),
-    column("Object", "Object that the event is about"),
-    wide_column("Source", "Component that reported the event"),
-    column("Message", "Description of the event"),
-    wide_column("Count", "Number of occurrences"),
+const COLUMNS: &[Column<Value>] = &[
+    column("Last Seen", "Time of the last occurrence", |event| {
+        first(
+            event,
+            &[
+                "/series/lastObservedTime",
+                "/lastTimestamp",
+                "/eventTime",
+                "/firstTimestamp",
+            ],
+        )
+    }),
+    column("Type", "Normal or Warning", |event| first(event, &["/type"])),
+    column("Reason", "Reason for the event", |event| first(event, &["/reason"])),
+    column("Object", "Object that the event is about", |event| {
+        let kind = first(event, &["/involvedObject/kind"]).to_lowercase();
+        format!("{kind}/{}", first(event, &["/involvedObject/name"]))
+    }),
+    wide_column("Source", "Component that reported the event", |event| {
+        first(event, &["/source/component", "/reportingComponent"])
+    }),
+    column("Message", "Description of the event", |event| {
+        first(event, &["/message"])
+    }),
+    wide_column("Count", "Number of occurrences", |event| {
+        first(event, &["/series/count", "/count"])
+    }),
 ];
 
-pub(crate) static CORE_EVENTS: BuiltinKind = BuiltinKind {
-    names: &EVENTS,
-    singular: "event",
-    short_names: &["ev"],
-    description: "A report by a controller about an object (`kubectl events`, `kubectl describe`). It is kept for an hour.",
-    native: BuiltinTraits {
-        message: &MESSAGE,
-        allows_unconditional_update: true,
-        allows_create_on_update: true,
-        selectable_fields: &[
-            "involvedObject.kind",
-            "involvedObject.namespace",
-            "involvedObject.name",
-            "involvedObject.uid",
-            "involvedObject.apiVersion",
-            "involvedObject.resourceVersion",
-            "involvedObject.fieldPath",
-            "reason",
-            "reportingComponent",
-            "source",
-            "type",
-        ],
-    },
-    secret_field: None,
-    example: || {
-        json!({
-            "metadata": { "name": "web.1", "namespace": "p-default" },
-            "involvedObject": { "kind": "VirtualClusterInstance", "namespace": "p-default", "name": "web" },
-            "reason": "Synced", "message": "The instance matches its template.", "type": "Normal",
-        })
-    },
-    columns: COLUMNS,
-    cells,
-    prepare: |_| {},
-    validate: |_, event| validate_event(event, "reportingComponent"),
-    conversion: None,
-};
+pub(crate) struct CoreEvents;
 
-pub(crate) static EVENTS_API_EVENTS: BuiltinKind = BuiltinKind {
-    names: &EVENTS_API_NAMES,
-    singular: "event",
-    short_names: &["ev"],
-    description: "The same events as in `v1`, in the format of `events.k8s.io/v1`.",
-    native: BuiltinTraits {
-        message: &EVENTS_API_MESSAGE,
-        allows_unconditional_update: true,
-        allows_create_on_update: true,
-        selectable_fields: &[
-            "regarding.kind",
-            "regarding.namespace",
-            "regarding.name",
-            "regarding.uid",
-            "regarding.apiVersion",
-            "regarding.resourceVersion",
-            "regarding.fieldPath",
-            "reason",
-            "reportingController",
-            "type",
-        ],
-    },
-    secret_field: None,
-    example: || {
-        json!({
-            "metadata": { "name": "web.2", "namespace": "p-default" },
-            "regarding": { "kind": "VirtualClusterInstance", "namespace": "p-default", "name": "web" },
-            "eventTime": "2026-01-02T03:04:05.000000Z", "reportingController": "example.com/sync", "reportingInstance": "sync-0",
-            "action": "Sync", "reason": "Synced", "note": "The instance matches its template.", "type": "Normal",
-        })
-    },
-    columns: COLUMNS,
-    cells: |event| cells(&to_stored(event.clone())),
-    prepare: |_| {},
-    validate: validate_events_api,
-    conversion: Some(&Conversion {
+impl BuiltinKind for CoreEvents {
+    const KIND: KindInfo = KindInfo {
+        description: "A report by a controller about an object (`kubectl events`, `kubectl describe`). It is kept for \
+            an hour.",
+        example: || {
+            json!({
+                "metadata": { "name": "web.1", "namespace": "p-default" },
+                "involvedObject": { "kind": "VirtualClusterInstance", "namespace": "p-default", "name": "web" },
+                "reason": "Synced", "message": "The instance matches its template.", "type": "Normal",
+            })
+        },
+        short_names: &["ev"],
+        native: Some(BuiltinTraits {
+            message: &MESSAGE,
+            allows_unconditional_update: true,
+            allows_create_on_update: true,
+            selectable_fields: &[
+                "involvedObject.kind",
+                "involvedObject.namespace",
+                "involvedObject.name",
+                "involvedObject.uid",
+                "involvedObject.apiVersion",
+                "involvedObject.resourceVersion",
+                "involvedObject.fieldPath",
+                "reason",
+                "reportingComponent",
+                "source",
+                "type",
+            ],
+        }),
+        ..KindInfo::new(&EVENTS)
+    };
+    const TABLE: &[Column<Value>] = COLUMNS;
+    const VALIDATE: Validate = |_, event| validate_event(event, "reportingComponent");
+}
+
+pub(crate) struct EventsApiEvents;
+
+impl BuiltinKind for EventsApiEvents {
+    const KIND: KindInfo = KindInfo {
+        description: "The same events as in `v1`, in the format of `events.k8s.io/v1`.",
+        example: || {
+            json!({
+                "metadata": { "name": "web.2", "namespace": "p-default" },
+                "regarding": { "kind": "VirtualClusterInstance", "namespace": "p-default", "name": "web" },
+                "eventTime": "2026-01-02T03:04:05.000000Z", "reportingController": "example.com/sync",
+                "reportingInstance": "sync-0",
+                "action": "Sync", "reason": "Synced", "note": "The instance matches its template.", "type": "Normal",
+            })
+        },
+        short_names: &["ev"],
+        native: Some(BuiltinTraits {
+            message: &EVENTS_API_MESSAGE,
+            allows_unconditional_update: true,
+            allows_create_on_update: true,
+            selectable_fields: &[
+                "regarding.kind",
+                "regarding.namespace",
+                "regarding.name",
+                "regarding.uid",
+                "regarding.apiVersion",
+                "regarding.resourceVersion",
+                "regarding.fieldPath",
+                "reason",
+                "reportingController",
+                "type",
+            ],
+        }),
         stored_as: &EVENTS,
         to_stored,
-        from_stored: |event| rename_fields(event, &RENAMED_FIELDS),
-    }),
-};
+        present: |event| rename_fields(event, &RENAMED_FIELDS),
+        ..KindInfo::new(&EVENTS_API_NAMES)
+    };
+    const TABLE: &[Column<Value>] = COLUMNS;
+    const VALIDATE: Validate = validate_events_api;
+}
 
 fn rename_fields(mut event: Value, names: &[(&str, &str)]) -> Value {
     let map = as_map(&mut event);
@@ -230,33 +249,24 @@ fn to_stored(event: Value) -> Value {
     event
 }
 
-fn cells(event: &Value) -> Vec<Value> {
-    let text = |pointer: &str| event.pointer(pointer).and_then(Value::as_str).filter(|t| !t.is_empty());
-    let first = |pointers: &[&str]| pointers.iter().find_map(|p| text(p)).unwrap_or_default().to_owned();
-    let object = format!(
-        "{}/{}",
-        first(&["/involvedObject/kind"]).to_lowercase(),
-        first(&["/involvedObject/name"])
-    );
-    let last_seen = [
-        "/series/lastObservedTime",
-        "/lastTimestamp",
-        "/eventTime",
-        "/firstTimestamp",
-    ];
-    vec![
-        first(&last_seen).into(),
-        cell(event, "/type"),
-        cell(event, "/reason"),
-        object.into(),
-        first(&["/source/component", "/reportingComponent"]).into(),
-        cell(event, "/message"),
-        if event["series"]["count"].is_i64() {
-            cell(event, "/series/count")
-        } else {
-            cell(event, "/count")
-        },
-    ]
+/// Returns the first of these fields of a core event that is not empty. `event` may have either format.
+fn first(event: &Value, pointers: &[&str]) -> String {
+    let read = |pointer: &&str| {
+        let renamed = |(core, newer): &(&str, &str)| {
+            let rest = pointer.strip_prefix('/')?.strip_prefix(core)?;
+            event.get(newer)?.pointer(rest)
+        };
+        cell(
+            event
+                .pointer(pointer)
+                .or_else(|| RENAMED_FIELDS.iter().find_map(renamed)),
+        )
+    };
+    pointers
+        .iter()
+        .map(read)
+        .find(|text| !text.is_empty())
+        .unwrap_or_default()
 }
 
 /// Validates an event by Kubernetes' rules. One with an `eventTime` has more required fields.
@@ -338,45 +348,48 @@ fn validate_events_api(old: Option<&Value>, event: &Value) -> Vec<Cause> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::adapter::served;
     use crate::kinds::builtin::tests::create;
-    use hanse_apiserver::kind::Kind;
 
     #[test]
     fn both_versions_convert_to_the_same_event() {
-        let (newer, errors) = create(&EVENTS_API_EVENTS, EVENTS_API_EVENTS.example());
+        let (newer, errors) = create::<EventsApiEvents>((EventsApiEvents::KIND.example)());
         assert!(errors.is_empty(), "{errors:?}");
-        let stored = EVENTS_API_EVENTS.to_stored(newer.clone());
+        let stored = (EventsApiEvents::KIND.to_stored)(newer.clone());
         assert_eq!(stored["involvedObject"], newer["regarding"]);
         assert_eq!(stored["reportingComponent"], "example.com/sync");
-        assert!(CORE_EVENTS.validate(&stored).is_empty(), "{stored}");
-        assert_eq!(EVENTS_API_EVENTS.present(stored.clone()), newer);
-        assert_eq!(EVENTS_API_EVENTS.cells(&newer), CORE_EVENTS.cells(&stored));
-        assert_eq!(CORE_EVENTS.cells(&stored)[3], "virtualclusterinstance/web");
+        assert!(served::<CoreEvents>().validate(None, &stored).is_empty(), "{stored}");
+        assert_eq!((EventsApiEvents::KIND.present)(stored.clone()), newer);
+        assert_eq!(
+            served::<EventsApiEvents>().cells(&newer),
+            served::<CoreEvents>().cells(&stored)
+        );
+        assert_eq!(served::<CoreEvents>().cells(&stored)[3], "virtualclusterinstance/web");
     }
 
     #[test]
     fn events_api_enforces_required_and_immutable_fields() {
-        let fields = |event: Value| create(&EVENTS_API_EVENTS, event).1;
+        let fields = |event: Value| create::<EventsApiEvents>(event).1;
         let bare = json!({ "regarding": { "namespace": "p" }, "metadata": { "namespace": "p" } });
         assert_eq!(fields(bare), ["eventTime", "type"]);
-        let mut late = EVENTS_API_EVENTS.example();
+        let mut late = (EventsApiEvents::KIND.example)();
         late["deprecatedCount"] = 2.into();
         late["series"] = json!({ "count": 1 });
         assert_eq!(fields(late), ["series.count", "series.lastObservedTime", "count"]);
-        let old = create(&EVENTS_API_EVENTS, EVENTS_API_EVENTS.example()).0;
+        let old = create::<EventsApiEvents>((EventsApiEvents::KIND.example)()).0;
         let mut new = old.clone();
         new["note"] = "Other.".into();
         new["series"] = json!({ "count": 2, "lastObservedTime": "2026-01-02T03:04:05.000000Z" });
-        let errors = EVENTS_API_EVENTS.validate_update(&old, &new);
+        let errors = served::<EventsApiEvents>().validate(Some(&old), &new);
         assert_eq!(errors[0].field, "message");
         assert_eq!(errors.len(), 1);
     }
 
     #[test]
     fn core_events_must_be_in_the_namespace_of_their_object() {
-        let mut event = CORE_EVENTS.example();
-        assert!(create(&CORE_EVENTS, event.clone()).1.is_empty());
+        let mut event = (CoreEvents::KIND.example)();
+        assert!(create::<CoreEvents>(event.clone()).1.is_empty());
         event["involvedObject"]["namespace"] = "other".into();
-        assert_eq!(create(&CORE_EVENTS, event).1, ["involvedObject.namespace"]);
+        assert_eq!(create::<CoreEvents>(event).1, ["involvedObject.namespace"]);
     }
 }

@@ -1,10 +1,12 @@
 //! Leases, which controllers use for leader election. Region coordinators use a separate kind that clients cannot
 //! write.
 
-use super::BuiltinKind;
+use super::{BuiltinKind, Validate};
+use crate::columns::{Column, cell, column};
 use hanse_api::kinds::LEASES;
 use hanse_api::status::Cause;
-use hanse_apiserver::kind::{BuiltinTraits, cell, column};
+use hanse_apiserver::kind::{BuiltinTraits, KindInfo, Listing};
+use hanse_apiserver::object;
 use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, embedded, explicit, message};
 use serde_json::{Value, json};
 
@@ -41,30 +43,31 @@ static MESSAGE: Message = message(&[
     embedded(2, "spec", &SPEC, "Holder and duration of the lease."),
 ]);
 
-pub(crate) static LEASE: BuiltinKind = BuiltinKind {
-    names: &LEASES,
-    singular: "lease",
-    short_names: &[],
-    description: "A lease for leader election among controllers. Renewals are not recorded in the audit log.",
-    native: BuiltinTraits {
-        message: &MESSAGE,
-        allows_unconditional_update: false,
-        allows_create_on_update: true,
-        selectable_fields: &[],
-    },
-    secret_field: None,
-    example: || {
-        json!({
-            "metadata": { "name": "sync", "namespace": "p-default" },
-            "spec": { "holderIdentity": "sync-0", "leaseDurationSeconds": 15 },
-        })
-    },
-    columns: &[column("Holder", "Current holder")],
-    cells: |lease| vec![cell(lease, "/spec/holderIdentity")],
-    prepare: |_| {},
-    validate: faults,
-    conversion: None,
-};
+pub(crate) struct Leases;
+
+impl BuiltinKind for Leases {
+    const KIND: KindInfo = KindInfo {
+        description: "A lease for leader election among controllers. Renewals are not recorded in the audit log.",
+        example: || {
+            json!({
+                "metadata": { "name": "sync", "namespace": "p-default" },
+                "spec": { "holderIdentity": "sync-0", "leaseDurationSeconds": 15 },
+            })
+        },
+        native: Some(BuiltinTraits {
+            message: &MESSAGE,
+            allows_unconditional_update: false,
+            allows_create_on_update: true,
+            selectable_fields: &[],
+        }),
+        listing: Listing::Copied,
+        ..KindInfo::new(&LEASES)
+    };
+    const TABLE: &[Column<Value>] = &[column("Holder", "Current holder", |lease| {
+        cell(&object::spec(lease)["holderIdentity"])
+    })];
+    const VALIDATE: Validate = faults;
+}
 
 fn faults(_old: Option<&Value>, lease: &Value) -> Vec<Cause> {
     let min = [
@@ -86,10 +89,10 @@ mod tests {
 
     #[test]
     fn duration_and_transitions_have_lower_bounds() {
-        let fields = |spec: Value| create(&LEASE, json!({ "spec": spec })).1;
+        let fields = |spec: Value| create::<Leases>(json!({ "spec": spec })).1;
         assert!(fields(json!({ "leaseDurationSeconds": 1, "leaseTransitions": 0, "holderIdentity": "" })).is_empty());
         let bad = json!({ "leaseDurationSeconds": 0, "leaseTransitions": -1 });
         assert_eq!(fields(bad), ["spec.leaseDurationSeconds", "spec.leaseTransitions"]);
-        assert_eq!(create(&LEASE, json!({})).0["spec"], json!({}));
+        assert_eq!(create::<Leases>(json!({})).0["spec"], json!({}));
     }
 }

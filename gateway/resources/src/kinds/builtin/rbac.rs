@@ -4,7 +4,8 @@
 //! They are never stored, so they cannot become a second, hidden source of permissions. Permissions come from the roles
 //! of users and teams, project members and ClusterRoleTemplates.
 
-use crate::admission::KindHooks;
+use crate::admission::TypedKind;
+use crate::columns::{Column, cell, column, wide_column};
 use async_trait::async_trait;
 use hanse_api::access::{
     self, GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_TEAM_PREFIX, Membership, PROJECT_ADMIN, PROJECT_USER,
@@ -14,8 +15,8 @@ use hanse_api::kinds::{self, KindName, RBAC_GROUP};
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::resources::user::MANAGEMENT_ADMIN;
 use hanse_api::resources::{ClusterRoleTemplate, Project, Team, User};
-use hanse_api::status::{ApiResult, Cause};
-use hanse_apiserver::kind::{BuiltinTraits, Column, Kind, VirtualStorage, cell, column, wide_column};
+use hanse_api::status::ApiResult;
+use hanse_apiserver::kind::{BuiltinTraits, KindInfo, VirtualStorage};
 use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, field, message};
 use hanse_state::objects::{Objects, Stored};
 use serde_json::{Value, json};
@@ -72,7 +73,7 @@ static BINDING: Message = message(&[
     field(3, "roleRef", FieldType::Message(&ROLE_REFERENCE), "The role."),
 ]);
 
-/// The RBAC kind that an `Rbac` serves.
+/// The source of the objects of one RBAC kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RbacResource {
     ClusterRoles,
@@ -81,117 +82,88 @@ enum RbacResource {
     RoleBindings,
 }
 
-pub(crate) struct Rbac {
-    names: &'static KindName,
-    singular: &'static str,
-    description: &'static str,
-    native: BuiltinTraits,
-    resource: RbacResource,
-}
-
-const fn native(message: &'static Message) -> BuiltinTraits {
-    BuiltinTraits {
-        message,
-        allows_unconditional_update: false,
-        allows_create_on_update: false,
-        selectable_fields: &[],
+const fn info(names: &'static KindName, message: &'static Message, source: &'static RbacResource) -> KindInfo {
+    KindInfo {
+        verbs: &["get", "list"],
+        native: Some(BuiltinTraits {
+            message,
+            allows_unconditional_update: false,
+            allows_create_on_update: false,
+            selectable_fields: &[],
+        }),
+        virtual_storage: Some(source),
+        ..KindInfo::new(names)
     }
 }
 
-pub(crate) static CLUSTER_ROLES: Rbac = Rbac {
-    names: &kinds::CLUSTER_ROLES,
-    singular: "clusterrole",
-    description: "A role of the management API in Kubernetes' format: a ClusterRoleTemplate or a built-in role. It is \
-         computed, not stored.",
-    native: native(&ROLE),
-    resource: RbacResource::ClusterRoles,
-};
+pub(crate) struct ClusterRolesView;
 
-pub(crate) static CLUSTER_ROLE_BINDINGS: Rbac = Rbac {
-    names: &kinds::CLUSTER_ROLE_BINDINGS,
-    singular: "clusterrolebinding",
-    description: "The users and teams that have a global role, derived from their `clusterRoles`. It is computed, not stored.",
-    native: native(&BINDING),
-    resource: RbacResource::ClusterRoleBindings,
-};
+impl TypedKind for ClusterRolesView {
+    type Object = Value;
 
-pub(crate) static ROLES: Rbac = Rbac {
-    names: &kinds::ROLES,
-    singular: "role",
-    description: "Always empty. Projects have no roles of their own; role bindings grant cluster roles to their members.",
-    native: native(&ROLE),
-    resource: RbacResource::Roles,
-};
-
-pub(crate) static ROLE_BINDINGS: Rbac = Rbac {
-    names: &kinds::ROLE_BINDINGS,
-    singular: "rolebinding",
-    description: "The subjects that have a role in a project, derived from its owner and `members`. It is computed, not \
-         stored.",
-    native: native(&BINDING),
-    resource: RbacResource::RoleBindings,
-};
-
-impl Kind for Rbac {
-    fn names(&self) -> &'static KindName {
-        self.names
-    }
-
-    fn singular(&self) -> &'static str {
-        self.singular
-    }
-
-    fn description(&self) -> &'static str {
-        self.description
-    }
-
-    fn verbs(&self) -> &'static [&'static str] {
-        &["get", "list"]
-    }
-
-    fn has_status(&self) -> bool {
-        false
-    }
-
-    fn native(&self) -> Option<&BuiltinTraits> {
-        Some(&self.native)
-    }
-
-    fn virtual_storage(&self) -> Option<&dyn VirtualStorage> {
-        Some(self)
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const BINDINGS: &[Column] = &[
-            column("Role", "The role"),
-            wide_column("Subjects", "Users and groups that have the role"),
-        ];
-        match self.resource {
-            RbacResource::ClusterRoles | RbacResource::Roles => &[],
-            RbacResource::ClusterRoleBindings | RbacResource::RoleBindings => BINDINGS,
-        }
-    }
-
-    fn cells(&self, object: &Value) -> Vec<Value> {
-        if self.columns().is_empty() {
-            return Vec::new();
-        }
-        let subjects = object["subjects"].as_array().into_iter().flatten();
-        let names: Vec<&str> = subjects.filter_map(|s| s["name"].as_str()).collect();
-        vec![cell(object, "/roleRef/name"), names.join(", ").into()]
-    }
-
-    fn validate(&self, _object: &Value) -> Vec<Cause> {
-        Vec::new()
-    }
+    const INFO: KindInfo = KindInfo {
+        description: "A role of the management API in Kubernetes' format: a ClusterRoleTemplate or a built-in role. \
+            It is computed, not stored.",
+        ..info(&kinds::CLUSTER_ROLES, &ROLE, &RbacResource::ClusterRoles)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[];
 }
 
-impl KindHooks for Rbac {}
+pub(crate) struct ClusterRoleBindingsView;
+
+impl TypedKind for ClusterRoleBindingsView {
+    type Object = Value;
+
+    const INFO: KindInfo = KindInfo {
+        description: "The users and teams that have a global role, derived from their `clusterRoles`. It is computed, \
+            not stored.",
+        ..info(
+            &kinds::CLUSTER_ROLE_BINDINGS,
+            &BINDING,
+            &RbacResource::ClusterRoleBindings,
+        )
+    };
+    const COLUMNS: &[Column<Self::Object>] = BINDING_COLUMNS;
+}
+
+pub(crate) struct RolesView;
+
+impl TypedKind for RolesView {
+    type Object = Value;
+
+    const INFO: KindInfo = KindInfo {
+        description: "Always empty. Projects have no roles of their own; role bindings grant cluster roles to their \
+            members.",
+        ..info(&kinds::ROLES, &ROLE, &RbacResource::Roles)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[];
+}
+
+pub(crate) struct RoleBindingsView;
+
+impl TypedKind for RoleBindingsView {
+    type Object = Value;
+
+    const INFO: KindInfo = KindInfo {
+        description: "The subjects that have a role in a project, derived from its owner and `members`. It is \
+            computed, not stored.",
+        ..info(&kinds::ROLE_BINDINGS, &BINDING, &RbacResource::RoleBindings)
+    };
+    const COLUMNS: &[Column<Self::Object>] = BINDING_COLUMNS;
+}
+
+const BINDING_COLUMNS: &[Column<Value>] = &[
+    column("Role", "The role", |binding| cell(&binding["roleRef"]["name"])),
+    wide_column("Subjects", "Users and groups that have the role", |binding| {
+        let subjects = binding["subjects"].as_array().into_iter().flatten();
+        Vec::from_iter(subjects.filter_map(|subject| subject["name"].as_str())).join(", ")
+    }),
+];
 
 #[async_trait]
-impl VirtualStorage for Rbac {
+impl VirtualStorage for RbacResource {
     async fn list(&self, objects: &Objects, namespace: &str) -> ApiResult<Vec<Value>> {
-        match self.resource {
+        match self {
             RbacResource::ClusterRoles => cluster_roles(objects).await,
             RbacResource::ClusterRoleBindings => cluster_bindings(objects).await,
             RbacResource::Roles => Ok(Vec::new()),
@@ -326,6 +298,7 @@ fn project_bindings(project: &Project) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::adapter::served;
 
     #[test]
     fn members_and_owners_have_bindings() {
@@ -343,7 +316,16 @@ mod tests {
         let all = project_bindings(&project);
         let rows: Vec<(&str, Vec<Value>)> = all
             .iter()
-            .map(|b| (b["metadata"]["name"].as_str().unwrap(), ROLE_BINDINGS.cells(b)))
+            .map(|b| {
+                (
+                    b["metadata"]["name"].as_str().unwrap(),
+                    served::<RoleBindingsView>()
+                        .cells(b)
+                        .into_iter()
+                        .map(Value::from)
+                        .collect(),
+                )
+            })
             .collect();
         assert_eq!(
             rows,

@@ -1,17 +1,17 @@
 //! Core Secrets. Their data is stored sealed, and `stringData` is a write-only alternative to `data`.
 
-use super::{BuiltinKind, forbidden, invalid, required};
+use super::{BuiltinKind, Validate, forbidden, invalid, required};
+use crate::columns::{Column, cell, column};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::resources::secret::MAX_SECRET_BYTES;
 use hanse_api::status::Cause;
-use hanse_apiserver::kind::{BuiltinTraits, Column, cell, column};
+use hanse_apiserver::kind::{BuiltinTraits, KindInfo};
 use hanse_apiserver::object::{as_map, member_mut};
 use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, decode_base64, explicit, field, message};
 use serde_json::{Map, Value, json};
 
 const DATA: &str = "data";
-const COLUMNS: &[Column] = &[column("Type", "Type of the secret"), column("Data", "Number of values")];
 
 static MESSAGE: Message = message(&[
     METADATA,
@@ -41,31 +41,34 @@ static MESSAGE: Message = message(&[
     ),
 ]);
 
-pub(crate) static SECRETS: BuiltinKind = BuiltinKind {
-    names: &hanse_api::kinds::SECRETS,
-    singular: "secret",
-    short_names: &[],
-    description: "Key-value data that is stored sealed, as used by Kubernetes tools for Helm releases and controller \
-         credentials.",
-    native: BuiltinTraits {
-        message: &MESSAGE,
-        allows_unconditional_update: true,
-        allows_create_on_update: false,
-        selectable_fields: &["type"],
-    },
-    secret_field: Some(DATA),
-    example: || {
-        json!({
-            "metadata": { "name": "registry", "namespace": "p-default" },
-            "data": { "password": "c2VjcmV0" }, "type": "Opaque",
-        })
-    },
-    columns: COLUMNS,
-    cells: |secret| vec![cell(secret, "/type"), count(&secret[DATA]).to_string().into()],
-    prepare,
-    validate: faults,
-    conversion: None,
-};
+pub(crate) struct Secrets;
+
+impl BuiltinKind for Secrets {
+    const KIND: KindInfo = KindInfo {
+        description: "Key-value data that is stored sealed, as used by Kubernetes tools for Helm releases and \
+            controller credentials.",
+        example: || {
+            json!({
+                "metadata": { "name": "registry", "namespace": "p-default" },
+                "data": { "password": "c2VjcmV0" }, "type": "Opaque",
+            })
+        },
+        secret_field: Some(DATA),
+        native: Some(BuiltinTraits {
+            message: &MESSAGE,
+            allows_unconditional_update: true,
+            allows_create_on_update: false,
+            selectable_fields: &["type"],
+        }),
+        ..KindInfo::new(&hanse_api::kinds::SECRETS)
+    };
+    const TABLE: &[Column<Value>] = &[
+        column("Type", "Type of the secret", |secret| cell(&secret["type"])),
+        column("Data", "Number of values", |secret| cell(count(&secret[DATA]))),
+    ];
+    const PREPARE: fn(&mut Value) = prepare;
+    const VALIDATE: Validate = faults;
+}
 
 pub(super) fn count(map: &Value) -> usize {
     map.as_object().map_or(0, Map::len)
@@ -198,15 +201,13 @@ fn validate_for_type(secret_type: &str, secret: &Value) -> Vec<Cause> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::adapter::served;
     use crate::kinds::builtin::tests::create;
-    use hanse_apiserver::kind::Kind;
 
     #[test]
     fn string_data_is_encoded_and_overrides_data() {
-        let (secret, validate) = create(
-            &SECRETS,
-            json!({ "data": { "a": "YQ==", "b": "YQ==" }, "stringData": { "a": "b" } }),
-        );
+        let (secret, validate) =
+            create::<Secrets>(json!({ "data": { "a": "YQ==", "b": "YQ==" }, "stringData": { "a": "b" } }));
         assert!(validate.is_empty(), "{validate:?}");
         assert_eq!(secret[DATA], json!({ "a": "Yg==", "b": "YQ==" }));
         assert_eq!((&secret["type"], secret.get("stringData")), (&json!("Opaque"), None));
@@ -214,7 +215,7 @@ mod tests {
 
     #[test]
     fn secret_types_require_their_keys() {
-        let fields = |secret_type: &str, data: Value| create(&SECRETS, json!({ "type": secret_type, "data": data })).1;
+        let fields = |secret_type: &str, data: Value| create::<Secrets>(json!({ "type": secret_type, "data": data })).1;
         for (secret_type, data, want) in [
             ("kubernetes.io/tls", json!({ "tls.crt": "" }), &["data[tls.key]"][..]),
             (
@@ -255,13 +256,13 @@ mod tests {
 
     #[test]
     fn immutable_secrets_cannot_be_changed() {
-        let old = create(&SECRETS, json!({ "immutable": true, "data": { "a": "YQ==" } })).0;
+        let old = create::<Secrets>(json!({ "immutable": true, "data": { "a": "YQ==" } })).0;
         let fields = |change: Value| -> Vec<String> {
             let mut new = old.clone();
             for (key, value) in change.as_object().unwrap() {
                 new[key] = value.clone();
             }
-            let validate = SECRETS.validate_update(&old, &new);
+            let validate = served::<Secrets>().validate(Some(&old), &new);
             validate.into_iter().map(|f| f.field).collect()
         };
         assert!(fields(json!({})).is_empty());

@@ -1,9 +1,10 @@
 //! Service accounts, which charts and controllers create for themselves. Here they are only names and cannot
 //! authenticate.
 
-use super::BuiltinKind;
 use super::event::OBJECT_REFERENCE;
-use hanse_apiserver::kind::BuiltinTraits;
+use super::{BuiltinKind, Validate};
+use crate::columns::Column;
+use hanse_apiserver::kind::{BuiltinTraits, KindInfo, Listing};
 use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, atomic, explicit, field, message};
 use serde_json::{Value, json};
 
@@ -35,33 +36,35 @@ static MESSAGE: Message = message(&[
     ),
 ]);
 
-pub(crate) static SERVICE_ACCOUNTS: BuiltinKind = BuiltinKind {
-    names: &hanse_api::kinds::SERVICE_ACCOUNTS,
-    singular: "serviceaccount",
-    short_names: &["sa"],
-    description: "A service account, as charts create them. It has no permissions and no token here; give applications the \
-         access key of a team instead.",
-    native: BuiltinTraits {
-        message: &MESSAGE,
-        allows_unconditional_update: true,
-        allows_create_on_update: false,
-        selectable_fields: &[],
-    },
-    secret_field: None,
-    example: || json!({ "metadata": { "name": "sync", "namespace": "p-default" } }),
-    columns: &[],
-    cells: |_| Vec::new(),
-    prepare: |account| {
+pub(crate) struct ServiceAccounts;
+
+impl BuiltinKind for ServiceAccounts {
+    const KIND: KindInfo = KindInfo {
+        description: "A service account, as charts create them. It has no permissions and no token here; give \
+            applications the access key of a team instead.",
+        example: || json!({ "metadata": { "name": "sync", "namespace": "p-default" } }),
+        short_names: &["sa"],
+        native: Some(BuiltinTraits {
+            message: &MESSAGE,
+            allows_unconditional_update: true,
+            allows_create_on_update: false,
+            selectable_fields: &[],
+        }),
+        listing: Listing::Copied,
+        unsupported_subresource: Some(("token", NO_TOKENS_MESSAGE)),
+        ..KindInfo::new(&hanse_api::kinds::SERVICE_ACCOUNTS)
+    };
+    const TABLE: &[Column<Value>] = &[];
+    const PREPARE: fn(&mut Value) = |account| {
         let secrets = account.get_mut("secrets").and_then(Value::as_array_mut);
         for secret in secrets.into_iter().flatten() {
             if let Some(name) = secret.get("name").cloned() {
                 *secret = json!({ "name": name });
             }
         }
-    },
-    validate: |_, _| Vec::new(),
-    conversion: None,
-};
+    };
+    const VALIDATE: Validate = |_, _| Vec::new();
+}
 
 #[cfg(test)]
 mod tests {
@@ -70,9 +73,9 @@ mod tests {
 
     #[test]
     fn secret_references_keep_only_their_name() {
-        let (account, errors) = create(&SERVICE_ACCOUNTS, json!({ "secrets": [{ "name": "a", "uid": "u" }] }));
+        let (account, errors) = create::<ServiceAccounts>(json!({ "secrets": [{ "name": "a", "uid": "u" }] }));
         assert!(errors.is_empty());
         assert_eq!(account["secrets"], json!([{ "name": "a" }]));
-        assert!(create(&SERVICE_ACCOUNTS, json!({})).0.get("secrets").is_none());
+        assert!(create::<ServiceAccounts>(json!({})).0.get("secrets").is_none());
     }
 }

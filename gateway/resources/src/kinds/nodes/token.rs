@@ -1,8 +1,8 @@
 //! The subresource `nodetoken` of tenant clusters, which joins a machine of the user's own.
 
 use super::claim::{NodeClaims, bind_to_tenant};
-use super::invalid;
-use crate::admission::{AuthzContext, KindHooks, TypedChange};
+use crate::admission::AuthzContext;
+use crate::admission::TypedKind;
 use crate::context::Context;
 use crate::kinds::credentials::TenantRef;
 use crate::request::SpecialRequest;
@@ -12,8 +12,8 @@ use hanse_api::resources::NodeClaim;
 use hanse_api::resources::node_claim::NodeClaimSpec;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::new_meta;
-use hanse_apiserver::kind::{Kind, Subresource};
-use hanse_apiserver::object;
+use hanse_apiserver::errors;
+use hanse_apiserver::kind::Subresource;
 use hanse_nodes::credentials::{CredentialError, Issuer, MANUAL_TOKEN_LIFETIME};
 use hanse_state::objects::{ObjectError, ObjectKey, Op, retry_on_conflict};
 use serde_json::{Value, json};
@@ -37,43 +37,38 @@ const MAX_TTL_SECONDS: i64 = 24 * 3600;
 /// Handles an authorized request for a token.
 pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let (info, backend) = (request.info, &context.backend);
-    let authz_context = AuthzContext::new(context, request.principal);
+    let authz = AuthzContext::new(context, request.principal);
     TenantRef::new(&info.namespace, &info.name)?
         .authorize(context, request.principal)
         .await?;
-    authz_context
-        .require("create", KIND, None, (&info.namespace, None))
-        .await?;
+    authz.require("create", KIND, None, &info.namespace, None).await?;
     let spec: NodeTokenSpec = request.spec()?;
     let ttl = spec.ttl_seconds;
-    let mut claim = json!(new_claim(context, request, spec));
-    NodeClaims.prepare(&mut claim, request.principal);
+    let mut claim = new_claim(context, request, spec);
+    NodeClaims::prepare(None, &mut claim, request.principal);
     let lifetime = match ttl {
         None => MANUAL_TOKEN_LIFETIME,
         Some(seconds @ 1..=MAX_TTL_SECONDS) => Duration::from_secs(seconds.unsigned_abs()),
         Some(seconds) => {
             let problem = format!("{seconds}: must be from 1 to {MAX_TTL_SECONDS}");
-            return Err(invalid(KIND, &claim, "spec.ttlSeconds", &problem));
+            return Err(errors::invalid_field(KIND, claim.name(), "spec.ttlSeconds", &problem));
         }
     };
-    bind_to_tenant(authz_context, &mut claim).await?;
-    let (name, errors) = (object::name(&claim), NodeClaims.validate(&claim));
-    if !errors.is_empty() {
-        return Err(Box::new(Status::invalid(KIND.group, KIND.kind, name, errors)));
-    }
-    let typed: NodeClaim = TypedChange::decode(None, &claim)?.new;
+    bind_to_tenant(authz, &mut claim).await?;
+    let name = claim.name();
+    errors::require_valid(KIND, name, NodeClaims::validate(None, &claim))?;
     let issuer = Issuer {
         sealer: backend.sealer.clone(),
         rng: backend.rng.clone(),
         ca_sha256: context.ca_sha256.to_string(),
     };
     let issued = issuer
-        .issue(&backend.objects, &typed, lifetime, backend.clock.wall())
+        .issue(&backend.objects, &claim, lifetime, backend.clock.wall())
         .await;
     let (join, credential) = issued.map_err(|error| credential_error(&error))?;
     retry_on_conflict(|| async {
-        let mut ops = vec![Op::put(ObjectKey::new(KIND, &info.namespace, name), &typed, None)?];
-        ops.extend(NodeClaims.admit_create(backend, &claim).await?);
+        let mut ops = vec![Op::put(ObjectKey::new(KIND, &info.namespace, name), &claim, None)?];
+        ops.extend(NodeClaims::admit_create(backend, &claim).await?);
         ops.extend(credential.iter().cloned());
         backend.objects.commit(ops).await.map_err(|error| match error {
             ObjectError::PreconditionFailed { index: 0, .. } => {

@@ -2,7 +2,6 @@
 
 use super::inventory::{Inventory, drained_regions, region_of};
 use crate::context::Context;
-use crate::kinds::nodes::invalid;
 use crate::request::SpecialRequest;
 use hanse_api::kinds::REGIONS;
 use hanse_api::loss::WORK_IN_PROGRESS;
@@ -16,8 +15,8 @@ use hanse_api::resources::{
 };
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors;
 use hanse_apiserver::kind::Subresource;
-use hanse_apiserver::object;
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_auth::authz::is_admin;
 use hanse_state::objects::Objects;
@@ -42,14 +41,18 @@ pub(crate) fn is_drain_plan(info: &RequestInfo) -> bool {
 }
 
 /// Rejects the start of a drain if the installation could not do without the region.
-pub(in crate::kinds) async fn admit(context: &Context, old: Option<&Value>, new: &Value) -> ApiResult<()> {
-    let drains = |region: &Value| region["spec"]["drain"] == true;
-    if !drains(new) || old.is_some_and(drains) {
+pub(in crate::kinds) async fn admit(context: &Context, old: &Region, new: &Region) -> ApiResult<()> {
+    if !new.spec.drain || old.spec.drain {
         return Ok(());
     }
     let servers = context.cluster_status.servers().await;
-    match refusal(&context.backend, object::name(new), &servers).await? {
-        Some(reason) => Err(invalid(&REGIONS, new, "spec.drain", &format!("true: {reason}"))),
+    match refusal(&context.backend, new.name(), &servers).await? {
+        Some(reason) => Err(errors::invalid_field(
+            &REGIONS,
+            new.name(),
+            "spec.drain",
+            &format!("true: {reason}"),
+        )),
         None => Ok(()),
     }
 }

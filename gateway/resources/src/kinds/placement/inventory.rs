@@ -24,7 +24,11 @@ pub(super) async fn drained_regions(objects: &Objects) -> ApiResult<Vec<String>>
 }
 
 /// Returns the rules that a project and a tenant cluster select among `policies`, or the reason why there are none.
-pub(super) fn rules(policies: &[PlacementPolicy], project: &ObjectMeta, tenant: &ObjectMeta) -> Result<Rules, String> {
+pub(super) fn rules(
+    policies: &[Stored<PlacementPolicy>],
+    project: &ObjectMeta,
+    tenant: &ObjectMeta,
+) -> Result<Rules, String> {
     placement::rules(project, tenant, |name| {
         let policy = policies.iter().find(|policy| policy.metadata.name == name);
         policy.map(|policy| policy.spec.clone())
@@ -41,7 +45,7 @@ struct Load {
 /// Everything that decides whether a connected cluster can take a tenant cluster.
 pub(super) struct Inventory {
     pub(super) clusters: Vec<Stored<Cluster>>,
-    policies: Vec<PlacementPolicy>,
+    policies: Vec<Stored<PlacementPolicy>>,
     drained_regions: Vec<String>,
     revoked_clusters: BTreeSet<String>,
     loads: BTreeMap<String, Load>,
@@ -55,7 +59,7 @@ impl Inventory {
         Ok(Self {
             clusters: objects.api().select(|_| true).await?,
             drained_regions: drained_regions(objects).await?,
-            policies: policies.into_iter().map(|policy| policy.object).collect(),
+            policies,
             revoked_clusters: revoked.into_iter().map(|key| key.key.name).collect(),
             loads: BTreeMap::new(),
         })

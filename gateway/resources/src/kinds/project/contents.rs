@@ -2,20 +2,17 @@
 
 use crate::admission::AuthzContext;
 use crate::kinds::REGISTRY;
-use crate::kinds::deletion_protection::check_deletion_protection;
-use hanse_api::deletion::project::is_configured;
+use crate::kinds::deletion_protection::{check_deletion_protection, check_tenant_protection};
+use hanse_api::json;
 use hanse_api::kinds::{FINALIZER_CONTENTS, InProject, KindName, PROJECTS};
 use hanse_api::limits::UNDELETE_SECONDS;
 use hanse_api::name::project_namespace;
-use hanse_api::resources::InstanceKind;
+use hanse_api::resources::{InstanceKind, VirtualClusterInstance};
 use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::Kind;
-use hanse_apiserver::object;
-use hanse_apiserver::undecodable::parse_or_placeholder;
 use hanse_state::objects::{Op, Page};
-use serde_json::Value;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -27,7 +24,7 @@ pub(crate) static PROJECT_KINDS: LazyLock<Vec<&'static dyn Kind>> = LazyLock::ne
     let mut contents: Vec<&'static dyn Kind> = Vec::new();
     for kind in REGISTRY.kinds.iter().copied() {
         let is_duplicate = contents.iter().any(|k| k.stored_as() == kind.stored_as());
-        if kind.names().namespaced && kind.verbs().contains(&"delete") && !kind.is_alias() && !is_duplicate {
+        if kind.names().namespaced && kind.info().verbs.contains(&"delete") && !kind.info().is_alias && !is_duplicate {
             contents.push(kind);
         }
     }
@@ -38,24 +35,20 @@ pub(crate) static PROJECT_KINDS: LazyLock<Vec<&'static dyn Kind>> = LazyLock::ne
 /// is protected.
 pub(crate) async fn delete_plan(
     backend: &Backend,
-    authz_context: Option<AuthzContext<'_>>,
-    stored: &Value,
+    authz: Option<AuthzContext<'_>>,
+    project: &str,
+    is_configured: bool,
 ) -> ApiResult<DeletePlan> {
-    let project = object::name(stored);
     let namespace = project_namespace(project);
     let mut guards = Vec::with_capacity(PROJECT_KINDS.len());
     for kind in PROJECT_KINDS.iter().copied() {
         if !has_any(backend, kind.stored_as(), &namespace).await? {
             guards.push(Op::none_created_since(kind.stored_as(), &namespace, 0));
-        } else if let Some(authz_context) =
-            authz_context.filter(|_| kind.names().traits.project != InProject::Ephemeral)
-        {
-            authz_context
-                .require("delete", kind.names(), None, (&namespace, None))
-                .await?;
+        } else if let Some(authz) = authz.filter(|_| kind.names().traits.project != InProject::Ephemeral) {
+            authz.require("delete", kind.names(), None, &namespace, None).await?;
         }
     }
-    if guards.len() == PROJECT_KINDS.len() && !is_configured(stored) {
+    if guards.len() == PROJECT_KINDS.len() && !is_configured {
         return Ok(DeletePlan {
             guards,
             ..DeletePlan::default()
@@ -63,7 +56,7 @@ pub(crate) async fn delete_plan(
     }
     let tenants = instance_warning(backend, InstanceKind::Tenant, project, &namespace).await?;
     let spaces = instance_warning(backend, InstanceKind::Space, project, &namespace).await?;
-    let is_restorable = tenants.is_some() || is_configured(stored);
+    let is_restorable = tenants.is_some() || is_configured;
     let mut warnings = Vec::from_iter(tenants.into_iter().chain(spaces));
     if is_restorable {
         let limits = crate::limits::load(&backend.objects, &PROJECTS, project).await;
@@ -106,9 +99,14 @@ async fn instance_warning(
     let mut pages = backend.objects.pager(kind, Some(namespace));
     while let Some(list) = pages.next().await? {
         for stored in &list.items {
-            let tenant = parse_or_placeholder(kind, stored);
-            if !object::is_terminating(&tenant) {
-                check_deletion_protection(kind, &tenant)?;
+            // An instance that cannot be decoded has no protection, but is named.
+            if let Ok(instance) = json::from_slice::<VirtualClusterInstance>(&stored.value)
+                && instance.metadata.deletion_timestamp.is_none()
+            {
+                match instance_kind {
+                    InstanceKind::Tenant => check_tenant_protection(&instance)?,
+                    InstanceKind::Space => check_deletion_protection(kind, &instance.metadata)?,
+                }
             }
             if names.len() < MAX_NAMES_IN_WARNING {
                 names.push(stored.name.clone());

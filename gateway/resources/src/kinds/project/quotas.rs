@@ -1,24 +1,20 @@
 //! The parts of project quotas that belong to admission and to reads. `hanse-quota` enforces the limits.
 
-use crate::admission::AuthzContext;
-use hanse_api::access::{ObjectAccess, Owner};
+use crate::admission::{AuthzContext, Change};
+use hanse_api::access::Owner;
+use hanse_api::json;
 use hanse_api::kinds::PROJECTS;
 use hanse_api::name::project_of_namespace;
 use hanse_api::quota::Quotas;
-use hanse_api::resources::InstanceKind;
+use hanse_api::resources::{InstanceKind, VirtualClusterInstance};
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::object;
 use hanse_state::objects::Objects;
 use serde_json::{Value, json};
 
-/// Returns the quotas of a project.
-pub(super) fn of(project: &Value) -> Quotas {
-    hanse_api::json::decode(&project["spec"]["quotas"]).unwrap_or_default()
-}
-
 /// Adds `status.quotas` to a project that has quotas.
 pub(super) async fn add_status(objects: &Objects, project: &mut Value) {
-    let quotas = of(project);
+    let quotas: Quotas = json::decode(&object::spec(project)["quotas"]).unwrap_or_default();
     if quotas.is_empty() {
         return;
     }
@@ -33,27 +29,25 @@ pub(super) async fn add_status(objects: &Objects, project: &mut Value) {
 
 /// Keeps members from escaping their quota by giving a tenant cluster to another owner or to no one. They could keep
 /// using it with credentials that it has issued.
-pub(crate) async fn admit_owner(authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
-    let owner_of = |tenant: &Value| ObjectAccess::from_non_cluster_spec(&tenant["spec"]).owner;
-    let (owner, namespace) = (owner_of(new), object::meta_str(new, "namespace"));
+pub(crate) async fn admit_owner(authz: AuthzContext<'_>, change: &Change<'_, VirtualClusterInstance>) -> ApiResult<()> {
+    let Change { old, new, written } = *change;
+    let owner_of = |tenant: &VirtualClusterInstance| tenant.spec.owner.clone().unwrap_or_default();
+    let (owner, namespace) = (owner_of(new), new.namespace());
     // Creating a tenant cluster for someone else is reserved for a project's administrators in any case.
-    if old.is_none_or(|old| owner_of(old) == owner) || owner.is_only(authz_context.principal) {
+    if !written.is_update() || owner_of(old) == owner || owner.is_only(authz.principal) {
         return Ok(());
     }
-    let quotas = hanse_quota::project_quotas(&authz_context.backend.objects, namespace).await;
+    let quotas = hanse_quota::project_quotas(&authz.backend.objects, namespace).await;
     if quotas?.user.is_empty() {
         return Ok(());
     }
     let (allowed, problem) = if owner == Owner::default() {
-        let project = ("", project_of_namespace(namespace));
-        let allowed = authz_context
-            .require("update", &PROJECTS, Some("quotas"), project)
-            .await;
+        let project = project_of_namespace(namespace);
+        let allowed = authz.require("update", &PROJECTS, Some("quotas"), "", project).await;
         (allowed, "its tenant clusters must keep an owner")
     } else {
-        let kind = InstanceKind::named(new["kind"].as_str().unwrap_or_default());
-        let (kind, target) = (kind.instances(), (namespace, None));
-        let allowed = authz_context.require("create", kind, Some("access"), target).await;
+        let kind = InstanceKind::of(new).instances();
+        let allowed = authz.require("create", kind, Some("access"), namespace, None).await;
         (
             allowed,
             "only its administrators may give a tenant cluster to another owner",

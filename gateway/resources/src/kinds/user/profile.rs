@@ -90,14 +90,14 @@ fn check_update(name: &str, update: &Profile) -> ApiResult<bool> {
 /// Updates a user's profile and, if one is given, the password.
 pub(super) async fn update_profile(context: &Context, request: &SpecialRequest<'_>, name: &str) -> ApiResult<Value> {
     let update: Profile = request.decode(request.document(&merged(envelope(&of::<Empty>()), of::<Profile>()))?)?;
-    let (changes_user, authz_context) = (
+    let (changes_user, authz) = (
         check_update(name, &update)?,
         AuthzContext::new(context, request.principal),
     );
     if update.email.is_some() {
         // OIDC clients of Hanse may identify users by email address, so users must not be able to claim an arbitrary
         // one.
-        authz_context.require("update", &USERS, None, ("", Some(name))).await?;
+        authz.require("update", &USERS, None, "", Some(name)).await?;
     }
     let (current, password) = (Zeroizing::new(update.current_password), Zeroizing::new(update.password));
     if !password.is_empty() {
@@ -127,11 +127,8 @@ async fn set_password(
     password: Zeroizing<String>,
 ) -> ApiResult<()> {
     let (caller, is_self) = (request.identity, request.principal.user == name);
-    let authz_context = AuthzContext::new(context, request.principal);
-    let may_impersonate = match authz_context
-        .require("impersonate", &USERS, None, ("", Some(name)))
-        .await
-    {
+    let authz = AuthzContext::new(context, request.principal);
+    let may_impersonate = match authz.require("impersonate", &USERS, None, "", Some(name)).await {
         Err(denied) if !is_self => return Err(denied),
         result => result.is_ok(),
     };

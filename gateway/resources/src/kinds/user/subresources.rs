@@ -54,7 +54,7 @@ async fn access_keys(context: &Context, request: &SpecialRequest<'_>, is_user: b
             extended: false,
         };
         kind.decorate(context, caller, &mut keys).await;
-        keys.iter_mut().for_each(|key| kind.redact(key));
+        keys.iter_mut().for_each(|key| kind.info().redact(key));
     }
     Ok(json!({ "accessKeys": keys }))
 }
