@@ -1,11 +1,9 @@
 //! Agent startup: wires the components together and spawns the background tasks.
 
-use crate::api_proxy::{ApiProxy, Targets, status_response};
 use crate::config::AgentConfig;
 use crate::error::AgentError;
 use crate::executor::{Executor, IntentInbox, IntentPosition};
 use crate::external::ExternalTenants;
-use crate::files;
 use crate::helm::{Helm, find_program};
 use crate::intent_store::IntentStore;
 use crate::isolation::{self, Isolation};
@@ -13,21 +11,23 @@ use crate::metrics::{self, RequestMetrics, StoreCallMetrics, StoreServiceMetrics
 use crate::paths::Layout;
 use crate::ports::PortAllocator;
 use crate::process::{self, MAX_LOG_BYTES, MAX_ROTATED_LOGS, ProcessError};
+use crate::proxy::api_proxy::{ApiProxy, Targets, status_response};
+use crate::proxy::{cluster_api, egress, node_relay};
 use crate::re_enrolment::ReEnrolment;
-use crate::runtime::TenantRuntime;
-use crate::runtime::disabled::DisabledRuntime;
-use crate::runtime::helm::HelmRuntime;
-use crate::runtime::process::{ProcessRuntime, Releases};
+use crate::runtimes::TenantRuntime;
+use crate::runtimes::disabled::DisabledRuntime;
+use crate::runtimes::process::{ProcessRuntime, Releases};
+use crate::runtimes::vcluster::HelmRuntime;
 use crate::self_upgrade::SelfUpgrade;
 use crate::server_list::KnownServers;
 use crate::tenant::render::{CLUSTER_NETWORKS, HostInfo};
 use crate::tenant::{Host, StatusCache};
 use crate::tools::{KubeTools, ToolSearch, has_portworx_plugin};
-use crate::{cluster_api, egress, identity, node_relay};
+use crate::{files, identity};
 use async_trait::async_trait;
 use bytes::Bytes;
-use hanse_api::intent::{AgentReport, Runtime};
-use hanse_api::kubernetes_version::Version;
+use hanse_api::fleet::intent::{AgentReport, Runtime};
+use hanse_api::tenants::kubernetes_version::Version;
 use hanse_runtime::clock::{Clock, SharedClock};
 use hanse_runtime::metrics::{Registry, export_process, register_callback};
 use hanse_runtime::metrics_endpoint;

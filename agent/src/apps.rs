@@ -3,19 +3,19 @@
 //! The agent keeps no state about apps. The servers choose the tasks, and schedule retries. A task that leaves the
 //! intent is cancelled, and the next attempt recovers its release.
 
-use crate::api_proxy::check_policy;
 use crate::helm::data_guard::DataGuard;
 use crate::helm::{
     ChartSource, Destination, HelmError, MAX_CONCURRENT_RUNS, Reach, Release, RemoteChart, UpgradeOptions,
 };
 use crate::host_namespace::owner_uid;
+use crate::proxy::api_proxy::check_policy;
 use crate::tenant::Host;
 use futures::future::{BoxFuture, FutureExt as _, join_all};
+use hanse_api::apps::app_instance::AppResult;
 use hanse_api::apps::digest;
 use hanse_api::apps::protocol::{APP_CALL_PATH, AppCall, AppContent, AppJob, MAX_JOB_BYTES, MAX_TASKS};
-use hanse_api::intent::AppTask;
-use hanse_api::resources::app_instance::AppResult;
-use hanse_api::space;
+use hanse_api::fleet::intent::AppTask;
+use hanse_api::tenants::space;
 use hanse_runtime::BoxError;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::timeout;

@@ -7,11 +7,11 @@ mod limits;
 pub use helm::HelmConfig;
 pub use limits::{AllowList, Feature, LimitsConfig};
 
-use crate::egress::EgressConfig;
 use crate::paths::{ISOLATION_DIR_MAX, Layout, SOCKET_PATH_MAX};
-use hanse_api::kubernetes_version::MAX_VERSIONS;
+use crate::proxy::egress::EgressConfig;
+use hanse_api::fleet::server_list::MAX_SERVERS;
 use hanse_api::name::{check_label, check_subdomain};
-use hanse_api::server_list::MAX_SERVERS;
+use hanse_api::tenants::kubernetes_version::MAX_VERSIONS;
 use hanse_runtime::config::{ConfigErrors, Validate};
 use hanse_runtime::metrics_endpoint::MetricsConfig;
 use hanse_runtime::renewal::{DEFAULT_LIFETIME_SECONDS, LIFETIME_ERROR, LIFETIME_SECONDS};

@@ -3,11 +3,11 @@
 use crate::error::AgentError;
 use crate::external::ExternalTenants;
 use crate::intent_store::{AcceptOutcome, IntentStore};
-use crate::runtime::TenantRuntime;
+use crate::runtimes::TenantRuntime;
 use crate::tenant::Host;
 use crate::tenant::render::check_tenant;
 use bytes::Bytes;
-use hanse_api::intent::{Intent, TenantIntent, TenantReport, TenantState};
+use hanse_api::fleet::intent::{Intent, TenantIntent, TenantReport, TenantState};
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_runtime::supervisor::{TaskKind, error_chain};
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@
 
 use crate::error::AgentError;
 use crate::files;
-use hanse_api::intent::{Intent, TenantIntent};
+use hanse_api::fleet::intent::{Intent, TenantIntent};
 use std::path::{Path, PathBuf};
 
 /// Maximum size of an intent, in bytes.
@@ -211,9 +211,9 @@ mod tests {
     #[test]
     fn same_revision_can_add_keys_but_not_remove_them() {
         let mut without = Intent::default();
-        without.tenants.push(hanse_api::intent::TenantIntent::default());
+        without.tenants.push(hanse_api::fleet::intent::TenantIntent::default());
         let mut with = without.clone();
-        with.tenants[0].pki = Some(hanse_api::intent::TenantPki::default());
+        with.tenants[0].pki = Some(hanse_api::fleet::intent::TenantPki::default());
         assert!(supersedes(&with, Some(&without)) && !supersedes(&without, Some(&with)));
     }
 }

@@ -25,11 +25,8 @@
 //! - [`paths`], [`files`], [`error`]: the data directory, file helpers and error types.
 
 mod agent;
-pub mod api_proxy;
 pub mod apps;
-pub mod cluster_api;
 pub mod config;
-pub mod egress;
 pub mod error;
 pub mod executor;
 pub mod external;
@@ -41,22 +38,19 @@ pub mod identity;
 pub mod intent_store;
 pub mod isolation;
 pub mod metrics;
-pub mod node_relay;
 pub mod paths;
 pub mod plan;
 pub mod ports;
 pub mod process;
+pub mod proxy;
 mod re_enrolment;
-pub mod runtime;
+pub mod runtimes;
 pub mod self_upgrade;
 pub mod server_list;
-mod simulated_pods;
 mod spaces;
-pub mod store_service;
-pub mod store_socket;
+pub mod store;
 pub mod tenant;
 pub mod tools;
-pub mod vcluster_state;
 
 pub use agent::{Agent, Deps, stop_all};
 pub use config::{AgentConfig, IsolationConfig, PortRange, ServerEntry, SimulationConfig};

@@ -4,7 +4,7 @@
 //! administrator chose.
 
 use crate::error::AgentError;
-use hanse_api::version_skew::Skew;
+use hanse_api::fleet::version_skew::Skew;
 use hanse_runtime::clock::{Clock, timeout};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Container, PodSpec};

@@ -7,7 +7,7 @@ use crate::config::AgentConfig;
 use crate::error::AgentError;
 use crate::files;
 use bytes::Bytes;
-use hanse_api::server_list::{MAX_SERVERS, SavedServerList, ServerEndpoint, ServerList};
+use hanse_api::fleet::server_list::{MAX_SERVERS, SavedServerList, ServerEndpoint, ServerList};
 use hanse_runtime::supervisor::error_chain;
 use hanse_tunnel::{Dialer, Servers};
 use parking_lot::Mutex;

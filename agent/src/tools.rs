@@ -2,7 +2,7 @@
 //! the user's cache, and `PATH`.
 
 use crate::error::AgentError;
-use hanse_api::kubernetes_version::MAX_VERSIONS;
+use hanse_api::tenants::kubernetes_version::MAX_VERSIONS;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{BufRead, BufReader};

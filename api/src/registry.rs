@@ -18,40 +18,40 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     // Credentials, in the order of their removal: first what creates keys, and last what revokes them.
 
     /// Hashed and sealed passwords, by user name.
-    PASSWORDS: server_written(resources::identity::Password) = internal("Password", "passwords",
+    PASSWORDS: server_written(access::identity::Password) = internal("Password", "passwords",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::Credential, sealed: false });
     /// Links between identity provider accounts and users.
-    IDENTITIES: user_written(resources::identity::Identity) = served(HANSE_GROUP, "Identity", "identities", Traits {
+    IDENTITIES: user_written(access::identity::Identity) = served(HANSE_GROUP, "Identity", "identities", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Credential, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Access keys as they are stored: by ID, with the hash of the secret.
-    ACCESS_KEYS: user_written(resources::access_key::AccessKey) = served(LOFT_GROUP, "AccessKey", "accesskeys", Traits {
+    ACCESS_KEYS: user_written(access::access_key::AccessKey) = served(LOFT_GROUP, "AccessKey", "accesskeys", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Credential, project: InProject::No,
         shareable: false, sealed: false, secret: true });
     /// Grants that users have given to OIDC clients.
-    OIDC_GRANTS: server_written(resources::oidc::OidcGrant) = served(HANSE_GROUP, "OidcGrant", "oidcgrants", Traits {
+    OIDC_GRANTS: server_written(access::oidc::OidcGrant) = served(HANSE_GROUP, "OidcGrant", "oidcgrants", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Credential, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Times at which users signed out of all sessions, by user name.
-    SIGN_OUTS: server_written(resources::identity::SignOut) = internal("SignOut", "signouts",
+    SIGN_OUTS: server_written(access::identity::SignOut) = internal("SignOut", "signouts",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::Credential, sealed: false });
 
     // Records of the servers, which the management API does not serve.
 
     /// Last-use times of access keys.
-    KEY_ACTIVITIES: server_written(resources::access_key::KeyActivity) = internal("KeyActivity", "keyactivities",
+    KEY_ACTIVITIES: server_written(access::access_key::KeyActivity) = internal("KeyActivity", "keyactivities",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
     /// Records of keys created from configuration, so that a revoked key is not recreated.
     BOOTSTRAP_KEYS: untyped() = internal("BootstrapKey", "bootstrapkeys",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
     /// Records of what each identity has stored, for its quotas.
-    CHARGES: server_written(limits::quota::Charge) = internal("Charge", "charges",
+    CHARGES: server_written(access::limits::quota::Charge) = internal("Charge", "charges",
         Internal { namespaced: true, audit: Audit::Never, subjects: Subjects::None, sealed: false });
     /// Objects that order the writes to the quotas of one identity or project.
     QUOTA_GUARDS: untyped() = internal("QuotaGuard", "quotaguards",
         Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });
     /// Compute usage and reservations of each tenant cluster that has a compute quota.
-    QUOTA_ACCOUNTS: server_written(quota::QuotaAccount) = internal("QuotaAccount", "quotaaccounts",
+    QUOTA_ACCOUNTS: server_written(access::quota::QuotaAccount) = internal("QuotaAccount", "quotaaccounts",
         Internal { namespaced: true, audit: Audit::Never, subjects: Subjects::None, sealed: false });
     /// Events that wait for delivery to a webhook.
     WEBHOOK_DELIVERIES: untyped() = internal("WebhookDelivery", "webhookdeliveries",
@@ -63,39 +63,39 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     DRILL_LOCKS: untyped() = internal("DrillLock", "drilllocks",
         Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });
     /// Approvals given in a browser to clients that are waiting to log in.
-    LOGIN_GRANTS: server_written(resources::identity::LoginGrant) = internal("LoginGrant", "logingrants",
+    LOGIN_GRANTS: server_written(access::identity::LoginGrant) = internal("LoginGrant", "logingrants",
         Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });
     /// Identity provider sessions, which let a provider end a login to Hanse.
-    LOGIN_SESSIONS: server_written(resources::identity::LoginSession) = internal("LoginSession", "loginsessions",
+    LOGIN_SESSIONS: server_written(access::identity::LoginSession) = internal("LoginSession", "loginsessions",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
     /// Records of used logins, to prevent replay.
-    SPENT_LOGINS: server_written(resources::identity::SpentLogin) = internal("SpentLogin", "spentlogins",
+    SPENT_LOGINS: server_written(access::identity::SpentLogin) = internal("SpentLogin", "spentlogins",
         Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });
     /// Host, epoch and sealed PKI of each tenant cluster. Never served, because it contains keys.
-    TENANT_STORES: server_written(resources::internal::TenantStore) = internal("TenantStore", "tenantstores",
+    TENANT_STORES: server_written(fleet::internal::TenantStore) = internal("TenantStore", "tenantstores",
         Internal { namespaced: true, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
     /// `TenantStore` of each deleted tenant cluster whose key space is not dropped yet.
     RETAINED_STORES: untyped() = internal("RetainedStore", "retainedstores",
         Internal { namespaced: true, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
     /// Desired state for the agent of each connected cluster.
-    INTENTS: server_written(resources::internal::IntentObject) = internal("Intent", "intents",
+    INTENTS: server_written(fleet::internal::IntentObject) = internal("Intent", "intents",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: true });
     /// One tenant, space or role of an intent. The namespace is the name of the connected cluster.
     INTENT_RECORDS: untyped() = internal("IntentRecord", "intentrecords",
         Internal { namespaced: true, audit: Audit::Requests, subjects: Subjects::None, sealed: true });
     /// One-time enrolment tokens of agents, hashed.
-    ENROLMENT_TOKENS: server_written(resources::internal::EnrolmentToken) =
+    ENROLMENT_TOKENS: server_written(fleet::internal::EnrolmentToken) =
         internal("EnrolmentToken", "enrolmenttokens",
         Internal { namespaced: false, audit: Audit::Always, subjects: Subjects::None, sealed: false });
     /// Hash of the key that identifies the agent of each connected cluster.
-    AGENT_KEYS: server_written(resources::internal::AgentKey) = internal("AgentKey", "agentkeys",
+    AGENT_KEYS: server_written(fleet::internal::AgentKey) = internal("AgentKey", "agentkeys",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
     /// Hashed one-time tokens for joining new servers. A separate kind ensures that an agent's token can never enrol a
     /// server.
-    JOIN_TOKENS: server_written(resources::internal::JoinToken) = internal("JoinToken", "jointokens",
+    JOIN_TOKENS: server_written(fleet::internal::JoinToken) = internal("JoinToken", "jointokens",
         Internal { namespaced: false, audit: Audit::Always, subjects: Subjects::None, sealed: false });
     /// Key hashes of removed servers, whose certificates are rejected.
-    REVOKED_KEYS: server_written(resources::internal::RevokedKey) = internal("RevokedKey", "revokedkeys",
+    REVOKED_KEYS: server_written(fleet::internal::RevokedKey) = internal("RevokedKey", "revokedkeys",
         Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });
     /// The installation's keys after a rotation, encrypted for each server.
     KEYRINGS: untyped() = internal("Keyring", "keyrings",
@@ -107,16 +107,16 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     NODE_OBSERVATIONS: server_written(nodes::report::NodeObservation) = internal("NodeObservation", "nodeobservations",
         Internal { namespaced: true, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
     /// The one object that orders all allocations of machines.
-    NODE_LEDGERS: server_written(resources::node_ledger::NodeLedger) = internal("NodeLedger", "nodeledgers",
+    NODE_LEDGERS: server_written(nodes::ledger::NodeLedger) = internal("NodeLedger", "nodeledgers",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
     /// Provisioning log of each claim and environment, by its UID. Served only as a subresource.
-    NODE_LOGS: server_written(resources::node_log::NodeLog) = internal("NodeLog", "nodelogs",
+    NODE_LOGS: server_written(nodes::log::NodeLog) = internal("NodeLog", "nodelogs",
         Internal { namespaced: true, audit: Audit::Requests, subjects: Subjects::None, sealed: true });
     /// Sealed data of node providers, such as OpenTofu state.
     PROVIDER_RECORDS: untyped() = internal("ProviderRecord", "providerrecords",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
     /// Join token and registered key of each real node, by the UID of its claim.
-    NODE_CREDENTIALS: server_written(resources::node_credential::NodeCredential) =
+    NODE_CREDENTIALS: server_written(nodes::credential::NodeCredential) =
         internal("NodeCredential", "nodecredentials",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
     /// Where the Argo CD cluster Secrets of each project are, and their access keys.
@@ -132,7 +132,7 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     USAGE_RECORDS: untyped() = internal("UsageRecord", "usagerecords",
         Internal { namespaced: true, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
     /// Leases of regions (coordinator election).
-    REGION_LEASES: server_written(resources::internal::RegionLease) = internal("RegionLease", "regionleases",
+    REGION_LEASES: server_written(fleet::internal::RegionLease) = internal("RegionLease", "regionleases",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
     /// Latest report of each connected cluster, named after the cluster.
     OBSERVATIONS: untyped() = internal("Observation", "observations",
@@ -141,154 +141,154 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     // Kinds that are stored and served.
 
     /// Teams.
-    TEAMS: user_written(resources::user::Team) = served(LOFT_GROUP, "Team", "teams", Traits {
+    TEAMS: user_written(access::user::Team) = served(LOFT_GROUP, "Team", "teams", Traits {
         audit: Audit::Always, access: Access::List, subjects: Subjects::Named, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Projects, the policy boundary for tenant clusters.
-    PROJECTS: user_written(resources::project::Project) = served(LOFT_GROUP, "Project", "projects", Traits {
+    PROJECTS: user_written(access::project::Project) = served(LOFT_GROUP, "Project", "projects", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Named, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Deleted projects that can be restored.
-    DELETED_PROJECTS: server_written(resources::deletion::DeletedProject) =
+    DELETED_PROJECTS: server_written(tenants::deleted::DeletedProject) =
         served(HANSE_GROUP, "DeletedProject", "deletedprojects", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Named, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Grants of access to connected clusters.
-    CLUSTER_ACCESSES: user_written(resources::cluster_access::ClusterAccess) =
+    CLUSTER_ACCESSES: user_written(access::cluster_access::ClusterAccess) =
         served(LOFT_GROUP, "ClusterAccess", "clusteraccesses", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Named, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Connected clusters.
-    CLUSTERS: user_written(resources::cluster::Cluster) = served(LOFT_GROUP, "Cluster", "clusters", Traits {
+    CLUSTERS: user_written(fleet::cluster::Cluster) = served(LOFT_GROUP, "Cluster", "clusters", Traits {
         audit: Audit::Always, access: Access::ListAndRules, subjects: Subjects::Named, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Templates of tenant clusters.
-    VIRTUAL_CLUSTER_TEMPLATES: user_written(resources::template::VirtualClusterTemplate) =
+    VIRTUAL_CLUSTER_TEMPLATES: user_written(tenants::template::VirtualClusterTemplate) =
         served(LOFT_GROUP, "VirtualClusterTemplate", "virtualclustertemplates", Traits {
         audit: Audit::Always, access: Access::List, subjects: Subjects::Named, project: InProject::No,
         shareable: false, sealed: true, secret: false });
     /// Tenant clusters.
-    VIRTUAL_CLUSTER_INSTANCES: user_written(resources::virtual_cluster_instance::VirtualClusterInstance) =
+    VIRTUAL_CLUSTER_INSTANCES: user_written(tenants::virtual_cluster_instance::VirtualClusterInstance) =
         served(LOFT_GROUP, "VirtualClusterInstance", "virtualclusterinstances", Traits {
         audit: Audit::Always, access: Access::ListAndRules, subjects: Subjects::Named, project: InProject::Deleted,
         shareable: true, sealed: true, secret: true });
     /// Deleted tenant clusters that can be restored.
-    DELETED_VIRTUAL_CLUSTERS: server_written(resources::deletion::DeletedVirtualCluster) =
+    DELETED_VIRTUAL_CLUSTERS: server_written(tenants::deleted::DeletedVirtualCluster) =
         served(HANSE_GROUP, "DeletedVirtualCluster", "deletedvirtualclusters", Traits {
         audit: Audit::Always, access: Access::ListAndRules, subjects: Subjects::Named, project: InProject::Kept,
         shareable: false, sealed: true, secret: true });
     /// Snapshots of tenant clusters.
-    SNAPSHOTS: user_written(resources::snapshot::Snapshot) =
+    SNAPSHOTS: user_written(services::snapshot::Snapshot) =
         served(HANSE_GROUP, "VirtualClusterSnapshot", "virtualclustersnapshots", Traits {
         audit: Audit::Always, access: Access::OfTenant, subjects: Subjects::Named, project: InProject::Kept,
         shareable: false, sealed: true, secret: true });
     /// Secrets of a project.
-    PROJECT_SECRETS: user_written(resources::secret::ProjectSecret) =
+    PROJECT_SECRETS: user_written(access::secret::ProjectSecret) =
         served(LOFT_GROUP, "ProjectSecret", "projectsecrets", Traits {
         audit: Audit::Always, access: Access::ListAndRules, subjects: Subjects::Named, project: InProject::Kept,
         shareable: true, sealed: false, secret: true });
     /// Secrets of the installation, in [`PLATFORM_NAMESPACE`].
-    SHARED_SECRETS: user_written_as(resources::secret::ProjectSecret) =
+    SHARED_SECRETS: user_written_as(access::secret::ProjectSecret) =
         served(LOFT_GROUP, "SharedSecret", "sharedsecrets", Traits {
         audit: Audit::Always, access: Access::ListAndRules, subjects: Subjects::Named, project: InProject::Kept,
         shareable: false, sealed: false, secret: true });
     /// Roles that administrators define.
-    CLUSTER_ROLE_TEMPLATES: user_written(resources::user::ClusterRoleTemplate) =
+    CLUSTER_ROLE_TEMPLATES: user_written(access::user::ClusterRoleTemplate) =
         served(LOFT_GROUP, "ClusterRoleTemplate", "clusterroletemplates", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Named, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Users.
-    USERS: user_written(resources::user::User) = served(LOFT_GROUP, "User", "users", Traits {
+    USERS: user_written(access::user::User) = served(LOFT_GROUP, "User", "users", Traits {
         audit: Audit::Always, access: Access::List, subjects: Subjects::Named, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Templates of spaces.
-    SPACE_TEMPLATES: user_written_as(resources::template::VirtualClusterTemplate) =
+    SPACE_TEMPLATES: user_written_as(tenants::template::VirtualClusterTemplate) =
         served(LOFT_GROUP, "SpaceTemplate", "spacetemplates", Traits {
         audit: Audit::Always, access: Access::List, subjects: Subjects::Named, project: InProject::No,
         shareable: false, sealed: true, secret: false });
     /// Spaces: managed namespaces in connected clusters.
-    SPACE_INSTANCES: user_written_as(resources::virtual_cluster_instance::VirtualClusterInstance) =
+    SPACE_INSTANCES: user_written_as(tenants::virtual_cluster_instance::VirtualClusterInstance) =
         served(LOFT_GROUP, "SpaceInstance", "spaceinstances", Traits {
         audit: Audit::Always, access: Access::ListAndRules, subjects: Subjects::Named, project: InProject::Deleted,
         shareable: true, sealed: true, secret: true });
     /// The catalog of Helm charts and manifests.
-    APPS: user_written(resources::app::App) = served(LOFT_GROUP, "App", "apps", Traits {
+    APPS: user_written(apps::app::App) = served(LOFT_GROUP, "App", "apps", Traits {
         audit: Audit::Always, access: Access::List, subjects: Subjects::Named, project: InProject::No,
         shareable: false, sealed: true, secret: false });
     /// Installed apps.
-    APP_INSTANCES: user_written(resources::app_instance::AppInstance) =
+    APP_INSTANCES: user_written(apps::app_instance::AppInstance) =
         served(LOFT_GROUP, "AppInstance", "appinstances", Traits {
         audit: Audit::Always, access: Access::List, subjects: Subjects::Named, project: InProject::Deleted,
         shareable: true, sealed: true, secret: true });
     /// Identity providers for login, in addition to those in the servers' configuration files.
-    IDENTITY_PROVIDERS: user_written(resources::identity_provider::IdentityProvider) =
+    IDENTITY_PROVIDERS: user_written(access::identity_provider::IdentityProvider) =
         served(HANSE_GROUP, "IdentityProvider", "identityproviders", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
         shareable: false, sealed: false, secret: true });
     /// OIDC clients that use Hanse as their identity provider.
-    OIDC_CLIENTS: user_written(resources::oidc::OidcClient) = served(LOFT_GROUP, "OIDCClient", "oidcclients", Traits {
+    OIDC_CLIENTS: user_written(access::oidc::OidcClient) = served(LOFT_GROUP, "OIDCClient", "oidcclients", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
         shareable: false, sealed: false, secret: true });
     /// Sealed keys that sign tokens for OIDC clients.
-    OIDC_KEYS: server_written(resources::oidc::OidcKey) = served(HANSE_GROUP, "OidcKey", "oidckeys", Traits {
+    OIDC_KEYS: server_written(access::oidc::OidcKey) = served(HANSE_GROUP, "OidcKey", "oidckeys", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
         shareable: false, sealed: false, secret: true });
     /// Sources of machines.
-    NODE_PROVIDERS: user_written(resources::node_provider::NodeProvider) =
+    NODE_PROVIDERS: user_written(nodes::provider::NodeProvider) =
         served(LOFT_GROUP, "NodeProvider", "nodeproviders", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Kinds of machines that providers offer.
-    NODE_TYPES: server_written(resources::node_type::NodeType) = served(LOFT_GROUP, "NodeType", "nodetypes", Traits {
+    NODE_TYPES: server_written(nodes::node_type::NodeType) = served(LOFT_GROUP, "NodeType", "nodetypes", Traits {
         audit: Audit::Requests, access: Access::None, subjects: Subjects::None, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Labels, annotations and taints for nodes.
-    NODE_PROFILES: user_written(resources::node_profile::NodeProfile) =
+    NODE_PROFILES: user_written(nodes::profile::NodeProfile) =
         served(LOFT_GROUP, "NodeProfile", "nodeprofiles", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Requests for machines.
-    NODE_CLAIMS: user_written(resources::node_claim::NodeClaim) = served(LOFT_GROUP, "NodeClaim", "nodeclaims", Traits {
+    NODE_CLAIMS: user_written(nodes::claim::NodeClaim) = served(LOFT_GROUP, "NodeClaim", "nodeclaims", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::Deleted,
         shareable: false, sealed: true, secret: false });
     /// Infrastructure that the machines of a tenant cluster share.
-    NODE_ENVIRONMENTS: server_written(resources::node_environment::NodeEnvironment) =
+    NODE_ENVIRONMENTS: server_written(nodes::environment::NodeEnvironment) =
         served(LOFT_GROUP, "NodeEnvironment", "nodeenvironments", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::Deleted,
         shareable: false, sealed: true, secret: false });
     /// State of each tenant cluster's node pools.
-    NODE_POOL_SETS: server_written(resources::node_pool::NodePoolSet) =
+    NODE_POOL_SETS: server_written(nodes::pool_set::NodePoolSet) =
         served(HANSE_GROUP, "NodePoolSet", "nodepoolsets", Traits {
         audit: Audit::Requests, access: Access::None, subjects: Subjects::None, project: InProject::Deleted,
         shareable: false, sealed: true, secret: false });
     /// GPUs that are held for projects.
-    GPU_RESERVATIONS: user_written(resources::gpu_reservation::GpuReservation) =
+    GPU_RESERVATIONS: user_written(nodes::gpu_reservation::GpuReservation) =
         served(HANSE_GROUP, "GpuReservation", "gpureservations", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Regions.
-    REGIONS: user_written(resources::region::Region) = served(HANSE_GROUP, "Region", "regions", Traits {
+    REGIONS: user_written(fleet::region::Region) = served(HANSE_GROUP, "Region", "regions", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Servers.
-    SERVERS: server_written(resources::server::Server) = served(HANSE_GROUP, "Server", "servers", Traits {
+    SERVERS: server_written(fleet::server::Server) = served(HANSE_GROUP, "Server", "servers", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Rules for where tenant clusters run and fail over.
-    PLACEMENT_POLICIES: user_written(resources::placement_policy::PlacementPolicy) =
+    PLACEMENT_POLICIES: user_written(fleet::placement_policy::PlacementPolicy) =
         served(HANSE_GROUP, "PlacementPolicy", "placementpolicies", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Rehearsals of the loss of a region.
-    DRILLS: user_written(resources::drill::Drill) = served(HANSE_GROUP, "Drill", "drills", Traits {
+    DRILLS: user_written(fleet::drill::Drill) = served(HANSE_GROUP, "Drill", "drills", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Receivers of lifecycle events.
-    WEBHOOKS: user_written(resources::webhook::Webhook) = served(HANSE_GROUP, "Webhook", "webhooks", Traits {
+    WEBHOOKS: user_written(services::webhook::Webhook) = served(HANSE_GROUP, "Webhook", "webhooks", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::Kept,
         shareable: false, sealed: true, secret: true });
     /// The prices at which usage is recorded.
-    PRICE_LISTS: user_written(resources::price_list::PriceList) =
+    PRICE_LISTS: user_written(services::price_list::PriceList) =
         served(HANSE_GROUP, "PriceList", "pricelists", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
         shareable: false, sealed: false, secret: false });

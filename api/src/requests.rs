@@ -1,11 +1,10 @@
 //! Bodies of subresources and of resources that are not stored, as far as the server and the CLI share them. Those with
 //! a secret have no `Debug`.
 
-use crate::access::{Member, Scope};
+use crate::access::{EntityInfo, Member, Scope};
 use crate::meta::is_default;
-use crate::nodes::Labels;
 use crate::nodes::scheduling::Taint;
-use crate::resources::{EntityInfo, NodeProfile, NodeType};
+use crate::nodes::{Labels, NodeProfile, NodeType};
 use crate::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@
 use crate::json::{self, Error};
 use crate::kinds::{self, KindName};
 use crate::meta::ObjectMeta;
-use crate::{limits, nodes, quota, resources};
+use crate::{access, apps, fleet, nodes, services, tenants};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -93,8 +93,9 @@ pub fn parse(kind: &KindName, bytes: &[u8]) -> Result<Value, Error> {
 
 #[cfg(test)]
 mod tests {
+    use crate::access::{AccessKey, ClusterRoleTemplate, Team};
+    use crate::fleet::Region;
     use crate::json::*;
-    use crate::resources::{AccessKey, ClusterRoleTemplate, Region, Team};
     use serde_json::{Value, json};
 
     #[test]

@@ -7,11 +7,11 @@
 
 use crate::measure::table::machine;
 use anyhow::{Context as _, Result, ensure};
+use hanse_api::nodes::claim::LAUNCHED;
 use hanse_api::nodes::labels::ZONE;
 use hanse_api::nodes::report::PodShape;
 use hanse_api::nodes::scheduling::{Operator, Requirement};
-use hanse_api::resources::node_claim::LAUNCHED;
-use hanse_api::resources::{NodeClaim, NodeType};
+use hanse_api::nodes::{NodeClaim, NodeType};
 use hanse_autoscaler::scenario::{Scenario, cost_of, node_type, shape};
 use hanse_e2e::{Installation, MANAGEMENT};
 use http::Request;

@@ -1,9 +1,9 @@
 //! Context shared by all commands: clock, random number generator, output and global flags.
 
 use crate::client::{BaseUrl, HttpClient, ManagementClient};
-use crate::error::{Error, ErrorClass, Result};
 use crate::logins::{Login, Logins};
 use crate::output::Output;
+use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::layout::Layout;
 use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::rng::{SharedRng, SystemRng};

@@ -1,10 +1,10 @@
 //! The one rule of destructive commands: show what is lost, ask, and accept `--yes`.
 
 use crate::app::App;
-use crate::error::{Error, Result};
 use crate::output::table::sanitize;
 use clap::Args;
-use hanse_api::resources::InstanceKind;
+use hanse_api::tenants::InstanceKind;
+use hanse_local::error::{Error, Result};
 
 /// Maximum number of confirmations of one request whose loss keeps changing.
 const MAX_CONFIRMATIONS: usize = 5;

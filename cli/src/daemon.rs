@@ -1,7 +1,7 @@
 //! Support for the long-running processes: their flags, async runtimes and shutdown signals.
 
-use crate::error::{Error, Result};
 use clap::Args;
+use hanse_local::error::{Error, Result};
 use hanse_runtime::cpu_isolation::EVENT_INTERVAL;
 use std::path::PathBuf;
 use tokio::runtime::{Builder, Runtime};

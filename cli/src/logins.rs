@@ -1,7 +1,7 @@
 //! Stored logins: `config.toml` in the user's configuration directory, with mode 0600.
 
-use crate::error::{Error, Result};
-use crate::files;
+use hanse_local::error::{Error, Result};
+use hanse_local::files;
 use hanse_runtime::http_client::Trust;
 use serde::{Deserialize, Serialize};
 use std::fmt;

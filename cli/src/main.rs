@@ -33,7 +33,6 @@ mod wait;
 
 use clap::Parser as _;
 use commands::Cli;
-use hanse_local::{error, files};
 use std::process::ExitCode;
 
 // With the libc allocator, a busy store spent a fifth of its time allocating. RocksDB uses this allocator too.

@@ -2,16 +2,17 @@
 
 use crate::client::http::HttpRequest;
 use crate::client::{Api, FailureStage, ManagementClient, Served};
-use crate::error::{Error, ErrorClass, Result};
 use crate::kubeconfig::ContextTarget;
 use crate::objects;
 use crate::output::progress::Step;
 use crate::suggest::name_list;
 use crate::wait::{Progress, Wait};
+use hanse_api::access::Project;
 use hanse_api::kinds::ANNOTATION_REGION;
 use hanse_api::name::{check_label, project_namespace};
-use hanse_api::resources::{InstanceKind, Phase, Project, VirtualClusterInstance};
+use hanse_api::tenants::{InstanceKind, Phase, VirtualClusterInstance};
 use hanse_api::{Condition, ConditionStatus, Conditions as _};
+use hanse_local::error::{Error, ErrorClass, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;

@@ -3,8 +3,8 @@
 use crate::client::http::HttpRequest;
 use crate::client::watch::{Changes, POLL_INTERVAL};
 use crate::client::{Api, BaseUrl, ManagementClient, Served};
-use crate::error::{Error, ErrorClass, Result};
 use crate::output::progress::{Step, format_duration};
+use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_runtime::clock::{SharedClock, timeout};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -1,12 +1,12 @@
 //! Answers the calls in which an agent gets the job for an app and reports its result (`hanse_api::apps::protocol`).
 
 use crate::gateway::Gateway;
+use hanse_api::apps::AppInstance;
 use hanse_api::apps::protocol::{AppCall, AppJob, record_result};
 use hanse_api::audit_event::{AuditEvent, AuditUser, ObjectReference};
-use hanse_api::intent::AppTask;
+use hanse_api::fleet::intent::AppTask;
 use hanse_api::kinds::APP_INSTANCES;
 use hanse_api::name::check_subdomain;
-use hanse_api::resources::AppInstance;
 use hanse_resources::kinds::build_app_job;
 use hanse_state::objects::ObjectError;
 use http::StatusCode;

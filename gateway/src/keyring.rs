@@ -1,7 +1,7 @@
 //! The interface to the rotation of the installation's keys. The `server` crate implements it.
 
 use async_trait::async_trait;
-use hanse_api::keyring::{KeyringStatus, KeyringStep};
+use hanse_api::fleet::keyring::{KeyringStatus, KeyringStep};
 use hanse_runtime::BoxError;
 use hanse_state::objects::{ObjectError, Objects};
 

@@ -1,4 +1,4 @@
-//! Syncs project secrets to the tenant clusters that request them (`hanse_api::secret_sync`). Spaces are treated in
+//! Syncs project secrets to the tenant clusters that request them (`hanse_api::tenants::secret_sync`). Spaces are treated in
 //! the same way, and may also request shared secrets.
 //!
 //! A tenant cluster receives only the secrets that both its owner and its project may use.
@@ -13,13 +13,13 @@ use crate::state::GatewayState;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use hanse_api::access::grantors::REGISTRATION;
-use hanse_api::access::{Owner, Target};
+use hanse_api::access::{Owner, ProjectSecret, Target};
 use hanse_api::audit_event::{AuditEvent, AuditUser, ObjectReference};
 use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, SHARED_SECRETS};
 use hanse_api::name::{check_subdomain, project_of_namespace};
-use hanse_api::resources::virtual_cluster_instance::access;
-use hanse_api::resources::{InstanceKind, ProjectSecret};
-use hanse_api::secret_sync::{MAX_REQUESTED_SECRETS, SecretSyncRequest, SecretUpdate};
+use hanse_api::tenants::InstanceKind;
+use hanse_api::tenants::secret_sync::{MAX_REQUESTED_SECRETS, SecretSyncRequest, SecretUpdate};
+use hanse_api::tenants::virtual_cluster_instance::access;
 use hanse_auth::permission_changes::PermissionChanges;
 use hanse_runtime::clock::timeout;
 use hanse_state::objects::ObjectKey;

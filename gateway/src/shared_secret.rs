@@ -3,8 +3,8 @@
 use crate::gateway::Gateway;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hanse_api::access::ProjectSecret;
 use hanse_api::kinds::KindName;
-use hanse_api::resources::ProjectSecret;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_state::objects::{ObjectKey, StoredObject};
 use serde::de::DeserializeOwned;

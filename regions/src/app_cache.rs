@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use hanse_api::Timestamp;
+use hanse_api::apps::app_instance::DestinationKind;
 use hanse_api::apps::protocol::MAX_TASKS;
-use hanse_api::intent::AppTask;
-use hanse_api::resources::app_instance::DestinationKind;
-use hanse_api::resources::{App, AppInstance};
+use hanse_api::apps::{App, AppInstance};
+use hanse_api::fleet::intent::AppTask;
 use hanse_controller::{Delta, Index, KindCache, ObjectRef};
 
 /// Maximum number of one project's tasks in an intent, so that its slow charts do not block other projects.

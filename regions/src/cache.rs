@@ -9,24 +9,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use hanse_api::Timestamp;
+use hanse_api::access::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
+use hanse_api::access::{ClusterAccess, ClusterRoleTemplate, Project};
+use hanse_api::fleet::{AgentKey, Cluster, PlacementPolicy, Region, RegionLease, RevokedKey, Server, TenantStore};
 use hanse_api::kinds::{
     AGENT_KEYS, ANNOTATION_REGION, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS,
     INTENT_RECORDS, INTENTS, OBSERVATIONS, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS,
     SPACE_INSTANCES, SPACE_TEMPLATES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
-use hanse_api::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
-use hanse_api::resources::{
-    AgentKey, Cluster, ClusterAccess, ClusterRoleTemplate, PlacementPolicy, Project, Region, RegionLease, RevokedKey,
-    Server, TenantStore, VirtualClusterInstance,
-};
-use hanse_api::tenant_config::{SharedConfig, TenantConfig};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::config::{SharedConfig, TenantConfig};
 use hanse_controller::{Cache, CachedObject, Delta, Handlers, Index, KindCache, ObjectRef, Scope};
 
+use crate::agents::intent_records::IntentCache;
+use crate::agents::observation::{MAX_TENANTS, Observation};
 use crate::app_cache::{AppCache, AppChange};
-use crate::intent_records::IntentCache;
-use crate::observation::{MAX_TENANTS, Observation};
 use crate::space_cache::SpaceCache;
-use crate::template_cache::TemplateCache;
+use crate::tenants::template_cache::TemplateCache;
 
 /// Session state of an agent on this server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

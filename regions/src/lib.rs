@@ -24,56 +24,34 @@
 //! - [`metrics`]: metrics of tenant clusters, connected clusters and controllers.
 //! - [`audit`]: audit events for changes that a server makes itself.
 
-pub mod agent_enrolment;
-mod agent_liveness;
-pub mod agent_reports;
+pub mod agents;
 pub mod app_cache;
+pub mod apps;
 pub mod audit;
-pub mod bootstrap;
 pub mod cache;
-pub mod conditions;
-pub mod controllers;
 pub mod coordinator;
-mod external_tenants;
-pub mod host_epochs;
-mod intent_limits;
-pub mod intent_records;
-pub mod intent_sender;
-pub mod key_audit;
+pub mod expiry;
+pub mod garbage_collector;
 pub mod metrics;
-pub mod observation;
-pub mod report_limits;
-pub mod server_join;
+pub mod placement;
+pub mod servers;
 pub mod service;
 pub mod space_cache;
-pub mod template_cache;
-pub mod template_conditions;
-mod tenant_conditions;
-mod tenant_events;
-mod tenant_helm;
-pub mod tenant_hosts;
-mod tenant_placement;
-mod tenant_restore;
-mod tenant_settings;
-mod tenant_sleep;
-pub mod upgrades;
+pub mod spaces;
+pub mod tenants;
 
-#[cfg(test)]
-mod deletion_tests;
-#[cfg(test)]
-mod helm_tests;
-#[cfg(test)]
-mod intent_tests;
-#[cfg(test)]
-mod node_tests;
 #[cfg(test)]
 mod simulation_tests;
 #[cfg(test)]
 mod testing;
 
-pub use agent_enrolment::enrol;
-pub use agent_reports::Reports;
+pub use agents::enrolment::enrol;
+pub use agents::reports::Reports;
+pub use apps::Apps;
 pub use coordinator::ControllerStatus;
+pub use expiry::Expiry;
+pub use garbage_collector::{ApiServer, GarbageCollector};
 pub use hanse_controller::tenant_pki;
+pub use placement::hosts::{HostCheckError, Hosts};
 pub use service::{Regions, RegionsDeps};
-pub use tenant_hosts::{HostCheckError, Hosts};
+pub use spaces::Spaces;

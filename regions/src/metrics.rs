@@ -3,10 +3,10 @@
 //! Gauges are read at scrape time, so none outlives its object or its lease.
 
 use hanse_api::Timestamp;
-use hanse_api::external::is_external;
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::VciStatus;
-use hanse_api::resources::virtual_cluster_instance::Phase;
+use hanse_api::tenants::VciStatus;
+use hanse_api::tenants::external::is_external;
+use hanse_api::tenants::virtual_cluster_instance::Phase;
 use hanse_controller::{ControllerStats, Scope};
 use hanse_runtime::metrics::{self, Histogram, MetricFamily, counter_value, gauge_value, with_label};
 

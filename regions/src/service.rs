@@ -14,19 +14,21 @@ use hanse_state::Store;
 use hanse_state::objects::Objects;
 use hanse_tunnel::AgentHub;
 
-use crate::agent_liveness::track_sessions;
-use crate::agent_reports::Reports;
+use crate::agents::intent_sender::IntentSender;
+use crate::agents::key_audit::KeyAudit;
+use crate::agents::liveness::track_sessions;
+use crate::agents::reports::Reports;
+use crate::agents::{AgentHealth, AgentUpgrades, IntentCompiler};
 use crate::cache::ManagementCache;
-use crate::controllers::{
-    self, AgentHealth, AgentUpgrades, ApiServer, Apps, AutoDeletion, DeletionMetrics, Encryption, Expiry, Failover,
-    FailoverMetrics, GarbageCollector, IntentCompiler, KeyRotation, Placement, Retention, RetentionCache, Rollouts,
-    Sleep, Spaces, Templates, TenantLifecycle,
-};
 use crate::coordinator::{ControllerStatus, CoordinatorDeps, Coordinators, SharedTenures};
-use crate::intent_sender::IntentSender;
-use crate::key_audit::KeyAudit;
 use crate::metrics::{LifecycleMetrics, controller_families, fleet_families};
-use crate::tenant_hosts::Hosts;
+use crate::placement::hosts::Hosts;
+use crate::placement::{Failover, FailoverMetrics, Placement};
+use crate::servers::KeyRotation;
+use crate::tenants::{
+    AutoDeletion, DeletionMetrics, Encryption, Retention, RetentionCache, Rollouts, Sleep, Templates, TenantLifecycle,
+};
+use crate::{ApiServer, Apps, Expiry, GarbageCollector, Spaces};
 
 /// Dependencies of [`Regions`].
 pub struct RegionsDeps {
@@ -128,12 +130,12 @@ impl Regions {
 
     /// Exports the metrics of the cached objects and of the controllers.
     fn export_metrics(&self, registry: &Registry) {
-        controllers::rollouts::export_metrics(registry, &self.cache);
-        controllers::spaces::export_metrics(registry, &self.cache);
-        controllers::apps::export_metrics(registry, &self.cache);
-        controllers::sleep::export_metrics(registry, &self.cache);
-        controllers::agent_upgrades::export_metrics(registry, &self.cache);
-        crate::upgrades::export_metrics(registry, &self.cache);
+        crate::tenants::rollouts::export_metrics(registry, &self.cache);
+        crate::spaces::export_metrics(registry, &self.cache);
+        crate::apps::export_metrics(registry, &self.cache);
+        crate::tenants::sleep::export_metrics(registry, &self.cache);
+        crate::agents::upgrades::export_metrics(registry, &self.cache);
+        crate::tenants::upgrades::export_metrics(registry, &self.cache);
         let regions = self.clone();
         register_callback(registry, "regions", move || {
             let mut families = regions.cache.read(fleet_families);

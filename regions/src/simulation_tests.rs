@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use hanse_api::Conditions;
 use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::resources::{Phase, VirtualClusterInstance};
+use hanse_api::tenants::{Phase, VirtualClusterInstance};
 use hanse_controller::{Fence, Scope, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::{ObjectError, Op};
 use hanse_state::{Access, StoreError, pb};
 
-use crate::conditions::{CLEANED_UP, DEPLOYED, ONLINE, READY, SCHEDULED};
-use crate::tenant_hosts::HostCheckError;
+use crate::placement::hosts::HostCheckError;
+use crate::tenants::conditions::{CLEANED_UP, DEPLOYED, ONLINE, READY, SCHEDULED};
 use crate::testing::faulty_store::LinkState;
 use crate::testing::simulation::{AgentBehaviour, Simulation};
 use crate::testing::tenant_ref;

@@ -1,15 +1,16 @@
 //! The cached spaces and their templates, with indexes by UID and by host.
 
-use hanse_api::intent::SpaceIntent;
+use hanse_api::access::Project;
+use hanse_api::fleet::intent::SpaceIntent;
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::virtual_cluster_instance::definition;
-use hanse_api::resources::{Project, VirtualClusterInstance};
-use hanse_api::space::{bundle, has_condition};
-use hanse_api::tenant_config::SharedConfig;
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::config::SharedConfig;
+use hanse_api::tenants::space::{bundle, has_condition};
+use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_controller::{Delta, Index, KindCache, ObjectRef};
 
-use crate::conditions::SCHEDULED;
-use crate::template_cache::TemplateCache;
+use crate::tenants::conditions::SCHEDULED;
+use crate::tenants::template_cache::TemplateCache;
 
 /// Cache of spaces.
 #[derive(Debug, Default)]

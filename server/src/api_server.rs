@@ -6,7 +6,7 @@ use hanse_api::ownership::{Propagation, ServedKind};
 use hanse_api::status::ApiResult;
 use hanse_gateway::{Gateway, served_kinds};
 use hanse_nodes::SharedSecrets;
-use hanse_regions::controllers::ApiServer;
+use hanse_regions::ApiServer;
 use hanse_state::objects::{ObjectKey, Op};
 use std::collections::BTreeMap;
 

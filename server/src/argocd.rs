@@ -1,7 +1,7 @@
 //! Connects the Argo CD controller to the gateway's access decisions and to the tunnel.
 
 use crate::config::ServerConfig;
-use crate::secrets::Secrets;
+use crate::keys::secrets::Secrets;
 use async_trait::async_trait;
 use hanse_api::ApiResult;
 use hanse_api::access::{Grantor, Owner, Principal, Target};

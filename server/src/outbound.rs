@@ -1,7 +1,7 @@
 //! The addresses of the installation that URLs from project members must not reach.
 
 use crate::config::ServerConfig;
-use hanse_api::server_list::authority;
+use hanse_api::fleet::server_list::authority;
 use hanse_runtime::address::{Host, Target};
 
 /// Returns the hosts of the load balancer and of the initial members.

@@ -1,7 +1,7 @@
 //! Connects the controllers of snapshots to this server's store, storage and secrets.
 
-use crate::backup::LiveBackups;
-use crate::storage::ServerStorage;
+use crate::backup::online::LiveBackups;
+use crate::backup::storage::ServerStorage;
 use async_trait::async_trait;
 use hanse_api::kinds::PROJECT_SECRETS;
 use hanse_gateway::{BackupScope, Gateway};

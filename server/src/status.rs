@@ -1,13 +1,13 @@
 //! Live status of all servers. It combines their Server objects with the status that they report over the Raft port.
 
 use crate::diagnostics::{self, facts::Health};
-use crate::key_rotation::KeyReport;
-use crate::membership;
-use crate::shared_settings::{SettingDigests, differing};
+use crate::keys::rotation::KeyReport;
+use crate::membership::objects;
+use crate::membership::shared_settings::{SettingDigests, differing};
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use hanse_api::resources::{RoundTrip, Server, ServerStatus};
+use hanse_api::fleet::{RoundTrip, Server, ServerStatus};
 use hanse_consensus::{ClusterMembership, MemberStatus, Node, NodeId};
 use hanse_gateway::{ClusterStatus, MembershipError};
 use hanse_runtime::clock::SharedClock;
@@ -105,11 +105,11 @@ impl ClusterStatus for LiveStatus {
     }
 
     async fn remove(&self, objects: &Objects, name: &str, id: u64) -> Result<(), MembershipError> {
-        membership::remove(&self.node, objects, self.rng.as_ref(), name, id).await
+        objects::remove(&self.node, objects, self.rng.as_ref(), name, id).await
     }
 
     async fn update_peer_address(&self, id: u64, address: &str) -> Result<(), MembershipError> {
-        membership::update_address(&self.node, id, address).await
+        objects::update_address(&self.node, id, address).await
     }
 }
 
@@ -128,7 +128,7 @@ struct StatusExtra {
     clock_millis: i64,
     #[serde(skip_deserializing)]
     health: Health,
-    /// Read by [`crate::key_rotation`].
+    /// Read by [`crate::keys::rotation`].
     #[serde(skip_deserializing)]
     keyring: KeyReport,
 }
@@ -231,7 +231,7 @@ fn with_live_status(mut server: Server, live: &[MemberStatus], membership: &Clus
     let member = live.iter().find(|member| member.id == server.spec.id);
     server.status = member.map_or_else(ServerStatus::default, |member| ServerStatus {
         online: member.online,
-        role: membership::reported_role(membership, member.id, &member.groups),
+        role: objects::reported_role(membership, member.id, &member.groups),
         address: member.address.clone(),
         version: member.version.clone(),
         groups: member.groups.clone(),

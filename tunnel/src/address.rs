@@ -22,7 +22,7 @@ pub fn check_host_port(address: &str) -> Result<(), &'static str> {
 ///
 /// Returns a message that states the expected form.
 pub fn gateway_address(url: &str) -> Result<String, &'static str> {
-    let address = hanse_api::server_list::authority(url).filter(|address| check_host_port(address).is_ok());
+    let address = hanse_api::fleet::server_list::authority(url).filter(|address| check_host_port(address).is_ok());
     address.ok_or("must be https://HOST or https://HOST:PORT")
 }
 

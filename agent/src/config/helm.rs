@@ -1,7 +1,7 @@
 //! The `[helm]` section, which makes the agent run tenants as vClusters in its connected cluster.
 
-use hanse_api::kubernetes_version::{MAX_VERSIONS, Version};
 use hanse_api::name::check_subdomain;
+use hanse_api::tenants::kubernetes_version::{MAX_VERSIONS, Version};
 use hanse_runtime::config::ConfigErrors;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;

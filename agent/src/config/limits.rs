@@ -1,7 +1,7 @@
 //! The `[kubernetes.limits]` section: what vClusters and spaces may do in the connected cluster.
 
+use hanse_api::access::quota::Amounts;
 use hanse_api::quantity::Quantity;
-use hanse_api::quota::Amounts;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
 

@@ -3,7 +3,7 @@
 use super::snapshots;
 use crate::tenant::Host;
 use futures::StreamExt as _;
-use hanse_api::external::{ExternalRelease, Registration, TOKEN_SECRET, TokenProof};
+use hanse_api::tenants::external::{ExternalRelease, Registration, TOKEN_SECRET, TokenProof};
 use hanse_k8s::Selection;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use kube::ResourceExt as _;

@@ -1,4 +1,4 @@
-//! [External tenants](hanse_api::external): vClusters on the connected cluster that were installed by other means. This
+//! [External tenants](hanse_api::tenants::external): vClusters on the connected cluster that were installed by other means. This
 //! module only reads from that cluster.
 //!
 //! - `discovery`: finds the vClusters that have a registration token.
@@ -11,8 +11,8 @@ mod worker;
 
 use crate::tenant::Host;
 use discovery::Inventory;
-use hanse_api::external::{MAX_REGISTRATIONS, Registration};
-use hanse_api::intent::TenantIntent;
+use hanse_api::fleet::intent::TenantIntent;
+use hanse_api::tenants::external::{MAX_REGISTRATIONS, Registration};
 use hanse_runtime::supervisor::TaskKind;
 use std::sync::Arc;
 use tokio::sync::watch;

@@ -3,9 +3,9 @@
 //! helm deletes what a chart no longer renders, such as a volume claim whose name contains a value that has changed.
 //! It is told that the object is already gone, so the object leaves the release and the upgrade succeeds.
 
-use crate::api_proxy::{ApiTarget, forward_as};
+use crate::proxy::api_proxy::{ApiTarget, forward_as};
 use hanse_api::access::Principal;
-use hanse_api::tenant_config::objects::{DATA_KINDS, MAX_CLAIMS, may_own_claims};
+use hanse_api::tenants::config::objects::{DATA_KINDS, MAX_CLAIMS, may_own_claims};
 use hanse_api::{ApiResult, Reason, Status};
 use hanse_tunnel::empty_body;
 use http::{Request, StatusCode, Uri};

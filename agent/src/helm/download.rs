@@ -5,7 +5,7 @@
 //! that were checked.
 
 use super::error::{HelmError, one_line};
-use crate::egress::{self, Rule};
+use crate::proxy::egress::{self, Rule};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use data_encoding::HEXLOWER;

@@ -2,7 +2,7 @@
 //! use them without impersonation. It gets a token for this endpoint, which acts as one identity and ends with the run.
 
 use super::data_guard::DataGuard;
-use crate::api_proxy::{ApiTarget, forward_as, incoming_body, status_response};
+use crate::proxy::api_proxy::{ApiTarget, forward_as, incoming_body, status_response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt as _;

@@ -2,7 +2,7 @@
 
 use super::endpoint::Endpoint;
 use super::*;
-use crate::api_proxy::{ApiEndpoint, ApiTarget, Token, client_tls};
+use crate::proxy::api_proxy::{ApiEndpoint, ApiTarget, Token, client_tls};
 use data_encoding::HEXLOWER;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::load_certs;

@@ -2,8 +2,8 @@
 
 use super::{ACTIVE_PODS, CALL_TIMEOUT, Desired, NamespaceLimits, RESYNC_MIN, path};
 use crate::tenant::nodes::PodRequests;
+use hanse_api::access::quota::host::{HostRequests, REQUESTS_PATH};
 use hanse_api::nodes::gpus::in_gpus;
-use hanse_api::quota::host::{HostRequests, REQUESTS_PATH};
 use hanse_k8s::{ApiError, Selection, optional};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::timeout;

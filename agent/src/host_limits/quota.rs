@@ -1,10 +1,10 @@
 //! Translates between a grant and the ResourceQuotas of a namespace.
 
 use hanse_api::Timestamp;
+use hanse_api::access::quota::{Amounts, CountedResource, amount, base_name};
 use hanse_api::nodes::gpus::{in_gpus, whole_resource};
 use hanse_api::nodes::labels::GPU_RESOURCES;
 use hanse_api::quantity::Quantity;
-use hanse_api::quota::{Amounts, CountedResource, amount, base_name};
 use serde_json::Value;
 use std::time::Duration;
 

@@ -22,7 +22,7 @@ use crate::paths::{Layout, short_hash};
 use crate::process::{self, ProcessRecord};
 use crate::tools::KubeTools;
 use cgroups::Cgroup;
-use hanse_api::intent::TenantIsolation;
+use hanse_api::fleet::intent::TenantIsolation;
 use hanse_runtime::clock::Clock;
 use hanse_runtime::process::signal_if;
 use hanse_runtime::sandbox::{JobAccess, JobSandbox, check_read_only};

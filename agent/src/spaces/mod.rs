@@ -14,7 +14,7 @@ use crate::tenant::objects::ObjectSyncer;
 use crate::tenant::secret_sync::{SecretScope, SecretSyncer};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use hanse_api::intent::{SpaceIntent, SpaceState, TenantIntent};
+use hanse_api::fleet::intent::{SpaceIntent, SpaceState, TenantIntent};
 use hanse_api::name::check_label;
 use hanse_k8s::{ApiClient, Change, Confinement, Event, Selection};
 use hanse_runtime::backoff::Backoff;
@@ -290,7 +290,7 @@ impl Shared {
         });
         let api = ApiClient::new(client.clone(), host.clock.clone()).confined(Confinement {
             namespace: intent.namespace.clone(),
-            identity: hanse_api::space::identity(&intent.space, OBJECTS_USER, ["admin"]),
+            identity: hanse_api::tenants::space::identity(&intent.space, OBJECTS_USER, ["admin"]),
         });
         let objects = ObjectSyncer::new(host, &intent.space, desired, &health).run_with(api);
         let [project_secrets, shared_secrets] = [false, true].map(|shared| {

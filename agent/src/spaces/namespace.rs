@@ -6,9 +6,9 @@
 use crate::host_limits::{ACTIVE_PODS, Desired, LimitsError, NamespaceLimits, ResourceQuota};
 use crate::host_namespace::{self, LABEL_CLUSTER, NamespaceError, Owner, OwnerKind};
 use hanse_api::access::TENANT_ROLES;
-use hanse_api::intent::SpaceIntent;
+use hanse_api::fleet::intent::SpaceIntent;
 use hanse_api::quantity::Quantity;
-use hanse_api::space::{RESERVED_NAME_PREFIX, role_group};
+use hanse_api::tenants::space::{RESERVED_NAME_PREFIX, role_group};
 use hanse_k8s::{ApiClient, ApiError, Selection, optional};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::supervisor::error_chain;

@@ -1,12 +1,12 @@
 //! Host-specific certificates of a tenant. They are issued locally from the tenant's CA and stored on disk.
 //! [`super::renewal`] then keeps them valid.
 
-use crate::egress::front_proxy;
 use crate::error::AgentError;
 use crate::files;
 use crate::paths::TenantDir;
+use crate::proxy::egress::front_proxy;
 use hanse_api::Timestamp;
-use hanse_api::intent::TenantPki;
+use hanse_api::fleet::intent::TenantPki;
 use hanse_api::nodes::join::API_SERVER_ADDRESS;
 use hanse_runtime::pki::{Ca, LeafSpec, sha256_hex};
 use serde::{Deserialize, Serialize};

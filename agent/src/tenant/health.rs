@@ -4,11 +4,11 @@
 use super::bootstrap::{bind_admins, create_default_service_account, is_complete};
 use super::readiness_gate::ReadinessGate;
 use super::simulated_nodes;
-use crate::api_proxy::ApiTarget;
 use crate::error::AgentError;
+use crate::proxy::api_proxy::ApiTarget;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hanse_api::intent::TenantPki;
+use hanse_api::fleet::intent::TenantPki;
 use hanse_k8s::Limits;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::load_certs;

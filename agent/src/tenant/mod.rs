@@ -15,15 +15,15 @@ pub mod secret_sync;
 pub(crate) mod settings;
 pub mod simulated_nodes;
 
-use crate::api_proxy::{ApiTarget, Targets};
-use crate::egress;
 use crate::helm::Helm;
 use crate::isolation::Isolation;
 use crate::metrics::StoreServiceMetrics;
 use crate::ports::PortAllocator;
+use crate::proxy::api_proxy::{ApiTarget, Targets};
+use crate::proxy::egress;
 use crate::self_upgrade::SelfUpgrade;
 use futures::stream::BoxStream;
-use hanse_api::intent::{AppTask, ApplyResult, SpaceIntent, SpaceReport, TenantReport};
+use hanse_api::fleet::intent::{AppTask, ApplyResult, SpaceIntent, SpaceReport, TenantReport};
 use hanse_k8s::{ApiClient, Event, Selection, Watcher};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;

@@ -3,11 +3,13 @@
 
 use super::Host;
 use super::render::RenderedTenant;
-use crate::egress::{Egress, NodeAccess, Selector, SimulatedKubelet, TenantInfo};
 use crate::error::AgentError;
+use crate::files;
 use crate::plan::Component;
-use crate::{files, simulated_pods, store_socket};
-use hanse_api::intent::TenantIntent;
+use crate::proxy::egress::{Egress, NodeAccess, Selector, SimulatedKubelet, TenantInfo};
+use crate::proxy::simulated_pods;
+use crate::store::socket;
+use hanse_api::fleet::intent::TenantIntent;
 use hanse_runtime::supervisor::{TaskKind, error_chain};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -39,7 +41,7 @@ impl Network {
         };
         for selector in Selector::ALL {
             let path = selector.socket(&host.info.layout.socket(tenant));
-            let listener = store_socket::listen(&path)?;
+            let listener = socket::listen(&path)?;
             network.sockets.push(path);
             let serve = network.egress.clone().serve(listener, selector);
             network.spawn(host, format!("egress of {tenant}"), serve);

@@ -6,7 +6,7 @@
 //! `Retry-After`, which clients retry, instead of a 403, which they treat as final.
 
 use super::bootstrap::bind_admins;
-use crate::api_proxy::ApiTarget;
+use crate::proxy::api_proxy::ApiTarget;
 use hanse_api::access::GROUP_TENANT_ADMINS;
 use hanse_runtime::clock::{Clock, timeout};
 use hanse_runtime::supervisor::error_chain;

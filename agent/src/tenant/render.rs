@@ -1,13 +1,13 @@
 //! Renders a tenant's files and process specs. These are pure functions of the intent and the host information.
 
 use super::settings::{self, POD_CIDR};
-use crate::egress;
 use crate::error::AgentError;
 use crate::paths::{Layout, TenantDir};
 use crate::plan::{Component, DesiredState};
 use crate::process::ProcessSpec;
+use crate::proxy::egress;
 use crate::tools::KubeTools;
-use hanse_api::intent::{TenantIntent, TenantPki};
+use hanse_api::fleet::intent::{TenantIntent, TenantPki};
 use hanse_api::name::check_subdomain;
 use hanse_runtime::pki::sha256_hex;
 use ipnet::IpNet;
@@ -520,7 +520,7 @@ fn pod_log() -> String {
 mod tests {
     use super::*;
     use crate::tools::Kwok;
-    use hanse_api::intent::KeyPair;
+    use hanse_api::fleet::intent::KeyPair;
 
     fn host_info() -> HostInfo {
         HostInfo {

@@ -3,12 +3,12 @@
 //! Only certificates change, never keys. A process that reloads its files therefore cannot read a mismatched pair.
 
 use super::certificates;
-use crate::egress::front_proxy;
 use crate::error::AgentError;
 use crate::files;
 use crate::paths::TenantDir;
+use crate::proxy::egress::front_proxy;
 use hanse_api::Timestamp;
-use hanse_api::intent::{KeyPair, TenantPki};
+use hanse_api::fleet::intent::{KeyPair, TenantPki};
 use hanse_runtime::pki::{Ca, cert_expiry, load_certs};
 use hanse_runtime::renewal::time_until_renewal;
 use std::time::Duration;

@@ -10,7 +10,7 @@ use super::bootstrap::{binding, create_if_absent};
 use super::health::Health;
 use crate::error::AgentError;
 use hanse_api::access::{GROUP_CLUSTER_ROLE_PREFIX, GROUP_TENANT_ROLE_PREFIX, PolicyRule};
-use hanse_api::intent::TenantRole;
+use hanse_api::fleet::intent::TenantRole;
 use hanse_k8s::ApiClient;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::{SharedClock, timeout};

@@ -12,8 +12,8 @@ use crate::error::AgentError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt;
-use hanse_api::intent::TenantIntent;
-use hanse_api::secret_sync::{
+use hanse_api::fleet::intent::TenantIntent;
+use hanse_api::tenants::secret_sync::{
     FOLLOW_SECRETS_PATH, LABEL_PROJECT_SECRET, LABEL_SHARED_SECRET, MAX_LINE_BYTES, MAX_REQUESTED_SECRETS,
     SecretSyncRequest, SecretUpdate,
 };

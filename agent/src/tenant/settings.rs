@@ -1,9 +1,9 @@
 //! The effect of a tenant's `vcluster.yaml` on its processes. The servers have validated the settings.
 
-use crate::egress::ClusterRanges;
 use crate::paths::TenantDir;
-use hanse_api::encryption::PROVIDER_CONFIG_FLAG;
-use hanse_api::intent::{ControlPlaneConfig, TenantIntent};
+use crate::proxy::egress::ClusterRanges;
+use hanse_api::fleet::intent::{ControlPlaneConfig, TenantIntent};
+use hanse_api::tenants::encryption::PROVIDER_CONFIG_FLAG;
 use hanse_runtime::pki::sha256_hex;
 use ipnet::{IpNet, Ipv4Net};
 use serde_json::json;

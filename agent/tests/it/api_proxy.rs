@@ -2,10 +2,10 @@
 
 use crate::support::keys::tenant_keys;
 use bytes::Bytes;
-use hanse_agent::api_proxy::{ApiProxy, ApiTarget, Targets};
+use hanse_agent::proxy::api_proxy::{ApiProxy, ApiTarget, Targets};
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
-use hanse_api::intent::TenantPki;
+use hanse_api::fleet::intent::TenantPki;
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
 use hanse_runtime::supervisor::Supervisor;

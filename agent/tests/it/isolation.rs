@@ -6,7 +6,7 @@ use hanse_agent::files;
 use hanse_agent::isolation::{CLAIMS_DIR, shared_dir_of};
 use hanse_agent::paths::Layout;
 use hanse_agent::process::real_uid;
-use hanse_api::intent::TenantIsolation;
+use hanse_api::fleet::intent::TenantIsolation;
 use hanse_testkit::{eventually, require_root};
 use hanse_tunnel::AgentEvents;
 use std::fs;

@@ -2,7 +2,7 @@
 
 use crate::support::keys::tenant_keys;
 use bytes::Bytes;
-use hanse_agent::api_proxy::{ApiTarget, Targets};
+use hanse_agent::proxy::api_proxy::{ApiTarget, Targets};
 use hanse_agent::tenant::health::{Health, Origin, Probe};
 use hanse_agent::tenant::simulated_nodes::DesiredNodes;
 use hanse_runtime::clock::{Clock, SystemClock};

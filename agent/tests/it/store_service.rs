@@ -2,10 +2,10 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hanse_agent::api_proxy::client_tls;
-use hanse_agent::store_service::{StoreGrant, StoreService};
+use hanse_agent::proxy::api_proxy::client_tls;
+use hanse_agent::store::service::{StoreGrant, StoreService};
 use hanse_api::Timestamp;
-use hanse_api::intent::KeyPair;
+use hanse_api::fleet::intent::KeyPair;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::metrics::{Registry, encode};

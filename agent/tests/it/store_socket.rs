@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use hanse_agent::store_socket::StoreSocket;
+use hanse_agent::store::socket::StoreSocket;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_tunnel::{Body, StoreHead, TunnelError, Uplink};
 use http::uri::PathAndQuery;

@@ -4,7 +4,7 @@ use hanse_agent::tools::KubeTools;
 use hanse_agent::{
     Agent, AgentConfig, AgentError, Deps, IsolationConfig, PortRange, SimulationConfig, process, stop_all,
 };
-use hanse_api::intent::{AgentReport, Intent, TenantIntent, TenantPki, TenantReport, TenantState};
+use hanse_api::fleet::intent::{AgentReport, Intent, TenantIntent, TenantPki, TenantReport, TenantState};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_runtime::rng::SystemRng;
@@ -97,7 +97,7 @@ impl Fixture {
             additional_kube_tools: Vec::new(),
             listen_address: self.block.ip(1, 1).into(),
             ports: PortRange::default(),
-            egress: hanse_agent::egress::EgressConfig::default(),
+            egress: hanse_agent::proxy::egress::EgressConfig::default(),
             kubernetes: None,
             helm: None,
             metrics: None,

@@ -5,11 +5,11 @@ mod egress;
 mod node_pools;
 
 use crate::support::{Etcd, EtcdUplink, start_fake_gateway, tenant_pki};
-use hanse_agent::egress::EgressConfig;
+use hanse_agent::proxy::egress::EgressConfig;
 use hanse_agent::tools::{KubeTools, ToolSearch};
 use hanse_agent::{Agent, AgentConfig, Deps, PortRange, ServerEntry, SimulationConfig, process};
 use hanse_api::access::{GROUP_AUTHENTICATED, GROUP_TENANT_ADMINS, Principal};
-use hanse_api::intent::{Intent, TenantIntent, TenantPki, TenantReport, TenantState};
+use hanse_api::fleet::intent::{Intent, TenantIntent, TenantPki, TenantReport, TenantState};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;

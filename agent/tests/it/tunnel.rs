@@ -1,8 +1,8 @@
 //! Tests a complete agent against a real tunnel hub: enrolment, intents and reports.
 
 use hanse_agent::{Agent, AgentConfig, AgentError, Deps};
-use hanse_api::intent::{AgentReport, Intent};
-use hanse_api::server_list::{ServerEndpoint, ServerList};
+use hanse_api::fleet::intent::{AgentReport, Intent};
+use hanse_api::fleet::server_list::{ServerEndpoint, ServerList};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::config::load;
 use hanse_runtime::cpu_isolation::CpuIsolation;

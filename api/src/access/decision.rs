@@ -213,8 +213,7 @@ pub fn cluster_roles(principal: &Principal, target: &Target<'_>, roles: &Roles) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::{PolicyRule, ProjectRole};
-    use crate::resources::ProjectSpec;
+    use crate::access::{PolicyRule, ProjectRole, ProjectSpec};
     use serde_json::json;
 
     fn in_project(project: &str, roles: &[ProjectRole]) -> Roles {

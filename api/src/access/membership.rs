@@ -268,7 +268,7 @@ impl Subject {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resources::ProjectSpec;
+    use crate::access::ProjectSpec;
     use serde_json::json;
 
     #[test]

@@ -98,8 +98,7 @@ impl Grantor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::{Action, Membership, ObjectAccess, Principal, Roles, Target, decide};
-    use crate::resources::ProjectSpec;
+    use crate::access::{Action, Membership, ObjectAccess, Principal, ProjectSpec, Roles, Target, decide};
     use proptest::prelude::*;
     use serde_json::{Value, json};
 

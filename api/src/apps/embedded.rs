@@ -1,12 +1,12 @@
 //! The `charts` and `apps` in the definition of a tenant cluster or a space. Each entry becomes an `AppInstance`.
 
+use super::app::{AppDefinition, ReleaseConfig};
+use super::app_instance::{AppDestination, AppInstanceSpec, AppRef, DestinationKind};
 use super::digest;
 use super::validation::{Checker, MAX_TEXT_BYTES};
 use crate::name::check_subdomain;
-use crate::resources::app::{AppDefinition, ReleaseConfig};
-use crate::resources::app_instance::{AppDestination, AppInstanceSpec, AppRef, DestinationKind};
-use crate::resources::definition::{AppEntry, ChartEntry, Definition};
 use crate::status::Cause;
+use crate::tenants::definition::{AppEntry, ChartEntry, Definition};
 use crate::yaml;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;

@@ -3,10 +3,10 @@
 //!
 //! A job contains secrets and the owner's current permissions, so it is built on request and never stored.
 
+use super::app::AppChart;
+use super::app_instance::{AppInstanceStatus, AppResult};
 use crate::access::Principal;
-use crate::intent::AppTask;
-use crate::resources::app::AppChart;
-use crate::resources::app_instance::{AppInstanceStatus, AppResult};
+use crate::fleet::intent::AppTask;
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 

@@ -1,9 +1,9 @@
 //! Validation of apps and their instances. `hanse-template` checks versions, parameters and template syntax.
 
+use super::app::{AppChart, AppDefinition, AppSpec, ReleaseConfig};
+use super::app_instance::{AppInstance, DestinationKind, release_name};
 use crate::duration::parse_duration;
 use crate::name::{check_label, check_subdomain};
-use crate::resources::app::{AppChart, AppDefinition, AppSpec, ReleaseConfig};
-use crate::resources::app_instance::{AppInstance, DestinationKind, release_name};
 use crate::status::Cause;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use super::Labels;
 use super::scheduling::Taint;
-use crate::server_list::ServerList;
+use crate::fleet::server_list::ServerList;
 use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, SocketAddrV4};
 

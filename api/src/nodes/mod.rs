@@ -10,27 +10,37 @@
 //! - [`join`]: what a machine is told when it joins.
 
 pub mod capacity;
+pub mod catalog;
+pub mod claim;
+pub mod credential;
+pub mod environment;
 pub(crate) mod findings;
+pub mod gpu_reservation;
 pub mod gpus;
 pub mod intent;
 pub mod join;
 pub mod labels;
+pub mod ledger;
+pub mod log;
+pub mod node_type;
 pub mod pool;
+pub mod pool_set;
+pub mod profile;
 pub mod properties;
+pub mod provider;
 pub mod report;
+mod resource_list;
 pub mod scheduling;
+pub mod validation;
 
-use crate::quantity::Quantity;
-use std::collections::BTreeMap;
-
-/// Labels or annotations.
-pub type Labels = BTreeMap<String, String>;
-/// Kubernetes quantities as they are written, such as `64Gi`, by resource name.
-pub type ResourceList = BTreeMap<String, String>;
-
-/// Returns the amount of `resource` in `list`. A missing or malformed quantity is zero.
-pub fn amount(list: &ResourceList, resource: &str) -> Quantity {
-    list.get(resource)
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(Quantity::ZERO)
-}
+pub use claim::NodeClaim;
+pub use credential::NodeCredential;
+pub use environment::NodeEnvironment;
+pub use gpu_reservation::GpuReservation;
+pub use ledger::NodeLedger;
+pub use log::NodeLog;
+pub use node_type::NodeType;
+pub use pool_set::NodePoolSet;
+pub use profile::NodeProfile;
+pub use provider::NodeProvider;
+pub use resource_list::{Labels, ResourceList, amount};

@@ -3,9 +3,9 @@
 use crate::error::TemplateError;
 use crate::rendering::{BuiltIns, render_values};
 use hanse_api::Cause;
-use hanse_api::resources::app::{AppDefinition, AppSpec, AppVersion};
-use hanse_api::resources::template::TemplateVersion;
-use hanse_api::resources::{Definition, TemplateSpec};
+use hanse_api::apps::app::{AppDefinition, AppSpec, AppVersion};
+use hanse_api::tenants::template::TemplateVersion;
+use hanse_api::tenants::{Definition, TemplateSpec};
 use serde_json::{Map, Value, json};
 
 /// Returns the highest version of `app` that matches `pattern`, and its definition. It is cheap.

@@ -6,7 +6,7 @@ use crate::text::Text;
 use crate::value::{Context, Value};
 use crate::yaml::{self, Scalars};
 use hanse_api::Cause;
-use hanse_api::resources::Parameter;
+use hanse_api::tenants::Parameter;
 use std::collections::BTreeMap;
 
 /// Maximum size in bytes of the YAML that holds the values.

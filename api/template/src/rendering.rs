@@ -11,11 +11,12 @@ use crate::value::{Context, Value};
 use crate::versions::Selected;
 use crate::yaml::{self, Scalars};
 use hanse_api::Cause;
-use hanse_api::intent::Runtime;
+use hanse_api::fleet::Cluster;
+use hanse_api::fleet::intent::Runtime;
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::{Cluster, Definition, InstanceKind, Parameter, VirtualClusterInstance};
-use hanse_api::tenant_config::helm::HelmSettings;
-use hanse_api::tenant_config::{TenantConfig, admission};
+use hanse_api::tenants::config::helm::HelmSettings;
+use hanse_api::tenants::config::{TenantConfig, admission};
+use hanse_api::tenants::{Definition, InstanceKind, Parameter, VirtualClusterInstance};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 
@@ -54,7 +55,7 @@ impl<'a> BuiltIns<'a> {
         Self {
             name: &tenant.metadata.name,
             project: namespace.and_then(project_of_namespace).unwrap_or_default(),
-            cluster: cluster.map_or(hanse_api::resources::virtual_cluster_instance::host(tenant), |host| {
+            cluster: cluster.map_or(hanse_api::tenants::virtual_cluster_instance::host(tenant), |host| {
                 host.metadata.name.as_str()
             }),
             namespace: helm.map_or(&reference.namespace, |helm| &helm.namespace),
@@ -271,7 +272,7 @@ impl Renderer<'_> {
 }
 
 /// Validates the parameters of `tenant`, and renders the definition for it. `cluster` is its host, if it has one yet.
-/// The result has no [`hanse_api::tenant_config::TenantConfig::errors`].
+/// The result has no [`hanse_api::tenants::config::TenantConfig::errors`].
 ///
 /// # Errors
 ///
@@ -293,7 +294,7 @@ pub fn render(
     let mut config = TenantConfig::parse(&definition);
     let mut errors = std::mem::take(&mut config.errors);
     if errors.is_empty() && InstanceKind::of(tenant) == InstanceKind::Space {
-        errors = hanse_api::space::validate_definition(&definition, &tenant.spec.cluster_ref.namespace);
+        errors = hanse_api::tenants::space::validate_definition(&definition, &tenant.spec.cluster_ref.namespace);
     } else if errors.is_empty() {
         errors.extend(admission::check_service_cidr(tenant, &config));
     }

@@ -4,11 +4,13 @@
 use crate::{Selected, TemplateError, render, select};
 use data_encoding::HEXLOWER;
 use hanse_api::Cause;
+use hanse_api::fleet::Cluster;
 use hanse_api::name::{label_value_errors, qualified_name_errors};
-use hanse_api::resources::instance_metadata;
-use hanse_api::resources::template::RenderInputs;
-use hanse_api::resources::virtual_cluster_instance::{replace_rendered, validate};
-use hanse_api::resources::{AppliedTemplate, Cluster, Definition, TemplateRef, TemplateSpec, VirtualClusterInstance};
+use hanse_api::tenants::template::RenderInputs;
+use hanse_api::tenants::virtual_cluster_instance::{replace_rendered, validate};
+use hanse_api::tenants::{
+    AppliedTemplate, Definition, TemplateRef, TemplateSpec, VirtualClusterInstance, instance_metadata,
+};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;

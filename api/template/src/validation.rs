@@ -8,7 +8,7 @@ use crate::program::Program;
 use crate::value::Context;
 use crate::versions::parse_version;
 use hanse_api::Cause;
-use hanse_api::resources::{Definition, Parameter, TemplateSpec};
+use hanse_api::tenants::{Definition, Parameter, TemplateSpec};
 use std::collections::BTreeSet;
 
 /// Maximum number of versions of a template.

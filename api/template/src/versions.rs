@@ -3,7 +3,7 @@
 use crate::error::TemplateError;
 use data_encoding::HEXLOWER;
 use hanse_api::Cause;
-use hanse_api::resources::{Definition, Parameter, TemplateSpec};
+use hanse_api::tenants::{Definition, Parameter, TemplateSpec};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 

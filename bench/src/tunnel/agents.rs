@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
 use hanse_api::Timestamp;
-use hanse_api::intent::{AgentReport, Intent};
+use hanse_api::fleet::intent::{AgentReport, Intent};
 use hanse_e2e::usage::{cpu_time, memory_mib};
 use hanse_e2e::{Installation, MANAGEMENT};
 use hanse_runtime::clock::SystemClock;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
-use hanse_api::resources::placement_status::{HostChangeReason, PlacementStatus};
+use hanse_api::fleet::placement_status::{HostChangeReason, PlacementStatus};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ObjectMeta, Patch, PatchParams};
 use serde::Deserialize;

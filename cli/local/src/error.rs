@@ -1,6 +1,6 @@
 //! Errors of the installer and of all commands. Each has a message, an optional hint, and an exit code.
 
-use hanse_api::loss::Refusal;
+use hanse_api::tenants::loss::Refusal;
 use hanse_runtime::http_client::ConfigError;
 use std::fmt;
 use std::process::ExitCode;

@@ -2,13 +2,13 @@
 
 use super::management::{ManagementClient, path, percent_encode};
 use super::served::Served;
-use crate::error::{Error, ErrorClass, Result};
 use crate::suggest;
 use hanse_api::Resource;
 use hanse_api::json::{decode, encode, encode_over};
 use hanse_api::kinds::{KindName, PROJECTS, TEAMS, USERS};
 use hanse_api::meta::Object;
 use hanse_api::name::{check_subdomain, project_namespace};
+use hanse_local::error::{Error, ErrorClass, Result};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

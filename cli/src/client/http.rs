@@ -1,9 +1,9 @@
 //! HTTP client for one gateway. It adds the access key, timeouts and user-facing errors to
 //! [`hanse_runtime::http_client`].
 
-use crate::error::{Error, ErrorClass, Result};
 use ::http::{Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
+use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::url::BaseUrl;
 use hanse_runtime::clock::{self, SharedClock};
 use hanse_runtime::http_client::{Body, Client, Limits, StreamingResponse, Trust};

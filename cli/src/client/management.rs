@@ -2,11 +2,11 @@
 
 use super::http::{HttpClient, HttpRequest, HttpResponse};
 use super::retry;
-use crate::error::{Error, ErrorClass, Result};
 use ::http::Method;
 use bytes::Bytes;
 use hanse_api::kinds::KindName;
-use hanse_api::loss::Refusal;
+use hanse_api::tenants::loss::Refusal;
+use hanse_local::error::{Error, ErrorClass, Result};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -70,7 +70,7 @@ pub(crate) fn decoded<T: DeserializeOwned>(document: Value) -> T {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::resources::VirtualClusterInstance;
+    use hanse_api::tenants::VirtualClusterInstance;
 
     #[test]
     fn item_of_a_newer_server_is_listed_and_printed_unchanged() {

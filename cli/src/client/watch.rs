@@ -2,9 +2,9 @@
 
 use super::http::{HttpClient, HttpRequest};
 use super::management::status_error;
-use crate::error::{Error, ErrorClass, Result};
 use futures::future::{select_all, try_join_all};
 use hanse_api::ObjectMeta;
+use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::http_client::StreamingResponse;
 use serde::Deserialize;

@@ -1,10 +1,10 @@
 //! `hanse config`: validates or prints the configuration of a server, agent or load balancer.
 
-use crate::error::{Error, Result};
-use crate::files;
 use crate::output::Output;
 use clap::Subcommand;
 use hanse_agent::AgentConfig;
+use hanse_local::error::{Error, Result};
+use hanse_local::files;
 use hanse_local::load_balancer::config::LoadBalancerConfig;
 use hanse_runtime::config::{Validate, load};
 use hanse_server::ServerConfig;

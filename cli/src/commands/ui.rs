@@ -1,11 +1,12 @@
 //! `hanse ui`: opens the web UI with a one-time sign-in link.
 
 use crate::app::App;
+use crate::browser;
 use crate::client::ManagementClient;
-use crate::error::Result;
 use crate::logins::{Login, Logins};
-use crate::{browser, files};
 use clap::Args;
+use hanse_local::error::Result;
+use hanse_local::files;
 use serde::Deserialize;
 use serde_json::json;
 

@@ -2,8 +2,8 @@
 
 use crate::app::App;
 use crate::client::http::HttpRequest;
-use crate::error::Result;
 use crate::output::Format;
+use hanse_local::error::Result;
 use serde::Serialize;
 use serde_json::Value;
 

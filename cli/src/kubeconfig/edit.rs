@@ -3,8 +3,8 @@
 //! The document is kept as an untyped value, so unknown fields survive an edit. Comments and formatting are lost, as
 //! they are with kubectl.
 
-use crate::error::{Error, Result};
 use crate::output::document;
+use hanse_local::error::{Error, Result};
 use serde_json::{Value, json};
 
 /// Maximum size of a kubeconfig, in bytes.

@@ -2,8 +2,8 @@
 
 use super::edit::{self, Changes, Section};
 use super::merge::keep_user_settings;
-use crate::error::{Error, ErrorClass, Result};
-use crate::files;
+use hanse_local::error::{Error, ErrorClass, Result};
+use hanse_local::files;
 use hanse_runtime::clock::SharedClock;
 use serde_json::Value;
 use std::collections::HashSet;

@@ -1,6 +1,6 @@
 //! Serializes results as JSON or YAML documents.
 
-use crate::error::{Error, Result};
+use hanse_local::error::{Error, Result};
 use serde::Serialize;
 
 /// Serializes `value` as indented JSON with a final newline.

@@ -7,7 +7,7 @@ pub(crate) mod secret;
 pub(crate) mod style;
 pub(crate) mod table;
 
-use crate::error::{Error, Result};
+use hanse_local::error::{Error, Result};
 use serde::Serialize;
 use std::io::{BufRead as _, IsTerminal as _, Read as _, Write as _};
 use style::Painter;

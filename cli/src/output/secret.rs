@@ -1,8 +1,8 @@
 //! Reads secrets from a file, from standard input, or from a prompt without echo. Secrets are never taken from
 //! arguments.
 
-use crate::error::{Error, Result};
-use crate::files;
+use hanse_local::error::{Error, Result};
+use hanse_local::files;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, IsTerminal as _, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};

@@ -11,7 +11,7 @@ mod command_line;
 mod conventions;
 mod login;
 mod nodes;
-#[path = "../../../gateway/tests/it/oidc_browser.rs"]
+#[path = "../../../gateway/tests/it/access/oidc_browser.rs"]
 mod oidc_browser;
 mod store;
 mod store_kubeadm;

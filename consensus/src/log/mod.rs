@@ -10,3 +10,4 @@ pub(crate) mod purge;
 mod size;
 pub mod store;
 pub mod watermark;
+pub(crate) mod watermark_sync;

@@ -7,9 +7,8 @@ use crate::error::ConsensusError;
 use crate::flow_control::FlowController;
 use crate::group::{Group, GroupRaft};
 use crate::identity;
-use crate::log::purge;
 use crate::log::store::LogStore;
-use crate::log::watermark::flusher;
+use crate::log::{purge, watermark_sync};
 use crate::maintenance::{self, feature_level, leases};
 use crate::membership::manager::MembershipManager;
 use crate::membership::removal::watch_removal;
@@ -253,7 +252,7 @@ impl StartupContext<'_> {
         self.start_task(
             "watermark sync",
             id,
-            flusher::run_watermark_sync(group(), log.clone(), stop()),
+            watermark_sync::run_watermark_sync(group(), log.clone(), stop()),
         );
         self.start_task("purge", id, purge::run_log_purge(group(), log, stop()));
         self.start_task(

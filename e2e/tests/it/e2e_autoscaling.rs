@@ -1,6 +1,6 @@
 //! Node pools with slow machines, a quota in two regions, the loss of their coordinator, and consolidation.
 
-use crate::features::node_pools::{apply, gpu_pod, items, text};
+use crate::nodes::{apply, gpu_pod, items, text};
 use anyhow::{Context as _, Result, ensure};
 use hanse_e2e::{Installation, MANAGEMENT, ensure_fails, wait_for_output, wait_for_text};
 use hanse_testkit::TIMEOUT;

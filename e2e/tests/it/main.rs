@@ -7,6 +7,7 @@
     reason = "these are tests"
 )]
 
+pub(crate) mod access;
 mod deploy;
 mod e2e_autoscaling;
 mod e2e_certificates;
@@ -18,13 +19,12 @@ mod e2e_recovery;
 mod e2e_servers;
 mod e2e_snapshots;
 mod e2e_vcluster;
-mod features;
-mod observability;
+pub(crate) mod fleet;
+mod nodes;
 mod readme_tour;
-mod security;
-mod servers;
+pub(crate) mod services;
 mod storage;
 mod store;
 mod tenants;
-#[path = "../../../gateway/tests/it/webhook_receiver.rs"]
+#[path = "../../../gateway/tests/it/services/webhook_receiver.rs"]
 mod webhook_receiver;

@@ -2,8 +2,9 @@
 
 use crate::kind::{BuiltinTraits, Heading, Kind, KindInfo};
 use crate::protobuf::descriptors::{FieldType, METADATA, Message, atomic, field, message};
+use hanse_api::access::Project;
 use hanse_api::kinds;
-use hanse_api::resources::{Project, VirtualClusterInstance};
+use hanse_api::tenants::VirtualClusterInstance;
 use serde_json::Value;
 
 /// A kind with a schema and one column, and no rules.

@@ -3,15 +3,13 @@
 
 use crate::permission_changes::Generation;
 use hanse_api::Resource;
+use hanse_api::access::user::MANAGEMENT_ADMIN;
 use hanse_api::access::{
-    GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_TEAM_PREFIX, GROUP_USER_PREFIX, Owner, PolicyRule, Principal, Role, Roles,
+    ClusterAccess, ClusterAccessSpec, ClusterRoleTemplate, EntityInfo, GROUP_ADMINS, GROUP_AUTHENTICATED,
+    GROUP_TEAM_PREFIX, GROUP_USER_PREFIX, Owner, PolicyRule, Principal, Role, RoleName, Roles, Team, TeamSpec, User,
 };
 use hanse_api::kinds::TEAMS;
 use hanse_api::name::check_subdomain;
-use hanse_api::resources::user::MANAGEMENT_ADMIN;
-use hanse_api::resources::{
-    ClusterAccess, ClusterAccessSpec, ClusterRoleTemplate, EntityInfo, RoleName, Team, TeamSpec, User,
-};
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_runtime::cache::GenerationalCache;
 use hanse_state::objects::Objects;

@@ -5,10 +5,9 @@
 //! complete at the listed revision. Otherwise the whole collection is scanned.
 
 use futures::FutureExt;
-use hanse_api::access::{ObjectAccess, Principal, Subject};
+use hanse_api::access::{ObjectAccess, Principal, Project, Subject, User};
 use hanse_api::json;
 use hanse_api::kinds::{self, KindName, PROJECTS, USERS};
-use hanse_api::resources::{Project, User};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{IntCounter, Registry, counter_vec, register};

@@ -1,7 +1,7 @@
 //! The interface to the live status and the membership of the servers. The `server` crate implements it.
 
 use async_trait::async_trait;
-use hanse_api::resources::Server;
+use hanse_api::fleet::Server;
 use hanse_state::StoreError;
 use hanse_state::objects::Objects;
 

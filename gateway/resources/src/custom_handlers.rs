@@ -2,20 +2,20 @@
 
 use crate::admission::AuthzContext;
 use crate::context::Context;
-use crate::kinds::access_key::{create, rotate};
-use crate::kinds::cluster::agent_revocation;
+use crate::kinds::access::access_key::{create, rotate};
+use crate::kinds::access::credentials::{self, TenantRef};
+use crate::kinds::access::project::invitations;
+use crate::kinds::access::project::subresources::{project_clusters, project_templates};
+use crate::kinds::access::{access_review, deleted_project, members, scoped_token, self_review, user};
 use crate::kinds::confirmation::deletion_plan;
-use crate::kinds::credentials::{self, TenantRef};
-use crate::kinds::deleted_virtual_cluster::{is_restore, restore};
+use crate::kinds::fleet::cluster::agent_revocation;
+use crate::kinds::fleet::placement::{drain, moves};
+use crate::kinds::fleet::{installation, server};
 use crate::kinds::nodes::{token, views};
-use crate::kinds::placement::{drain, moves};
-use crate::kinds::project::invitations;
-use crate::kinds::project::subresources::{project_clusters, project_templates};
+use crate::kinds::services::{cost, snapshot_restore};
 use crate::kinds::special::ALL;
-use crate::kinds::{
-    access_review, cost, deleted_project, force_deletion, installation, members, scoped_token, self_review, server,
-    snapshot_restore, template_preview, user,
-};
+use crate::kinds::tenants::deleted_virtual_cluster::{is_restore, restore};
+use crate::kinds::tenants::{force_deletion, template_preview};
 use crate::request::{ManagementRequest, SpecialRequest};
 use crate::request_schemas::Empty;
 use hanse_api::access::Principal;

@@ -1,16 +1,16 @@
 //! Reading of the configured limits, and the admission of changes to them (docs/guides/limits.md).
 
 use crate::admission::{AuthzContext, Written};
+use hanse_api::access::limits::{
+    self, ANNOTATION_PREFIX, DEFAULTS_NAME, LimitScope, LimitValues, PERMISSION_RESOURCE, StringMap, tenant,
+};
 use hanse_api::kinds::{
     CONFIG_MAPS, FINALIZER_PREFIX, HANSE_GROUP, KindName, LIMITS, PLATFORM_NAMESPACE, PROJECTS,
     VIRTUAL_CLUSTER_INSTANCES,
 };
-use hanse_api::limits::{
-    self, ANNOTATION_PREFIX, DEFAULTS_NAME, LimitScope, LimitValues, PERMISSION_RESOURCE, StringMap, tenant,
-};
 use hanse_api::name::{check_subdomain, project_of_namespace};
-use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::tenants::VirtualClusterInstance;
 use hanse_apiserver::errors;
 use hanse_apiserver::object::{self, finalizers, meta_str};
 use hanse_state::objects::{Api, ObjectError, Objects};

@@ -5,7 +5,7 @@ use crate::middleware::{ApiError, Authenticated};
 use crate::state::GatewayState;
 use axum::extract::State;
 use hanse_api::access::Target;
-use hanse_api::keyring::{KEYRING_PATH, KeyringStep};
+use hanse_api::fleet::keyring::{KEYRING_PATH, KeyringStep};
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::body::Response;
 use hanse_apiserver::errors::{method_not_allowed, unknown_path};

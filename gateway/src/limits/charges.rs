@@ -3,9 +3,9 @@
 //! A write that creates or grows an object also writes a [`Charge`]. Deleting and shrinking write none, so charges only
 //! overstate usage. They are compared with their objects when a write would otherwise be rejected.
 
+use hanse_api::access::limits::LimitValues;
+use hanse_api::access::limits::quota::{Charge, ChargeSpec, Exceeded, Quota, Usage};
 use hanse_api::kinds::{CHARGES, KindName};
-use hanse_api::limits::LimitValues;
-use hanse_api::limits::quota::{Charge, ChargeSpec, Exceeded, Quota, Usage};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use serde_json::json;

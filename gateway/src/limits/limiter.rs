@@ -1,12 +1,12 @@
 //! What each identity uses of this server: streams, buffered bodies and the rate of audit events. Also keeps a reserve
 //! of the server's capacity for administrators.
 
+use super::pool::{Pool, Reservation};
 use super::responses::{CHECK_INTERVAL, Delivery, Responses};
 use crate::deps::GatewayDeps;
-use hanse_api::access::{GROUP_ADMINS, GROUP_TEAM_PREFIX, Owner, Principal};
+use hanse_api::access::limits::{AUDIT_EVENTS_PER_MINUTE, Limit, LimitValues, REQUEST_BYTES, RESPONSE_BYTES, STREAMS};
+use hanse_api::access::{AccessKey, GROUP_ADMINS, GROUP_TEAM_PREFIX, Owner, Principal};
 use hanse_api::kinds::{PROJECTS, TEAMS, USERS};
-use hanse_api::limits::{AUDIT_EVENTS_PER_MINUTE, Limit, LimitValues, REQUEST_BYTES, RESPONSE_BYTES, STREAMS};
-use hanse_api::resources::AccessKey;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::body::Response;
 use hanse_audit::budget::{EventBudget, Priority};
@@ -25,7 +25,6 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
@@ -47,64 +46,6 @@ const MAX_KEY_CHAIN: usize = 8;
 const SERVICE_ACCOUNTS_PREFIX: &str = "service accounts of project ";
 /// Number of entries from which those without any usage are removed. The threshold is twice the number that remain.
 const MIN_SWEEP_THRESHOLD: usize = 1024;
-
-/// An amount that is in use.
-#[derive(Default)]
-pub(super) struct Pool(Arc<AtomicU64>);
-
-/// A part of a [`Pool`]. It is returned on drop.
-pub(crate) struct Reservation {
-    used: Arc<AtomicU64>,
-    amount: u64,
-}
-
-impl Pool {
-    /// Reserves `amount`, or returns the current usage if the total would exceed `max`.
-    fn reserve(&self, amount: u64, max: u64) -> Result<Reservation, u64> {
-        let add = |used: u64| used.checked_add(amount).filter(|total| *total <= max);
-        self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, add)?;
-        Ok(Reservation {
-            used: Arc::clone(&self.0),
-            amount,
-        })
-    }
-
-    /// Reserves an amount that is already in use, whatever the total.
-    pub(super) fn add(&self, amount: u64) -> Reservation {
-        self.0.fetch_add(amount, Ordering::SeqCst);
-        Reservation {
-            used: Arc::clone(&self.0),
-            amount,
-        }
-    }
-
-    pub(super) fn used(&self) -> u64 {
-        self.0.load(Ordering::SeqCst)
-    }
-
-    fn is_empty(&self) -> bool {
-        self.used() == 0
-    }
-}
-
-impl Reservation {
-    /// Moves `amount` to a new reservation. Whatever this one lacks is added to the pool.
-    pub(super) fn split_off(&mut self, amount: u64) -> Self {
-        let moved = amount.min(self.amount);
-        self.amount -= moved;
-        self.used.fetch_add(amount - moved, Ordering::SeqCst);
-        Self {
-            used: Arc::clone(&self.used),
-            amount,
-        }
-    }
-}
-
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        self.used.fetch_sub(self.amount, Ordering::SeqCst);
-    }
-}
 
 /// The part of a server's capacity that is not reserved for administrators.
 struct SharedPool {

@@ -7,10 +7,12 @@
 mod charges;
 mod connections;
 mod limiter;
+mod pool;
 mod quota;
 mod responses;
 
 pub(crate) use connections::{Connection, Connections};
-pub(crate) use limiter::{Account, Limiter, Reservation};
+pub(crate) use limiter::{Account, Limiter};
+pub(crate) use pool::Reservation;
 pub(crate) use quota::{QuotaHook, RequestHooks};
 pub(crate) use responses::Delivery;

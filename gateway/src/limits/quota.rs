@@ -7,9 +7,9 @@
 use super::charges::{Charges, Growth, hashed_name};
 use super::limiter::{Account, Limiter, describe, load_limits};
 use async_trait::async_trait;
+use hanse_api::access::limits::quota::{Exceeded, GRANTS, Quota, SESSIONS, Usage, stored_uid};
+use hanse_api::access::limits::{LOGINS_PER_MINUTE, LimitValues, MAX_OBJECT_SIZE};
 use hanse_api::kinds::{ACCESS_KEYS, LOGIN_GRANTS, LOGIN_SESSIONS, OIDC_GRANTS, PROJECTS, QUOTA_GUARDS};
-use hanse_api::limits::quota::{Exceeded, GRANTS, Quota, SESSIONS, Usage, stored_uid};
-use hanse_api::limits::{LOGINS_PER_MINUTE, LimitValues, MAX_OBJECT_SIZE};
 use hanse_api::meta::Object;
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{Reason, Status};

@@ -4,7 +4,7 @@
 //! tunnel's receive window, which all tenant clusters of an agent share. An identity may therefore have only a few
 //! responses that it does not read, and further ones are aborted.
 
-use super::limiter::Reservation;
+use super::pool::Reservation;
 use bytes::Bytes;
 use hanse_apiserver::body::Body;
 use hanse_runtime::BoxError;
@@ -192,7 +192,7 @@ impl AsyncRead for TrackedRead {
 
 #[cfg(test)]
 mod tests {
-    use super::super::limiter::Pool;
+    use super::super::pool::Pool;
     use super::*;
     use futures::FutureExt as _;
     use hanse_apiserver::body;

@@ -8,9 +8,8 @@ use crate::state::GatewayState;
 use hanse_api::access::{GROUP_TENANT_ROLE_PREFIX, Principal};
 use hanse_api::kinds::SPACE_INSTANCES;
 use hanse_api::name::project_namespace;
-use hanse_api::resources::VirtualClusterInstance;
-use hanse_api::space;
 use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::tenants::{VirtualClusterInstance, space};
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_state::objects::ObjectKey;
 

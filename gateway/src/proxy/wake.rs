@@ -7,9 +7,9 @@ use crate::sleep::{SleepState, StreamKind, TrackedRequest, TrackedTenant, WakeRe
 use crate::state::{GatewayState, Seat};
 use futures::FutureExt as _;
 use hanse_api::access::Principal;
-use hanse_api::resources::InstanceKind;
-use hanse_api::sleep::{self, Client, NO_ACTIVITY_HEADER, client_digest};
 use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::tenants::InstanceKind;
+use hanse_api::tenants::sleep::{self, Client, NO_ACTIVITY_HEADER, client_digest};
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_auth::authn::Identity;
 use hanse_runtime::clock::timeout;

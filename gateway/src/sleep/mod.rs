@@ -13,8 +13,8 @@ pub(crate) use wake::WakeRequest;
 
 use crate::deps::GatewayDeps;
 use hanse_api::name::project_namespace;
-use hanse_api::resources::InstanceKind;
-use hanse_api::tenant_config::TenantConfig;
+use hanse_api::tenants::InstanceKind;
+use hanse_api::tenants::config::TenantConfig;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{
     Histogram, IntCounter, IntCounterVec, IntGauge, Registry, counter, counter_vec, gauge, histogram, register,

@@ -1,12 +1,12 @@
 //! What this server knows about one tenant cluster: its stored sleep state and host, and its use through this server.
 
 use hanse_api::Timestamp;
-use hanse_api::resources::virtual_cluster_instance::definition;
-use hanse_api::resources::{InstanceKind, Phase, VirtualClusterInstance};
-use hanse_api::sleep::annotations::DELETE_AFTER;
-use hanse_api::sleep::{self, ActivityFilter, ActivityInfo, MAX_WATCHERS, SleepStatus};
 use hanse_api::status::Status;
-use hanse_api::tenant_config::TenantConfig;
+use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::sleep::annotations::DELETE_AFTER;
+use hanse_api::tenants::sleep::{self, ActivityFilter, ActivityInfo, MAX_WATCHERS, SleepStatus};
+use hanse_api::tenants::virtual_cluster_instance::definition;
+use hanse_api::tenants::{InstanceKind, Phase, VirtualClusterInstance};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_state::objects::ObjectKey;
 use parking_lot::Mutex;

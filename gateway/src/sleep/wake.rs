@@ -6,9 +6,9 @@
 use super::SleepTracker;
 use super::tenant::TrackedTenant;
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::VirtualClusterInstance;
-use hanse_api::sleep::{self, ActivityInfo, Client, WakeCause};
 use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::sleep::{self, ActivityInfo, Client, WakeCause};
 use hanse_state::objects::{AuditAuthor, ObjectError, Op, Stored, retry_on_conflict};
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
 //! Admission of apps and their instances, and the jobs that agents receive.
 
 use crate::fixture::{API, CLUSTER, Fixture};
-use crate::proxy_audit::event;
+use crate::proxy::audit::event;
 use hanse_api::apps::protocol::AppCall;
-use hanse_api::intent::AppTask;
+use hanse_api::fleet::intent::AppTask;
 use hanse_api::kinds::{APP_INSTANCES, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Tests that audit events and throttles use the address that a trusted proxy states, and no other.
 
 use crate::fixture::{API, Client, DEMO, Fixture};
-use crate::proxy_audit::event;
+use crate::proxy::audit::event;
 use hanse_gateway::{Rate, access_key};
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;

@@ -6,7 +6,7 @@ use hanse_api::status::ApiResult;
 use hanse_controller::lease::{LeaseWriter, ObservedLease};
 use hanse_controller::{Fence, Manager, NoCache, Scope, StepCtx};
 use hanse_gateway::{Gateway, GatewayDeps, served_kinds};
-use hanse_regions::controllers::{ApiServer, Expiry, GarbageCollector};
+use hanse_regions::{ApiServer, Expiry, GarbageCollector};
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::objects::{ObjectKey, Op};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Tests with client-go informers over protobuf. `cargo xtask e2e soak` runs them, because it builds the `informer`.
 
+use crate::apiserver::kubectl::Kubectl;
 use crate::fixture::{Fixture, soon};
-use crate::kubectl::Kubectl;
 use hanse_gateway::access_key;
 use hanse_testkit::tool;
 use serde_json::json;

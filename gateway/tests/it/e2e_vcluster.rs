@@ -1,7 +1,7 @@
 //! Tests of logins with the unmodified `vcluster` CLI. `cargo xtask e2e vcluster` runs them.
 
+use crate::access::oidc::{CLI_CALLBACK, start_with_provider};
 use crate::fixture::soon;
-use crate::oidc::{CLI_CALLBACK, start_with_provider};
 use hanse_api::kinds::ACCESS_KEYS;
 use hanse_state::objects::Page as Objects;
 use hanse_testkit::{eventually, tool};

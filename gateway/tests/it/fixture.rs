@@ -3,9 +3,9 @@
 use crate::controllers;
 use anyhow::ensure;
 use bytes::Bytes;
-use hanse_api::access::GROUP_ADMINS;
+use hanse_api::access::{GROUP_ADMINS, User};
+use hanse_api::fleet::Server;
 use hanse_api::kinds::{ACCESS_KEYS, CLUSTERS, KindName, PROJECTS, TENANT_STORES, USERS, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::resources::{Server, User};
 use hanse_gateway::{
     AuditPolicy, AuditSinks, BackupScope, BackupStream, Backups, ClusterStatus, Gateway, GatewayDeps, Limits,
     MembershipError, PreparedRestore, access_key, tls_config,

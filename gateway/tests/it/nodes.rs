@@ -1,12 +1,12 @@
 //! Tests of the kinds of node pools: who may read and write them, and what admission checks. No node controller runs,
 //! so the tests store what it would.
 
+use crate::apiserver::schema_checks::make_bob_an_editor;
 use crate::fixture::{API, Client, Fixture, TestResponse};
-use crate::schema_checks::make_bob_an_editor;
 use hanse_api::kinds::{
     KindName, NODE_CLAIMS, NODE_LOGS, NODE_POOL_SETS, NODE_PROVIDERS, NODE_TYPES, SERVERS, VIRTUAL_CLUSTER_INSTANCES,
 };
-use hanse_api::resources::node_catalog::node_types;
+use hanse_api::nodes::catalog::node_types;
 use hanse_gateway::access_key;
 use hanse_state::objects::{ObjectKey, Op};
 use hanse_testkit::eventually;

@@ -1,11 +1,11 @@
 //! Reads the limits of a project from the local replica.
 
+use hanse_api::access::limits::{DEFAULTS_NAME, LimitScope, LimitValues, StringMap};
 use hanse_api::json;
 use hanse_api::kinds::{CONFIG_MAPS, PLATFORM_NAMESPACE, PROJECTS};
-use hanse_api::limits::{DEFAULTS_NAME, LimitScope, LimitValues, StringMap};
 use hanse_api::meta::ObjectMeta;
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::DeletedProject;
+use hanse_api::tenants::DeletedProject;
 use hanse_state::objects::ObjectError;
 use serde::{Deserialize, Serialize};
 

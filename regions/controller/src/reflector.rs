@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
 use hanse_api::kinds::KindName;
-use hanse_api::tenant_config::{SharedConfig, TenantConfig};
+use hanse_api::tenants::config::{SharedConfig, TenantConfig};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::cpu_shares;
@@ -310,8 +310,8 @@ mod tests {
     use super::*;
     use crate::cache::Handlers;
     use crate::kind_cache::KindCache;
+    use hanse_api::access::Project;
     use hanse_api::kinds::PROJECTS;
-    use hanse_api::resources::Project;
 
     #[derive(Default)]
     struct Projects(KindCache<Project>);

@@ -6,8 +6,8 @@
 use crate::error::StepError;
 use crate::tenant_pki;
 use bytes::Bytes;
-use hanse_api::encryption::{EncryptionKeys, KEY_NAME_PREFIX};
-use hanse_api::resources::TenantStoreSpec;
+use hanse_api::fleet::TenantStoreSpec;
+use hanse_api::tenants::encryption::{EncryptionKeys, KEY_NAME_PREFIX};
 use hanse_runtime::rng::Rng;
 use hanse_runtime::seal::{self, SealError, Sealer};
 use hanse_state::pb::KeyValue;

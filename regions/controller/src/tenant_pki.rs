@@ -7,7 +7,7 @@ use crate::error::StepError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::Timestamp;
-use hanse_api::intent::TenantPki;
+use hanse_api::fleet::intent::TenantPki;
 use hanse_runtime::pki::{Ca, LeafSpec, cert_expiry, generate_key_pair, load_certs};
 use hanse_runtime::rng::Rng;
 use hanse_runtime::seal::{SealError, Sealer};

@@ -7,23 +7,26 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use hanse_api::access::Project;
+use hanse_api::fleet::{Cluster, Region, TenantStore};
 use hanse_api::kinds::{
     ANNOTATION_REGION, CLUSTERS, GPU_RESERVATIONS, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS, NODE_LEDGERS,
     NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROFILES, NODE_PROVIDERS, NODE_TYPES, PROJECTS, REGIONS, TENANT_STORES,
     VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::project_of_namespace;
+use hanse_api::nodes::catalog::split_type_name;
 use hanse_api::nodes::pool::PrivateNodes;
+use hanse_api::nodes::profile::NodeProfileSpec;
+use hanse_api::nodes::provider::SimulatedProvider;
 use hanse_api::nodes::report::{NodeObservation, NodesReport};
-use hanse_api::resources::node_catalog::split_type_name;
-use hanse_api::resources::node_profile::NodeProfileSpec;
-use hanse_api::resources::node_provider::SimulatedProvider;
-use hanse_api::resources::virtual_cluster_instance::find_definition;
-use hanse_api::resources::{
-    Cluster, GpuReservation, NodeClaim, NodeCredential, NodeEnvironment, NodeLedger, NodePoolSet, NodeProfile,
-    NodeProvider, NodeType, Project, Region, TenantStore, VirtualClusterInstance,
+use hanse_api::nodes::{
+    GpuReservation, NodeClaim, NodeCredential, NodeEnvironment, NodeLedger, NodePoolSet, NodeProfile, NodeProvider,
+    NodeType,
 };
-use hanse_api::tenant_config::TenantConfig;
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::virtual_cluster_instance::find_definition;
 use hanse_api::{Cause, Timestamp};
 use hanse_autoscaler::Ledger;
 use hanse_controller::{Cache, CachedObject, Delta, Handlers, Index, KindCache, ObjectRef, Plan, Scope};

@@ -2,9 +2,9 @@
 
 use async_trait::async_trait;
 use hanse_api::kinds::NODE_TYPES;
-use hanse_api::resources::node_catalog::node_types;
-use hanse_api::resources::node_type::{ALL_CLAIMED, NodeTypeCapacity};
-use hanse_api::resources::{NodeProvider, NodeType};
+use hanse_api::nodes::catalog::node_types;
+use hanse_api::nodes::node_type::{ALL_CLAIMED, NodeTypeCapacity};
+use hanse_api::nodes::{NodeProvider, NodeType};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_autoscaler::Ledger;
 use hanse_controller::{Plan, Reconciler, StepCtx, StepError, StepOutcome};

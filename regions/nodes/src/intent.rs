@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hanse_api::Conditions;
+use hanse_api::nodes::NodeClaim;
+use hanse_api::nodes::claim::{INITIALIZED, LAUNCHED, REGISTERED, SCHEDULED};
 use hanse_api::nodes::intent::{Drain, NodeIntent, NodesIntent, PodNotice, SimulatedNode};
 use hanse_api::nodes::pool::PrivateNodes;
+use hanse_api::nodes::pool_set::{Removal, WaitingPods};
+use hanse_api::nodes::provider::SimulatedProvider;
 use hanse_api::nodes::scheduling::Taint;
-use hanse_api::resources::NodeClaim;
-use hanse_api::resources::node_claim::{INITIALIZED, LAUNCHED, REGISTERED, SCHEDULED};
-use hanse_api::resources::node_pool::{Removal, WaitingPods};
-use hanse_api::resources::node_provider::SimulatedProvider;
 use hanse_autoscaler::{node_labels, node_taints};
 use hanse_controller::ObjectRef;
 use hanse_runtime::seal::Sealer;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use hanse_api::Timestamp;
 use hanse_api::kinds::NODE_LOGS;
-use hanse_api::resources::NodeLog;
-use hanse_api::resources::node_log::MAX_LINE_CHARS;
+use hanse_api::nodes::NodeLog;
+use hanse_api::nodes::log::MAX_LINE_CHARS;
 use hanse_controller::{COMMIT_TIMEOUT, ObjectRef, StepCtx, StepError};
 use hanse_providers::OperationLog;
 use hanse_runtime::clock::{SharedClock, timeout};

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::node_catalog::split_type_name;
-use hanse_api::resources::{NodeClaim, NodeEnvironment};
+use hanse_api::nodes::catalog::split_type_name;
+use hanse_api::nodes::{NodeClaim, NodeEnvironment};
 use hanse_controller::{ObjectRef, Scope, StepError, StepOutcome};
 use hanse_providers::{EnvironmentRequest, Machine, MachineRequest, Operation, OperationLog, ProviderError};
 use hanse_runtime::supervisor::TaskKind;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use hanse_api::Timestamp;
+use hanse_api::nodes::NodeClaim;
+use hanse_api::nodes::claim::Release;
 use hanse_api::nodes::pool::{DEFAULT_DRAIN_TIMEOUT, PrivateNodes};
-use hanse_api::resources::NodeClaim;
-use hanse_api::resources::node_claim::Release;
 
 /// Returns true if the claim's machine is to be released, or already is.
 pub(crate) const fn is_releasing(claim: &NodeClaim) -> bool {

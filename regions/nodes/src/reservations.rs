@@ -2,7 +2,7 @@
 //! need when their windows start. The planner drains the nodes of tenant clusters before that.
 
 use async_trait::async_trait;
-use hanse_api::resources::{GpuReservation, NodeClaim};
+use hanse_api::nodes::{GpuReservation, NodeClaim};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_autoscaler::{Ledger, Reclaim};
 use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use hanse_api::kinds::NODE_PROVIDERS;
-use hanse_api::resources;
 use hanse_controller::{SharedCache, StepCtx};
 use hanse_k8s::ClusterApi;
 use hanse_providers::{NodeProvider, ProviderDeps, ProviderError, Tofu};
@@ -39,7 +38,7 @@ pub trait SharedSecrets: Send + Sync {
 
 /// A function with the signature of [`hanse_providers::build`].
 pub type BuildProvider =
-    dyn Fn(&resources::NodeProvider, ProviderDeps) -> Result<Arc<dyn NodeProvider>, ProviderError> + Send + Sync;
+    dyn Fn(&hanse_api::nodes::NodeProvider, ProviderDeps) -> Result<Arc<dyn NodeProvider>, ProviderError> + Send + Sync;
 
 /// Dependencies of [`Nodes`](crate::Nodes).
 #[derive(Clone)]

@@ -3,8 +3,8 @@
 use hanse_api::event::Notice;
 use hanse_api::kinds::{KindName, NODE_LEDGERS, NODE_LOGS};
 use hanse_api::meta::Object;
-use hanse_api::resources::NodeLedger;
-use hanse_api::resources::node_ledger::LEDGER_NAME;
+use hanse_api::nodes::NodeLedger;
+use hanse_api::nodes::ledger::LEDGER_NAME;
 use hanse_api::{ObjectMeta, Resource};
 use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, key_of};
 use hanse_state::objects::{ObjectKey, Op};

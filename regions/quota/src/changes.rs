@@ -4,7 +4,7 @@ use crate::count::{FENCE_KEY, measure, read};
 use crate::usage::{resource_of, resources_for, usage};
 use bytes::Bytes;
 use futures::StreamExt;
-use hanse_api::quota::{Account, Amounts, growth};
+use hanse_api::access::quota::{Account, Amounts, growth};
 use hanse_runtime::clock::{Clock, timeout};
 use hanse_state::objects::ObjectError;
 use hanse_state::{Access, Store, StoreError, WatchItem, WatchRequest, keys, pb};

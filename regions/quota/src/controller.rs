@@ -10,10 +10,11 @@ use futures::StreamExt;
 use futures::future::{AbortHandle, abortable};
 use futures::stream::FuturesUnordered;
 use hanse_api::Timestamp;
+use hanse_api::access::Project;
+use hanse_api::access::quota::{Account, QuotaAccount};
+use hanse_api::fleet::TenantStore;
 use hanse_api::kinds::{PROJECTS, QUOTA_ACCOUNTS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{project_namespace, project_of_namespace};
-use hanse_api::quota::{Account, QuotaAccount};
-use hanse_api::resources::{Project, TenantStore};
 use hanse_controller::{
     Cache, Delta, Handlers, KindCache, Manager, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError,
     StepOutcome,

@@ -6,10 +6,10 @@
 use crate::ledger::{TenantPolicy, decode_account, load_quotas, put_account, rejected, unchanged};
 use crate::usage::{needs_value, resources_for, usage};
 use bytes::Bytes;
+use hanse_api::access::quota::{Account, Amounts, add};
+use hanse_api::fleet::TenantStore;
 use hanse_api::kinds::{QUOTA_ACCOUNTS, TENANT_STORES};
 use hanse_api::quantity::Quantity;
-use hanse_api::quota::{Account, Amounts, add};
-use hanse_api::resources::TenantStore;
 use hanse_api::{Reason, json};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use hanse_state::pb::{self, compare, request_op::Request};

@@ -4,12 +4,12 @@ use crate::instances::{busy, busy_if_conflict};
 use crate::ledger::{Instance, Ledger, TenantPolicy, load_quotas, put_account};
 use bytes::Bytes;
 use futures::StreamExt;
+use hanse_api::access::quota::host::{Grant, HostRequests, HostUsage, is_enforced};
+use hanse_api::access::quota::{Amounts, CountedResource, Holding, Limits, amount, available, base_name, growth};
 use hanse_api::kinds::{PROJECTS, QUOTA_ACCOUNTS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::quantity::Quantity;
-use hanse_api::quota::host::{Grant, HostRequests, HostUsage, is_enforced};
-use hanse_api::quota::{Amounts, CountedResource, Holding, Limits, amount, available, base_name, growth};
-use hanse_api::resources::{InstanceKind, VirtualClusterInstance};
+use hanse_api::tenants::{InstanceKind, VirtualClusterInstance};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Stored, StoredObject, retry_on_conflict};
 use hanse_state::{Access, Store, StoreError, WatchItem, WatchRequest, keys, pb};
 

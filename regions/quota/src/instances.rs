@@ -9,11 +9,11 @@ use crate::ledger::{Instance, Ledger, decode_tenant_id, load_quotas, put_account
 use crate::table::Table;
 use async_trait::async_trait;
 use bytes::Bytes;
+use hanse_api::access::quota::{Account, Exceeded, Holder, Holding, Limits, check, growth};
 use hanse_api::kinds::{
     KindName, QUOTA_ACCOUNTS, QUOTA_GUARDS, SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::project_of_namespace;
-use hanse_api::quota::{Account, Exceeded, Holder, Holding, Limits, check, growth};
 use hanse_api::{Reason, Status};
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_runtime::metrics::{IntCounter, Registry, counter, register};

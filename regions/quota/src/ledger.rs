@@ -1,15 +1,16 @@
 //! Reads quotas, tenant clusters and accounts from the local replica of the management group.
 
 use hanse_api::access::Owner;
-use hanse_api::kinds::{KindName, PROJECTS, QUOTA_ACCOUNTS, SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::name::project_of_namespace;
-use hanse_api::quota::host::HostShare;
-use hanse_api::quota::{
+use hanse_api::access::quota::host::HostShare;
+use hanse_api::access::quota::{
     Account, Amounts, Holding, QuotaAccount, Quotas, instance_amounts, parse_compute_limits, raise,
 };
-use hanse_api::resources::virtual_cluster_instance::SleepStatus;
-use hanse_api::resources::{ClusterRef, InstanceKind, TemplateRef, TenantStore, VciStatus, VirtualClusterInstance};
-use hanse_api::tenant_config::TenantConfig;
+use hanse_api::fleet::TenantStore;
+use hanse_api::kinds::{KindName, PROJECTS, QUOTA_ACCOUNTS, SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::name::project_of_namespace;
+use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::virtual_cluster_instance::SleepStatus;
+use hanse_api::tenants::{ClusterRef, InstanceKind, TemplateRef, VciStatus, VirtualClusterInstance};
 use hanse_api::{Reason, Status, json};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
 use hanse_state::{Access, keys, pb};

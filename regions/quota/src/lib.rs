@@ -1,4 +1,4 @@
-//! Enforces project quotas (docs/design/0037-quotas.md). The rules are in `hanse_api::quota`.
+//! Enforces project quotas (docs/design/0037-quotas.md). The rules are in `hanse_api::access::quota`.
 //!
 //! - `instances`: checks the number of tenant clusters in the transaction that changes it.
 //! - `store`: the [`QuotaStore`], through which tenants write. It admits growth only with a reservation.

@@ -3,9 +3,9 @@
 use crate::count::VALUE_PAGE;
 use crate::usage::{is_scheduled, usage};
 use bytes::Bytes;
+use hanse_api::access::quota::CountedResource;
 use hanse_api::nodes::labels::GPU_RESOURCES;
 use hanse_api::quantity::Quantity;
-use hanse_api::quota::CountedResource;
 use hanse_state::{Access, Store, StoreError, keys, pb};
 
 /// The requests of the pods of one tenant that have a node and have not ended.

@@ -2,10 +2,10 @@
 //! which the authorizer and all controllers watch.
 
 use crate::ledger::{Instance, Ledger, load_quotas};
+use hanse_api::access::quota::{Amounts, QuotaStatus, Quotas, add, node_amounts};
 use hanse_api::kinds::{SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
-use hanse_api::quota::{Amounts, QuotaStatus, Quotas, add, node_amounts};
-use hanse_api::resources::NodeClaim;
+use hanse_api::nodes::NodeClaim;
 use hanse_state::objects::{ObjectError, Objects};
 
 /// Returns the current quotas of the project with this namespace.

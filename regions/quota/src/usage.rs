@@ -4,9 +4,9 @@
 //! can store text that is not UTF-8, and must not be able to make its usage uncountable.
 
 use bytes::Bytes;
+use hanse_api::access::quota::{Amounts, COUNTED_RESOURCES, CountedResource, add};
 use hanse_api::nodes::gpus;
 use hanse_api::quantity::{Quantity, QuantityError};
-use hanse_api::quota::{Amounts, COUNTED_RESOURCES, CountedResource, add};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hanse_api::resources;
 use hanse_nodes::credentials::Issuer;
 use hanse_nodes::{NodesDeps, SharedSecrets};
 use hanse_providers::{
@@ -42,7 +41,7 @@ pub(crate) struct Cloud(pub(crate) Mutex<Inventory>);
 impl Cloud {
     pub(crate) fn deps(self: &Arc<Self>, sealer: &Sealer, rng: &SharedRng, supervisor: &Supervisor) -> NodesDeps {
         let cloud = Arc::clone(self);
-        let build = move |object: &resources::NodeProvider, deps: ProviderDeps| {
+        let build = move |object: &hanse_api::nodes::NodeProvider, deps: ProviderDeps| {
             if object.spec.simulated.is_some() {
                 return hanse_providers::build(object, deps);
             }

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
-use hanse_api::resources::StoreLimits;
+use hanse_api::fleet::StoreLimits;
 use hanse_runtime::metrics::MetricFamily;
 use hanse_state::mvcc::Machine;
 use hanse_state::pb;

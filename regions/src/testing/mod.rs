@@ -5,20 +5,21 @@ pub(crate) mod faulty_store;
 pub(crate) mod simulation;
 
 use hanse_api::Timestamp;
-use hanse_api::intent::{TenantReport, TenantState};
+use hanse_api::access::project::AllowedCluster;
+use hanse_api::access::{ProjectSpec, ProjectStatus};
+use hanse_api::fleet::intent::{TenantReport, TenantState};
+use hanse_api::fleet::internal::IntentSpec;
+use hanse_api::fleet::{
+    ClusterSpec, ClusterStatus, RegionSpec, RegionStatus, ServerSpec, ServerStatus, TenantStoreSpec,
+};
 use hanse_api::kinds::{
     ANNOTATION_REGION, CLUSTERS, INTENTS, KindName, OBSERVATIONS, PROJECTS, REGIONS, SERVERS, TENANT_STORES,
     VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::ownership::{Propagation, ServedKind};
-use hanse_api::resources::internal::IntentSpec;
-use hanse_api::resources::project::AllowedCluster;
-use hanse_api::resources::{
-    ClusterSpec, ClusterStatus, ProjectSpec, ProjectStatus, RegionSpec, RegionStatus, ServerSpec, ServerStatus,
-    TenantStoreSpec, VirtualClusterInstance,
-};
 use hanse_api::status::ApiResult;
+use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::{Cache, Delta, ObjectRef};
 use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::rng::{SharedRng, SystemRng};
@@ -30,9 +31,9 @@ use hanse_state::{GroupId, LocalStore, LocalStoreDeps, Store};
 use serde::Serialize;
 use std::sync::Arc;
 
+use crate::ApiServer;
+use crate::agents::observation::ObservationSpec;
 use crate::cache::{Change, ManagementCache};
-use crate::controllers::ApiServer;
-use crate::observation::ObservationSpec;
 
 /// The wall clock of a new [`hanse_runtime::clock::testing::ManualClock`].
 pub(crate) const START: Timestamp = Timestamp::from_millis(1_700_000_000_000);
@@ -203,7 +204,7 @@ impl Fixture {
             cluster: cluster.into(),
             epoch: 1,
             sealed_pki: "sealed".into(),
-            limits: hanse_api::resources::virtual_cluster_instance::DEFAULT_STORE_LIMITS,
+            limits: hanse_api::tenants::virtual_cluster_instance::DEFAULT_STORE_LIMITS,
             ..TenantStoreSpec::default()
         };
         let store: Object<TenantStoreSpec, ()> = object(TENANT_STORES, meta(name), spec);
@@ -218,7 +219,7 @@ impl Fixture {
                 self.cache.tenants.get(&tenant_ref(name)).unwrap(),
                 self.cache.stores.get(&tenant_ref(name)).unwrap(),
             );
-            crate::controllers::intents::tenant_intent(&self.cache, &tenant_ref(name), &vci.object, &store.object)
+            crate::agents::intents::tenant_intent(&self.cache, &tenant_ref(name), &vci.object, &store.object)
         });
         let spec = IntentSpec {
             epoch: 7,

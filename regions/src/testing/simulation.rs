@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hanse_api::intent::{AgentReport, ApplyResult, Intent, Runtime, TenantReport, TenantState};
+use hanse_api::fleet::intent::{AgentReport, ApplyResult, Intent, Runtime, TenantReport, TenantState};
+use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
+use hanse_api::fleet::{Cluster, Region, RegionLease, ServerSpec, TenantStore};
 use hanse_api::kinds::{
     CLUSTERS, KindName, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::meta::Object;
-use hanse_api::resources::placement_policy::ANNOTATION_PLACEMENT_POLICY;
-use hanse_api::resources::{Cluster, Region, RegionLease, ServerSpec, TenantStore, VirtualClusterInstance};
+use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::{ObjectRef, Scope};
 use hanse_runtime::clock::testing::ManualClock;
 use hanse_runtime::clock::{Clock, SharedClock};
@@ -32,7 +33,7 @@ use serde_json::{Value, json};
 use super::cloud::Cloud;
 use super::faulty_store::{FaultyStore, LinkState};
 use super::{NoApiServer, START, tenant_ref, vci};
-use crate::bootstrap::{ClusterSeed, Seed, bootstrap};
+use crate::servers::bootstrap::{ClusterSeed, Seed, bootstrap};
 use crate::service::{Regions, RegionsDeps};
 
 /// Simulated time per [`Simulation::round`].

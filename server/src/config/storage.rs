@@ -1,7 +1,7 @@
 //! The `[storage]` and `[backup]` sections of `server.toml`.
 
-use hanse_api::retention::{Retention, Schedule, ScheduleError};
-use hanse_api::storage::BucketUrl;
+use hanse_api::services::retention::{Retention, Schedule, ScheduleError};
+use hanse_api::services::storage::BucketUrl;
 use hanse_runtime::config::ConfigErrors;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 use super::facts::{Certificate, DiskSpace, Health};
 use crate::config::ServerConfig;
 use hanse_api::Timestamp;
-use hanse_api::server_list::authority;
+use hanse_api::fleet::server_list::authority;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{MetricFamily, Registry};
 use serde_json::json;

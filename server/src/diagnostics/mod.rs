@@ -12,7 +12,7 @@ mod ports;
 mod servers;
 
 use facts::{AgentFacts, Check, InstallationFacts, Problem};
-use hanse_api::resources::Cluster;
+use hanse_api::fleet::Cluster;
 use hanse_consensus::Node;
 use hanse_runtime::clock::SharedClock;
 use hanse_state::objects::Objects;
@@ -36,7 +36,7 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
             .problems
             .push(Problem::new(Check::Agents, &error, "Read this server's log.")),
     }
-    match crate::scheduled_backups::status(objects).await {
+    match crate::backup::scheduled::status(objects).await {
         Ok(status) => facts.backups = status,
         Err(error) => facts
             .problems

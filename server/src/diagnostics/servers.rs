@@ -2,7 +2,7 @@
 
 use super::facts::{GroupFacts, Health, Port, ServerFacts};
 use super::ports;
-use crate::shared_settings::{SettingDigests, differing};
+use crate::membership::shared_settings::{SettingDigests, differing};
 use hanse_consensus::probe::{ProbeResponse, Probes};
 use hanse_consensus::types::group_name;
 use hanse_consensus::{ClusterMembership, GroupId, Member, NodeId};

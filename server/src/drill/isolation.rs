@@ -6,8 +6,8 @@
 use super::rules::{self, MAX_MANAGEMENT_OUTAGE, Window};
 use super::{CHECK_INTERVAL, Drills};
 use crate::changes::Changes;
+use hanse_api::fleet::{Cluster, Drill, DrillPhase, Server};
 use hanse_api::kinds::{ANNOTATION_REGION, DRILLS};
-use hanse_api::resources::{Cluster, Drill, DrillPhase, Server};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::{ObjectError, Stored};

@@ -10,10 +10,10 @@ mod observer;
 mod probes;
 mod rules;
 
-use crate::agent_sync::list_local;
 use crate::changes::Changes;
+use crate::relay::agent_sync::list_local;
+use hanse_api::fleet::Drill;
 use hanse_api::kinds::DRILLS;
-use hanse_api::resources::Drill;
 use hanse_consensus::Node;
 use hanse_controller::SharedCache;
 use hanse_regions::cache::ManagementCache;

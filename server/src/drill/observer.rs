@@ -7,14 +7,14 @@
 use super::Drills;
 use super::probes::{self, PROBE_INTERVAL, PROBE_TIMEOUT};
 use super::rules::{self, Probe};
-use crate::agent_sync::list_local;
 use crate::changes::Changes;
+use crate::relay::agent_sync::list_local;
 use crate::status::servers;
 use hanse_api::event::Notice;
+use hanse_api::fleet::drill::{MANAGEMENT_TARGET, MAX_RETAINED};
+use hanse_api::fleet::quorum::check_region_loss;
+use hanse_api::fleet::{Drill, DrillPhase, DrillStatus, Region, Server};
 use hanse_api::kinds::DRILLS;
-use hanse_api::quorum::check_region_loss;
-use hanse_api::resources::drill::{MANAGEMENT_TARGET, MAX_RETAINED};
-use hanse_api::resources::{Drill, DrillPhase, DrillStatus, Region, Server};
 use hanse_consensus::GroupId;
 use hanse_controller::Recorder;
 use hanse_runtime::BoxError;

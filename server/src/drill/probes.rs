@@ -7,7 +7,7 @@ use super::Drills;
 use super::rules::Probe;
 use hanse_api::access::{GROUP_AUTHENTICATED, Principal};
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::Phase;
+use hanse_api::tenants::Phase;
 use hanse_controller::ObjectRef;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
@@ -55,7 +55,7 @@ pub(super) fn select_tenants(drills: &Drills, clusters: &[String]) -> Vec<Tenant
             // An external tenant cluster never fails over.
             let (vci, store) = cache
                 .placed(object_ref)
-                .filter(|(vci, _)| !hanse_api::external::is_external(&vci.object))?;
+                .filter(|(vci, _)| !hanse_api::tenants::external::is_external(&vci.object))?;
             (vci.object.status.phase == Phase::Ready && !vci.object.status.is_asleep()).then(|| Tenant {
                 object_ref: object_ref.clone(),
                 id: store.spec.tenant.clone(),

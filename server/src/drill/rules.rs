@@ -1,8 +1,8 @@
 //! The pure decisions of a drill: when the isolation starts and ends, what a probe reports, and the result.
 
 use hanse_api::Timestamp;
-use hanse_api::resources::drill::MANAGEMENT_TARGET;
-use hanse_api::resources::{Drill, DrillPhase, ProbeResult};
+use hanse_api::fleet::drill::MANAGEMENT_TARGET;
+use hanse_api::fleet::{Drill, DrillPhase, ProbeResult};
 use std::time::Duration;
 
 /// Longest time between the commit that starts a drill and the isolation. Every server learns of the drill meanwhile.

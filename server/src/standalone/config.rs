@@ -5,7 +5,7 @@ use crate::VERSION;
 use crate::error::ServerError;
 use crate::files;
 use hanse_api::Timestamp;
-use hanse_api::intent::KeyPair;
+use hanse_api::fleet::intent::KeyPair;
 use hanse_consensus::{Member, NodeConfig, NodeId, Settings, TlsPem, Trust};
 use hanse_etcd::ListenerTls;
 use hanse_runtime::clock::SharedClock;

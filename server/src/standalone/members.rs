@@ -1,7 +1,7 @@
 //! Membership of a `hanse store` cluster: etcd's member API, and how a member determines its own ID.
 
 use crate::error::ServerError;
-use crate::recovery::{self, LocalMember, RecoveryHints, RejoinRecord};
+use crate::membership::recovery::{self, LocalMember, RecoveryHints, RejoinRecord};
 use async_trait::async_trait;
 use hanse_consensus::{
     ClusterMembership, ConsensusError, Discovery, Member, MemberStatus, MembershipChange, MembershipRejection, Node,
@@ -403,7 +403,7 @@ pub(crate) async fn resolve_identity(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recovery::tests::{simulate_rejoin, with_data};
+    use crate::membership::recovery::tests::{simulate_rejoin, with_data};
     use hanse_consensus::{Settings, TlsPem};
 
     /// Returns the configuration from the flags: three initial members, of which this is `s-3`.

@@ -12,7 +12,7 @@ mod socket_file;
 use crate::error::ServerError;
 use crate::etcd_listener;
 use crate::files;
-use crate::recovery;
+use crate::membership::recovery;
 use crate::signals;
 use config::{Address, ClientListen, Compaction, PeerTls, StoreConfig};
 use hanse_consensus::{Node, NodeDeps};

@@ -2,7 +2,7 @@
 
 use crate::backups::Backup;
 use crate::error::StorageError;
-use hanse_api::retention::Schedule;
+use hanse_api::services::retention::Schedule;
 use hanse_api::{Condition, Conditions, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

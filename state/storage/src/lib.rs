@@ -18,6 +18,6 @@ mod storages;
 
 pub use bucket::Credentials;
 pub use error::StorageError;
-pub use hanse_api::storage::StoredFile;
+pub use hanse_api::services::storage::StoredFile;
 pub use storage::{ByteStream, Storage, StorageDeps};
 pub use storages::Storages;

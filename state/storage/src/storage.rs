@@ -12,7 +12,7 @@ use bytes::Bytes;
 use data_encoding::{BASE64, HEXLOWER};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
-use hanse_api::storage::{StoredFile, is_valid_path};
+use hanse_api::services::storage::{StoredFile, is_valid_path};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;

@@ -6,7 +6,7 @@ use crate::limits::{Limits, TooLarge};
 use crate::lines::Lines;
 use crate::object::{ListMetadata, Metadata, Object, Page, Resource, Selection};
 use hanse_api::access::Principal;
-use hanse_api::tenant_config::objects::ObjectId;
+use hanse_api::tenants::config::objects::ObjectId;
 use hanse_runtime::clock::{SharedClock, timeout};
 use http::Method;
 use http::header::{ACCEPT, CONTENT_TYPE};

@@ -30,7 +30,7 @@ use crate::wire::{DialHead, StoreHead};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::Timestamp;
-use hanse_api::server_list::{MAX_SERVERS, ServerEndpoint};
+use hanse_api::fleet::server_list::{MAX_SERVERS, ServerEndpoint};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;

@@ -31,10 +31,10 @@ mod wire;
 pub(crate) use self::shape::PodRequests;
 
 use self::session::Session;
-use super::Host;
-use super::health::Health;
 use crate::error::AgentError;
-use hanse_api::intent::TenantIntent;
+use crate::tenant::Host;
+use crate::tenant::health::Health;
+use hanse_api::fleet::intent::TenantIntent;
 use kube::Client;
 use std::sync::Arc;
 use tokio::sync::watch;

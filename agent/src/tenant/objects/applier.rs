@@ -6,7 +6,7 @@
 use super::inventory::{self, Inventory, Removal, limit_range_id};
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll};
-use hanse_api::tenant_config::objects::{
+use hanse_api::tenants::config::objects::{
     INVENTORY_NAME, MAX_CLAIMS, Manifest, ObjectBundle, ObjectId, parse_manifests,
 };
 use hanse_k8s::{ApiClient, ApiError, Change, Object, Resource, Selection, optional};

@@ -3,7 +3,7 @@
 //! It is a ConfigMap in the tenant cluster, so it outlives the agent's files and moves with the tenant. The tenant's
 //! administrator can edit it, and so its entries are validated and bounded.
 
-use hanse_api::tenant_config::objects::{
+use hanse_api::tenants::config::objects::{
     DATA_KINDS, INVENTORY_NAME, LIMIT_RANGE_NAME, MAX_OBJECTS, Manifest, ObjectId, may_own_claims,
 };
 use serde::Deserialize;

@@ -7,7 +7,7 @@ mod e2e_vcluster;
 mod process;
 
 use hanse_agent::Agent;
-use hanse_api::intent::{Intent, PreviousConfig, TenantIntent, TenantReport, TenantState, UpgradeStage};
+use hanse_api::fleet::intent::{Intent, PreviousConfig, TenantIntent, TenantReport, TenantState, UpgradeStage};
 use hanse_runtime::supervisor::Supervisor;
 use hanse_testkit::{eventually, eventually_within};
 use hanse_tunnel::AgentEvents;

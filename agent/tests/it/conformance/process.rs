@@ -3,7 +3,7 @@
 use super::Harness;
 use crate::tenant_lifecycle::{Cleanup, Fixture, kill};
 use hanse_agent::Agent;
-use hanse_api::intent::TenantIntent;
+use hanse_api::fleet::intent::TenantIntent;
 use hanse_runtime::supervisor::Supervisor;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! Test CA and client keys of a tenant.
 
 use hanse_api::Timestamp;
-use hanse_api::intent::TenantPki;
+use hanse_api::fleet::intent::TenantPki;
 use hanse_runtime::pki::{Ca, LeafSpec};
 
 /// Generates a tenant CA and a PKI that contains only the admin key.

@@ -5,7 +5,7 @@ pub(crate) mod keys;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::access::Principal;
-use hanse_api::intent::{KeyPair, TenantPki};
+use hanse_api::fleet::intent::{KeyPair, TenantPki};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, generate_key_pair};
 use hanse_testkit::{eventually, lease_port};

@@ -5,7 +5,7 @@ use crate::support::EtcdUplink;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
-use hanse_api::intent::{Intent, TenantIntent};
+use hanse_api::fleet::intent::{Intent, TenantIntent};
 use hanse_api::nodes::intent::WATCH_PATH;
 use hanse_api::nodes::report::{NodesReport, REPORT_PATH};
 use hanse_runtime::clock::{Clock, SystemClock};

@@ -4,8 +4,8 @@ use super::{spec, tenant};
 use crate::{BuiltIns, preview, render, select, validate};
 use hanse_api::Timestamp;
 use hanse_api::quantity::Quantity;
-use hanse_api::retention::Schedule;
-use hanse_api::tenant_config::{TenantConfig, parse_duration};
+use hanse_api::services::retention::Schedule;
+use hanse_api::tenants::config::{TenantConfig, parse_duration};
 use hanse_testkit::{Fuzzer, repo_path};
 use serde_json::json;
 
@@ -46,7 +46,8 @@ fn cron_schedules() {
     ];
     Fuzzer::FIELD.text(&seeds, |text| {
         let now = Timestamp::from_millis(1_800_000_000_000);
-        Schedule::parse(text, Some("Europe/Berlin")).is_ok() | hanse_api::sleep::last_occurrence(text, now).is_some()
+        Schedule::parse(text, Some("Europe/Berlin")).is_ok()
+            | hanse_api::tenants::sleep::last_occurrence(text, now).is_some()
     });
 }
 
@@ -66,8 +67,8 @@ fn quantities_and_other_fields() {
         text.parse::<Quantity>()
             .is_ok_and(|quantity| !quantity.plus(quantity).times(7).to_string().is_empty())
             | parse_duration(text).is_some()
-            | hanse_api::kubernetes_version::Version::parse(text).is_some()
-            | hanse_api::storage::BucketUrl::parse(text).is_ok()
+            | hanse_api::tenants::kubernetes_version::Version::parse(text).is_some()
+            | hanse_api::services::storage::BucketUrl::parse(text).is_ok()
             | Schedule::parse("@daily", Some(text)).is_ok()
     });
 }
@@ -86,8 +87,11 @@ fn objects_and_apps_of_definitions() {
     Fuzzer::DOCUMENT.text(&examples(true), |text| {
         let copies = (Fuzzer::DOCUMENT.input_bytes / text.len().max(1)).min(16);
         let apps = Vec::from_iter((0..copies).map(|n| json!({ "name": format!("a{n}"), "parameters": text })));
-        hanse_api::space::validate_definition(&serde_json::from_value(json!({ "objects": text })).unwrap(), "ns")
-            .is_empty()
+        hanse_api::tenants::space::validate_definition(
+            &serde_json::from_value(json!({ "objects": text })).unwrap(),
+            "ns",
+        )
+        .is_empty()
             | TenantConfig::parse(&serde_json::from_value(json!({ "apps": apps })).unwrap())
                 .errors
                 .is_empty()

@@ -9,7 +9,7 @@ mod privileged;
 mod versions;
 
 use crate::{TemplateError, render, select, validate};
-use hanse_api::resources::{TemplateSpec, VirtualClusterInstance};
+use hanse_api::tenants::{TemplateSpec, VirtualClusterInstance};
 use serde_json::{Value, json};
 
 fn spec(value: Value) -> TemplateSpec {

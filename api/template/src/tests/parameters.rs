@@ -2,7 +2,7 @@
 
 use super::{fields, render_text, spec, tenant};
 use crate::{render, select, validate};
-use hanse_api::resources::Cluster;
+use hanse_api::fleet::Cluster;
 use serde_json::{Value, json};
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::{spec, tenant};
 use crate::{render, select};
-use hanse_api::intent::Runtime;
+use hanse_api::fleet::intent::Runtime;
 use serde_json::json;
 
 #[test]

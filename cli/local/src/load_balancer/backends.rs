@@ -1,6 +1,6 @@
 //! Backend pool: the gateways, their health, and the order in which a connection tries them.
 
-use hanse_api::server_list::ServerEndpoint;
+use hanse_api::fleet::server_list::ServerEndpoint;
 use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -153,7 +153,7 @@ async fn connect(backend: &Backend, source: Option<IpAddr>, clock: &SharedClock)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::server_list::ServerEndpoint;
+    use hanse_api::fleet::server_list::ServerEndpoint;
     use hanse_runtime::clock::SystemClock;
     use tokio::io::AsyncReadExt as _;
 

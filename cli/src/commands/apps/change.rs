@@ -3,21 +3,22 @@
 use super::{InstanceArgs, parse_name};
 use crate::app::App;
 use crate::client::{AnyObject, ManagementClient};
-use crate::commands::definition::{remove_path, set_path};
+use crate::commands::tenants::definition::{remove_path, set_path};
 use crate::confirm::ConfirmArgs;
-use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{ProjectArgs, TimeoutArgs, parse_pair};
+use crate::objects;
 use crate::output::progress::Step;
 use crate::wait::{Progress, Wait};
-use crate::{files, objects};
 use clap::{ArgGroup, Args};
 use hanse_api::Conditions as _;
-use hanse_api::kinds::APP_INSTANCES;
-use hanse_api::resources::app::AppDefinition;
-use hanse_api::resources::app_instance::{
+use hanse_api::apps::AppInstance;
+use hanse_api::apps::app::AppDefinition;
+use hanse_api::apps::app_instance::{
     ANNOTATION_REDEPLOY, AppDestination, AppInstanceSpec, AppPhase, AppRef, DestinationKind,
 };
-use hanse_api::resources::{self, AppInstance};
+use hanse_api::kinds::APP_INSTANCES;
+use hanse_local::error::{Error, ErrorClass, Result};
+use hanse_local::files;
 use std::path::PathBuf;
 
 const EXAMPLES: &str = "\
@@ -195,7 +196,7 @@ pub(super) async fn install(app: &App, management: &ManagementClient, args: &Ins
 
 /// Returns a reference to the version that is the latest now, so that later versions are not installed unasked.
 async fn latest(management: &ManagementClient, name: &str) -> Result<AppRef> {
-    let Some(found) = management.api::<resources::App>().get(name).await? else {
+    let Some(found) = management.api::<hanse_api::apps::App>().get(name).await? else {
         let hint = "`hanse app catalog` lists the apps; for a chart, add --repo";
         return Err(Error::not_found(format!("app {name} is not in the catalog")).with_hint(hint));
     };

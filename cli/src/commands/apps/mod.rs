@@ -8,11 +8,11 @@ mod view;
 
 use crate::app::App;
 use crate::client::{Api, ManagementClient, Served};
-use crate::error::{Error, Result};
 use crate::flags::{OutputArgs, ProjectArgs};
 use clap::{Args, Subcommand};
+use hanse_api::apps::AppInstance;
 use hanse_api::name::check_subdomain;
-use hanse_api::resources::AppInstance;
+use hanse_local::error::{Error, Result};
 
 /// The subcommands of `app`.
 #[derive(Debug, Subcommand)]

@@ -2,15 +2,15 @@
 
 use crate::app::App;
 use crate::client::{ManagementClient, Served};
-use crate::error::Result;
 use crate::objects;
 use crate::output::Format;
 use crate::output::table::{Table, sanitize};
+use hanse_api::apps::AppInstance;
 use hanse_api::name::project_namespace;
-use hanse_api::resources::{self, AppInstance};
+use hanse_local::error::Result;
 
 pub(super) async fn catalog(app: &App, management: &ManagementClient, format: Format) -> Result<()> {
-    let all = management.api::<resources::App>().list().await?;
+    let all = management.api::<hanse_api::apps::App>().list().await?;
     let mut table = Table::new(&["NAME", "VERSIONS", "PARAMETERS", "DESCRIPTION"]);
     for entry in &all {
         let versions: Vec<&str> = entry.spec.versions.iter().map(|v| v.version.as_str()).collect();

@@ -13,7 +13,6 @@
 //! - The live file (`.note`) is overwritten after every log sync and vote, and synced shortly afterwards
 //!   ([`crate::log::watermark::live_file`]).
 
-pub(crate) mod flusher;
 mod live_file;
 
 use crate::log::watermark::live_file::LiveFile;

@@ -1,6 +1,6 @@
 //! The Argo CD integration with hostile members, lost Secrets, and a connected cluster as the destination.
 
-use crate::features::gitops::{ARGOCD, apply_example, argo_client, wait_for_removal};
+use crate::services::gitops::{ARGOCD, apply_example, argo_client, wait_for_removal};
 use anyhow::{Result, ensure};
 use hanse_e2e::{Installation, ensure_fails};
 use hanse_testkit::blocking::eventually;

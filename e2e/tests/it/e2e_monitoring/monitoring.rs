@@ -1,7 +1,7 @@
 //! Runs the query of every dashboard panel and alert in a real Prometheus that scrapes a running installation.
 
 use crate::deploy::read;
-use crate::observability::metrics::{check_exposition, get};
+use crate::services::metrics::{check_exposition, get};
 use anyhow::{Context as _, Result, ensure};
 use hanse_e2e::{Background, Installation};
 use hanse_testkit::blocking::eventually;

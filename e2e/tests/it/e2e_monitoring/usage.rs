@@ -1,9 +1,9 @@
 //! Kills the coordinator that meters usage. The bill must match the tenant cluster's timestamps to the second.
 
-use crate::observability::cost::{quantity, wait_for_report};
+use crate::services::cost::{quantity, wait_for_report};
 use anyhow::{Context as _, Result, ensure};
-use hanse_api::cost::MeteredResource::{ControlPlane, Cpu, Memory};
-use hanse_api::resources::VirtualClusterInstance;
+use hanse_api::services::cost::MeteredResource::{ControlPlane, Cpu, Memory};
+use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::{Conditions, Timestamp};
 use hanse_e2e::{Installation, MANAGEMENT};
 use hanse_testkit::blocking::eventually;

@@ -1,6 +1,6 @@
 //! The events that a webhook of the platform receives during the life of a tenant cluster.
 
-use crate::observability::webhooks::{events, start_receiver, up_with_webhook};
+use crate::services::webhooks::{events, start_receiver, up_with_webhook};
 use anyhow::{Result, ensure};
 use hanse_e2e::MANAGEMENT;
 use serde_json::json;

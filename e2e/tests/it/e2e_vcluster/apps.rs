@@ -170,7 +170,7 @@ fn member_gains_no_rights_on_the_host() -> Result<()> {
     admin.cannot_install(
         &format!(
             "--cluster CLUSTER -n {}",
-            hanse_api::space::default_namespace(admin.name, "dev")
+            hanse_api::tenants::space::default_namespace(admin.name, "dev")
         ),
         r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "attack"} }"#,
         "belongs to a space",

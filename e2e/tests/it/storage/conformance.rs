@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hanse_api::Timestamp;
-use hanse_api::retention::Retention;
+use hanse_api::services::retention::Retention;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::http_client::{Guard, OutboundConfig};
 use hanse_runtime::rng::SystemRng;

@@ -5,8 +5,8 @@
 //! minutes late.
 
 use hanse_api::Timestamp;
+use hanse_api::access::{AccessKey, KeyActivity, KeyActivitySpec};
 use hanse_api::kinds::KEY_ACTIVITIES;
-use hanse_api::resources::{AccessKey, KeyActivity, KeyActivitySpec};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject, retry_on_conflict};

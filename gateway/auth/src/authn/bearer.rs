@@ -3,7 +3,7 @@
 //! Missing, empty and multiple credentials all yield `None`. There is no value for an anonymous caller, so one cannot
 //! be accepted by accident.
 
-use hanse_api::resources::access_key::ACCESS_KEY_PREFIX;
+use hanse_api::access::access_key::ACCESS_KEY_PREFIX;
 use http::header::{AUTHORIZATION, HeaderMap};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -90,7 +90,7 @@ pub fn enrolment_token(id: &str, secret: &str, ca_sha256: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::resources::access_key::access_key;
+    use hanse_api::access::access_key::access_key;
 
     fn parse_headers(values: &[&str]) -> Option<PresentedKey> {
         let mut headers = HeaderMap::new();

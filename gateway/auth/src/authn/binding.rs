@@ -5,12 +5,14 @@
 
 use super::{Authenticator, LOGIN_KEY_TYPE, sessions};
 use hanse_api::Timestamp;
-use hanse_api::access::{Action, Grantor, ObjectAccess, Owner, Principal, Roles, Scope, Target, decide};
+use hanse_api::access::access_key::scope_uid;
+use hanse_api::access::{
+    AccessKey, Action, Grantor, KeyReference, ObjectAccess, Owner, Principal, RoleName, Roles, Scope, Target, Team,
+    User, decide,
+};
 use hanse_api::kinds::USERS;
-use hanse_api::resources::access_key::scope_uid;
-use hanse_api::resources::{AccessKey, KeyReference, RoleName, Team, User};
-use hanse_api::sleep::annotations::IGNORE_ACTIVITY;
 use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::tenants::sleep::annotations::IGNORE_ACTIVITY;
 use hanse_state::objects::{ObjectError, ObjectKey, Stored};
 use std::collections::BTreeMap;
 

@@ -7,8 +7,7 @@ use super::{
     ACCESS_KEY_PREFIX, Authenticator, Identity, LINK_KEY_TYPE, LOGIN_KEY_TYPE, parse_access_key, unauthorized,
 };
 use hanse_api::Timestamp;
-use hanse_api::access::Owner;
-use hanse_api::resources::{AccessKeySpec, KeyBinding};
+use hanse_api::access::{AccessKeySpec, KeyBinding, Owner};
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_state::objects::Op;

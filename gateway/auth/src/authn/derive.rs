@@ -9,8 +9,7 @@
 use super::binding::{MAX_CHAIN_LEN, ParentLifetime};
 use super::{Credential, Identity};
 use hanse_api::Timestamp;
-use hanse_api::access::Grantor;
-use hanse_api::resources::KeyReference;
+use hanse_api::access::{Grantor, KeyReference};
 use hanse_api::status::{ApiResult, Reason, Status};
 use std::time::Duration;
 

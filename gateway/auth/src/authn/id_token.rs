@@ -2,8 +2,8 @@
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
-use hanse_api::resources::LoginSession;
-use hanse_api::resources::user::is_reserved_group;
+use hanse_api::access::LoginSession;
+use hanse_api::access::user::is_reserved_group;
 use hanse_api::status::ApiResult;
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::Objects;

@@ -1,8 +1,8 @@
 //! Creation of key IDs and of the access keys that a login issues.
 
 use super::{LOGIN_KEY_TYPE, access_key};
+use hanse_api::access::{AccessKeySpec, KeyBinding};
 use hanse_api::kinds::ACCESS_KEYS;
-use hanse_api::resources::{AccessKeySpec, KeyBinding};
 use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::{Backend, new_object};
 use hanse_runtime::pki::sha256_hex;

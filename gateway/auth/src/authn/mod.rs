@@ -19,7 +19,7 @@ pub mod sessions;
 
 pub use bearer::{ENROLMENT_TOKEN_PREFIX, SCOPED_TOKEN_PREFIX, enrolment_token};
 pub(crate) use bearer::{PresentedKey, parse_access_key};
-pub use hanse_api::resources::access_key::{ACCESS_KEY_PREFIX, access_key};
+pub use hanse_api::access::access_key::{ACCESS_KEY_PREFIX, access_key};
 pub use scoped::ScopedToken;
 
 use crate::freshness::Freshness;
@@ -27,8 +27,7 @@ use crate::rbac_cache::{LookupCache, RbacCache};
 use crate::sealed::open;
 use activity::ActivityTracker;
 use derive::Lineage;
-use hanse_api::access::{Owner, Principal};
-use hanse_api::resources::{AccessKey, AccessKeySpec, User};
+use hanse_api::access::{AccessKey, AccessKeySpec, Owner, Principal, User};
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_api::{Resource, Timestamp};
 use hanse_apiserver::backend::Backend;
@@ -272,7 +271,7 @@ impl Authenticator {
             return Err(unauthorized("the token has expired"));
         }
         let name = identity_name(&external_user.issuer, &external_user.subject);
-        let link = self.get::<hanse_api::resources::Identity>(&name).await?;
+        let link = self.get::<hanse_api::access::Identity>(&name).await?;
         let link = link.ok_or_else(|| unauthorized("no user is linked to this provider account"))?;
         let all_sessions_ended = ended_at(&self.objects, &name)
             .await?
@@ -452,7 +451,7 @@ fn unauthorized(reason: &str) -> Box<Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::resources::PreviousSecret;
+    use hanse_api::access::PreviousSecret;
 
     #[test]
     fn rotated_secret_is_valid_until_expiry_and_empty_hash_never_matches() {

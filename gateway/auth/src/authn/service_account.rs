@@ -13,9 +13,9 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use hanse_api::Timestamp;
 use hanse_api::access::grantors::Tokens;
 use hanse_api::access::{GROUP_AUTHENTICATED, Principal};
+use hanse_api::fleet::{RevokedKey, TenantStore};
 use hanse_api::meta::ObjectMeta;
 use hanse_api::name::{check_label, check_subdomain, project_namespace};
-use hanse_api::resources::{RevokedKey, TenantStore};
 use hanse_apiserver::backend::Backend;
 use http::HeaderMap;
 use serde::Deserialize;
@@ -68,7 +68,7 @@ struct Claims {
     iat: Option<i64>,
 }
 
-/// The public part of a [`hanse_api::intent::TenantPki`] that verifies tokens.
+/// The public part of a [`hanse_api::fleet::intent::TenantPki`] that verifies tokens.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct PublicPki {

@@ -3,8 +3,8 @@
 //! One SignOut object per user invalidates every login key created at an earlier store revision. A sign-out is
 //! therefore one small transaction regardless of the number of keys, and does not depend on clocks.
 
+use hanse_api::access::{SignOut, SignOutSpec};
 use hanse_api::kinds::SIGN_OUTS;
-use hanse_api::resources::{SignOut, SignOutSpec};
 use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::{Backend, new_object};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};

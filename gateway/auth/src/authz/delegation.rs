@@ -3,11 +3,10 @@
 use super::Authorizer;
 use super::roles::{RoleCache, get_local};
 use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Grantors, WEBHOOK};
-use hanse_api::access::{GROUP_ADMINS, Grantor, Owner, Principal, Target};
+use hanse_api::access::{GROUP_ADMINS, Grantor, Owner, Principal, Project, ProjectSecret, Target};
 use hanse_api::kinds::{PLATFORM_NAMESPACE, SHARED_SECRETS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::meta::Object;
 use hanse_api::name::{check_subdomain, project_of_namespace};
-use hanse_api::resources::{Project, ProjectSecret};
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_state::objects::StoredObject;

@@ -4,10 +4,9 @@
 use super::Authorizer;
 use super::roles::{RoleCache, tenant_of_snapshot};
 use async_trait::async_trait;
-use hanse_api::access::{Action, Membership, Principal, ProjectRole, Role, Roles, Scope, Target, decide};
+use hanse_api::access::{Action, Membership, Principal, Project, ProjectRole, Role, Roles, Scope, Target, decide};
 use hanse_api::kinds::{HANSE_GROUP, InProject, KindName, LOFT_GROUP, PROJECTS};
 use hanse_api::name::{project_namespace, project_of_namespace};
-use hanse_api::resources::Project;
 use hanse_api::status::ApiResult;
 use hanse_apiserver::authorization::{AccessControl, Fallback, ObjectFilter};
 use hanse_apiserver::kind::Kind;

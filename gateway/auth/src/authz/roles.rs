@@ -3,14 +3,14 @@
 use super::Authorizer;
 use hanse_api::access::grantors::{Grantors, REGISTRATION};
 use hanse_api::access::{
-    Action, GROUP_ADMINS, GROUP_TEAM_PREFIX, Membership, ObjectAccess, Owner, Principal, Role, Roles, Subject, Target,
-    decide,
+    Action, GROUP_ADMINS, GROUP_TEAM_PREFIX, Membership, ObjectAccess, Owner, Principal, Project, ProjectSpec, Role,
+    Roles, Subject, Target, User, decide,
 };
 use hanse_api::kinds::{
     self, Access, CLUSTERS, KindName, PLATFORM_NAMESPACE, SPACE_INSTANCES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{check_label, project_namespace, project_of_namespace};
-use hanse_api::resources::{Project, ProjectSpec, Snapshot, User};
+use hanse_api::services::Snapshot;
 use hanse_apiserver::object::meta_str;
 use hanse_state::objects::{Api, ObjectKey};
 use serde::Serialize;

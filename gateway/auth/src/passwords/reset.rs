@@ -2,8 +2,8 @@
 
 use super::{Passwords, has_password, set_password_op, validate_password, verify_password};
 use crate::authn::{Authenticator, RESET_KEY_TYPE, parse_access_key, secret_validity, sessions};
+use hanse_api::access::{AccessKey, User};
 use hanse_api::kinds::{PASSWORDS, USERS};
-use hanse_api::resources::{AccessKey, User};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_runtime::pki::sha256_hex;

@@ -8,7 +8,7 @@ use crate::pages::{self, LoginPurpose};
 use crate::pkce::is_challenge;
 use crate::sealed::{AuthorizationCode, AuthorizationRequest};
 use hanse_api::Timestamp;
-use hanse_api::resources::OidcClientSpec;
+use hanse_api::access::OidcClientSpec;
 use hanse_apiserver::body::Response;
 use hanse_apiserver::query::Query;
 use hanse_auth::authn::keys::AuthenticatedUser;

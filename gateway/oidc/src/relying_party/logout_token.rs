@@ -1,6 +1,5 @@
 //! Parsing and validation of logout tokens (OpenID Connect Back-Channel Logout 1.0, sections 2.4 and 2.6).
 
-use super::provider::ALGORITHMS;
 use super::sessions::{LogoutTarget, session_name};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -13,6 +12,18 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::time::Duration;
 
+/// Accepted signature algorithms. Symmetric algorithms and `none` are excluded.
+pub(crate) const ALGORITHMS: [CoreJwsSigningAlgorithm; 9] = [
+    CoreJwsSigningAlgorithm::RsaSsaPkcs1V15Sha256,
+    CoreJwsSigningAlgorithm::RsaSsaPkcs1V15Sha384,
+    CoreJwsSigningAlgorithm::RsaSsaPkcs1V15Sha512,
+    CoreJwsSigningAlgorithm::RsaSsaPssSha256,
+    CoreJwsSigningAlgorithm::RsaSsaPssSha384,
+    CoreJwsSigningAlgorithm::RsaSsaPssSha512,
+    CoreJwsSigningAlgorithm::EcdsaP256Sha256,
+    CoreJwsSigningAlgorithm::EcdsaP384Sha384,
+    CoreJwsSigningAlgorithm::EdDsa,
+];
 /// Event that a logout token must contain.
 const LOGOUT_EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
 /// Maximum length of a token.

@@ -2,7 +2,7 @@
 
 use super::claims::map_claims;
 use super::http::{HttpError, ProviderHttpClient};
-use super::logout_token::{LogoutClaims, LogoutToken, is_logout};
+use super::logout_token::{ALGORITHMS, LogoutClaims, LogoutToken, is_logout};
 use super::sessions::session_name;
 use super::settings::OidcIssuer;
 use crate::error::ProviderConfigError;
@@ -38,18 +38,6 @@ const METADATA_MAX_STALE: Duration = Duration::from_secs(24 * 3600);
 const MIN_DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum time by which a provider's clock may be ahead.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
-/// Accepted signature algorithms. Symmetric algorithms and `none` are excluded.
-pub(crate) const ALGORITHMS: [CoreJwsSigningAlgorithm; 9] = [
-    CoreJwsSigningAlgorithm::RsaSsaPkcs1V15Sha256,
-    CoreJwsSigningAlgorithm::RsaSsaPkcs1V15Sha384,
-    CoreJwsSigningAlgorithm::RsaSsaPkcs1V15Sha512,
-    CoreJwsSigningAlgorithm::RsaSsaPssSha256,
-    CoreJwsSigningAlgorithm::RsaSsaPssSha384,
-    CoreJwsSigningAlgorithm::RsaSsaPssSha512,
-    CoreJwsSigningAlgorithm::EcdsaP256Sha256,
-    CoreJwsSigningAlgorithm::EcdsaP384Sha384,
-    CoreJwsSigningAlgorithm::EdDsa,
-];
 
 /// All claims other than the standard ones.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -4,8 +4,8 @@
 use super::provider::Provider;
 use super::settings::OidcIssuer;
 use crate::error::ProviderConfigError;
+use hanse_api::access::IdentityProvider;
 use hanse_api::kinds::IDENTITY_PROVIDERS;
-use hanse_api::resources::IdentityProvider;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_runtime::backoff::Backoff;

@@ -5,9 +5,9 @@
 
 use crate::error::{LoginError, rejected};
 use hanse_api::Timestamp;
+use hanse_api::access::{LoginSession, LoginSessionSpec};
 use hanse_api::kinds::{ACCESS_KEYS, KindName, OIDC_GRANTS};
 use hanse_api::meta::Object;
-use hanse_api::resources::{LoginSession, LoginSessionSpec};
 use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::{Backend, new_object};
 use hanse_auth::authn::keys::AuthenticatedUser;

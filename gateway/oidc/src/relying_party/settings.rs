@@ -1,7 +1,7 @@
 //! Configuration of an identity provider.
 
+use hanse_api::access::IdentityProvider;
 use hanse_api::name::check_label;
-use hanse_api::resources::IdentityProvider;
 use openidconnect::url::Url;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;

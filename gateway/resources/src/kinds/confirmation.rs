@@ -1,17 +1,17 @@
 //! Rejects requests that would lose machines, running work or volumes until the caller confirms that, and serves the
-//! `deletionplan` subresource. [`hanse_api::loss`] has the rules.
+//! `deletionplan` subresource. [`hanse_api::tenants::loss`] has the rules.
 
-use super::tenant_deletion::undelete_notice;
+use super::tenants::deletion::undelete_notice;
 use crate::admission::is_stand_in;
 use crate::context::Context;
 use crate::kinds::deletion_protection::check_tenant_protection;
 use crate::request::SpecialRequest;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
-use hanse_api::loss::{ANNOTATION_CONFIRM, Operation, pools_digest};
-use hanse_api::resources::VirtualClusterInstance;
-use hanse_api::resources::virtual_cluster_instance::{definition, host, template_name};
-use hanse_api::sleep::Client;
 use hanse_api::status::ApiResult;
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::loss::{ANNOTATION_CONFIRM, Operation, pools_digest};
+use hanse_api::tenants::sleep::Client;
+use hanse_api::tenants::virtual_cluster_instance::{definition, host, template_name};
 use hanse_apiserver::kind::Subresource;
 use hanse_state::objects::Stored;
 use serde_json::{Value, json};
@@ -51,7 +51,7 @@ pub(super) async fn admit_update(
         return Ok(());
     }
     let after = &mut *future.unwrap_or_else(|| Box::new(new.clone()));
-    hanse_api::sleep::apply_commands(
+    hanse_api::tenants::sleep::apply_commands(
         &before.metadata.annotations,
         after,
         Client::default(),

@@ -1,11 +1,11 @@
 //! Deletion protection, which users turn on with an annotation or in a tenant cluster's `vcluster.yaml`.
 
-use hanse_api::deletion::protection;
 use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::meta::ObjectMeta;
-use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::status::ApiResult;
-use hanse_api::tenant_config::TenantConfig;
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::deletion::protection;
 use hanse_apiserver::errors;
 
 /// Rejects the deletion of an object that has the annotation.

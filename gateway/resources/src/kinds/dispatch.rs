@@ -1,6 +1,7 @@
 //! Connects the generic API server to the hooks of each kind.
 
-use super::{grants, hooks_of, members};
+use super::access::{grants, members};
+use super::hooks_of;
 use crate::adapter::KindHooks;
 use crate::admission::{AuthzContext, Written};
 use crate::context::Context;

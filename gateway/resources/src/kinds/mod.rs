@@ -3,56 +3,20 @@
 //! Shared between kinds: `grants` (owners and access lists), `credentials`, `members` and `deletion_protection`.
 //! `special` lists the resources that are not stored, and `dispatch` connects the kinds to the API server.
 
-pub(crate) mod access_key;
-pub(crate) mod access_review;
+pub(crate) mod access;
 mod apps;
-mod audit;
 mod builtin;
-pub(crate) mod cluster;
-mod cluster_access;
-mod cluster_role_template;
 pub(crate) mod confirmation;
-pub(crate) mod cost;
-pub(crate) mod credentials;
-pub(crate) mod deleted_project;
-pub(crate) mod deleted_virtual_cluster;
 mod deletion_protection;
 pub(crate) mod dispatch;
-mod drill;
-mod external_tenant;
-pub(crate) mod force_deletion;
-mod grants;
-mod identity;
-mod identity_provider;
-pub(crate) mod installation;
-mod kubernetes_version;
-pub(crate) mod members;
+pub(crate) mod fleet;
 mod namespace;
 pub(crate) mod nodes;
-mod oidc;
-pub(crate) mod placement;
-pub(crate) mod project;
-mod region;
-pub(crate) mod scoped_token;
-mod secret;
-pub(crate) mod self_review;
-pub(crate) mod server;
-mod snapshot;
-pub(crate) mod snapshot_restore;
-mod space;
+pub(crate) mod services;
 pub(crate) mod special;
-mod team;
-mod template;
-mod template_admission;
-pub(crate) mod template_preview;
-mod tenant_deletion;
-mod tenant_helm;
-mod tenant_sleep;
+pub(crate) mod tenants;
 #[cfg(test)]
 mod tests;
-pub(crate) mod user;
-mod virtual_cluster_instance;
-mod webhook;
 
 pub use apps::build_job as build_app_job;
 
@@ -76,15 +40,15 @@ static KINDS: &[&dyn KindHooks] = &[
     served::<builtin::rbac::RolesView>(),
     served::<builtin::rbac::RoleBindingsView>(),
     served::<builtin::custom_resource_definition::Definitions>(),
-    served::<project::Projects>(),
-    served::<deleted_project::DeletedProjects>(),
-    served::<cluster::Clusters>(),
-    served::<virtual_cluster_instance::VirtualClusterInstances>(),
+    served::<access::project::Projects>(),
+    served::<access::deleted_project::DeletedProjects>(),
+    served::<fleet::cluster::Clusters>(),
+    served::<tenants::virtual_cluster_instance::VirtualClusterInstances>(),
     // The garbage collector empties a project in this order, and deleting a tenant cluster can create one of these.
-    served::<deleted_virtual_cluster::DeletedVirtualClusters>(),
-    served::<snapshot::Snapshots>(),
-    served::<space::SpaceInstances>(),
-    served::<space::SpaceTemplates>(),
+    served::<tenants::deleted_virtual_cluster::DeletedVirtualClusters>(),
+    served::<services::snapshot::Snapshots>(),
+    served::<tenants::space::SpaceInstances>(),
+    served::<tenants::space::SpaceTemplates>(),
     served::<nodes::claim::NodeClaims>(),
     served::<nodes::derived::NodeEnvironments>(),
     served::<nodes::derived::NodePoolSets>(),
@@ -92,42 +56,42 @@ static KINDS: &[&dyn KindHooks] = &[
     served::<nodes::derived::NodeTypes>(),
     served::<nodes::profile::NodeProfiles>(),
     served::<nodes::reservation::GpuReservations>(),
-    served::<template::VirtualClusterTemplates>(),
+    served::<tenants::template::VirtualClusterTemplates>(),
     served::<apps::catalog::Apps>(),
     served::<apps::instance::AppInstances>(),
-    served::<secret::ProjectSecrets>(),
-    served::<secret::SharedSecrets>(),
-    served::<webhook::Webhooks>(),
-    served::<user::Users>(),
-    served::<team::Teams>(),
-    served::<cluster_role_template::ClusterRoleTemplates>(),
-    served::<cluster_access::ClusterAccesses>(),
-    served::<access_key::AccessKeys>(),
-    served::<access_key::OwnedAccessKeys>(),
-    storage_alias::<cluster_access::ClusterAccesses>(),
-    storage_alias::<cluster_role_template::ClusterRoleTemplates>(),
-    storage_alias::<cluster::Clusters>(),
-    storage_alias::<project::Projects>(),
-    storage_alias::<secret::SharedSecrets>(),
-    storage_alias::<space::SpaceInstances>(),
-    storage_alias::<space::SpaceTemplates>(),
-    storage_alias::<team::Teams>(),
-    storage_alias::<user::Users>(),
-    storage_alias::<virtual_cluster_instance::VirtualClusterInstances>(),
-    storage_alias::<template::VirtualClusterTemplates>(),
-    served::<identity::Identities>(),
-    served::<identity_provider::IdentityProviders>(),
-    served::<oidc::Clients>(),
-    served::<oidc::Grants>(),
-    served::<oidc::Keys>(),
-    served::<audit::Events>(),
-    served::<audit::Chains>(),
-    served::<audit::Sinks>(),
-    served::<region::Regions>(),
-    served::<placement::policy::PlacementPolicies>(),
-    served::<cost::PriceLists>(),
-    served::<drill::Drills>(),
-    served::<server::Servers>(),
+    served::<access::secret::ProjectSecrets>(),
+    served::<access::secret::SharedSecrets>(),
+    served::<services::webhook::Webhooks>(),
+    served::<access::user::Users>(),
+    served::<access::team::Teams>(),
+    served::<access::cluster_role_template::ClusterRoleTemplates>(),
+    served::<access::cluster_access::ClusterAccesses>(),
+    served::<access::access_key::AccessKeys>(),
+    served::<access::access_key::OwnedAccessKeys>(),
+    storage_alias::<access::cluster_access::ClusterAccesses>(),
+    storage_alias::<access::cluster_role_template::ClusterRoleTemplates>(),
+    storage_alias::<fleet::cluster::Clusters>(),
+    storage_alias::<access::project::Projects>(),
+    storage_alias::<access::secret::SharedSecrets>(),
+    storage_alias::<tenants::space::SpaceInstances>(),
+    storage_alias::<tenants::space::SpaceTemplates>(),
+    storage_alias::<access::team::Teams>(),
+    storage_alias::<access::user::Users>(),
+    storage_alias::<tenants::virtual_cluster_instance::VirtualClusterInstances>(),
+    storage_alias::<tenants::template::VirtualClusterTemplates>(),
+    served::<access::identity::Identities>(),
+    served::<access::identity_provider::IdentityProviders>(),
+    served::<access::oidc::Clients>(),
+    served::<access::oidc::Grants>(),
+    served::<access::oidc::Keys>(),
+    served::<access::audit::Events>(),
+    served::<access::audit::Chains>(),
+    served::<access::audit::Sinks>(),
+    served::<fleet::region::Regions>(),
+    served::<fleet::placement::policy::PlacementPolicies>(),
+    served::<services::cost::PriceLists>(),
+    served::<fleet::drill::Drills>(),
+    served::<fleet::server::Servers>(),
 ];
 
 /// Everything that the management API serves.

@@ -225,7 +225,7 @@ proptest! {
 #[test]
 fn defaults_keep_the_spelling_of_other_fields() {
     let mut user = json!({ "metadata": { "name": "ann" }, "spec": { "disabled": false, "groups": [] } });
-    served::<super::user::Users>()
+    served::<super::access::user::Users>()
         .prepare(None, &mut user, &Principal::default())
         .unwrap();
     assert_eq!(
@@ -236,7 +236,7 @@ fn defaults_keep_the_spelling_of_other_fields() {
 
 #[test]
 fn undecodable_object_can_be_replaced_but_not_written() {
-    let (kind, caller) = (served::<super::secret::ProjectSecrets>(), Principal::default());
+    let (kind, caller) = (served::<super::access::secret::ProjectSecrets>(), Principal::default());
     let mut damaged = json!({ "metadata": { "name": "a" }, "spec": { "owner": { "user": "ann" }, "data": 1 } });
     let mut repaired = json!({ "metadata": { "name": "a" } });
     kind.prepare(Some(&damaged), &mut repaired, &caller).unwrap();

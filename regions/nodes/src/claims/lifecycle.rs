@@ -7,15 +7,14 @@ use std::time::Duration;
 
 use hanse_api::condition::{clip, quote};
 use hanse_api::event::Notice;
-use hanse_api::nodes::report::NodeReport;
-use hanse_api::nodes::scheduling::Taint;
-use hanse_api::nodes::{ResourceList, amount, gpus};
-use hanse_api::quantity::Quantity;
-use hanse_api::resources::node_claim::{
+use hanse_api::nodes::claim::{
     Allocation, DRAINED, FINALIZER, HEALTHY, INITIALIZED, LAUNCHED, NodeClaimStatus, REGISTERED, Release, SCHEDULED,
     TERMINATING,
 };
-use hanse_api::resources::{NodeClaim, NodeEnvironment};
+use hanse_api::nodes::report::NodeReport;
+use hanse_api::nodes::scheduling::Taint;
+use hanse_api::nodes::{NodeClaim, NodeEnvironment, ResourceList, amount, gpus};
+use hanse_api::quantity::Quantity;
 use hanse_api::{Condition, ConditionStatus, Conditions, Timestamp};
 use hanse_autoscaler::Blocker;
 use hanse_providers::ProviderError;

@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
+use hanse_api::nodes::claim::{Allocation, DRAINED, FINALIZER, HEALTHY, INITIALIZED, LAUNCHED, REGISTERED, SCHEDULED};
 use hanse_api::nodes::report::NodeReport;
-use hanse_api::resources::node_claim::{
-    Allocation, DRAINED, FINALIZER, HEALTHY, INITIALIZED, LAUNCHED, REGISTERED, SCHEDULED,
-};
-use hanse_api::resources::{NodeClaim, NodeEnvironment};
+use hanse_api::nodes::{NodeClaim, NodeEnvironment};
 use hanse_api::{Conditions, Timestamp};
 use hanse_autoscaler::Blocker;
 use hanse_providers::{Machine, ProviderError};

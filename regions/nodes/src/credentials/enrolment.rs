@@ -6,10 +6,10 @@
 use super::CredentialError;
 use hanse_api::meta::Condition;
 use hanse_api::name::check_subdomain;
+use hanse_api::nodes::credential::TOKEN_REUSED;
 use hanse_api::nodes::join::NodeBootstrap;
-use hanse_api::resources::node_credential::TOKEN_REUSED;
-use hanse_api::resources::node_profile::NodeProfileSpec;
-use hanse_api::resources::{NodeClaim, NodeCredential, NodeProfile};
+use hanse_api::nodes::profile::NodeProfileSpec;
+use hanse_api::nodes::{NodeClaim, NodeCredential, NodeProfile};
 use hanse_api::{Conditions, Timestamp};
 use hanse_runtime::pki::{Ca, LeafSpec, csr_key_sha256, sha256_hex};
 use hanse_runtime::seal::Sealer;

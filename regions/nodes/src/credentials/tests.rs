@@ -2,7 +2,7 @@
 
 use super::*;
 use hanse_api::kinds::{NODE_CLAIMS, NODE_PROFILES, SERVERS};
-use hanse_api::resources::node_credential::TOKEN_REUSED;
+use hanse_api::nodes::credential::TOKEN_REUSED;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{Ca, csr_key_sha256, generate_csr, load_certs};
 use hanse_runtime::rng::SystemRng;

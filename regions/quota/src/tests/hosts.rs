@@ -3,10 +3,10 @@
 use super::{NAMESPACE, World, pod, put_pod};
 use crate::Hosted;
 use crate::count::count;
+use hanse_api::access::quota::host::HostUsage;
 use hanse_api::kinds::SPACE_INSTANCES;
 use hanse_api::quantity::Quantity;
-use hanse_api::quota::host::HostUsage;
-use hanse_api::resources::InstanceKind::{self, Space, Tenant};
+use hanse_api::tenants::InstanceKind::{self, Space, Tenant};
 use hanse_runtime::clock::SystemClock;
 use hanse_state::objects::{ObjectKey, Op};
 use hanse_state::{Access, Store};

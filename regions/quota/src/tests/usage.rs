@@ -3,7 +3,7 @@
 use super::{container, cpu_entry, encode, pod_key, requests};
 use crate::usage::{Container, ContainerStatus, Pod, PodSpec, PodStatus, unspecified, usage};
 use bytes::Bytes;
-use hanse_api::quota::CountedResource;
+use hanse_api::access::quota::CountedResource;
 use std::collections::BTreeSet;
 
 /// Returns a pod with two containers of 1 and 2 CPUs, after `change`.

@@ -6,7 +6,7 @@
 use super::transport::Transport;
 use crate::error::StorageError;
 use age::secrecy::{ExposeSecret, SecretString};
-use hanse_api::storage::{BucketUrl, Service};
+use hanse_api::services::storage::{BucketUrl, Service};
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use errors::unexpected_response;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use hanse_api::storage::{BucketUrl, is_valid_path};
+use hanse_api::services::storage::{BucketUrl, is_valid_path};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::http_client::{Client, Guard, Trust, Url};
 use hanse_runtime::supervisor::{Supervisor, TaskKind};

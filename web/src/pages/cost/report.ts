@@ -17,7 +17,7 @@ export const RESOURCES = {
 export type Metered = keyof typeof RESOURCES;
 export const METERED = Object.keys(RESOURCES) as Metered[];
 
-// A report is not stored, so it is not in the OpenAPI documents. These types follow api/src/cost.rs.
+// A report is not stored, so it is not in the OpenAPI documents. These types follow api/src/services/cost.rs.
 export interface Item {
   resource: Metered;
   /** The node type or the GPU model. */

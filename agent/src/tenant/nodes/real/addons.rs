@@ -2,10 +2,10 @@
 
 use super::manifests::{self, ADDON_LABEL, Addon};
 use super::{Desired, RESYNC_INTERVAL, ranges, real_claims, wait_for_change};
-use crate::egress::ClusterRanges;
+use crate::proxy::egress::ClusterRanges;
 use crate::tenant::nodes::session::{self, Session};
-use hanse_api::kubernetes_version::Version;
 use hanse_api::nodes::pool::Addons;
+use hanse_api::tenants::kubernetes_version::Version;
 use hanse_k8s::{ApiClient, ApiError};
 use serde::Deserialize;
 use serde_json::json;

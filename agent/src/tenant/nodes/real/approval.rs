@@ -5,7 +5,7 @@
 
 use super::request::{self, Names};
 use super::{Desired, PASS_PAUSE, current_nodes, ranges, real_claims};
-use crate::egress::{ClusterRanges, RealNode, UNSUPPORTED_HOST};
+use crate::proxy::egress::{ClusterRanges, RealNode, UNSUPPORTED_HOST};
 use crate::tenant::nodes::session::{self, Session, ignore_race};
 use crate::tenant::nodes::table::{ENTRY_BYTES, Summary, Table};
 use crate::tenant::nodes::wire::Object;
@@ -222,7 +222,7 @@ async fn record(session: &Session, name: &str, version: &str, decision: Decision
 mod tests {
     use super::*;
     use crate::tenant::settings;
-    use hanse_api::intent::ControlPlaneConfig;
+    use hanse_api::fleet::intent::ControlPlaneConfig;
 
     /// Decides a request of `user` for `subject`. It is for a serving certificate if it has alternative names.
     fn decide(user: &str, subject: &str, alternatives: &str, is_confined: bool) -> Option<bool> {

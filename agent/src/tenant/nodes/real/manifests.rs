@@ -3,11 +3,11 @@
 //! Every add-on is a DaemonSet, including CoreDNS. The pending pods of a Deployment would make the autoscaler add a
 //! node, and its running pods would keep the last one from being released.
 
-use crate::egress::ClusterRanges;
+use crate::proxy::egress::ClusterRanges;
 use crate::tenant::render::SIMULATED_LABEL;
-use hanse_api::kubernetes_version::Version;
 use hanse_api::nodes::join::{API_SERVER_ADDRESS, cluster_dns};
 use hanse_api::nodes::pool::Addons;
+use hanse_api::tenants::kubernetes_version::Version;
 use serde_json::{Value, json};
 
 /// Label of each object of an add-on. Its value is the name of the add-on.

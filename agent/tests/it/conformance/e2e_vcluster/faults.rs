@@ -3,8 +3,8 @@
 use super::webhook::{self, Fault};
 use super::{CHART_VERSION, NAME, Vcluster, host, kubectl, on_node};
 use crate::conformance::{Harness, NEW_VERSION, STEP_TIMEOUT, Suite, create_config_map};
-use hanse_api::intent::TenantState::{self, Failed, Sleeping, Starting};
-use hanse_api::intent::{BackingStore, HelmIntent, TenantReport};
+use hanse_api::fleet::intent::TenantState::{self, Failed, Sleeping, Starting};
+use hanse_api::fleet::intent::{BackingStore, HelmIntent, TenantReport};
 use hanse_testkit::eventually_within;
 use serde_json::{Value, json};
 

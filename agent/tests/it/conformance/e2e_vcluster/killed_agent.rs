@@ -5,7 +5,7 @@ use super::on_node;
 use super::webhook::{self, Fault};
 use crate::conformance::{Harness, NEW_VERSION, Suite, create_config_map};
 use hanse_agent::{Agent, Deps};
-use hanse_api::intent::Intent;
+use hanse_api::fleet::intent::Intent;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
@@ -40,7 +40,9 @@ fn pending_upgrade_is_completed_after_the_agent_is_killed() {
         let mut suite = Suite::start(harness).await;
         let fault = webhook::start().await;
         // The agent that is killed has no store to offer.
-        suite.request(|tenant| tenant.helm.as_mut().unwrap().backing_store = hanse_api::intent::BackingStore::Cluster);
+        suite.request(|tenant| {
+            tenant.helm.as_mut().unwrap().backing_store = hanse_api::fleet::intent::BackingStore::Cluster
+        });
         suite.wait_serving("the installation", &suite.digest()).await;
         create_config_map(&suite.client, "data".into()).await.unwrap();
         suite.supervisor.shut_down(Duration::from_secs(2)).await;

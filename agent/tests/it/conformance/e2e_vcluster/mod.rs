@@ -8,7 +8,7 @@ use super::Harness;
 use crate::tenant_lifecycle::{Fixture, kill};
 use hanse_agent::config::HelmConfig as Settings;
 use hanse_agent::{Agent, AgentConfig};
-use hanse_api::intent::{ControlPlaneConfig, HelmConfig, HelmIntent, TenantIntent};
+use hanse_api::fleet::intent::{ControlPlaneConfig, HelmConfig, HelmIntent, TenantIntent};
 use hanse_runtime::supervisor::Supervisor;
 use hanse_testkit::Run as _;
 use serde_json::{Value, json};
@@ -94,7 +94,7 @@ impl Vcluster {
 
     async fn new() -> Self {
         let address = kubectl("get nodes -o jsonpath={.items[0].status.addresses[0].address}");
-        let ports = json!([{"port": hanse_agent::store_service::PORT}]);
+        let ports = json!([{"port": hanse_agent::store::service::PORT}]);
         let metadata = json!({"name": NAME, "labels": {"kubernetes.io/service-name": NAME}});
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"ports": ports}});
         let endpoints = json!({

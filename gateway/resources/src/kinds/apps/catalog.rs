@@ -3,14 +3,14 @@
 use super::secret_target;
 use crate::admission::{AuthzContext, Change, TypedKind};
 use crate::columns::{Column, cell, column, wide_column};
-use crate::kinds::grants::admit_grants;
+use crate::kinds::access::grants::admit_grants;
 use async_trait::async_trait;
+use hanse_api::apps::app::{App, AppChart};
 use hanse_api::apps::validation::validate_app;
 use hanse_api::kinds::APPS;
 use hanse_api::name::project_namespace;
-use hanse_api::resources::Definition;
-use hanse_api::resources::app::{App, AppChart};
 use hanse_api::status::{ApiResult, Cause};
+use hanse_api::tenants::Definition;
 use hanse_apiserver::errors;
 use hanse_apiserver::kind::{KindInfo, Listing};
 use serde_json::json;

@@ -4,17 +4,18 @@ use super::{project, read, secret_target, target};
 use crate::context::Context;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hanse_api::access::{CLUSTER_ADMIN, GROUP_TENANT_ADMINS, GROUP_TENANT_ROLE_PREFIX, Principal, Target};
+use hanse_api::access::{
+    CLUSTER_ADMIN, GROUP_TENANT_ADMINS, GROUP_TENANT_ROLE_PREFIX, Principal, ProjectSecret, Target,
+};
+use hanse_api::apps::app::{App, ProjectSecretRef};
+use hanse_api::apps::app_instance::{AppInstance, AppResult, release_name};
 use hanse_api::apps::protocol::{AppContent, AppJob};
 use hanse_api::apps::validation::timeout;
 use hanse_api::kinds::{APPS, PROJECT_SECRETS};
 use hanse_api::meta::Object;
 use hanse_api::name::project_namespace;
-use hanse_api::resources::ProjectSecret;
-use hanse_api::resources::app::{App, ProjectSecretRef};
-use hanse_api::resources::app_instance::{AppInstance, AppResult, release_name};
-use hanse_api::space;
 use hanse_api::status::{Reason, Status};
+use hanse_api::tenants::space;
 use hanse_template::{BuiltIns, TemplateError};
 use serde_json::Value;
 

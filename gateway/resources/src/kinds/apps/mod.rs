@@ -10,10 +10,10 @@ mod job;
 pub use job::build_job;
 
 use hanse_api::access::Target;
+use hanse_api::apps::AppInstance;
+use hanse_api::apps::app_instance::DestinationKind;
 use hanse_api::kinds::{KindName, PROJECT_SECRETS};
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::AppInstance;
-use hanse_api::resources::app_instance::DestinationKind;
 use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::Backend;
 use hanse_state::objects::ObjectKey;

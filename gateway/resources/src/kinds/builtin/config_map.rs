@@ -3,7 +3,7 @@
 use super::secret::{count, too_long, validate_immutable, validate_key};
 use super::{BuiltinKind, Validate, invalid};
 use crate::columns::{Column, cell, column};
-use hanse_api::resources::secret::MAX_SECRET_BYTES;
+use hanse_api::access::secret::MAX_SECRET_BYTES;
 use hanse_api::status::Cause;
 use hanse_apiserver::kind::{BuiltinTraits, KindInfo, Listing};
 use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, decode_base64, explicit, field, message};

@@ -14,7 +14,7 @@ pub(crate) mod rbac;
 pub(crate) mod secret;
 pub(crate) mod service_account;
 
-use super::project::require_active_project;
+use super::access::project::require_active_project;
 use crate::admission::TypedKind;
 use crate::columns::Column;
 use async_trait::async_trait;

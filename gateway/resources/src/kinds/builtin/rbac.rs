@@ -7,14 +7,14 @@
 use crate::admission::TypedKind;
 use crate::columns::{Column, cell, column, wide_column};
 use async_trait::async_trait;
+use hanse_api::access::user::MANAGEMENT_ADMIN;
 use hanse_api::access::{
     self, GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_TEAM_PREFIX, Membership, PROJECT_ADMIN, PROJECT_USER,
     PROJECT_VIEWER, PolicyRule, Principal, ProjectRole, Roles,
 };
+use hanse_api::access::{ClusterRoleTemplate, Project, Team, User};
 use hanse_api::kinds::{self, KindName, RBAC_GROUP};
 use hanse_api::name::{project_namespace, project_of_namespace};
-use hanse_api::resources::user::MANAGEMENT_ADMIN;
-use hanse_api::resources::{ClusterRoleTemplate, Project, Team, User};
 use hanse_api::status::ApiResult;
 use hanse_apiserver::kind::{BuiltinTraits, KindInfo, VirtualStorage};
 use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, field, message};

@@ -4,7 +4,7 @@ use super::{BuiltinKind, Validate, forbidden, invalid, required};
 use crate::columns::{Column, cell, column};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hanse_api::resources::secret::MAX_SECRET_BYTES;
+use hanse_api::access::secret::MAX_SECRET_BYTES;
 use hanse_api::status::Cause;
 use hanse_apiserver::kind::{BuiltinTraits, KindInfo};
 use hanse_apiserver::object::{as_map, member_mut};

@@ -16,8 +16,8 @@ pub(crate) mod views;
 
 use crate::columns::cell;
 use hanse_api::kinds::NODE_LEDGERS;
-use hanse_api::resources::node_ledger::{LEDGER_NAME, NodeLedgerSpec};
-use hanse_api::resources::{NodeLedger, NodeProvider, NodeType, node_catalog};
+use hanse_api::nodes::ledger::{LEDGER_NAME, NodeLedgerSpec};
+use hanse_api::nodes::{NodeLedger, NodeProvider, NodeType, catalog};
 use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::{Backend, new_meta};
 use hanse_state::objects::Op;
@@ -32,7 +32,7 @@ pub(super) async fn declared_types(backend: &Backend) -> ApiResult<Vec<NodeType>
     let providers = backend.objects.api::<NodeProvider>().select(|_| true).await?;
     Ok(providers
         .iter()
-        .flat_map(|provider| node_catalog::node_types(provider))
+        .flat_map(|provider| catalog::node_types(provider))
         .collect())
 }
 

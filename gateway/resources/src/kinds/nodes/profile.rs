@@ -3,9 +3,10 @@
 use crate::admission::{AuthzContext, TypedKind};
 use crate::columns::{Column, cell, column, wide_column};
 use async_trait::async_trait;
+use hanse_api::access::Project;
 use hanse_api::kinds::{NODE_CLAIMS, NODE_PROFILES};
-use hanse_api::resources::node_validation::validate_profile;
-use hanse_api::resources::{NodeProfile, Project};
+use hanse_api::nodes::NodeProfile;
+use hanse_api::nodes::validation::validate_profile;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;

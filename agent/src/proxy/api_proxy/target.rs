@@ -1,0 +1,577 @@
+//! Connection pool for the API server of a tenant or of the connected cluster.
+//!
+//! The pool uses HTTP/1.1 with keep-alive and one request per connection at a time. Each watch has its own connection,
+//! so watches never block short requests. (An HTTP/2 connection would carry 100 streams, and request 101 would wait for
+//! a watch to end.) On loopback, a new connection costs a TLS handshake of about a millisecond.
+
+use super::token::Token;
+use super::unavailable;
+use crate::error::AgentError;
+use hanse_api::ApiResult;
+use hanse_api::fleet::intent::{KeyPair, TenantPki};
+use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::pki::{load_certs, load_key};
+use hanse_runtime::proxy::Proxy;
+use hanse_runtime::supervisor::{Supervisor, TaskKind};
+use hanse_tunnel::Body;
+use http::{HeaderValue, Request, Response};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_util::sync::CancellationToken;
+
+/// Timeout for connecting, including the TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of connections to one API server, including watches.
+const MAX_CONNECTIONS: usize = 2000;
+/// Maximum number of idle connections. If it were below a controller's concurrency, every burst would pay for new
+/// handshakes.
+const MAX_IDLE_CONNECTIONS: usize = 64;
+/// Maximum number of headers in a response.
+const MAX_HEADERS: usize = 1000;
+
+/// Error of a request that got no response from the API server.
+#[derive(Debug, thiserror::Error)]
+pub enum TargetError {
+    /// Connecting failed.
+    #[error("its API server at {address} does not accept connections")]
+    Connect {
+        /// Address of the API server.
+        address: String,
+        /// The underlying I/O error.
+        #[source]
+        source: io::Error,
+    },
+    /// Too many connections.
+    #[error("the limit of {MAX_CONNECTIONS} concurrent requests and watches was reached; close some")]
+    Busy,
+    /// The API server is being stopped.
+    #[error("it is being stopped")]
+    Closed,
+    /// The agent's own token cannot be read.
+    #[error("the agent cannot read its token for it")]
+    Token(#[source] AgentError),
+    /// The connection failed before anything was sent.
+    #[error("the connection to its API server failed before the request was sent")]
+    Unsent(#[source] hyper::Error),
+    /// The connection failed while the request was in flight.
+    #[error("the connection to its API server failed in the middle of the request")]
+    Lost(#[source] hyper::Error),
+}
+
+impl TargetError {
+    /// Returns true if the request may succeed on retry.
+    pub const fn retryable(&self) -> bool {
+        match self {
+            Self::Connect { .. } | Self::Busy | Self::Closed | Self::Token(_) | Self::Unsent(_) | Self::Lost(_) => true,
+        }
+    }
+
+    /// Returns true if the request definitely did not reach the API server.
+    pub const fn certainly_not_sent(&self) -> bool {
+        match self {
+            Self::Connect { .. } | Self::Busy | Self::Closed | Self::Token(_) | Self::Unsent(_) => true,
+            Self::Lost(_) => false,
+        }
+    }
+}
+
+/// Address of an API server and the agent's credentials for it.
+pub struct ApiEndpoint {
+    /// Display name of the cluster, for messages.
+    pub display_name: String,
+    /// Host name or IP address, and port.
+    pub address: (String, u16),
+    /// HTTP proxy through which the server is reached, if any.
+    pub proxy: Option<Proxy>,
+    /// Name that the server certificate must have.
+    pub server_name: ServerName<'static>,
+    /// Trusted CAs and an optional client certificate.
+    pub tls: rustls::ClientConfig,
+    /// Bearer token, used if there is no client certificate.
+    pub token: Option<Token>,
+}
+
+impl fmt::Debug for ApiEndpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ApiEndpoint")
+            .field("display_name", &self.display_name)
+            .field("address", &self.address)
+            .finish_non_exhaustive()
+    }
+}
+
+/// An upstream API server and its connection pool.
+pub struct ApiTarget {
+    /// Tenant ID. Empty for the connected cluster's API server.
+    tenant: String,
+    display_name: String,
+    address: (String, u16),
+    proxy: Option<Proxy>,
+    host: HeaderValue,
+    server_name: ServerName<'static>,
+    tls: parking_lot::Mutex<TlsConnector>,
+    /// The client certificate and key that replaced those in the endpoint.
+    renewed: parking_lot::Mutex<Option<KeyPair>>,
+    /// Number of renewals. It changes only while `pool` is locked.
+    generation: AtomicUsize,
+    token: Option<Token>,
+    /// The same API server without the agent's credentials. It has its own connections and its own limit on them.
+    anonymous: Option<Arc<Self>>,
+    clock: SharedClock,
+    supervisor: Supervisor,
+    pool: Mutex<Vec<SendRequest<Body>>>,
+    open: Arc<AtomicUsize>,
+    admitting: AtomicBool,
+    /// Shared with each [`InFlight`].
+    in_flight: Arc<()>,
+    closed: CancellationToken,
+}
+
+impl fmt::Debug for ApiTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ApiTarget")
+            .field("display_name", &self.display_name)
+            .field("address", &self.address)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Guard that counts a request as in flight, so that its API server is not stopped by an upgrade.
+#[derive(Debug, Default)]
+pub(super) struct InFlight {
+    _count: Option<Arc<()>>,
+}
+
+/// An API server target that may not be resolved yet.
+#[derive(Debug)]
+pub struct DeferredTarget {
+    display_name: String,
+    /// The target, or a human-readable reason why it is unavailable.
+    target: watch::Sender<Result<Arc<ApiTarget>, String>>,
+}
+
+impl DeferredTarget {
+    /// Creates a target that is unavailable for the given reason.
+    pub fn new(display_name: &str, reason: &str) -> Self {
+        Self {
+            display_name: display_name.to_owned(),
+            target: watch::Sender::new(Err(reason.to_owned())),
+        }
+    }
+
+    /// Sets the resolved target, or the reason why it is unavailable.
+    pub fn set(&self, target: Result<Arc<ApiTarget>, String>) {
+        self.target.send_modify(|current| *current = target);
+    }
+
+    pub(super) fn get(&self) -> ApiResult<Arc<ApiTarget>> {
+        let target = self.target.borrow().clone();
+        target.map_err(|reason| unavailable(&self.display_name, &reason))
+    }
+}
+
+/// Builds a TLS client configuration from the trusted CAs and an optional client certificate and key.
+///
+/// # Errors
+///
+/// Returns [`AgentError::Tls`] if a certificate or the key is invalid.
+pub fn client_tls(
+    display_name: &str,
+    authorities: Vec<CertificateDer<'static>>,
+    identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+) -> Result<rustls::ClientConfig, AgentError> {
+    let tls_error = |error: rustls::Error| AgentError::Tls {
+        owner: display_name.to_owned(),
+        reason: error.to_string(),
+    };
+    let mut roots = rustls::RootCertStore::empty();
+    for cert in authorities {
+        roots.add(cert).map_err(tls_error)?;
+    }
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(tls_error)?
+        .with_root_certificates(roots);
+    let mut config = match identity {
+        Some((chain, key)) => config.with_client_auth_cert(chain, key).map_err(tls_error)?,
+        None => config.with_no_client_auth(),
+    };
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(config)
+}
+
+impl ApiTarget {
+    /// Creates the target for the API server of `tenant` at `address`, using the keys in `pki`. It receives requests
+    /// only after [`Self::open`].
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a key or certificate in `pki` is invalid.
+    pub fn new(
+        tenant: &str,
+        address: SocketAddr,
+        pki: &TenantPki,
+        clock: SharedClock,
+        supervisor: Supervisor,
+    ) -> Result<Self, AgentError> {
+        let display_name = super::tenant_display_name(tenant);
+        let keys = || AgentError::keys(&display_name);
+        let identity = (
+            load_certs(&pki.admin.cert).map_err(keys())?,
+            load_key(&pki.admin.key).map_err(keys())?,
+        );
+        let target = |identity| {
+            let endpoint = ApiEndpoint {
+                address: (address.ip().to_string(), address.port()),
+                proxy: None,
+                server_name: ServerName::from(address.ip()),
+                tls: client_tls(&display_name, load_certs(&pki.ca.cert).map_err(keys())?, identity)?,
+                token: None,
+                display_name: display_name.clone(),
+            };
+            Self::from_endpoint(tenant, endpoint, clock.clone(), supervisor.clone())
+        };
+        Ok(Self {
+            anonymous: Some(Arc::new(target(None)?)),
+            ..target(Some(identity))?
+        })
+    }
+
+    /// Creates the target for the API server at `endpoint`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the address is not a valid `Host` header.
+    pub fn from_endpoint(
+        tenant: &str,
+        endpoint: ApiEndpoint,
+        clock: SharedClock,
+        supervisor: Supervisor,
+    ) -> Result<Self, AgentError> {
+        let ApiEndpoint {
+            display_name,
+            address,
+            proxy,
+            server_name,
+            tls,
+            token,
+        } = endpoint;
+        let host = HeaderValue::from_str(&format_address(&address)).map_err(|error| AgentError::Malformed {
+            what: "address",
+            reason: error.to_string(),
+        })?;
+        Ok(Self {
+            tenant: tenant.to_owned(),
+            display_name,
+            address,
+            proxy,
+            host,
+            server_name,
+            tls: TlsConnector::from(Arc::new(tls)).into(),
+            renewed: parking_lot::Mutex::default(),
+            generation: AtomicUsize::new(0),
+            token,
+            anonymous: None,
+            clock,
+            supervisor,
+            pool: Mutex::default(),
+            open: Arc::default(),
+            admitting: AtomicBool::new(false),
+            in_flight: Arc::default(),
+            closed: CancellationToken::new(),
+        })
+    }
+
+    /// Uses the client certificate `identity` for all further requests. Requests in flight are unaffected.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `identity` or the CA certificate `ca_pem` is invalid.
+    pub fn renew(&self, ca_pem: &str, identity: &KeyPair) -> Result<(), AgentError> {
+        if self.renewed.lock().as_ref() == Some(identity) {
+            return Ok(());
+        }
+        let keys = || AgentError::keys(&self.display_name);
+        let parsed = (
+            load_certs(&identity.cert).map_err(keys())?,
+            load_key(&identity.key).map_err(keys())?,
+        );
+        let tls = client_tls(&self.display_name, load_certs(ca_pem).map_err(keys())?, Some(parsed))?;
+        *self.tls.lock() = TlsConnector::from(Arc::new(tls));
+        *self.renewed.lock() = Some(identity.clone());
+        // The API server checks the expiry on every request, so connections with the old certificate are not reused.
+        let mut pool = self.pool();
+        self.generation.fetch_add(1, Ordering::AcqRel);
+        pool.clear();
+        Ok(())
+    }
+
+    /// Returns the latest client certificate that was passed to [`Self::renew`].
+    pub fn renewed_identity(&self) -> Option<KeyPair> {
+        self.renewed.lock().clone()
+    }
+
+    /// Returns a connection to the pool, unless the certificate has been renewed since `generation`.
+    fn release(&self, connection: SendRequest<Body>, generation: usize) {
+        let mut pool = self.pool();
+        if self.generation.load(Ordering::Acquire) == generation {
+            pool.push(connection);
+        }
+    }
+
+    /// Returns the display name of the cluster.
+    pub fn display_name(&self) -> &str {
+        &self.display_name
+    }
+
+    /// Returns the tenant ID.
+    pub fn tenant(&self) -> &str {
+        &self.tenant
+    }
+
+    /// Returns the same API server without the agent's credentials. Only a tenant has such a target.
+    pub(super) fn anonymous(&self) -> Option<Arc<Self>> {
+        self.anonymous.clone()
+    }
+
+    pub(super) fn host(&self) -> &HeaderValue {
+        &self.host
+    }
+
+    /// Returns the `Authorization` header, if the agent authenticates with a token.
+    pub(super) fn authorization(&self) -> Result<Option<HeaderValue>, TargetError> {
+        let token = self.token.as_ref().map(|token| token.header(&*self.clock));
+        token.transpose().map_err(TargetError::Token)
+    }
+
+    /// Starts admitting requests. Call it once the API server can authorize them.
+    pub fn open(&self) {
+        self.admitting.store(true, Ordering::Release);
+    }
+
+    /// Returns true if requests are admitted.
+    pub fn is_open(&self) -> bool {
+        self.admitting.load(Ordering::Acquire)
+    }
+
+    /// Returns the number of open connections.
+    pub fn connections(&self) -> usize {
+        self.open.load(Ordering::Acquire)
+    }
+
+    /// Returns true if no request is in flight. Watches and other streams count only until their response starts.
+    pub fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.in_flight) == 1
+    }
+
+    /// Aborts all connections, so that the API server can shut down.
+    pub fn close(&self) {
+        self.closed.cancel();
+        self.pool().clear();
+        if let Some(anonymous) = &self.anonymous {
+            anonymous.close();
+        }
+    }
+
+    /// Opens a TCP connection to a tenant's API server. The token is cancelled when the target is closed.
+    pub(crate) async fn connect_tcp(&self) -> io::Result<(TcpStream, CancellationToken)> {
+        let stream = TcpStream::connect((self.address.0.as_str(), self.address.1)).await?;
+        stream.set_nodelay(true)?;
+        Ok((stream, self.closed.clone()))
+    }
+
+    fn pool(&self) -> MutexGuard<'_, Vec<SendRequest<Body>>> {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes an idle connection from the pool. Busy connections stay in the pool, and surplus idle ones are closed.
+    fn take_idle(&self) -> Option<SendRequest<Body>> {
+        let mut pool = self.pool();
+        let mut idle = 0;
+        pool.retain(|connection| {
+            idle += usize::from(connection.is_ready());
+            !connection.is_closed() && (!connection.is_ready() || idle <= MAX_IDLE_CONNECTIONS)
+        });
+        // Prefer the most recently used connection, so that the API server closes the others once they time out.
+        let index = pool.iter().rposition(SendRequest::is_ready)?;
+        Some(pool.remove(index))
+    }
+
+    /// Sends a request over an idle or a new connection.
+    pub(super) async fn send(&self, mut request: Request<Body>) -> Result<Response<Incoming>, TargetError> {
+        let generation = self.generation.load(Ordering::Acquire);
+        while let Some(mut connection) = self.take_idle() {
+            match connection.try_send_request(request).await {
+                Ok(response) => {
+                    self.release(connection, generation);
+                    return Ok(response);
+                }
+                // The API server closed the connection before anything was sent, so try the next one.
+                Err(mut failed) => match failed.take_message() {
+                    Some(unsent) => request = unsent,
+                    None => return Err(TargetError::Lost(failed.into_error())),
+                },
+            }
+        }
+        // Boxed because connecting is rare, and the handshake state would otherwise enlarge every request's future.
+        let mut connection = Box::pin(self.connect()).await?;
+        match connection.try_send_request(request).await {
+            Ok(response) => {
+                self.release(connection, generation);
+                Ok(response)
+            }
+            Err(mut failed) => Err(match failed.take_message() {
+                Some(_unsent) => TargetError::Unsent(failed.into_error()),
+                None => TargetError::Lost(failed.into_error()),
+            }),
+        }
+    }
+
+    /// Sends a request over a dedicated connection that is never reused.
+    pub(super) async fn send_dedicated(&self, request: Request<Body>) -> Result<Response<Incoming>, TargetError> {
+        let mut connection = self.connect().await?;
+        connection.send_request(request).await.map_err(TargetError::Lost)
+    }
+
+    async fn connect(&self) -> Result<SendRequest<Body>, TargetError> {
+        if self.closed.is_cancelled() {
+            return Err(TargetError::Closed);
+        }
+        if self.connections() >= MAX_CONNECTIONS {
+            return Err(TargetError::Busy);
+        }
+        let connect_error = |source| TargetError::Connect {
+            address: format_address(&self.address),
+            source,
+        };
+        let stream = match timeout(&*self.clock, CONNECT_TIMEOUT, self.dial()).await {
+            Ok(dialed) => dialed.map_err(connect_error)?,
+            Err(elapsed) => return Err(connect_error(io::Error::new(io::ErrorKind::TimedOut, elapsed))),
+        };
+        let (sender, connection) = http1::Builder::new()
+            .max_headers(MAX_HEADERS)
+            .handshake(TokioIo::new(stream))
+            .await
+            .map_err(TargetError::Unsent)?;
+        let open = ConnectionGuard::new(self.open.clone());
+        let closed = self.closed.clone();
+        let shutdown = self.supervisor.shutdown_token().phase(TaskKind::Session.phase());
+        let display_name = self.display_name.clone();
+        self.supervisor.spawn(
+            TaskKind::Session,
+            format!("connection to the API server of {display_name}"),
+            async move {
+                let _open = open;
+                tokio::select! {
+                    () = closed.cancelled() => {}
+                    () = shutdown.cancelled() => {}
+                    ended = connection.with_upgrades() => if let Err(error) = ended {
+                        tracing::debug!(api_server = display_name, %error, "a connection to an API server failed");
+                    }
+                }
+                Ok(())
+            },
+        );
+        Ok(sender)
+    }
+
+    async fn dial(&self) -> io::Result<TlsStream<TcpStream>> {
+        let stream = match &self.proxy {
+            Some(proxy) => {
+                let server = http::Uri::builder().scheme("https").authority(self.host.as_bytes());
+                let server = server.path_and_query("/").build().map_err(io::Error::other)?;
+                proxy.connect(server, None).await?
+            }
+            None => TcpStream::connect((self.address.0.as_str(), self.address.1)).await?,
+        };
+        stream.set_nodelay(true)?;
+        let tls = self.tls.lock().clone();
+        tls.connect(self.server_name.clone(), stream).await
+    }
+}
+
+/// Formats `host:port`, with an IPv6 address in brackets.
+fn format_address((host, port): &(String, u16)) -> String {
+    if host.contains(':') {
+        return format!("[{host}]:{port}");
+    }
+    format!("{host}:{port}")
+}
+
+struct ConnectionGuard(Arc<AtomicUsize>);
+
+impl ConnectionGuard {
+    fn new(count: Arc<AtomicUsize>) -> Self {
+        count.fetch_add(1, Ordering::AcqRel);
+        Self(count)
+    }
+}
+
+impl Drop for ConnectionGuard {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+/// The API servers on this host, by tenant.
+#[derive(Debug, Default)]
+pub struct Targets {
+    by_tenant: Mutex<BTreeMap<String, Arc<ApiTarget>>>,
+}
+
+impl Targets {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<ApiTarget>>> {
+        self.by_tenant.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the API server of `tenant`.
+    pub fn get(&self, tenant: &str) -> Option<Arc<ApiTarget>> {
+        self.lock().get(tenant).cloned()
+    }
+
+    /// Returns the API server of `tenant` for a request. The request is counted before the target can be replaced.
+    pub(super) fn admit(&self, tenant: &str) -> Option<(Arc<ApiTarget>, InFlight)> {
+        let targets = self.lock();
+        let target = targets.get(tenant)?;
+        let in_flight = InFlight {
+            _count: Some(target.in_flight.clone()),
+        };
+        Some((target.clone(), in_flight))
+    }
+
+    /// Registers `target`, and returns the target that it replaces. That one keeps its connections until it is closed.
+    pub fn switch(&self, target: Arc<ApiTarget>) -> Option<Arc<ApiTarget>> {
+        self.lock().insert(target.tenant.clone(), target)
+    }
+
+    /// Registers `target` and aborts the connections of the target that it replaces.
+    pub fn set(&self, target: ApiTarget) -> Arc<ApiTarget> {
+        let target = Arc::new(target);
+        if let Some(replaced) = self.switch(target.clone()) {
+            replaced.close();
+        }
+        target
+    }
+
+    /// Removes the API server of `tenant` and aborts its connections.
+    pub fn remove(&self, tenant: &str) {
+        let removed = self.lock().remove(tenant);
+        if let Some(removed) = removed {
+            removed.close();
+        }
+    }
+}

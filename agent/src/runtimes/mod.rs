@@ -1,0 +1,71 @@
+//! Tenant runtimes: the ways in which an agent runs tenant control planes (docs/design/0036-runtimes-and-upgrades.md).
+//!
+//! - [`TenantRuntime`]: the interface that the executor uses. `tests/it/conformance` checks its contract.
+//! - [`process`]: control planes as processes on the agent's host.
+//! - [`helm`]: control planes as vClusters in the connected cluster.
+//! - `disabled`: no control planes, for an agent in a pod that lacks the rights for vClusters.
+//! - `failure`, `log_request`: the retries of failed configurations and the log options, which runtimes share.
+
+pub(crate) mod disabled;
+mod failure;
+mod log_request;
+pub mod process;
+pub mod vcluster;
+
+use crate::error::AgentError;
+use async_trait::async_trait;
+use hanse_api::ApiResult;
+use hanse_api::fleet::intent::TenantIntent;
+use hanse_api::tenants::kubernetes_version::Version;
+use hanse_tunnel::{Body, RequestHead};
+use http::Response;
+use tokio::sync::watch;
+
+/// The Kubernetes versions that a runtime offers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KubernetesVersions {
+    /// All versions, newest first.
+    pub available: Vec<Version>,
+    /// Version of a new tenant that requests none.
+    pub default: Version,
+}
+
+/// A way to run tenant control planes.
+///
+/// A runtime publishes the state of each tenant in the [`StatusCache`](crate::tenant::StatusCache) of its host, and its
+/// API server in the host's [`Targets`](crate::proxy::api_proxy::Targets). It must keep these rules:
+///
+/// - An intent that it has already applied changes nothing.
+/// - Control planes outlive the agent, and the next agent adopts them without a restart.
+/// - Removal leaves nothing on the host. The tenant's data is in the store, so the tenant can return with it.
+/// - New requests do not fail while the version or the configuration changes.
+/// - A configuration that does not become ready never receives requests. The previous one keeps running.
+#[async_trait]
+pub trait TenantRuntime: std::fmt::Debug + Send + Sync + 'static {
+    /// Returns the Kubernetes versions that tenants can run, or `None` if the runtime takes no tenants.
+    fn versions(&self) -> Option<&KubernetesVersions>;
+
+    /// Returns the chart version of tenants that request none, if the runtime installs the vCluster chart.
+    fn default_chart_version(&self) -> Option<&str> {
+        None
+    }
+
+    /// Returns the IDs of the tenants that have anything on the host, including those of earlier agents.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if they cannot be listed.
+    async fn list(&self) -> Result<Vec<String>, AgentError>;
+
+    /// Keeps the control plane of `tenant`, which must be a valid ID, in line with `desired`, where `None` asks for its
+    /// removal. Failures are reported and retried. Returns once the tenant and its report are gone, or when the agent
+    /// shuts down. There is at most one call per tenant at a time.
+    async fn run(&self, tenant: &str, desired: watch::Receiver<Option<TenantIntent>>);
+
+    /// Serves a request for the logs of the control plane of `tenant`. The caller must already be authorized.
+    ///
+    /// # Errors
+    ///
+    /// Returns the status for the client if the request is invalid or the log cannot be read.
+    async fn logs(&self, tenant: &str, head: &RequestHead) -> ApiResult<Response<Body>>;
+}

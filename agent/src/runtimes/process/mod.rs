@@ -1,0 +1,67 @@
+//! The `process` runtime: each control plane is a set of processes on the agent's host.
+//!
+//! - `releases`: the installed Kubernetes versions.
+//! - `configs`: which configuration of a tenant is active, and which one to try next.
+//! - `worker`: the task that executes the [plans](crate::plan) of one tenant.
+//! - `logs`: the logs of the processes.
+
+mod configs;
+mod logs;
+mod releases;
+mod worker;
+
+pub use releases::Releases;
+
+use super::{KubernetesVersions, TenantRuntime};
+use crate::error::AgentError;
+use crate::files;
+use crate::tenant::Host;
+use async_trait::async_trait;
+use hanse_api::ApiResult;
+use hanse_api::fleet::intent::TenantIntent;
+use hanse_tunnel::{Body, RequestHead};
+use http::Response;
+use std::sync::Arc;
+use tokio::sync::{Semaphore, watch};
+use worker::Worker;
+
+/// Runtime that runs control planes as processes.
+#[derive(Debug)]
+pub struct ProcessRuntime {
+    host: Arc<Host>,
+    releases: Arc<Releases>,
+    /// Limit on the API servers that start for an upgrade. It is separate from the limit on other starts, so that
+    /// upgrades cannot delay a tenant that wakes.
+    upgrade_permits: Arc<Semaphore>,
+}
+
+impl ProcessRuntime {
+    /// Creates the runtime of `host`.
+    pub fn new(host: Arc<Host>, releases: Releases) -> Self {
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        Self {
+            host,
+            releases: Arc::new(releases),
+            upgrade_permits: Arc::new(Semaphore::new(cpus)),
+        }
+    }
+}
+
+#[async_trait]
+impl TenantRuntime for ProcessRuntime {
+    fn versions(&self) -> Option<&KubernetesVersions> {
+        Some(self.releases.versions())
+    }
+
+    async fn list(&self) -> Result<Vec<String>, AgentError> {
+        files::list_names(&self.host.info.layout.tenants())
+    }
+
+    async fn run(&self, tenant: &str, desired: watch::Receiver<Option<TenantIntent>>) {
+        Worker::new(self, tenant, desired).run().await;
+    }
+
+    async fn logs(&self, tenant: &str, head: &RequestHead) -> ApiResult<Response<Body>> {
+        logs::read(&self.host, tenant, head).await
+    }
+}

@@ -1,0 +1,191 @@
+//! The worker's reports: the state of a tenant, and the reasons why its processes have exited.
+
+use super::{RunningProcess, STABLE_UPTIME, Worker};
+use crate::isolation::Sandbox;
+use crate::plan::{Component, ComponentState};
+use crate::store::socket::StoreSocket;
+use crate::tenant::health::Health;
+use hanse_api::fleet::intent::{ApplyResult, TenantIntent, TenantReport, TenantState};
+use hanse_api::tenants::kubernetes_version::Version;
+use hanse_runtime::backoff::Backoff;
+
+/// Number of consecutive exits after which an API server that never became ready is reported as failed.
+const MAX_STARTUP_FAILURES: u32 = 5;
+/// Number of consecutive early exits after which another component counts as a failure of the configuration.
+const MAX_CRASHES: u32 = 2;
+/// Maximum number of characters of a log line quoted in a report.
+const MAX_QUOTED_CHARS: usize = 200;
+
+impl Worker {
+    /// Publishes the state of the tenant.
+    pub(super) fn report(&mut self, desired: Option<&TenantIntent>) {
+        let health = self.health();
+        if health.ready {
+            self.was_ready = true;
+            self.exit_messages.retain(|component, _| {
+                !matches!(
+                    self.observed.components.get(component),
+                    Some(ComponentState::Running(_))
+                )
+            });
+        }
+        let (state, message) = self.state(desired, &health);
+        let serving = self.configs.as_ref().filter(|_| self.was_ready);
+        let config_digest = serving.map(|configs| configs.active.digest.clone());
+        let start_failure = desired.filter(|_| state == TenantState::Failed && !self.has_candidate && !self.was_ready);
+        let start_failure = start_failure.map(|intent| ApplyResult {
+            digest: intent.config_digest(),
+            error: message.clone(),
+            ..ApplyResult::default()
+        });
+        self.host.status_cache.set(TenantReport {
+            tenant: self.tenant.clone(),
+            epoch: self.observed.socket.unwrap_or_default(),
+            state,
+            message,
+            kubernetes_version: health.version,
+            restarts: self.restarts,
+            isolation: self.sandbox.as_ref().map(|_| self.host.isolation.status()),
+            config_digest: config_digest.unwrap_or_default(),
+            upgrade: desired.and_then(|_| self.upgrade_stage()),
+            failed_config: self.failed_config().or(start_failure),
+            encryption: desired.and_then(|intent| self.encryption(intent)),
+            ..TenantReport::default()
+        });
+    }
+
+    /// Confirms the keys of `intent` once the only API server has them.
+    fn encryption(&self, intent: &TenantIntent) -> Option<ApplyResult> {
+        let configs = self.configs.as_ref()?;
+        if let Some(failure) = &configs.key_failure {
+            return Some(ApplyResult {
+                error: format!("retrying at {}: {}", failure.retry_at, failure.error),
+                ..ApplyResult::default()
+            });
+        }
+        let is_active = self.api_spec.as_ref() == Some(&self.running.get(&Component::ApiServer)?.record.spec);
+        let has_keys = is_active && configs.active.keys == intent.encryption_keys();
+        intent
+            .confirm_encryption_keys()
+            .filter(|_| has_keys && self.was_ready && self.standby.is_none())
+    }
+
+    fn failed_config(&self) -> Option<ApplyResult> {
+        let configs = self.configs.as_ref()?;
+        let (digest, error) = match &configs.failure {
+            Some(failure) => (&failure.digest, failure.error.as_str()),
+            None => (&configs.active.digest, self.failing_component()?),
+        };
+        Some(ApplyResult {
+            digest: digest.clone(),
+            error: error.to_owned(),
+            ..ApplyResult::default()
+        })
+    }
+
+    /// Returns the last exit of the controller manager or the scheduler, if it keeps exiting soon after it starts.
+    pub(super) fn failing_component(&self) -> Option<&str> {
+        let now = self.host.clock.mono();
+        let is_stable = |component: &Component| {
+            let running = self.running.get(component);
+            running.is_some_and(|running| now > running.since + STABLE_UPTIME)
+        };
+        let mut crashes = self.crashes.iter();
+        let (_, (_, message)) =
+            crashes.find(|(component, (count, _))| *count >= MAX_CRASHES && !is_stable(component))?;
+        Some(message)
+    }
+
+    /// Returns the version of the active configuration, if it is no longer installed.
+    pub(super) fn missing_version(&self) -> Option<Version> {
+        let version = self.configs.as_ref()?.active.version;
+        self.releases.get(version).is_none().then_some(version)
+    }
+
+    /// Describes the exit of `process` with `status`.
+    pub(super) fn exit_message(&mut self, component: Component, process: &RunningProcess, status: &str) -> String {
+        let uptime = self.host.clock.mono().saturating_sub(process.since);
+        let oom_kill = self.sandbox.as_mut().and_then(Sandbox::take_oom_kill);
+        let last = oom_kill.unwrap_or_else(|| last_error_line(&self.log_path(&process.record.name)));
+        format!("{} {status} after {} s{last}", component.name(), uptime.as_secs())
+    }
+
+    fn state(&self, desired: Option<&TenantIntent>, health: &Health) -> (TenantState, String) {
+        if desired.is_none() {
+            return (TenantState::Stopping, "its processes are being stopped".into());
+        }
+        if let Some(version) = self.missing_version()
+            && !self.running.contains_key(&Component::ApiServer)
+        {
+            let message = format!(
+                "Kubernetes {version} is no longer installed on its host; install it again, or upgrade the tenant cluster"
+            );
+            return (TenantState::Failed, message);
+        }
+        let exit_message = self.exit_messages.values().next().cloned().unwrap_or_default();
+        if let Some((error, retryable)) = &self.last_error {
+            let state = match (self.running.contains_key(&Component::ApiServer), retryable) {
+                (true, _) if health.ready => TenantState::Ready,
+                (true, _) => TenantState::Unhealthy,
+                (false, true) => TenantState::Starting,
+                (false, false) => TenantState::Failed,
+            };
+            return (state, error.clone());
+        }
+        if self.socket.as_ref().is_some_and(StoreSocket::fenced) {
+            return (
+                TenantState::Unhealthy,
+                "another host has taken over this tenant; the store rejects requests from this host".into(),
+            );
+        }
+        if health.ready {
+            return (TenantState::Ready, exit_message);
+        }
+        let tries = self.backoffs.get(&Component::ApiServer).map_or(0, Backoff::attempts);
+        if self.was_ready {
+            let message = if exit_message.is_empty() {
+                health.message.clone()
+            } else {
+                exit_message
+            };
+            return (TenantState::Unhealthy, message);
+        }
+        if tries >= MAX_STARTUP_FAILURES && !self.running.contains_key(&Component::ApiServer) {
+            return (TenantState::Failed, exit_message);
+        }
+        let queued = self.startup_permit.is_none()
+            && !self.running.contains_key(&Component::ApiServer)
+            && exit_message.is_empty();
+        let message = match (exit_message.is_empty(), queued, health.message.is_empty()) {
+            (false, _, _) => exit_message,
+            (true, true, _) => "waiting for other tenants on this host to start".into(),
+            (true, false, true) => "its API server is being started".into(),
+            (true, false, false) => health.message.clone(),
+        };
+        (TenantState::Starting, message)
+    }
+}
+
+/// Returns the last line of a log, formatted as a message suffix, if it looks like an error.
+fn last_error_line(path: &std::path::Path) -> String {
+    use std::io::{Read, Seek, SeekFrom};
+    let tail = || -> std::io::Result<String> {
+        let mut file = std::fs::File::open(path)?;
+        let from = file.metadata()?.len().saturating_sub(4096);
+        file.seek(SeekFrom::Start(from))?;
+        let mut bytes = Vec::new();
+        file.take(4096).read_to_end(&mut bytes)?;
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    };
+    let text = tail().unwrap_or_default();
+    let fatal = |line: &&str| {
+        // klog error lines start with `E` or `F`, followed by the date.
+        let klog = line.starts_with(['E', 'F']) && line.as_bytes().get(1).is_some_and(u8::is_ascii_digit);
+        klog || ["Error", "error", "panic", "fatal"]
+            .iter()
+            .any(|word| line.starts_with(word))
+    };
+    let line = text.lines().rev().find(|line| !line.trim().is_empty()).filter(fatal);
+    line.map(|line| format!(": {}", line.chars().take(MAX_QUOTED_CHARS).collect::<String>()))
+        .unwrap_or_default()
+}

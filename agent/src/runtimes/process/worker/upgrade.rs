@@ -1,0 +1,341 @@
+//! The worker's part in upgrades: rendering two configurations, and the API server in the standby slot.
+
+use super::{RunningProcess, STOP_GRACE, Worker};
+use crate::error::AgentError;
+use crate::files;
+use crate::paths::Slot;
+use crate::plan::{Component, ComponentState, Standby};
+use crate::process::{self, Process};
+use crate::proxy::api_proxy::ApiTarget;
+use crate::runtimes::process::configs::{Config, Configs};
+use crate::tenant::api_tasks::{ApiTasks, keys};
+use crate::tenant::health::Origin;
+use crate::tenant::network::POD_PORT;
+use crate::tenant::render::{HostInfo, RenderedTenant, TenantPorts, render};
+use hanse_api::fleet::intent::{TenantIntent, UpgradeStage};
+use hanse_api::tenants::kubernetes_version::Version;
+use hanse_runtime::supervisor::error_chain;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
+
+/// Time that a new API server has to become ready.
+const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time that the old API server has to finish its requests. kube-apiserver itself ends a request after that time.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for which the replaced components must keep running. An invalid argument ends them well before that.
+const VERIFY_TIME: Duration = Duration::from_secs(3);
+/// Interval between checks of an upgrade's progress.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between attempts to acquire an upgrade permit.
+const PERMIT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The files and processes of the active configuration, and of the one to try.
+pub(super) struct Rendered {
+    /// The intent, with the settings of the active configuration.
+    pub(super) intent: TenantIntent,
+    pub(super) active: RenderedTenant,
+    pub(super) candidate: Option<(Config, RenderedTenant)>,
+}
+
+impl Rendered {
+    /// Returns the digest of the spec of the API server to try.
+    pub(super) fn candidate_spec(&self) -> Option<&str> {
+        let (_, rendered) = self.candidate.as_ref()?;
+        rendered
+            .desired
+            .components
+            .get(&Component::ApiServer)
+            .map(String::as_str)
+    }
+}
+
+/// An API server that receives no new requests.
+pub(super) struct StandbyProcess {
+    pub(super) process: RunningProcess,
+    pub(super) role: StandbyRole,
+}
+
+pub(super) enum StandbyRole {
+    /// It runs the configuration with `digest`, and takes over once it is ready.
+    Candidate {
+        digest: String,
+        tasks: Box<ApiTasks>,
+        _permit: OwnedSemaphorePermit,
+    },
+    /// It was replaced, and finishes the requests to `target`. Without a target it has none, and is only stopped.
+    Retired {
+        target: Option<Arc<ApiTarget>>,
+        deadline: Duration,
+    },
+}
+
+impl Worker {
+    /// Returns the slot of the API server that receives requests.
+    pub(super) fn slot(&self) -> Slot {
+        self.configs.as_ref().map(|configs| configs.slot).unwrap_or_default()
+    }
+
+    /// Decides which configurations `intent` calls for, and renders them.
+    pub(super) fn render(&mut self, intent: &TenantIntent) -> Result<Rendered, AgentError> {
+        // Missing keys must not be taken for a change of the keys.
+        keys(intent)?;
+        let (releases, now) = (self.releases.clone(), self.host.clock.wall());
+        let mut configs = match self.configs.clone() {
+            Some(configs) if configs.proven => configs,
+            unproven => {
+                self.configs = None;
+                let initial = Configs::initial(intent, releases.versions())?;
+                if unproven.is_some_and(|unproven| unproven.active != initial.active) {
+                    self.forget_exits();
+                }
+                initial
+            }
+        };
+        let candidate = configs.candidate(intent, releases.versions(), now).and_then(|config| {
+            match self.render_in(&config.apply_to(intent), config.version, configs.slot.other()) {
+                Ok(rendered) => Some((config, rendered)),
+                Err(error) => {
+                    configs.fail(&config.digest, error_chain(&error), now);
+                    None
+                }
+            }
+        });
+        self.has_candidate = candidate.is_some();
+        let intent = configs.active.apply_to(intent);
+        let active = self.render_in(&intent, configs.active.version, configs.slot);
+        let is_installed = releases.get(configs.active.version).is_some();
+        self.configs = Some(configs);
+        let specs = active.as_ref().ok().map(|active| &active.desired.components);
+        self.api_spec = specs.and_then(|specs| specs.get(&Component::ApiServer)).cloned();
+        let mut active = active?;
+        if !is_installed {
+            // The programs are gone, so nothing can be started. What is still running must keep serving.
+            let running = self.running.iter();
+            let running = running.map(|(component, running)| (*component, running.record.spec.clone()));
+            active.desired.components = running.collect();
+        }
+        Ok(Rendered {
+            intent,
+            active,
+            candidate,
+        })
+    }
+
+    fn render_in(&self, intent: &TenantIntent, version: Version, slot: Slot) -> Result<RenderedTenant, AgentError> {
+        let info = self.releases.get(version);
+        let info = info.unwrap_or_else(|| self.releases.default_info());
+        let info = HostInfo {
+            layout: info.layout.clone().with_slot(slot),
+            ..info.clone()
+        };
+        let port = |usage| self.host.ports.get(&self.tenant, usage);
+        let ports = TenantPorts {
+            api: port(slot.api_server_name())?,
+            kubelet: port(Component::Kwok.name())?,
+            pods: port(POD_PORT)?,
+        };
+        let mut rendered = render(intent, &info, ports)?;
+        if let Some(spec) = rendered.specs.get_mut(&Component::ApiServer) {
+            slot.api_server_name().clone_into(&mut spec.name);
+        }
+        Ok(rendered)
+    }
+
+    /// Stores the configurations if they have changed. One that never worked is not worth keeping.
+    pub(super) fn save_configs(&mut self) -> Result<(), AgentError> {
+        let has_files = self.sandbox.is_some();
+        if let Some(configs) = self.configs.as_ref().filter(|configs| configs.proven && has_files)
+            && self.saved_configs != self.configs
+        {
+            configs.save(&self.dir)?;
+            self.saved_configs.clone_from(&self.configs);
+        }
+        Ok(())
+    }
+
+    /// Updates what the planner knows about the upgrade.
+    pub(super) fn observe_upgrade(&mut self) {
+        let now = self.host.clock.mono();
+        self.observed.standby = self.standby.as_ref().map(|standby| match &standby.role {
+            StandbyRole::Candidate { tasks, .. } => Standby::Candidate {
+                spec: standby.process.record.spec.clone(),
+                ready: tasks.can_take_over(),
+                deadline: standby.process.since + CANDIDATE_TIMEOUT,
+            },
+            StandbyRole::Retired { target, deadline } => Standby::Draining {
+                idle: target.as_ref().is_none_or(|target| target.is_idle()),
+                deadline: *deadline,
+            },
+        });
+        let api_server = self.running.get(&Component::ApiServer);
+        self.observed.stalled = self.exit_messages.contains_key(&Component::ApiServer)
+            || self.missing_version().is_some()
+            || api_server.is_some_and(|running| now > running.since + CANDIDATE_TIMEOUT);
+    }
+
+    /// Ends the verification of the replaced components once they have settled or keep failing.
+    pub(super) fn finish_verification(&mut self, active: &RenderedTenant) {
+        let now = self.host.clock.mono();
+        let is_settled = |(component, spec): (&Component, &String)| {
+            let running = self.running.get(component);
+            running.is_some_and(|running| running.record.spec == *spec && now >= running.since + VERIFY_TIME)
+        };
+        // kwok does not depend on the configuration, and the API server has already proved itself.
+        let components = active.desired.components.iter();
+        let mut replaced = components.filter(|(component, _)| component.is_configurable_client());
+        let is_done = replaced.all(is_settled) || self.failing_component().is_some();
+        self.verifying &= !is_done;
+    }
+
+    /// Returns the stage of the upgrade, if there is one.
+    pub(super) fn upgrade_stage(&self) -> Option<UpgradeStage> {
+        match self.standby.as_ref().map(|standby| &standby.role) {
+            Some(StandbyRole::Candidate { .. }) => self.has_candidate.then_some(UpgradeStage::Starting),
+            _ if self.has_candidate => Some(UpgradeStage::Waiting),
+            Some(StandbyRole::Retired { target: Some(_), .. }) => Some(UpgradeStage::Draining),
+            _ => self.verifying.then_some(UpgradeStage::Verifying),
+        }
+    }
+
+    /// Takes over the standby API server of an earlier agent, only to stop it. If it was a candidate, it has lost its
+    /// store while it started, and a new one has better chances.
+    pub(super) fn adopt_standby(&mut self, process: Process) {
+        self.standby = Some(StandbyProcess {
+            process: self.watch_exit(process),
+            role: StandbyRole::Retired {
+                target: None,
+                deadline: Duration::ZERO,
+            },
+        });
+    }
+
+    /// Starts the API server of the candidate configuration. A failure counts against that configuration.
+    pub(super) fn start_candidate(&mut self, intent: &TenantIntent, config: &Config, rendered: &RenderedTenant) {
+        let Ok(permit) = self.upgrade_permits.clone().try_acquire_owned() else {
+            self.observed.candidate_backoff = self.host.clock.mono() + PERMIT_RETRY_INTERVAL;
+            return;
+        };
+        match self.spawn_candidate(intent, rendered) {
+            Ok(None) => {}
+            Ok(Some((process, tasks))) => {
+                // Both API servers share the tenant's memory limit, and the one with users must survive.
+                process::set_expendable(process.record(), true);
+                self.standby = Some(StandbyProcess {
+                    process: self.watch_exit(process),
+                    role: StandbyRole::Candidate {
+                        digest: config.digest.clone(),
+                        tasks: Box::new(tasks),
+                        _permit: permit,
+                    },
+                });
+            }
+            Err(error) => self.record_failure(&config.digest, error_chain(&error)),
+        }
+    }
+
+    fn spawn_candidate(
+        &mut self,
+        intent: &TenantIntent,
+        rendered: &RenderedTenant,
+    ) -> Result<Option<(Process, ApiTasks)>, AgentError> {
+        let Some(spec) = rendered.specs.get(&Component::ApiServer) else {
+            return Ok(None);
+        };
+        if !self.ensure_free_port(spec)? {
+            return Ok(None);
+        }
+        files::private_dir(&self.dir.clone().with_slot(self.slot().other()).conf())?;
+        for (path, content) in &rendered.files {
+            files::write_if_changed(path, content.as_bytes())?;
+        }
+        // The last line of the log explains a failure, so it must be from this process.
+        files::remove_file(&self.log_path(&spec.name))?;
+        let address = SocketAddr::new(self.host.info.address, spec.ports.first().copied().unwrap_or_default());
+        let tasks = ApiTasks::start(&self.host, intent, self.admin.as_ref(), address, Origin::Candidate)?;
+        Ok(self.spawn(spec)?.map(|process| (process, tasks)))
+    }
+
+    /// Sends new requests to the candidate, and lets the old API server finish those that it has.
+    pub(super) fn promote(&mut self, config: &Config) -> Result<(), AgentError> {
+        let Some(promoted) = self.configs.as_ref().map(|configs| configs.promoted(config.clone())) else {
+            return Ok(());
+        };
+        // From here on, another agent would continue with the new configuration.
+        promoted.save(&self.dir)?;
+        (self.saved_configs, self.configs) = (Some(promoted.clone()), Some(promoted));
+        let Some(StandbyProcess {
+            process,
+            role: StandbyRole::Candidate { tasks, .. },
+        }) = self.standby.take()
+        else {
+            return Ok(());
+        };
+        tracing::info!(tenant = self.tenant, version = %config.version, "switched to a new API server");
+        process::set_expendable(&process.record, false);
+        let target = tasks.serve(&self.host, &self.desired);
+        self.api_tasks = Some(*tasks);
+        self.forget_exits();
+        let state = ComponentState::Running(process.record.spec.clone());
+        self.observed.components.insert(Component::ApiServer, state);
+        let deadline = self.host.clock.mono() + DRAIN_TIMEOUT;
+        let old = self.running.insert(Component::ApiServer, process);
+        self.standby = old.map(|process| StandbyProcess {
+            process,
+            role: StandbyRole::Retired { target, deadline },
+        });
+        (self.has_candidate, self.verifying) = (false, true);
+        Ok(())
+    }
+
+    /// Gives up on a candidate that has run out of time.
+    pub(super) fn roll_back(&mut self, config: &Config) {
+        if let Some(StandbyRole::Candidate { tasks, .. }) = self.standby.as_ref().map(|standby| &standby.role) {
+            let reason = tasks.health.borrow().message.clone();
+            let seconds = CANDIDATE_TIMEOUT.as_secs();
+            self.record_failure(
+                &config.digest,
+                format!("the new configuration was not ready after {seconds} s: {reason}"),
+            );
+        }
+    }
+
+    fn record_failure(&mut self, digest: &str, error: String) {
+        tracing::warn!(tenant = self.tenant, error, "rolled back a new configuration");
+        self.has_candidate = false;
+        if let Some(configs) = &mut self.configs {
+            configs.fail(digest, error, self.host.clock.wall());
+        }
+    }
+
+    /// Stops the standby API server.
+    pub(super) async fn stop_standby(&mut self) -> Result<(), AgentError> {
+        let Some(standby) = &self.standby else { return Ok(()) };
+        // Only an API server that has had users needs time to shut down.
+        let mut grace = Duration::ZERO;
+        if let StandbyRole::Retired {
+            target: Some(target), ..
+        } = &standby.role
+        {
+            target.close();
+            grace = STOP_GRACE;
+        }
+        let records = vec![standby.process.record.clone()];
+        let stopped = process::stop_records(&self.dir.run(), records, grace, &*self.host.clock).await;
+        stopped.map_err(self.process_error())?;
+        tracing::info!(tenant = self.tenant, "stopped the standby API server");
+        self.standby = None;
+        Ok(())
+    }
+
+    /// Handles the exit of the standby API server with `status`.
+    pub(super) async fn handle_standby_exit(&mut self, StandbyProcess { process, role }: StandbyProcess, status: &str) {
+        let message = self.exit_message(Component::ApiServer, &process, status);
+        match role {
+            StandbyRole::Candidate { digest, .. } => self.record_failure(&digest, format!("the new {message}")),
+            StandbyRole::Retired { target, .. } => target.iter().for_each(|target| target.close()),
+        }
+        self.clean_up(&process.record).await;
+    }
+}

@@ -1,0 +1,101 @@
+//! The `helm` runtime: each control plane is a release of the vCluster chart in the connected cluster
+//! (docs/design/0055-helm-runtime.md).
+//!
+//! These modules decide:
+//!
+//! - `values`: the chart and the values of a tenant.
+//! - `record`: which configuration of a tenant is active, and which one is being tried.
+//! - `observed`: a summary of the tenant's objects in the cluster.
+//! - `plan`: the next step.
+//!
+//! These modules act:
+//!
+//! - `worker`: the task that executes the steps of one tenant, and reports its state.
+//! - `shared`: the state of all workers.
+//! - `cluster`: requests to the connected cluster, and watches.
+//! - `traffic`: connections to control plane pods.
+//! - `error`: failures and their remedies.
+
+mod cluster;
+mod error;
+mod observed;
+mod plan;
+mod record;
+mod shared;
+mod traffic;
+mod values;
+mod worker;
+
+pub use shared::HelmRuntime;
+
+use super::{KubernetesVersions, TenantRuntime, log_request};
+use crate::error::AgentError;
+use crate::host_limits::NamespaceLimits;
+use crate::host_namespace::{Owner, OwnerKind};
+use crate::plan::Component;
+use crate::proxy::api_proxy::{tenant_display_name, unavailable};
+use async_trait::async_trait;
+use cluster::Cluster;
+use error::Error;
+use hanse_api::fleet::intent::TenantIntent;
+use hanse_api::{ApiResult, Reason, Status};
+use hanse_tunnel::{Body, RequestHead, TunnelError};
+use http::Response;
+use http_body_util::BodyExt;
+use record::Record;
+use shared::{desired_limits, desired_namespace};
+use tokio::sync::watch;
+use worker::Worker;
+
+#[async_trait]
+impl TenantRuntime for HelmRuntime {
+    fn versions(&self) -> Option<&KubernetesVersions> {
+        Some(&self.defaults.versions)
+    }
+
+    fn default_chart_version(&self) -> Option<&str> {
+        Some(&self.defaults.chart.version)
+    }
+
+    async fn list(&self) -> Result<Vec<String>, AgentError> {
+        Record::list(&self.host.info.layout)
+    }
+
+    async fn run(&self, tenant: &str, desired: watch::Receiver<Option<TenantIntent>>) {
+        let shutdown = self.host.supervisor.shutdown_token();
+        let owner = Owner {
+            kind: OwnerKind::Tenant,
+            uid: tenant,
+            cluster: &self.cluster,
+        };
+        let limits = NamespaceLimits::new(&self.host, owner);
+        // Any step may be interrupted. The next agent continues from the record.
+        tokio::select! {
+            () = shutdown.cancelled() => {}
+            never = limits.meter(desired.clone(), |intent| desired_namespace(intent.as_ref()?)) => match never {},
+            never = limits.maintain(desired.clone(), |intent| desired_limits(intent.as_ref()?)) => match never {},
+            () = Box::pin(Worker::new(self, tenant, &limits, desired).run()) => {}
+        }
+    }
+
+    async fn logs(&self, tenant: &str, head: &RequestHead) -> ApiResult<Response<Body>> {
+        let (options, permit) = log_request::admit(tenant, head)?;
+        if options.component == Component::Kwok {
+            let message = "container: Invalid value: \"kwok\": a vCluster has no simulated nodes";
+            return Err(Box::new(Status::new(Reason::BadRequest, message)));
+        }
+        let open = async {
+            let record = Record::load(&self.host.info.layout, tenant)?.ok_or(Error::NoPod)?;
+            let cluster = Cluster::connect(self, tenant, &record).await?;
+            cluster.stream_log(options.lines, options.follow).await
+        };
+        let log = open
+            .await
+            .map_err(|error: Error| unavailable(&tenant_display_name(tenant), &error.message()))?;
+        let body = log.map_err(move |error| {
+            let _held_until_the_body_is_dropped = &permit;
+            TunnelError::Body(error.into())
+        });
+        Ok(log_request::response(body.boxed_unsync()))
+    }
+}

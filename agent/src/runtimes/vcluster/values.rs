@@ -1,0 +1,297 @@
+//! The chart and the values of a tenant.
+//!
+//! Later layers win: the built-in defaults, the administrator's defaults, the tenant's values, and the values that
+//! connect the vCluster to its store and keys.
+
+use super::error::Error;
+use super::observed::ANNOTATION_FINGERPRINT;
+use crate::error::AgentError;
+use crate::helm::{ChartSource, RemoteChart};
+use crate::host_limits::CONTROL_PLANE_CLASS;
+use crate::paths::short_hash;
+use crate::runtimes::KubernetesVersions;
+use crate::store::vcluster_state::StateValues;
+use crate::{config, files};
+use hanse_api::fleet::intent::{ChartRef, HelmConfig};
+use hanse_api::tenants::kubernetes_version::{Version, choose};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use std::path::Path;
+
+/// The addresses that pods cannot connect to. The chart's own list leaves out the metadata services of clouds, which
+/// have the credentials of the node.
+const PRIVATE_RANGES: [&str; 7] = [
+    "10.0.0.0/8",
+    "100.64.0.0/10",
+    "127.0.0.0/8",
+    "168.63.129.16/32",
+    "169.254.0.0/16",
+    "172.16.0.0/12",
+    "192.168.0.0/16",
+];
+
+/// A tenant's chart and values, with the defaults that applied when they were resolved.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Config {
+    /// [`HelmConfig::digest`] of the intent that asked for it.
+    pub(super) digest: String,
+    pub(super) chart: ChartRef,
+    pub(super) version: Version,
+    values: Value,
+}
+
+/// The input of one helm run.
+pub(super) struct Rendered {
+    pub(super) chart: ChartRef,
+    /// The values as JSON.
+    pub(super) values: String,
+    /// Hash of the chart reference and the values. Control plane pods carry it in an annotation.
+    pub(super) fingerprint: String,
+    /// True if the values have their own encryption configuration instead of the tenant's keys.
+    pub(super) has_own_encryption: bool,
+}
+
+impl Config {
+    /// Returns true if both configurations result in the same release.
+    pub(super) fn is_equivalent(&self, other: &Self) -> bool {
+        self.chart == other.chart && self.values == other.values
+    }
+
+    /// Adds the values for the store and the keys, and the fingerprint.
+    pub(super) fn render(&self, state: &StateValues) -> Rendered {
+        let mut values = self.values.clone();
+        state.add_to(&mut values);
+        values.sort_all_objects();
+        let fingerprint = short_hash(&json!([self.chart, values]).to_string());
+        let pods = json!({"annotations": {ANNOTATION_FINGERPRINT: fingerprint}});
+        merge(&mut values, json!({"controlPlane": {"statefulSet": {"pods": pods}}}));
+        Rendered {
+            chart: self.chart.clone(),
+            values: values.to_string(),
+            has_own_encryption: state.yields_to(&self.values),
+            fingerprint,
+        }
+    }
+}
+
+/// The defaults of all tenants of one agent.
+pub(super) struct Defaults {
+    pub(super) chart: ChartRef,
+    pub(super) versions: KubernetesVersions,
+    values: Value,
+}
+
+impl Defaults {
+    /// Reads the administrator's defaults.
+    pub(super) fn load(settings: &config::HelmConfig) -> Result<Self, AgentError> {
+        let mut values = json!({
+            "telemetry": {"enabled": false},
+            "policies": {"networkPolicy": {"workload": {"publicEgress": {"except": PRIVATE_RANGES}}}},
+            "controlPlane": {
+                // With the chart's limit of a tenth of a CPU, copying the Kubernetes binaries takes seconds.
+                "distro": {"k8s": {"resources": {"limits": {"cpu": "1"}}}},
+                "statefulSet": {
+                    "image": {"repository": "loft-sh/vcluster-oss"},
+                    "probes": {"startupProbe": {"periodSeconds": 1, "failureThreshold": 1800}},
+                },
+            },
+        });
+        if let Some(path) = &settings.values_file {
+            let text = std::fs::read_to_string(path).map_err(files::file_error("read", path))?;
+            let parsed = serde_saphyr::from_str::<Option<Map<String, Value>>>(&text);
+            // The parser's error quotes the file, which may contain credentials.
+            let parsed = parsed.map_err(|_quoting| AgentError::Malformed {
+                what: "helm.values_file",
+                reason: format!("{} must contain one YAML mapping", path.display()),
+            })?;
+            merge(&mut values, parsed.unwrap_or_default().into());
+        }
+        let default = settings
+            .kubernetes_versions
+            .first()
+            .and_then(|text| Version::parse(text));
+        let default = default.ok_or_else(|| AgentError::Malformed {
+            what: "helm.kubernetes_versions",
+            reason: "it must start with a complete version".into(),
+        })?;
+        Ok(Self {
+            chart: ChartRef {
+                repo: settings.chart_repository.clone(),
+                name: settings.chart_name.clone(),
+                version: settings.chart_version.clone(),
+            },
+            versions: KubernetesVersions {
+                available: Version::parse_all(&settings.kubernetes_versions),
+                default,
+            },
+            values,
+        })
+    }
+
+    /// Applies the defaults to `desired`. A tenant that requests no Kubernetes version keeps the `running` one.
+    pub(super) fn resolve(&self, desired: &HelmConfig, running: Option<Version>) -> Result<Config, Error> {
+        let own = Value::from(desired.values.clone());
+        let requested = ["/controlPlane/distro/k8s/version", "/controlPlane/distro/k8s/image/tag"]
+            .into_iter()
+            .find_map(|path| own.pointer(path)?.as_str().filter(|text| !text.is_empty()));
+        let version = match requested {
+            None => running.unwrap_or(self.versions.default),
+            Some(requested) => choose(requested, running, &self.versions.available)
+                .map_err(|reason| Error::Version(requested.to_owned(), reason))?,
+        };
+        let mut values = self.values.clone();
+        merge(&mut values, own);
+        let k8s = json!({"version": "", "image": {"tag": format!("v{version}")}});
+        merge(&mut values, json!({"controlPlane": {"distro": {"k8s": k8s}}}));
+        disable_leader_election(&mut values);
+        // The quota of the namespace would count a control plane without a class.
+        let class = values.pointer("/controlPlane/statefulSet/scheduling/priorityClassName");
+        if class.and_then(Value::as_str).is_none_or(str::is_empty) {
+            let scheduling = json!({"scheduling": {"priorityClassName": CONTROL_PLANE_CLASS}});
+            merge(&mut values, json!({"controlPlane": {"statefulSet": scheduling}}));
+        }
+        Ok(Config {
+            digest: desired.digest(),
+            chart: desired.chart.clone(),
+            version,
+            values,
+        })
+    }
+
+    /// Returns the location of `chart`. Only the agent's own configuration can name a directory.
+    pub(super) fn source(&self, chart: &ChartRef) -> ChartSource {
+        let or_default = |own: &str, default: &str| if own.is_empty() { default } else { own }.to_owned();
+        let name = or_default(&chart.name, &self.chart.name);
+        let directory = Path::new(&self.chart.repo);
+        let file = format!("{name}-{}.tgz", chart.version);
+        if chart.repo.is_empty() && directory.is_absolute() && !file.contains('/') && !file.starts_with('.') {
+            let (packaged, unpacked) = (directory.join(file), directory.join(name));
+            let is_unpacked = chart.version == self.chart.version && !packaged.exists() && unpacked.exists();
+            return ChartSource::Path(if is_unpacked { unpacked } else { packaged });
+        }
+        ChartSource::Remote(RemoteChart {
+            repo: or_default(&chart.repo, &self.chart.repo),
+            name,
+            version: chart.version.clone(),
+            ..RemoteChart::default()
+        })
+    }
+}
+
+/// Turns off the leader election of a single controller manager, unless the values decide it.
+///
+/// The controller manager would lose its lease while the agent restarts, which restarts the whole pod. After a wake or
+/// a failover, it would wait for the previous lease to expire.
+fn disable_leader_election(values: &mut Value) {
+    let replicas = values.pointer("/controlPlane/statefulSet/highAvailability/replicas");
+    let mut args = match values.pointer("/controlPlane/distro/k8s/controllerManager/extraArgs") {
+        Some(Value::Array(args)) => args.clone(),
+        Some(_rejected_by_the_schema) => return,
+        None => Vec::new(),
+    };
+    let is_decided = args
+        .iter()
+        .filter_map(Value::as_str)
+        .any(|arg| arg.starts_with("--leader-elect"));
+    if !is_decided && replicas.is_none_or(|replicas| replicas == 1) {
+        args.push("--leader-elect=false".into());
+        let k8s = json!({"controllerManager": {"extraArgs": args}});
+        merge(values, json!({"controlPlane": {"distro": {"k8s": k8s}}}));
+    }
+}
+
+/// Merges as helm merges values files: mappings recursively, and anything else by replacement.
+fn merge(base: &mut Value, overlay: Value) {
+    match (base, overlay) {
+        (Value::Object(base), Value::Object(overlay)) => {
+            for (key, value) in overlay {
+                merge(base.entry(key).or_insert(Value::Null), value);
+            }
+        }
+        (base, overlay) => *base = overlay,
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub(in crate::runtimes::vcluster) fn defaults(values: &str) -> Defaults {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, values).unwrap();
+        let settings = config::HelmConfig {
+            chart_repository: "/charts".into(),
+            kubernetes_versions: ["1.35.0", "1.34.2", "1.36.0"].map(String::from).into(),
+            values_file: Some(file.path().into()),
+            ..config::HelmConfig::default()
+        };
+        Defaults::load(&settings).unwrap()
+    }
+
+    pub(in crate::runtimes::vcluster) fn with_version(version: &str) -> HelmConfig {
+        let values = json!({"controlPlane": {"distro": {"k8s": {"version": version}}}, "a": {"b": [1]}});
+        serde_json::from_value(json!({"values": values})).unwrap()
+    }
+
+    #[test]
+    fn later_layers_win() {
+        let defaults = defaults("a: {b: [2], c: 3}\ntelemetry: {enabled: true}");
+        let values = defaults.resolve(&with_version(""), None).unwrap().values;
+        assert_eq!(values["a"], json!({"b": [1], "c": 3}));
+        assert_eq!(values["telemetry"]["enabled"], true);
+        assert!(values.to_string().contains("--leader-elect=false"));
+    }
+
+    #[test]
+    fn public_egress_excludes_metadata_services() {
+        let values = defaults("").resolve(&with_version(""), None).unwrap().values;
+        let except = &values["policies"]["networkPolicy"]["workload"]["publicEgress"]["except"];
+        assert!(except.to_string().contains("169.254.0.0/16"));
+    }
+
+    #[test]
+    fn replicas_keep_their_leader_election() {
+        let defaults = defaults("controlPlane: {statefulSet: {highAvailability: {replicas: 3}}}");
+        let values = defaults.resolve(&with_version(""), None).unwrap().values;
+        assert!(!values.to_string().contains("--leader-elect"));
+    }
+
+    #[test]
+    fn kubernetes_version_follows_the_skew_policy() {
+        for (requested, running, expected) in [
+            ("", "", "v1.35.0"),
+            ("", "1.34.2", "v1.34.2"),
+            ("1.34", "", "v1.34.2"),
+            ("v1.36.0", "1.34.2", "cannot skip"),
+            ("v1.34.2", "1.35.0", "cannot be downgraded"),
+            ("v1.30.0", "", "not available"),
+        ] {
+            let outcome = match defaults("").resolve(&with_version(requested), Version::parse(running)) {
+                Ok(config) => config.values["controlPlane"]["distro"]["k8s"]["image"].to_string(),
+                Err(error) => error.message(),
+            };
+            assert!(outcome.contains(expected), "{requested}: {outcome}");
+        }
+    }
+
+    #[test]
+    fn intent_cannot_name_a_local_path() {
+        for (repo, name, is_local) in [
+            ("", "", true),
+            ("/etc", "", false),
+            ("", "/etc/x", false),
+            ("", "..", false),
+        ] {
+            let chart = ChartRef {
+                repo: repo.into(),
+                name: name.into(),
+                version: "0.36.1".into(),
+            };
+            assert_eq!(
+                matches!(defaults("").source(&chart), ChartSource::Path(_)),
+                is_local,
+                "{chart:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! The worker's changes in the connected cluster.
+
+use super::{MAX_ATTEMPTS, Next, Worker};
+use crate::helm::{Reach, UpgradeOptions};
+use crate::runtimes::vcluster::cluster::Cluster;
+use crate::runtimes::vcluster::error::Error;
+use crate::runtimes::vcluster::observed::Workload;
+use crate::runtimes::vcluster::plan::Change;
+use crate::runtimes::vcluster::shared::desired_limits;
+use crate::runtimes::vcluster::values::Rendered;
+use crate::store::vcluster_state;
+use hanse_api::fleet::intent::TenantIntent;
+use std::time::Duration;
+
+/// Interval at which the certificates in the Secrets of a release are checked for renewal.
+const PREPARE_INTERVAL: Duration = Duration::from_secs(12 * 3600);
+/// Time that helm has to apply the chart. It does not wait for pods.
+const HELM_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Worker<'_> {
+    /// Makes `change`, unless the worker is backing off. `wanted` is set for a tenant that should run.
+    pub(super) async fn try_change(
+        &mut self,
+        cluster: &Cluster<'_>,
+        change: Change,
+        wanted: Option<(&TenantIntent, &Rendered)>,
+    ) -> Next {
+        if self
+            .attempt
+            .error
+            .as_ref()
+            .is_some_and(|(_, retry_at)| self.observed_at < *retry_at)
+        {
+            return Next::Wait;
+        }
+        let repeated = self.attempt.last_change.take_if(|(last, _)| *last == change);
+        let repeats = repeated.map_or(0, |(_, count)| count);
+        tracing::debug!(tenant = self.tenant, ?change, "next change");
+        let outcome = match repeats < MAX_ATTEMPTS {
+            true => Box::pin(self.change(cluster, &change, wanted)).await,
+            false => Err(Error::NoEffect),
+        };
+        match outcome {
+            Ok(()) => (self.attempt.error, self.attempt.last_change) = (None, Some((change, repeats + 1))),
+            Err(error) => {
+                self.log(&error, self.attempt.error.as_ref());
+                let retry_at = self.host.clock.mono() + self.change_backoff.next(&*self.host.rng);
+                self.attempt.error = Some((error, retry_at));
+            }
+        }
+        Next::Continue
+    }
+
+    async fn change(
+        &mut self,
+        cluster: &Cluster<'_>,
+        change: &Change,
+        wanted: Option<(&TenantIntent, &Rendered)>,
+    ) -> Result<(), Error> {
+        match (change, wanted) {
+            (Change::Prepare, Some((intent, _))) => self.prepare(cluster, intent).await,
+            (Change::Apply, Some((intent, target))) => self.apply(cluster, intent, target).await,
+            // Only the plan of a tenant that should run contains these changes.
+            (Change::Prepare | Change::Apply, None) => Ok(()),
+            (Change::Hold(workload, is_held), _) => cluster.hold(workload, *is_held).await,
+            (Change::DeletePod(pod), _) => cluster.delete_pod(pod).await,
+            (Change::ScaleDown(workload), _) => cluster.scale(workload, 0, Some(workload.replicas)).await,
+            (Change::ScaleUp(workload), _) => self.wake(cluster, workload).await,
+            (Change::DeleteSyncedPods, _) => cluster.delete_synced_pods().await,
+            (Change::Uninstall, _) => Ok(self.host.helm.uninstall_without_hooks(&cluster.release).await?),
+            (Change::DeleteNamespace, _) => cluster.delete_namespace().await,
+        }
+    }
+
+    async fn prepare(&mut self, cluster: &Cluster<'_>, intent: &TenantIntent) -> Result<(), Error> {
+        cluster.ensure_namespace().await?;
+        self.limits
+            .ensure(&desired_limits(intent).ok_or(Error::WrongRuntime)?)
+            .await?;
+        let (release, grant, now) = (&cluster.release, self.grant.as_ref(), self.host.clock.wall());
+        let secrets = vcluster_state::apply(&cluster.client, &release.namespace, &release.name, intent, grant, now);
+        self.runtime.bounded("write the tenant's certificates", secrets).await?;
+        self.attempt.prepare_at = self.host.clock.mono() + PREPARE_INTERVAL;
+        Ok(())
+    }
+
+    async fn apply(&mut self, cluster: &Cluster<'_>, intent: &TenantIntent, target: &Rendered) -> Result<(), Error> {
+        let (helm, release, values) = (&self.host.helm, &cluster.release, [target.values.as_str()]);
+        // Only administrators can choose the source of the vCluster chart.
+        let source = self.runtime.defaults.source(&target.chart);
+        let chart = helm.fetch(&source, &Reach::Any).await.map_err(Error::Check)?;
+        let manifests = helm.template(release, &chart, &values).await.map_err(Error::Check)?;
+        if !manifests.contains(&target.fingerprint) {
+            return Err(Error::NotVcluster);
+        }
+        self.prepare(cluster, intent).await?;
+        let is_new = self.observed.control_plane().is_none() && self.observed.pods.is_empty();
+        if let Some(grant) = self.grant.as_ref().filter(|_| is_new) {
+            Box::pin(vcluster_state::prepare_install(grant)).await?;
+        }
+        self.record.applied = None;
+        self.save()?;
+        cluster.delete_unfinished_revisions().await?;
+        let options = UpgradeOptions {
+            timeout: HELM_TIMEOUT,
+            recover: false,
+            ..UpgradeOptions::default()
+        };
+        helm.upgrade(release, &chart, &values, &options).await?;
+        tracing::info!(
+            tenant = self.tenant,
+            chart = target.chart.version,
+            "applied the release"
+        );
+        self.record.applied = Some(target.fingerprint.clone());
+        self.attempt.started = self.host.clock.mono();
+        self.save()
+    }
+
+    async fn wake(&mut self, cluster: &Cluster<'_>, workload: &Workload) -> Result<(), Error> {
+        if let Some(grant) = &self.grant {
+            let observed = cluster.observe(true).await?;
+            if observed.pods.is_empty() && !observed.has_synced_pods {
+                if vcluster_state::is_restored(grant).await? {
+                    Box::pin(cluster.delete_synced_settings()).await?;
+                    Box::pin(vcluster_state::prepare_install(grant)).await?;
+                } else {
+                    vcluster_state::prepare_wake(grant).await?;
+                }
+            }
+        }
+        cluster
+            .scale(workload, workload.awake_replicas.unwrap_or(1), None)
+            .await
+    }
+}

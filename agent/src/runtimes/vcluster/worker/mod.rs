@@ -1,0 +1,454 @@
+//! Reconciliation loop for one tenant: observe, plan, take one step, and wait for a change once no step is left.
+
+mod changes;
+mod report;
+
+use super::cluster::Cluster;
+use super::error::Error;
+use super::observed::{Instance, NamespaceState, Observed};
+use super::plan::{self, Change, Progress, Step, Stop};
+use super::record::Record;
+use super::shared::HelmRuntime;
+use super::traffic::Traffic;
+use super::values::{Config, Rendered};
+use crate::files;
+use crate::host_limits::NamespaceLimits;
+use crate::host_namespace::NamespaceError;
+use crate::intent_store::forgotten_marker;
+use crate::store::service::StoreGrant;
+use crate::store::vcluster_state::StateValues;
+use crate::tenant::Host;
+use crate::tenant::health::Origin;
+use futures::future::OptionFuture;
+use futures::stream::{BoxStream, StreamExt};
+use hanse_api::fleet::intent::{ApplyResult, BackingStore, HelmIntent, TenantIntent};
+use hanse_runtime::backoff::Backoff;
+use std::time::Duration;
+use tokio::sync::{SemaphorePermit, watch};
+
+/// Bounds of the backoff after a failed step.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(60);
+/// Number of failed attempts after which the worker gives up an upgrade, or deletes a namespace without helm.
+const MAX_ATTEMPTS: u32 = 3;
+/// Maximum time for which a wake waits until the pods from before the sleep have ended.
+const SLEEP_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// What the worker does after one reconciliation.
+enum Next {
+    Continue,
+    Wait,
+    Exit,
+}
+
+/// What the worker is working towards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Goal {
+    #[default]
+    Run,
+    Sleep,
+    Remove,
+}
+
+/// Progress towards one goal or one target configuration.
+#[derive(Default)]
+struct Attempt {
+    goal: Goal,
+    /// Fingerprint of the target configuration.
+    target: String,
+    started: Duration,
+    /// True once the target configuration has been ready, or the tenant is asleep.
+    has_succeeded: bool,
+    /// The last change that succeeded, and how many times in a row it was made.
+    last_change: Option<(Change, u32)>,
+    /// Error of the last change, if it failed, and the time of the retry.
+    error: Option<(Error, Duration)>,
+    /// Time at which the Secrets of the release are checked again.
+    prepare_at: Duration,
+    /// The report on the encryption keys of the target configuration.
+    encryption: Option<ApplyResult>,
+}
+
+/// Reconciler of one tenant.
+pub(super) struct Worker<'a> {
+    runtime: &'a HelmRuntime,
+    host: &'a Host,
+    tenant: &'a str,
+    limits: &'a NamespaceLimits<'a>,
+    desired: watch::Receiver<Option<TenantIntent>>,
+    record: Record,
+    /// The record as it is on disk.
+    saved: Option<Record>,
+    observed: Observed,
+    /// Time at which the last reconciliation began.
+    observed_at: Duration,
+    watches: Option<BoxStream<'static, ()>>,
+    traffic: Traffic<'a>,
+    grant: Option<StoreGrant>,
+    attempt: Attempt,
+    change_backoff: Backoff,
+    /// Error that kept the last reconciliation from planning, and the time of the retry.
+    error: Option<(Error, Duration)>,
+    backoff: Backoff,
+    /// The configuration that waits for its upgrade to begin.
+    pending: Option<Config>,
+    upgrade_permit: Option<SemaphorePermit<'a>>,
+    /// Description of the last exit of a failing pod.
+    last_exit: Option<(Instance, String)>,
+}
+
+impl<'a> Worker<'a> {
+    /// Creates the worker of `tenant`. A `desired` value of `None` means that the tenant should be removed.
+    pub(super) fn new(
+        runtime: &'a HelmRuntime,
+        tenant: &'a str,
+        limits: &'a NamespaceLimits<'a>,
+        desired: watch::Receiver<Option<TenantIntent>>,
+    ) -> Self {
+        Self {
+            runtime,
+            host: &runtime.host,
+            tenant,
+            limits,
+            traffic: Traffic::new(&runtime.host, tenant, desired.clone()),
+            desired,
+            record: Record::default(),
+            saved: None,
+            observed: Observed::default(),
+            observed_at: Duration::ZERO,
+            watches: None,
+            grant: None,
+            attempt: Attempt::default(),
+            change_backoff: Backoff::new(RETRY_MIN, RETRY_MAX),
+            error: None,
+            backoff: Backoff::new(RETRY_MIN, RETRY_MAX),
+            pending: None,
+            upgrade_permit: None,
+            last_exit: None,
+        }
+    }
+
+    /// Runs until the tenant is removed.
+    pub(super) async fn run(mut self) {
+        loop {
+            let desired = self.desired.borrow_and_update().clone();
+            self.observed_at = self.host.clock.mono();
+            let next = match Box::pin(self.reconcile(desired.as_ref())).await {
+                Ok(next) => {
+                    self.error = None;
+                    self.backoff.reset();
+                    next
+                }
+                Err(error) => {
+                    self.log(&error, self.error.as_ref());
+                    self.error = Some((error, self.host.clock.mono() + self.backoff.next(&*self.host.rng)));
+                    Next::Wait
+                }
+            };
+            self.report(desired.as_ref());
+            match next {
+                Next::Continue => {}
+                Next::Wait => self.wait().await,
+                Next::Exit => return self.host.status_cache.remove(self.tenant),
+            }
+        }
+    }
+
+    fn log(&self, error: &Error, previous: Option<&(Error, Duration)>) {
+        let error = hanse_runtime::supervisor::error_chain(error);
+        if previous.is_none_or(|(previous, _)| !error.starts_with(&previous.to_string())) {
+            tracing::warn!(tenant = self.tenant, error, "failed to reconcile a tenant");
+        }
+    }
+
+    async fn reconcile(&mut self, desired: Option<&TenantIntent>) -> Result<Next, Error> {
+        let helm = desired
+            .map(|intent| intent.helm.as_deref().ok_or(Error::WrongRuntime))
+            .transpose()?;
+        if self.saved.is_none() {
+            self.saved = Record::load(&self.host.info.layout, self.tenant)?;
+            let Some(record) = self.saved.clone().or_else(|| helm.map(Record::new)) else {
+                return Ok(Next::Exit);
+            };
+            self.record = record;
+            self.report(desired);
+        }
+        let cluster = Cluster::connect(self.runtime, self.tenant, &self.record).await?;
+        match desired.zip(helm).filter(|_| !self.record.removing) {
+            None => self.remove(&cluster).await,
+            Some((intent, helm)) if helm.sleeping || self.is_falling_asleep() => self.sleep(&cluster, intent).await,
+            Some((intent, helm)) => self.keep_running(&cluster, intent, helm).await,
+        }
+    }
+
+    fn is_falling_asleep(&self) -> bool {
+        let attempt = &self.attempt;
+        attempt.goal == Goal::Sleep && !attempt.has_succeeded && self.observed_at < attempt.started + SLEEP_TIMEOUT
+    }
+
+    /// Starts a new attempt, unless the current one has the same goal and target.
+    fn aim_at(&mut self, goal: Goal, target: &str) {
+        if self.attempt.goal != goal {
+            (self.watches, self.pending, self.upgrade_permit) = (None, None, None);
+            self.traffic.close();
+        }
+        if self.attempt.goal != goal || self.attempt.target != target {
+            self.attempt = Attempt {
+                goal,
+                target: target.to_owned(),
+                started: self.observed_at,
+                ..Attempt::default()
+            };
+            self.change_backoff.reset();
+        }
+    }
+
+    fn save(&mut self) -> Result<(), Error> {
+        if self.saved.as_ref() != Some(&self.record) {
+            self.record.save(&self.host.info.layout, self.tenant)?;
+            self.saved = Some(self.record.clone());
+        }
+        Ok(())
+    }
+
+    async fn observe(&mut self, cluster: &Cluster<'_>) -> Result<(), Error> {
+        let with_synced_pods = self.attempt.goal == Goal::Sleep;
+        self.watches.get_or_insert_with(|| cluster.watch(with_synced_pods));
+        self.observed = cluster.observe(with_synced_pods).await?;
+        Ok(())
+    }
+
+    /// Deletes the vCluster. One that the servers have forgotten in a restore is only stopped, and keeps its volumes.
+    async fn remove(&mut self, cluster: &Cluster<'_>) -> Result<Next, Error> {
+        let marker = forgotten_marker(&self.host.info.layout.intent_store(), self.tenant);
+        let is_forgotten = files::read_optional(&marker)?.is_some();
+        self.aim_at(if is_forgotten { Goal::Sleep } else { Goal::Remove }, "");
+        // A vCluster that could still write would delete the tenant's objects together with their copies on the host.
+        self.grant = None;
+        self.record.removing = true;
+        self.save()?;
+        self.error.take_if(|(error, _)| !error.retryable());
+        self.report(None);
+        self.observe(cluster).await?;
+        let is_uninstalled = self.attempt.last_change.is_some() || self.change_backoff.attempts() >= MAX_ATTEMPTS;
+        let stop = if is_forgotten {
+            self.plan_sleep()
+        } else {
+            plan::remove(&self.observed, is_uninstalled)
+        };
+        match stop {
+            Stop::Change(change) => Ok(self.try_change(cluster, change, None).await),
+            Stop::Wait => Ok(Next::Wait),
+            Stop::Done => {
+                Record::remove(&self.host.info.layout, self.tenant)?;
+                if is_forgotten {
+                    files::remove_file(&marker)?;
+                    tracing::warn!(
+                        namespace = self.record.namespace,
+                        "stopped a vCluster that is not in the restored data; save its volumes and delete its namespace"
+                    );
+                }
+                Ok(Next::Exit)
+            }
+        }
+    }
+
+    fn plan_sleep(&self) -> Stop {
+        let has_deleted_pods = matches!(self.attempt.last_change, Some((Change::DeleteSyncedPods, _)));
+        plan::sleep(&self.observed, has_deleted_pods)
+    }
+
+    async fn sleep(&mut self, cluster: &Cluster<'_>, intent: &TenantIntent) -> Result<Next, Error> {
+        self.aim_at(Goal::Sleep, "");
+        self.save()?;
+        self.observe(cluster).await?;
+        match self.plan_sleep() {
+            Stop::Change(change) => Ok(self.try_change(cluster, change, None).await),
+            Stop::Wait => Ok(Next::Wait),
+            Stop::Done => {
+                (self.watches, self.grant, self.attempt.error) = (None, None, None);
+                self.attempt.has_succeeded = true;
+                Ok(if intent.is_sleeping() {
+                    Next::Wait
+                } else {
+                    Next::Continue
+                })
+            }
+        }
+    }
+
+    /// Lets the vCluster use the store, if the namespace allows it to run.
+    async fn admit(&mut self, intent: &TenantIntent, helm: &HelmIntent) -> Result<(), Error> {
+        let obstacle = match self.observed.namespace {
+            // A purge frees the name of a namespace before this agent has deleted it.
+            NamespaceState::Foreign if self.record.is_being_vacated(&self.host.info.layout)? => {
+                Some(NamespaceError::Terminating(self.record.namespace.clone()))
+            }
+            NamespaceState::Foreign => Some(NamespaceError::Foreign(self.record.namespace.clone())),
+            NamespaceState::Terminating(_) => Some(NamespaceError::Terminating(self.record.namespace.clone())),
+            _ => None,
+        };
+        if let Some(obstacle) = obstacle {
+            (self.grant, self.pending, self.upgrade_permit) = (None, None, None);
+            self.traffic.close();
+            self.aim_at(Goal::Run, "");
+            return Err(obstacle.into());
+        }
+        self.grant.take_if(|grant| grant.epoch() != intent.epoch);
+        if self.grant.is_none() && helm.backing_store == BackingStore::Platform {
+            self.grant = Some(self.runtime.store().await?.grant(self.tenant, intent.epoch));
+        }
+        Ok(())
+    }
+
+    async fn keep_running(
+        &mut self,
+        cluster: &Cluster<'_>,
+        intent: &TenantIntent,
+        helm: &HelmIntent,
+    ) -> Result<Next, Error> {
+        if self.attempt.goal != Goal::Run {
+            self.aim_at(Goal::Run, "");
+        }
+        self.traffic.renew(intent)?;
+        self.pending = self
+            .record
+            .follow(helm, &self.runtime.defaults, self.host.clock.wall())?;
+        self.save()?;
+        self.observe(cluster).await?;
+        self.admit(intent, helm).await?;
+        let state = StateValues::new(&self.record.release, intent, self.grant.as_ref())?;
+        let render = |config: &Option<Config>| config.as_ref().map(|config| config.render(&state));
+        let (Some(active), candidate) = (render(&self.record.active), render(&self.record.candidate)) else {
+            return Ok(Next::Wait);
+        };
+        let target = candidate.as_ref().unwrap_or(&active);
+        self.aim_at(Goal::Run, &target.fingerprint);
+        self.traffic.prune(intent, &self.observed, &target.fingerprint);
+        if self
+            .traffic
+            .serving()
+            .is_some_and(|pod| pod.is_healthy && pod.fingerprint == target.fingerprint)
+        {
+            (self.attempt.has_succeeded, self.record.proven) = (true, true);
+        }
+        if self.pending.is_none() && candidate.is_none() {
+            self.upgrade_permit = None;
+        }
+        self.attempt.encryption = self.encryption(intent, target);
+        self.read_last_exit(cluster).await;
+        let step = plan::run(&self.progress(&active, candidate.as_ref()), &self.observed);
+        let next = self.take(cluster, step, intent, target).await?;
+        self.save()?;
+        Ok(next)
+    }
+
+    fn progress<'f>(&'f self, active: &'f Rendered, candidate: Option<&'f Rendered>) -> Progress<'f> {
+        let is_exhausted = self.change_backoff.attempts() >= MAX_ATTEMPTS;
+        let cannot_change = self
+            .attempt
+            .error
+            .as_ref()
+            .is_some_and(|(error, _)| is_exhausted || !error.retryable());
+        Progress {
+            active: &active.fingerprint,
+            candidate: candidate.map(|candidate| candidate.fingerprint.as_str()),
+            applied: self.record.applied.as_deref(),
+            may_upgrade: self.pending.is_some() && self.upgrade_permit.is_some(),
+            is_prepared: self.observed_at < self.attempt.prepare_at,
+            serving: self.traffic.serving(),
+            standby: self.traffic.standby(self.observed_at),
+            is_draining: self.traffic.is_draining(),
+            is_stuck: cannot_change || self.is_overdue(),
+        }
+    }
+
+    fn is_overdue(&self) -> bool {
+        !self.attempt.target.is_empty() && self.observed_at >= self.attempt.started + self.runtime.ready_timeout
+    }
+
+    async fn take(
+        &mut self,
+        cluster: &Cluster<'_>,
+        step: Step,
+        intent: &TenantIntent,
+        target: &Rendered,
+    ) -> Result<Next, Error> {
+        match step {
+            Step::Change(change) => {
+                self.error = None;
+                self.report(Some(intent));
+                return Ok(self.try_change(cluster, change, Some((intent, target))).await);
+            }
+            Step::Serve(pod, address) => {
+                self.traffic.probe(intent, pod, address, Origin::Started)?;
+                self.traffic.switch();
+            }
+            Step::Probe(pod, address) => self.traffic.probe(intent, pod, address, Origin::Candidate)?,
+            Step::Promote => {
+                self.record.promote();
+                // Once the new configuration has served a request, no later agent may go back to the old one.
+                self.save()?;
+                self.traffic.switch();
+                tracing::info!(tenant = self.tenant, "switched to a new control plane");
+            }
+            Step::BeginUpgrade => self.record.candidate = self.pending.take(),
+            Step::RollBack => {
+                let (error, _is_fatal) = self.obstacle();
+                tracing::warn!(tenant = self.tenant, error, "rolling back an upgrade");
+                self.record.roll_back(error, self.host.clock.wall());
+                // The problems of the candidate are not those of the tenant.
+                self.aim_at(Goal::Run, "");
+            }
+            Step::Wait => {
+                (self.attempt.error, self.attempt.last_change) = (None, None);
+                self.change_backoff.reset();
+                return Ok(Next::Wait);
+            }
+        }
+        Ok(Next::Continue)
+    }
+
+    /// Returns the next time at which the plan may change without an event.
+    fn next_deadline(&self) -> Option<Duration> {
+        let (clock, attempt) = (&self.host.clock, &self.attempt);
+        let retries = [&self.error, &attempt.error].map(|error| error.as_ref().map(|(_, retry_at)| *retry_at));
+        let failure = self
+            .record
+            .failure
+            .as_ref()
+            .filter(|_| self.pending.is_none() && self.record.candidate.is_none());
+        let retry_in = failure
+            .filter(|_| self.error.is_none())
+            .map(|failure| failure.retry_at.since(clock.wall()));
+        let timers = match attempt.goal {
+            Goal::Run => [
+                Some(attempt.started + self.runtime.ready_timeout),
+                Some(attempt.prepare_at),
+                retry_in.map(|wait| clock.mono() + wait + RETRY_MIN),
+            ],
+            Goal::Sleep | Goal::Remove => [
+                self.is_falling_asleep().then_some(attempt.started + SLEEP_TIMEOUT),
+                None,
+                None,
+            ],
+        };
+        let all = retries.into_iter().chain(timers).chain(self.traffic.deadlines());
+        all.flatten().filter(|deadline| *deadline > self.observed_at).min()
+    }
+
+    async fn wait(&mut self) {
+        let (runtime, clock) = (self.runtime, &self.host.clock);
+        let timer = self
+            .next_deadline()
+            .map(|deadline| clock.sleep(deadline.saturating_sub(clock.mono())));
+        let needs_permit = self.pending.is_some() && self.upgrade_permit.is_none();
+        tokio::select! {
+            Ok(()) = self.desired.changed() => {}
+            Some(Some(())) = OptionFuture::from(self.watches.as_mut().map(StreamExt::next)) => {}
+            () = self.traffic.changed() => {}
+            Some(()) = OptionFuture::from(timer) => {}
+            Ok(permit) = runtime.upgrade_permits.acquire(), if needs_permit => self.upgrade_permit = Some(permit),
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The worker's reports: the state of a tenant, and the reason why it is not ready.
+
+use super::{Goal, Worker};
+use crate::runtimes::vcluster::cluster::Cluster;
+use crate::runtimes::vcluster::error::{Error, with_remedy};
+use crate::runtimes::vcluster::observed::{NamespaceState, Problem};
+use crate::runtimes::vcluster::values::Rendered;
+use crate::store::service::StoreGrant;
+use hanse_api::fleet::intent::{ApplyResult, TenantIntent, TenantReport, TenantState, UpgradeStage};
+
+impl Worker<'_> {
+    /// Publishes the state of the tenant.
+    pub(super) fn report(&self, desired: Option<&TenantIntent>) {
+        let (state, message) = self.state(desired);
+        let rolled_back = self.record.failure.as_ref().map(|failure| ApplyResult {
+            digest: failure.digest.clone(),
+            error: failure.error.clone(),
+            ..ApplyResult::default()
+        });
+        let start_failure = desired.filter(|_| state == TenantState::Failed && !self.record.proven);
+        let start_failure = start_failure.map(|intent| ApplyResult {
+            digest: intent.config_digest(),
+            error: message.clone(),
+            ..ApplyResult::default()
+        });
+        let working = self.record.active.as_ref().filter(|_| self.record.proven);
+        self.host.status_cache.set(TenantReport {
+            tenant: self.tenant.to_owned(),
+            epoch: desired.map_or(0, |intent| intent.epoch),
+            state,
+            message,
+            kubernetes_version: self.traffic.health().version,
+            restarts: self
+                .observed
+                .pods
+                .iter()
+                .map(|pod| pod.instance.restarts)
+                .max()
+                .unwrap_or(0),
+            config_digest: working.map(|config| config.digest.clone()).unwrap_or_default(),
+            upgrade: self.upgrade_stage().filter(|_| self.attempt.goal == Goal::Run),
+            failed_config: rolled_back.or(start_failure),
+            encryption: self.attempt.encryption.clone(),
+            ..TenantReport::default()
+        });
+    }
+
+    /// Confirms the keys of `intent` once no pod with other keys is left, not even one that is terminating.
+    pub(super) fn encryption(&self, intent: &TenantIntent, target: &Rendered) -> Option<ApplyResult> {
+        if target.has_own_encryption {
+            return Some(ApplyResult {
+                error: "its values set --encryption-provider-config, so Hanse's key is not used".to_owned(),
+                ..ApplyResult::default()
+            });
+        }
+        let is_alone = self
+            .observed
+            .pods
+            .iter()
+            .all(|pod| pod.instance.fingerprint == target.fingerprint);
+        intent
+            .confirm_encryption_keys()
+            .filter(|_| is_alone && self.attempt.has_succeeded)
+    }
+
+    fn upgrade_stage(&self) -> Option<UpgradeStage> {
+        match (&self.record.candidate, self.traffic.standby(self.observed_at)) {
+            (Some(_), Some(_)) => Some(UpgradeStage::Verifying),
+            (Some(_), None) => Some(UpgradeStage::Starting),
+            (None, _) if self.traffic.is_draining() => Some(UpgradeStage::Draining),
+            (None, _) => self.pending.as_ref().map(|_| UpgradeStage::Waiting),
+        }
+    }
+
+    fn last_error(&self) -> Option<&Error> {
+        self.error
+            .as_ref()
+            .or(self.attempt.error.as_ref())
+            .map(|(error, _)| error)
+    }
+
+    fn state(&self, desired: Option<&TenantIntent>) -> (TenantState, String) {
+        let error_or = |progress: &str| self.last_error().map_or_else(|| progress.to_owned(), Error::message);
+        let (goal, has_succeeded) = (self.attempt.goal, self.attempt.has_succeeded);
+        let is_stopping = desired.is_none_or(TenantIntent::is_sleeping);
+        let in_progress = if is_stopping {
+            TenantState::Stopping
+        } else {
+            TenantState::Starting
+        };
+        match (goal, &self.observed.namespace) {
+            (Goal::Sleep, _) if has_succeeded && is_stopping => (TenantState::Sleeping, String::new()),
+            (_, NamespaceState::Terminating(blockers)) if !blockers.is_empty() => {
+                let problem = format!("namespace {} is being deleted: {blockers}", self.record.namespace);
+                (
+                    in_progress,
+                    with_remedy(&problem, "if this lasts, check the remaining objects"),
+                )
+            }
+            (Goal::Remove, _) => (in_progress, error_or("its release and namespace are being deleted")),
+            _ if is_stopping || goal == Goal::Sleep => (in_progress, error_or("its pods are being stopped")),
+            _ if self.grant.as_ref().is_some_and(StoreGrant::fenced) => (
+                TenantState::Unhealthy,
+                "another host has taken over this tenant; the store rejects requests from this host".into(),
+            ),
+            _ if self.record.proven && self.traffic.health().ready => (TenantState::Ready, error_or("")),
+            _ => match self.obstacle() {
+                (message, _) if has_succeeded => (TenantState::Unhealthy, message),
+                (message, true) if self.upgrade_stage().is_none() => (TenantState::Failed, message),
+                (message, _) => (TenantState::Starting, message),
+            },
+        }
+    }
+
+    /// Returns the reason why the target configuration is not ready, and true if waiting is unlikely to help.
+    pub(super) fn obstacle(&self) -> (String, bool) {
+        if let Some(error) = self.last_error() {
+            return (error.message(), !error.retryable());
+        }
+        let probe = self.traffic.health().message;
+        let progress = match self.observed.problem(&self.attempt.target) {
+            Some(Problem::Fatal(message)) => return (message, true),
+            Some(Problem::Crashing { pod, exit, .. }) => {
+                let cause = self.last_exit.as_ref().filter(|(exited, _)| exited.uid == pod.uid);
+                let cause = cause.map(|(_, cause)| format!(": {cause}")).unwrap_or_default();
+                let problem = format!("its control plane keeps exiting ({exit}){cause}");
+                return (with_remedy(&problem, "check its values and `hanse logs`"), true);
+            }
+            Some(Problem::Waiting(message)) => message,
+            None if !probe.is_empty() => probe,
+            None if self.record.applied.is_none() => "its chart is being installed".to_owned(),
+            None => "its control plane pod is starting".to_owned(),
+        };
+        if self.attempt.has_succeeded || !self.is_overdue() {
+            return (progress, false);
+        }
+        let problem = format!("not ready after {} s: {progress}", self.runtime.ready_timeout.as_secs());
+        let remedy = format!("check the events in namespace {}", self.record.namespace);
+        (with_remedy(&problem, &remedy), true)
+    }
+
+    /// Reads the cause from the log of a failing pod, once for each of its exits.
+    pub(super) async fn read_last_exit(&mut self, cluster: &Cluster<'_>) {
+        if let Some(Problem::Crashing { pod, container, .. }) = self.observed.problem(&self.attempt.target)
+            && self.last_exit.as_ref().is_none_or(|(known, _)| *known != pod)
+            && let Some(cause) = cluster.exit_cause(&pod, &container).await
+        {
+            self.last_exit = Some((pod, cause));
+        }
+    }
+}

@@ -1,0 +1,305 @@
+//! The tenant store as a TLS Service, for control planes that run in pods
+//! (docs/design/0056-vcluster-state-and-external-tenants.md).
+//!
+//! A client certificate names one key space and one host epoch. It is accepted only while the runtime holds the
+//! matching [`StoreGrant`], so certificates need no revocation. Calls are forwarded as by [`super::socket`].
+
+mod handshakes;
+mod in_cluster;
+
+use super::socket::Forwarder;
+use crate::error::AgentError;
+use crate::metrics::StoreServiceMetrics;
+use handshakes::{HandshakePermit, Handshakes};
+use hanse_api::Timestamp;
+use hanse_api::fleet::intent::KeyPair;
+use hanse_runtime::BoxError;
+use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::metrics::GaugeGuard;
+use hanse_runtime::pki::{Ca, LeafSpec, cert_spec, load_certs, load_key};
+use hanse_runtime::supervisor::{Supervisor, TaskKind};
+use hanse_tunnel::Uplink;
+use parking_lot::Mutex;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// Port of the agent's container and of its Service. The network policy of the vCluster chart lets control planes
+/// connect to this port, and does not let workloads.
+pub const PORT: u16 = 8443;
+/// Lifetime of the CA and its certificates, in days. vCluster reads its certificate only at startup.
+const CERTIFICATE_DAYS: u32 = 3650;
+/// Time limit of a TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between pings on an idle connection. They free the connections of a pod whose node is lost.
+const KEEP_ALIVE: Duration = Duration::from_secs(120);
+/// Pause after a failure to accept a connection, such as a lack of file descriptors.
+const ACCEPT_RETRY: Duration = Duration::from_millis(250);
+/// Owner of the keys, for errors.
+const OWNER: &str = "the store Service";
+
+/// A running store Service. It stops listening when its last clone is dropped.
+#[derive(Clone, Debug)]
+pub struct StoreService {
+    shared: Arc<Shared>,
+    _stop: Arc<DropGuard>,
+}
+
+struct Shared {
+    address: SocketAddr,
+    ca: Ca,
+    tls: TlsAcceptor,
+    /// The current grants, by the URI in their certificates.
+    grants: Mutex<BTreeMap<String, Weak<Grant>>>,
+    uplink: Arc<dyn Uplink>,
+    clock: SharedClock,
+    supervisor: Supervisor,
+    metrics: StoreServiceMetrics,
+    stop: CancellationToken,
+}
+
+impl fmt::Debug for Shared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Shared")
+            .field("address", &self.address)
+            .finish_non_exhaustive()
+    }
+}
+
+impl StoreService {
+    /// Serves `listener`, which clients reach at `advertised`. `ca` must issue no other certificates.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `ca` cannot issue the server certificate.
+    pub fn start(
+        listener: TcpListener,
+        advertised: SocketAddr,
+        ca: Ca,
+        uplink: Arc<dyn Uplink>,
+        clock: SharedClock,
+        supervisor: &Supervisor,
+        metrics: StoreServiceMetrics,
+    ) -> Result<Self, AgentError> {
+        let tls = acceptor(&ca, advertised, clock.wall()).map_err(|error| AgentError::Tls {
+            owner: OWNER.to_owned(),
+            reason: error.to_string(),
+        })?;
+        let shutdown = supervisor.shutdown_token().phase(TaskKind::Session.phase());
+        let stop = shutdown.child_token();
+        let shared = Arc::new(Shared {
+            address: advertised,
+            ca,
+            tls,
+            grants: Mutex::default(),
+            uplink,
+            clock,
+            supervisor: supervisor.clone(),
+            metrics,
+            stop: stop.clone(),
+        });
+        shared.spawn("store Service", accept(listener, shared.clone()));
+        Ok(Self {
+            shared,
+            _stop: Arc::new(stop.drop_guard()),
+        })
+    }
+
+    /// Accepts the certificates of `tenant` at the host epoch `epoch`, until all such grants are dropped.
+    pub fn grant(&self, tenant: &str, epoch: u64) -> StoreGrant {
+        let service = &self.shared;
+        let uri = client_uri(tenant, epoch);
+        let mut grants = service.grants.lock();
+        grants.retain(|_, grant| grant.strong_count() > 0);
+        if let Some(grant) = grants.get(&uri).and_then(Weak::upgrade) {
+            return StoreGrant(grant);
+        }
+        let grant = Arc::new(Grant {
+            tenant: tenant.to_owned(),
+            epoch,
+            forwarder: Forwarder::new(tenant, epoch, service.uplink.clone(), &service.supervisor),
+            service: service.clone(),
+            revoked: CancellationToken::new(),
+        });
+        grants.insert(uri, Arc::downgrade(&grant));
+        StoreGrant(grant)
+    }
+}
+
+/// A control plane's access to its key space. Dropping the last clone closes its connections and rejects new ones.
+#[derive(Clone, Debug)]
+pub struct StoreGrant(Arc<Grant>);
+
+#[derive(Debug)]
+struct Grant {
+    tenant: String,
+    epoch: u64,
+    forwarder: Arc<Forwarder>,
+    service: Arc<Shared>,
+    revoked: CancellationToken,
+}
+
+impl Drop for Grant {
+    fn drop(&mut self) {
+        self.revoked.cancel();
+    }
+}
+
+impl StoreGrant {
+    /// Returns the ID of the key space.
+    pub fn tenant(&self) -> &str {
+        &self.0.tenant
+    }
+
+    /// Returns the host epoch that is sent with each call.
+    pub fn epoch(&self) -> u64 {
+        self.0.epoch
+    }
+
+    /// Returns true if the store has rejected the epoch, because another host has taken over the tenant.
+    pub fn fenced(&self) -> bool {
+        self.0.forwarder.fenced()
+    }
+
+    /// Returns the address at which control planes reach the Service.
+    pub fn address(&self) -> SocketAddr {
+        self.0.service.address
+    }
+
+    /// Returns the CA certificate of the Service, in PEM.
+    pub fn ca_certificate(&self) -> &str {
+        self.0.service.ca.cert_pem()
+    }
+
+    /// Issues a client certificate for the key space and the epoch of this grant.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if signing fails.
+    pub fn issue(&self, now: Timestamp) -> Result<KeyPair, AgentError> {
+        let spec = LeafSpec {
+            common_name: "hanse store client".into(),
+            uris: vec![client_uri(self.tenant(), self.epoch())],
+            client: true,
+            days: CERTIFICATE_DAYS,
+            ..LeafSpec::default()
+        };
+        self.0.service.ca.issue(&spec, now).map_err(AgentError::keys(OWNER))
+    }
+
+    /// Returns true if `cert` (PEM) names the key space and the epoch of this grant. It does not check the signature.
+    pub(crate) fn is_named_by(&self, cert: &str) -> bool {
+        let certs = load_certs(cert).unwrap_or_default();
+        let spec = certs.first().and_then(|cert| cert_spec(cert).ok());
+        spec.is_some_and(|spec| spec.uris == [client_uri(self.tenant(), self.epoch())])
+    }
+
+    pub(crate) fn uplink(&self) -> &dyn Uplink {
+        &*self.0.service.uplink
+    }
+
+    pub(crate) fn clock(&self) -> &SharedClock {
+        &self.0.service.clock
+    }
+}
+
+fn client_uri(tenant: &str, epoch: u64) -> String {
+    format!("hanse://store/{tenant}/{epoch}")
+}
+
+fn acceptor(ca: &Ca, address: SocketAddr, now: Timestamp) -> Result<TlsAcceptor, BoxError> {
+    let spec = LeafSpec {
+        common_name: "hanse store".into(),
+        ips: vec![address.ip()],
+        server: true,
+        days: CERTIFICATE_DAYS,
+        ..LeafSpec::default()
+    };
+    let pair = ca.issue(&spec, now)?;
+    let provider = Arc::new(default_provider());
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(load_certs(ca.cert_pem())?);
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build()?;
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&rustls::version::TLS13])?
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(load_certs(&pair.cert)?, load_key(&pair.key)?)?;
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    // etcd clients do not resume sessions.
+    config.send_tls13_tickets = 0;
+    Ok(Arc::new(config).into())
+}
+
+async fn accept(listener: TcpListener, shared: Arc<Shared>) {
+    let handshakes = Handshakes::default();
+    loop {
+        match listener.accept().await {
+            Ok((stream, peer)) => match handshakes.try_start(peer.ip()) {
+                Some(permit) => shared.spawn("store connection", serve(shared.clone(), stream, peer, permit)),
+                None => {
+                    shared.metrics.over_limit.inc();
+                    tracing::debug!(%peer, "rejected a store connection: too many handshakes are in progress");
+                }
+            },
+            Err(error) => {
+                tracing::warn!(%error, "failed to accept a store connection");
+                shared.clock.sleep(ACCEPT_RETRY).await;
+            }
+        }
+    }
+}
+
+async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr, permit: HandshakePermit) {
+    // The connection must not keep the grant alive.
+    let (stream, forwarder, revoked) = match Box::pin(shared.authenticate(stream)).await {
+        Ok((stream, grant)) => (stream, grant.forwarder.clone(), grant.revoked.clone()),
+        Err(error) => {
+            shared.metrics.unauthenticated.inc();
+            // Any pod can cause this, so a higher level would let it flood the log.
+            tracing::debug!(%peer, %error, "rejected a store connection");
+            return;
+        }
+    };
+    drop(permit);
+    if let Some(connection) = forwarder.admit() {
+        let _open = GaugeGuard::new(&shared.metrics.connections);
+        tokio::select! {
+            biased;
+            () = revoked.cancelled() => {}
+            () = connection.serve(stream, Some(KEEP_ALIVE)) => {}
+        }
+    } else {
+        shared.metrics.over_limit.inc();
+    }
+}
+
+impl Shared {
+    /// Spawns `work`, which is dropped when the Service stops.
+    fn spawn(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        let (stop, work) = (self.stop.clone(), Box::pin(work));
+        self.supervisor.spawn(TaskKind::Session, name, async move {
+            stop.run_until_cancelled(work).await;
+            Ok(())
+        });
+    }
+
+    async fn authenticate(&self, stream: TcpStream) -> Result<(Box<TlsStream<TcpStream>>, Arc<Grant>), BoxError> {
+        stream.set_nodelay(true)?;
+        let stream = timeout(&*self.clock, HANDSHAKE_TIMEOUT, Box::pin(self.tls.accept(stream))).await??;
+        let cert = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let spec = cert_spec(cert.ok_or("the client has no certificate")?)?;
+        let uri = spec.uris.first().ok_or("the certificate names no key space")?;
+        let grant = self.grants.lock().get(uri).and_then(Weak::upgrade);
+        let grant = grant.ok_or_else(|| format!("this cluster does not host {uri}"))?;
+        Ok((Box::new(stream), grant))
+    }
+}

@@ -1,0 +1,220 @@
+//! The host Secrets of a vCluster. They are not part of its release, so that helm never stores or prints their keys.
+
+use crate::error::AgentError;
+use crate::store::service::StoreGrant;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hanse_api::Timestamp;
+use hanse_api::fleet::intent::{KeyPair, TenantPki};
+use hanse_api::tenants::encryption::EncryptionKeys;
+use hanse_runtime::pki::{Ca, LeafSpec, PkiError};
+use k8s_openapi::api::core::v1::Secret;
+use kube::Api;
+use kube::api::PostParams;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+/// Lifetime of the certificates, in days. vCluster renews them itself, but restarts to do so.
+const CERTIFICATE_DAYS: u32 = 3650;
+/// Number of generations that one rotation of the encryption key takes.
+const ROTATION_GENERATIONS: u64 = 3;
+
+/// The content of a Secret.
+pub(super) type Files = BTreeMap<String, String>;
+
+/// Replaces the content of the Secret `name` with what `update` makes of it, unless that is the same.
+pub(super) async fn ensure(
+    api: &Api<Secret>,
+    name: &str,
+    update: impl FnOnce(Files) -> Result<Files, AgentError>,
+) -> Result<(), AgentError> {
+    let existing = api.get_opt(name).await;
+    let existing = existing.map_err(AgentError::host_api(format!("return the Secret {name}")))?;
+    let exists = existing.is_some();
+    let mut secret = existing.unwrap_or_default();
+    let data = secret.data.take().into_iter().flatten();
+    let current: Files = data
+        .map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()))
+        .collect();
+    let desired = update(current.clone())?;
+    if desired == current {
+        return Ok(());
+    }
+    secret.metadata.name = Some(name.to_owned());
+    secret.string_data = Some(desired);
+    let written = match exists {
+        true => api.replace(name, &PostParams::default(), &secret).await,
+        false => api.create(&PostParams::default(), &secret).await,
+    };
+    written.map_err(AgentError::host_api(format!("store the Secret {name}")))?;
+    Ok(())
+}
+
+/// Returns the credentials for the store Service: `current` if they are those of `grant`, or else new ones.
+pub(super) fn store_files(current: Files, grant: &StoreGrant, now: Timestamp) -> Result<Files, AgentError> {
+    if current.get("ca.crt").is_some_and(|ca| ca == grant.ca_certificate())
+        && current.get("tls.crt").is_some_and(|cert| grant.is_named_by(cert))
+    {
+        return Ok(current);
+    }
+    let mut files = Files::from([("ca.crt".into(), grant.ca_certificate().to_owned())]);
+    add_pair(&mut files, "tls", grant.issue(now)?);
+    Ok(files)
+}
+
+/// Returns the name of the encryption configuration. It has the generation, so that a pod fails rather than starts with
+/// older keys if its kubelet has a stale copy of the Secret.
+pub(super) fn encryption_file(generation: u64) -> String {
+    format!("encryption-{generation}.json")
+}
+
+/// Returns `files` with the encryption configuration. It also has the previous names, for pods that restart meanwhile.
+pub(super) fn with_encryption(mut files: Files, keys: &EncryptionKeys) -> Files {
+    files.retain(|name, _| !name.starts_with("encryption-"));
+    for generation in keys.generation.saturating_sub(ROTATION_GENERATIONS)..=keys.generation {
+        files.extend(keys.configuration().map(|config| (encryption_file(generation), config)));
+    }
+    files
+}
+
+/// Returns vCluster's PKI directory, which has the layout of kubeadm's. The certificates in `current` are kept if they
+/// belong to the tenant's CA, because vCluster may have renewed them.
+pub(super) fn pki_files(
+    current: Files,
+    pki: &TenantPki,
+    namespace: &str,
+    release: &str,
+    now: Timestamp,
+) -> Result<Files, PkiError> {
+    let mut files = match current.get("ca.crt") == Some(&pki.ca.cert) {
+        true => current,
+        false => issue_all(pki, namespace, release, now)?,
+    };
+    files.insert("sa.key".into(), pki.service_account.key.clone());
+    files.insert("sa.pub".into(), pki.service_account.cert.clone());
+    Ok(files)
+}
+
+/// Issues every certificate, even those of an etcd that does not run. If one were missing, vCluster would generate RSA
+/// keys for all of them, which takes seconds.
+fn issue_all(pki: &TenantPki, namespace: &str, release: &str, now: Timestamp) -> Result<Files, PkiError> {
+    let ca = Ca::load(&pki.ca.cert, &pki.ca.key)?;
+    // Neither needs to move with the tenant. The API server publishes its front-proxy CA when it starts.
+    let front_proxy_ca = Ca::generate("front-proxy-ca", CERTIFICATE_DAYS, now)?;
+    let etcd_ca = Ca::generate("etcd-ca", CERTIFICATE_DAYS, now)?;
+    let mut files = Files::new();
+    for name in ["ca", "server-ca", "client-ca"] {
+        add_pair(&mut files, name, pki.ca.clone());
+    }
+    add_pair(&mut files, "front-proxy-ca", front_proxy_ca.key_pair());
+    add_pair(&mut files, "etcd-ca", etcd_ca.key_pair());
+    add_pair(&mut files, "apiserver-kubelet-client", pki.kubelet_client.clone());
+    for (name, issuer, spec) in [
+        ("apiserver", &ca, loopback_server("kube-apiserver")),
+        ("front-proxy-client", &front_proxy_ca, client("front-proxy-client")),
+        ("apiserver-etcd-client", &etcd_ca, client("kube-apiserver-etcd-client")),
+        ("etcd-healthcheck-client", &etcd_ca, client("etcd-healthcheck-client")),
+        ("etcd-server", &etcd_ca, etcd_member(namespace, release)),
+        ("etcd-peer", &etcd_ca, etcd_member(namespace, release)),
+    ] {
+        add_pair(&mut files, name, issuer.issue(&spec, now)?);
+    }
+    let syncer = LeafSpec {
+        organizations: vec!["system:masters".into()],
+        ..client("kubernetes-super-admin")
+    };
+    for (name, user) in [
+        ("admin.conf", &ca.issue(&syncer, now)?),
+        ("controller-manager.conf", &pki.controller_manager),
+        ("scheduler.conf", &pki.scheduler),
+    ] {
+        files.insert(name.into(), kubeconfig(&pki.ca.cert, user));
+    }
+    Ok(files)
+}
+
+fn add_pair(files: &mut Files, name: &str, pair: KeyPair) {
+    files.insert(format!("{name}.crt"), pair.cert);
+    files.insert(format!("{name}.key"), pair.key);
+}
+
+fn client(common_name: &str) -> LeafSpec {
+    LeafSpec {
+        common_name: common_name.into(),
+        client: true,
+        days: CERTIFICATE_DAYS,
+        ..LeafSpec::default()
+    }
+}
+
+fn loopback_server(common_name: &str) -> LeafSpec {
+    LeafSpec {
+        common_name: common_name.into(),
+        dns: vec!["localhost".into()],
+        ips: vec![Ipv4Addr::LOCALHOST.into()],
+        server: true,
+        days: CERTIFICATE_DAYS,
+        ..LeafSpec::default()
+    }
+}
+
+/// Returns the spec for the etcd that the chart can deploy for a tenant whose state stays in the cluster.
+fn etcd_member(namespace: &str, release: &str) -> LeafSpec {
+    let mut spec = loopback_server("etcd");
+    spec.client = true;
+    let service = format!("{release}-etcd");
+    for name in [format!("*.{service}-headless"), format!("{service}-headless"), service] {
+        let qualified = ["", ".svc", ".svc.cluster.local"].map(|suffix| format!("{name}.{namespace}{suffix}"));
+        spec.dns.extend(qualified);
+        spec.dns.push(name);
+    }
+    spec
+}
+
+/// Returns a kubeconfig for the kube-apiserver in the same container.
+fn kubeconfig(ca: &str, user: &KeyPair) -> String {
+    let cluster = json!({ "server": "https://127.0.0.1:6443", "certificate-authority-data": STANDARD.encode(ca) });
+    let user = json!({
+        "client-certificate-data": STANDARD.encode(&user.cert),
+        "client-key-data": STANDARD.encode(&user.key),
+    });
+    let config = json!({
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{ "name": "kubernetes", "cluster": cluster }],
+        "users": [{ "name": "kubernetes", "user": user }],
+        "contexts": [{ "name": "kubernetes", "context": { "cluster": "kubernetes", "user": "kubernetes" } }],
+        "current-context": "kubernetes",
+    });
+    config.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_runtime::pki::generate_key_pair;
+
+    #[test]
+    fn certificates_are_kept_until_the_ca_changes() {
+        let now = Timestamp::from_millis(1_800_000_000_000);
+        let new_ca = || Ca::generate("tenant", 10, now).unwrap().key_pair();
+        let update = |current: &Files, pki: &TenantPki| pki_files(current.clone(), pki, "ns", "shop", now).unwrap();
+        let mut pki = TenantPki {
+            ca: new_ca(),
+            ..TenantPki::default()
+        };
+        let first = update(&Files::new(), &pki);
+        assert_eq!(update(&first, &pki), first);
+
+        pki.service_account = generate_key_pair().unwrap();
+        let rotated = update(&first, &pki);
+        let changed: Vec<_> = first.keys().filter(|name| first[*name] != rotated[*name]).collect();
+        assert_eq!(changed, ["sa.key", "sa.pub"]);
+
+        pki.ca = new_ca();
+        let replaced = update(&rotated, &pki);
+        assert_eq!(replaced["client-ca.crt"], pki.ca.cert);
+        assert_ne!(replaced["apiserver.crt"], first["apiserver.crt"]);
+    }
+}

@@ -1,0 +1,375 @@
+//! `management.loft.sh/v1` Project: the policy boundary for members and tenant clusters.
+
+use super::quota::Quotas;
+use crate::access::{AccessEntry, Member, Owner, ProjectAccess};
+use crate::kinds::{LOFT_GROUP, STORAGE_GROUP, VIRTUAL_CLUSTER_TEMPLATES};
+use crate::meta::{Condition, Object, add_ignored_fields, add_preserved_fields, is_default};
+use crate::name;
+use crate::services::argocd::ArgoCdSpec;
+use crate::status::Cause;
+use crate::tenants::InstanceKind;
+use schemars::{JsonSchema, Schema};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// Maximum number of pending invitations of a project.
+const MAX_INVITATIONS: usize = 100;
+
+/// A project.
+pub type Project = Object<ProjectSpec, ProjectStatus>;
+
+/// A connected cluster that the project's tenant clusters may run on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AllowedCluster {
+    /// Name of the cluster, or `*` for all clusters.
+    pub name: String,
+}
+
+/// A template that the project's tenant clusters may be created from.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AllowedTemplate {
+    /// `VirtualClusterTemplate` (the default) or `SpaceTemplate`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub kind: String,
+    /// API group of the kind: `storage.loft.sh` or `management.loft.sh`, which mean the same.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub group: String,
+    /// Name of the template, or `*` for all templates.
+    pub name: String,
+    /// True for the template that is used if a member must use one and names none.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_default: bool,
+}
+
+impl AllowedTemplate {
+    /// Creates an entry for a template of tenant clusters. The `vcluster` CLI recognizes a default only by its kind.
+    pub fn new(name: &str) -> Self {
+        Self {
+            kind: VIRTUAL_CLUSTER_TEMPLATES.kind.to_owned(),
+            group: STORAGE_GROUP.to_owned(),
+            name: name.to_owned(),
+            is_default: false,
+        }
+    }
+
+    fn is_for(&self, kind: InstanceKind) -> bool {
+        self.kind == kind.templates().kind || (self.kind.is_empty() && kind == InstanceKind::Tenant)
+    }
+
+    /// Returns true if the entry names a template of tenant clusters.
+    pub fn is_for_tenants(&self) -> bool {
+        self.is_for(InstanceKind::Tenant)
+    }
+}
+
+/// Node types or node profiles that a project may use.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct AllowedName {
+    /// An exact name, or a prefix that ends in `.*`, as in `aws.*`.
+    pub name: String,
+}
+
+impl AllowedName {
+    fn matches(&self, name: &str) -> bool {
+        match self.name.strip_suffix(".*") {
+            Some(prefix) => name.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('.')),
+            None => self.name == name,
+        }
+    }
+}
+
+fn is_allowed(entries: Option<&[AllowedName]>, name: &str) -> bool {
+    entries.is_none_or(|entries| entries.iter().any(|entry| entry.matches(name)))
+}
+
+/// Whether members must use templates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RequireTemplate {
+    /// If true, no template is required.
+    #[serde(skip_serializing_if = "is_default")]
+    pub disabled: bool,
+}
+
+/// Desired state of a project. vCluster Platform fields that this version does not implement are preserved.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[schemars(transform = extend_spec_schema)]
+pub struct ProjectSpec {
+    /// Human-readable name.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub display_name: String,
+    /// Users and teams that are members of the project.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<Member>,
+    /// Users and teams that become members if they accept their ProjectInvitation. At most 100.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub invitations: Vec<Member>,
+    /// Connected clusters that the project's tenant clusters may run on. An empty list allows none, and `*` allows all.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub allowed_clusters: Vec<AllowedCluster>,
+    /// Templates that the project's tenant clusters may be created from. An empty list allows none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub allowed_templates: Vec<AllowedTemplate>,
+    /// Node types that the project may use. If the list is absent, it may use all. An empty list allows none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub allowed_node_types: Option<Vec<AllowedName>>,
+    /// Node profiles that the project may use. If the list is absent, it may use all. An empty list allows none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub allowed_node_profiles: Option<Vec<AllowedName>>,
+    /// Node profile of the pools and claims that name none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub default_node_profile: String,
+    /// Limits on the number of tenant clusters and on what runs in them.
+    #[serde(skip_serializing_if = "Quotas::is_empty")]
+    pub quotas: Quotas,
+    /// With `disabled: true`, members may create tenant clusters without a template.
+    #[serde(skip_serializing_if = "is_default")]
+    pub require_template: RequireTemplate,
+    /// Registers the tenant clusters that have the label `loft.sh/import-argocd: "true"` with Argo CD.
+    #[serde(rename = "argoCD", skip_serializing_if = "is_default")]
+    pub argo_cd: ArgoCdSpec,
+    /// Human-readable description.
+    #[serde(skip_serializing_if = "is_default")]
+    pub description: String,
+    /// User or team that owns the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
+    /// Access list: the verbs that users and teams may use on the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access: Vec<AccessEntry>,
+    /// Fields that Hanse does not read, preserved as they are.
+    #[serde(flatten)]
+    #[schemars(skip)]
+    pub other: BTreeMap<String, Value>,
+}
+
+/// Observed state of a project.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[schemars(transform = extend_status_schema)]
+pub struct ProjectStatus {
+    /// Set while `spec.argoCD` is enabled. The condition `ArgoCDSynced` reports the state of the integration.
+    #[serde(rename = "argoCD", skip_serializing_if = "Option::is_none")]
+    pub argo_cd: Option<crate::services::argocd::ArgoCdStatus>,
+    /// Set if it was restored after a deletion.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deletion: Option<crate::tenants::deleted::ProjectDeletionStatus>,
+    /// Conditions that describe the current state.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    pub conditions: Vec<Condition>,
+}
+
+impl ProjectSpec {
+    /// Returns true if the project's tenant clusters may run on `cluster`.
+    pub fn allows_cluster(&self, cluster: &str) -> bool {
+        self.allowed_clusters.iter().any(|c| c.name == "*" || c.name == cluster)
+    }
+
+    /// Returns true if the project's instances of `kind` may be created from `template`.
+    pub fn allows_template(&self, kind: InstanceKind, template: &str) -> bool {
+        let mut entries = self.allowed_templates.iter();
+        entries.any(|t| t.is_for(kind) && (t.name == "*" || t.name == template))
+    }
+
+    /// Returns true if the project may use the NodeType `name`, which is `<provider>.<type>`.
+    pub fn allows_node_type(&self, name: &str) -> bool {
+        is_allowed(self.allowed_node_types.as_deref(), name)
+    }
+
+    /// Returns true if the project may use the NodeProfile `name`.
+    pub fn allows_node_profile(&self, name: &str) -> bool {
+        is_allowed(self.allowed_node_profiles.as_deref(), name)
+    }
+
+    /// Returns the profile of a pool or claim that asks for `requested`: that one, or else the project's default.
+    pub fn node_profile<'a>(&'a self, requested: &'a str) -> Option<&'a str> {
+        let names = [requested, self.default_node_profile.as_str()];
+        names.into_iter().find(|name| !name.is_empty())
+    }
+
+    /// Returns the name of the default template for instances of `kind`.
+    pub fn default_template(&self, kind: InstanceKind) -> Option<&str> {
+        let mut entries = self.allowed_templates.iter();
+        let default = entries.find(|t| t.is_for(kind) && t.is_default && t.name != "*");
+        default.map(|t| t.name.as_str())
+    }
+}
+
+impl<'a> From<&'a ProjectSpec> for ProjectAccess<'a> {
+    fn from(spec: &'a ProjectSpec) -> Self {
+        Self {
+            members: &spec.members,
+            owner: spec.owner.as_ref(),
+            access: &spec.access,
+            template_optional: spec.require_template.disabled,
+        }
+    }
+}
+
+/// Validates a project and returns all errors. The namespace `p-<name>` must be a DNS label, so the name has at most 61
+/// characters.
+pub fn validate(project: &Project) -> Vec<Cause> {
+    let mut errors = Vec::new();
+    if let Err(reason) = name::check_label(&name::project_namespace(&project.metadata.name)) {
+        errors.push(Cause::invalid(
+            "metadata.name",
+            format!("Invalid value: {:?}: {reason}", project.metadata.name),
+        ));
+    }
+    for (i, member) in project.spec.members.iter().enumerate() {
+        if !matches!(member.kind.as_str(), "User" | "Team") {
+            errors.push(Cause::not_supported(
+                format!("spec.members[{i}].kind"),
+                format!(
+                    "Unsupported value: {:?}: supported values: \"User\", \"Team\"",
+                    member.kind
+                ),
+            ));
+        }
+    }
+    errors.extend(validate_invitations(&project.spec.invitations));
+    errors.extend(project.spec.quotas.validate());
+    errors.extend(validate_allowed_templates(&project.spec.allowed_templates));
+    errors.extend(validate_node_restrictions(&project.spec));
+    errors
+}
+
+fn validate_invitations(invitations: &[Member]) -> Option<Cause> {
+    if invitations.len() > MAX_INVITATIONS {
+        return Some(Cause::invalid(
+            "spec.invitations",
+            format!("Too many: must have at most {MAX_INVITATIONS} items"),
+        ));
+    }
+    let mut seen = std::collections::BTreeSet::new();
+    let index = invitations.iter().position(|entry| {
+        !matches!(entry.kind.as_str(), "User" | "Team")
+            || [&entry.name, &entry.cluster_role]
+                .iter()
+                .any(|name| name::check_subdomain(name).is_err())
+            || !seen.insert((&entry.kind, &entry.name))
+    })?;
+    let message = "Invalid value: must have a role, and the name of one User or Team that is not invited yet";
+    Some(Cause::invalid(format!("spec.invitations[{index}]"), message))
+}
+
+fn validate_node_restrictions(spec: &ProjectSpec) -> Vec<Cause> {
+    let mut errors = Vec::new();
+    for (field, entries) in [
+        ("allowedNodeTypes", &spec.allowed_node_types),
+        ("allowedNodeProfiles", &spec.allowed_node_profiles),
+    ] {
+        for (i, AllowedName { name }) in entries.iter().flatten().enumerate() {
+            if name::check_subdomain(name.strip_suffix(".*").unwrap_or(name)).is_err() {
+                let message = format!(
+                    "Invalid value: {name:?}: must be a name, or a prefix such as aws.*; to allow all, remove the list"
+                );
+                errors.push(Cause::invalid(format!("spec.{field}[{i}].name"), message));
+            }
+        }
+    }
+    let default = &spec.default_node_profile;
+    if !default.is_empty() && (name::check_subdomain(default).is_err() || !spec.allows_node_profile(default)) {
+        let message = format!("Invalid value: {default:?}: must name a profile that spec.allowedNodeProfiles allows");
+        errors.push(Cause::invalid("spec.defaultNodeProfile", message));
+    }
+    errors
+}
+
+fn validate_allowed_templates(entries: &[AllowedTemplate]) -> Vec<Cause> {
+    let mut errors = Vec::new();
+    let mut kinds_with_default = std::collections::BTreeSet::new();
+    for (i, entry) in entries.iter().enumerate() {
+        let mut reject = |field: &str, value: &dyn std::fmt::Debug, reason: &str| {
+            let path = format!("spec.allowedTemplates[{i}].{field}");
+            errors.push(Cause::invalid(&path, format!("Invalid value: {value:?}: {reason}")));
+        };
+        if !entry.is_for_tenants() && entry.kind != "SpaceTemplate" {
+            reject("kind", &entry.kind, "must be VirtualClusterTemplate or SpaceTemplate");
+        }
+        if !["", STORAGE_GROUP, LOFT_GROUP].contains(&entry.group.as_str()) {
+            reject("group", &entry.group, "must be storage.loft.sh or management.loft.sh");
+        }
+        if entry.name != "*" && name::check_subdomain(&entry.name).is_err() {
+            reject("name", &entry.name, "must be the name of a template, or *");
+        }
+        if entry.is_default && entry.name == "*" {
+            reject("isDefault", &true, "the default must name one template");
+        } else if entry.is_default && !kinds_with_default.insert(entry.is_for_tenants()) {
+            reject("isDefault", &true, "only one template can be the default");
+        }
+    }
+    errors
+}
+
+/// Adds the vCluster Platform fields that are stored as they are to the schema.
+fn extend_spec_schema(schema: &mut Schema) {
+    add_ignored_fields(
+        schema,
+        &[
+            ("allowedRunners", "array", "Runners that the project may use."),
+            (
+                "requirePreset",
+                "object",
+                "Requires tenant clusters to be created from a preset.",
+            ),
+            (
+                "namespaceTemplate",
+                "object",
+                "Labels and annotations of the project's namespace.",
+            ),
+            (
+                "namespacePattern",
+                "object",
+                "Pattern for the names of host namespaces.",
+            ),
+            ("vault", "object", "Integration with Vault."),
+        ],
+    );
+}
+
+/// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
+fn extend_status_schema(schema: &mut Schema) {
+    add_preserved_fields(
+        schema,
+        &[(
+            "quotas",
+            "object",
+            "Limits and usage of the quotas. Computed on get and list.",
+        )],
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn absent_list_allows_all_node_types_and_empty_list_none() {
+        for (list, name, expected) in [
+            (json!(null), "aws.large", true),
+            (json!([]), "aws.large", false),
+            (json!([{ "name": "aws.large" }]), "aws.large", true),
+            (json!([{ "name": "aws.large" }]), "aws.larger", false),
+            (json!([{ "name": "aws.*" }]), "aws.large", true),
+            (json!([{ "name": "aws.*" }]), "awsx.large", false),
+            (json!([{ "name": "aws*" }]), "aws.large", false),
+        ] {
+            let spec: ProjectSpec = crate::json::decode(&json!({ "allowedNodeTypes": list })).unwrap();
+            assert_eq!(spec.allows_node_type(name), expected, "{list} {name}");
+        }
+    }
+
+    #[test]
+    fn default_node_profile_must_be_allowed() {
+        let spec = json!({ "allowedNodeProfiles": [], "defaultNodeProfile": "gpu" });
+        let errors = validate_node_restrictions(&serde_json::from_value(spec).unwrap());
+        assert_eq!(errors[0].field, "spec.defaultNodeProfile");
+    }
+}

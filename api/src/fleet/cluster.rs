@@ -1,0 +1,168 @@
+//! `management.loft.sh/v1` Cluster: a connected cluster, where one agent runs tenant control planes.
+
+use crate::access::{AccessEntry, Owner};
+use crate::kinds::ANNOTATION_REGION;
+use crate::meta::{Condition, Object, add_ignored_fields, is_default};
+use crate::name;
+use crate::status::Cause;
+use crate::time::Timestamp;
+use hanse_meta::Conditions;
+use schemars::{JsonSchema, Schema};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// Cluster condition: the agent runs the version of the servers.
+pub const AGENT_UP_TO_DATE: &str = "AgentUpToDate";
+/// Cluster condition, present only while it is false: the last agent with a valid token was allowed to enrol.
+pub const AGENT_ENROLLED: &str = "AgentEnrolled";
+
+/// A connected cluster. Its region is in the annotation [`crate::kinds::ANNOTATION_REGION`].
+pub type Cluster = Object<ClusterSpec, ClusterStatus>;
+
+/// Desired state of a connected cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[schemars(transform = extend_spec_schema)]
+pub struct ClusterSpec {
+    /// Human-readable name.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub display_name: String,
+    /// True if the cluster is connected through an agent that dials out.
+    pub network_peer: bool,
+    /// If true, no new tenant clusters are placed on this cluster.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unusable: bool,
+    /// Human-readable description.
+    #[serde(skip_serializing_if = "is_default")]
+    pub description: String,
+    /// User or team that owns the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
+    /// Access list: the verbs that users and teams may use on the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access: Vec<AccessEntry>,
+    /// Fields that Hanse does not read, preserved as they are.
+    #[serde(flatten)]
+    #[schemars(skip)]
+    pub other: BTreeMap<String, Value>,
+}
+
+/// Observed state of a connected cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ClusterStatus {
+    /// Lifecycle phase: empty (no agent yet), `Initialized` or `Failed`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub phase: String,
+    /// Machine-readable reason for the phase.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub reason: String,
+    /// Human-readable explanation of the phase.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub message: String,
+    /// True if the cluster's agent is connected to the coordinator of its region.
+    pub online: bool,
+    /// UID of the namespace `kube-system` of the Kubernetes cluster that the agent runs in. It is unique among
+    /// connected clusters.
+    #[serde(rename = "kubernetesUID", skip_serializing_if = "String::is_empty")]
+    pub kubernetes_uid: String,
+    /// Version of the agent's binary, as last reported.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub agent_version: String,
+    /// Upgrade that the platform has requested from the agent, until it is complete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub agent_upgrade: Option<AgentUpgrade>,
+    /// Runtime of the tenant clusters here. Absent if the agent has not reported that it can run any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runtime: Option<super::intent::Runtime>,
+    /// Version of the vCluster chart for new tenant clusters that request none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub default_chart_version: String,
+    /// True if the agent can run tenant clusters whose Secrets are encrypted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub encrypts_secrets: bool,
+    /// Kubernetes versions that tenant clusters can run here, newest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kubernetes_versions: Vec<String>,
+    /// Kubernetes version of new tenant clusters that request none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub default_kubernetes_version: String,
+    /// Conditions that describe the current state.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    pub conditions: Vec<Condition>,
+}
+
+impl ClusterStatus {
+    /// Returns the condition that compares the agent's version with that of the servers.
+    pub fn agent_up_to_date(&self) -> Option<&Condition> {
+        self.conditions.find(AGENT_UP_TO_DATE)
+    }
+}
+
+/// An upgrade of an agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AgentUpgrade {
+    /// Version to upgrade to.
+    pub version: String,
+    /// Time at which the upgrade was requested.
+    pub start_time: Timestamp,
+}
+
+/// Validates a connected cluster and returns all errors.
+pub fn validate(cluster: &Cluster) -> Vec<Cause> {
+    let mut errors = Vec::new();
+    if let Err(reason) = name::check_label(&cluster.metadata.name) {
+        errors.push(Cause::invalid(
+            "metadata.name",
+            format!("Invalid value: {:?}: {reason}", cluster.metadata.name),
+        ));
+    }
+    if let Some(region) = cluster.metadata.annotations.get(ANNOTATION_REGION)
+        && let Err(reason) = name::check_label(region)
+    {
+        let field = format!("metadata.annotations[{ANNOTATION_REGION}]");
+        errors.push(Cause::invalid(&field, format!("Invalid value: {region:?}: {reason}")));
+    }
+    errors
+}
+
+/// Adds the vCluster Platform fields that are stored as they are to the schema.
+fn extend_spec_schema(schema: &mut Schema) {
+    add_ignored_fields(
+        schema,
+        &[
+            (
+                "local",
+                "boolean",
+                "True if the management control plane runs in this cluster.",
+            ),
+            ("managementNamespace", "string", "Namespace of the agent."),
+            ("config", "object", "Credentials for a cluster without an agent."),
+            ("metrics", "object", "Metrics settings."),
+            ("opencost", "object", "Cost settings."),
+            ("argoCD", "object", "Integration with Argo CD."),
+        ],
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_and_regions_are_labels() {
+        let mut cluster = Cluster::default();
+        cluster.metadata.name = "eu-1".into();
+        assert!(validate(&cluster).is_empty());
+        cluster.metadata.name = "EU".into();
+        cluster
+            .metadata
+            .annotations
+            .insert(ANNOTATION_REGION.into(), "not a region".into());
+        let fields: Vec<String> = validate(&cluster).into_iter().map(|f| f.field).collect();
+        assert_eq!(fields, ["metadata.name", "metadata.annotations[hanse.dev/region]"]);
+    }
+}

@@ -1,0 +1,391 @@
+//! Desired state that a coordinator sends to an agent, and the observed state that the agent reports back. Both are
+//! sent as JSON on the control stream.
+
+mod helm;
+mod registration;
+mod space;
+
+use crate::access::PolicyRule;
+use crate::tenants::encryption::EncryptionKeys;
+use crate::time::Timestamp;
+use data_encoding::HEXLOWER;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use hanse_meta::KeyPair;
+pub use helm::{BackingStore, ChartRef, HelmConfig, HelmIntent, Runtime};
+pub use registration::{ExternalRelease, Registration, TokenProof};
+pub use space::{MAX_SPACES, SpaceIntent, SpaceReport, SpaceState};
+
+/// Desired state of one connected cluster at one revision.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Intent {
+    /// Connected cluster.
+    pub cluster: String,
+    /// Fencing token of the coordinator. An agent ignores intents with a lower epoch.
+    pub epoch: i64,
+    /// Store revision of the intent. Within one epoch, an agent ignores lower or equal revisions.
+    pub revision: i64,
+    /// Tenant clusters to run. Any tenant that is not listed is stopped and its files are removed.
+    pub tenants: Vec<TenantIntent>,
+    /// Spaces to maintain. The namespace of a space that is not listed is left as it is.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spaces: Vec<SpaceIntent>,
+    /// The attempts to deploy or uninstall apps that the agent is to make now.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub apps: Vec<AppTask>,
+    /// Definitions of the roles that tenants refer to, for those that a platform administrator has defined.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub roles: BTreeMap<String, TenantRole>,
+    /// ClusterRoles of the connected cluster itself that ClusterAccess objects refer to.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub cluster_roles: BTreeSet<String>,
+    /// Version that the agent is asked to upgrade itself to, if any.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub agent_version: String,
+}
+
+/// A reference to the `status.operation` of an `AppInstance`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AppTask {
+    /// Namespace of the instance.
+    pub namespace: String,
+    /// Name of the instance.
+    pub name: String,
+    /// ID of the operation.
+    pub id: String,
+}
+
+/// A ClusterRole to create in tenant clusters and connected clusters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TenantRole {
+    /// Labels of the ClusterRole.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Rules of the ClusterRole.
+    pub rules: Vec<PolicyRule>,
+}
+
+/// One tenant cluster to run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TenantIntent {
+    /// ID of the tenant's key space.
+    pub tenant: String,
+    /// Project.
+    pub project: String,
+    /// Name of the VirtualClusterInstance.
+    pub name: String,
+    /// Host epoch, sent with each store call.
+    pub epoch: u64,
+    /// Number of simulated nodes.
+    pub simulated_nodes: u32,
+    /// GPUs per simulated node.
+    pub simulated_gpus: u32,
+    /// True if it has private nodes. The agent then watches their [intent](crate::nodes::intent), and reports them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub private_nodes: bool,
+    /// Roles that its access rules refer to, in addition to those that every tenant cluster binds.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub roles: BTreeSet<String>,
+    /// Kubernetes version, such as `1.34` or `1.34.3`. If it is empty, the agent uses its default version.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub kubernetes_version: String,
+    /// Settings of the control plane's processes.
+    #[serde(skip_serializing_if = "ControlPlaneConfig::is_default")]
+    pub control_plane: ControlPlaneConfig,
+    /// The version and settings that last worked, if they are not the desired ones. A control plane that is not running
+    /// starts with them, and is then upgraded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous: Option<PreviousConfig>,
+    /// Digest of the objects to apply inside the tenant cluster. The agent fetches them with a store call.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub objects_digest: String,
+    /// Release to run, under the `helm` runtime. The version and settings above are then empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub helm: Option<Box<HelmIntent>>,
+    /// The vCluster of an external tenant cluster. The agent then only connects to it and binds the roles.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub external: Option<Box<ExternalRelease>>,
+    /// [`EncryptionKeys::generation`] when the intent was compiled. It is never sent with older keys.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub key_generation: u64,
+    /// Keys and certificates. They are added when the intent is sent and are never stored in plain text.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pki: Option<TenantPki>,
+}
+
+impl TenantIntent {
+    /// Returns the keys for the tenant's Secrets.
+    pub fn encryption_keys(&self) -> EncryptionKeys {
+        self.pki.as_ref().map(|pki| pki.encryption.clone()).unwrap_or_default()
+    }
+
+    /// Returns the report that those keys are in effect. Keys that are ahead of this intent are not confirmed, because
+    /// the next intent may come with earlier ones.
+    pub fn confirm_encryption_keys(&self) -> Option<ApplyResult> {
+        let keys = &self.pki.as_ref()?.encryption;
+        (!keys.is_empty() && keys.generation == self.key_generation).then(|| ApplyResult {
+            digest: keys.version(),
+            ..ApplyResult::default()
+        })
+    }
+
+    /// Returns a short digest of the version and the settings of the control plane. Reports refer to them by it.
+    pub fn config_digest(&self) -> String {
+        match &self.helm {
+            Some(helm) => helm.config.digest(),
+            None => short_digest(&serde_json::json!([self.kubernetes_version, self.control_plane])),
+        }
+    }
+
+    /// Returns true if the tenant is listed only so that its host keeps its release and its volumes.
+    pub fn is_sleeping(&self) -> bool {
+        self.helm.as_ref().is_some_and(|helm| helm.sleeping)
+    }
+}
+
+fn short_digest(config: &serde_json::Value) -> String {
+    let mut digest = HEXLOWER.encode(&Sha256::digest(config.to_string()));
+    digest.truncate(CONFIG_DIGEST_LENGTH);
+    digest
+}
+
+/// The version and settings with which a control plane last ran.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PreviousConfig {
+    /// Kubernetes version, such as `1.33.4`.
+    pub kubernetes_version: String,
+    /// Settings of the control plane's processes.
+    #[serde(skip_serializing_if = "ControlPlaneConfig::is_default")]
+    pub control_plane: ControlPlaneConfig,
+}
+
+/// Number of hexadecimal digits of [`TenantIntent::config_digest`].
+pub const CONFIG_DIGEST_LENGTH: usize = 16;
+
+/// Settings of a control plane's processes, from `vcluster.yaml`. Changing one replaces the processes that it affects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ControlPlaneConfig {
+    /// Extra arguments of kube-apiserver, each as `--name=value`. They follow the agent's own arguments.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub api_server_args: Vec<String>,
+    /// Extra arguments of kube-controller-manager, in the same form.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub controller_manager_args: Vec<String>,
+    /// Extra arguments of kube-scheduler, in the same form.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub scheduler_args: Vec<String>,
+    /// IPv4 address range of Services. Empty for the default.
+    #[serde(rename = "serviceCIDR", skip_serializing_if = "String::is_empty")]
+    pub service_cidr: String,
+    /// Pod Security Standard that namespaces enforce by default: `baseline`, `restricted`, or empty for none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub pod_security: String,
+}
+
+impl ControlPlaneConfig {
+    pub(crate) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// Keys and certificates of a tenant control plane. They are the same on every host that may run it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TenantPki {
+    /// Root CA of the tenant.
+    pub ca: KeyPair,
+    /// Client certificate of the agent's API proxy, allowed to impersonate (O=system:masters).
+    pub admin: KeyPair,
+    /// Client certificate of kube-controller-manager (CN=system:kube-controller-manager).
+    pub controller_manager: KeyPair,
+    /// Client certificate of kube-scheduler (CN=system:kube-scheduler).
+    pub scheduler: KeyPair,
+    /// Client certificate that kube-apiserver presents to kubelets.
+    pub kubelet_client: KeyPair,
+    /// Signs service account tokens (PKCS#8 PEM private key in `key`, PEM public key in `cert`).
+    pub service_account: KeyPair,
+    /// Keys with which kube-apiserver encrypts Secrets.
+    #[serde(default, skip_serializing_if = "EncryptionKeys::is_empty")]
+    pub encryption: EncryptionKeys,
+}
+
+/// An agent's complete observed state. It is sent on every change and at least every few seconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AgentReport {
+    /// Connected cluster. The server trusts the certificate, not this field.
+    pub cluster: String,
+    /// Version of the agent binary.
+    pub version: String,
+    /// True if the agent upgrades itself on request.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub can_upgrade: bool,
+    /// True if the agent can run tenant clusters whose Secrets are encrypted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub encrypts_secrets: bool,
+    /// Reason why the requested upgrade has failed, if it has.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub upgrade_error: String,
+    /// Runtime of the agent.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub runtime: Runtime,
+    /// Version of the vCluster chart for tenant clusters that request none, under the `helm` runtime.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub default_chart_version: String,
+    /// Kubernetes versions that the agent can run.
+    pub kubernetes_versions: Vec<String>,
+    /// Kubernetes version of tenant clusters that request none.
+    pub default_kubernetes_version: String,
+    /// Epoch of the intent that the agent is applying.
+    pub intent_epoch: i64,
+    /// Revision of the intent that the agent is applying.
+    pub intent_revision: i64,
+    /// Time of the observation, by the agent's clock.
+    pub observed_at: Timestamp,
+    /// One entry per tenant on the host.
+    pub tenants: Vec<TenantReport>,
+    /// The vClusters that have a registration token, and that the agent does not serve yet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub registrations: Vec<Registration>,
+    /// The spaces of the intent that the agent has worked on. `None` if it cannot manage spaces.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spaces: Option<Vec<SpaceReport>>,
+}
+
+impl AgentReport {
+    /// Cuts the texts that a tenant or a space can influence, so that none of them can make the report too large.
+    pub fn truncate_messages(&mut self) {
+        let tenants = self.tenants.iter_mut().flat_map(|tenant| {
+            let results = tenant
+                .objects
+                .iter_mut()
+                .chain(&mut tenant.failed_config)
+                .chain(&mut tenant.encryption);
+            results
+                .flat_map(|result| [&mut result.error, &mut result.retained])
+                .chain([&mut tenant.message, &mut tenant.kubernetes_version])
+        });
+        let spaces = self.spaces.iter_mut().flatten().flat_map(|space| {
+            space
+                .objects
+                .iter_mut()
+                .flat_map(|result| [&mut result.error, &mut result.retained])
+                .chain([&mut space.message])
+        });
+        for text in tenants.chain(spaces) {
+            *text = printable_prefix(text, MAX_MESSAGE_BYTES);
+        }
+    }
+}
+
+/// Maximum length of a text in a report, in bytes.
+pub const MAX_MESSAGE_BYTES: usize = 256;
+
+/// Returns at most `max` bytes of `text`, with spaces for control characters, which would reach users' terminals.
+pub fn printable_prefix(text: &str, max: usize) -> String {
+    text[..text.floor_char_boundary(max)].replace(char::is_control, " ")
+}
+
+/// Lifecycle state of a tenant control plane.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TenantState {
+    /// Processes are being started.
+    #[default]
+    Starting,
+    /// The API server passed `/readyz` and the built-in objects exist.
+    Ready,
+    /// The processes are running, but the API server does not respond.
+    Unhealthy,
+    /// Being stopped.
+    Stopping,
+    /// The release is scaled to zero, as [`HelmIntent::sleeping`] requests.
+    Sleeping,
+    /// The control plane cannot run. The message gives the reason.
+    Failed,
+}
+
+/// Observed state of one tenant cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TenantReport {
+    /// ID of the tenant's key space.
+    pub tenant: String,
+    /// Host epoch that the control plane runs with.
+    pub epoch: u64,
+    /// Lifecycle state.
+    pub state: TenantState,
+    /// Human-readable description of what is pending or what failed.
+    pub message: String,
+    /// Version that its API server reports.
+    pub kubernetes_version: String,
+    /// Number of process restarts since the agent started managing the tenant.
+    pub restarts: u32,
+    /// Isolation of the tenant's processes. `None` until the agent has set it up, and from agents that predate it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub isolation: Option<TenantIsolation>,
+    /// [`TenantIntent::config_digest`] of the configuration that serves requests. Empty until one does.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub config_digest: String,
+    /// Progress of the upgrade, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeStage>,
+    /// The desired configuration, if it did not become ready and was rolled back. If it is the one that serves
+    /// requests, a component other than the API server keeps failing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_config: Option<ApplyResult>,
+    /// [`EncryptionKeys::version`] of the desired keys once every API server has them, or else the obstacle.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<ApplyResult>,
+    /// Result of the last attempt to apply the objects of [`TenantIntent::objects_digest`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub objects: Option<ApplyResult>,
+}
+
+/// Stage of an upgrade of the version or the settings of a control plane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UpgradeStage {
+    /// The new API server waits for the old one to start, or for other upgrades on the host.
+    Waiting,
+    /// The new API server is starting beside the old one.
+    Starting,
+    /// The new API server is serving, and the old one finishes its requests.
+    Draining,
+    /// The other components are being replaced, and must then keep running for a short time.
+    Verifying,
+}
+
+/// Result of applying a configuration or a set of objects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ApplyResult {
+    /// Digest of what was applied.
+    pub digest: String,
+    /// Reason of the failure. Empty on success.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub error: String,
+    /// Names the objects that have left the definition, but are kept because they may hold data.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub retained: String,
+}
+
+/// The parts of the isolation between a tenant's processes and their host that are in effect.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TenantIsolation {
+    /// True if the processes run as a user that no other tenant has.
+    pub own_user: bool,
+    /// True if their memory, CPU time and number are limited.
+    pub limited: bool,
+    /// True if they cannot change the host's file system.
+    pub read_only: bool,
+    /// True if `kubectl exec` in a simulated pod runs commands on the host.
+    pub exec_on_host: bool,
+}

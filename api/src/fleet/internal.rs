@@ -1,0 +1,307 @@
+//! Internal objects of the control plane, which are never served.
+
+use super::intent::{AppTask, SpaceIntent, TenantIntent, TenantRole};
+use crate::kinds::AGENT_KEYS;
+use crate::meta::{Object, ObjectMeta, is_zero};
+use crate::time::Timestamp;
+use hanse_meta::StoreLimits;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Host and secrets of one tenant cluster. It has the same namespace and name as the VirtualClusterInstance.
+pub type TenantStore = Object<TenantStoreSpec, ()>;
+
+/// Current host and host epoch of a tenant control plane. Both change together in one transaction.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TenantStoreSpec {
+    /// ID of the tenant's key space, which is the UID of its VirtualClusterInstance. It is never reused.
+    pub tenant: String,
+    /// Connected cluster that hosts it. Empty from its deletion until it is placed again after a restore.
+    pub cluster: String,
+    /// Host epoch. It increases with each change of host, and the store rejects writes with an older epoch.
+    pub epoch: u64,
+    /// Limits that were last applied to the key space.
+    #[serde(skip_serializing_if = "StoreLimits::is_none")]
+    pub limits: StoreLimits,
+    /// PKI of the tenant ([`super::intent::TenantPki`] as JSON), sealed, in base64.
+    pub sealed_pki: String,
+    /// Expiry of the CA in it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ca_expires: Option<Timestamp>,
+    /// State of the encryption keys in it, if there are any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Box<crate::tenants::encryption::EncryptionState>>,
+    /// True if the tenant is being deleted without waiting for its host to stop it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force_deletion: bool,
+    /// The key space that holds a snapshot while it is being restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub staging: Option<StagingSpace>,
+}
+
+/// A temporary key space from which a restore fills that of the tenant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StagingSpace {
+    /// ID of the key space.
+    pub id: String,
+    /// True while it has the tenant's data, and the tenant's own key space may be incomplete.
+    pub committed: bool,
+}
+
+impl TenantStoreSpec {
+    /// Returns the generation of the encryption keys, or 0 if there are none.
+    pub fn key_generation(&self) -> u64 {
+        self.encryption.as_ref().map_or(0, |state| state.generation)
+    }
+
+    /// Returns the ID of the staging key space, if a restore is copying the tenant's data from it.
+    pub fn committed_staging(&self) -> Option<&str> {
+        let staging = self.staging.as_ref().filter(|staging| staging.committed)?;
+        Some(&staging.id)
+    }
+}
+
+/// Desired state for the agent of the connected cluster with the same name.
+pub type IntentObject = Object<IntentSpec, ()>;
+
+/// The compiled intent without secrets, which are added when it is sent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct IntentSpec {
+    /// Fencing token of the coordinator that wrote it.
+    pub epoch: i64,
+    /// Tenant clusters to run.
+    pub tenants: Vec<TenantIntent>,
+    /// Spaces to maintain.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub spaces: Vec<SpaceIntent>,
+    /// The attempts to deploy or uninstall apps that the agent is to make now.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub apps: Vec<AppTask>,
+    /// Definitions of the roles that the tenants refer to.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub roles: BTreeMap<String, TenantRole>,
+    /// Roles in the connected cluster itself.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub cluster_roles: BTreeSet<String>,
+    /// Version that the agent is asked to upgrade itself to, if any.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub agent_version: String,
+    /// In the store, the records that replace `tenants`, `spaces` and `roles`. Earlier versions stored those inline.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub records: IntentIndex,
+}
+
+impl IntentSpec {
+    /// Iterates over the IDs of the tenants, whether they are inline or in records.
+    pub fn tenant_ids(&self) -> impl Iterator<Item = &String> {
+        let inline = self.tenants.iter().map(|tenant| &tenant.tenant);
+        inline.chain(self.records.tenants.iter().map(|(id, _)| id))
+    }
+
+    /// Iterates over the UIDs of the spaces, whether they are inline or in records.
+    pub fn space_ids(&self) -> impl Iterator<Item = &String> {
+        let inline = self.spaces.iter().map(|space| &space.space);
+        inline.chain(self.records.spaces.iter().map(|(id, _)| id))
+    }
+}
+
+/// The records of a stored intent. Every entry has a fixed size.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IntentIndex {
+    /// ID of each tenant, and the name of its record.
+    pub tenants: Vec<(String, String)>,
+    /// UID of each space, and the name of its record.
+    pub spaces: Vec<(String, String)>,
+    /// Names of the records of the roles.
+    pub roles: Vec<String>,
+}
+
+impl IntentIndex {
+    /// Iterates over the names of all records.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        let owned = self.tenants.iter().chain(&self.spaces);
+        owned.map(|(_, name)| name).chain(&self.roles)
+    }
+}
+
+/// A one-time token that an agent exchanges for its certificate. The object's name is the token's public ID.
+pub type EnrolmentToken = Object<EnrolmentTokenSpec, ()>;
+
+/// Target, hash and expiry of an enrolment token.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct EnrolmentTokenSpec {
+    /// Connected cluster whose agent may use it.
+    pub cluster: String,
+    /// SHA-256 of the secret, in lower-case hex.
+    pub secret_sha256: String,
+    /// Expiry time.
+    pub expires: Timestamp,
+    /// Hash of the public key that used the token. Only that key may use it again, to retry after a lost response.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub used_by_key_sha256: Option<String>,
+}
+
+/// The key that identifies the agent of the connected cluster with the same name.
+///
+/// The object outlives the cluster, so that the agent of a deleted cluster cannot connect to a new cluster with the
+/// same name. If the object is missing, the agent enrolled before this kind existed and any certificate for the cluster
+/// is accepted.
+pub type AgentKey = Object<AgentKeySpec, ()>;
+
+/// Current and revoked keys of an agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AgentKeySpec {
+    /// SHA-256 of the most recently enrolled public key, in lower-case hex. Empty if the agent was revoked: no key is
+    /// then accepted until the next enrolment.
+    pub key_sha256: String,
+    /// Revoked keys, newest last. They cannot enrol again with any token.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub revoked: Vec<String>,
+    /// Store revision of the last revocation before the current key enrolled, or 0 if there was none.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub revoked_at: i64,
+}
+
+/// Maximum number of revoked keys recorded per cluster.
+const MAX_REVOKED_KEYS: usize = 100;
+
+impl AgentKeySpec {
+    /// Returns true if no agent may connect for the cluster.
+    pub const fn is_revoked(&self) -> bool {
+        self.key_sha256.is_empty()
+    }
+
+    /// Returns the store revision of the last revocation, given the `revision` of the object's last change. Enrolment
+    /// tokens created before it are invalid.
+    pub const fn last_revocation(&self, revision: i64) -> i64 {
+        if self.is_revoked() { revision } else { self.revoked_at }
+    }
+}
+
+/// Returns the object to store when the agent of `cluster` enrols with a new key, or is revoked if `key_sha256` is
+/// `None`. `existing` is the stored object and the revision of its last change.
+pub fn agent_key(
+    existing: Option<(AgentKey, i64)>,
+    cluster: &str,
+    key_sha256: Option<String>,
+    now: Timestamp,
+) -> AgentKey {
+    let revoked_at = existing
+        .as_ref()
+        .map_or(0, |(existing, revision)| existing.spec.last_revocation(*revision));
+    let mut object = existing.map(|(existing, _)| existing).unwrap_or_else(|| Object {
+        api_version: AGENT_KEYS.api_version(),
+        kind: AGENT_KEYS.kind.to_owned(),
+        metadata: ObjectMeta {
+            name: cluster.to_owned(),
+            creation_timestamp: Some(now),
+            ..ObjectMeta::default()
+        },
+        spec: AgentKeySpec::default(),
+        status: (),
+    });
+    object.metadata.generation += 1;
+    let spec = &mut object.spec;
+    spec.revoked_at = revoked_at;
+    let previous = std::mem::replace(&mut spec.key_sha256, key_sha256.unwrap_or_default());
+    if spec.is_revoked() && !previous.is_empty() {
+        spec.revoked.push(previous);
+        let excess = spec.revoked.len().saturating_sub(MAX_REVOKED_KEYS);
+        spec.revoked.drain(..excess);
+    }
+    object
+}
+
+/// A one-time token with which a new server joins. The object's name is the token's public ID.
+pub type JoinToken = Object<JoinTokenSpec, ()>;
+
+/// Target, hash and expiry of a join token.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JoinTokenSpec {
+    /// Region of the server that may use it.
+    pub region: String,
+    /// SHA-256 of the secret, in lower-case hex.
+    pub secret_sha256: String,
+    /// Expiry time.
+    pub expires: Timestamp,
+    /// Set once the token is used. Only the same key may use it again, for the same server.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub used: Option<JoinTokenUse>,
+    /// The login or access key that created the token. The token is valid only while that is an administrator's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parent: Option<crate::access::KeyReference>,
+}
+
+/// The server that used a join token.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JoinTokenUse {
+    /// SHA-256 of the server's public key, in lower-case hex.
+    pub key_sha256: String,
+    /// Name of the server.
+    pub name: String,
+    /// ID that was assigned to the server.
+    pub id: u64,
+}
+
+/// The key of a removed server. The object's name is the SHA-256 of the public key, in lower-case hex.
+pub type RevokedKey = Object<RevokedKeySpec, ()>;
+
+/// The server that a revoked key belonged to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RevokedKeySpec {
+    /// Name of the server.
+    pub server: String,
+    /// ID of the server.
+    pub id: u64,
+}
+
+/// The lease under which one server runs the controllers of the region with the same name.
+pub type RegionLease = Object<RegionLeaseSpec, ()>;
+
+/// Holder of a region's lease. It is written only when the holder changes, and the revision of that write is the
+/// fencing token.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RegionLeaseSpec {
+    /// Name of the server that holds it.
+    pub holder: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_revoked_keys_are_recorded() {
+        let now = Timestamp::from_millis(7);
+        let key = |existing, key: Option<&str>| agent_key(existing, "eu", key.map(str::to_owned), now);
+        let first = key(None, Some("a"));
+        assert_eq!((first.metadata.name.as_str(), first.spec.is_revoked()), ("eu", false));
+        let second = key(Some((first, 3)), Some("b"));
+        assert!(second.spec.revoked.is_empty());
+        assert_eq!(second.spec.last_revocation(4), 0, "never revoked");
+        let mut revoked = key(Some((second, 4)), None);
+        assert!(revoked.spec.is_revoked() && revoked.spec.revoked == ["b"]);
+        assert_eq!(revoked.spec.last_revocation(5), 5);
+        let third = key(Some((revoked.clone(), 5)), Some("c"));
+        assert_eq!(third.spec.last_revocation(6), 5, "earlier tokens stay invalid");
+        assert_eq!(
+            key(Some((revoked.clone(), 5)), None).spec.revoked,
+            ["b"],
+            "a key is recorded only once"
+        );
+        for n in 0..2 * MAX_REVOKED_KEYS {
+            revoked = key(Some((key(Some((revoked, 1)), Some(&n.to_string())), 1)), None);
+        }
+        assert_eq!(revoked.spec.revoked.len(), MAX_REVOKED_KEYS);
+        assert_eq!(revoked.spec.revoked.last().map(String::as_str), Some("199"));
+    }
+}

@@ -1,0 +1,27 @@
+//! Regions, servers and connected clusters, and the placement of tenants on them.
+
+pub mod cluster;
+pub mod drill;
+pub mod intent;
+pub mod internal;
+pub mod keyring;
+pub mod placement;
+pub mod placement_policy;
+pub mod placement_status;
+pub mod quorum;
+pub mod region;
+pub mod server;
+pub mod server_list;
+pub mod version_skew;
+
+pub use cluster::{Cluster, ClusterSpec, ClusterStatus};
+pub use drill::{Drill, DrillPhase, DrillSpec, DrillStatus, ProbeResult};
+pub use hanse_meta::{GroupProgress, StoreLimits};
+pub use internal::{
+    AgentKey, AgentKeySpec, EnrolmentToken, EnrolmentTokenSpec, IntentObject, JoinToken, JoinTokenSpec, JoinTokenUse,
+    RegionLease, RegionLeaseSpec, RevokedKey, RevokedKeySpec, TenantStore, TenantStoreSpec, agent_key,
+};
+pub use placement_policy::{PlacementPolicy, PlacementPolicySpec};
+pub use placement_status::{HostChange, HostChangeReason, MoveRequest, PlacementStatus};
+pub use region::{RaftGroupName, Region, RegionSpec, RegionStatus};
+pub use server::{MemberRole, RoundTrip, Server, ServerSpec, ServerStatus};

@@ -1,0 +1,461 @@
+//! Placement: pure functions that choose the connected cluster for a tenant cluster.
+//!
+//! The controllers and the gateway both decide with these functions, so a dry run predicts what a controller does.
+
+mod runtime;
+
+pub use runtime::runtime_problem;
+
+use super::Cluster;
+use super::intent::{BackingStore, Runtime};
+use super::placement_policy::{self, DEFAULT_FAILOVER_AFTER_SECONDS, PlacementPolicySpec};
+use crate::access::Project;
+use crate::kinds::ANNOTATION_REGION;
+use crate::meta::ObjectMeta;
+use crate::tenants::VirtualClusterInstance;
+use crate::tenants::kubernetes_version::{self, Version};
+use std::time::Duration;
+
+/// Reason of the `Relocated` condition if a failover or a drain leaves a vCluster where its volumes are.
+pub const HAS_VOLUMES: &str = "HasVolumes";
+
+/// The combined placement policies of a tenant cluster and its project.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rules {
+    /// Regions in which the control plane may run. `None` means all regions.
+    pub allowed_regions: Option<Vec<String>>,
+    /// Regions to try first, in this order.
+    pub preferred_regions: Vec<String>,
+    /// Time for which the host must be unreachable before a failover. `None` disables failover.
+    pub failover_after: Option<Duration>,
+    /// True if a policy sets that time.
+    pub has_explicit_wait: bool,
+    /// True if a failover or a drain may delete the volumes of a vCluster.
+    pub discard_volumes: bool,
+    /// Place of the state of a new tenant cluster under the `helm` runtime, if a policy sets it.
+    pub backing_store: Option<BackingStore>,
+}
+
+impl Default for Rules {
+    fn default() -> Self {
+        Self {
+            allowed_regions: None,
+            preferred_regions: Vec::new(),
+            failover_after: Some(Duration::from_secs(DEFAULT_FAILOVER_AFTER_SECONDS.into())),
+            has_explicit_wait: false,
+            discard_volumes: false,
+            backing_store: None,
+        }
+    }
+}
+
+impl Rules {
+    /// Returns the time for which a host with `runtime` must be unreachable, or `None` if failover is disabled.
+    pub fn failover_wait(&self, runtime: Runtime) -> Option<Duration> {
+        let helm_default = Duration::from_secs(placement_policy::DEFAULT_HELM_FAILOVER_AFTER_SECONDS.into());
+        let uses_it = runtime == Runtime::Helm && !self.has_explicit_wait;
+        self.failover_after
+            .map(|wait| if uses_it { helm_default } else { wait })
+    }
+
+    /// Returns true if the control plane may run in `region`.
+    pub fn allows_region(&self, region: &str) -> bool {
+        let allowed = self.allowed_regions.as_ref();
+        allowed.is_none_or(|allowed| allowed.iter().any(|name| name == region))
+    }
+}
+
+/// Returns the rules that the annotations of a project and a tenant cluster select. `lookup` finds a policy by name.
+///
+/// The tenant's policy can only narrow the project's allowed regions, and cannot override its backing store. Each other
+/// field that it sets replaces the project's.
+///
+/// # Errors
+///
+/// Returns the reason and the remedy if a policy does not exist, or if the two have no allowed region in common.
+pub fn rules(
+    project: &ObjectMeta,
+    tenant: &ObjectMeta,
+    lookup: impl Fn(&str) -> Option<PlacementPolicySpec>,
+) -> Result<Rules, String> {
+    let mut rules = Rules::default();
+    let (mut is_enabled, mut seconds) = (true, DEFAULT_FAILOVER_AFTER_SECONDS);
+    for (owner, meta) in [("project", project), ("tenant cluster", tenant)] {
+        let Some(name) = placement_policy::selected(meta) else {
+            continue;
+        };
+        let policy = lookup(name).ok_or_else(|| {
+            format!(
+                "the PlacementPolicy {name:?} does not exist; create it, or change the {owner}'s annotation {}",
+                placement_policy::ANNOTATION_PLACEMENT_POLICY
+            )
+        })?;
+        if !policy.allowed_regions.is_empty() {
+            let mut allowed = policy.allowed_regions;
+            allowed.retain(|region| rules.allows_region(region));
+            if allowed.is_empty() {
+                return Err(format!(
+                    "the PlacementPolicy {name:?} allows no region that the project's policy allows; choose another"
+                ));
+            }
+            rules.allowed_regions = Some(allowed);
+        }
+        if !policy.preferred_regions.is_empty() {
+            rules.preferred_regions = policy.preferred_regions;
+        }
+        rules.backing_store = rules.backing_store.or(policy.backing_store);
+        rules.has_explicit_wait |= policy.failover.after_seconds.is_some();
+        rules.discard_volumes = policy.discard_volumes.unwrap_or(rules.discard_volumes);
+        is_enabled = policy.failover.enabled.unwrap_or(is_enabled);
+        seconds = policy.failover.after_seconds.unwrap_or(seconds);
+    }
+    rules.failover_after = is_enabled.then(|| Duration::from_secs(seconds.into()));
+    Ok(rules)
+}
+
+/// Returns the Kubernetes version that a host needs for `tenant`: the one that it is being upgraded to, or else the
+/// one that it runs, or else the `requested` one.
+pub fn required_version<'a>(tenant: &'a VirtualClusterInstance, requested: Option<&'a str>) -> Option<&'a str> {
+    let status = &tenant.status;
+    let known = [&status.target_kubernetes_version, &status.kubernetes_version];
+    let known = known.into_iter().find(|version| !version.is_empty());
+    known.and_then(|version| version.split(['-', '+']).next()).or(requested)
+}
+
+/// Facts about a connected cluster and a tenant cluster that their objects do not contain.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HostFacts<'a> {
+    /// True if the cluster's region is being drained.
+    pub draining: bool,
+    /// True if the cluster's agent was revoked.
+    pub revoked: bool,
+    /// Kubernetes version that the tenant needs, from [`required_version`].
+    pub version: Option<&'a str>,
+    /// Reason and remedy from [`runtime_problem`].
+    pub runtime_problem: Option<(&'static str, &'static str)>,
+    /// Number of tenant clusters that count against the capacity.
+    pub tenants: usize,
+    /// Maximum number of tenant clusters. It is `usize::MAX` for a sleeping tenant, which needs no capacity.
+    pub capacity: usize,
+}
+
+/// A connected cluster that is considered for placement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Candidate {
+    /// Name.
+    pub cluster: String,
+    /// Region.
+    pub region: String,
+    /// True if its agent is connected.
+    pub online: bool,
+    /// True if its agent was revoked.
+    pub revoked: bool,
+    /// True if it is closed for new tenants.
+    pub unusable: bool,
+    /// True if its region is being drained.
+    pub draining: bool,
+    /// True if the project allows it.
+    pub allowed: bool,
+    /// True if the placement policy allows its region.
+    pub region_allowed: bool,
+    /// Position of its region among the preferred regions, or `usize::MAX`.
+    pub preference: usize,
+    /// True if its agent has reported any Kubernetes version.
+    pub runs_tenants: bool,
+    /// True if it has the requested Kubernetes version.
+    pub has_version: bool,
+    /// Reason why its runtime cannot take the tenant, and the remedy.
+    pub runtime_problem: Option<(&'static str, &'static str)>,
+    /// Number of tenant clusters that it hosts.
+    pub tenants: usize,
+    /// Maximum number of tenant clusters that it may host.
+    pub capacity: usize,
+}
+
+impl Candidate {
+    /// Describes `cluster` as a host for a tenant cluster of `project` that has `rules`.
+    pub fn new(cluster: &Cluster, project: &Project, rules: &Rules, facts: HostFacts<'_>) -> Self {
+        let meta = &cluster.metadata;
+        let region = meta.annotations.get(ANNOTATION_REGION).cloned().unwrap_or_default();
+        let preference = rules.preferred_regions.iter().position(|name| *name == region);
+        let has_version = |version: &str| {
+            let available = Version::parse_all(&cluster.status.kubernetes_versions);
+            !available.is_empty() && kubernetes_version::choose(version, None, &available).is_ok()
+        };
+        Self {
+            cluster: meta.name.clone(),
+            online: cluster.status.online,
+            revoked: facts.revoked,
+            unusable: cluster.spec.unusable || meta.deletion_timestamp.is_some(),
+            draining: facts.draining,
+            allowed: project.spec.allows_cluster(&meta.name),
+            region_allowed: rules.allows_region(&region),
+            preference: preference.unwrap_or(usize::MAX),
+            runs_tenants: !cluster.status.kubernetes_versions.is_empty(),
+            has_version: facts.version.is_none_or(has_version),
+            runtime_problem: facts.runtime_problem,
+            tenants: facts.tenants,
+            capacity: facts.capacity,
+            region,
+        }
+    }
+
+    /// Returns the reason why the cluster cannot take the tenant, and the remedy.
+    fn problem(&self) -> Option<(&'static str, &'static str)> {
+        if self.allowed && self.runtime_problem.is_some() {
+            return self.runtime_problem;
+        }
+        let checks = [
+            (
+                !self.allowed,
+                "not allowed by the project",
+                "add it to the project's spec.allowedClusters",
+            ),
+            (
+                !self.region_allowed,
+                "its region is not allowed by the placement policy",
+                "add the region to the policy's spec.allowedRegions",
+            ),
+            (self.unusable, "closed for new tenants (spec.unusable)", "reopen it"),
+            (self.draining, "its region is drained", "run `hanse region undrain`"),
+            (self.revoked, "its agent was revoked", "enrol the agent again"),
+            (!self.online, "its agent is not connected", "start the agent"),
+            (
+                !self.runs_tenants,
+                "its agent has reported no Kubernetes programs",
+                "add an agent on a machine that has them",
+            ),
+            (
+                !self.has_version,
+                "it does not have the requested Kubernetes version",
+                "install that version there",
+            ),
+            (self.tenants >= self.capacity, "it is full", "raise its tenant limit"),
+        ];
+        let failed = checks.into_iter().find(|(fails, ..)| *fails);
+        failed.map(|(_, reason, remedy)| (reason, remedy))
+    }
+
+    const fn is_open(&self) -> bool {
+        self.allowed && self.region_allowed && !self.unusable && !self.draining && self.runtime_problem.is_none()
+    }
+
+    const fn is_eligible(&self) -> bool {
+        self.is_open() && self.online && !self.revoked && self.runs_tenants && self.has_version
+    }
+}
+
+/// Placement constraints of a tenant cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PlacementRequest {
+    /// Required cluster, if any.
+    pub cluster: Option<String>,
+    /// Required region, if any.
+    pub region: Option<String>,
+}
+
+/// Returns the eligible cluster with free capacity in the most preferred region. Ties are broken by the number of
+/// tenants, and then by name.
+///
+/// # Errors
+///
+/// Returns an explanation for the user if no cluster is eligible.
+pub fn choose<'a>(request: &PlacementRequest, candidates: &'a [Candidate]) -> Result<&'a Candidate, String> {
+    matching(request, candidates)
+        .into_iter()
+        .filter(|c| c.problem().is_none())
+        .min_by(|a, b| (a.preference, a.tenants, &a.cluster).cmp(&(b.preference, b.tenants, &b.cluster)))
+        .ok_or_else(|| explain(request, candidates))
+}
+
+/// Returns the candidate named `cluster` if it can take the tenant.
+///
+/// # Errors
+///
+/// Returns the reason why it cannot, with the remedy.
+pub fn check_target<'a>(cluster: &str, candidates: &'a [Candidate]) -> Result<&'a Candidate, String> {
+    let Some(target) = candidates.iter().find(|c| c.cluster == cluster) else {
+        return Err(format!(
+            "no connected cluster is named {cluster:?}; choose one that `hanse status` lists"
+        ));
+    };
+    match target.problem() {
+        None => Ok(target),
+        Some((reason, remedy)) => Err(format!(
+            "cluster {cluster} does not fit: {reason}; {remedy}, or choose another cluster"
+        )),
+    }
+}
+
+fn matching<'a>(request: &PlacementRequest, candidates: &'a [Candidate]) -> Vec<&'a Candidate> {
+    candidates
+        .iter()
+        .filter(|c| request.cluster.as_deref().is_none_or(|name| name == c.cluster))
+        .filter(|c| request.region.as_deref().is_none_or(|region| region == c.region))
+        .collect()
+}
+
+/// Returns true if every otherwise usable cluster has a revoked agent, so that retrying cannot help.
+pub fn only_revoked(request: &PlacementRequest, candidates: &[Candidate]) -> bool {
+    let mut usable = matching(request, candidates)
+        .into_iter()
+        .filter(|c| c.is_open())
+        .peekable();
+    usable.peek().is_some() && usable.all(|c| c.revoked)
+}
+
+/// Returns the clusters that would be eligible if they were not full.
+pub fn full_clusters<'a>(request: &PlacementRequest, candidates: &'a [Candidate]) -> Vec<&'a Candidate> {
+    let mut full = matching(request, candidates);
+    full.retain(|c| c.is_eligible() && c.tenants >= c.capacity);
+    full
+}
+
+fn explain(request: &PlacementRequest, candidates: &[Candidate]) -> String {
+    let matching = matching(request, candidates);
+    if matching.is_empty() {
+        let problem = match (&request.cluster, &request.region) {
+            (Some(cluster), _) => format!("no connected cluster is named {cluster:?}"),
+            (None, Some(region)) => format!("no connected cluster is in region {region:?}"),
+            (None, None) => "no cluster is connected".to_owned(),
+        };
+        return format!("{problem}; connect one, or choose another");
+    }
+    let reasons: Vec<String> = matching
+        .iter()
+        .filter_map(|c| c.problem().map(|(reason, _)| format!("{}: {reason}", c.cluster)))
+        .collect();
+    format!("no cluster fits: {}", reasons.join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn candidate(cluster: &str, tenants: usize) -> Candidate {
+        Candidate {
+            cluster: cluster.into(),
+            region: cluster.into(),
+            online: true,
+            revoked: false,
+            unusable: false,
+            draining: false,
+            allowed: true,
+            region_allowed: true,
+            preference: usize::MAX,
+            runs_tenants: true,
+            has_version: true,
+            runtime_problem: None,
+            tenants,
+            capacity: 100,
+        }
+    }
+
+    fn rules_of(project: &str, tenant: &str) -> Result<Rules, String> {
+        let meta = |name: &str| {
+            let mut meta = ObjectMeta::default();
+            let key = placement_policy::ANNOTATION_PLACEMENT_POLICY;
+            meta.annotations.insert(key.into(), name.into());
+            meta
+        };
+        let policies = serde_json::json!({
+            "west": {"allowedRegions": ["eu", "us"], "preferredRegions": ["us"], "failover": {"afterSeconds": 30}},
+            "east": {"allowedRegions": ["eu", "ap"]},
+            "asia": {"allowedRegions": ["ap"]},
+            "manual": {"failover": {"enabled": false}},
+        });
+        rules(&meta(project), &meta(tenant), |name| {
+            serde_json::from_value(policies.get(name)?.clone()).ok()
+        })
+    }
+
+    #[test]
+    fn tenant_policy_narrows_the_regions_and_inherits_unset_fields() {
+        assert_eq!(rules_of("", ""), Ok(Rules::default()));
+        let narrowed = Rules {
+            allowed_regions: Some(vec!["eu".into()]),
+            preferred_regions: vec!["us".into()],
+            failover_after: Some(Duration::from_secs(30)),
+            has_explicit_wait: true,
+            discard_volumes: false,
+            backing_store: None,
+        };
+        assert_eq!(rules_of("west", "east"), Ok(narrowed));
+        let manual = rules_of("west", "manual").unwrap();
+        assert!(manual.failover_after.is_none() && !manual.allows_region("ap"));
+        assert_eq!(rules_of("manual", "east").unwrap().failover_after, None);
+        assert!(rules_of("west", "asia").unwrap_err().contains("allows no region"));
+        assert!(rules_of("gone", "west").unwrap_err().contains("does not exist"));
+    }
+
+    #[test]
+    fn preferred_region_wins_unless_it_cannot_take_the_tenant() {
+        let mut all = [candidate("eu", 0), candidate("us", 9)];
+        all[1].preference = 0;
+        assert_eq!(choose(&PlacementRequest::default(), &all).unwrap().cluster, "us");
+        all[1].draining = true;
+        assert_eq!(choose(&PlacementRequest::default(), &all).unwrap().cluster, "eu");
+        assert!(check_target("us", &all).unwrap_err().contains("undrain"));
+        all[0].region_allowed = false;
+        assert!(check_target("eu", &all).unwrap_err().contains("allowedRegions"));
+        assert!(check_target("xx", &all).unwrap_err().contains("is named"));
+    }
+
+    #[test]
+    fn fewest_tenants_win_and_ties_go_by_name() {
+        let all = [candidate("us", 1), candidate("eu", 1), candidate("ap", 2)];
+        assert_eq!(choose(&PlacementRequest::default(), &all).unwrap().cluster, "eu");
+        let us = PlacementRequest {
+            region: Some("us".into()),
+            cluster: None,
+        };
+        assert_eq!(choose(&us, &all).unwrap().cluster, "us");
+    }
+
+    #[test]
+    fn only_hosts_with_the_requested_version_are_chosen() {
+        let mut all = [candidate("eu", 0), candidate("us", 9)];
+        all[0].has_version = false;
+        assert_eq!(choose(&PlacementRequest::default(), &all).unwrap().cluster, "us");
+        let reason = choose(&PlacementRequest::default(), &all[..1]).unwrap_err();
+        assert!(reason.contains("eu: it does not have the requested"), "{reason}");
+    }
+
+    #[test]
+    fn agent_without_kubernetes_programs_gets_no_tenant() {
+        let mut pod = candidate("eu", 0);
+        pod.runs_tenants = false;
+        let reason = choose(&PlacementRequest::default(), &[pod]).unwrap_err();
+        assert!(reason.contains("no Kubernetes programs"), "{reason}");
+    }
+
+    #[test]
+    fn placement_error_explains_each_candidate() {
+        let mut eu = candidate("eu", 0);
+        eu.online = false;
+        let mut us = candidate("us", 0);
+        us.unusable = true;
+        let mut ap = candidate("ap", 0);
+        ap.allowed = false;
+        let reason = choose(&PlacementRequest::default(), &[eu, us, ap]).unwrap_err();
+        for part in ["eu: its agent is not connected", "us: closed", "ap: not allowed"] {
+            assert!(reason.contains(part), "{reason}");
+        }
+        let mut revoked_cluster = candidate("eu", 0);
+        revoked_cluster.revoked = true;
+        let offline = candidate("us", 0);
+        let both = [revoked_cluster, offline];
+        assert!(
+            only_revoked(&PlacementRequest::default(), &both[..1])
+                && !only_revoked(&PlacementRequest::default(), &both)
+        );
+        assert!(!only_revoked(&PlacementRequest::default(), &[]));
+        let reason = choose(&PlacementRequest::default(), &both[..1]).unwrap_err();
+        assert!(reason.contains("eu: its agent was revoked"), "{reason}");
+        let unknown = PlacementRequest {
+            region: Some("xx".into()),
+            cluster: None,
+        };
+        assert!(choose(&unknown, &[]).unwrap_err().contains("region \"xx\""));
+    }
+}

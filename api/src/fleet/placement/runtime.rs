@@ -1,0 +1,70 @@
+//! The constraints that runtimes and backing stores put on placement.
+
+use super::Rules;
+use crate::access::Project;
+use crate::fleet::Cluster;
+use crate::fleet::intent::{BackingStore, Runtime};
+use crate::tenants::VirtualClusterInstance;
+use crate::tenants::config::{TenantConfig, helm};
+use crate::tenants::virtual_cluster_instance::simulated_gpus;
+
+/// Returns the reason why the runtime of `cluster` cannot take `tenant`, and the remedy.
+pub fn runtime_problem(
+    cluster: &Cluster,
+    tenant: &VirtualClusterInstance,
+    config: &TenantConfig,
+    project: &Project,
+    rules: &Rules,
+) -> Option<(&'static str, &'static str)> {
+    const RECREATE: &str = "create a new tenant cluster there";
+    if tenant.status.has_state_in_cluster() {
+        // After a deletion, it returns to the host that has kept its state.
+        if tenant.status.placement.cluster.is_empty()
+            && tenant.status.deletion.previous_cluster == cluster.metadata.name
+        {
+            let reason = "the project now has compute quotas, which do not work with backingStore: Cluster";
+            return (!project.spec.quotas.compute_limits().names().is_empty()).then_some((reason, "remove them"));
+        }
+        let reason = "the tenant cluster cannot move, because its state is stored in its host (backingStore: Cluster)";
+        return Some((reason, RECREATE));
+    }
+    if tenant.status.encryption.is_some() && cluster.status.runtime.is_some() && !cluster.status.encrypts_secrets {
+        return Some(("its agent is too old to read encrypted Secrets", "upgrade the agent"));
+    }
+    match (tenant.status.runtime, cluster.status.runtime.unwrap_or_default()) {
+        (Some(Runtime::Helm), Runtime::Process) => {
+            Some(("it does not have the tenant cluster's runtime, helm", RECREATE))
+        }
+        (Some(Runtime::Process), Runtime::Helm) => {
+            Some(("it does not have the tenant cluster's runtime, process", RECREATE))
+        }
+        (None, Runtime::Helm) => {
+            let has_quota =
+                !project.spec.quotas.compute_limits().names().is_empty() || !config.resource_quota.is_empty();
+            if has_quota && rules.backing_store == Some(BackingStore::Cluster) {
+                let reason = "compute quotas are enforced in the tenant store, but the placement policy has \
+                              backingStore: Cluster";
+                return Some((reason, "choose another placement policy"));
+            }
+            // On a cluster that the user has named, the conditions of the tenant cluster give the exact fields.
+            definition_problem(cluster, tenant, config).filter(|_| tenant.spec.cluster_ref.cluster.is_empty())
+        }
+        _ => None,
+    }
+}
+
+fn definition_problem(
+    cluster: &Cluster,
+    tenant: &VirtualClusterInstance,
+    config: &TenantConfig,
+) -> Option<(&'static str, &'static str)> {
+    if config.private_nodes.is_some() || simulated_gpus(&tenant.metadata).is_ok_and(|gpus| gpus > 0) {
+        return Some((
+            "its helm runtime has no private nodes or simulated GPUs",
+            "remove those settings",
+        ));
+    }
+    let reason = "its helm runtime does not allow this chart or these values (name the cluster to see the fields)";
+    let result = helm::resolve(tenant, config, &cluster.status.default_chart_version);
+    result.is_err().then_some((reason, "use a template"))
+}

@@ -1,0 +1,138 @@
+//! `hanse.dev/v1` PlacementPolicy: where tenant clusters may run, and whether they fail over.
+
+use crate::meta::{Object, ObjectMeta, is_default};
+use crate::name;
+use crate::status::Cause;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Project or tenant cluster annotation: the name of its placement policy.
+pub const ANNOTATION_PLACEMENT_POLICY: &str = "hanse.dev/placement-policy";
+/// Seconds for which a host must be unreachable before its tenant clusters fail over, unless a policy says otherwise.
+pub const DEFAULT_FAILOVER_AFTER_SECONDS: u32 = 10;
+/// The default under the `helm` runtime. It leaves time for a restart of the agent's pod.
+pub const DEFAULT_HELM_FAILOVER_AFTER_SECONDS: u32 = 60;
+/// Shortest wait, in seconds. A shorter one would mistake a leader election or a burst of packet loss for a failure.
+pub const MIN_FAILOVER_AFTER_SECONDS: u32 = 5;
+/// Longest wait, in seconds.
+pub const MAX_FAILOVER_AFTER_SECONDS: u32 = 86_400;
+/// Maximum number of regions in each list of a policy.
+pub const MAX_POLICY_REGIONS: usize = 64;
+
+/// A placement policy. It has no namespace, because only administrators may write one.
+pub type PlacementPolicy = Object<PlacementPolicySpec, ()>;
+
+/// Rules for the placement of tenant clusters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PlacementPolicySpec {
+    /// Regions in which the control plane may run. Empty means all regions.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allowed_regions: Vec<String>,
+    /// Regions to try first, in this order.
+    #[serde(skip_serializing_if = "is_default")]
+    pub preferred_regions: Vec<String>,
+    /// What happens when the host becomes unreachable.
+    #[serde(skip_serializing_if = "is_default")]
+    pub failover: FailoverPolicy,
+    /// True if a failover or a drain may move a vCluster that has volume claims, which deletes its volumes. The default
+    /// is false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub discard_volumes: Option<bool>,
+    /// Place of the state of new tenant clusters under the `helm` runtime. The default is `Platform`. A tenant
+    /// cluster's policy cannot override the project's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backing_store: Option<super::intent::BackingStore>,
+}
+
+/// Settings of automatic failover.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct FailoverPolicy {
+    /// True if the tenant cluster restarts on another connected cluster. The default is true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub enabled: Option<bool>,
+    /// Seconds for which the host must be unreachable first, from 5 to 86400. The default is 10, or 60 under the
+    /// `helm` runtime.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after_seconds: Option<u32>,
+}
+
+/// Returns the name of the policy that the annotation of a project or tenant cluster selects.
+pub fn selected(meta: &ObjectMeta) -> Option<&str> {
+    let name = meta.annotations.get(ANNOTATION_PLACEMENT_POLICY);
+    name.map(String::as_str).filter(|name| !name.is_empty())
+}
+
+/// Validates a placement policy and returns all errors. It does not check that the regions exist.
+pub fn validate(policy: &PlacementPolicy) -> Vec<Cause> {
+    let (name, spec) = (&policy.metadata.name, &policy.spec);
+    let mut errors = Vec::new();
+    if let Err(reason) = name::check_label(name) {
+        errors.push(Cause::invalid(
+            "metadata.name",
+            format!("Invalid value: {name:?}: {reason}"),
+        ));
+    }
+    let (allowed, preferred) = (&spec.allowed_regions, &spec.preferred_regions);
+    errors.extend(validate_regions("spec.allowedRegions", allowed, &[]));
+    errors.extend(validate_regions("spec.preferredRegions", preferred, allowed));
+    let (min, max) = (MIN_FAILOVER_AFTER_SECONDS, MAX_FAILOVER_AFTER_SECONDS);
+    if let Some(seconds) = spec.failover.after_seconds.filter(|n| !(min..=max).contains(n)) {
+        let message = format!("Invalid value: {seconds}: must be from {min} to {max}");
+        errors.push(Cause::invalid("spec.failover.afterSeconds", message));
+    }
+    errors
+}
+
+/// Validates a list of regions, which must be among `allowed` unless that is empty.
+fn validate_regions(field: &str, regions: &[String], allowed: &[String]) -> Vec<Cause> {
+    if regions.len() > MAX_POLICY_REGIONS {
+        let message = format!("Too many: must have at most {MAX_POLICY_REGIONS} items");
+        return vec![Cause::invalid(field, message)];
+    }
+    let mut errors = Vec::new();
+    for (index, region) in regions.iter().enumerate() {
+        let reason = if let Err(reason) = name::check_label(region) {
+            format!("Invalid value: {region:?}: {reason}")
+        } else if regions.iter().take(index).any(|earlier| earlier == region) {
+            format!("Duplicate value: {region:?}")
+        } else if !allowed.is_empty() && !allowed.contains(region) {
+            format!("Invalid value: {region:?}: must be one of spec.allowedRegions")
+        } else {
+            continue;
+        };
+        errors.push(Cause::invalid(format!("{field}[{index}]"), reason));
+    }
+    errors
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn errors_name_the_field() {
+        let many = Vec::from_iter((0..=MAX_POLICY_REGIONS).map(|n| format!("r{n}")));
+        let cases = [
+            (json!({}), ""),
+            (json!({"preferredRegions": ["eu"], "failover": {"afterSeconds": 5}}), ""),
+            (json!({"allowedRegions": ["EU"]}), "spec.allowedRegions[0]"),
+            (json!({"allowedRegions": ["eu", "eu"]}), "spec.allowedRegions[1]"),
+            (json!({"allowedRegions": many}), "spec.allowedRegions"),
+            (
+                json!({"allowedRegions": ["eu"], "preferredRegions": ["us"]}),
+                "spec.preferredRegions[0]",
+            ),
+            (json!({"failover": {"afterSeconds": 4}}), "spec.failover.afterSeconds"),
+        ];
+        for (spec, expected) in cases {
+            let mut policy = PlacementPolicy::default();
+            policy.metadata.name = "policy".into();
+            policy.spec = serde_json::from_value(spec).unwrap();
+            let fields = String::from_iter(validate(&policy).into_iter().map(|cause| cause.field));
+            assert_eq!(fields, expected);
+        }
+    }
+}

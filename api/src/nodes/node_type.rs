@@ -1,0 +1,88 @@
+//! `management.loft.sh/v1` NodeType: one kind of machine. A controller maintains these objects from their providers.
+
+use super::provider::Overhead;
+use crate::meta::{Condition, Object, is_default};
+use crate::nodes::{Labels, ResourceList};
+use crate::time::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A node type, named `<provider>.<type>`.
+pub type NodeType = Object<NodeTypeSpec, NodeTypeStatus>;
+
+/// Reason of the condition `HasCapacity` if `maxCapacity` is reached.
+pub const ALL_CLAIMED: &str = "AllClaimed";
+
+/// Description of a node type, with all defaults applied.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodeTypeSpec {
+    /// Name of its NodeProvider.
+    #[serde(skip_serializing_if = "is_default")]
+    pub provider_ref: String,
+    /// Human-readable name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub display_name: String,
+    /// Its own, inherited and built-in properties. Nodes get them as labels.
+    #[serde(skip_serializing_if = "is_default")]
+    pub properties: Labels,
+    /// Capacity of one machine, including `pods`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub resources: ResourceList,
+    /// Resources that pods cannot use.
+    #[serde(skip_serializing_if = "is_default")]
+    pub overhead: Overhead,
+    /// Cost of one machine, by convention in thousandths of a US dollar per hour.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cost: u64,
+    /// Maximum number of machines. Unset means no limit.
+    #[serde(skip_serializing_if = "is_default")]
+    pub max_capacity: Option<u32>,
+}
+
+/// Observed state of a node type.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodeTypeStatus {
+    /// Numbers of machines.
+    #[serde(skip_serializing_if = "is_default")]
+    pub capacity: NodeTypeCapacity,
+    /// Time until which the type is not chosen, because its provider had no capacity.
+    #[serde(skip_serializing_if = "is_default")]
+    pub unavailable_until: Option<Timestamp>,
+    /// The same time for single projects. If a claim with properties of its own finds no capacity, those properties may
+    /// be the cause, so other projects are not affected.
+    #[serde(skip_serializing_if = "is_default")]
+    pub unavailable_for_projects: BTreeMap<String, Timestamp>,
+    /// Conditions that describe the current state.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    pub conditions: Vec<Condition>,
+}
+
+impl NodeTypeStatus {
+    /// Returns the time until which `project` cannot have this type. It may be in the past.
+    pub fn unavailable_for(&self, project: &str) -> Option<Timestamp> {
+        let own = self.unavailable_for_projects.get(project).copied();
+        own.max(self.unavailable_until)
+    }
+
+    /// Returns the times at which the type becomes available again, to any project.
+    pub fn pause_ends(&self) -> impl Iterator<Item = Timestamp> {
+        let of_projects = self.unavailable_for_projects.values().copied();
+        of_projects.chain(self.unavailable_until)
+    }
+}
+
+/// Numbers of machines of a type.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodeTypeCapacity {
+    /// Maximum number. Unset means no limit.
+    #[serde(skip_serializing_if = "is_default")]
+    pub total: Option<u32>,
+    /// Number of claims.
+    #[serde(skip_serializing_if = "is_default")]
+    pub claimed: u32,
+}

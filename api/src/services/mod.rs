@@ -1,0 +1,13 @@
+//! Snapshots, cost and integrations.
+
+pub mod argocd;
+pub mod cost;
+pub mod price_list;
+pub mod restore;
+pub mod retention;
+pub mod snapshot;
+pub mod snapshot_rules;
+pub mod storage;
+pub mod webhook;
+
+pub use snapshot::Snapshot;

@@ -1,0 +1,200 @@
+//! The settings that Hanse reads from the definition of a tenant cluster, most of them from its `vcluster.yaml`.
+//!
+//! Each section takes the settings that it understands out of the document. Whatever remains is reported as
+//! unsupported, so no setting can be ignored silently.
+//!
+//! - `reader`: typed access to settings. `shared`: parses each definition once per process.
+//! - `control_plane`, `arguments`, `policies`, `lifecycle`, `private_nodes`, `snapshots`: one section each.
+//! - [`objects`]: the manifests that are applied inside the tenant cluster, and the call that delivers them.
+//! - [`helm`], `helm_policy`: the chart and the values under the `helm` runtime, and who may set them.
+//! - `unsupported`, [`admission`]: what has no effect, and the errors and warnings of the API.
+
+pub mod admission;
+mod arguments;
+mod control_plane;
+pub mod helm;
+mod helm_policy;
+mod lifecycle;
+pub mod objects;
+mod policies;
+mod private_nodes;
+mod reader;
+mod shared;
+mod snapshots;
+mod unsupported;
+
+#[cfg(test)]
+mod tests;
+
+pub use crate::duration::parse_duration;
+pub use control_plane::DEFAULT_SERVICE_CIDR;
+pub use shared::SharedConfig;
+
+use self::objects::ObjectBundle;
+use self::reader::Reader;
+use super::sleep::AutoSleep;
+use super::virtual_cluster_instance::definition;
+use super::{Definition, VirtualClusterInstance};
+use crate::apps::app_instance::DestinationKind;
+use crate::apps::embedded;
+use crate::fleet::intent::ControlPlaneConfig;
+use crate::status::Cause;
+use crate::yaml;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Maximum size of `vcluster.yaml` in bytes.
+pub const MAX_VALUES_BYTES: usize = 256 << 10;
+/// Maximum number of errors, and of unsupported settings, that are kept of one definition.
+pub const MAX_FINDINGS: usize = 32;
+
+/// Parsed definition of a tenant cluster. A setting that is invalid has its default, and is named in `errors`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct TenantConfig {
+    /// Kubernetes version that `vcluster.yaml` requests, as it is written there.
+    pub kubernetes_version: Option<String>,
+    /// Settings of the control plane's processes.
+    pub control_plane: ControlPlaneConfig,
+    /// SHA-256 of everything that is applied inside the tenant cluster. Empty if there is nothing.
+    pub objects_digest: String,
+    /// JSON manifest of the LimitRange that every namespace has. Empty if there is none.
+    pub limit_range: String,
+    /// Limits of `policies.resourceQuota`, by resource name. They apply to the whole tenant cluster.
+    pub resource_quota: BTreeMap<String, String>,
+    /// Private nodes and their pools. `None` unless `privateNodes.enabled` is true.
+    pub private_nodes: Option<crate::nodes::pool::PrivateNodes>,
+    /// Automatic sleep.
+    pub sleep: AutoSleep,
+    /// Schedule and storage of snapshots.
+    pub snapshots: crate::services::snapshot_rules::SnapshotSettings,
+    /// True if `deletion.prevent` protects the tenant cluster from deletion.
+    pub prevent_deletion: bool,
+    /// Time without activity after which the tenant cluster is deleted (`deletion.auto.afterInactivity`).
+    pub delete_after: Option<Duration>,
+    /// Chart and values, for the `helm` runtime.
+    pub helm: helm::HelmSettings,
+    /// The entries of `charts` and `apps`.
+    pub apps: Arc<embedded::Entries>,
+    /// True if one of those entries is invalid. `apps` is then empty.
+    pub has_invalid_apps: bool,
+    /// Invalid settings. The fields are relative to the definition, such as `helmRelease.values[sleep.auto.schedule]`.
+    pub errors: Vec<Cause>,
+    /// Paths of the settings that the `process` runtime cannot honour, in the same form.
+    pub unsupported: Vec<String>,
+}
+
+impl TenantConfig {
+    /// Parses a definition.
+    pub fn parse(definition: &Definition) -> Self {
+        let mut errors = Vec::new();
+        let mut values = Reader::new(parse_values(definition).unwrap_or_else(|reason| {
+            errors.push(Cause::invalid("helmRelease.values", format!("Invalid value: {reason}")));
+            Value::Null
+        }));
+        let mut config = Self {
+            kubernetes_version: control_plane::version(&mut values),
+            control_plane: control_plane::settings(&mut values),
+            sleep: lifecycle::sleep(&mut values),
+            snapshots: snapshots::read(&mut values),
+            prevent_deletion: values.boolean("deletion.prevent").unwrap_or_default(),
+            delete_after: lifecycle::delete_after(&mut values),
+            private_nodes: private_nodes::read(&mut values),
+            ..Self::default()
+        };
+        (config.resource_quota, config.limit_range) = policies::quota_and_limit_range(&mut values);
+        let mut bundle = config.bundle(definition);
+        if let Err(reason) = objects::parse_manifests(&definition.objects) {
+            errors.push(Cause::invalid("objects", format!("Invalid value: {reason}")));
+            bundle.manifests.clear();
+        }
+        match embedded::parse(definition, DestinationKind::Tenant) {
+            Ok(entries) => config.apps = Arc::new(entries),
+            Err(causes) => {
+                errors.extend(causes);
+                config.has_invalid_apps = true;
+            }
+        }
+        config.objects_digest = bundle.digest();
+        config.helm = helm::HelmSettings::read(definition, &values, &config);
+        config.unsupported = unsupported::in_definition(definition);
+        config.unsupported.extend(unsupported::in_values(&mut values));
+        config.unsupported.truncate(MAX_FINDINGS);
+        errors.append(&mut values.errors);
+        errors.truncate(MAX_FINDINGS);
+        config.errors = errors;
+        config
+    }
+
+    /// Returns what is applied inside the tenant cluster. `definition` is the one that was parsed.
+    pub fn bundle(&self, definition: &Definition) -> ObjectBundle {
+        let is_valid = self.errors.iter().all(|error| error.field != "objects");
+        let manifests = is_valid.then_some(definition.objects.as_str());
+        ObjectBundle {
+            manifests: manifests.unwrap_or_default().to_owned(),
+            limit_range: self.limit_range.clone(),
+        }
+    }
+
+    /// Returns the address range of Services that the definition requests.
+    pub fn service_cidr(&self) -> &str {
+        match self.control_plane.service_cidr.as_str() {
+            "" => DEFAULT_SERVICE_CIDR,
+            cidr => cidr,
+        }
+    }
+
+    /// Returns the settings that the control plane of `vci` runs with. It keeps the address range that it started with,
+    /// because its Services have addresses from that range.
+    pub fn control_plane_of(&self, vci: &VirtualClusterInstance) -> ControlPlaneConfig {
+        let mut config = self.control_plane.clone();
+        match vci.status.service_cidr.as_str() {
+            "" => {}
+            DEFAULT_SERVICE_CIDR => config.service_cidr.clear(),
+            cidr => cidr.clone_into(&mut config.service_cidr),
+        }
+        config
+    }
+
+    /// Returns the requested Kubernetes version: the one in `vcluster.yaml`, or else that of the annotation in `meta`.
+    pub fn requested_version<'a>(&'a self, meta: &'a crate::ObjectMeta) -> Option<&'a str> {
+        let configured = self.kubernetes_version.as_deref();
+        configured.or_else(|| super::kubernetes_version::annotated(meta))
+    }
+
+    /// Returns the paths in `vci`, whose definition this is, of all fields that have no effect.
+    pub fn unsupported_fields(&self, vci: &VirtualClusterInstance) -> Vec<String> {
+        let mut paths = unsupported::in_spec(vci);
+        if vci.status.helm.is_some() {
+            return [paths, helm::unsupported_fields(vci, self)].concat();
+        }
+        if vci
+            .metadata
+            .annotations
+            .contains_key(crate::kinds::ANNOTATION_CHART_VERSION)
+        {
+            paths.push(helm::annotation_field());
+        }
+        let prefix = admission::definition_path(vci);
+        if !vci.status.service_cidr.is_empty() && vci.status.service_cidr != self.service_cidr() {
+            paths.push(format!("{prefix}.{}", reader::field(control_plane::SERVICE_CIDR)));
+        }
+        paths.extend(self.unsupported.iter().map(|path| format!("{prefix}.{path}")));
+        paths
+    }
+
+    /// Returns the configuration of a tenant cluster. It is parsed unless a [`SharedConfig`] has it.
+    pub fn of(vci: &VirtualClusterInstance) -> Self {
+        Self::clone(&Self::shared(definition(vci)))
+    }
+}
+
+fn parse_values(definition: &Definition) -> Result<Value, String> {
+    let mut documents = yaml::parse(&definition.helm_release.values, MAX_VALUES_BYTES)?;
+    match documents.pop() {
+        None => Ok(Value::Null),
+        Some(values) if values.is_object() && documents.is_empty() => Ok(values),
+        Some(_) => Err("must be a single YAML mapping".to_owned()),
+    }
+}

@@ -1,0 +1,332 @@
+//! The chart and the values of a tenant cluster under the `helm` runtime, and who may set them.
+//!
+//! Administrators write templates, so a template may have any values and chart. An inline definition is limited to the
+//! allow-list in `helm_policy`, to the agent's own chart source, and to versions that are not downgrades.
+
+#[cfg(test)]
+mod tests;
+
+use super::admission::definition_path;
+use super::helm_policy::privileged;
+use super::reader::{Reader, field, printable};
+use super::{MAX_FINDINGS, TenantConfig, arguments, control_plane, unsupported};
+use crate::fleet::intent::{ChartRef, HelmConfig};
+use crate::kinds::ANNOTATION_CHART_VERSION;
+use crate::name::check_label;
+use crate::status::Cause;
+use crate::tenants::VirtualClusterInstance;
+use crate::tenants::definition::{Definition, HelmChart};
+use crate::tenants::virtual_cluster_instance::template_name;
+use serde_json::{Map, Value};
+
+/// Maximum size in bytes, as JSON, of the values that only the chart interprets. They are part of the host's intent.
+pub const MAX_CHART_VALUES_BYTES: usize = 16 << 10;
+/// Maximum length of a chart's version in bytes.
+const MAX_VERSION_BYTES: usize = 64;
+/// Maximum length of a repository's URL in bytes.
+const MAX_REPO_BYTES: usize = 512;
+
+const CHART_NAME: &str = "helmRelease.chart.name";
+const CHART_REPO: &str = "helmRelease.chart.repo";
+pub(super) const CHART_VERSION: &str = "helmRelease.chart.version";
+/// Sections that never reach the chart, because Hanse implements them or the open-source vCluster cannot.
+const WITHHELD: [&str; 9] = [
+    "deletion",
+    "external",
+    "networking.podCIDR",
+    "policies.limitRange",
+    "policies.resourceQuota",
+    "privateNodes",
+    "serviceCIDR",
+    "sleep",
+    "sleepMode",
+];
+
+/// The part of a definition that only the `helm` runtime uses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HelmSettings {
+    chart: ChartRef,
+    /// Values that only the chart interprets. Empty if they are too large.
+    values: Map<String, Value>,
+    is_too_large: bool,
+    unsupported: Vec<String>,
+}
+
+impl HelmSettings {
+    /// Reads what remains in `values` after the sections of `config` have taken their settings.
+    pub(super) fn read(definition: &Definition, values: &Reader, config: &TenantConfig) -> Self {
+        let mut rest = Reader::new(values.remaining.clone());
+        let mut withheld = Map::new();
+        for path in unsupported::WITHOUT_REQUEST {
+            rest.take(path);
+        }
+        withheld.extend(
+            WITHHELD
+                .iter()
+                .filter_map(|path| Some(((*path).to_owned(), rest.take(path)?))),
+        );
+        let mut withheld = Reader::new(withheld.into());
+        let settings = &config.control_plane;
+        let has_scheduler = rest.peek("controlPlane.distro.k8s.scheduler.enabled").as_bool() == Some(true);
+        for (is_ignored, path) in [
+            (config.private_nodes.is_some(), "privateNodes"),
+            (!settings.service_cidr.is_empty(), control_plane::SERVICE_CIDR),
+            (
+                !settings.scheduler_args.is_empty() && !has_scheduler,
+                arguments::SCHEDULER.path,
+            ),
+        ] {
+            if is_ignored {
+                withheld.ignore(path);
+            }
+        }
+        unsupported::report_remaining(&mut withheld);
+        let mut unsupported = unsupported::in_definition(definition);
+        unsupported.retain(|path| ![CHART_NAME, CHART_REPO, CHART_VERSION].contains(&path.as_str()));
+        unsupported.extend(
+            withheld
+                .unsupported
+                .into_iter()
+                .chain(values.unsupported.iter().cloned()),
+        );
+        unsupported.truncate(MAX_FINDINGS);
+        remove_empty_sections(&mut rest.remaining);
+        let is_too_large = rest.remaining.to_string().len() > MAX_CHART_VALUES_BYTES;
+        Self {
+            chart: read_chart(&definition.helm_release.chart),
+            values: match rest.remaining {
+                Value::Object(values) if !is_too_large => values,
+                _ => Map::new(),
+            },
+            is_too_large,
+            unsupported,
+        }
+    }
+
+    /// Returns the field of a setting that only a template may have, and that `other` does not have with that value.
+    pub fn privileged_beyond(&self, other: &Self) -> Option<String> {
+        let (own, others) = (&self.chart, &other.chart);
+        for (path, own, others) in [
+            (CHART_REPO, &own.repo, &others.repo),
+            (CHART_NAME, &own.name, &others.name),
+            (CHART_VERSION, &own.version, &others.version),
+        ] {
+            if !own.is_empty() && own != others {
+                return Some(path.to_owned());
+            }
+        }
+        let known = privileged(&other.values);
+        let added = privileged(&self.values)
+            .into_iter()
+            .find(|setting| !known.contains(setting));
+        added.map(|setting| field(&setting.keys.join(".")))
+    }
+
+    /// Returns the errors of the chart's source and of the values, relative to the definition.
+    fn errors(&self, is_template: bool) -> Vec<Cause> {
+        let mut errors = Vec::new();
+        if self.is_too_large {
+            let message =
+                format!("Too long: the chart's values must have at most {MAX_CHART_VALUES_BYTES} bytes as JSON");
+            errors.push(Cause::invalid("helmRelease.values", message));
+        }
+        let ChartRef { repo, name, .. } = &self.chart;
+        for (path, text, is_valid, form) in [
+            (
+                CHART_REPO,
+                repo,
+                is_repository(repo),
+                "an https, http or oci URL without credentials",
+            ),
+            (
+                CHART_NAME,
+                name,
+                check_label(name).is_ok(),
+                "the name of a chart, such as vcluster",
+            ),
+        ] {
+            if !text.is_empty() && !is_template {
+                errors.push(forbidden(
+                    path,
+                    "only a template may name another chart; remove the field",
+                ));
+            } else if !text.is_empty() && !is_valid {
+                errors.push(Cause::invalid(path, format!("Invalid value: must be {form}")));
+            }
+        }
+        if !is_template {
+            let settings = privileged(&self.values).into_iter().take(MAX_FINDINGS);
+            errors.extend(settings.map(|setting| forbidden(&field(&setting.keys.join(".")), &setting.reason())));
+        }
+        errors
+    }
+}
+
+/// Reads the chart. The public chart, which clients name by default, stands for the agent's own source.
+fn read_chart(chart: &HelmChart) -> ChartRef {
+    let text = |text: &str, default: &str| if text == default { "" } else { text }.to_owned();
+    ChartRef {
+        repo: text(&chart.repo, "https://charts.loft.sh"),
+        name: text(&chart.name, "vcluster"),
+        version: chart.version.trim_start_matches('v').to_owned(),
+    }
+}
+
+fn remove_empty_sections(value: &mut Value) {
+    if let Value::Object(fields) = value {
+        fields.values_mut().for_each(remove_empty_sections);
+        fields.retain(|_, field| !field.as_object().is_some_and(Map::is_empty));
+    }
+}
+
+fn is_repository(url: &str) -> bool {
+    matches!(url.split_once("://"), Some(("https" | "http" | "oci", _)))
+        && url.len() <= MAX_REPO_BYTES
+        && url.chars().all(|c| c.is_ascii_graphic() && c != '@')
+}
+
+fn forbidden(field: &str, reason: &str) -> Cause {
+    Cause::forbidden(field, format!("Forbidden: {reason}"))
+}
+
+/// Returns the three numbers of an exact chart version, such as `0.36.1` or `0.37.0-rc.1`.
+pub fn parse_chart_version(text: &str) -> Option<[u32; 3]> {
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c));
+    let release = text
+        .split('-')
+        .next()
+        .filter(|_| is_plain && text.len() <= MAX_VERSION_BYTES)?;
+    let number = |part: &str| part.parse::<u32>().ok().filter(|number| number.to_string() == part);
+    let numbers: Option<Vec<u32>> = release.split('.').map(number).collect();
+    numbers?.try_into().ok()
+}
+
+pub(super) fn annotation_field() -> String {
+    format!("metadata.annotations[{ANNOTATION_CHART_VERSION}]")
+}
+
+/// Returns the requested chart version, or else the one that runs, or else the host's `default`.
+fn chart_version<'a>(vci: &'a VirtualClusterInstance, defined: &'a str, default: &'a str) -> Result<&'a str, Cause> {
+    let running = vci.status.helm.as_ref().map(|helm| helm.chart_version.as_str());
+    let running = running.filter(|version| !version.is_empty());
+    let current = running.unwrap_or(default);
+    let annotated = vci.metadata.annotations.get(ANNOTATION_CHART_VERSION);
+    let defined_in = format!("{}.{CHART_VERSION}", definition_path(vci));
+    let (path, requested) = match annotated.map(|text| text.trim_start_matches('v')) {
+        None if defined.is_empty() => return Ok(current),
+        Some(annotated) if annotated != defined => (annotation_field(), annotated),
+        _ => (defined_in, defined),
+    };
+    let problem = match parse_chart_version(requested) {
+        None => "must be an exact chart version, such as 0.36.1".to_owned(),
+        Some(_) if !defined.is_empty() && requested != defined => {
+            let source = template_name(vci).map_or("spec.template", |_| "the template");
+            format!(
+                "{source} sets the chart version to {}; change it there",
+                printable(defined)
+            )
+        }
+        Some(_) if requested == current || requested == defined && template_name(vci).is_some() => {
+            return Ok(requested);
+        }
+        Some(_) if requested.contains('-') => "only a template may choose a pre-release".to_owned(),
+        numbers if numbers >= parse_chart_version(current) => return Ok(requested),
+        Some(_) => {
+            let which = running.map_or("the default of the connected cluster", |_| "the version that runs");
+            format!("must not be older than {current}, {which}, unless a template sets it")
+        }
+    };
+    Err(Cause::invalid(
+        &path,
+        format!("Invalid value: {:?}: {problem}", printable(requested)),
+    ))
+}
+
+/// Returns the chart and the values to install for `vci`, whose parsed definition is `config`. `default_version` is the
+/// host's default chart version. [`set_kubernetes_version`] completes the result.
+///
+/// # Errors
+///
+/// Returns the fields of `vci` that are invalid, or that only a template may set.
+pub fn resolve(
+    vci: &VirtualClusterInstance,
+    config: &TenantConfig,
+    default_version: &str,
+) -> Result<HelmConfig, Vec<Cause>> {
+    let settings = &config.helm;
+    let mut errors = [config.errors.clone(), settings.errors(template_name(vci).is_some())].concat();
+    for error in &mut errors {
+        error.field = format!("{}.{}", definition_path(vci), error.field);
+    }
+    let version = match chart_version(vci, &settings.chart.version, default_version) {
+        Ok(version) if errors.is_empty() => version.to_owned(),
+        result => return Err(errors.into_iter().chain(result.err()).collect()),
+    };
+    let (mut values, shared) = (settings.values.clone(), &config.control_plane);
+    if let Some(Value::Object(section)) = values
+        .get_mut("controlPlane")
+        .filter(|_| !vci.status.has_state_in_cluster())
+    {
+        section.remove("backingStore");
+    }
+    for (path, arguments) in [
+        (arguments::API_SERVER.path, &shared.api_server_args),
+        (arguments::CONTROLLER_MANAGER.path, &shared.controller_manager_args),
+        (arguments::SCHEDULER.path, &shared.scheduler_args),
+    ] {
+        if !arguments.is_empty() {
+            set_default(&mut values, path, arguments.clone().into());
+        }
+    }
+    if !shared.pod_security.is_empty() {
+        set_default(
+            &mut values,
+            control_plane::POD_SECURITY,
+            shared.pod_security.as_str().into(),
+        );
+    }
+    // Otherwise, a user could turn network policies off by not using a template.
+    set_default(&mut values, unsupported::NETWORK_POLICY, true.into());
+    let chart = ChartRef {
+        version,
+        ..settings.chart.clone()
+    };
+    Ok(HelmConfig { chart, values })
+}
+
+/// Selects the image of a Kubernetes release, such as `1.36.0`.
+pub fn set_kubernetes_version(config: &mut HelmConfig, version: &str) {
+    set_default(
+        &mut config.values,
+        control_plane::IMAGE_TAG,
+        format!("v{version}").into(),
+    );
+}
+
+/// Sets the value at a path with dots, unless there is one. The chart's schema rejects a section that is no mapping.
+fn set_default(values: &mut Map<String, Value>, path: &str, value: Value) {
+    let Some((key, rest)) = path.split_once('.') else {
+        values.entry(path).or_insert(value);
+        return;
+    };
+    let section = values.entry(key).or_insert(Value::Null);
+    if section.is_null() {
+        *section = Map::new().into();
+    }
+    if let Value::Object(section) = section {
+        set_default(section, rest, value);
+    }
+}
+
+/// Returns the paths in `vci` of the fields of its definition that have no effect under the `helm` runtime.
+pub(super) fn unsupported_fields(vci: &VirtualClusterInstance, config: &TenantConfig) -> Vec<String> {
+    let mut paths = config.helm.unsupported.clone();
+    let section = config.helm.values.get("controlPlane");
+    if vci.status.has_state_in_cluster() {
+        paths.extend((!config.resource_quota.is_empty()).then(|| field("policies.resourceQuota")));
+    } else if section.is_some_and(|section| !section["backingStore"].is_null()) {
+        paths.push(field("controlPlane.backingStore"));
+    }
+    let prefix = definition_path(vci);
+    paths.iter().map(|path| format!("{prefix}.{path}")).collect()
+}

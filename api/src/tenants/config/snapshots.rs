@@ -1,0 +1,100 @@
+//! The `snapshots` section. A field without effect is an error here, because its author would rely on snapshots that
+//! do not exist.
+
+use super::reader::Reader;
+use super::unsupported::report_remaining;
+use crate::name::check_subdomain;
+use crate::services::retention::{Retention, Schedule, ScheduleError};
+use crate::services::snapshot::ProjectBucket;
+use crate::services::snapshot_rules::SnapshotSettings;
+use crate::services::storage::{BucketUrl, Service};
+use crate::status::Cause;
+
+/// Default and maximum of `retention.period`, in days.
+const PERIOD_DAYS: (u32, u32) = (30, 3650);
+/// Default and maximum of `retention.maxSnapshots`.
+const MAX_SNAPSHOTS: (u32, u32) = (30, 365);
+const STORAGE_TYPE: &str = "auto.storage.type";
+
+/// Takes the whole section out of `values`, so that it never reaches a control plane.
+pub(super) fn read(values: &mut Reader) -> SnapshotSettings {
+    let section = values.take("snapshots").unwrap_or_default();
+    let mut section = values.nested("snapshots", section);
+    if section.boolean("auto.enabled") == Some(false) {
+        section.reject::<()>("auto.enabled", "remove the schedule instead, to turn snapshots off");
+    }
+    let settings = SnapshotSettings {
+        schedule: schedule(&mut section),
+        bucket: bucket(&mut section),
+    };
+    if section.errors.is_empty() {
+        report_remaining(&mut section);
+        let message = "Invalid value: this field is not supported, or does not belong to storage.type; remove it";
+        let fields = section.unsupported.iter();
+        section
+            .errors
+            .extend(fields.map(|field| Cause::invalid(field, message.to_owned())));
+    }
+    if section.errors.is_empty() {
+        return settings;
+    }
+    values.errors.append(&mut section.errors);
+    SnapshotSettings::default()
+}
+
+fn schedule(section: &mut Reader) -> Option<(Schedule, Retention)> {
+    let needs_schedule = !section.peek("auto.retention").is_null() || !section.peek("auto.timezone").is_null();
+    let retention = Retention {
+        max_age_days: number(section, "auto.retention.period", PERIOD_DAYS),
+        max_count: number(section, "auto.retention.maxSnapshots", MAX_SNAPSHOTS),
+    };
+    let zone = section.string("auto.timezone");
+    match section
+        .string("auto.schedule")
+        .map(|text| Schedule::parse(&text, zone.as_deref()))
+    {
+        Some(Ok(schedule)) => Some((schedule, retention)),
+        Some(Err(ScheduleError::Expression(reason))) => section.reject("auto.schedule", &reason),
+        Some(Err(ScheduleError::Zone(reason))) => section.reject("auto.timezone", &reason),
+        None if needs_schedule => section.reject("auto.schedule", "is required with retention or timezone"),
+        None => None,
+    }
+}
+
+fn number(section: &mut Reader, path: &str, (default, max): (u32, u32)) -> u32 {
+    let Some(text) = section.string(path) else {
+        return default;
+    };
+    let number = text.parse().ok().filter(|number| (1..=max).contains(number));
+    let reason = format!("must be a whole number from 1 to {max}");
+    number.or_else(|| section.reject(path, &reason)).unwrap_or(default)
+}
+
+fn bucket(section: &mut Reader) -> Option<ProjectBucket> {
+    let kind = section.string(STORAGE_TYPE)?;
+    let (service, url_field) = match kind.as_str() {
+        "s3" => (Service::S3, "url"),
+        "gcs" => (Service::Gcs, "url"),
+        "azure" => (Service::Azure, "blobUrl"),
+        _ => {
+            let reason = "must be s3, gcs or azure; omit storage to use the installation's storage";
+            return section.reject(STORAGE_TYPE, reason);
+        }
+    };
+    let [url_path, name_path, namespace_path] = [url_field, "credential.secretName", "credential.secretNamespace"]
+        .map(|field| format!("auto.storage.{kind}.{field}"));
+    let url = section.string(&url_path).unwrap_or_default();
+    match BucketUrl::parse(&url) {
+        Ok(parsed) if parsed.service == service => {}
+        Ok(_) => return section.reject(&url_path, &format!("must be a URL for the storage type {kind}")),
+        Err(reason) => return section.reject(&url_path, &reason),
+    }
+    if section.take(&namespace_path).is_some() {
+        let reason = "the secret is always a ProjectSecret of the tenant cluster's project; remove this field";
+        return section.reject(&namespace_path, reason);
+    }
+    match section.string(&name_path).filter(|name| check_subdomain(name).is_ok()) {
+        Some(secret_name) => Some(ProjectBucket { url, secret_name }),
+        None => section.reject(&name_path, "must be the name of a ProjectSecret with the credentials"),
+    }
+}

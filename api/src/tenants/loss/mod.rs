@@ -1,0 +1,332 @@
+//! What an operation on a tenant cluster or a space would lose, and how a caller confirms that
+//! (docs/guides/data-safety.md).
+//!
+//! [`assess`] is the one decision. The API rejects a request that loses something with a [`Refusal`], and controllers
+//! wait instead. A confirmation code is bound to the state of the object, so one that stays in a manifest does not
+//! cover a later operation.
+
+#[cfg(test)]
+mod tests;
+
+use super::config::TenantConfig;
+use super::{InstanceKind, VirtualClusterInstance};
+use crate::nodes::NodeClaim;
+use crate::nodes::pool::Pool;
+use crate::status::{ApiResult, Cause, Details, Reason, Status};
+use data_encoding::HEXLOWER;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use std::collections::BTreeSet;
+
+/// Annotation with which an update passes its confirmation code. It is not stored.
+pub const ANNOTATION_CONFIRM: &str = "hanse.dev/confirm-loss";
+/// Field with which a request to a subresource passes its confirmation code.
+pub const FIELD_CONFIRM: &str = "confirmLoss";
+/// Reason of the cause that has the confirmation code, and of a condition that waits for a confirmation.
+pub const CONFIRMATION_REQUIRED: &str = "ConfirmationRequired";
+/// Reason of a condition that waits for Jobs or pods to end.
+pub const WORK_IN_PROGRESS: &str = "WorkInProgress";
+/// Reason of each cause that describes a part of the loss.
+const WOULD_BE_LOST: &str = "WouldBeLost";
+/// Maximum number of names of one kind in a message.
+const MAX_NAMES: usize = 5;
+
+/// An operation that can lose something.
+#[derive(Clone, Copy, Debug)]
+pub enum Operation<'a> {
+    /// A sleep that a user asks for.
+    Sleep,
+    /// A sleep or a deletion that a timer starts. Its setting accepts only the loss of what can be replaced.
+    Automatic,
+    /// A change of host.
+    Move,
+    /// A restore of a snapshot in place.
+    Restore,
+    /// A change of the definition to that of this object.
+    Update(&'a VirtualClusterInstance),
+    /// A deletion that a user asks for.
+    Delete,
+}
+
+/// A pod that has not ended.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Pod {
+    /// Namespace and name, as `namespace/name`.
+    pub name: String,
+    /// Name of its node. Empty until it is scheduled.
+    pub node: String,
+    /// True if it has the annotation `karpenter.sh/do-not-disrupt`.
+    pub is_protected: bool,
+    /// True if it has an owner and does not run to completion, like the pod of a Deployment.
+    pub is_replaceable: bool,
+}
+
+impl Pod {
+    const fn is_work(&self) -> bool {
+        self.is_protected || !self.is_replaceable
+    }
+}
+
+/// What a tenant cluster or a space contains. Names have the form `namespace/name`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Workloads {
+    /// Pods that have not ended.
+    pub pods: Vec<Pod>,
+    /// Jobs that have neither completed nor failed.
+    pub jobs: Vec<String>,
+    /// Volume claims.
+    pub volumes: Vec<String>,
+    /// Nodes that have local persistent volumes.
+    pub nodes_with_volumes: Vec<String>,
+    /// True if a part could not be read.
+    pub is_incomplete: bool,
+}
+
+/// What an operation would lose.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Loss {
+    /// Machines that can be released.
+    pub machines: Vec<String>,
+    /// Unfinished Jobs.
+    pub jobs: Vec<String>,
+    /// Pods that stop.
+    pub pods: Vec<String>,
+    /// True if one of these pods is protected, or is not replaced.
+    pub has_working_pods: bool,
+    /// Volume claims that can lose their data.
+    pub volumes: Vec<String>,
+    /// True if there may be more.
+    pub is_incomplete: bool,
+}
+
+/// Returns true if the pods run in the connected cluster, and so stop with the instance.
+fn shares_nodes(instance: &VirtualClusterInstance) -> bool {
+    instance.status.helm.is_some() || InstanceKind::of(instance) == InstanceKind::Space
+}
+
+fn pools(instance: &VirtualClusterInstance) -> Vec<Pool> {
+    TenantConfig::of(instance).private_nodes.unwrap_or_default().pools
+}
+
+/// Returns the nodes whose pods `operation` can stop.
+fn affected_nodes(
+    instance: &VirtualClusterInstance,
+    operation: Operation<'_>,
+    claims: &[NodeClaim],
+) -> BTreeSet<String> {
+    let (before, after) = match operation {
+        Operation::Update(new) if !claims.is_empty() => (pools(instance), pools(new)),
+        _ => Default::default(),
+    };
+    let is_affected = |claim: &&NodeClaim| match operation {
+        Operation::Sleep | Operation::Automatic => !claim.spec.provider_ref.is_empty(),
+        Operation::Move => false,
+        Operation::Restore | Operation::Delete => true,
+        Operation::Update(_) => !claim.status.pool.is_empty() && can_lose_machine(claim, claims, &before, &after),
+    };
+    claims
+        .iter()
+        .filter(is_affected)
+        .map(|claim| claim.metadata.name.clone())
+        .collect()
+}
+
+/// Returns true if the pool of `claim` is removed, shrinks below its size, or would replace the machine.
+fn can_lose_machine(claim: &NodeClaim, claims: &[NodeClaim], before: &[Pool], after: &[Pool]) -> bool {
+    let is_own = |pool: &&Pool| pool.name == claim.status.pool;
+    let (Some(old), Some(new)) = (before.iter().find(is_own), after.iter().find(is_own)) else {
+        return true;
+    };
+    let size = || claims.iter().filter(|other| other.status.pool == new.name).count();
+    let shrinks = old.quantity != new.quantity && new.quantity.is_some_and(|quantity| (quantity as usize) < size());
+    let selects = |pool: &Pool| {
+        let machine = claim.status.allocation.as_ref();
+        machine.is_none_or(|machine| pool.node_type_selector.iter().all(|r| r.matches(&machine.properties)))
+    };
+    shrinks
+        || (selects(old) && !selects(new))
+        || (&old.provider, &old.profile, &old.properties) != (&new.provider, &new.profile, &new.properties)
+        || (&old.node_labels, &old.taints) != (&new.node_labels, &new.taints)
+}
+
+/// Returns what `operation` would lose. `claims` are the instance's node claims that are still in use.
+pub fn assess(
+    instance: &VirtualClusterInstance,
+    operation: Operation<'_>,
+    claims: &[NodeClaim],
+    workloads: &Workloads,
+) -> Loss {
+    use Operation::{Automatic, Delete, Move, Restore, Sleep, Update};
+    if super::external::is_external(instance) {
+        return Loss::default();
+    }
+    let (nodes, is_awake) = (
+        affected_nodes(instance, operation, claims),
+        !instance.status.is_asleep(),
+    );
+    let is_update = matches!(operation, Update(_));
+    let stops_all = shares_nodes(instance) && is_awake && !is_update;
+    let stops_some = stops_all || !nodes.is_empty() || matches!(operation, Automatic | Delete);
+    let releases = matches!(operation, Sleep | Update(_) | Delete);
+    let loses_volumes = match operation {
+        // The disks of private nodes outlast their machines, and a restore forgets the newer ones.
+        Restore => shares_nodes(instance) || !claims.is_empty() || TenantConfig::of(instance).private_nodes.is_some(),
+        Move | Delete => shares_nodes(instance),
+        Sleep | Automatic | Update(_) => false,
+    };
+    let is_lost = |pod: &&Pod| {
+        let is_on_machine = nodes.contains(&pod.node);
+        match operation {
+            Delete => is_awake || is_on_machine,
+            Automatic if pod.is_protected => true,
+            _ if is_on_machine && releases => true,
+            _ => (stops_all || is_on_machine) && pod.is_work(),
+        }
+    };
+    let only_if = |condition: bool, names: &[String]| if condition { names.to_vec() } else { Vec::new() };
+    let mut volumes = only_if(loses_volumes, &workloads.volumes);
+    let local = workloads
+        .nodes_with_volumes
+        .iter()
+        .filter(|node| nodes.contains(*node) && !matches!(operation, Restore));
+    volumes.extend(local.map(|node| format!("local storage of {node}")));
+    Loss {
+        pods: workloads
+            .pods
+            .iter()
+            .filter(is_lost)
+            .map(|pod| pod.name.clone())
+            .collect(),
+        has_working_pods: workloads.pods.iter().filter(is_lost).any(Pod::is_work),
+        machines: nodes.into_iter().filter(|_| releases).collect(),
+        jobs: only_if(stops_some && !is_update, &workloads.jobs),
+        volumes,
+        is_incomplete: workloads.is_incomplete && (stops_some || loses_volumes),
+    }
+}
+
+fn digest(value: &Value) -> String {
+    let digest = HEXLOWER.encode(&Sha256::digest(value.to_string()));
+    // With the letter, YAML never takes it for a number.
+    format!("c{digest:.11}")
+}
+
+/// Returns the value of `status.confirmedPools` that lets this `generation` of a tenant cluster get the pools of `new`.
+pub fn pools_digest(generation: i64, new: &VirtualClusterInstance) -> String {
+    digest(&json!([generation, pools(new)]))
+}
+
+impl Loss {
+    /// Returns true if nothing is lost.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns one phrase for each kind of loss, such as `2 pods: default/a, default/b`.
+    pub fn lines(&self) -> Vec<String> {
+        let kinds = [
+            ("machine", &self.machines),
+            ("unfinished Job", &self.jobs),
+            ("pod", &self.pods),
+            ("volume", &self.volumes),
+        ];
+        let line = |(noun, names): (&str, &Vec<String>)| {
+            let (count, listed) = (names.len(), names[..names.len().min(MAX_NAMES)].join(", "));
+            let plural = if count == 1 { "" } else { "s" };
+            let more = if count > MAX_NAMES { ", ..." } else { "" };
+            (count > 0).then(|| format!("{count} {noun}{plural}: {listed}{more}"))
+        };
+        let unread = self
+            .is_incomplete
+            .then(|| "workloads that cannot be listed now".to_owned());
+        kinds.into_iter().filter_map(line).chain(unread).collect()
+    }
+
+    /// Checks that nothing is lost, or that `code` confirms this loss. `place` says where the caller passes a code.
+    ///
+    /// # Errors
+    ///
+    /// Returns the status that [`Refusal::from_status`] reads.
+    pub fn require_confirmation(
+        &self,
+        instance: &VirtualClusterInstance,
+        operation: Operation<'_>,
+        (place, code): (&str, &str),
+    ) -> ApiResult<()> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        let (meta, status) = (&instance.metadata, &instance.status);
+        let (action, target) = match operation {
+            Operation::Sleep | Operation::Automatic => ("a sleep", Vec::new()),
+            Operation::Move => ("a move", Vec::new()),
+            Operation::Restore => ("a restore", Vec::new()),
+            Operation::Update(new) => ("this change", pools(new)),
+            Operation::Delete => ("the deletion", Vec::new()),
+        };
+        // Every operation changes a part of this state. The names of pods are left out, as they may keep changing.
+        let restore = status.restore.as_ref().map(|restore| &restore.id);
+        let state = json!([
+            meta.uid,
+            meta.generation,
+            status.sleep.last_wake,
+            status.placement.epoch,
+            restore
+        ]);
+        let is_idle = [self.jobs.is_empty(), self.pods.is_empty(), !self.has_working_pods];
+        let expected = digest(&json!([state, action, target, self.machines, self.volumes, is_idle]));
+        if code == expected {
+            return Ok(());
+        }
+        let message = format!(
+            "{action} of {} {:?} can lose {self}; to accept that, repeat the request with {place}={expected}",
+            InstanceKind::of(instance),
+            meta.name
+        );
+        let cause = |reason: &str, message| Cause {
+            reason: reason.to_owned(),
+            message,
+            field: String::new(),
+        };
+        let losses = self.lines().into_iter().map(|line| cause(WOULD_BE_LOST, line));
+        let details = Details {
+            name: meta.name.clone(),
+            causes: losses.chain([cause(CONFIRMATION_REQUIRED, expected)]).collect(),
+            ..Details::default()
+        };
+        // Clients would retry a conflict.
+        Err(Box::new(Status::new(Reason::BadRequest, message).with_details(details)))
+    }
+}
+
+impl std::fmt::Display for Loss {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.lines().join("; "))
+    }
+}
+
+/// The response to a request that needs a confirmation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// What would be lost, as in [`Loss::lines`].
+    pub losses: Vec<String>,
+    /// The code that confirms it.
+    pub code: String,
+}
+
+impl Refusal {
+    /// Returns the refusal in `status`, or `None` if it is another error.
+    pub fn from_status(status: &Status) -> Option<Self> {
+        let causes = &status.details.as_ref()?.causes;
+        let messages = |reason: &'static str| {
+            causes
+                .iter()
+                .filter(move |c| c.reason == reason)
+                .map(|c| c.message.clone())
+        };
+        Some(Self {
+            code: messages(CONFIRMATION_REQUIRED).next()?,
+            losses: messages(WOULD_BE_LOST).collect(),
+        })
+    }
+}

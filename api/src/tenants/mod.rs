@@ -1,0 +1,29 @@
+//! Tenant clusters and spaces: their definitions, templates, sleep, upgrades and deletion.
+
+pub mod config;
+pub mod definition;
+pub mod deleted;
+pub mod deletion;
+pub mod encryption;
+pub mod external;
+pub mod helm_status;
+pub(crate) mod instance_kind;
+pub mod instance_metadata;
+pub mod kubernetes_version;
+pub mod loss;
+mod parameter;
+pub mod protobuf;
+pub mod rollout;
+pub mod secret_sync;
+pub mod sleep;
+pub mod sleep_status;
+pub mod space;
+pub mod template;
+pub mod virtual_cluster_instance;
+
+pub use definition::Definition;
+pub use deleted::{DeletedProject, DeletedProjectSpec, DeletedVirtualCluster, DeletedVirtualClusterSpec};
+pub use instance_kind::InstanceKind;
+pub use parameter::Parameter;
+pub use template::{AppliedTemplate, TemplateRef, TemplateSpec, TemplateStatus, VirtualClusterTemplate};
+pub use virtual_cluster_instance::{ClusterRef, Phase, VciSpec, VciStatus, VirtualClusterInstance};

@@ -1,0 +1,590 @@
+//! `management.loft.sh/v1` VirtualClusterInstance: a tenant cluster.
+
+use super::InstanceKind;
+use super::definition::Definition;
+use super::deleted::{DeletionStatus, delete_after};
+pub use super::sleep_status::SleepStatus;
+use super::template::{AppliedTemplate, RenderInputs, TemplateRef};
+use crate::access::grantors::Grantors;
+use crate::access::{AccessEntry, MAX_CUSTOM_ROLES, ObjectAccess, Owner, RoleRule, is_role_name};
+use crate::fleet::StoreLimits;
+use crate::fleet::intent::{BackingStore, Runtime};
+use crate::fleet::placement_status::PlacementStatus;
+use crate::kinds::{
+    ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES, ANNOTATION_STORE_BYTES, ANNOTATION_STORE_KEYS,
+    ANNOTATION_STORE_WRITES,
+};
+use crate::meta::{Condition, Object, ObjectMeta, add_preserved_fields, is_default};
+use crate::name;
+use crate::status::Cause;
+use schemars::{JsonSchema, Schema};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A tenant cluster.
+pub type VirtualClusterInstance = Object<VciSpec, VciStatus>;
+
+/// Location of a tenant cluster. Each field is immutable once set, as in vCluster Platform.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ClusterRef {
+    /// Name of the connected cluster.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cluster: String,
+    /// Host namespace.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub namespace: String,
+    /// Name in the host namespace, as shown by the `vcluster` CLI.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub virtual_cluster: String,
+}
+
+/// Desired state of a tenant cluster. Fields that this version does not implement are preserved.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct VciSpec {
+    /// Human-readable name.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub display_name: String,
+    /// Host of the tenant cluster. Placement fills in empty fields.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cluster_ref: ClusterRef,
+    /// Template that the tenant cluster is created from. It excludes `template`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub template_ref: Option<TemplateRef>,
+    /// Values of the template's parameters, as YAML.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub parameters: String,
+    /// Inline template that defines the tenant cluster.
+    #[serde(skip_serializing_if = "is_default")]
+    pub template: Option<Box<Definition>>,
+    /// Human-readable description.
+    #[serde(skip_serializing_if = "is_default")]
+    pub description: String,
+    /// User or team that owns the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
+    /// Access list: the verbs that users and teams may use on the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access: Vec<AccessEntry>,
+    /// Rules that grant roles inside the tenant cluster.
+    #[serde(skip_serializing_if = "is_default")]
+    pub extra_access_rules: Vec<RoleRule>,
+    /// True for a vCluster that was installed by other means. Immutable.
+    #[serde(skip_serializing_if = "is_default")]
+    pub external: bool,
+    /// Set together with `external`. Hanse always connects through the host's agent.
+    #[serde(skip_serializing_if = "is_default")]
+    pub network_peer: bool,
+    /// True if the tenant cluster has no host cluster. Not supported in this version.
+    #[serde(skip_serializing_if = "is_default")]
+    pub standalone: bool,
+    /// Fields that Hanse does not read, preserved as they are.
+    #[serde(flatten)]
+    #[schemars(skip)]
+    pub other: BTreeMap<String, Value>,
+}
+
+/// Lifecycle phase of a tenant cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Phase {
+    /// The cluster is not serving yet, or has stopped serving. The conditions give the reason.
+    #[default]
+    Pending,
+    /// The cluster is serving requests.
+    Ready,
+    /// The cluster was put to sleep.
+    Sleeping,
+    /// The cluster has failed and needs manual intervention.
+    Failed,
+}
+
+/// Returns the custom roles that the access rules of a tenant cluster and of its definition refer to, without invalid
+/// names and truncated to the maximum number of bound roles.
+pub fn custom_roles(vci: &VirtualClusterInstance) -> BTreeSet<String> {
+    let named = named_roles(vci).into_iter().filter(|role| is_role_name(role));
+    named.take(MAX_CUSTOM_ROLES).collect()
+}
+
+fn named_roles(vci: &VirtualClusterInstance) -> BTreeSet<String> {
+    let roles = ObjectAccess::default().with_roles(&vci.spec.extra_access_rules, &definition(vci).access);
+    roles.custom_roles()
+}
+
+/// Returns the settings that authorize a request for a tenant cluster or a space.
+pub fn access(vci: &VirtualClusterInstance) -> ObjectAccess {
+    let (spec, roles) = (&vci.spec, &definition(vci).access);
+    let mut access = ObjectAccess::new(spec.owner.as_ref(), &spec.access).with_roles(&spec.extra_access_rules, roles);
+    access.grantors = Grantors::from_meta(&vci.metadata);
+    access.template_rules = template_name(vci).map_or(0, |_| roles.rules.len());
+    access
+}
+
+/// Returns the settings that a `spec` states itself, without those of its template.
+pub fn stated_access(spec: &VciSpec) -> ObjectAccess {
+    let inline = spec.template.as_deref().unwrap_or(Definition::empty());
+    ObjectAccess::new(spec.owner.as_ref(), &spec.access).with_roles(&spec.extra_access_rules, &inline.access)
+}
+
+/// Observed state of a tenant cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[schemars(transform = extend_status_schema)]
+pub struct VciStatus {
+    /// Lifecycle phase.
+    pub phase: Phase,
+    /// Reason of the first failing condition.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub reason: String,
+    /// Message of the first failing condition.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub message: String,
+    /// Generation of `spec` that the status was computed for.
+    pub observed_generation: i64,
+    /// Runtime of the control plane. It is that of the first host, and never changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runtime: Option<Runtime>,
+    /// Release of the vCluster chart, under the `helm` runtime.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub helm: Option<Box<super::helm_status::HelmStatus>>,
+    /// UID of the Service of an external tenant cluster's vCluster.
+    #[serde(rename = "serviceUID", skip_serializing_if = "String::is_empty")]
+    pub service_uid: String,
+    /// Hash of the latest registration token of an external tenant cluster, until an agent has found its vCluster.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub registration_hash: String,
+    /// Version that the tenant's API server reports.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub kubernetes_version: String,
+    /// Version to which the tenant cluster is being upgraded. Empty if it runs the requested one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub target_kubernetes_version: String,
+    /// Settings with which the control plane last ran successfully. It starts with them when it wakes.
+    #[serde(skip_serializing_if = "crate::fleet::intent::ControlPlaneConfig::is_default")]
+    #[schemars(with = "Value", extend("type" = "object", "x-kubernetes-preserve-unknown-fields" = true))]
+    pub control_plane: crate::fleet::intent::ControlPlaneConfig,
+    /// Address range of Services. It is recorded when the control plane is first deployed, and never changes.
+    #[serde(rename = "serviceCIDR", skip_serializing_if = "String::is_empty")]
+    pub service_cidr: String,
+    /// True if the cluster's API is reachable through its agent.
+    pub online: bool,
+    /// Definition that was rendered from the template.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub virtual_cluster: Option<Box<Definition>>,
+    /// The same for a space.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub space: Option<Box<Definition>>,
+    /// The part of its project's compute quotas that a space holds.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(skip)]
+    pub reserved_quota: crate::access::quota::Amounts,
+    /// What a space holds in its host cluster.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub host_quota: crate::access::quota::host::HostShare,
+    /// The `cpu`, `memory` and `gpus` that its pods request on shared nodes, as the host last reported them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<BTreeMap<String, String>>")]
+    pub host_requests: Option<Box<crate::access::quota::host::HostRequests>>,
+    /// Template from which the definition was rendered. Absent until the template is resolved for the host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub applied_template: Option<AppliedTemplate>,
+    /// Inputs for which the template could not be rendered. The condition `TemplateResolved` gives the reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_render: Option<RenderInputs>,
+    /// Digest of the change of node pools that a user has confirmed, until the template is applied.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub confirmed_pools: String,
+    /// Current host, and the latest failovers and moves.
+    #[serde(skip_serializing_if = "is_default")]
+    pub placement: PlacementStatus,
+    /// The latest restore from a snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore: Option<Box<crate::services::restore::RestoreStatus>>,
+    /// Encryption of its Secrets. Absent if Hanse does not encrypt them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Box<super::encryption::EncryptionStatus>>,
+    /// Sleep state and last activity.
+    pub sleep: SleepStatus,
+    /// State of the schedule in `snapshots.auto`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshots: Option<Box<crate::services::snapshot::SnapshotScheduleStatus>>,
+    /// Automatic deletion, and earlier deletions.
+    #[serde(skip_serializing_if = "DeletionStatus::is_empty")]
+    pub deletion: DeletionStatus,
+    /// Conditions that describe the current state.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    pub conditions: Vec<Condition>,
+}
+
+impl InstanceKind {
+    /// Returns the kind of `instance`.
+    pub fn of(instance: &VirtualClusterInstance) -> Self {
+        Self::named(&instance.kind)
+    }
+}
+
+impl VciStatus {
+    /// Returns true if its objects are stored in its connected cluster, and not in the tenant store.
+    pub fn has_state_in_cluster(&self) -> bool {
+        let is_external = !self.service_uid.is_empty();
+        is_external
+            || self
+                .helm
+                .as_ref()
+                .is_some_and(|helm| helm.backing_store == BackingStore::Cluster)
+    }
+
+    /// Returns true if the control plane must not run, because its data is being restored.
+    pub fn is_held_by_restore(&self) -> bool {
+        self.restore.as_ref().is_some_and(|restore| restore.holds_tenant())
+    }
+
+    /// Returns true if the control plane should not run, because the tenant cluster was put to sleep.
+    pub const fn is_asleep(&self) -> bool {
+        self.sleep.sleeping_since.is_some()
+    }
+}
+
+/// Returns the connected cluster that hosts a tenant cluster. Before placement it is the requested one, or empty.
+pub fn host(vci: &VirtualClusterInstance) -> &str {
+    match vci.status.placement.cluster.as_str() {
+        "" => &vci.spec.cluster_ref.cluster,
+        cluster => cluster,
+    }
+}
+
+/// Returns the name of the template that a tenant cluster refers to.
+pub fn template_name(vci: &VirtualClusterInstance) -> Option<&str> {
+    let name = vci.spec.template_ref.as_ref().map(|reference| reference.name.as_str());
+    name.filter(|name| !name.is_empty())
+}
+
+/// Returns the definition of a tenant cluster or a space: the rendered template, or else the inline one.
+pub fn find_definition(vci: &VirtualClusterInstance) -> Option<&Definition> {
+    match template_name(vci) {
+        Some(_) if InstanceKind::of(vci) == InstanceKind::Space => vci.status.space.as_deref(),
+        Some(_) => vci.status.virtual_cluster.as_deref(),
+        None => vci.spec.template.as_deref(),
+    }
+}
+
+/// Like [`find_definition`], but returns an empty definition if there is none.
+pub fn definition(vci: &VirtualClusterInstance) -> &Definition {
+    find_definition(vci).unwrap_or(Definition::empty())
+}
+
+/// Stores the definition that was rendered from the template of a tenant cluster or a space, and returns the last one.
+pub fn replace_rendered(instance: &mut VirtualClusterInstance, definition: Definition) -> Definition {
+    let rendered = match InstanceKind::of(instance) {
+        InstanceKind::Tenant => &mut instance.status.virtual_cluster,
+        InstanceKind::Space => &mut instance.status.space,
+    };
+    *rendered.replace(Box::new(definition)).unwrap_or_default()
+}
+
+/// Maximum number of simulated nodes per tenant cluster.
+pub const MAX_SIMULATED_NODES: u32 = 1000;
+/// Maximum number of GPUs per simulated node.
+pub const MAX_SIMULATED_GPUS: u32 = 64;
+/// Number of simulated nodes if the annotation is absent.
+pub const DEFAULT_SIMULATED_NODES: u32 = 3;
+
+/// Returns the number of simulated nodes that the annotations request.
+///
+/// # Errors
+///
+/// Returns a field error if the annotation is not a number in the allowed range.
+pub fn simulated_nodes(meta: &ObjectMeta) -> Result<u32, Cause> {
+    parse_count_annotation(
+        meta,
+        ANNOTATION_SIMULATED_NODES,
+        DEFAULT_SIMULATED_NODES,
+        MAX_SIMULATED_NODES,
+    )
+}
+
+/// Returns the number of GPUs per simulated node that the annotations request.
+///
+/// # Errors
+///
+/// Returns a field error if the annotation is not a number in the allowed range.
+pub fn simulated_gpus(meta: &ObjectMeta) -> Result<u32, Cause> {
+    parse_count_annotation(meta, ANNOTATION_SIMULATED_GPUS, 0, MAX_SIMULATED_GPUS)
+}
+
+fn parse_count_annotation(meta: &ObjectMeta, key: &str, default: u32, max: u32) -> Result<u32, Cause> {
+    let Some(text) = meta.annotations.get(key) else {
+        return Ok(default);
+    };
+    match text.parse() {
+        Ok(n) if n <= max => Ok(n),
+        Ok(_) | Err(_) => Err(Cause::invalid(
+            format!("metadata.annotations[{key}]"),
+            format!("Invalid value: {text:?}: must be a whole number from 0 to {max}"),
+        )),
+    }
+}
+
+/// Allowed ranges of a tenant cluster's store limits. A control plane cannot start below the minimum.
+pub(crate) const STORE_BYTES_RANGE: (u64, u64) = (16 << 20, 1 << 40);
+pub(crate) const STORE_KEYS_RANGE: (u64, u64) = (1000, 100_000_000);
+pub(crate) const STORE_WRITES_RANGE: (u32, u32) = (20, 1_000_000);
+
+/// Store limits of a tenant cluster whose annotations set none.
+pub const DEFAULT_STORE_LIMITS: StoreLimits = StoreLimits {
+    bytes: 1 << 30,
+    keys: 500_000,
+    writes_per_second: 5000,
+};
+
+/// Returns the key space limits that the annotations set, or else the defaults. 0 means no limit.
+///
+/// # Errors
+///
+/// Returns a field error for each annotation that is not a number in the allowed range.
+pub fn store_limits(meta: &ObjectMeta) -> Result<StoreLimits, Vec<Cause>> {
+    let default = DEFAULT_STORE_LIMITS;
+    let bytes = parse_limit_annotation(meta, ANNOTATION_STORE_BYTES, default.bytes, STORE_BYTES_RANGE);
+    let keys = parse_limit_annotation(meta, ANNOTATION_STORE_KEYS, default.keys, STORE_KEYS_RANGE);
+    let writes = parse_limit_annotation(
+        meta,
+        ANNOTATION_STORE_WRITES,
+        default.writes_per_second,
+        STORE_WRITES_RANGE,
+    );
+    match (bytes, keys, writes) {
+        (Ok(bytes), Ok(keys), Ok(writes_per_second)) => Ok(StoreLimits {
+            bytes,
+            keys,
+            writes_per_second,
+        }),
+        (bytes, keys, writes) => Err([bytes.err(), keys.err(), writes.err()].into_iter().flatten().collect()),
+    }
+}
+
+fn parse_limit_annotation<N>(meta: &ObjectMeta, key: &str, default: N, (min, max): (N, N)) -> Result<N, Cause>
+where
+    N: Copy + Default + PartialOrd + std::str::FromStr + std::fmt::Display,
+{
+    let Some(text) = meta.annotations.get(key) else {
+        return Ok(default);
+    };
+    match text.parse() {
+        Ok(n) if n == N::default() || (min..=max).contains(&n) => Ok(n),
+        Ok(_) | Err(_) => Err(Cause::invalid(
+            format!("metadata.annotations[{key}]"),
+            format!("Invalid value: {text:?}: must be a whole number from {min} to {max}, or 0 for no limit"),
+        )),
+    }
+}
+
+/// Validates the roles that the access rules refer to.
+fn validate_roles(vci: &VirtualClusterInstance) -> Vec<Cause> {
+    let named = named_roles(vci);
+    let bad = named.iter().filter(|role| !is_role_name(role));
+    let mut errors: Vec<Cause> = bad
+        .map(|role| {
+            let reason = format!("Invalid value: {role:?}: not a valid ClusterRole name");
+            Cause::invalid("spec.extraAccessRules", reason)
+        })
+        .collect();
+    if named.len() > MAX_CUSTOM_ROLES {
+        let reason = format!(
+            "Too many: access rules refer to {} roles, but at most {MAX_CUSTOM_ROLES} can be bound",
+            named.len()
+        );
+        errors.push(Cause::invalid("spec.extraAccessRules", reason));
+    }
+    errors
+}
+
+/// Validates a tenant cluster and returns all errors.
+pub fn validate(vci: &VirtualClusterInstance) -> Vec<Cause> {
+    let mut errors = Vec::new();
+    if let Err(reason) = name::check_label(&vci.metadata.name) {
+        errors.push(Cause::invalid(
+            "metadata.name",
+            format!("Invalid value: {:?}: {reason}", vci.metadata.name),
+        ));
+    }
+    errors.extend(simulated_nodes(&vci.metadata).err());
+    errors.extend(delete_after(&vci.metadata).err());
+    errors.extend(simulated_gpus(&vci.metadata).err());
+    errors.extend(store_limits(&vci.metadata).err().into_iter().flatten());
+    errors.extend(validate_roles(vci));
+    errors
+}
+
+/// Validates an update and returns all errors. The host is immutable once set.
+pub fn validate_update(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> Vec<Cause> {
+    let mut errors = validate(new);
+    // Errors that the stored object already has must not block unrelated changes.
+    let mut existing_errors = validate_roles(old);
+    existing_errors.extend(delete_after(&old.metadata).err());
+    errors.retain(|error| !existing_errors.contains(error));
+    let (before, after) = (&old.spec.cluster_ref, &new.spec.cluster_ref);
+    for (field, before, after) in [
+        ("spec.clusterRef.cluster", &before.cluster, &after.cluster),
+        ("spec.clusterRef.namespace", &before.namespace, &after.namespace),
+        (
+            "spec.clusterRef.virtualCluster",
+            &before.virtual_cluster,
+            &after.virtual_cluster,
+        ),
+    ] {
+        if !before.is_empty() && before != after {
+            errors.push(Cause::invalid(
+                field,
+                format!("Invalid value: {after:?}: field is immutable"),
+            ));
+        }
+    }
+    errors
+}
+
+/// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
+fn extend_status_schema(schema: &mut Schema) {
+    add_preserved_fields(
+        schema,
+        &[
+            ("deployHash", "string", "Hash of the deployed configuration."),
+            (
+                "virtualClusterObjects",
+                "object",
+                "Objects applied inside the tenant cluster.",
+            ),
+            ("spaceObjects", "object", "Objects applied in the host namespace."),
+            (
+                "ignoreReconciliation",
+                "boolean",
+                "True if reconciliation is suspended.",
+            ),
+            (
+                "sleepModeConfig",
+                "object",
+                "Sleep settings and statistics. Computed on request.",
+            ),
+            (
+                "canUse",
+                "boolean",
+                "True if the caller may use the tenant cluster. Computed on request.",
+            ),
+            (
+                "canUpdate",
+                "boolean",
+                "True if the caller may update the tenant cluster. Computed on request.",
+            ),
+        ],
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn annotations_are_bounded() {
+        let with = |text: &str| ObjectMeta {
+            name: "a".into(),
+            annotations: [(ANNOTATION_SIMULATED_NODES.to_owned(), text.to_owned())].into(),
+            ..Default::default()
+        };
+        assert_eq!(simulated_nodes(&ObjectMeta::default()).unwrap(), 3);
+        assert_eq!(simulated_nodes(&with("0")).unwrap(), 0);
+        assert_eq!(simulated_nodes(&with("1000")).unwrap(), 1000);
+        for bad in ["1001", "-1", "x", "", "1.5"] {
+            let error = simulated_nodes(&with(bad)).unwrap_err();
+            assert!(
+                error.field.contains("simulated-nodes") && error.message.contains("0 to 1000"),
+                "{bad}: {error:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn annotations_set_store_limits() {
+        let with = |all: &[(&str, &str)]| VirtualClusterInstance {
+            metadata: ObjectMeta {
+                name: "a".into(),
+                annotations: all
+                    .iter()
+                    .map(|(key, text)| ((*key).to_owned(), (*text).to_owned()))
+                    .collect(),
+                ..Default::default()
+            },
+            ..Default::default()
+        };
+        assert_eq!(store_limits(&ObjectMeta::default()), Ok(DEFAULT_STORE_LIMITS));
+        let all = with(&[
+            (ANNOTATION_STORE_BYTES, "67108864"),
+            (ANNOTATION_STORE_KEYS, "0"),
+            (ANNOTATION_STORE_WRITES, "100"),
+        ]);
+        let limits = StoreLimits {
+            bytes: 64 << 20,
+            keys: 0,
+            writes_per_second: 100,
+        };
+        assert_eq!(store_limits(&all.metadata), Ok(limits));
+        assert!(validate(&all).is_empty());
+        let bad = with(&[
+            (ANNOTATION_STORE_BYTES, "64Mi"),
+            (ANNOTATION_STORE_KEYS, "999"),
+            (ANNOTATION_STORE_WRITES, "-1"),
+        ]);
+        let errors = validate(&bad);
+        assert_eq!(errors.len(), 3);
+        assert!(errors[0].field.contains("store-bytes") && errors[0].message.contains("16777216 to 1099511627776"));
+    }
+
+    #[test]
+    fn access_rules_must_use_valid_role_names() {
+        let with = |roles: &[String]| {
+            let rules: Vec<Value> = roles.iter().map(|r| serde_json::json!({ "clusterRole": r })).collect();
+            let mut vci = VirtualClusterInstance::default();
+            vci.metadata.name = "a".into();
+            vci.spec.extra_access_rules = crate::json::decode(&rules.into()).unwrap();
+            vci
+        };
+        let good = with(&["deployer".into(), "system:node".into(), "edit".into()]);
+        assert!(validate(&good).is_empty());
+        let bad = with(&["a/b".into(), "ok".into()]);
+        assert_eq!(validate(&bad).len(), 1);
+        assert!(
+            validate_update(&bad, &bad).is_empty(),
+            "existing errors do not block updates"
+        );
+        assert!(custom_roles(&bad).iter().eq(["ok"]));
+        let many: Vec<String> = (0..=MAX_CUSTOM_ROLES).map(|n| format!("r{n}")).collect();
+        assert_eq!(validate_update(&good, &with(&many)).len(), 1);
+        assert_eq!(custom_roles(&with(&many)).len(), MAX_CUSTOM_ROLES);
+    }
+
+    #[test]
+    fn cluster_ref_is_immutable_once_set() {
+        let at = |cluster: &str| VirtualClusterInstance {
+            metadata: ObjectMeta {
+                name: "a".into(),
+                ..Default::default()
+            },
+            spec: VciSpec {
+                cluster_ref: ClusterRef {
+                    cluster: cluster.into(),
+                    ..Default::default()
+                },
+                ..Default::default()
+            },
+            ..Default::default()
+        };
+        assert!(validate_update(&at(""), &at("eu")).is_empty());
+        assert!(validate_update(&at("eu"), &at("eu")).is_empty());
+        assert_eq!(
+            validate_update(&at("eu"), &at("us"))[0].field,
+            "spec.clusterRef.cluster"
+        );
+    }
+}

@@ -1,0 +1,265 @@
+//! `hanse project`: manages projects.
+
+mod deleted;
+mod template_policy;
+
+use crate::app::App;
+use crate::client::{ManagementClient, Served};
+use crate::commands::fleet::placement_policy::PlacementPolicyArgs;
+use crate::commands::tenants::delete::remove_tenant_contexts;
+use crate::confirm::with_losses;
+use crate::flags::{KubeconfigArgs, OutputArgs, TimeoutArgs};
+use crate::kubeconfig::ContextTarget;
+use crate::output::progress::Step;
+use crate::output::table::Table;
+use crate::suggest::name_list;
+use crate::wait::{Progress, Wait};
+use crate::{objects, tenant};
+use clap::{Args, Subcommand};
+use hanse_api::access::project::{AllowedCluster, AllowedTemplate};
+use hanse_api::access::{Project, ProjectSpec};
+use hanse_api::kinds::{PROJECTS, SPACE_INSTANCES};
+use hanse_api::name::check_label;
+use hanse_api::tenants::{DeletedProject, VirtualClusterInstance};
+use hanse_local::error::{Error, ErrorClass, Result};
+use std::time::Duration;
+use template_policy::TemplatePolicyArgs;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ProjectCommand {
+    /// List projects
+    #[command(visible_alias = "ls")]
+    List(OutputArgs),
+    /// Create a project that can place tenant clusters on any connected cluster, and by default use any template
+    Create {
+        /// Name of the project
+        name: String,
+        /// Human-readable name
+        #[arg(long, value_name = "TEXT")]
+        display_name: Option<String>,
+        #[command(flatten)]
+        templates: TemplatePolicyArgs,
+        #[command(flatten)]
+        placement: PlacementPolicyArgs,
+    },
+    /// Change the allowed, default and required templates, or the placement policy, of a project (administrators only)
+    Update {
+        /// Name of the project
+        name: String,
+        #[command(flatten)]
+        templates: TemplatePolicyArgs,
+        #[command(flatten)]
+        placement: PlacementPolicyArgs,
+    },
+    /// Delete a project and everything in it, including its tenant clusters
+    Delete(ProjectDeleteArgs),
+    /// Restore a deleted project with its members, tenant clusters, secrets and snapshots (administrators only)
+    Undelete(deleted::ProjectUndeleteArgs),
+}
+
+/// Options of `project delete`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ProjectDeleteArgs {
+    /// Name of the project
+    pub(crate) name: String,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// Also drop its data and snapshots for good, and free its name; works on a deleted project too
+    #[arg(long, conflicts_with = "no_wait")]
+    pub(crate) purge: bool,
+    /// Do not wait for the project to be deleted
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+    #[command(flatten)]
+    pub(crate) timeout: TimeoutArgs,
+    #[command(flatten)]
+    pub(crate) kubeconfig: KubeconfigArgs,
+}
+
+/// Runs a `project` subcommand.
+pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
+    let management = app.management()?;
+    match command {
+        ProjectCommand::List(output) => {
+            let row = |project: &Served<Project>| {
+                vec![
+                    project.name().to_owned(),
+                    project.spec.display_name.clone(),
+                    project.spec.members.len().to_string(),
+                    project
+                        .metadata
+                        .deletion_timestamp
+                        .map_or("Active", |_| "Terminating")
+                        .to_owned(),
+                ]
+            };
+            let headers = &["NAME", "DISPLAY NAME", "MEMBERS", "STATE"];
+            let all = management.api::<Project>().list().await?;
+            let table = Table::of(headers, &all, row);
+            app.output.list(output.output, &all, &table)
+        }
+        ProjectCommand::Create {
+            name,
+            display_name,
+            templates,
+            placement,
+        } => {
+            check_label(&name)
+                .map_err(|reason| Error::usage(format!("{name:?} is not a valid project name: {reason}")))?;
+            templates.check_names(&management).await?;
+            placement.check_name(&management).await?;
+            let mut project = new_project(&name, display_name.unwrap_or_default());
+            project.spec.require_template.disabled = true;
+            templates.apply(&mut project.spec);
+            placement.apply(&mut project.metadata);
+            objects::create(management.api(), &project).await?;
+            app.output.line(&format!("{name} created"))?;
+            app.output.note(&format!(
+                "add members with `hanse members add --project {name} --user NAME`"
+            ));
+            Ok(())
+        }
+        ProjectCommand::Update {
+            name,
+            templates,
+            placement,
+        } => {
+            update(&management, &name, &templates, &placement).await?;
+            app.output.line(&format!("{name} updated"))
+        }
+        ProjectCommand::Delete(args) => delete(app, &management, &args).await,
+        ProjectCommand::Undelete(args) => deleted::undelete(app, &management, &args).await,
+    }
+}
+
+/// Returns a project that allows all connected clusters and templates.
+pub(crate) fn new_project(name: &str, display_name: String) -> Project {
+    let spec = ProjectSpec {
+        display_name,
+        allowed_clusters: vec![AllowedCluster { name: "*".to_owned() }],
+        allowed_templates: vec![AllowedTemplate::new("*")],
+        ..ProjectSpec::default()
+    };
+    Project::new(&PROJECTS, "", name, spec)
+}
+
+async fn update(
+    management: &ManagementClient,
+    name: &str,
+    templates: &TemplatePolicyArgs,
+    placement: &PlacementPolicyArgs,
+) -> Result<()> {
+    if !templates.is_set() && !placement.is_set() {
+        return Err(Error::usage("nothing to change")
+            .with_hint("pass --allowed-templates, --default-template, --require-template or --placement-policy"));
+    }
+    templates.check_names(management).await?;
+    placement.check_name(management).await?;
+    let edit = |project: &mut Project| {
+        placement.apply(&mut project.metadata);
+        templates.apply(&mut project.spec);
+    };
+    management.api().update_with(name, edit).await
+}
+
+async fn delete(app: &App, management: &ManagementClient, args: &ProjectDeleteArgs) -> Result<()> {
+    let name = &args.name;
+    if args.purge && management.api::<DeletedProject>().exists(name).await? {
+        confirm(app, args, &[], &[])?;
+        return deleted::purge(app, management, name, args.timeout.timeout).await;
+    }
+    tenant::require_project(management, name).await?;
+    let tenants = tenants(management, name).await?;
+    let spaces = management
+        .api_of::<VirtualClusterInstance>(&SPACE_INSTANCES)
+        .project(name)
+        .list()
+        .await?;
+    confirm(app, args, &tenants, &spaces)?;
+    let mut step = Step::start(app.output, &app.clock, &format!("deleting project {name}"));
+    let notes = management.api::<Project>().delete(name).await?;
+    if args.no_wait {
+        step.done("deletion requested");
+    } else {
+        wait_deleted(management, name, &mut step, args.timeout.timeout).await?;
+        step.done("deleted");
+    }
+    let deleted: Vec<ContextTarget> = tenants
+        .iter()
+        .map(|tenant| ContextTarget::Tenant {
+            project: name.clone(),
+            name: tenant.name().to_owned(),
+        })
+        .chain(
+            spaces
+                .iter()
+                .map(|space| crate::commands::tenants::space::context_target(space)),
+        )
+        .collect();
+    remove_tenant_contexts(app, management, &deleted, args.kubeconfig.path()).await?;
+    if args.purge {
+        return deleted::purge(app, management, name, args.timeout.timeout).await;
+    }
+    notes.iter().flatten().for_each(|note| app.output.note(note));
+    app.output.line(&format!(
+        "{name} {}",
+        if args.no_wait { "is being deleted" } else { "deleted" }
+    ))
+}
+
+async fn tenants(management: &ManagementClient, project: &str) -> Result<Vec<Served<VirtualClusterInstance>>> {
+    management.api().project(project).list().await
+}
+
+/// Lists what would be deleted, and asks the user to confirm.
+fn confirm(
+    app: &App,
+    args: &ProjectDeleteArgs,
+    tenants: &[Served<VirtualClusterInstance>],
+    spaces: &[Served<VirtualClusterInstance>],
+) -> Result<()> {
+    let contents = [("tenant cluster", tenants), ("space", spaces)]
+        .into_iter()
+        .filter(|(_, all)| !all.is_empty());
+    let parts = contents.map(|(noun, all)| format!("{} {noun}(s): {}", all.len(), name_list(all)));
+    let for_good = match args.purge {
+        true => "all its data, secrets, snapshots and deleted tenant clusters, with no way to restore anything",
+        false => "for good: any spaces with their volumes, machines, GPU reservations, and apps on connected clusters",
+    };
+    if args.yes {
+        return Ok(());
+    }
+    let parts = Vec::from_iter(parts.chain([for_good.to_owned()]));
+    let warning = with_losses(&format!("deleting project {} also deletes:", args.name), &parts);
+    app.output.confirm(&warning, "project", &args.name)
+}
+
+/// Waits until the project is deleted, and shows its remaining contents in `step`.
+async fn wait_deleted(management: &ManagementClient, project: &str, step: &mut Step, timeout: Duration) -> Result<()> {
+    Wait::new(step, timeout, |waited, status| {
+        format!("project {project} still exists after {waited}: {status}")
+    })
+    .hint("the deletion continues in the background")
+    .wait_for(management.api::<Project>(), project, async |found| {
+        let Some(object) = found else {
+            return Ok(Progress::Done(()));
+        };
+        if object.metadata.deletion_timestamp.is_none() {
+            let message = format!("project {project} was recreated in the meantime");
+            return Err(Error::new(ErrorClass::Conflict, message));
+        }
+        let remaining = match tenants(management, project).await {
+            Ok(remaining) => remaining,
+            // The project was deleted between the two requests.
+            Err(error) if error.kind() == ErrorClass::NotFound => Vec::new(),
+            Err(error) => return Err(error),
+        };
+        Ok(Progress::Waiting(match remaining.as_slice() {
+            [] => "waiting for its remaining objects".to_owned(),
+            [one] => format!("waiting for {}: {}", one.name(), tenant::waiting_for(one)),
+            many => format!("waiting for {}", name_list(many)),
+        }))
+    })
+    .await
+}

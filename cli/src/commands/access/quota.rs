@@ -1,0 +1,185 @@
+//! `hanse quota`: shows and changes the quotas of a project.
+
+use crate::app::App;
+use crate::client::ManagementClient;
+use crate::flags::OutputArgs;
+use crate::output::table::Table;
+use clap::{Args, Subcommand};
+use hanse_api::access::quota::{QuotaStatus, Quotas, format_amount};
+use hanse_api::access::{Project, ProjectSpec};
+use hanse_api::kinds::PROJECTS;
+use hanse_api::meta::Object;
+use hanse_api::quantity::Quantity;
+use hanse_local::error::{Error, Result};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+const EXAMPLES: &str = "\
+Examples:
+  hanse quota --project shop
+  hanse quota set --project shop virtualclusterinstances=10 requests.cpu=40 requests.nvidia.com/gpu=8
+  hanse quota set --project shop gpu.hanse.dev/h100=16 nodeclaims=20
+  hanse quota set --project shop --per-user virtualclusterinstances.active=2
+  hanse quota unset --project shop requests.cpu";
+
+/// Options of `quota`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct QuotaArgs {
+    #[command(subcommand)]
+    command: Option<QuotaCommand>,
+    /// Name of the project
+    #[arg(short, long, global = true, default_value = "default", value_name = "NAME")]
+    project: String,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum QuotaCommand {
+    /// Set limits and keep all others. A limit below the current usage deletes nothing (administrators only)
+    Set {
+        /// Limits, such as virtualclusterinstances=10, requests.cpu=40, or gpu.hanse.dev/h100=16 for a GPU model
+        #[arg(required = true, value_name = "NAME=LIMIT", value_parser = parse_limit)]
+        limits: Vec<(String, String)>,
+        /// Limit each user and each team, instead of the whole project
+        #[arg(long)]
+        per_user: bool,
+    },
+    /// Remove limits (administrators only)
+    Unset {
+        /// Names of the limits
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+        /// Remove limits of each user and each team, instead of the whole project
+        #[arg(long)]
+        per_user: bool,
+    },
+}
+
+/// Splits at the last `=`, because a name such as `virtualclusterinstances.template=small` contains one.
+fn parse_limit(text: &str) -> std::result::Result<(String, String), String> {
+    let (name, limit) = text.rsplit_once('=').ok_or("expected NAME=LIMIT, such as pods=100")?;
+    limit
+        .parse::<Quantity>()
+        .map_err(|error| format!("the limit {error}"))?;
+    Ok((name.to_owned(), limit.to_owned()))
+}
+
+/// Runs `quota` or one of its subcommands.
+pub(crate) async fn quota(app: &App, args: QuotaArgs) -> Result<()> {
+    let (management, project) = (app.management()?, args.project.as_str());
+    if let Some(command) = &args.command {
+        let change = |object: &mut Project| edit(&mut object.spec.quotas, command).map(|()| true);
+        management.api().try_update_with(project, change).await?;
+    }
+    let status = load(&management, project).await?;
+    if app.output.print_document(args.output.output, &status)? {
+        return Ok(());
+    }
+    if status.project.limit.is_empty() && status.user.limit.is_empty() {
+        app.output.line(&format!("project {project} has no quotas"))?;
+        app.output.note("an administrator can set them with `hanse quota set`");
+        return Ok(());
+    }
+    let mut table = Table::new(&["SCOPE", "RESOURCE", "USED", "LIMIT", "AVAILABLE"]);
+    rows(&status).into_iter().for_each(|row| table.row(row));
+    app.output.print(&table.render(app.output.out))
+}
+
+async fn load(management: &ManagementClient, project: &str) -> Result<QuotaStatus> {
+    /// The part of a project's status that is computed for each request.
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Usage {
+        quotas: Option<QuotaStatus>,
+    }
+    let projects = management.api_of::<Object<ProjectSpec, Usage>>(&PROJECTS);
+    let object = projects.require(project).await?.into_inner();
+    if object.spec.quotas.is_empty() {
+        return Ok(QuotaStatus::default());
+    }
+    let missing = || Error::failed(format!("the server did not report the usage of project {project}"));
+    object.status.quotas.ok_or_else(missing)
+}
+
+fn edit(quotas: &mut Quotas, command: &QuotaCommand) -> Result<()> {
+    let (QuotaCommand::Set { per_user, .. } | QuotaCommand::Unset { per_user, .. }) = command;
+    let (current, which) = match per_user {
+        true => (&mut quotas.user, "per-user"),
+        false => (&mut quotas.project, "project"),
+    };
+    match command {
+        QuotaCommand::Set { limits, .. } => current.extend(limits.iter().cloned()),
+        QuotaCommand::Unset { names, .. } => {
+            if let Some(name) = names.iter().find(|name| !current.contains_key(*name)) {
+                let error = Error::not_found(format!("there is no {which} limit {name:?}"));
+                return Err(error.with_hint("`hanse quota` shows the limits; pass --per-user for those of each user"));
+            }
+            current.retain(|name, _| !names.contains(name));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the rows for the project, for the per-user limits and for each owner.
+fn rows(status: &QuotaStatus) -> Vec<Vec<String>> {
+    let row = |scope: &str, name: &str, used: &str, limit: Option<&String>| {
+        let parsed = limit
+            .and_then(|limit| limit.parse::<Quantity>().ok())
+            .zip(used.parse::<Quantity>().ok());
+        let available = match parsed {
+            Some((limit, used)) if used > limit => "0 (exceeded)".to_owned(),
+            Some((limit, used)) => format_amount(name, limit.minus(used)),
+            None => "-".to_owned(),
+        };
+        let cells = [scope, name, used, limit.map_or("-", String::as_str), available.as_str()];
+        cells.map(str::to_owned).to_vec()
+    };
+    let scope_rows = |scope: &str, used: &BTreeMap<String, String>, limits: &BTreeMap<String, String>| {
+        let rows = used.iter().map(|(name, used)| row(scope, name, used, limits.get(name)));
+        rows.collect::<Vec<_>>()
+    };
+    let (user, owners) = (&status.user, &status.user.used);
+    let mut rows = scope_rows("project", &status.project.used, &status.project.limit);
+    rows.extend(
+        user.limit
+            .iter()
+            .map(|(name, limit)| row("each owner", name, "-", Some(limit))),
+    );
+    for (kind, owners) in [("user", &owners.users), ("team", &owners.teams)] {
+        for (owner, used) in owners {
+            rows.extend(scope_rows(&format!("{kind} {owner}"), used, &user.limit));
+        }
+    }
+    rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn limit_is_split_at_the_last_equals_sign() {
+        let name = "virtualclusterinstances.template=small";
+        assert_eq!(parse_limit(&format!("{name}=2")), Ok((name.to_owned(), "2".to_owned())));
+        assert!(parse_limit(name).is_err() && parse_limit("pods").is_err() && parse_limit("pods=-1").is_err());
+    }
+
+    #[test]
+    fn table_shows_who_uses_what() {
+        let status = json!({
+            "project": { "limit": { "memory": "2Gi" }, "used": { "memory": "512Mi", "pods": "3" } },
+            "user": { "limit": { "pods": "2" }, "used": { "teams": { "red": { "memory": "512Mi", "pods": "3" } } } },
+        });
+        let rows = rows(&serde_json::from_value(status).unwrap());
+        let expected = [
+            "project|memory|512Mi|2Gi|1536Mi",
+            "project|pods|3|-|-",
+            "each owner|pods|-|2|-",
+            "team red|memory|512Mi|-|-",
+            "team red|pods|3|2|0 (exceeded)",
+        ];
+        assert_eq!(rows.iter().map(|row| row.join("|")).collect::<Vec<_>>(), expected);
+    }
+}

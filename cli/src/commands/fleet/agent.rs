@@ -1,0 +1,232 @@
+//! `hanse agent`: runs an agent, or manages the agents of connected clusters.
+
+use super::agent_join::{self, AgentJoinArgs};
+use super::status;
+use crate::app::App;
+use crate::client::management::path as api_path;
+use crate::client::{ManagementClient, Reply, Served};
+use crate::commands::block_on;
+use crate::daemon::{ProcessArgs, build_runtime, shutdown_signal};
+use crate::duration::parse_ttl;
+use crate::flags::OutputArgs;
+use crate::objects;
+use crate::output::Format;
+use clap::{Args, Subcommand};
+use hanse_agent::{Agent, AgentConfig, Deps};
+use hanse_api::fleet::{Cluster, ClusterSpec, Region};
+use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS};
+use hanse_api::requests::TokenStatus;
+use hanse_local::error::{Error, ErrorClass, Result};
+use hanse_local::service::register_process;
+use hanse_runtime::clock::SystemClock;
+use hanse_runtime::config::load;
+use hanse_runtime::rng::SystemRng;
+use hanse_runtime::supervisor::{Supervisor, error_chain};
+use hanse_runtime::telemetry;
+use serde_json::json;
+use std::path::PathBuf;
+use std::thread::available_parallelism;
+use std::time::Duration;
+use tokio::runtime::{Builder, Runtime};
+
+/// Timeout for each phase of the agent's shutdown.
+const SHUTDOWN_PHASE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Number of CPUs per worker thread of the agent.
+const CPUS_PER_AGENT_THREAD: usize = 4;
+
+/// Options of `agent`. With `--config` and no subcommand, it runs the agent process.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(crate) struct AgentArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<AgentCommand>,
+    /// Configuration file
+    #[arg(long, value_name = "FILE", required = true)]
+    pub(crate) config: Option<PathBuf>,
+    /// Run detached and record the process identity in this file
+    #[arg(long, value_name = "FILE", hide = true)]
+    pub(crate) pid_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AgentCommand {
+    /// Enrol this machine as the agent of a connected cluster, with a one-time token (run on the new host)
+    Join(AgentJoinArgs),
+    /// List connected clusters and the status of their agents
+    #[command(visible_alias = "ls")]
+    List(OutputArgs),
+    /// Manage agent enrolment tokens
+    Token {
+        #[command(subcommand)]
+        command: AgentTokenCommand,
+    },
+    /// Revoke the agent of a connected cluster immediately (a new token is required to enrol again)
+    Revoke {
+        /// Name of the connected cluster
+        cluster: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AgentTokenCommand {
+    /// Create and print a one-time enrolment token (the new agent replaces the cluster's current one)
+    Create {
+        /// Connected cluster that the agent will manage
+        #[arg(long, value_name = "NAME")]
+        cluster: String,
+        /// Create the connected cluster in this region, unless it exists
+        #[arg(long, value_name = "NAME")]
+        region: Option<String>,
+        /// Lifetime of the token, such as 30m or 2h [default: 1h]
+        #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+        ttl: Option<Duration>,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+}
+
+/// Runs an `agent` subcommand, or the agent process itself.
+pub(crate) fn run(app: &App, args: AgentArgs) -> Result<()> {
+    let AgentArgs {
+        command,
+        config,
+        pid_file,
+    } = args;
+    let config = match command {
+        Some(command) => block_on(run_subcommand(app, &command))?,
+        None => config,
+    };
+    config.map_or(Ok(()), |config| run_process(&ProcessArgs { config, pid_file }))
+}
+
+/// Runs the agent until it fails or receives a shutdown signal.
+fn run_process(args: &ProcessArgs) -> Result<()> {
+    let config: AgentConfig = load(&args.config).map_err(|e| Error::usage(e.to_string()))?;
+    let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
+    telemetry::init(config.log_format);
+    agent_runtime()?.block_on(async {
+        hanse_runtime::traces::init("hanse-agent", &config.cluster, SystemClock::shared())
+            .map_err(|e| Error::usage(error_chain(&e)))?;
+        let supervisor = Supervisor::default();
+        let deps = Deps {
+            clock: SystemClock::shared(),
+            rng: SystemRng::shared(),
+            supervisor: supervisor.clone(),
+            version: hanse_runtime::version().to_owned(),
+        };
+        let outcome = tokio::select! {
+            outcome = Agent::run(config, deps) => outcome.map_err(|e| Error::failed(error_chain(&e))),
+            signalled = shutdown_signal() => signalled,
+        };
+        if let Err(error) = &outcome {
+            tracing::error!(%error, "agent is stopping after an error");
+        }
+        supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
+        hanse_runtime::traces::shut_down().await;
+        outcome?;
+        supervisor.failure().map_or(Ok(()), |reason| Err(Error::failed(reason)))
+    })
+}
+
+/// Builds the runtime for an agent, with few worker threads.
+///
+/// The agent only forwards requests, which cost the control planes on the same machine far more to process. With fewer
+/// threads, there are also fewer cross-thread wake-ups.
+fn agent_runtime() -> Result<Runtime> {
+    let processors = available_parallelism().map_or(1, usize::from);
+    build_runtime(Builder::new_multi_thread().worker_threads(processors.div_ceil(CPUS_PER_AGENT_THREAD)))
+}
+
+/// Runs an `agent` subcommand. Returns a configuration path if this process should continue as an agent.
+async fn run_subcommand(app: &App, command: &AgentCommand) -> Result<Option<PathBuf>> {
+    match command {
+        AgentCommand::Join(args) => return Ok(args.start.then_some(agent_join::join(app, args).await?)),
+        AgentCommand::List(output) => list(app, output.output).await?,
+        AgentCommand::Token {
+            command:
+                AgentTokenCommand::Create {
+                    cluster,
+                    region,
+                    ttl,
+                    output,
+                },
+        } => token(app, cluster, region.as_deref(), *ttl, output.output).await?,
+        AgentCommand::Revoke { cluster } => revoke(app, cluster).await?,
+    }
+    Ok(None)
+}
+
+async fn list(app: &App, format: Format) -> Result<()> {
+    let management = app.management()?;
+    let clusters = management.api().list().await?;
+    let (servers, tenants) = (management.api().list().await?, management.api().list().await?);
+    let table = status::agents(&clusters, &servers, &tenants, format == Format::Wide);
+    let text = format!("{}{}", table.render(app.output.out), status::agent_messages(&clusters));
+    app.output.show(format, &clusters, &text)
+}
+
+/// Returns a connected cluster in `region`, which may be empty.
+pub(crate) fn new_cluster(name: &str, region: &str) -> Cluster {
+    let mut cluster = Cluster::new(&CLUSTERS, "", name, ClusterSpec::default());
+    cluster.spec.network_peer = true;
+    objects::annotate(&mut cluster.metadata, ANNOTATION_REGION, region);
+    cluster
+}
+
+/// Creates a token with which one agent of `cluster` can enrol.
+pub(crate) async fn enrolment_token(
+    management: &ManagementClient,
+    cluster: &str,
+    ttl: Option<Duration>,
+) -> Result<Served<Reply<TokenStatus>>> {
+    let path = management.api::<Cluster>().path(cluster) + "/enrolmenttoken";
+    management.call(path, &objects::token_request(ttl)).await
+}
+
+/// Returns the region of the connected cluster `name`. With a `requested` region, a missing cluster is created there.
+async fn find_or_create(management: &ManagementClient, name: &str, requested: Option<&str>) -> Result<Option<String>> {
+    if let Some(region) = requested {
+        management.api::<Region>().require_exists(region).await?;
+        management.api().ensure(name, &new_cluster(name, region)).await?;
+    }
+    let cluster = management.api::<Cluster>().get(name).await?.ok_or_else(|| {
+        Error::not_found(format!("there is no cluster {name:?}"))
+            .with_hint("add --region NAME to create it, or see `hanse agent list`")
+    })?;
+    let region = cluster.metadata.annotations.get(ANNOTATION_REGION).map(String::as_str);
+    if requested.is_some() && requested != region {
+        let message = format!("cluster {name} already exists in another region");
+        return Err(Error::new(ErrorClass::Conflict, message).with_hint("choose another name, or omit --region"));
+    }
+    Ok(region.map(str::to_owned))
+}
+
+/// Creates an enrolment token. Only the token goes to standard output, so that it can be redirected to a file.
+async fn token(app: &App, cluster: &str, region: Option<&str>, ttl: Option<Duration>, format: Format) -> Result<()> {
+    let management = app.management()?;
+    let region = find_or_create(&management, cluster, region).await?;
+    let created = enrolment_token(&management, cluster, ttl).await?;
+    if app.output.print_document(format, &created)? {
+        return Ok(());
+    }
+    app.output.note(&format!(
+        "enrolment token for one agent of cluster {cluster}, valid until {}. It is shown only once. Save it on the \
+         host with mode 0600, and run there:\n  hanse agent join {} --token-file FILE{} --kube-tools DIR",
+        created.status.expires,
+        management.http().base(),
+        region.map(|region| format!(" --region {region}")).unwrap_or_default()
+    ));
+    app.output.line(&created.status.token)
+}
+
+async fn revoke(app: &App, cluster: &str) -> Result<()> {
+    let management = app.management()?;
+    management.api::<Cluster>().require_exists(cluster).await?;
+    let path = format!("{}/agentrevocation", api_path(&CLUSTERS, None, Some(cluster)));
+    management.post(path, &json!({})).await?;
+    app.output.note(&format!(
+        "the cluster's tenant processes keep running, but have no store until a new agent enrols: `hanse agent \
+         token create --cluster {cluster}`"
+    ));
+    app.output.line(&format!("the agent of {cluster} is revoked"))
+}

@@ -1,0 +1,153 @@
+//! `hanse doctor`: collects facts about an installation, and prints what [`rules`] conclude from them.
+
+mod rules;
+#[cfg(test)]
+mod tests;
+
+use crate::app::App;
+use crate::client::ManagementClient;
+use crate::client::http::HttpRequest;
+use crate::flags::OutputArgs;
+use crate::output::progress::Step;
+use crate::output::style::Painter;
+use crate::output::table::{Table, sanitize};
+use clap::Args;
+use hanse_api::Timestamp;
+use hanse_local::error::{Error, ErrorClass, Result};
+use hanse_server::diagnostics::facts::{Check, InstallationFacts, Problem};
+use hanse_server::diagnostics::local;
+use rules::{Finding, Severity};
+use serde::Serialize;
+use std::path::PathBuf;
+
+const USE_LOCAL_MODE: &str = "Run `hanse doctor --config FILE` on a server's host or in its pod. It needs no quorum.";
+
+/// Selects where diagnostics come from.
+#[derive(Debug, Args)]
+pub(crate) struct SourceArgs {
+    /// Work from this server configuration, on the server's host (needs no login, quorum or running server)
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+}
+
+/// Options of `doctor`.
+#[derive(Debug, Args)]
+pub(crate) struct DoctorArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+    /// Exit with code 1 on warnings too
+    #[arg(long)]
+    strict: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// The result of all checks.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Report {
+    time: Timestamp,
+    client_version: &'static str,
+    findings: Vec<Finding>,
+    pub(crate) facts: InstallationFacts,
+}
+
+/// Runs `hanse doctor`.
+pub(crate) async fn doctor(app: &App, args: &DoctorArgs) -> Result<()> {
+    let report = examine(app, &args.source).await?;
+    if !app.output.print_document(args.output.output, &report)? {
+        app.output.print(&report.render(app.output.out))?;
+    }
+    let threshold = if args.strict {
+        Severity::Warning
+    } else {
+        Severity::Failed
+    };
+    match report
+        .findings
+        .iter()
+        .filter(|finding| finding.status >= threshold)
+        .count()
+    {
+        0 => Ok(()),
+        count => Err(Error::failed(format!(
+            "{count} of {} checks failed",
+            report.findings.len()
+        ))),
+    }
+}
+
+/// Collects and evaluates the facts. Fails only if the user is not logged in as an administrator.
+pub(crate) async fn examine(app: &App, source: &SourceArgs) -> Result<Report> {
+    let step = Step::start(app.output, &app.clock, "contact the servers");
+    let facts = match &source.config {
+        Some(path) => local::collect(path, &app.clock).await,
+        None => fetch(&app.management()?).await?,
+    };
+    let responding = facts.servers.iter().filter(|server| server.raft.error.is_none());
+    step.done(&format!("{} responded", responding.count()));
+    let time = app.clock.wall();
+    Ok(Report {
+        time,
+        client_version: hanse_server::VERSION,
+        findings: rules::evaluate(&facts, time),
+        facts,
+    })
+}
+
+/// Asks a gateway for the facts. If it cannot provide them, the reason is the only fact.
+async fn fetch(management: &ManagementClient) -> Result<InstallationFacts> {
+    let http = management.http();
+    let (check, error) = match http.send_once(&HttpRequest::get("/diagnostics")).await {
+        Ok(response) => match management
+            .check_status(response)
+            .and_then(|response| management.parse(&response))
+        {
+            Err(error) if error.kind().retryable() => (Check::Quorum, error),
+            Err(error) if error.kind() != ErrorClass::Denied => (Check::Versions, error),
+            outcome => return outcome,
+        },
+        Err(failure) if failure.stage == crate::client::FailureStage::Untrusted => {
+            (Check::Certificates, http.to_user_error(&failure))
+        }
+        Err(failure) => (Check::Ports, http.to_user_error(&failure)),
+    };
+    Ok(InstallationFacts {
+        observer: http.base().authority(),
+        problems: vec![Problem::new(check, &error, USE_LOCAL_MODE)],
+        ..InstallationFacts::default()
+    })
+}
+
+impl Report {
+    /// Renders the findings as a table, followed by each remedy once.
+    pub(crate) fn render(&self, paint: Painter) -> String {
+        let mut table = Table::new(&["CHECK", "SUBJECT", "STATUS", "DETAILS"]);
+        let mut remedies = Vec::new();
+        for Finding {
+            check,
+            subject,
+            status,
+            message,
+            remedy,
+        } in &self.findings
+        {
+            table.row(vec![
+                check.name().to_owned(),
+                subject.clone(),
+                format!("{status:?}"),
+                message.clone(),
+            ]);
+            let line = format!("  {}: {}\n", check.name(), sanitize(remedy.clone()));
+            if !remedy.is_empty() && !remedies.contains(&line) {
+                remedies.push(line);
+            }
+        }
+        let heading = if remedies.is_empty() {
+            ""
+        } else {
+            "\nWhat to do (see also docs/guides/runbook.md):\n"
+        };
+        format!("{}{heading}{}", table.render(paint), remedies.concat())
+    }
+}

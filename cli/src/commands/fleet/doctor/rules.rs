@@ -1,0 +1,366 @@
+//! The checks of `hanse doctor`, as functions of the collected facts. docs/guides/runbook.md lists their thresholds.
+
+use crate::output::progress::age;
+use hanse_api::Timestamp;
+use hanse_api::fleet::version_skew::Skew;
+use hanse_server::backup::storage::DIRECTORY_SETTING;
+use hanse_server::diagnostics::facts::{AgentFacts, Check, Health, InstallationFacts, Port, ServerFacts};
+use hanse_server::files::MIN_FREE_SPACE;
+use hanse_storage::backup_status::BackupStatus;
+use serde::Serialize;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const DAY: Duration = Duration::from_secs(86_400);
+/// Clock offsets in milliseconds that cause a warning and a failure. Assertions tolerate five seconds.
+const CLOCK_LIMITS_MS: (u64, u64) = (1_000, 5_000);
+/// Sync latency in milliseconds above which writes are noticeably slow. It is the bound of a histogram bucket.
+const SLOW_FSYNC_MS: f64 = 16.0;
+/// Free space in bytes below which there is a warning, whatever the size of the disk.
+const LOW_SPACE_BYTES: u64 = 1 << 30;
+/// Number of unapplied entries from which a server counts as lagging.
+const MAX_LAG: u64 = 10_000;
+/// Time after which a backup that is due should have finished.
+const MAX_BACKUP_DELAY: Duration = Duration::from_secs(2 * 3600);
+/// Maximum number of agents that a finding names.
+const MAX_NAMES: usize = 10;
+/// Subject of the findings that concern no single server.
+const INSTALLATION: &str = "installation";
+
+/// Outcome of a check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(super) enum Severity {
+    Passed,
+    Warning,
+    Failed,
+}
+
+/// The result of one check for one subject.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Finding {
+    pub(super) check: Check,
+    pub(super) subject: String,
+    pub(super) status: Severity,
+    pub(super) message: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) remedy: String,
+}
+
+impl Finding {
+    fn new(check: Check, subject: &str, message: impl Into<String>) -> Self {
+        Self {
+            check,
+            subject: subject.to_owned(),
+            status: Severity::Passed,
+            message: message.into(),
+            remedy: String::new(),
+        }
+    }
+
+    fn warn_if(self, condition: bool, remedy: &str) -> Self {
+        self.raise_if(condition, Severity::Warning, remedy)
+    }
+
+    fn fail_if(self, condition: bool, remedy: &str) -> Self {
+        self.raise_if(condition, Severity::Failed, remedy)
+    }
+
+    /// Of the conditions with the highest severity, the first one determines the remedy.
+    fn raise_if(mut self, condition: bool, status: Severity, remedy: &str) -> Self {
+        if condition && status > self.status {
+            (self.status, self.remedy) = (status, remedy.to_owned());
+        }
+        self
+    }
+}
+
+/// Returns the findings of all checks, ordered by check.
+pub(super) fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for problem in &facts.problems {
+        findings.push(Finding::new(problem.check, &facts.observer, &problem.message).fail_if(true, &problem.remedy));
+    }
+    findings.extend(quorum(&facts.servers));
+    findings.extend(versions(facts));
+    findings.extend(agents(&facts.agents));
+    findings.extend(facts.backups.as_ref().map(|status| backups(status, now)));
+    for server in &facts.servers {
+        findings.extend(ports(server, &facts.observer));
+        findings.extend(
+            [
+                lag(server, &facts.servers),
+                settings(server),
+                clock(server, &facts.observer),
+            ]
+            .into_iter()
+            .flatten(),
+        );
+        if let Some(health) = &server.health {
+            findings.extend(certificates(&server.name, health, now));
+            findings.extend(fsync(&server.name, health));
+            findings.push(disk(&server.name, health));
+            findings.extend(round_trip(server, health, &facts.servers));
+        }
+    }
+    findings.sort_by_key(|finding| finding.check);
+    findings
+}
+
+fn quorum(servers: &[ServerFacts]) -> Option<Finding> {
+    servers.first()?;
+    let voters = || servers.iter().filter(|server| server.voter);
+    let (total, up) = (
+        voters().count(),
+        voters().filter(|server| !server.groups.is_empty()).count(),
+    );
+    let needed = total / 2 + 1;
+    let groups = || servers.iter().flat_map(|server| &server.groups);
+    let leaderless = groups().find(|(name, _)| !groups().any(|(other, state)| other == *name && state.leader));
+    let state = match (up.checked_sub(needed), leaderless) {
+        (None, _) => format!("a quorum needs {needed}"),
+        (_, Some((name, _))) => format!("the {name} group has no leader"),
+        (Some(margin), None) => format!("{margin} more may fail"),
+    };
+    let no_quorum = "Start the other servers or repair the network. Only if they are lost for good, follow \
+                     \"Recover from the loss of a majority\".";
+    let finding = Finding::new(
+        Check::Quorum,
+        INSTALLATION,
+        format!("{up} of {total} voters are up; {state}"),
+    )
+    .fail_if(up < needed, no_quorum)
+    .fail_if(
+        leaderless.is_some(),
+        "If this lasts, check that the servers reach each other in both directions.",
+    )
+    .warn_if(
+        up < total,
+        "Start or replace the missing servers before you restart any other.",
+    )
+    .warn_if(
+        total < 3 || total % 2 == 0,
+        "Add servers with `hanse server join` until there are three or five.",
+    );
+    Some(finding)
+}
+
+fn lag(server: &ServerFacts, all: &[ServerFacts]) -> Option<Finding> {
+    let others = all.iter().flat_map(|other| &other.groups);
+    let applied = |name| server.groups.get(name).map_or(0, |own| own.applied_index);
+    let behind = others
+        .map(|(name, other)| other.applied_index.saturating_sub(applied(name)))
+        .max()?;
+    (server.raft.error.is_none() && behind >= MAX_LAG).then(|| {
+        Finding::new(Check::Quorum, &server.name, format!("{behind} entries behind")).warn_if(
+            true,
+            "Wait until the server has caught up. If it does not, check its disk and bandwidth.",
+        )
+    })
+}
+
+fn settings(server: &ServerFacts) -> Option<Finding> {
+    server.differing_settings.first()?;
+    let message = format!("differs from other servers in {}", server.differing_settings.join(", "));
+    let remedy = "Use the same values on every server, and restart those that changed.";
+    let finding = Finding::new(Check::Configuration, &server.name, message).fail_if(
+        server.differing_settings.iter().any(|key| key == DIRECTORY_SETTING),
+        "Mount the same file system at storage.url on every server and restart them, or use a bucket.",
+    );
+    Some(finding.warn_if(true, remedy))
+}
+
+fn backups(status: &BackupStatus, now: Timestamp) -> Finding {
+    let mut message = match &status.latest {
+        Some(latest) => format!("the newest backup is {} old", age(now.since(latest.time))),
+        None => "there is no backup".to_owned(),
+    };
+    message.extend(status.failure().map(|failure| format!("; {}", failure.message)));
+    Finding::new(Check::Backups, INSTALLATION, message)
+        .fail_if(
+            status.failure().is_some(),
+            "See \"Troubleshooting\" in docs/guides/snapshot-storage.md.",
+        )
+        .fail_if(
+            now.since(status.next_time) > MAX_BACKUP_DELAY,
+            "A backup is overdue. Read the log of the management group's leader.",
+        )
+}
+
+fn ports(server: &ServerFacts, observer: &str) -> Vec<Finding> {
+    let raft = "Start the server, or read its log if it exits. If it runs, check its DNS name, and open its Raft port \
+                (TCP) to the other servers.";
+    let gateway = "Check the DNS name, and open the gateway's port (TCP) to clients, agents and the load balancer.";
+    let tunnel = "Open the tunnel's port (UDP) to agents. Without it, they fall back to TCP, which is slower.";
+    let (mut findings, mut open) = (Vec::new(), Vec::new());
+    // Servers need only each other's Raft port. A firewall may close the others to them alone.
+    for (name, port, severity, remedy) in [
+        ("Raft", Some(&server.raft), Severity::Failed, raft),
+        ("gateway", server.gateway.as_ref(), Severity::Warning, gateway),
+        ("tunnel", server.tunnel.as_ref(), Severity::Warning, tunnel),
+    ] {
+        match port {
+            Some(Port {
+                address,
+                error: Some(error),
+            }) => {
+                let message = format!("{name} port {address}, from {observer}: {error}");
+                findings.push(Finding::new(Check::Ports, &server.name, message).raise_if(true, severity, remedy));
+            }
+            Some(_) => open.push(name),
+            None => {}
+        }
+    }
+    if findings.is_empty() {
+        let message = format!("reachable from {observer}: {}", open.join(", "));
+        let remedy = "A server did not report its health. Wait until it has started, or upgrade it.";
+        findings.push(Finding::new(Check::Ports, &server.name, message).warn_if(server.health.is_none(), remedy));
+    }
+    findings
+}
+
+/// Returns a finding for each certificate that needs attention, or else for the one that expires first.
+fn certificates(server: &str, health: &Health, now: Timestamp) -> Vec<Finding> {
+    // Renewal is due at half of the lifetime.
+    let overdue = Duration::from_secs(health.certificate_lifetime_seconds / 3);
+    let mut all: Vec<_> = health.certificates.iter().collect();
+    all.sort_by_key(|(_, certificate)| certificate.expires);
+    let findings = all.into_iter().map(|(role, certificate)| {
+        let (notice, remedy) = match role.as_str() {
+            "ca" => (DAY * 180, "Rotate the CA with `hanse keyring rotate-ca`."),
+            "public" => (DAY * 14, "Renew tls.public_cert or its Secret. The server reloads it."),
+            _ => (
+                overdue,
+                "Automatic renewal has stopped. Check the holder's log and clock.",
+            ),
+        };
+        let (left, expired) = (certificate.expires.since(now), certificate.expires <= now);
+        let state = if expired {
+            "has expired".to_owned()
+        } else {
+            format!("expires in {}", age(left))
+        };
+        Finding::new(
+            Check::Certificates,
+            server,
+            format!("{role} certificate ({}) {state}", certificate.name),
+        )
+        .fail_if(expired, remedy)
+        .warn_if(left < notice, remedy)
+    });
+    let (mut passed, others): (Vec<_>, Vec<_>) = findings.partition(|finding| finding.status == Severity::Passed);
+    passed.truncate(1);
+    if others.is_empty() { passed } else { others }
+}
+
+fn clock(server: &ServerFacts, observer: &str) -> Option<Finding> {
+    let offset = server.clock_offset_ms.filter(|_| server.name != observer)?;
+    let remedy = "Synchronize all clocks with NTP (see `timedatectl`). Tokens, certificates and leases depend on them.";
+    let finding = Finding::new(
+        Check::Clock,
+        &server.name,
+        format!("{offset:+} ms relative to {observer}"),
+    )
+    .fail_if(offset.unsigned_abs() >= CLOCK_LIMITS_MS.1, remedy)
+    .warn_if(offset.unsigned_abs() >= CLOCK_LIMITS_MS.0, remedy);
+    Some(finding)
+}
+
+fn fsync(server: &str, health: &Health) -> Option<Finding> {
+    let time = health.fsync_p99_ms?;
+    let remedy = "Put the data directory on an SSD that no other busy program uses. Every write waits for it.";
+    let finding = Finding::new(Check::Fsync, server, format!("99% of syncs within {} ms", time.ceil()))
+        .fail_if(time > health.election_ms as f64, remedy)
+        .warn_if(time > SLOW_FSYNC_MS, remedy);
+    Some(finding)
+}
+
+fn disk(server: &str, health: &Health) -> Finding {
+    let Some(space) = health.disk else {
+        let finding = Finding::new(Check::Disk, server, "the data directory cannot be examined");
+        return finding.fail_if(true, "Check that data_dir exists and that its volume is mounted.");
+    };
+    let [free, total] = [space.free_bytes, space.total_bytes].map(|bytes| bytes as f64 / f64::from(1 << 30));
+    let remedy = "Enlarge the volume or delete other files. One full disk makes all servers reject tenants' writes.";
+    Finding::new(Check::Disk, server, format!("{free:.1} of {total:.1} GiB free"))
+        .fail_if(space.free_bytes < MIN_FREE_SPACE, remedy)
+        .warn_if(space.free_bytes < LOW_SPACE_BYTES.max(space.total_bytes / 10), remedy)
+}
+
+fn round_trip(server: &ServerFacts, health: &Health, all: &[ServerFacts]) -> Option<Finding> {
+    let mut peers = all
+        .iter()
+        .filter(|peer| peer.name != server.name && peer.raft.error.is_none());
+    let missing = peers.find(|peer| !server.round_trips_ms.contains_key(&peer.name));
+    if let Some(peer) = missing.filter(|_| server.raft.error.is_none()) {
+        let finding = Finding::new(
+            Check::RoundTrip,
+            &server.name,
+            format!("no response from {}", peer.name),
+        );
+        return Some(finding.warn_if(true, "Open the Raft port between all servers, in both directions."));
+    }
+    let (peer, time) = server.round_trips_ms.iter().max_by_key(|(_, time)| **time)?;
+    let remedy = "Set raft.election_ms to ten times the longest round trip on every server, or use closer regions.";
+    let message = format!("{time} ms to {peer}; the election timeout is {} ms", health.election_ms);
+    let finding = Finding::new(Check::RoundTrip, &server.name, message)
+        .fail_if(*time > health.election_ms / 2, remedy)
+        .warn_if(*time > health.election_ms / 10, remedy);
+    Some(finding)
+}
+
+fn versions(facts: &InstallationFacts) -> Vec<Finding> {
+    let reported = facts.servers.iter().map(|server| server.version.as_str());
+    let versions: BTreeSet<&str> = reported.filter(|version| !version.is_empty()).collect();
+    if versions.is_empty() {
+        return Vec::new();
+    }
+    let has_skew = |version: &str, skew| versions.iter().any(|server| Skew::of(version, server) == skew);
+    let message = format!("servers run {}", Vec::from_iter(versions.clone()).join(", "));
+    let remedy = "Finish the upgrade of all servers, one server and one minor version at a time.";
+    let servers = Finding::new(Check::Versions, INSTALLATION, message)
+        .fail_if(versions.iter().any(|version| has_skew(version, Skew::TooOld)), remedy)
+        .warn_if(versions.len() > 1, remedy);
+    let mut findings = vec![servers];
+    for (skew, severity, state, remedy) in [
+        (Skew::TooOld, Severity::Failed, "too old", "Upgrade these agents now."),
+        (
+            Skew::TooNew,
+            Severity::Failed,
+            "newer than a server",
+            "Upgrade all servers before their agents.",
+        ),
+        (
+            Skew::Behind,
+            Severity::Warning,
+            "behind",
+            "Upgrade these agents before the next upgrade of the servers.",
+        ),
+    ] {
+        let found = names(&facts.agents, |agent| has_skew(&agent.version, skew));
+        let finding = found.map(|names| Finding::new(Check::Versions, "agents", format!("{state}: {names}")));
+        findings.extend(finding.map(|finding| finding.raise_if(true, severity, remedy)));
+    }
+    findings
+}
+
+fn agents(agents: &[AgentFacts]) -> Option<Finding> {
+    agents.first()?;
+    let remedy = "Start these agents, and read their logs. They must reach a server's tunnel or gateway port.";
+    Some(match names(agents, |agent| !agent.online) {
+        Some(names) => Finding::new(Check::Agents, INSTALLATION, format!("offline: {names}")).warn_if(true, remedy),
+        None => Finding::new(Check::Agents, INSTALLATION, format!("{} connected", agents.len())),
+    })
+}
+
+/// Lists the agents that match, or returns `None` if there are none.
+fn names(agents: &[AgentFacts], matches: impl Fn(&AgentFacts) -> bool) -> Option<String> {
+    let mut all = agents
+        .iter()
+        .filter(|agent| matches(agent))
+        .map(|agent| agent.cluster.as_str());
+    let first = Vec::from_iter(all.by_ref().take(MAX_NAMES)).join(", ");
+    match all.count() {
+        0 => Some(first).filter(|names| !names.is_empty()),
+        more => Some(format!("{first} and {more} more")),
+    }
+}

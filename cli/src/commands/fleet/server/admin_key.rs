@@ -1,0 +1,98 @@
+//! `hanse server admin-key`: creates the access key of the initial administrator.
+//!
+//! The key can be created only on a server's host, because write access to a server's configuration already implies
+//! full control. There is no default key or password.
+
+use crate::app::App;
+use hanse_local::error::{Error, Result};
+use hanse_local::files;
+use hanse_local::generate::ACCESS_KEY_PREFIX;
+use hanse_runtime::config::load;
+use hanse_runtime::pki::sha256_hex;
+use hanse_server::ServerConfig;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+/// Configuration section that contains the key.
+const SECTION: &str = "[bootstrap]";
+/// Settings in that section that identify the key.
+const KEYS: [&str; 2] = ["admin_key_id", "admin_key_sha256"];
+
+/// Returns the configuration text with the administrator's key replaced. Everything else is preserved.
+fn with_key(text: &str, id: &str, sha256: &str) -> String {
+    let lines = format!("{} = \"{id}\"\n{} = \"{sha256}\"\n", KEYS[0], KEYS[1]);
+    let (mut out, mut in_section, mut done) = (String::with_capacity(text.len() + 200), false, false);
+    for line in text.lines() {
+        let trimmed = line.trim();
+        if trimmed.starts_with('[') {
+            in_section = trimmed.split('#').next().unwrap_or_default().trim_end() == SECTION;
+        }
+        let is_old = in_section
+            && KEYS
+                .iter()
+                .any(|key| trimmed.split('=').next().unwrap_or_default().trim() == *key);
+        if is_old {
+            continue;
+        }
+        out.push_str(line);
+        out.push('\n');
+        if in_section && !done && trimmed.starts_with('[') {
+            out.push_str(&lines);
+            done = true;
+        }
+    }
+    if !done {
+        out.push_str(&format!("\n{SECTION}\n{lines}"));
+    }
+    out
+}
+
+/// Generates a key, writes its hash to the configuration, and prints the key.
+pub(crate) fn create_admin_key(app: &App, path: &Path) -> Result<()> {
+    let check = |path: &Path| load::<ServerConfig>(path).map_err(|e| Error::usage(e.to_string()));
+    check(path)?;
+    let text = files::read_required(path)?;
+    let mode = std::fs::metadata(path)
+        .map_err(|e| Error::io("read", path, &e))?
+        .permissions()
+        .mode()
+        & 0o777;
+    let id: String = app.rng.uuid().replace('-', "").chars().take(12).collect();
+    let (id, secret) = (format!("admin-{id}"), app.rng.token());
+    files::write(
+        path,
+        with_key(&text, &id, &sha256_hex(secret.as_bytes())).as_bytes(),
+        mode,
+    )?;
+    if let Err(error) = check(path) {
+        files::write(path, text.as_bytes(), mode)?;
+        return Err(error.with_hint(format!(
+            "{} was not modified; edit the {SECTION} section by hand",
+            path.display()
+        )));
+    }
+    app.output.note(
+        "this key is shown only once. Restart the server to activate it on all servers. The previous key stays \
+         valid until you revoke it (see `hanse key list --all`)",
+    );
+    app.output.line(&format!("{ACCESS_KEY_PREFIX}.{id}.{secret}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn admin_key_update_changes_only_the_key() {
+        let old = "name = \"eu-1\"\n\n[bootstrap] # first\nadmin_key_id = \"a\"\nadmin_key_sha256 = \"b\"\n\n[[member]]\nid = 1\n";
+        let new = with_key(old, "x", "y");
+        assert_eq!(new, old.replace("\"a\"", "\"x\"").replace("\"b\"", "\"y\""));
+        let without = "name = \"eu-1\"\n[[member]]\nid = 1\n";
+        let new = with_key(without, "x", "y");
+        assert_eq!(
+            new,
+            format!("{without}\n[bootstrap]\nadmin_key_id = \"x\"\nadmin_key_sha256 = \"y\"\n")
+        );
+        assert_eq!(with_key(&new, "x", "y"), new);
+    }
+}

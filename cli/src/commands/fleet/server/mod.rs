@@ -1,0 +1,430 @@
+//! `hanse server`: runs a server, or lists servers and changes their membership (docs/design/0009-membership.md).
+
+mod admin_key;
+mod backups;
+mod etcd_cert;
+mod init;
+mod join;
+mod pod;
+mod recover;
+mod setup;
+
+use super::drain;
+use crate::app::App;
+use crate::client::management::path as api_path;
+use crate::client::{ManagementClient, Reply, Served};
+use crate::commands::block_on;
+use crate::daemon::{self, ProcessArgs};
+use crate::duration::parse_ttl;
+use crate::flags::{OutputArgs, TimeoutArgs};
+use crate::objects;
+use crate::output::Format;
+use crate::output::progress::Step;
+use crate::output::table::Table;
+use crate::wait::{Progress, Wait};
+use clap::{Args, Subcommand};
+use etcd_cert::EtcdCertArgs;
+use hanse_api::Timestamp;
+use hanse_api::fleet::{GroupProgress, RaftGroupName, Region, Server};
+use hanse_api::kinds::{REGIONS, SERVERS};
+use hanse_api::name::check_label;
+use hanse_api::requests::TokenStatus;
+use hanse_local::error::{Error, ErrorClass, Result};
+use hanse_local::service::register_process;
+use hanse_runtime::supervisor::error_chain;
+use init::InitArgs;
+use join::JoinArgs;
+use serde::Deserialize;
+use serde_json::json;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The Raft groups, by ID.
+const GROUPS: [RaftGroupName; 2] = [RaftGroupName::Management, RaftGroupName::Tenants];
+
+/// Options of `server`. With `--config` and no subcommand, it runs the server process.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(crate) struct ServerArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<ServerCommand>,
+    /// Configuration file
+    #[arg(long, value_name = "FILE", required = true)]
+    pub(crate) config: Option<PathBuf>,
+    /// Run detached and record the process identity in this file
+    #[arg(long, value_name = "FILE", hide = true)]
+    pub(crate) pid_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ServerCommand {
+    /// Create an installation: its CA, keys, first server and first administrator (run once, on the first host)
+    Init(InitArgs),
+    /// Join an installation as a new server, with a one-time token (run on the new host)
+    Join(JoinArgs),
+    /// List servers and their status
+    #[command(visible_alias = "ls")]
+    List(OutputArgs),
+    /// List and download the installation's scheduled backups
+    Backups {
+        #[command(subcommand)]
+        command: backups::BackupsCommand,
+    },
+    /// Manage server join tokens
+    Token {
+        #[command(subcommand)]
+        command: TokenCommand,
+    },
+    /// Create the initial administrator's access key, or replace it to recover access (run on a server's host)
+    AdminKey {
+        /// Server configuration to write the key's hash to (restart the server afterwards)
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+    },
+    /// Issue a one-day client certificate for etcdctl access to a tenant cluster's store (run on a server's host)
+    EtcdCert(EtcdCertArgs),
+    /// Initialize or join if necessary, and run the server (the command of the Helm chart)
+    #[command(hide = true)]
+    Pod(pod::PodArgs),
+    /// Change the peer address of a server (update its configuration to match)
+    Update {
+        /// Name or ID of the server
+        #[arg(value_name = "NAME|ID")]
+        name_or_id: String,
+        /// New address at which other servers reach its Raft port
+        #[arg(long, value_name = "HOST:PORT")]
+        peer_address: String,
+    },
+    /// Set the preferred region for Raft leaders (write latency is lowest near the leader)
+    LeaderPreference(LeaderPreferenceArgs),
+    /// Permanently remove a server (rejected if too few servers would remain)
+    Remove(RemoveArgs),
+    /// Make a stopped server the only member, after a majority was lost permanently (run on its host)
+    ///
+    /// Writes that this server has not received are lost, and all other servers are locked out. Read "Recover from the
+    /// loss of a majority" in docs/guides/runbook.md first.
+    Recover(recover::RecoverArgs),
+    /// Replace the tenant keys that removed servers know (restarts tenants' API servers and invalidates their tokens)
+    RotateKeys,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Create a one-time join token and print it (it cannot be shown again)
+    Create {
+        /// Region of the new server (an existing or a new region)
+        #[arg(long, value_name = "NAME")]
+        region: String,
+        /// Lifetime of the token, such as 30m or 2h [default: 1h]
+        #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+        ttl: Option<Duration>,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+}
+
+/// Options of `server leader-preference`.
+#[derive(Debug, Args)]
+pub(crate) struct LeaderPreferenceArgs {
+    /// Region whose servers should lead whenever one of them is able to
+    #[arg(value_name = "REGION", required_unless_present = "clear")]
+    pub(crate) region: Option<String>,
+    /// Clear the preference and keep the current leaders
+    #[arg(long, conflicts_with = "region")]
+    pub(crate) clear: bool,
+    /// Apply to one Raft group only: management (management API objects) or tenants (tenant cluster data)
+    #[arg(long, value_name = "GROUP", value_parser = ["management", "tenants"])]
+    pub(crate) group: Option<String>,
+}
+
+/// Options of `server remove`.
+#[derive(Debug, Args)]
+pub(crate) struct RemoveArgs {
+    /// Name or ID of the server
+    #[arg(value_name = "NAME|ID")]
+    pub(crate) name_or_id: String,
+    /// Keep retrying until the server is removed
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// Also replace the tenant keys that it knows (restarts tenants' API servers and invalidates their tokens)
+    #[arg(long)]
+    pub(crate) rotate_keys: bool,
+    #[command(flatten)]
+    pub(crate) timeout: TimeoutArgs,
+}
+
+/// Runs a `server` subcommand, or the server process itself.
+pub(crate) fn run(app: &App, args: ServerArgs) -> Result<()> {
+    let config = match &args.command {
+        Some(command) => block_on(run_subcommand(app, command))?,
+        None => args.config,
+    };
+    let pid_file = args.pid_file;
+    config.map_or(Ok(()), |config| run_process(&ProcessArgs { config, pid_file }))
+}
+
+/// Runs the server until it fails or receives a shutdown signal.
+fn run_process(args: &ProcessArgs) -> Result<()> {
+    let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
+    let outcome = daemon::runtime()?.block_on(hanse_server::run(&args.config, hanse_web::files()));
+    outcome.map_err(|e| Error::failed(error_chain(&e)))
+}
+
+/// Runs a `server` subcommand. Returns a configuration path if this process should continue as a server.
+async fn run_subcommand(app: &App, command: &ServerCommand) -> Result<Option<PathBuf>> {
+    match command {
+        ServerCommand::List(output) => list_servers(app, output.output).await.map(|()| None),
+        ServerCommand::Token {
+            command: TokenCommand::Create { region, ttl, output },
+        } => token(app, region, *ttl, output.output).await.map(|()| None),
+        ServerCommand::Backups { command } => backups::run(app, command).await.map(|()| None),
+        ServerCommand::AdminKey { config } => admin_key::create_admin_key(app, config).map(|()| None),
+        ServerCommand::EtcdCert(args) => etcd_cert::issue_etcd_cert(app, args).map(|()| None),
+        ServerCommand::Init(args) => Ok(args.setup.start.then_some(init::init(app, args).await?)),
+        ServerCommand::Join(args) => Ok(args.setup.start.then_some(join::join(app, args).await?)),
+        ServerCommand::Pod(args) => pod::prepare(app, args).await,
+        ServerCommand::Update {
+            name_or_id,
+            peer_address,
+        } => update_peer_address(app, name_or_id, peer_address).await.map(|()| None),
+        ServerCommand::LeaderPreference(args) => set_leader_preference(app, args).await.map(|()| None),
+        ServerCommand::Remove(args) => remove(app, args).await.map(|()| None),
+        ServerCommand::Recover(args) => recover::recover(app, args).await.map(|()| None),
+        ServerCommand::RotateKeys => rotate_keys(app).await.map(|()| None),
+    }
+}
+
+async fn list_servers(app: &App, format: Format) -> Result<()> {
+    let servers = app.management()?.api::<Server>().list().await?;
+    if app.output.print_document(format, &servers)? {
+        return Ok(());
+    }
+    let table = table(&servers, app.clock.wall()).render(app.output.out);
+    app.output.print(&(table + &settings_warnings(&servers)))
+}
+
+/// Returns one line for each server whose shared settings differ from those of the others.
+pub(crate) fn settings_warnings(servers: &[Served<Server>]) -> String {
+    let warning = |server: &Served<Server>| {
+        let settings = Some(&server.status.differing_settings).filter(|all| !all.is_empty())?;
+        Some(format!(
+            "warning: {} differs from other servers in {}; use the same values in every server.toml\n",
+            server.name(),
+            settings.join(", ")
+        ))
+    };
+    servers.iter().filter_map(warning).collect()
+}
+
+fn table(servers: &[Served<Server>], now: Timestamp) -> Table {
+    let headers = &[
+        "NAME", "ID", "REGION", "ROLE", "STATE", "LEADS", "ADDRESS", "APPLIED", "LAG", "VERSION", "AGE",
+    ];
+    let mut table = Table::new(headers);
+    for server in servers {
+        let (groups, online) = (&server.status.groups, server.status.online);
+        let numbers = |read: fn(&GroupProgress) -> String| Vec::from_iter(groups.iter().map(read)).join("/");
+        table.row(vec![
+            server.name().to_owned(),
+            server.spec.id.to_string(),
+            server.spec.region.clone(),
+            objects::variant(server.status.role),
+            if online { "Online" } else { "Offline" }.to_owned(),
+            Vec::from_iter(groups.iter().filter(|group| group.role == "Leader").map(group_name)).join(","),
+            match server.status.address.as_str() {
+                "" => server.spec.raft.clone(),
+                address => address.to_owned(),
+            },
+            numbers(|group| group.applied_index.to_string()),
+            numbers(|group| objects::cell(group.lag)),
+            server.status.version.clone(),
+            objects::age(&server.metadata, now),
+        ]);
+    }
+    table
+}
+
+/// Returns the name of a Raft group.
+pub(crate) fn group_name(progress: &GroupProgress) -> String {
+    match GROUPS.get(progress.group as usize) {
+        Some(group) => drain::group_name(*group).to_owned(),
+        None => format!("group-{}", progress.group),
+    }
+}
+
+/// Creates a join token. Only the token goes to standard output, so that it can be redirected to a file.
+async fn token(app: &App, region: &str, ttl: Option<Duration>, format: Format) -> Result<()> {
+    check_label(region).map_err(|reason| Error::usage(format!("region {region:?}: {reason}")))?;
+    let management = app.management()?;
+    let body = objects::token_request(ttl);
+    let path = format!("{}/jointoken", api_path(&REGIONS, None, Some(region)));
+    let created: Served<Reply<TokenStatus>> = management.call(path, &body).await?;
+    if app.output.print_document(format, &created)? {
+        return Ok(());
+    }
+    app.output.note(&format!(
+        "join token for one server in region {region}, valid until {}. It is shown only once, and gives full \
+         control of the installation. Save it on the new machine with mode 0600, and run there:\n  {}",
+        created.status.expires,
+        setup::join_command(&management.http().base().to_string())
+    ));
+    app.output.line(&created.status.token)
+}
+
+/// Returns the name of the server with this name or ID.
+async fn find(management: &ManagementClient, name_or_id: &str) -> Result<String> {
+    let servers = management.api::<Server>().list().await?;
+    let by_name = servers.iter().find(|server| server.name() == name_or_id);
+    let by_id = || servers.iter().find(|server| server.spec.id.to_string() == name_or_id);
+    by_name
+        .or_else(by_id)
+        .map(|server| server.name().to_owned())
+        .ok_or_else(|| {
+            let names: Vec<&str> = servers.iter().map(|object| object.name()).collect();
+            Error::not_found(format!("there is no server {name_or_id:?}"))
+                .with_hint(format!("the servers are: {}", names.join(", ")))
+        })
+}
+
+async fn update_peer_address(app: &App, name_or_id: &str, raft: &str) -> Result<()> {
+    let management = app.management()?;
+    let name = find(&management, name_or_id).await?;
+    let path = format!("{}/move", api_path(&SERVERS, None, Some(&name)));
+    management.post(path, &json!({ "spec": { "raft": raft } })).await?;
+    app.output.note(&format!(
+        "the other servers now reach {name} at {raft}; update its configuration to match ([raft] listen and its \
+         own [[member]]), and restart it"
+    ));
+    app.output.line(&format!("{name} updated"))
+}
+
+async fn set_leader_preference(app: &App, args: &LeaderPreferenceArgs) -> Result<()> {
+    let management = app.management()?;
+    let is_selected = |group| {
+        args.group
+            .as_deref()
+            .is_none_or(|name| name == drain::group_name(group))
+    };
+    let regions = management.api::<Region>().list().await?;
+    let chosen = args.region.as_deref();
+    let exists = |name: &str| regions.iter().any(|region| region.name() == name);
+    if let Some(region) = chosen.filter(|name| !exists(name)) {
+        let names: Vec<&str> = regions.iter().map(|object| object.name()).collect();
+        let error = Error::new(ErrorClass::NotFound, format!("there is no region {region:?}"));
+        return Err(error.with_hint(format!("the regions are: {}", names.join(", "))));
+    }
+    // All regions but the chosen one lose the selected groups.
+    let edit = |region: &mut Region| {
+        let old = std::mem::take(&mut region.spec.leader_preference);
+        let leads = |group: &RaftGroupName| match is_selected(*group) {
+            true => chosen == Some(region.name()),
+            false => old.contains(group),
+        };
+        region.spec.leader_preference = GROUPS.into_iter().filter(leads).collect();
+        Ok(region.spec.leader_preference != old)
+    };
+    for region in &regions {
+        management.api().try_update_with(region.name(), edit).await?;
+    }
+    let groups = args.group.as_deref().unwrap_or("management and tenants");
+    let location = match chosen {
+        Some(region) => {
+            format!("in {region}, within seconds and whenever a server there is able to lead (see `hanse server list`)")
+        }
+        None => "anywhere".to_owned(),
+    };
+    app.output.line(&format!("leaders of {groups}: {location}"))
+}
+
+async fn remove(app: &App, args: &RemoveArgs) -> Result<()> {
+    let management = app.management()?;
+    let name = find(&management, &args.name_or_id).await?;
+    let mut step = Step::start(app.output, &app.clock, &format!("remove {name}"));
+    // "Not found" is a success: an earlier attempt has removed the server.
+    let delete = async || management.api::<Server>().delete(&name).await.map(Progress::Done);
+    if args.wait {
+        let message = |waited: &str, error: &str| format!("{name} is still a member after {waited}: {error}");
+        Wait::new(&mut step, args.timeout.timeout, message).poll(delete).await?;
+    } else {
+        delete().await?;
+    }
+    step.done("no longer a member; its process exits by itself");
+    app.output.line(&format!("{name} removed"))?;
+    if args.rotate_keys {
+        let outcome = rotate_keys_after_removal(app, &name, args.timeout.timeout).await;
+        return outcome.map_err(|error| error.with_hint("run `hanse server rotate-keys` to replace the keys"));
+    }
+    app.output.note(
+        "if the machine's disk is not destroyed, run `hanse server rotate-keys`, which restarts tenants' API servers",
+    );
+    Ok(())
+}
+
+/// Requests new tenant keys once the `Server` object is gone, because only then is its key revoked. Transient errors
+/// are retried, because a request may still reach the removed server.
+async fn rotate_keys_after_removal(app: &App, name: &str, timeout: Duration) -> Result<()> {
+    Wait::silent(&app.clock, timeout, |_, status| status.to_owned())
+        .wait_for(app.management()?.api::<Server>(), name, async |found| match found {
+            Some(_) => Ok(Progress::Waiting(format!("{name} is still listed"))),
+            None => rotate_keys(app).await.map(Progress::Done),
+        })
+        .await
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Rotation {
+    removed_servers: u64,
+}
+
+/// Requests new service account signing keys for all tenant clusters, if a removed server knows the current ones.
+async fn rotate_keys(app: &App) -> Result<()> {
+    let management = app.management()?;
+    let path = format!("{}/keyrotation", api_path(&SERVERS, None, Some("removed")));
+    let rotation: Reply<Rotation> = management.call(path, &json!({ "spec": {} })).await?;
+    let servers = match rotation.status.removed_servers {
+        0 => {
+            return app
+                .output
+                .line("nothing to do: no server was removed since the last key rotation");
+        }
+        1 => "1 removed server".to_owned(),
+        count => format!("{count} removed servers"),
+    };
+    app.output
+        .note("tenants' API servers now restart; issue new service account tokens afterwards");
+    app.output.line(&format!("key rotation started for {servers}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::decoded;
+    use crate::output::style::Painter;
+
+    #[test]
+    fn table_shows_role_leadership_and_lag() {
+        let now = Timestamp::from_millis(1_700_000_060_000);
+        let servers = [
+            json!({
+                "metadata": { "name": "eu-1", "creationTimestamp": "2023-11-14T22:13:20Z" },
+                "spec": { "id": 1, "region": "eu", "raft": "old:1" },
+                "status": { "online": true, "role": "Voter", "address": "h:8444", "groups": [
+                    { "group": 0, "role": "Leader", "appliedIndex": 70, "lag": 0 },
+                    { "group": 1, "role": "Leader", "appliedIndex": 9, "lag": 0 }] },
+            }),
+            json!({
+                "metadata": { "name": "us-1" },
+                "spec": { "id": 4, "region": "us", "raft": "u:8444" },
+                "status": { "online": false, "role": "Promoting" },
+            }),
+        ];
+        let text = table(&servers.map(decoded), now).render(Painter::new(false));
+        let expected = "\
+NAME   ID   REGION   ROLE        STATE     LEADS                ADDRESS   APPLIED   LAG   VERSION   AGE
+eu-1   1    eu       Voter       Online    management,tenants   h:8444    70/9      0/0   -         60s
+us-1   4    us       Promoting   Offline   -                    u:8444    -         -     -         -
+";
+        assert_eq!(text, expected);
+    }
+}

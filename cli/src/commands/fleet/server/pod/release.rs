@@ -1,0 +1,212 @@
+//! The values of a release of the chart, and what they mean for one server. No I/O.
+
+use super::records::INSTALLATION;
+use hanse_local::error::{Error, ErrorClass, Result};
+use hanse_server::ServerConfig;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use std::fmt::Display;
+use std::path::Path;
+
+/// Directory at which the chart mounts `tls.existingSecret`.
+const TLS_DIR: &str = "/etc/hanse/tls";
+/// The keys and sections of `server.toml` that `init` and `join` decide. All others come from the values.
+const GENERATED: [&str; 7] = ["name", "id", "region", "data_dir", "tls", "member", "bootstrap"];
+
+/// Contents of the chart's ConfigMap. Unknown fields are ignored, because during an upgrade a container of the previous
+/// version may restart and read the new ConfigMap.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Release {
+    pub(super) name: String,
+    pub(super) region: String,
+    initial_region: String,
+    addresses: Vec<String>,
+    #[serde(rename = "externalURL")]
+    pub(super) external_url: String,
+    #[serde(rename = "joinURL")]
+    pub(super) join_url: String,
+    token_secret: String,
+    public_certificate: bool,
+    pub(super) local_cluster: Option<String>,
+    #[serde(default)]
+    config: Map<String, Value>,
+}
+
+/// The way in which a server with an empty volume becomes a member.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Setup {
+    Init,
+    Join,
+}
+
+impl Release {
+    /// Returns the name of the server in the pod with the ordinal `index`.
+    pub(super) fn server_name(&self, index: usize) -> String {
+        format!("{}-{}", self.region, index + 1)
+    }
+
+    /// Returns the address of that server.
+    pub(super) fn address(&self, index: usize) -> Result<&str> {
+        self.addresses.get(index).map(String::as_str).ok_or_else(|| {
+            Error::usage(format!("the value addresses has no entry for pod {index}"))
+                .with_hint("add servers through that value, and do not scale the StatefulSet")
+        })
+    }
+
+    /// Decides what a server with an empty volume does. `was_installed` says whether the namespace has had a server.
+    pub(super) fn setup(&self, index: usize, has_token: bool, was_installed: bool) -> Result<Setup> {
+        let name = self.server_name(index);
+        if has_token {
+            Ok(Setup::Join)
+        } else if index > 0 || self.region != self.initial_region {
+            let message = format!("{name} has no data and no join token, and is not the first server of initialRegion");
+            Err(Error::usage(message).with_hint(self.join_hint(index)))
+        } else if was_installed {
+            let message = format!(
+                "the volume of {name} is empty, but the ConfigMap {INSTALLATION} records an installation; refusing to \
+                 create a second one"
+            );
+            let hint = format!(
+                "restore the volume, or run `hanse server remove {name}` and {}. Delete the ConfigMap only if that \
+                 installation is gone for good",
+                self.join_hint(index)
+            );
+            Err(Error::new(ErrorClass::Conflict, message).with_hint(hint))
+        } else {
+            Ok(Setup::Init)
+        }
+    }
+
+    fn join_hint(&self, index: usize) -> String {
+        format!(
+            "put the output of `hanse server token create --region {}` into the key {} of the Secret {}",
+            self.region,
+            self.server_name(index),
+            self.token_secret
+        )
+    }
+
+    /// Gives the error of `server init` about an existing installation the remedy that applies to a release.
+    pub(super) fn explain_init_error(&self, error: Error) -> Error {
+        if error.kind() != ErrorClass::Conflict {
+            return error;
+        }
+        error.with_hint(format!(
+            "initialRegion must be the same in every release. To join, {}",
+            self.join_hint(0)
+        ))
+    }
+
+    /// Returns the configuration with the identity of `current` and the settings of this release.
+    pub(super) fn configure(&self, index: usize, current: &ServerConfig) -> Result<ServerConfig> {
+        let (name, address) = (self.server_name(index), self.address(index)?);
+        let own = current.own_member().and_then(|member| member.raft.rsplit_once(':'));
+        let (current_address, _port) = own.unwrap_or_default();
+        if (current.name.as_str(), current_address) != (name.as_str(), address) {
+            let message = format!(
+                "the volume belongs to {} at {current_address}, but the values describe {name} at {address}",
+                current.name
+            );
+            return Err(Error::usage(message).with_hint("restore the previous values of region and addresses"));
+        }
+        let current = serde_json::to_value(current).map_err(invalid_config)?;
+        let mut settings = self.config.clone();
+        settings.extend(
+            GENERATED
+                .into_iter()
+                .filter_map(|key| Some((key.to_owned(), current.get(key)?.clone()))),
+        );
+        for (section, key, value) in [
+            ("gateway", "external_url", &json!(self.external_url)),
+            ("gateway", "listen", &current["gateway"]["listen"]),
+            ("tunnel", "listen", &current["tunnel"]["listen"]),
+            ("raft", "listen", &current["raft"]["listen"]),
+            (
+                "raft",
+                "initial_cluster_state",
+                &current["raft"]["initial_cluster_state"],
+            ),
+        ] {
+            let fields = settings.entry(section).or_insert(json!({})).as_object_mut();
+            let fields = fields.ok_or_else(|| invalid_config(format!("{section} must be a map")))?;
+            fields.insert(key.to_owned(), value.clone());
+        }
+        let mut config: ServerConfig = serde_json::from_value(settings.into()).map_err(invalid_config)?;
+        let public = |file: &str| self.public_certificate.then(|| Path::new(TLS_DIR).join(file));
+        (config.tls.public_cert, config.tls.public_key) = (public("tls.crt"), public("tls.key"));
+        Ok(config)
+    }
+}
+
+/// Returns the error for a mistake in the value `config`.
+pub(super) fn invalid_config(reason: impl Display) -> Error {
+    Error::usage(format!("the value config is invalid: {reason}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CURRENT: &str = r#"
+        name = "eu-1"
+        id = 4
+        region = "eu"
+        data_dir = "/data"
+        tls = { ca = "/a", ca_key = "/b", cert = "/c", key = "/d", seal_key = "/e" }
+        gateway = { listen = "0.0.0.0:8443", external_url = "https://old", password_logins = false }
+        raft = { listen = "0.0.0.0:8444", initial_cluster_state = "existing" }
+        tunnel = { listen = "0.0.0.0:8445" }
+        member = [{ id = 4, name = "eu-1", region = "eu", gateway = "https://a:8443", raft = "a:8444", tunnel = "a:8445" }]
+    "#;
+
+    fn release(region: &str, config: &Value) -> Release {
+        let values = json!({
+            "name": "hanse", "region": region, "initialRegion": "eu", "addresses": ["a", "b"], "config": config,
+            "externalURL": "https://new", "joinURL": "https://new", "tokenSecret": "join", "publicCertificate": true,
+        });
+        serde_json::from_value(values).unwrap()
+    }
+
+    #[test]
+    fn only_the_first_server_of_the_initial_region_initializes_and_only_once() {
+        for (region, index, has_token, was_installed, expected) in [
+            ("eu", 0, false, false, Some(Setup::Init)),
+            ("eu", 0, false, true, None),
+            ("eu", 0, true, true, Some(Setup::Join)),
+            ("eu", 0, true, false, Some(Setup::Join)),
+            ("eu", 1, false, false, None),
+            ("us", 0, false, false, None),
+            ("us", 1, true, true, Some(Setup::Join)),
+        ] {
+            let setup = release(region, &json!({})).setup(index, has_token, was_installed);
+            assert_eq!(setup.ok(), expected, "{region} {index} {has_token} {was_installed}");
+        }
+    }
+
+    #[test]
+    fn values_replace_the_settings_and_keep_the_identity() {
+        let current: ServerConfig = toml::from_str(CURRENT).unwrap();
+        let values = json!({ "id": 1, "raft": { "election_ms": 2000, "initial_cluster_state": "new" } });
+        let config = release("eu", &values).configure(0, &current).unwrap();
+        assert_eq!((config.id, config.raft.election_ms), (4, 2000));
+        assert_eq!(config.raft.initial_cluster_state, current.raft.initial_cluster_state);
+        assert_eq!(config.gateway.external_url, "https://new");
+        assert!(config.gateway.password_logins, "a removed value returns to its default");
+        assert!(config.tls.public_key.is_some());
+    }
+
+    #[test]
+    fn values_that_do_not_fit_are_rejected() {
+        let current: ServerConfig = toml::from_str(CURRENT).unwrap();
+        for (region, index, config, expected) in [
+            ("us", 0, json!({}), "the volume belongs to eu-1"),
+            ("eu", 2, json!({}), "no entry for pod 2"),
+            ("eu", 0, json!({ "raft": { "elections": 1 } }), "elections"),
+            ("eu", 0, json!({ "raft": 1 }), "raft must be a map"),
+        ] {
+            let error = release(region, &config).configure(index, &current).unwrap_err();
+            assert!(error.to_string().contains(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! The flags and files that `hanse server init` and `hanse server join` share.
+
+use crate::app::App;
+use clap::{Args, value_parser};
+use hanse_api::name::{check_label, check_subdomain};
+use hanse_local::error::{Error, ErrorClass, Result};
+use hanse_local::files;
+use hanse_runtime::config::{load, parse_text};
+use hanse_runtime::pki;
+use hanse_runtime::supervisor::error_chain;
+use hanse_server::config::TlsConfig;
+use hanse_server::keys::public_certificate;
+use hanse_server::membership::join::{ServerAssignment, ServerDescription, build_config};
+use hanse_server::{ServerConfig, ServerError};
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::{Path, PathBuf};
+
+/// The directory that the systemd unit uses.
+const DEFAULT_DIR: &str = "/var/lib/hanse";
+
+/// Options that describe a new server.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct SetupArgs {
+    /// Unique name of the server, such as eu-1
+    #[arg(long, value_name = "NAME")]
+    pub(crate) name: String,
+    /// DNS name or IP address at which clients, servers and agents reach this server (not a load balancer)
+    #[arg(long, value_name = "HOST")]
+    pub(crate) address: String,
+    /// IP address to listen on [default: --address, or 0.0.0.0 if that is a DNS name]
+    #[arg(long, value_name = "IP")]
+    pub(crate) listen: Option<IpAddr>,
+    /// TCP port of the gateway, for clients
+    #[arg(long, value_name = "PORT", default_value_t = 8443, value_parser = value_parser!(u16).range(1..))]
+    pub(crate) gateway_port: u16,
+    /// TCP port for Raft traffic between servers
+    #[arg(long, value_name = "PORT", default_value_t = 8444, value_parser = value_parser!(u16).range(1..))]
+    pub(crate) raft_port: u16,
+    /// UDP port for agent tunnels
+    #[arg(long, value_name = "PORT", default_value_t = 8445, value_parser = value_parser!(u16).range(1..))]
+    pub(crate) tunnel_port: u16,
+    /// Directory for the server's configuration, keys and data
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_DIR)]
+    pub(crate) dir: PathBuf,
+    /// File with a certificate chain that browsers trust (reloaded when it changes)
+    #[arg(long, value_name = "FILE", requires = "public_key")]
+    pub(crate) public_cert: Option<PathBuf>,
+    /// File with the private key of --public-cert
+    #[arg(long, value_name = "FILE", requires = "public_cert")]
+    pub(crate) public_key: Option<PathBuf>,
+    /// Run the server in the foreground afterwards, and skip the setup if it has been done
+    #[arg(long)]
+    pub(crate) start: bool,
+}
+
+impl SetupArgs {
+    /// Validates the flags, and returns the name and addresses of the server.
+    pub(super) fn describe(&self) -> Result<ServerDescription> {
+        check_label(&self.name).map_err(|reason| Error::usage(format!("--name {:?}: {reason}", self.name)))?;
+        let host = url_host(&self.address).ok_or_else(|| {
+            Error::usage(format!(
+                "--address {:?} is not a host that others can reach",
+                self.address
+            ))
+            .with_hint("use this machine's DNS name or IP address, without a scheme or port")
+        })?;
+        if self.gateway_port == self.raft_port {
+            return Err(Error::usage("--gateway-port and --raft-port must differ"));
+        }
+        // A bad certificate must be reported before a token is spent.
+        self.has_public_certificate_for(&host)?;
+        Ok(ServerDescription {
+            name: self.name.clone(),
+            gateway: format!("https://{host}:{}", self.gateway_port),
+            raft: format!("{host}:{}", self.raft_port),
+            tunnel: format!("{host}:{}", self.tunnel_port),
+            version: String::new(),
+        })
+    }
+
+    /// Returns true if the gateway serves the public certificate at `host`.
+    pub(super) fn has_public_certificate_for(&self, host: &str) -> Result<bool> {
+        let Some((cert, key)) = self.public_cert.as_deref().zip(self.public_key.as_deref()) else {
+            return Ok(false);
+        };
+        let pair = public_certificate::inspect(cert, key).map_err(|error| Error::usage(error_chain(&error)))?;
+        Ok(pair.covers(host))
+    }
+}
+
+/// Returns `address` as the host of a URL, or `None` if it is neither a DNS name nor the IP address of one machine.
+fn url_host(address: &str) -> Option<String> {
+    match address.parse::<IpAddr>() {
+        Ok(ip) if ip.is_unspecified() || ip.is_multicast() => None,
+        Ok(IpAddr::V4(ip)) => Some(ip.to_string()),
+        Ok(IpAddr::V6(ip)) => Some(format!("[{ip}]")),
+        Err(_) if address.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') => None,
+        Err(_) => Some(address.to_ascii_lowercase()).filter(|name| check_subdomain(name).is_ok()),
+    }
+}
+
+/// Converts an error of the server library.
+pub(super) fn server_error(error: ServerError) -> Error {
+    Error::failed(error_chain(&error))
+}
+
+/// Returns the command that joins a server to the installation at `url`.
+pub(super) fn join_command(url: &str) -> String {
+    format!("hanse server join {url} --token-file FILE --name NAME --address HOST")
+}
+
+/// The directory of a server. Its configuration is written last, and marks the setup as complete.
+#[derive(Clone, Debug)]
+pub(crate) struct ServerDir(PathBuf);
+
+impl ServerDir {
+    /// Describes the directory at `path`, which need not exist.
+    pub(crate) fn new(path: &Path) -> Result<Self> {
+        files::absolute(path).map(Self)
+    }
+
+    /// Returns its absolute path.
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Returns the path of the configuration.
+    pub(crate) fn config(&self) -> PathBuf {
+        self.0.join("server.toml")
+    }
+
+    /// Returns the path of the CA certificate.
+    pub(crate) fn ca(&self) -> PathBuf {
+        self.0.join("ca.pem")
+    }
+
+    /// Returns the path of the first administrator's access key.
+    pub(crate) fn admin_key(&self) -> PathBuf {
+        self.0.join("admin.key")
+    }
+
+    /// Returns the path of the data directory.
+    pub(crate) fn data(&self) -> PathBuf {
+        self.0.join("data")
+    }
+
+    fn key(&self) -> PathBuf {
+        self.0.join("server-key.pem")
+    }
+
+    /// Returns the configuration if the setup is complete. Fails if it belongs to a server other than `name`.
+    pub(super) fn completed(&self, name: &str) -> Result<Option<ServerConfig>> {
+        if !self.config().exists() {
+            return Ok(None);
+        }
+        let config: ServerConfig = load(&self.config()).map_err(|error| Error::usage(error.to_string()))?;
+        if config.name != name {
+            let message = format!("{} already belongs to the server {}", self.0.display(), config.name);
+            return Err(Error::new(ErrorClass::Conflict, message).with_hint("check --name, or choose another --dir"));
+        }
+        Ok(Some(config))
+    }
+
+    /// Returns the error for a directory with data or keys that a new setup would make useless.
+    pub(super) fn leftovers_error(&self) -> Error {
+        let message = format!(
+            "{} has the data or keys of a server, but no server.toml",
+            self.0.display()
+        );
+        Error::new(ErrorClass::Conflict, message)
+            .with_hint("repeat the command that was interrupted, restore server.toml, or use an empty directory")
+    }
+
+    /// Returns the server's private key. That of an earlier attempt is reused, because a token may be bound to it.
+    pub(super) fn load_or_generate_key(&self) -> Result<String> {
+        if let Some(key) = files::read(&self.key())? {
+            return Ok(key);
+        }
+        let pair = pki::generate_key_pair().map_err(|e| Error::failed(format!("cannot generate a key: {e}")))?;
+        files::write(&self.key(), pair.key.as_bytes(), files::PRIVATE)?;
+        Ok(pair.key)
+    }
+
+    /// Builds the configuration of a server in this directory.
+    pub(super) fn build_config(&self, args: &SetupArgs, assignment: &ServerAssignment) -> Result<ServerConfig> {
+        let tls = TlsConfig {
+            ca: self.ca(),
+            ca_key: self.0.join("ca-key.pem"),
+            cert: self.0.join("server.pem"),
+            key: self.key(),
+            seal_key: self.0.join("seal.key"),
+            public_cert: args.public_cert.as_deref().map(files::absolute).transpose()?,
+            public_key: args.public_key.as_deref().map(files::absolute).transpose()?,
+            keyring: None,
+        };
+        let listen = args.listen.or_else(|| args.address.parse().ok());
+        let listen = listen.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+        build_config(assignment, tls, &self.data(), listen).map_err(server_error)
+    }
+
+    /// Writes the server's certificate, and then its configuration.
+    pub(super) fn complete(&self, config: &ServerConfig, cert_pem: &str) -> Result<()> {
+        let text = config_text(config)?;
+        parse_text::<ServerConfig>(&text, &self.config()).map_err(|error| Error::usage(error.to_string()))?;
+        files::write(&config.tls.cert, cert_pem.as_bytes(), files::PUBLIC)?;
+        files::write(&self.config(), text.as_bytes(), files::PUBLIC)
+    }
+
+    /// Prints how to start the server.
+    pub(super) fn print_start_command(&self, app: &App) -> Result<()> {
+        let command = if self.0 == Path::new(DEFAULT_DIR) {
+            "systemctl enable --now hanse-server".to_owned()
+        } else {
+            format!("hanse server --config {}", self.config().display())
+        };
+        app.output.line(&format!("\nStart the server:\n  {command}"))
+    }
+}
+
+/// Returns the contents of `server.toml`.
+pub(super) fn config_text(config: &ServerConfig) -> Result<String> {
+    let text =
+        toml::to_string(config).map_err(|e| Error::failed(format!("cannot serialize the configuration: {e}")))?;
+    Ok(format!(
+        "# After editing, run `hanse config check FILE` and restart the server.\n{text}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn address_is_a_dns_name_or_the_ip_address_of_one_machine() {
+        for (address, host) in [
+            ("EU.example.com", "eu.example.com"),
+            ("10.0.0.1", "10.0.0.1"),
+            ("::1", "[::1]"),
+        ] {
+            assert_eq!(url_host(address).as_deref(), Some(host));
+        }
+        for address in [
+            "",
+            "0.0.0.0",
+            "::",
+            "224.0.0.1",
+            "10.0.0.256",
+            "eu:8443",
+            "https://eu",
+            "a b",
+        ] {
+            assert_eq!(url_host(address), None, "{address}");
+        }
+    }
+}

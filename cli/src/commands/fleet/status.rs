@@ -1,0 +1,292 @@
+//! `hanse status`: an overview of regions, servers, agents and tenant clusters.
+
+use crate::app::App;
+use crate::client::Served;
+use crate::commands::tenants::list;
+use crate::objects;
+use crate::output::Format;
+use crate::output::style::Painter;
+use crate::output::table::Table;
+use hanse_api::fleet::{Cluster, GroupProgress, Region, Server};
+use hanse_api::kinds::ANNOTATION_REGION;
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::virtual_cluster_instance::host;
+use hanse_api::{Condition, Timestamp};
+use hanse_local::error::{ErrorClass, Result};
+use hanse_local::installation::Installation;
+use hanse_local::service::Service;
+use serde::Serialize;
+
+/// Data shown by `status`. `-o json` and `-o yaml` print it unchanged.
+#[derive(Debug, Default, Serialize)]
+struct StatusReport {
+    server: String,
+    regions: Vec<Served<Region>>,
+    servers: Vec<Served<Server>>,
+    clusters: Vec<Served<Cluster>>,
+    tenants: Vec<Served<VirtualClusterInstance>>,
+}
+
+/// Runs `hanse status`.
+pub(crate) async fn status(app: &App, format: Format) -> Result<()> {
+    let management = app.management()?;
+    let apis = (management.api(), management.api(), management.api(), management.api());
+    let lists_result = futures::try_join!(apis.0.list(), apis.1.list(), apis.2.list(), apis.3.list());
+    let (regions, servers, clusters, tenants) = match lists_result {
+        Ok(lists) => lists,
+        Err(error) if error.kind() == ErrorClass::Unreachable => {
+            let local = local_hint(app);
+            return Err(if local.is_empty() {
+                error
+            } else {
+                error.with_hint(local)
+            });
+        }
+        Err(error) => return Err(error),
+    };
+    let server = management.http().base().to_string();
+    let status = StatusReport {
+        server,
+        regions,
+        servers,
+        clusters,
+        tenants,
+    };
+    let text = render(&status, app.clock.wall(), format == Format::Wide, app.output.out);
+    app.output.show(format, &status, &text)
+}
+
+/// Returns a hint that lists the running local processes, for when no gateway is reachable.
+fn local_hint(app: &App) -> String {
+    let Ok(layout) = app.layout() else { return String::new() };
+    let Ok(Some(installation)) = Installation::load(&layout) else {
+        return String::new();
+    };
+    let services = Service::all(&layout, &installation.plan);
+    let running: Vec<String> = services
+        .iter()
+        .filter(|s| s.running().is_some())
+        .map(Service::display_name)
+        .collect();
+    if running.is_empty() {
+        return "the local installation is not running: start it with `hanse up`".to_owned();
+    }
+    format!(
+        "running local processes: {}; start the rest with `hanse up`",
+        running.join(", ")
+    )
+}
+
+fn render(status: &StatusReport, now: Timestamp, wide: bool, paint: Painter) -> String {
+    let mut out = String::new();
+    let mut section = |title: &str, table: Option<Table>, rest: &str| {
+        if !out.is_empty() {
+            out.push('\n');
+        }
+        out.push_str(&format!("{}\n", paint.bold(title)));
+        match table {
+            Some(table) => out.push_str(&table.render(paint)),
+            None if rest.is_empty() => out.push_str("none yet\n"),
+            None => {}
+        }
+        out.push_str(rest);
+    };
+    let non_empty = |count: usize, table: Table| (count > 0).then_some(table);
+    section("Regions", non_empty(status.regions.len(), regions(&status.regions)), "");
+    section(
+        "Servers",
+        non_empty(status.servers.len(), servers(&status.servers, wide)),
+        &super::server::settings_warnings(&status.servers),
+    );
+    let table = agents(&status.clusters, &status.servers, &status.tenants, wide);
+    section(
+        "Agents",
+        non_empty(status.clusters.len(), table),
+        &agent_messages(&status.clusters),
+    );
+    let tenants = list::table(&status.tenants, now, wide);
+    let hint = if status.tenants.is_empty() {
+        "none; create one with `hanse create NAME`\n"
+    } else {
+        ""
+    };
+    section("Tenants", non_empty(status.tenants.len(), tenants), hint);
+    out
+}
+
+fn regions(regions: &[Served<Region>]) -> Table {
+    let mut table = Table::new(&["NAME", "COORDINATOR", "EPOCH", "STATE"]);
+    for region in regions {
+        table.row(vec![
+            region.name().to_owned(),
+            region.status.coordinator.clone(),
+            region.status.coordinator_epoch.to_string(),
+            super::drain::state(region).to_owned(),
+        ]);
+    }
+    table
+}
+
+/// Builds the table of servers, with one row per server and Raft group.
+fn servers(servers: &[Served<Server>], wide: bool) -> Table {
+    let mut headers = vec!["NAME", "REGION", "ONLINE", "GROUP", "ROLE", "TERM", "APPLIED", "LAG"];
+    if wide {
+        headers.extend(["LEADER", "REVISION", "VERSION", "GATEWAY"]);
+    }
+    let mut table = Table::new(&headers);
+    for server in servers {
+        let (spec, status) = (&server.spec, &server.status);
+        for group in status
+            .groups
+            .iter()
+            .map(Some)
+            .chain(status.groups.is_empty().then_some(None))
+        {
+            let cell = |read: fn(&GroupProgress) -> String| group.map(read).unwrap_or_default();
+            table.row(vec![
+                server.name().to_owned(),
+                spec.region.clone(),
+                if status.online { "yes" } else { "no" }.to_owned(),
+                cell(super::server::group_name),
+                cell(|group| group.role.clone()),
+                cell(|group| group.term.to_string()),
+                cell(|group| group.applied_index.to_string()),
+                cell(|group| objects::cell(group.lag)),
+                cell(|group| group.leader.clone()),
+                cell(|group| group.revision.to_string()),
+                status.version.clone(),
+                spec.gateway.clone(),
+            ]);
+        }
+    }
+    table
+}
+
+/// Returns the servers that report a session with the cluster's agent. This is more current than the cluster's own
+/// status, which changes only after a grace period.
+fn sessions<'a>(servers: &'a [Served<Server>], cluster: &str) -> Vec<&'a str> {
+    let has_session = |server: &&Served<Server>| server.status.agents.iter().any(|agent| agent == cluster);
+    servers.iter().filter(has_session).map(|object| object.name()).collect()
+}
+
+/// Returns one line for each cluster whose agent was revoked or does not run the version of the servers.
+pub(crate) fn agent_messages(clusters: &[Served<Cluster>]) -> String {
+    let message = |cluster: &Served<Cluster>| {
+        if is_revoked(cluster) {
+            return Some(format!("{}\n", cluster.status.message.as_str()));
+        }
+        let Condition { reason, message, .. } = cluster.status.agent_up_to_date().filter(|c| c.is_false())?;
+        Some(format!("{}: {reason}: {message}\n", cluster.name()))
+    };
+    clusters.iter().filter_map(message).collect()
+}
+
+/// Returns true if the cluster's agent was revoked and has not been replaced.
+pub(crate) fn is_revoked(cluster: &Cluster) -> bool {
+    cluster.status.reason == "AgentRevoked"
+}
+
+/// Builds the table of connected clusters and their agents.
+pub(crate) fn agents(
+    clusters: &[Served<Cluster>],
+    servers: &[Served<Server>],
+    tenants: &[Served<VirtualClusterInstance>],
+    wide: bool,
+) -> Table {
+    let mut headers = vec!["CLUSTER", "REGION", "ONLINE", "SESSIONS", "PHASE", "TENANTS", "VERSION"];
+    if wide {
+        headers.push("MESSAGE");
+    }
+    let mut table = Table::new(&headers);
+    for cluster in clusters {
+        let name = cluster.name();
+        let hosted = tenants.iter().filter(|t| host(t) == name).count();
+        let region = objects::annotation(&cluster.metadata, ANNOTATION_REGION);
+        let sessions = sessions(servers, name);
+        let mut row = vec![
+            name.to_owned(),
+            region.to_owned(),
+            if sessions.is_empty() { "no" } else { "yes" }.to_owned(),
+            sessions.join(","),
+            if is_revoked(cluster) {
+                "Revoked".to_owned()
+            } else {
+                cluster.status.phase.clone()
+            },
+            hosted.to_string(),
+            cluster.status.agent_version.clone(),
+        ];
+        if wide {
+            row.push(cluster.status.message.clone());
+        }
+        table.row(row);
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::decoded;
+    use serde_json::json;
+
+    #[test]
+    fn renders_all_sections() {
+        let status = StatusReport {
+            server: "https://a".into(),
+            regions: [json!({"metadata": {"name": "eu"}, "status": {"coordinator": "eu-1", "coordinatorEpoch": 7}})]
+                .map(decoded)
+                .into(),
+            servers: [
+                json!({
+                    "metadata": {"name": "eu-1"},
+                    "spec": {"region": "eu"},
+                    "status": {"online": true, "agents": ["eu"], "groups": [
+                        {"group": 0, "role": "Leader", "term": 3, "appliedIndex": 90, "lag": 0},
+                        {"group": 1, "role": "Follower", "term": 2, "appliedIndex": 1200, "lag": 4},
+                    ]},
+                }),
+                json!({"metadata": {"name": "us-1"}, "spec": {"region": "us"}, "status": {"online": false}}),
+            ]
+            .map(decoded)
+            .into(),
+            clusters: [
+                json!({"metadata": {"name": "eu", "annotations": {ANNOTATION_REGION: "eu"}},
+                                  "status": {"online": true, "phase": "Initialized", "agentVersion": "1.1.0",
+                                             "conditions": [{"type": "AgentUpToDate", "status": "False",
+                                                             "reason": "ManualUpgrade", "message": "upgrade it"}]}}),
+                json!({"metadata": {"name": "us", "annotations": {ANNOTATION_REGION: "us"}},
+                                  "status": {"online": true, "phase": "Initialized"}}),
+                json!({"metadata": {"name": "ap", "annotations": {ANNOTATION_REGION: "ap"}},
+                       "status": {"phase": "Failed", "reason": "AgentRevoked", "message": "what to do"}}),
+            ]
+            .map(decoded)
+            .into(),
+            tenants: vec![],
+        };
+        let text = render(&status, Timestamp::from_millis(0), false, Painter::new(false));
+        let expected = "\
+Regions
+NAME   COORDINATOR   EPOCH   STATE
+eu     eu-1          7       Active
+
+Servers
+NAME   REGION   ONLINE   GROUP        ROLE       TERM   APPLIED   LAG
+eu-1   eu       yes      management   Leader     3      90        0
+eu-1   eu       yes      tenants      Follower   2      1200      4
+us-1   us       no       -            -          -      -         -
+
+Agents
+CLUSTER   REGION   ONLINE   SESSIONS   PHASE         TENANTS   VERSION
+eu        eu       yes      eu-1       Initialized   0         1.1.0
+us        us       no       -          Initialized   0         -
+ap        ap       no       -          Revoked       0         -
+eu: ManualUpgrade: upgrade it
+what to do
+
+Tenants
+none; create one with `hanse create NAME`
+";
+        assert_eq!(text, expected);
+    }
+}

@@ -1,0 +1,6 @@
+//! Node pools, machines and GPUs.
+
+pub(crate) mod gpus;
+pub(crate) mod node;
+pub(crate) mod node_process;
+pub(crate) mod reservation;

@@ -1,0 +1,104 @@
+//! `hanse node create`: claims one machine from a provider.
+
+use super::{claim, tables};
+use crate::app::App;
+use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs, parse_pair};
+use crate::output::progress::Step;
+use crate::output::table::sanitize;
+use crate::tenant;
+use clap::{ArgGroup, Args};
+use hanse_api::kinds::NODE_CLAIMS;
+use hanse_api::name::check_subdomain;
+use hanse_api::nodes::NodeClaim;
+use hanse_api::nodes::claim::NodeClaimSpec;
+use hanse_api::nodes::scheduling::{Operator, Requirement};
+use hanse_local::error::{Error, Result};
+
+const EXAMPLES: &str = "\
+Examples:
+  hanse node create workstation --type simulated.h100x1
+  hanse node create builder --provider simulated --resource cpu=16 --require karpenter.sh/capacity-type=on-demand
+  hanse node create extra --type simulated.l4x1 --tenant train";
+
+/// Options of `node create`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES, group(ArgGroup::new("source").required(true).args(["node_type", "provider"])))]
+pub(crate) struct CreateArgs {
+    /// Name of the node claim
+    name: String,
+    #[command(flatten)]
+    project: ProjectArgs,
+    /// Node type, as `hanse node types` lists it
+    #[arg(long = "type", value_name = "NAME")]
+    node_type: Option<String>,
+    /// Provider whose cheapest suitable node type is chosen
+    #[arg(long, value_name = "NAME")]
+    provider: Option<String>,
+    /// Resource that the machine must have at least, such as nvidia.com/gpu=8 (repeatable)
+    #[arg(long, value_name = "NAME=AMOUNT", value_parser = parse_pair)]
+    resource: Vec<(String, String)>,
+    /// Property that the node type must have, such as hanse.dev/gpu-model=h100,a100 (repeatable)
+    #[arg(long, value_name = "KEY=VALUES", value_parser = parse_pair)]
+    require: Vec<(String, String)>,
+    /// Property that is passed to the provider (repeatable)
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
+    property: Vec<(String, String)>,
+    /// Tenant cluster that the machine joins [default: none, a standalone machine]
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<String>,
+    /// Node profile [default: the project's]
+    #[arg(long, value_name = "NAME", requires = "tenant")]
+    profile: Option<String>,
+    /// Return as soon as the claim exists
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    timeout: TimeoutArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+impl CreateArgs {
+    fn spec(&self) -> NodeClaimSpec {
+        let requirement = |(key, values): &(String, String)| Requirement {
+            key: key.clone(),
+            operator: Operator::In,
+            values: values.split(',').map(str::to_owned).collect(),
+        };
+        NodeClaimSpec {
+            provider_ref: self.provider.clone().unwrap_or_default(),
+            type_ref: self.node_type.clone().unwrap_or_default(),
+            requirements: self.require.iter().map(requirement).collect(),
+            desired_capacity: self.resource.iter().cloned().collect(),
+            properties: self.property.iter().cloned().collect(),
+            v_cluster_ref: self.tenant.clone().unwrap_or_default(),
+            profile_ref: self.profile.clone().unwrap_or_default(),
+            ..NodeClaimSpec::default()
+        }
+    }
+}
+
+/// Runs `hanse node create`.
+pub(super) async fn create(app: &App, args: &CreateArgs) -> Result<()> {
+    let (name, project) = (&args.name, &args.project.project);
+    check_subdomain(name).map_err(|problem| Error::usage(format!("invalid name {name:?}: {problem}")))?;
+    let management = app.management()?;
+    tenant::require_project(&management, project).await?;
+    let claim = NodeClaim::new(&NODE_CLAIMS, "", name, args.spec());
+    let mut created = management.api().project(project).create(&claim).await?;
+    if !args.no_wait {
+        let mut step = Step::start(app.output, &app.clock, &format!("node {name}"));
+        let is_done = |current: &NodeClaim| matches!(tables::phase(current), "Available" | "Failed");
+        let outcome = claim::wait(&management, &created, &mut step, args.timeout.timeout, is_done).await?;
+        created = outcome.ok_or_else(|| Error::failed(format!("node claim {name} was deleted in the meantime")))?;
+        if tables::phase(&created) == "Failed" {
+            let message = format!("node claim {name} failed: {}", sanitize(tables::message(&created)));
+            return Err(Error::failed(message).with_hint(format!(
+                "read `hanse node logs {name} --project {project}`, then remove the claim with `hanse node release`"
+            )));
+        }
+        step.done("available");
+    }
+    let text = claim::describe(&created, app.clock.wall(), app.output.out);
+    app.output.show(args.output.output, &created, &text)
+}

@@ -1,0 +1,143 @@
+//! `hanse nodes`: shows the nodes of a tenant cluster, and follows their changes.
+
+use super::overview::{Entry, Overview};
+use crate::app::App;
+use crate::client::ManagementClient;
+use crate::client::watch::Changes;
+use crate::duration::parse_timeout;
+use crate::flags::{OutputArgs, ProjectArgs};
+use crate::output::Format;
+use crate::output::progress::format_duration;
+use crate::output::style::Painter;
+use crate::output::table::sanitize;
+use crate::tenant::Instance;
+use clap::Args;
+use hanse_api::nodes::{NodeClaim, NodePoolSet};
+use hanse_local::error::{Error, ErrorClass, Result};
+use std::time::Duration;
+
+/// Minimum interval between two reads of a watch.
+const MIN_READ_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for which a watch keeps trying while no server responds.
+const MAX_OUTAGE: Duration = Duration::from_secs(120);
+
+/// Options of `nodes`.
+#[derive(Debug, Args)]
+pub(crate) struct NodesArgs {
+    /// Name of the tenant cluster
+    name: String,
+    #[command(flatten)]
+    project: ProjectArgs,
+    /// Print changes until the tenant cluster has released its last node, and no pod waits for one
+    #[arg(short, long)]
+    watch: bool,
+    /// Keep watching after that
+    #[arg(long, requires = "watch")]
+    forever: bool,
+    /// Maximum time to watch, such as 90s or 5m [default: no limit]
+    #[arg(long, requires = "watch", value_name = "TIME", value_parser = parse_timeout)]
+    timeout: Option<Duration>,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Runs `hanse nodes`.
+pub(crate) async fn nodes(app: &App, args: &NodesArgs) -> Result<()> {
+    let (management, name, format) = (app.management()?, &args.name, args.output.output);
+    let instance = Instance::tenant(&management, &args.project.project, name)
+        .require()
+        .await?;
+    let overview = Overview::load(&management, &args.project.project, name).await?;
+    if !app.output.print_document(format, &overview)? {
+        let tables = overview.render(app.clock.wall(), format == Format::Wide, app.output.out);
+        app.output.print(&tables)?;
+        if instance.status.is_asleep() {
+            app.output
+                .note(&format!("{name} is asleep, so its pools have no nodes"));
+        } else if tables.is_empty() {
+            app.output.note(&format!(
+                "{name} has no node pools; declare them in privateNodes.autoNodes, as the template gpu does"
+            ));
+        }
+    }
+    match args.watch {
+        true => watch(app, &management, args, overview).await,
+        false => Ok(()),
+    }
+}
+
+async fn watch(app: &App, management: &ManagementClient, args: &NodesArgs, mut shown: Overview) -> Result<()> {
+    let (name, format, start) = (&args.name, args.output.output, app.clock.mono());
+    let (mut had_nodes, mut outage_since) = (false, None);
+    let until = if args.forever || shown.has_static_nodes() {
+        ""
+    } else if shown.is_idle() {
+        ", which has no nodes and no pods that wait for one"
+    } else {
+        " until it has released its last node"
+    };
+    app.output.note(&format!("\nwatching {name}{until}; Ctrl-C stops"));
+    let project = &args.project.project;
+    let claims = management.api::<NodeClaim>().project(project).watch_path(None);
+    let pools = management.api::<NodePoolSet>().project(project).watch_path(Some(name));
+    let mut changes = Changes::new(vec![claims, pools], MIN_READ_INTERVAL);
+    loop {
+        had_nodes |= !shown.claims.is_empty();
+        if had_nodes && shown.is_idle() && !args.forever {
+            app.output.note(&format!("{name} has no nodes left"));
+            return Ok(());
+        }
+        if let Some(timeout) = args.timeout.filter(|timeout| app.clock.mono() >= start + *timeout) {
+            let message = format!("stopped watching {name} after {}", format_duration(timeout));
+            let hint = format!("run `hanse nodes {name} --project {project}` for its state");
+            return Err(Error::new(ErrorClass::TimedOut, message).with_hint(hint));
+        }
+        let left = args
+            .timeout
+            .map(|limit| (start + limit).saturating_sub(app.clock.mono()));
+        changes.next(management.http(), left.unwrap_or(Duration::MAX)).await;
+        let loaded = reload(management, args, &shown).await;
+        let now = app.clock.mono();
+        let current = match loaded {
+            Ok(current) => current,
+            Err(error) if error.kind().retryable() && now < outage_since.unwrap_or(now) + MAX_OUTAGE => {
+                if outage_since.is_none() {
+                    app.output.note(&format!("{error}; trying again"));
+                    outage_since = Some(now);
+                }
+                changes.close();
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
+        outage_since = None;
+        if matches!(format, Format::Table | Format::Wide) {
+            for entry in current.changes_since(&shown) {
+                app.output
+                    .line(&line(now.saturating_sub(start), entry, app.output.out))?;
+            }
+        } else if current != shown {
+            app.output.print(if format == Format::Yaml { "---\n" } else { "" })?;
+            app.output.print_document(format, &current)?;
+        }
+        shown = current;
+    }
+}
+
+/// Reads the current state. It fails if the tenant cluster is gone, unless the release of nodes remains to be shown.
+async fn reload(management: &ManagementClient, args: &NodesArgs, shown: &Overview) -> Result<Overview> {
+    if shown.claims.is_empty() {
+        Instance::tenant(management, &args.project.project, &args.name)
+            .require()
+            .await?;
+    }
+    Overview::load(management, &args.project.project, &args.name).await
+}
+
+fn line(elapsed: Duration, entry: Entry, paint: Painter) -> String {
+    let (minutes, seconds) = (elapsed.as_secs() / 60, elapsed.as_secs() % 60);
+    let time = paint.dim(&format!("{minutes:>3}:{seconds:02}"));
+    let state = paint.state(&format!("{:<12}", sanitize(entry.state)));
+    let (subject, detail) = (sanitize(entry.subject), sanitize(entry.detail));
+    format!("{time}   {subject:<28}   {state}   {detail}")
+}

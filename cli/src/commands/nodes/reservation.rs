@@ -1,0 +1,170 @@
+//! `hanse reservation`: holds GPUs of one model for a project during a time window.
+
+use crate::app::App;
+use crate::client::Served;
+use crate::duration::parse_ttl;
+use crate::flags::{OutputArgs, ProjectArgs};
+use crate::objects;
+use crate::output::table::Table;
+use clap::{ArgGroup, Args, Subcommand};
+use hanse_api::Timestamp;
+use hanse_api::kinds::GPU_RESERVATIONS;
+use hanse_api::name::check_subdomain;
+use hanse_api::nodes::GpuReservation;
+use hanse_api::nodes::gpu_reservation::GpuReservationSpec;
+use hanse_local::error::{Error, Result};
+use std::time::Duration;
+
+const EXAMPLES: &str = "\
+Examples:
+  hanse reservation create launch --project ml --model h100 --gpus 16 --duration 7d
+  hanse reservation create exam --model l4 --gpus 8 --start 2040-03-01T08:00:00Z --end 2040-03-01T18:00:00Z";
+
+/// The subcommands of `reservation`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ReservationCommand {
+    /// Hold GPUs for a project; it fails unless they fit beside the other reservations
+    Create(CreateArgs),
+    /// List reservations
+    #[command(visible_alias = "ls")]
+    List {
+        /// Only list the reservations of this project
+        #[arg(short, long, value_name = "NAME")]
+        project: Option<String>,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Delete a reservation; the project keeps the nodes that it has
+    Delete {
+        /// Name of the reservation
+        name: String,
+    },
+}
+
+/// Options of `reservation create`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES, group(ArgGroup::new("window").required(true).args(["end", "duration"])))]
+pub(crate) struct CreateArgs {
+    /// Name of the reservation
+    name: String,
+    #[command(flatten)]
+    project: ProjectArgs,
+    /// GPU model, as `hanse gpus` lists it
+    #[arg(long, value_name = "NAME")]
+    model: String,
+    /// Number of GPUs
+    #[arg(long, value_name = "N")]
+    gpus: u32,
+    /// Start of the window, such as 2040-03-01T08:00:00Z [default: now]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    start: Option<Timestamp>,
+    /// End of the window
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    end: Option<Timestamp>,
+    /// Length of the window, such as 12h or 7d
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+    duration: Option<Duration>,
+}
+
+impl CreateArgs {
+    fn spec(&self, now: Timestamp) -> GpuReservationSpec {
+        let after_duration = self.duration.map(|duration| self.start.unwrap_or(now).plus(duration));
+        GpuReservationSpec {
+            project: self.project.project.clone(),
+            model: self.model.clone(),
+            gpus: self.gpus,
+            start: self.start,
+            end: self.end.or(after_duration),
+        }
+    }
+}
+
+fn parse_time(text: &str) -> std::result::Result<Timestamp, &'static str> {
+    let time = text.parse::<jiff::Timestamp>();
+    let time = time.map_err(|_| "must be a time with its offset, such as 2040-03-01T08:00:00Z")?;
+    Ok(Timestamp::from_millis(time.as_millisecond()))
+}
+
+/// Runs a subcommand of `reservation`.
+pub(crate) async fn reservation(app: &App, command: &ReservationCommand) -> Result<()> {
+    let management = app.management()?;
+    match command {
+        ReservationCommand::Create(args) => {
+            let (name, spec) = (&args.name, args.spec(app.clock.wall()));
+            check_subdomain(name).map_err(|problem| Error::usage(format!("invalid name {name:?}: {problem}")))?;
+            let reservation = GpuReservation::new(&GPU_RESERVATIONS, "", name, spec.clone());
+            objects::create(management.api(), &reservation).await?;
+            let (gpus, model, project, end) = (spec.gpus, &spec.model, &spec.project, objects::cell(spec.end));
+            let summary = format!("{name} created: {gpus} {model} GPUs for project {project}, until {end}");
+            app.output.line(&summary)
+        }
+        ReservationCommand::List { project, output } => {
+            let mut all = management.api::<GpuReservation>().list().await?;
+            all.retain(|reservation| project.as_ref().is_none_or(|name| *name == reservation.spec.project));
+            let table = table(&all).or_note("no reservations found; make one with `hanse reservation create`");
+            app.output.list(output.output, &all, &table)
+        }
+        ReservationCommand::Delete { name } => objects::delete(app, management.api::<GpuReservation>(), name).await,
+    }
+}
+
+fn table(reservations: &[Served<GpuReservation>]) -> Table {
+    let mut table = Table::new(&[
+        "NAME",
+        "PROJECT",
+        "MODEL",
+        "ALLOCATED",
+        "PHASE",
+        "START",
+        "END",
+        "MESSAGE",
+    ]);
+    for reservation in reservations {
+        let (spec, status) = (&reservation.spec, &reservation.status);
+        let unmet = status.conditions.iter().find(|condition| condition.is_false());
+        table.row(vec![
+            reservation.metadata.name.clone(),
+            spec.project.clone(),
+            spec.model.clone(),
+            format!("{}/{}", status.used, spec.gpus),
+            status.phase.clone(),
+            objects::cell(spec.start),
+            objects::cell(spec.end),
+            unmet.map(|condition| condition.message.clone()).unwrap_or_default(),
+        ]);
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::{Cli, Command};
+    use clap::Parser as _;
+
+    fn end_of(window: &str) -> Option<String> {
+        let line = format!("hanse reservation create a --model l4 --gpus 1 {window}");
+        let cli = Cli::try_parse_from(line.split_whitespace()).ok()?;
+        let Command::Reservation(ReservationCommand::Create(args)) = cli.command else {
+            panic!("{line}");
+        };
+        Some(objects::cell(args.spec(Timestamp::from_millis(0)).end))
+    }
+
+    #[test]
+    fn window_has_either_an_end_or_a_duration_from_its_start() {
+        for (window, expected) in [
+            ("--duration 1d", Some("1970-01-02T00:00:00Z")),
+            (
+                "--start 2040-03-01T08:00:00+02:00 --duration 1h",
+                Some("2040-03-01T07:00:00Z"),
+            ),
+            ("--end 2040-03-01T08:00:00Z", Some("2040-03-01T08:00:00Z")),
+            ("--end 2040-03-01T08:00:00Z --duration 1h", None),
+            ("--end 2040-03-01T08:00:00", None),
+            ("", None),
+        ] {
+            assert_eq!(end_of(window).as_deref(), expected, "{window}");
+        }
+    }
+}

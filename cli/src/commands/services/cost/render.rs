@@ -1,0 +1,204 @@
+//! Cost reports as tables and as CSV.
+
+use crate::output::style::Painter;
+use crate::output::table::{Table, sanitize};
+use hanse_api::Timestamp;
+use hanse_api::services::cost::{CostAccount, CostGrouping, CostReport, MeteredResource, Usage};
+use hanse_local::error::{Error, Result};
+
+const MICROS: u64 = 1_000_000;
+const HOUR: u64 = 3600;
+/// Decimals in CSV, with which amounts of money are exact.
+const CSV_DECIMALS: u32 = 6;
+/// Each resource, with the header of its column, and the name and the unit of its line items.
+const RESOURCES: [(MeteredResource, &str, &str, &str); 5] = [
+    (MeteredResource::ControlPlane, "AWAKE-HOURS", "control plane", "hours"),
+    (MeteredResource::Node, "NODE-HOURS", "node", "hours"),
+    (MeteredResource::Gpu, "GPU-HOURS", "gpu", "hours"),
+    (MeteredResource::Cpu, "CPU-HOURS", "cpu", "hours"),
+    (MeteredResource::Memory, "GIB-HOURS", "memory", "GiB-hours"),
+];
+
+/// What the lines of the output are for.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Layout {
+    /// The steps of the series, instead of the rows.
+    pub(super) series: bool,
+    /// Each line item, instead of their sums.
+    pub(super) items: bool,
+}
+
+/// Formats `number / unit`, rounded to the nearest.
+fn decimal(number: u64, unit: u64, decimals: u32) -> String {
+    let (scale, unit) = (10_u128.pow(decimals), u128::from(unit));
+    let scaled = (u128::from(number) * scale + unit / 2) / unit;
+    format!(
+        "{}.{:0width$}",
+        scaled / scale,
+        scaled % scale,
+        width = decimals as usize
+    )
+}
+
+/// Returns the columns that identify a row, each with its header.
+fn account_cells(account: &CostAccount, grouping: CostGrouping, uids: bool) -> Vec<(&'static str, String)> {
+    let mut cells = match grouping {
+        CostGrouping::Tenant => vec![
+            ("PROJECT", &account.project),
+            ("PROJECT-UID", &account.project_uid),
+            ("TENANT", &account.tenant),
+            ("TENANT-UID", &account.tenant_uid),
+            ("OWNER", &account.owner),
+        ],
+        CostGrouping::Project => vec![("PROJECT", &account.project), ("PROJECT-UID", &account.project_uid)],
+        CostGrouping::Owner => vec![("OWNER", &account.owner)],
+    };
+    cells.retain(|(header, _)| uids || !header.ends_with("-UID"));
+    cells.into_iter().map(|(header, cell)| (header, cell.clone())).collect()
+}
+
+/// Returns the figures of `usage`, in one line or in one line per item.
+fn figures(usage: &Usage, items: bool, decimals: u32) -> Vec<Vec<String>> {
+    let money = |micros| decimal(micros, MICROS, decimals);
+    let (mut sums, mut lines) = (Vec::new(), Vec::new());
+    for (resource, _, name, unit) in RESOURCES {
+        let (hours, mut sum) = (
+            |quantity| decimal(quantity, resource.quantity_per_hour(), decimals),
+            0_u64,
+        );
+        for item in usage.items.iter().filter(|item| item.resource == resource) {
+            sum = sum.saturating_add(item.quantity);
+            lines.push(vec![
+                name.into(),
+                item.name.clone(),
+                hours(item.quantity),
+                unit.into(),
+                money(item.cost_micros),
+                money(0),
+            ]);
+        }
+        sums.push(hours(sum));
+    }
+    let (asleep, saved) = (
+        decimal(usage.sleep_seconds, HOUR, decimals),
+        money(usage.savings_micros),
+    );
+    if !items {
+        sums.extend([asleep, money(usage.cost_micros), saved]);
+        return vec![sums];
+    }
+    if usage.sleep_seconds > 0 {
+        lines.push(vec![
+            "sleep".into(),
+            String::new(),
+            asleep,
+            "hours".into(),
+            money(0),
+            saved,
+        ]);
+    }
+    lines
+}
+
+/// Returns the headers and the lines.
+fn grid(report: &CostReport, layout: Layout, uids: bool, decimals: u32) -> (Vec<&'static str>, Vec<Vec<String>>) {
+    let cells = |account: &CostAccount| -> (Vec<_>, Vec<_>) {
+        account_cells(account, report.group_by, uids).into_iter().unzip()
+    };
+    let (mut headers, rows): (_, Vec<_>) = if layout.series {
+        let rows = report
+            .series
+            .iter()
+            .map(|point| (vec![point.start.to_string()], &point.usage));
+        (vec!["TIME"], rows.collect())
+    } else {
+        let rows = report.rows.iter().map(|row| (cells(&row.account).1, &row.usage));
+        (cells(&CostAccount::default()).0, rows.collect())
+    };
+    if layout.items {
+        headers.extend(["RESOURCE", "TYPE", "QUANTITY", "UNIT"]);
+    } else {
+        headers.extend(RESOURCES.map(|(_, header, ..)| header));
+        headers.push("SLEEP-HOURS");
+    }
+    headers.extend(["COST", "SAVED"]);
+    let mut lines = Vec::new();
+    for (names, usage) in rows {
+        let figures = figures(usage, layout.items, decimals).into_iter();
+        lines.extend(figures.map(|figures| [names.clone(), figures].concat()));
+    }
+    (headers, lines)
+}
+
+/// Returns the end of the part of the period that has been metered.
+fn metered_end(report: &CostReport) -> Timestamp {
+    report.end.min(report.metered_until).max(report.start)
+}
+
+/// Renders a table and the totals. Small amounts get more decimals, so that the first minute is visible.
+pub(super) fn table(report: &CostReport, layout: Layout, paint: Painter) -> String {
+    let decimals = if report.total.cost_micros < 100 * MICROS { 4 } else { 2 };
+    let (headers, lines) = grid(report, layout, false, decimals);
+    let mut table = Table::new(&headers);
+    lines.into_iter().for_each(|line| table.row(line));
+    let money = |micros| sanitize(format!("{} {}", decimal(micros, MICROS, decimals), report.currency));
+    format!(
+        "{}\nTotal from {} to {}: {}. Sleep saved {}.\n",
+        table.render(paint),
+        report.start,
+        metered_end(report),
+        money(report.total.cost_micros),
+        money(report.total.savings_micros)
+    )
+}
+
+/// Keeps a spreadsheet from evaluating a cell as a formula (CWE-1236), also if it splits cells at semicolons.
+fn escape_formula(cell: &str) -> String {
+    let cell = cell.replace(|c: char| c.is_control() || c == ';', " ");
+    match cell.trim_start().starts_with(['=', '+', '-', '@']) {
+        true => format!("'{cell}"),
+        false => cell,
+    }
+}
+
+/// Renders CSV with a header and without totals.
+pub(super) fn csv(report: &CostReport, layout: Layout) -> Result<String> {
+    let failed = |error: &dyn std::error::Error| Error::failed(format!("cannot write CSV: {error}"));
+    let (mut headers, lines) = grid(report, layout, true, CSV_DECIMALS);
+    headers.extend(["CURRENCY", "PERIOD-START", "PERIOD-END"]);
+    let shared = [
+        report.currency.clone(),
+        report.start.to_string(),
+        metered_end(report).to_string(),
+    ];
+    let mut writer = ::csv::Writer::from_writer(Vec::new());
+    let headers = headers.iter().map(|header| header.to_lowercase().replace('-', "_"));
+    writer.write_record(headers).map_err(|error| failed(&error))?;
+    for line in lines {
+        let cells = line.iter().chain(&shared).map(|cell| escape_formula(cell));
+        writer.write_record(cells).map_err(|error| failed(&error))?;
+    }
+    let bytes = writer.into_inner().map_err(|error| failed(&error))?;
+    String::from_utf8(bytes).map_err(|error| failed(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn csv_has_exact_amounts_and_no_formulas() {
+        let item = json!({ "resource": "gpu", "name": "\t@a;=b", "quantity": 5400, "costMicros": 1_000_001 });
+        let report = json!({ "groupBy": "owner", "rows": [{ "owner": "=SUM(1,2)", "items": [item] }] });
+        let layout = Layout {
+            series: false,
+            items: true,
+        };
+        let text = csv(&serde_json::from_value(report).unwrap(), layout).unwrap();
+        assert!(
+            text.contains("\n\"'=SUM(1,2)\",gpu,' @a =b,1.500000,hours,1.000001,0.000000,"),
+            "{text}"
+        );
+    }
+}

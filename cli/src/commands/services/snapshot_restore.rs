@@ -1,0 +1,170 @@
+//! `hanse snapshot restore`: restores a tenant cluster from a snapshot, or clones it.
+
+use crate::app::App;
+use crate::client::ManagementClient;
+use crate::client::management::path;
+use crate::commands::tenants::create::check_name;
+use crate::confirm::ConfirmArgs;
+use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
+use crate::output::progress::Step;
+use crate::tenant::{self, Instance};
+use crate::wait::{Progress, Wait};
+use clap::Args;
+use hanse_api::kinds::{SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::name::project_namespace;
+use hanse_api::services::restore::{RestorePhase, RestoreRequest, RestoreStatus};
+use hanse_api::services::snapshot::{Snapshot, SnapshotTrigger};
+use hanse_api::services::snapshot_rules::is_restorable;
+use hanse_api::tenants::InstanceKind;
+use hanse_api::tenants::virtual_cluster_instance::host;
+use hanse_local::error::{Error, Result};
+
+/// Options of `snapshot restore`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct SnapshotRestoreArgs {
+    /// Name of the tenant cluster that the snapshot was taken of
+    tenant: String,
+    /// Name of the snapshot [default: the latest manual or scheduled one]
+    snapshot: Option<String>,
+    #[command(flatten)]
+    project: ProjectArgs,
+    /// Create a new tenant cluster with this name from the snapshot, and leave the original as it is
+    #[arg(long, value_name = "NEW")]
+    into: Option<String>,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+    /// Do not take a snapshot of the current data first; the restore then cannot be undone
+    #[arg(long, conflicts_with = "into")]
+    skip_safety_snapshot: bool,
+    /// Do not wait for the restore to complete
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    timeout: TimeoutArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Runs `hanse snapshot restore`.
+pub(crate) async fn restore(app: &App, args: &SnapshotRestoreArgs) -> Result<()> {
+    args.into.as_deref().map(check_name).transpose()?;
+    let management = app.management()?;
+    let (name, project) = (args.into.as_ref().unwrap_or(&args.tenant), &args.project.project);
+    let url = format!("{}/restore", source_path(&management, args).await?);
+    let mut request = RestoreRequest {
+        snapshot: args.snapshot.clone().unwrap_or_default(),
+        into: args.into.clone().unwrap_or_default(),
+        skip_safety_snapshot: args.skip_safety_snapshot,
+        ..RestoreRequest::default()
+    };
+    if !args.confirm.yes && args.into.is_none() {
+        // The response names the snapshot, and repeats the code for the loss that was shown.
+        request = send(app, args.confirm.or(true), name, &format!("{url}?dryRun=All"), &request).await?;
+        request.id.clear();
+        let warning = format!(
+            "this restarts {name}, and replaces its objects with those in snapshot {}; objects that were created \
+             later are deleted, including volume claims",
+            request.snapshot
+        );
+        args.confirm.ask(app, &warning, "tenant cluster", name)?;
+    }
+    let RestoreRequest { snapshot, id, .. } = send(app, args.confirm, name, &url, &request).await?;
+    let summary = if args.no_wait {
+        format!("{name} is being restored from {snapshot}; see `hanse get {name} --project {project} -o yaml`")
+    } else {
+        let next = match wait(app, &management, args, name, &id).await?.safety_snapshot.as_str() {
+            "" => format!("use it with `hanse connect {name} --project {project}`"),
+            safety => format!("undo this with `hanse snapshot restore {name} {safety} --project {project}`"),
+        };
+        format!("{name} restored from {snapshot}; {next}")
+    };
+    let instance = Instance::tenant(&management, project, name).require().await?;
+    app.output.show(args.output.output, &instance, &summary)
+}
+
+/// Posts `request`, and confirms its loss unless it already has the code for that.
+async fn send(
+    app: &App,
+    confirm: ConfirmArgs,
+    name: &str,
+    url: &str,
+    request: &RestoreRequest,
+) -> Result<RestoreRequest> {
+    let management = &app.management()?;
+    let post = |code: String| async move {
+        let mut request = request.clone();
+        if !code.is_empty() {
+            request.confirm_loss = code;
+        }
+        management.post(url.to_owned(), &request).await
+    };
+    management.parse(&confirm.send(app, InstanceKind::Tenant, name, post).await?)
+}
+
+/// Returns the path of the tenant cluster, or that of the snapshot to clone if its tenant cluster was deleted.
+async fn source_path(management: &ManagementClient, args: &SnapshotRestoreArgs) -> Result<String> {
+    let namespace = project_namespace(&args.project.project);
+    let live = Instance::tenant(management, &args.project.project, &args.tenant)
+        .require()
+        .await;
+    let own = path(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), Some(&args.tenant));
+    if live.is_ok() && (args.into.is_none() || args.snapshot.is_none()) {
+        return Ok(own);
+    }
+    let mut all: Vec<Snapshot> = match management.api().within(Some(&namespace)).list_strictly().await {
+        Ok(all) => all,
+        Err(error) => return Err(live.err().unwrap_or(error)),
+    };
+    all.retain(|found| match &args.snapshot {
+        _ if found.spec.tenant != args.tenant => false,
+        Some(name) => found.metadata.name == *name,
+        None => is_restorable(found) && found.status.trigger != SnapshotTrigger::Restore,
+    });
+    match (live, all.iter().max_by_key(|found| found.status.sequence)) {
+        (live, None) => live.map(|_| own),
+        (Ok(live), Some(found)) if live.metadata.uid == found.spec.tenant_uid => Ok(own),
+        (Err(error), Some(_)) if args.into.is_none() => {
+            Err(error.with_hint("if it was deleted, restore its snapshot into a new tenant cluster with --into NAME"))
+        }
+        (_, Some(found)) => Ok(path(&SNAPSHOTS, Some(&namespace), Some(&found.metadata.name))),
+    }
+}
+
+/// Waits until the restore `id` has completed, and the tenant cluster `name` is ready or asleep.
+async fn wait(
+    app: &App,
+    management: &ManagementClient,
+    args: &SnapshotRestoreArgs,
+    name: &str,
+    id: &str,
+) -> Result<RestoreStatus> {
+    let (project, timeout) = (&args.project.project, args.timeout.timeout);
+    let mut step = Step::start(app.output, &app.clock, &format!("restoring {name}"));
+    let instance = Instance::tenant(management, project, name);
+    let hint = format!("it continues in the background; see `hanse get {name} --project {project} -o yaml`");
+    let wait = Wait::new(&mut step, timeout, |waited, status| {
+        format!("{name} is not restored after {waited}: {status}")
+    });
+    let completed = instance.wait_for(wait.hint(hint), async |vci| {
+        let restore = *vci.status.restore.clone().unwrap_or_default();
+        match restore.phase {
+            _ if restore.id != id => Err(Error::failed("another restore has started since")),
+            RestorePhase::Failed => Err(Error::failed(format!("cannot restore {name}: {}", restore.message))),
+            RestorePhase::Completed => Ok(Progress::Done((restore, vci.status.is_asleep()))),
+            _ if host(vci).is_empty() => Ok(Progress::Waiting(tenant::waiting_for(vci))),
+            _ if restore.percent == 0 => Ok(Progress::Waiting(restore.message)),
+            _ => Ok(Progress::Waiting(format!("{} ({}%)", restore.message, restore.percent))),
+        }
+    });
+    let (restore, is_asleep) = completed.await?;
+    if !is_asleep {
+        let remaining = timeout.saturating_sub(step.elapsed());
+        instance.wait_ready(&mut step, remaining).await?;
+    }
+    step.done(if is_asleep {
+        "restored; it stays asleep"
+    } else {
+        "ready"
+    });
+    Ok(restore)
+}

@@ -1,0 +1,209 @@
+//! `hanse delete`: deletes a tenant cluster and its kubeconfig contexts.
+
+use super::undelete;
+use crate::app::App;
+use crate::client::ManagementClient;
+use crate::confirm::{ConfirmArgs, with_losses};
+use crate::flags::{KubeconfigArgs, ProjectArgs, TimeoutArgs};
+use crate::kubeconfig::store::KubeconfigStore;
+use crate::kubeconfig::{ContextTarget, entries};
+use crate::objects;
+use crate::output::progress::Step;
+use crate::tenant::{self, Instance};
+use crate::wait::{Progress, Wait};
+use clap::Args;
+use hanse_api::ObjectMeta;
+use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::name::project_namespace;
+use hanse_api::tenants::deletion::retention::record_name;
+use hanse_api::tenants::{DeletedVirtualCluster, VirtualClusterInstance};
+use hanse_local::error::{Error, ErrorClass, Result};
+use serde_json::json;
+use std::path::Path;
+
+/// Options of `delete`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct DeleteArgs {
+    /// Name of the tenant cluster; with --purge, also the name or ID of a deleted one
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) project: ProjectArgs,
+    /// Wait until the tenant cluster is deleted
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// Do not wait for the host to stop the control plane; use this if the host is gone
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Also drop its data for good, so that `undelete` cannot restore it; its snapshots are kept
+    #[arg(long)]
+    pub(crate) purge: bool,
+    #[command(flatten)]
+    pub(crate) timeout: TimeoutArgs,
+    #[command(flatten)]
+    pub(crate) kubeconfig: KubeconfigArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+}
+
+/// Runs `hanse delete`.
+pub(crate) async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
+    let (name, project) = (&args.name, &args.project.project);
+    let management = app.management()?;
+    let vci = match Instance::tenant(&management, project, name).require().await {
+        Err(error) if args.purge && error.kind() == ErrorClass::NotFound => {
+            let found = undelete::find(&management, project, name).await;
+            let record = match found {
+                Err(denied) if denied.kind() == ErrorClass::Denied => return Err(error),
+                found => found?.ok_or(error)?,
+            };
+            let warning = format!("this drops the data of the deleted tenant cluster {name} for good");
+            args.confirm.ask(app, &warning, "tenant cluster", name)?;
+            let records = management.api::<DeletedVirtualCluster>().project(project);
+            records.delete(record.name()).await?;
+            return app.output.line(&format!("{name} purged"));
+        }
+        vci => vci?,
+    };
+    if args.purge {
+        check_purge(&management, project, name).await?;
+    }
+    if !args.confirm.yes {
+        args.confirm
+            .ask(app, &warning(&management, args).await?, "tenant cluster", name)?;
+    }
+    let notes = delete_instance(app, &management, args, &vci).await?;
+    let target = ContextTarget::Tenant {
+        project: project.clone(),
+        name: name.clone(),
+    };
+    remove_tenant_contexts(app, &management, &[target], args.kubeconfig.path()).await?;
+    notes.iter().for_each(|note| app.output.note(note));
+    let outcome = match (args.purge, args.wait) {
+        (true, _) => "purged",
+        (false, true) => "deleted",
+        (false, false) => "is being deleted",
+    };
+    app.output.line(&format!("{name} {outcome}"))
+}
+
+/// Returns what the deletion removes, and whether it can be undone.
+async fn warning(management: &ManagementClient, args: &DeleteArgs) -> Result<String> {
+    #[derive(serde::Deserialize)]
+    struct Plan {
+        losses: Vec<String>,
+        notice: String,
+    }
+    let name = &args.name;
+    let object = Instance::tenant(management, &args.project.project, name).path();
+    let plan: Plan = management.fetch(&format!("{object}/deletionplan")).await?;
+    let with = if plan.losses.is_empty() { "" } else { ", which has:" };
+    let notice = if args.purge {
+        "its data is dropped for good"
+    } else {
+        &plan.notice
+    };
+    let removed = with_losses(&format!("this deletes tenant cluster {name}{with}"), &plan.losses);
+    Ok(format!("{removed}\n{notice}"))
+}
+
+/// Deletes a tenant cluster, and waits as far as the options require. Returns notes on how to undo that.
+async fn delete_instance(
+    app: &App,
+    management: &ManagementClient,
+    args: &DeleteArgs,
+    vci: &VirtualClusterInstance,
+) -> Result<Vec<String>> {
+    let (name, project) = (&args.name, &args.project.project);
+    let mut step = Step::start(app.output, &app.clock, &format!("deleting {name}"));
+    let (instance, mut notes) = (Instance::tenant(management, project, name), Vec::new());
+    if args.force {
+        management.post(instance.path() + "/forcedeletion", &json!({})).await?;
+    } else {
+        notes = instance.api().delete(name).await?.unwrap_or_default();
+    }
+    if !(args.wait || args.force || args.purge) {
+        step.done("deletion requested");
+        return Ok(notes);
+    }
+    // Its data is retained before the finalizer is removed. Only --wait waits for other finalizers too.
+    let remains = |meta: &ObjectMeta| args.wait || meta.finalizers.iter().any(|name| name == FINALIZER_TENANT);
+    let waited = Wait::new(&mut step, args.timeout.timeout, |waited, status| {
+        format!("tenant cluster {name} still exists after {waited}: {status}")
+    })
+    .hint("the deletion continues in the background")
+    .wait_for(instance.api(), name, async |found| {
+        match found.filter(|vci| remains(&vci.metadata)) {
+            None => Ok(Progress::Done(())),
+            Some(vci) if vci.metadata.deletion_timestamp.is_some() => Ok(Progress::Waiting(tenant::waiting_for(&vci))),
+            Some(_) => Err(Error::new(
+                ErrorClass::Conflict,
+                format!("tenant cluster {name} was recreated in the meantime"),
+            )),
+        }
+    })
+    .await;
+    let records = management.api::<DeletedVirtualCluster>().project(project);
+    let id = record_name(name, vci.metadata.uid.as_str());
+    if args.purge {
+        let hint = format!("its data is not purged; once it is deleted, run `hanse delete {id} --purge`");
+        waited.map_err(|error| error.with_hint(hint))?;
+        // An owner gets 403 for deleting a record that does not exist, and it is missing if nothing was retained.
+        if records.exists(&id).await? {
+            records.delete(&id).await?;
+        }
+        step.done("purged");
+        return Ok(Vec::new());
+    }
+    waited?;
+    step.done("deleted");
+    // The caller may have been allowed to delete it without being allowed to see or restore it.
+    if let Ok(Some(record)) = records.get(&id).await {
+        let until = objects::cell(record.spec.expires);
+        notes = vec![format!(
+            "its data is kept until {until}; restore it with `hanse undelete {name} --project {project}`"
+        )];
+    }
+    Ok(notes)
+}
+
+/// Fails unless the caller may purge the tenant cluster, which its owner and the project's administrators may.
+///
+/// Other users cannot see the record, so the purge would appear to succeed.
+async fn check_purge(management: &ManagementClient, project: &str, name: &str) -> Result<()> {
+    let attributes = json!({
+        "namespace": project_namespace(project), "group": VIRTUAL_CLUSTER_INSTANCES.group,
+        "resource": VIRTUAL_CLUSTER_INSTANCES.plural, "name": name, "verb": "*",
+    });
+    if crate::commands::access::auth::review_access(management, &attributes, None)
+        .await?
+        .allowed
+    {
+        return Ok(());
+    }
+    let message = format!("only the owner of {name} and the administrators of project {project} can purge it");
+    Err(Error::new(ErrorClass::Denied, message).with_hint("delete it without --purge"))
+}
+
+/// Removes the contexts of deleted tenant clusters from the kubeconfig.
+pub(crate) async fn remove_tenant_contexts(
+    app: &App,
+    management: &ManagementClient,
+    deleted: &[ContextTarget],
+    kubeconfig: Option<&Path>,
+) -> Result<()> {
+    let server = management.http().base().to_string();
+    let changes = KubeconfigStore::find(kubeconfig, &app.clock)?
+        .change(|config| {
+            // Another installation may have a tenant cluster of the same name, so remove only this installation's
+            // contexts.
+            let user = entries::user_name(&server);
+            entries::remove_contexts(config, |context, cluster| {
+                deleted.iter().any(|target| target.owns(context, cluster)) && entries::uses_user(config, context, &user)
+            })
+        })
+        .await?;
+    if !changes.is_empty() {
+        app.output.note("removed its contexts from the kubeconfig");
+    }
+    Ok(())
+}

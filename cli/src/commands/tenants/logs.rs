@@ -1,0 +1,46 @@
+//! `hanse logs`: prints the control plane logs of a tenant cluster.
+
+use crate::app::App;
+use crate::client::http::HttpRequest;
+use crate::client::management::status_error;
+use crate::flags::ProjectArgs;
+use crate::tenant::Instance;
+use clap::Args;
+use hanse_local::error::Result;
+
+/// Options of `logs`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct LogsArgs {
+    /// Name of the tenant cluster
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) project: ProjectArgs,
+    /// Control plane component to show logs for
+    #[arg(long, value_name = "NAME", default_value = "kube-apiserver")]
+    #[arg(value_parser = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kwok"])]
+    pub(crate) component: String,
+    /// Number of recent lines to show
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    pub(crate) tail: u64,
+    /// Stream new log lines
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+}
+
+/// Runs `hanse logs`.
+pub(crate) async fn logs(app: &App, args: &LogsArgs) -> Result<()> {
+    let (management, project) = (app.management()?, &args.project.project);
+    // If the tenant cluster does not exist, this error lists the ones that do.
+    let instance = Instance::tenant(&management, project, &args.name);
+    instance.require().await?;
+    let object = instance.path();
+    let (container, lines, follow) = (&args.component, args.tail, args.follow);
+    let request = HttpRequest::get(format!(
+        "{object}/log?container={container}&tailLines={lines}&follow={follow}"
+    ));
+    let mut print = |chunk: &[u8]| app.output.write_bytes(chunk);
+    match management.http().download(&request, None, &mut print).await? {
+        None => Ok(()),
+        Some(reply) => Err(status_error(&management.http().base().to_string(), &reply)),
+    }
+}

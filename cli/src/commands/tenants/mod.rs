@@ -1,0 +1,17 @@
+//! Tenant clusters and spaces: their definitions, templates, sleep, upgrades and deletion.
+
+pub(crate) mod connect;
+pub(crate) mod create;
+pub(crate) mod definition;
+pub(crate) mod delete;
+pub(crate) mod encryption;
+pub(crate) mod list;
+pub(crate) mod logs;
+pub(crate) mod move_tenant;
+pub(crate) mod owner;
+pub(crate) mod sleep;
+pub(crate) mod space;
+pub(crate) mod template;
+pub(crate) mod undelete;
+pub(crate) mod update;
+pub(crate) mod upgrade;

@@ -1,0 +1,116 @@
+//! `hanse owner`: hands over an object in two steps, because a user becomes an owner only by their own write.
+
+use crate::app::App;
+use crate::client::ManagementClient;
+use crate::commands::access::user::password::caller;
+use crate::flags::ProjectArgs;
+use crate::tenant;
+use clap::{Args, Subcommand};
+use hanse_api::access::{AccessEntry, OWNERSHIP_OFFER, Owner};
+use hanse_api::kinds::{PROJECT_SECRETS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::meta::Object;
+use hanse_api::name::check_subdomain;
+use hanse_local::error::{Error, ErrorClass, Result};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum OwnerCommand {
+    /// Let another member of the project change an object and take it over
+    Offer {
+        #[command(flatten)]
+        object: ObjectArgs,
+        /// Name of the user
+        #[arg(long, value_name = "NAME")]
+        user: String,
+    },
+    /// Withdraw an offer
+    Withdraw(ObjectArgs),
+    /// Become the owner, after an offer or as a project administrator
+    Take {
+        #[command(flatten)]
+        object: ObjectArgs,
+        /// Make this team of yours the owner instead
+        #[arg(long, value_name = "NAME")]
+        team: Option<String>,
+    },
+}
+
+/// Selects an object in a project.
+#[derive(Debug, Args)]
+pub(crate) struct ObjectArgs {
+    /// NAME of a tenant cluster, space/NAME or secret/NAME
+    name: String,
+    #[command(flatten)]
+    project: ProjectArgs,
+}
+
+/// Runs an `owner` subcommand.
+pub(crate) async fn owner(app: &App, command: OwnerCommand) -> Result<()> {
+    let management = app.management()?;
+    match command {
+        OwnerCommand::Offer { object, user } => {
+            let offer = AccessEntry {
+                name: OWNERSHIP_OFFER.to_owned(),
+                users: vec![user.clone()],
+                verbs: ["get", "update", "patch"].map(str::to_owned).into(),
+                subresources: vec!["access".to_owned()],
+                ..AccessEntry::default()
+            };
+            update(&management, &object, Some(offer), None).await?;
+            let (name, project) = (object.name, object.project.project);
+            app.output.line(&format!(
+                "{user} can accept with `hanse owner take {name} --project {project}`"
+            ))
+        }
+        OwnerCommand::Withdraw(object) => {
+            update(&management, &object, None, None).await?;
+            app.output.line(&format!("{} is no longer offered", object.name))
+        }
+        OwnerCommand::Take { object, team } => {
+            let me = caller(&management).await?;
+            let user = me.user.unwrap_or_default().name;
+            let (field, owner, name) = match team.or(me.team.map(|team| team.name)) {
+                Some(team) => ("team", Owner::team(&team), team),
+                None => ("user", Owner::user(&user), user),
+            };
+            update(&management, &object, None, Some(owner)).await?;
+            app.output.line(&format!("{field} {name} owns {}", object.name))
+        }
+    }
+}
+
+/// The fields that all kinds with an owner share.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Sharing {
+    owner: Option<Owner>,
+    access: Vec<AccessEntry>,
+}
+
+/// Replaces the object's offer, and its owner if one is given.
+async fn update(
+    management: &ManagementClient,
+    args: &ObjectArgs,
+    offer: Option<AccessEntry>,
+    owner: Option<Owner>,
+) -> Result<()> {
+    let (noun, name) = args.name.split_once('/').unwrap_or(("tenant", &args.name));
+    let kind = match (noun, check_subdomain(name).is_ok()) {
+        ("tenant", true) => &VIRTUAL_CLUSTER_INSTANCES,
+        ("space", true) => &SPACE_INSTANCES,
+        ("secret", true) => &PROJECT_SECRETS,
+        _ => return Err(Error::usage("expected NAME, space/NAME or secret/NAME")),
+    };
+    tenant::require_project(management, &args.project.project).await?;
+    let edit = |Object { spec, .. }: &mut Object<Sharing, Value>| {
+        spec.access.retain(|entry| entry.name != OWNERSHIP_OFFER);
+        spec.access.extend(offer.clone());
+        spec.owner = owner.clone().or(spec.owner.take());
+    };
+    let api = management.api_of(kind).project(&args.project.project);
+    api.update_with(name, edit).await.map_err(|error| match error.kind() {
+        ErrorClass::NotFound => Error::not_found(format!("there is no {noun} {name:?} that you can see")),
+        _ => error,
+    })
+}

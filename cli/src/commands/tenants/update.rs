@@ -1,0 +1,137 @@
+//! `hanse update`: changes the definition of a tenant cluster.
+
+use super::definition::DefinitionArgs;
+use crate::app::App;
+use crate::commands::fleet::placement_policy::PlacementPolicyArgs;
+use crate::confirm::ConfirmArgs;
+use crate::flags::{ProjectArgs, TimeoutArgs};
+use crate::objects;
+use crate::output::progress::Step;
+use crate::tenant::{self, Instance};
+use crate::wait::{Progress, Wait};
+use clap::Args;
+use hanse_api::Conditions as _;
+use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
+use hanse_api::tenants::virtual_cluster_instance::template_name;
+use hanse_local::error::{Error, Result};
+use std::time::Duration;
+
+/// Options of `update`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct UpdateArgs {
+    /// Name of the tenant cluster
+    name: String,
+    #[command(flatten)]
+    project: ProjectArgs,
+    #[command(flatten)]
+    definition: DefinitionArgs,
+    /// Return a template parameter to its default (repeatable)
+    #[arg(long, value_name = "NAME", conflicts_with = "values")]
+    unset: Vec<String>,
+    /// Apply the current content of the template now
+    #[arg(long, conflicts_with = "values")]
+    sync: bool,
+    #[command(flatten)]
+    placement: PlacementPolicyArgs,
+    /// Check the change and show what it would lose, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not wait for the template or the values to be applied
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    timeout: TimeoutArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+}
+
+/// Runs `hanse update`.
+pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
+    let definition = &args.definition;
+    let changes_template = definition.uses_template() || !args.unset.is_empty() || args.sync;
+    if !changes_template && definition.values.is_none() && !args.placement.is_set() {
+        return Err(Error::usage("nothing to change").with_hint(
+            "pass --template, --template-version, --set, --unset, --params, --values, --sync or --placement-policy",
+        ));
+    }
+    let management = app.management()?;
+    args.placement.check_name(&management).await?;
+    let (name, confirm) = (&args.name, args.confirm.or(args.dry_run));
+    let instance = Instance::tenant(&management, &args.project.project, name);
+    let old = instance.require().await?;
+    let (template, mut shown) = (template_name(&old).unwrap_or_default(), String::new());
+    if definition.values.is_some() && !template.is_empty() {
+        let warning = format!(
+            "with this, {name} no longer uses the template {template}; the file replaces all settings and node pools"
+        );
+        if confirm.yes {
+            app.output.note(&warning);
+        } else {
+            let check = |code| write(instance, args, code, true);
+            shown = confirm
+                .or(true)
+                .send(app, instance.kind, name, check)
+                .await?
+                .unwrap_or_default();
+            confirm.ask(app, &warning, "tenant cluster", name)?;
+        }
+    }
+    let request = |code: String| {
+        let code = if code.is_empty() { shown.clone() } else { code };
+        write(instance, args, code, args.dry_run)
+    };
+    if confirm.send(app, instance.kind, name, request).await?.is_none() {
+        return app.output.line(&format!("{name} unchanged"));
+    }
+    if args.dry_run {
+        return app.output.line(&format!("{name} would be updated (dry run)"));
+    }
+    if !args.no_wait && definition.values.is_some() {
+        let step = Step::start(app.output, &app.clock, &format!("tenant cluster {}", args.name));
+        super::upgrade::wait(app, instance, None, step, args.timeout.timeout).await?;
+    } else if !args.no_wait && changes_template {
+        let mut step = Step::start(app.output, &app.clock, &format!("tenant cluster {}", args.name));
+        wait_resolved(instance, &mut step, args.timeout.timeout).await?;
+        step.done("template applied");
+    }
+    app.output.line(&format!("{} updated", args.name))?;
+    crate::commands::services::snapshot::warn_of_missing_secret(app, &args.project.project, &args.name).await
+}
+
+/// Writes the change. Returns the confirmation `code` that was accepted, or `None` if there is no change.
+async fn write(instance: Instance<'_>, args: &UpdateArgs, code: String, dry_run: bool) -> Result<Option<String>> {
+    let written = instance.update(dry_run, |vci| {
+        let old = vci.clone();
+        args.definition.apply(&mut vci.spec, &args.unset)?;
+        args.placement.apply(&mut vci.metadata);
+        if args.sync {
+            let missing = || Error::usage(format!("tenant cluster {} has no template to sync", args.name));
+            let reference = vci.spec.template_ref.as_mut().filter(|r| !r.name.is_empty());
+            reference.ok_or_else(missing)?.sync_once = true;
+        }
+        let is_changed = *vci != old;
+        objects::annotate(&mut vci.metadata, ANNOTATION_CONFIRM, &code);
+        Ok(is_changed)
+    });
+    Ok(written.await?.then_some(code))
+}
+
+/// Waits until the controller has rendered the current `spec`.
+async fn wait_resolved(instance: Instance<'_>, step: &mut Step, timeout: Duration) -> Result<()> {
+    let (name, hint) = (instance.name, format!("run {} for details", instance.get_command()));
+    let wait = Wait::new(step, timeout, |waited, _| {
+        format!("the template of {name} is not applied after {waited}")
+    });
+    let resolved = instance.wait_for(wait.hint(&hint), async |vci| {
+        tenant::require_not_terminating(vci)?;
+        let resolved = vci.status.conditions.find("TemplateResolved");
+        match resolved.filter(|c| c.observed_generation >= vci.metadata.generation) {
+            Some(c) if c.is_true() => Ok(Progress::Done(())),
+            Some(c) if c.is_false() => {
+                Err(Error::failed(format!("the template of {name} cannot be applied: {}", c.message)).with_hint(&hint))
+            }
+            _ => Ok(Progress::Waiting("waiting for the template to be applied".to_owned())),
+        }
+    });
+    resolved.await
+}

@@ -1,0 +1,364 @@
+//! `hanse upgrade` and `hanse kubernetes-versions`.
+
+use crate::app::App;
+use crate::client::management::path;
+use crate::confirm::ConfirmArgs;
+use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
+use crate::objects;
+use crate::output::progress::Step;
+use crate::output::table::Table;
+use crate::tenant::{self, Instance};
+use crate::wait::{Progress, Wait};
+use clap::{ArgGroup, Args};
+use hanse_api::Conditions as _;
+use hanse_api::fleet::Cluster;
+use hanse_api::fleet::intent::Runtime;
+use hanse_api::kinds::{ANNOTATION_CHART_VERSION, ANNOTATION_KUBERNETES_VERSION, ANNOTATION_REGION, PROJECTS};
+use hanse_api::tenants::config::{TenantConfig, helm};
+use hanse_api::tenants::kubernetes_version::{Selector, Version};
+use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
+use hanse_api::tenants::virtual_cluster_instance::template_name;
+use hanse_api::tenants::{Definition, InstanceKind, VirtualClusterInstance};
+use hanse_local::error::{Error, Result};
+use hanse_local::files;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Maximum number of places in a `vcluster.yaml` that are tried as the place of its version.
+const MAX_OCCURRENCES: usize = 16;
+
+/// Options of `upgrade`.
+#[derive(Clone, Debug, Args)]
+#[command(group(ArgGroup::new("change").args(["kubernetes", "chart_version", "values"]).required(true).multiple(true)))]
+pub(crate) struct UpgradeArgs {
+    /// Name of the tenant cluster
+    name: String,
+    #[command(flatten)]
+    project: ProjectArgs,
+    /// Kubernetes version, such as 1.34 or 1.34.3 (see `hanse kubernetes-versions`)
+    #[arg(long, value_name = "VERSION", value_parser = parse_version)]
+    kubernetes: Option<String>,
+    /// Version of the vCluster chart, such as 0.36.2 (only with the helm runtime)
+    #[arg(long, value_name = "VERSION", value_parser = parse_chart_version)]
+    chart_version: Option<String>,
+    /// vcluster.yaml that replaces the current one (not for a tenant cluster with a template)
+    #[arg(short = 'f', long, value_name = "FILE")]
+    values: Option<PathBuf>,
+    /// Do not wait for the upgrade to finish
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    timeout: TimeoutArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+}
+
+/// Options of `kubernetes-versions`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct VersionsArgs {
+    #[command(flatten)]
+    project: ProjectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Parses the value of a `--kubernetes` flag.
+pub(crate) fn parse_version(text: &str) -> std::result::Result<String, &'static str> {
+    let version = Selector::parse(text).map(|_| text.to_owned());
+    version.ok_or("expected a Kubernetes version such as 1.34 or 1.34.3")
+}
+
+fn parse_chart_version(text: &str) -> std::result::Result<String, &'static str> {
+    let text = text.trim_start_matches('v');
+    let version = helm::parse_chart_version(text).map(|_| text.to_owned());
+    version.ok_or("expected an exact chart version such as 0.36.2")
+}
+
+/// Runs `hanse upgrade`.
+pub(crate) async fn upgrade(app: &App, args: &UpgradeArgs) -> Result<()> {
+    let values = args.values.as_deref().map(files::read_required).transpose()?;
+    let (management, name) = (app.management()?, &args.name);
+    let (instance, values) = (
+        Instance::tenant(&management, &args.project.project, name),
+        values.as_deref(),
+    );
+    let send = |code: String| {
+        instance.update(false, move |vci| {
+            edit(vci, args.kubernetes.as_deref(), values)?;
+            if let Some(version) = &args.chart_version {
+                set_chart_version(vci, version)?;
+            }
+            objects::annotate(&mut vci.metadata, ANNOTATION_CONFIRM, &code);
+            Ok(true)
+        })
+    };
+    args.confirm.send(app, InstanceKind::Tenant, name, send).await?;
+    let step = Step::start(app.output, &app.clock, &format!("upgrade of {name}"));
+    if args.no_wait {
+        step.done("requested; not waiting for it to finish");
+        return app.output.line(&format!("upgrade of {name} requested"));
+    }
+    wait(app, instance, args.kubernetes.as_deref(), step, args.timeout.timeout).await
+}
+
+/// Waits until a tenant cluster runs its current spec and the `requested` version, and prints the result.
+pub(crate) async fn wait(
+    app: &App,
+    instance: Instance<'_>,
+    requested: Option<&str>,
+    mut step: Step,
+    timeout: Duration,
+) -> Result<()> {
+    let (name, details) = (instance.name, instance.get_command());
+    let hint = format!("the upgrade continues in the background; check it with {details}");
+    let wait = Wait::new(&mut step, timeout, |waited, status| {
+        format!("tenant cluster {name} is not upgraded after {waited}: {status}")
+    });
+    let running = instance.wait_for(wait.hint(hint), async |vci| {
+        tenant::require_not_terminating(vci)?;
+        match progress(vci, requested) {
+            State::Waiting(status) => Ok(Progress::Waiting(status)),
+            State::Asleep => Ok(Progress::Done(None)),
+            State::Done => {
+                let helm = vci.status.helm.as_ref().filter(|helm| !helm.chart_version.is_empty());
+                let chart = objects::cell(helm.map(|helm| format!(" with chart {}", helm.chart_version)));
+                Ok(Progress::Done(Some(vci.status.kubernetes_version.clone() + &chart)))
+            }
+            State::Failed(reason) => {
+                let error = Error::failed(format!("the upgrade of tenant cluster {name} {reason}"));
+                Err(error.with_hint(format!("run {details} for details")))
+            }
+        }
+    });
+    let Some(version) = running.await? else {
+        step.done("requested");
+        return app
+            .output
+            .line(&format!("{name} is asleep; it is upgraded when it wakes"));
+    };
+    let warnings = instance.wait_applied(&mut step, timeout).await?;
+    step.done("done");
+    warnings.iter().for_each(|warning| app.output.note(warning));
+    app.output.line(&format!("{name} runs Kubernetes {version}"))
+}
+
+/// Returns the Kubernetes version that a `vcluster.yaml` sets.
+fn version_in(values: &str) -> Option<String> {
+    TenantConfig::parse(&Definition::with_values(values)).kubernetes_version
+}
+
+/// Returns `values` with `version` in place of the version that they set. Comments and layout are preserved.
+fn with_version(values: &str, version: &str) -> Option<String> {
+    let old = version_in(values)?;
+    // Without the prefix, YAML would read 1.40 as a number.
+    let new = format!("v{}", version.trim_start_matches('v'));
+    let places = values.match_indices(old.as_str()).take(MAX_OCCURRENCES);
+    let mut edited = places.map(|(at, _)| [&values[..at], new.as_str(), &values[at + old.len()..]].concat());
+    edited.find(|edited| version_in(edited).as_ref() == Some(&new))
+}
+
+/// Puts `version` and `values` into a tenant cluster. The version goes where the tenant cluster already has it.
+fn edit(vci: &mut VirtualClusterInstance, version: Option<&str>, values: Option<&str>) -> Result<()> {
+    let template = template_name(vci).unwrap_or_default().to_owned();
+    if values.is_some() && !template.is_empty() {
+        let error = Error::usage(format!(
+            "--values cannot be used: the template {template:?} defines vcluster.yaml"
+        ));
+        return Err(error.with_hint("use `hanse update` with --set or --template, or change the template"));
+    }
+    let current = vci.spec.template.as_ref().map_or("", |t| &t.helm_release.values);
+    let rewritten = version.filter(|_| values.is_none() && template.is_empty());
+    let rewritten = rewritten.and_then(|version| with_version(current, version));
+    let annotated = version.filter(|_| rewritten.is_none());
+    if let Some(values) = rewritten.as_deref().or(values) {
+        vci.spec.template.get_or_insert_default().helm_release.values = values.into();
+        if version_in(values).is_some() {
+            vci.metadata.annotations.remove(ANNOTATION_KUBERNETES_VERSION);
+        }
+    }
+    if let Some(version) = annotated {
+        objects::annotate(&mut vci.metadata, ANNOTATION_KUBERNETES_VERSION, version);
+    }
+    Ok(())
+}
+
+/// Puts the chart's version into the inline definition, or into an annotation if there is a template.
+fn set_chart_version(vci: &mut VirtualClusterInstance, version: &str) -> Result<()> {
+    // The server explains why an external tenant cluster cannot be upgraded.
+    if vci.status.runtime != Some(Runtime::Helm) && !vci.spec.external {
+        let error = Error::usage("--chart-version cannot be used: the tenant cluster does not have the helm runtime");
+        return Err(error.with_hint("use --kubernetes to change its Kubernetes version"));
+    }
+    if template_name(vci).is_some() {
+        objects::annotate(&mut vci.metadata, ANNOTATION_CHART_VERSION, version);
+        return Ok(());
+    }
+    vci.spec.template.get_or_insert_default().helm_release.chart.version = version.into();
+    vci.metadata.annotations.remove(ANNOTATION_CHART_VERSION);
+    Ok(())
+}
+
+/// Returns true unless the status of the release is about another chart version than the annotation requests.
+fn is_for_annotated_chart(vci: &VirtualClusterInstance) -> bool {
+    let Some(helm) = &vci.status.helm else { return true };
+    let target = match helm.target_chart_version.as_str() {
+        "" => &helm.chart_version,
+        target => target,
+    };
+    let annotated = vci.metadata.annotations.get(ANNOTATION_CHART_VERSION);
+    target.is_empty() || annotated.is_none_or(|version| version.trim_start_matches('v') == target)
+}
+
+/// State of an upgrade.
+#[derive(Debug, PartialEq, Eq)]
+enum State {
+    Waiting(String),
+    Done,
+    Asleep,
+    /// The text continues "the upgrade of the tenant cluster".
+    Failed(String),
+}
+
+/// Returns the state of the upgrade to the current spec and to the `requested` version.
+fn progress(vci: &VirtualClusterInstance, requested: Option<&str>) -> State {
+    if vci.status.is_asleep() {
+        return State::Asleep;
+    }
+    let Some(condition) = vci.status.conditions.find("ConfigurationApplied") else {
+        return State::Waiting(tenant::waiting_for(vci));
+    };
+    let (reason, message) = (condition.reason.as_str(), condition.message.as_str());
+    // A new annotation does not change the generation, so the version shows whether the status is about this request.
+    let target = match vci.status.target_kubernetes_version.as_str() {
+        "" => vci.status.kubernetes_version.as_str(),
+        target => target,
+    };
+    let is_for_version = requested.and_then(Selector::parse).is_none_or(|requested| {
+        target.is_empty() || Version::parse(target).is_some_and(|target| requested.matches(target))
+    });
+    let is_for_spec = condition.observed_generation >= vci.metadata.generation;
+    // A rejected request has no target.
+    let is_for_chart = matches!(reason, "NotAllowed" | "InvalidVersion") || is_for_annotated_chart(vci);
+    match reason {
+        _ if !is_for_version || !is_for_chart || !is_for_spec => {
+            State::Waiting("waiting for its controller".to_owned())
+        }
+        "Applied" if tenant::phase(vci) == "Ready" => State::Done,
+        "Applied" => State::Waiting(tenant::waiting_for(vci)),
+        "Upgrading" | "Pending" => State::Waiting(message.to_owned()),
+        "RolledBack" => State::Failed(format!("was rolled back: {message}")),
+        _ => State::Failed(format!("failed: {message}")),
+    }
+}
+
+/// The Kubernetes versions of one connected cluster.
+#[derive(Serialize)]
+struct HostVersions {
+    cluster: String,
+    region: String,
+    default: String,
+    versions: Vec<String>,
+}
+
+/// Runs `hanse kubernetes-versions`.
+pub(crate) async fn versions(app: &App, args: &VersionsArgs) -> Result<()> {
+    #[derive(Deserialize)]
+    struct ProjectClusters {
+        clusters: Vec<Cluster>,
+    }
+    let (management, project) = (app.management()?, &args.project.project);
+    tenant::require_project(&management, project).await?;
+    let clusters = format!("{}/clusters", path(&PROJECTS, None, Some(project)));
+    let allowed: ProjectClusters = management.fetch(&clusters).await?;
+    let hosts = Vec::from_iter(allowed.clusters.into_iter().map(|mut cluster| {
+        HostVersions {
+            region: cluster
+                .metadata
+                .annotations
+                .remove(ANNOTATION_REGION)
+                .unwrap_or_default(),
+            cluster: cluster.metadata.name,
+            default: cluster.status.default_kubernetes_version,
+            versions: cluster.status.kubernetes_versions,
+        }
+    }));
+    let table = Table::of(&["CLUSTER", "REGION", "DEFAULT", "VERSIONS"], &hosts, |host| {
+        let versions = host.versions.join(", ");
+        vec![
+            host.cluster.clone(),
+            host.region.clone(),
+            host.default.clone(),
+            versions,
+        ]
+    });
+    app.output.list(args.output.output, &hosts, &table)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::decoded;
+    use hanse_local::error::ErrorClass;
+    use serde_json::json;
+
+    #[test]
+    fn version_is_changed_where_the_tenant_cluster_has_it() {
+        let yaml = |version: &str| format!("# v1.33\ncontrolPlane: {{distro: {{k8s: {{version: {version}}}}}}}\n");
+        let (old, new) = (yaml("v1.33"), yaml("v1.34"));
+        for (current, version, values, expected) in [
+            ("", Some("1.34"), None, ("", "1.34")),
+            (old.as_str(), Some("1.34"), None, (new.as_str(), "")),
+            ("", None, Some(new.as_str()), (new.as_str(), "")),
+            (old.as_str(), Some("1.34"), Some("{}"), ("{}", "1.34")),
+            ("", None, Some("{}"), ("{}", "1.33")),
+        ] {
+            let mut vci: VirtualClusterInstance = decoded(json!({
+                "metadata": { "annotations": { ANNOTATION_KUBERNETES_VERSION: "1.33" } },
+                "spec": { "template": { "helmRelease": { "values": current } } },
+            }));
+            edit(&mut vci, version, values).unwrap();
+            let annotation = vci.metadata.annotations.get(ANNOTATION_KUBERNETES_VERSION);
+            let actual = (
+                vci.spec.template.as_ref().map_or("", |t| &t.helm_release.values),
+                annotation.map_or("", String::as_str),
+            );
+            assert_eq!(actual, expected);
+        }
+        let mut templated = decoded(json!({ "spec": { "templateRef": { "name": "small" } } }));
+        assert_eq!(
+            edit(&mut templated, None, Some("{}")).unwrap_err().kind(),
+            ErrorClass::Usage
+        );
+    }
+
+    #[test]
+    fn status_of_an_earlier_request_is_not_taken_for_the_result() {
+        let waiting = || State::Waiting("waiting for its controller".into());
+        for (running, target, generation, reason, expected) in [
+            ("v1.33.4", "", 2, "Applied", waiting()),
+            ("v1.33.4", "1.33.9", 2, "RolledBack", waiting()),
+            ("v1.34.3", "", 1, "Applied", waiting()),
+            ("v1.33.4", "1.34.3", 2, "Upgrading", State::Waiting("m".into())),
+            (
+                "v1.33.4",
+                "1.34.3",
+                2,
+                "RolledBack",
+                State::Failed("was rolled back: m".into()),
+            ),
+            ("v1.34.3", "", 2, "ComponentFailed", State::Failed("failed: m".into())),
+            ("v1.34.3", "", 2, "Applied", State::Done),
+        ] {
+            let condition = json!({
+                "type": "ConfigurationApplied", "reason": reason, "message": "m", "observedGeneration": generation,
+            });
+            let status = json!({
+                "phase": "Ready", "kubernetesVersion": running, "targetKubernetesVersion": target,
+                "conditions": [condition],
+            });
+            let vci = json!({ "metadata": { "generation": 2 }, "status": status });
+            assert_eq!(progress(&decoded(vci.clone()), Some("1.34")), expected, "{vci}");
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Prices, cost reports and who may see them, with a real server.
+
+use anyhow::{Result, ensure};
+use hanse_api::services::cost::{CostReport, MeteredResource, Usage};
+use hanse_e2e::{Installation, MANAGEMENT, ensure_fails};
+use hanse_testkit::blocking::eventually;
+use serde_json::json;
+
+pub(crate) fn quantity(usage: &Usage, resource: MeteredResource) -> u64 {
+    let items = usage.items.iter().filter(|item| item.resource == resource);
+    items.map(|item| item.quantity).sum()
+}
+
+/// Returns the first report that meets `condition`.
+pub(crate) fn wait_for_report(
+    installation: &Installation,
+    condition: impl Fn(&CostReport) -> bool,
+) -> Result<CostReport> {
+    eventually("the cost report", || {
+        let report = serde_json::from_value(installation.json("cost --since=1h")?)?;
+        ensure!(condition(&report), "{report:?}");
+        Ok(report)
+    })
+}
+
+#[test]
+fn usage_is_priced_outlives_its_project_and_is_visible_only_to_members() -> Result<()> {
+    let installation = Installation::up_with_regions(&["us"])?;
+    let hanse = |line: &str| installation.hanse(line);
+    hanse("user create ann")?;
+    let prices = |l4: &str| {
+        let spec = json!({ "gpuHour": { "l4": l4, "l44": "1" } });
+        json!({ "apiVersion": "hanse.dev/v1", "kind": "PriceList", "metadata": { "name": "default" }, "spec": spec })
+    };
+    ensure_fails(installation.apply(MANAGEMENT, prices("-1")), "spec.gpuHour[l4]")?;
+    installation.apply(MANAGEMENT, prices("3.6"))?;
+    let lab = json!({
+        "apiVersion": "management.loft.sh/v1", "kind": "Project", "metadata": { "name": "lab" },
+        "spec": { "members": [{ "kind": "User", "name": "ann", "clusterRole": "loft-management-project-viewer" }] },
+    });
+    installation.apply(MANAGEMENT, &lab)?;
+    hanse("node create a --type=simulated.l4x4 --no-wait")?;
+    hanse("node create b --type=simulated.l4x4 --project=lab")?;
+
+    let report = wait_for_report(&installation, |report| report.rows.len() == 2)?;
+    ensure!(
+        matches!(&report.warnings[..], [only] if only.contains("l44")),
+        "{report:?}"
+    );
+    let seconds = quantity(&report.total, MeteredResource::Node);
+    ensure!(
+        quantity(&report.total, MeteredResource::Gpu) == 4 * seconds,
+        "{report:?}"
+    );
+    ensure!(
+        report.total.cost_micros == (seconds * 4_602_000 + 1800) / 3600 + seconds * 4000,
+        "{report:?}"
+    );
+    ensure!(hanse("cost --since=1h --items -o=csv")?.contains(",node,simulated.l4x4,"));
+
+    let visible = |key: &str, query: &str| -> Result<Vec<String>> {
+        let path = format!(
+            "/kubernetes/management/apis/hanse.dev/v1/costreports/project?start={}{query}",
+            report.start
+        );
+        let (key, url) = (key.trim(), installation.url());
+        let text = installation.management(&format!("--token {key} --server {url} get --raw {path}"))?;
+        let report: CostReport = serde_json::from_str(&text)?;
+        Ok(report.rows.into_iter().map(|row| row.account.project).collect())
+    };
+    let member = hanse("key create --user=ann")?;
+    for key in [&member, &hanse("key create --only-project=lab")?] {
+        ensure!(visible(key, "")? == ["lab"]);
+        ensure_fails(visible(key, "&project=default"), "Forbidden")?;
+        ensure_fails(
+            installation.management(&["--token", key.trim(), "delete", "pricelist", "default"]),
+            "Forbidden",
+        )?;
+    }
+    ensure_fails(visible(&hanse("key create --only-tenant=lab/*")?, ""), "Forbidden")?;
+
+    hanse("project delete lab --purge --yes")?;
+    installation.apply(MANAGEMENT, &lab)?;
+    ensure!(visible(&member, "&project=lab")?.is_empty());
+    ensure!(hanse("cost --since=1h --project=lab")?.contains("\nlab "));
+    installation.finish()
+}

@@ -1,0 +1,181 @@
+//! Defaulting and admission of an object's owner and access list, and the record of its grantors.
+
+use crate::admission::{AuthzContext, Written};
+use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Grantors, Grants, WEBHOOK};
+use hanse_api::access::{AccessEntry, Member, OWNERSHIP_OFFER, ObjectAccess, Owner, Principal, Subject};
+use hanse_api::kinds::{KindName, PROJECTS, TEAMS, USERS, WEBHOOKS};
+use hanse_api::name::project_of_namespace;
+use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_apiserver::object::{self, meta_str};
+use hanse_auth::authz::roles::RoleCache;
+use serde_json::Value;
+
+/// Makes the caller the owner of a new object that has none, which vCluster Platform clients rely on. In an update, a
+/// change of owner ends the offers of ownership.
+pub(crate) fn prepare_owner(
+    old: Option<&Option<Owner>>,
+    owner: &mut Option<Owner>,
+    access: &mut Vec<AccessEntry>,
+    caller: &Principal,
+) {
+    match old {
+        None if owner.as_ref().is_none_or(|owner| *owner == Owner::default()) => *owner = Some(Owner::of(caller)),
+        Some(old) if old != owner => access.retain(|entry| entry.name != OWNERSHIP_OFFER),
+        None | Some(_) => {}
+    }
+}
+
+/// Requires permission on the `access` subresource to create an object for another owner, or to change its owner or
+/// access list.
+pub(crate) async fn admit_grants(authz: AuthzContext<'_>, kind: &KindName, written: Written<'_>) -> ApiResult<()> {
+    let Written { old, new } = written;
+    let (namespace, subresource) = (meta_str(new, "namespace"), Some("access"));
+    if project_of_namespace(namespace).is_some() {
+        admit_lasting_access(authz, kind, written).await?;
+    }
+    let (verb, name) = match old {
+        None if !ObjectAccess::from_spec(object::spec(new))
+            .owner
+            .is_only(authz.principal) =>
+        {
+            ("create", None)
+        }
+        Some(_) if written.changes_grants() => ("update", Some(meta_str(new, "name"))),
+        None | Some(_) => return Ok(()),
+    };
+    authz.require(verb, kind, subresource, namespace, name).await
+}
+
+/// Prevents members from arranging access that would outlast their membership.
+///
+/// A share that has no record of its grantor ends only when the object's owner leaves the project. A member may
+/// therefore neither hand over a shared object, nor share an object of another owner with themselves.
+async fn admit_lasting_access(authz: AuthzContext<'_>, kind: &KindName, written: Written<'_>) -> ApiResult<()> {
+    let Written { old, new } = written;
+    let access = |object: &Value| ObjectAccess::from_spec(object::spec(object));
+    let (before, after, caller) = (old.map(access), access(new), &authz.principal.user);
+    let names_caller = |access: &ObjectAccess| Subject::shared_with(access).contains(&Subject::User(caller.clone()));
+    let changes_owner = before.as_ref().is_some_and(|before| before.owner != after.owner);
+    let problem = if after.owner.user == *caller {
+        return Ok(());
+    } else if changes_owner && !Subject::shared_with(&after).is_empty() {
+        "change the owner of a shared object; remove its access list and rules first"
+    } else if names_caller(&after) && !before.as_ref().is_some_and(names_caller) {
+        "add themselves to the access list or rules of an object that has another owner"
+    } else {
+        return Ok(());
+    };
+    let namespace = meta_str(new, "namespace");
+    let allowed = authz.require("create", kind, Some("access"), namespace, None).await;
+    let message = format!("only a project's administrators may {problem}");
+    allowed.map_err(|_| Box::new(Status::new(Reason::Forbidden, message)))
+}
+
+/// Requires the `makeowner` verb to make a user or team an owner, other than the caller and the caller's teams. An
+/// owner pays for the object, and lends it their rights.
+pub(crate) async fn admit_owner(authz: AuthzContext<'_>, written: Written<'_>) -> ApiResult<()> {
+    let [before, owner] = written.specs().map(|spec| ObjectAccess::from_spec(spec).owner);
+    if before == owner || owner.is_only(authz.principal) {
+        return Ok(());
+    }
+    for (kind, name) in [(&USERS, &owner.user), (&TEAMS, &owner.team)] {
+        if !name.is_empty() && authz.require("makeowner", kind, None, "", Some(name)).await.is_err() {
+            let message = format!(
+                "spec.owner: making {name:?} an owner needs the verb makeowner; the new owner must make this change, \
+                 for example after `hanse owner offer`"
+            );
+            return Err(Box::new(Status::new(Reason::Forbidden, message)));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the grants in the `spec` of an object that end with their grantor, or `None` if its kind has none.
+fn grants_in(kind: &KindName, object: &Value) -> Option<Grants> {
+    let spec = object::spec(object);
+    let invitation = |entry: &Value| {
+        let member: Member = hanse_api::json::decode(entry).ok()?;
+        Some((
+            Subject::from(&member).to_string(),
+            vec![Value::from(member.cluster_role)],
+        ))
+    };
+    match *kind {
+        PROJECTS => Some(
+            spec["invitations"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(invitation)
+                .collect(),
+        ),
+        WEBHOOKS => Some(Grants::from([(WEBHOOK.to_owned(), vec![spec["url"].clone()])])),
+        _ => kind.traits.shareable.then(|| ObjectAccess::from_spec(spec).shares()),
+    }
+}
+
+/// Records the caller as the grantor of what a write adds, changes or takes over, whatever record the client sends.
+pub(crate) async fn record_grantors(
+    authz: AuthzContext<'_>,
+    kind: &KindName,
+    old: Option<&Value>,
+    new: &mut Value,
+) -> ApiResult<()> {
+    let old = old.unwrap_or(&Value::Null);
+    let (Some(before), Some(after)) = (grants_in(kind, old), grants_in(kind, new)) else {
+        return Ok(());
+    };
+    let annotations = new.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
+    let take_over = annotations.and_then(|annotations| annotations.remove(ANNOTATION_TAKE_OVER));
+    let (mut grantors, namespace) = (Grantors::of(old), meta_str(new, "namespace"));
+    if take_over.is_none() && after.iter().all(|(grant, content)| before.get(grant) == Some(content)) {
+        grantors.update(&before, &after, None);
+        return grantors.write_to(new);
+    }
+    let AuthzContext {
+        authorizer, principal, ..
+    } = authz;
+    let project = project_of_namespace(namespace).filter(|_| kind.traits.shareable);
+    if let Some(project) = project
+        && !RoleCache::new(authorizer, principal).belongs_to(project).await
+    {
+        let message = format!("only the members of project {project:?} can share its objects");
+        return Err(Box::new(Status::new(Reason::Forbidden, message)));
+    }
+    let caller = authorizer.grantor(principal).await?;
+    grantors.update(&before, &after, Some(&caller));
+    if let Some(request) = take_over.as_ref().and_then(Value::as_str) {
+        if project.is_some() {
+            authz
+                .require("update", kind, Some("access"), namespace, Some(object::name(new)))
+                .await?;
+        }
+        // An external vCluster is its grantor's, so the project cannot decide to keep it.
+        if !grantors.take_over(request, &caller, authz.is_admin()) {
+            let message = format!("{ANNOTATION_TAKE_OVER}: {request:?} matches no grant that you can take over");
+            return Err(Box::new(Status::new(Reason::BadRequest, message)));
+        }
+    }
+    grantors.write_to(new)
+}
+
+/// Requires `impersonate` on a user or team to change its owner or access list, because full access to one is
+/// equivalent to impersonating it.
+pub(crate) async fn admit_subject_grants(
+    authz: AuthzContext<'_>,
+    kind: &KindName,
+    written: Written<'_>,
+) -> ApiResult<()> {
+    let Written { old, new } = written;
+    if !written.changes_grants() {
+        return Ok(());
+    }
+    let (verb, name) = match old {
+        Some(_) => ("update", Some(object::name(new))),
+        None => ("create", None),
+    };
+    authz.require(verb, kind, Some("access"), "", name).await?;
+    authz
+        .require("impersonate", kind, None, "", Some(object::name(new)))
+        .await
+}

@@ -1,0 +1,157 @@
+//! Project secrets and shared secrets: named values that are stored sealed
+//! (`secret_field`).
+
+use super::grants::{admit_grants, prepare_owner};
+use super::project::require_active_project;
+use crate::admission::{AnyObject, AuthzContext, Change, TypedKind};
+use crate::columns::{Column, cell, column, wide_column};
+use async_trait::async_trait;
+use hanse_api::access::{Principal, ProjectSecret, SecretSpec, secret};
+use hanse_api::kinds::{PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS};
+use hanse_api::name::check_label;
+use hanse_api::status::{ApiResult, Cause, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::hooks::DeletePlan;
+use hanse_apiserver::kind::KindInfo;
+use hanse_state::objects::Op;
+use serde_json::json;
+
+/// Maximum number of projects that a shared secret is granted to.
+const MAX_PROJECTS: usize = 1000;
+
+/// Secrets of a project, in its namespace.
+pub(crate) struct ProjectSecrets;
+
+#[async_trait]
+impl TypedKind for ProjectSecrets {
+    type Object = ProjectSecret;
+
+    const INFO: KindInfo = KindInfo {
+        description: "Named values of a project, stored sealed.",
+        example: || {
+            json!({
+                "metadata": { "name": "mail", "namespace": "p-default" },
+                "spec": { "displayName": "Mail", "data": { "password": "c2VjcmV0" } },
+            })
+        },
+        secret_field: Some("data"),
+        ..KindInfo::of::<Self::Object>(&PROJECT_SECRETS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Keys", "Keys of the secret's values", |secret| {
+            Vec::from_iter(secret.spec.data.keys().map(String::as_str)).join(",")
+        }),
+        wide_column("Display Name", "Human-readable name", |secret| {
+            cell(&secret.spec.display_name)
+        }),
+    ];
+    const KEPT_FIELDS: &[&str] = &["owner"];
+
+    fn prepare(old: Option<&ProjectSecret>, new: &mut ProjectSecret, caller: &Principal) {
+        prepare_owner(
+            old.map(|old| &old.spec.owner),
+            &mut new.spec.owner,
+            &mut new.spec.access,
+            caller,
+        );
+    }
+
+    fn validate(_old: Option<&ProjectSecret>, new: &ProjectSecret) -> Vec<Cause> {
+        validate_secret(&new.spec, 0)
+    }
+
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, ProjectSecret>) -> ApiResult<()> {
+        admit_grants(authz, &PROJECT_SECRETS, change.written).await
+    }
+
+    async fn admit_create(backend: &Backend, new: &ProjectSecret) -> ApiResult<Vec<Op>> {
+        require_active_project(backend, &PROJECT_SECRETS, new.namespace(), new.name()).await
+    }
+
+    async fn admit_delete(
+        backend: &Backend,
+        authz: Option<AuthzContext<'_>>,
+        object: &ProjectSecret,
+    ) -> ApiResult<DeletePlan> {
+        crate::kinds::services::snapshot::admit_secret_deletion(backend, authz.is_some(), object).await
+    }
+}
+
+/// Secrets of the installation, in the namespace where vCluster Platform clients expect them.
+pub(crate) struct SharedSecrets;
+
+#[async_trait]
+impl TypedKind for SharedSecrets {
+    type Object = ProjectSecret;
+
+    const INFO: KindInfo = KindInfo {
+        description: "Named values of the installation, stored sealed, in the namespace `vcluster-platform`.",
+        example: || {
+            json!({
+                "metadata": { "name": "mail", "namespace": PLATFORM_NAMESPACE },
+                "spec": { "displayName": "Mail", "data": { "password": "c2VjcmV0" } },
+            })
+        },
+        secret_field: Some("data"),
+        ..KindInfo::of::<Self::Object>(&SHARED_SECRETS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = ProjectSecrets::COLUMNS;
+    const KEPT_FIELDS: &[&str] = &["owner"];
+
+    fn prepare(old: Option<&ProjectSecret>, new: &mut ProjectSecret, caller: &Principal) {
+        ProjectSecrets::prepare(old, new, caller);
+        let Some(old) = old else { return };
+        // Applying a manifest again must not grant the secret to a later project of the same name.
+        for entry in unbound_projects(new) {
+            if let Some(bound) = old.spec.projects.iter().find(|bound| bound.name == entry.name) {
+                entry.clone_from(bound);
+            }
+        }
+    }
+
+    fn validate(_old: Option<&ProjectSecret>, new: &ProjectSecret) -> Vec<Cause> {
+        validate_secret(&new.spec, MAX_PROJECTS)
+    }
+
+    /// Binds new grants to the UIDs of their projects.
+    async fn mutate(authz: AuthzContext<'_>, _old: Option<&ProjectSecret>, new: &mut ProjectSecret) -> ApiResult<()> {
+        // The handler validates a create only later.
+        if !Self::validate(None, new).is_empty() {
+            return Ok(());
+        }
+        for entry in unbound_projects(new) {
+            authz.require("get", &PROJECTS, None, "", Some(&entry.name)).await?;
+            let projects = authz.backend.objects.api_of::<AnyObject>(&PROJECTS);
+            entry.uid = projects.get(&entry.name).await?.object.metadata.uid;
+        }
+        Ok(())
+    }
+
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, ProjectSecret>) -> ApiResult<()> {
+        admit_grants(authz, &SHARED_SECRETS, change.written).await
+    }
+
+    async fn admit_create(_backend: &Backend, new: &ProjectSecret) -> ApiResult<Vec<Op>> {
+        match new.namespace() {
+            PLATFORM_NAMESPACE => Ok(Vec::new()),
+            other => Err(Box::new(Status::not_found("", "namespaces", other))),
+        }
+    }
+}
+
+/// Returns the entries of `spec.projects` that have no UID yet.
+fn unbound_projects(secret: &mut ProjectSecret) -> Vec<&mut secret::GrantedProject> {
+    let entries = secret.spec.projects.iter_mut().take(MAX_PROJECTS);
+    entries.filter(|entry| entry.uid.is_empty()).collect()
+}
+
+fn validate_secret(spec: &SecretSpec, max_projects: usize) -> Vec<Cause> {
+    let (mut errors, projects) = (secret::validate(spec), &spec.projects);
+    if projects.len() > max_projects || projects.iter().any(|project| check_label(&project.name).is_err()) {
+        errors.push(Cause::invalid(
+            "spec.projects",
+            format!("Invalid value: only a SharedSecret can name projects, at most {MAX_PROJECTS}"),
+        ));
+    }
+    errors
+}

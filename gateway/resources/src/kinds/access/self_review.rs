@@ -1,0 +1,72 @@
+//! The `Self` resource, which describes the caller.
+
+use super::access_key::create::invalid;
+use super::credentials::request_base_url;
+use crate::context::Context;
+use crate::request::SpecialRequest;
+use hanse_api::access::{GROUP_TEAM_PREFIX, Principal, User};
+use hanse_api::name::PROJECT_NAMESPACE_PREFIX;
+use hanse_api::requests::{SelfStatus, SelfUser};
+use hanse_api::status::{ApiResult, Reason};
+use hanse_auth::authn::Identity;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+struct SelfSpec {
+    access_key: String,
+}
+
+/// Describes the caller, or the owner of the access key in `spec.accessKey`. Services use the latter to authenticate
+/// their own clients.
+pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let status = match request.lenient_spec::<SelfSpec>()?.0.access_key.as_str() {
+        "" => status(context, request, request.identity, request.principal).await?,
+        key => {
+            let identity = context.authenticator.authenticate_key_text(key).await;
+            let message = "Invalid value: not a valid access key";
+            let identity = identity.map_err(|error| match error.reason {
+                Reason::Unauthorized => invalid("Self", "", "spec.accessKey", message.into()),
+                _ => error,
+            })?;
+            status(context, request, &identity, &identity.principal).await?
+        }
+    };
+    Ok(request.response("Self", json!({ "spec": {}, "status": status })))
+}
+
+async fn status(
+    context: &Context,
+    request: &SpecialRequest<'_>,
+    identity: &Identity,
+    principal: &Principal,
+) -> ApiResult<SelfStatus> {
+    let rbac = context.authorizer.rbac().snapshot().await?;
+    let (team, kind) = (principal.user.strip_prefix(GROUP_TEAM_PREFIX), &identity.kind);
+    let user = match team {
+        Some(_) => None,
+        None => Some(context.api::<User>().get(&principal.user).await?.object),
+    };
+    Ok(SelfStatus {
+        subject: principal.user.clone(),
+        uid: principal.uid.clone(),
+        groups: principal.groups.clone(),
+        access_key: identity.key.clone(),
+        access_key_type: if kind.is_empty() { "User" } else { kind }.to_owned(),
+        access_key_scope: principal.scope.clone(),
+        project_namespace_prefix: PROJECT_NAMESPACE_PREFIX.to_owned(),
+        instance_id: context.ca_sha256.get(..32).unwrap_or_default().to_owned(),
+        loft_host: request_base_url(request.headers, request.uri)?,
+        team: team.map(|team| rbac.entity(team)),
+        user: user.map(|User { metadata, spec, .. }| SelfUser {
+            name: metadata.name,
+            username: spec.username,
+            display_name: spec.display_name,
+            email: spec.email,
+            icon: spec.icon,
+            teams: principal.teams().map(|team| rbac.entity(team)).collect(),
+        }),
+    })
+}

@@ -1,0 +1,118 @@
+//! Connected clusters.
+
+pub(crate) mod agent_revocation;
+
+use crate::admission::{AuthzContext, Change, TypedKind};
+use crate::columns::{Column, cell, column, wide_column};
+use crate::kinds::access::grants::admit_grants;
+use async_trait::async_trait;
+use hanse_api::fleet::{Cluster, cluster};
+use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::status::{ApiResult, Cause};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::hooks::DeletePlan;
+use hanse_apiserver::kind::{KindInfo, Listing, Subresource};
+use serde_json::{Value, json};
+
+pub(crate) struct Clusters;
+
+#[async_trait]
+impl TypedKind for Clusters {
+    type Object = Cluster;
+
+    const INFO: KindInfo = KindInfo {
+        description: "A connected cluster, which runs the control planes of tenant clusters. Its agent enrols with a \
+            token (subresource `enrolmenttoken`) and dials out to the servers.",
+        example: || {
+            json!({
+                "metadata": { "name": "lab", "annotations": { ANNOTATION_REGION: "eu" } },
+                "spec": { "displayName": "Lab", "networkPeer": true },
+            })
+        },
+        has_status: true,
+        subresources: &[
+            Subresource {
+                name: "accesskey",
+                kind: "ClusterAccessKey",
+                verbs: &["get"],
+                description: "Creates a one-time enrolment token for the cluster's agent, in the format of vCluster \
+                    Platform.",
+            },
+            Subresource {
+                name: "agentconfig",
+                kind: "ClusterAgentConfig",
+                verbs: &["get"],
+                description: "The settings that the cluster's agent needs.",
+            },
+            Subresource {
+                name: "agentrevocation",
+                kind: "AgentRevocation",
+                verbs: &["create"],
+                description: "Revokes the cluster's agent. Every server closes its sessions and rejects it until an \
+                    agent enrols with a new token.",
+            },
+            Subresource {
+                name: "enrolmenttoken",
+                kind: "EnrolmentToken",
+                verbs: &["create"],
+                description: "Creates a one-time token with which the cluster's agent enrols. It is shown once.",
+            },
+            Subresource {
+                name: "members",
+                kind: "ClusterMembers",
+                verbs: &["get"],
+                description: "The users and teams that have permissions on the cluster.",
+            },
+        ],
+        listing: Listing::Copied,
+        ..KindInfo::of::<Self::Object>(&CLUSTERS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Region", "Region of the cluster", |cluster| {
+            cell(cluster.metadata.annotations.get(ANNOTATION_REGION))
+        }),
+        column("Phase", "Lifecycle phase of the cluster", |cluster| {
+            cell(&cluster.status.phase)
+        }),
+        column("Online", "Whether the agent is connected", |cluster| {
+            cell(cluster.status.online)
+        }),
+        wide_column("Message", "Description of the current problem", |cluster| {
+            cell(&cluster.status.message)
+        }),
+    ];
+
+    fn validate(_old: Option<&Cluster>, new: &Cluster) -> Vec<Cause> {
+        cluster::validate(new)
+    }
+
+    /// Changing the owner or access list controls who may use the cluster and read its keys, so it needs extra
+    /// permissions.
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Cluster>) -> ApiResult<()> {
+        let Change { written, .. } = change;
+        if !written.changes_grants() {
+            return Ok(());
+        }
+        admit_grants(authz, &CLUSTERS, written).await
+    }
+
+    async fn admit_delete(
+        backend: &Backend,
+        _authz: Option<AuthzContext<'_>>,
+        object: &Cluster,
+    ) -> ApiResult<DeletePlan> {
+        let name = object.name();
+        let hosted = |tenant: &Value| super::placement::host_of(tenant) == name;
+        let prefix = format!("cluster {name:?} still hosts tenant clusters");
+        backend
+            .ensure_unused(&VIRTUAL_CLUSTER_INSTANCES, &prefix, hosted)
+            .await?;
+        let prefix = format!("cluster {name:?} still hosts spaces");
+        backend.ensure_unused(&SPACE_INSTANCES, &prefix, hosted).await?;
+        // Revoke the agent, because a new cluster may reuse the name.
+        Ok(DeletePlan {
+            guards: vec![agent_revocation::revocation_op(backend, name).await?],
+            ..DeletePlan::default()
+        })
+    }
+}

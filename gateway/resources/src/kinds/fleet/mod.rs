@@ -1,0 +1,8 @@
+//! Regions, servers and connected clusters, and the placement of tenants on them.
+
+pub(crate) mod cluster;
+pub(crate) mod drill;
+pub(crate) mod installation;
+pub(crate) mod placement;
+pub(crate) mod region;
+pub(crate) mod server;

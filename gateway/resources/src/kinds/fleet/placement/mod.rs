@@ -1,0 +1,21 @@
+//! Where tenant clusters run. The decisions are those of [`hanse_api::fleet::placement`], which the controllers make too.
+//!
+//! - `policy`: the PlacementPolicy kind, and the admission of the annotation that selects one.
+//! - `moves`: the `move` subresource of a tenant cluster.
+//! - `drain`: the admission of a region's drain, and its `drainplan` subresource.
+//! - `inventory`: the connected clusters and their load.
+
+pub(crate) mod drain;
+mod inventory;
+pub(crate) mod moves;
+pub(crate) mod policy;
+
+use serde_json::Value;
+
+/// Returns the current host of a tenant cluster in JSON form, like
+/// [`hanse_api::tenants::virtual_cluster_instance::host`].
+pub(crate) fn host_of(tenant: &Value) -> &str {
+    let current = tenant["status"]["placement"]["cluster"].as_str();
+    let first = tenant["spec"]["clusterRef"]["cluster"].as_str();
+    current.filter(|name| !name.is_empty()).or(first).unwrap_or_default()
+}

@@ -1,0 +1,162 @@
+//! The `move` subresource of a tenant cluster. It records the request in the status, and a controller makes the move.
+
+use super::inventory::Inventory;
+use crate::context::Context;
+use crate::kinds::confirmation;
+use crate::request::SpecialRequest;
+use hanse_api::Timestamp;
+use hanse_api::access::{Principal, Project};
+use hanse_api::fleet::placement::check_target;
+use hanse_api::fleet::{HostChange, HostChangeReason, MoveRequest, TenantStore};
+use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::name::project_of_namespace;
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::loss::{FIELD_CONFIRM, Operation};
+use hanse_api::tenants::virtual_cluster_instance::host;
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::kind::Subresource;
+use hanse_auth::authz::is_admin;
+use hanse_state::objects::{ObjectError, Stored, retry_on_conflict};
+use serde_json::Value;
+use std::time::Duration;
+
+const KIND: &KindName = &VIRTUAL_CLUSTER_INSTANCES;
+/// Discovery information of the subresource.
+pub(crate) const MOVE: Subresource = Subresource {
+    name: "move",
+    kind: "MoveRequest",
+    verbs: &["create"],
+    description: "Moves the control plane to the connected cluster in `cluster`, and returns the current host in \
+         `from`. It requires `update` on this tenant cluster. `status.placement` shows the progress. If the move \
+         loses volumes or running work, `confirmLoss` must have the code from the refusal.",
+};
+/// Number of moves within [`MOVE_WINDOW`] after which only administrators may ask for another. Each move starts a
+/// control plane, which is expensive for the host.
+const MAX_MOVES: usize = 3;
+/// Period in which moves count towards [`MAX_MOVES`].
+const MOVE_WINDOW: Duration = Duration::from_secs(600);
+
+/// Handles an authorized request for the subresource.
+pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let mut sent: MoveRequest = request.decode(request.flat_document::<MoveRequest>()?)?;
+    sent.from = retry_on_conflict(|| request_move(context, request, &sent)).await?;
+    sent.confirm_loss.clear();
+    Ok(request.flat_response(MOVE.kind, sent))
+}
+
+/// Checks and records a move. Returns the current host.
+async fn request_move(
+    context: &Context,
+    request: &SpecialRequest<'_>,
+    sent: &MoveRequest,
+) -> Result<String, ObjectError> {
+    let SpecialRequest { info, principal, .. } = *request;
+    let (backend, cluster) = (&context.backend, &sent.cluster);
+    let mut tenant = context.api().within(&info.namespace).get(&info.name).await?;
+    let store: Option<Stored<TenantStore>> = context.api().within(&info.namespace).get_opt(&info.name).await?;
+    let has_host = store.is_some_and(|store| !store.spec.cluster.is_empty());
+    check_state(&tenant.object, has_host, cluster)?;
+    if !is_admin(principal) {
+        check_rate(&tenant.status.placement.history, backend.clock.wall())?;
+    }
+    if let Some(reason) = target_problem(backend, principal, &tenant, cluster).await? {
+        let cause = Cause::invalid("cluster", format!("Invalid value: {cluster:?}: {reason}"));
+        return Err(Status::invalid(KIND.group, KIND.kind, &info.name, vec![cause]).into());
+    }
+    let is_confirmed =
+        confirmation::require(context, &tenant, Operation::Move, FIELD_CONFIRM, &sent.confirm_loss).await?;
+    let placement = &mut tenant.status.placement;
+    (placement.requested_cluster, placement.loss_confirmed) = (cluster.clone(), is_confirmed);
+    backend.objects.commit(vec![tenant.update()?]).await?;
+    Ok(host(&tenant).to_owned())
+}
+
+/// Fails with 409 unless `tenant` is in a state in which it can be asked to move to `cluster`.
+fn check_state(tenant: &VirtualClusterInstance, has_host: bool, cluster: &str) -> ApiResult<()> {
+    let requested = &tenant.status.placement.requested_cluster;
+    let problem = if tenant.metadata.deletion_timestamp.is_some() {
+        "is being deleted, so it cannot be moved".to_owned()
+    } else if hanse_api::tenants::external::is_external(tenant) {
+        "is external, so Hanse does not have its state and cannot move it".to_owned()
+    } else if !has_host {
+        "has no host yet; wait until it is placed".to_owned()
+    } else if !requested.is_empty() && requested != cluster {
+        format!("is about to move to cluster {requested:?}; wait until that move is made")
+    } else {
+        return Ok(());
+    };
+    let message = format!("tenant cluster {:?} {problem}", tenant.metadata.name);
+    Err(Box::new(Status::new(Reason::Conflict, message)))
+}
+
+/// Fails with 429 if `history` has too many recent moves. With `Retry-After`, clients would wait silently.
+fn check_rate(history: &[HostChange], now: Timestamp) -> ApiResult<()> {
+    let moves = history
+        .iter()
+        .rev()
+        .filter(|change| change.reason == HostChangeReason::Move);
+    let oldest = moves.filter_map(|change| change.moved_at).nth(MAX_MOVES - 1);
+    let Some(until) = oldest.map(|time| time.plus(MOVE_WINDOW)).filter(|until| now < *until) else {
+        return Ok(());
+    };
+    let message = format!(
+        "the tenant cluster was moved {MAX_MOVES} times within {} minutes; try again at {until}, or ask an \
+         administrator",
+        MOVE_WINDOW.as_secs() / 60
+    );
+    Err(Box::new(Status::new(Reason::TooManyRequests, message)))
+}
+
+/// Returns the reason why `cluster` cannot take `tenant`, with the remedy.
+async fn target_problem(
+    backend: &Backend,
+    principal: &Principal,
+    tenant: &VirtualClusterInstance,
+    cluster: &str,
+) -> ApiResult<Option<String>> {
+    if cluster == host(tenant) {
+        return Ok(Some(
+            "it already hosts the tenant cluster; choose another cluster".to_owned(),
+        ));
+    }
+    let name = project_of_namespace(tenant.namespace()).unwrap_or_default();
+    let project = backend.objects.api::<Project>().get(name).await?;
+    // Decided before any cluster is read, so that the response does not reveal whether this one exists.
+    if !project.spec.allows_cluster(cluster) && !is_admin(principal) {
+        return Ok(Some(format!(
+            "project {name:?} does not allow this cluster; choose another, or ask an administrator to add it to the \
+             project's spec.allowedClusters"
+        )));
+    }
+    let inventory = Inventory::read_for_target(&backend.objects, cluster).await?;
+    let candidates = inventory.candidates(&project, tenant);
+    Ok(candidates.and_then(|all| check_target(cluster, &all).map(drop)).err())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use HostChangeReason::{Drain, Failover, Move};
+
+    #[test]
+    fn only_recent_requested_moves_count_towards_the_limit() {
+        let at = |seconds: i64| Timestamp::from_millis(seconds * 1000);
+        let cases: [(&[(HostChangeReason, i64)], bool); 5] = [
+            (&[], true),
+            (&[(Move, 900), (Move, 950)], true),
+            (&[(Move, 401), (Move, 900), (Move, 950)], false),
+            (&[(Move, 400), (Move, 900), (Move, 950)], true),
+            (&[(Failover, 800), (Drain, 850), (Move, 900), (Move, 950)], true),
+        ];
+        for (changes, is_allowed) in cases {
+            let change = |(reason, seconds): &(HostChangeReason, i64)| HostChange {
+                reason: *reason,
+                moved_at: Some(at(*seconds)),
+                ..HostChange::default()
+            };
+            let history: Vec<HostChange> = changes.iter().map(change).collect();
+            assert_eq!(check_rate(&history, at(1000)).is_ok(), is_allowed, "{changes:?}");
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Placement policies, and the annotation that selects one.
+
+use super::inventory::{region_of, rules};
+use crate::admission::{AnyObject, AuthzContext, Change, TypedKind, find, is_stand_in};
+use crate::columns::{Column, column};
+use async_trait::async_trait;
+use hanse_api::ObjectMeta;
+use hanse_api::access::Project;
+use hanse_api::fleet::placement::Rules;
+use hanse_api::fleet::placement_policy::{self, ANNOTATION_PLACEMENT_POLICY, DEFAULT_FAILOVER_AFTER_SECONDS, selected};
+use hanse_api::fleet::{Cluster, PlacementPolicy, Region};
+use hanse_api::kinds::{
+    ANNOTATION_REQUESTED_REGION, KindName, PLACEMENT_POLICIES, PROJECTS, VIRTUAL_CLUSTER_INSTANCES,
+};
+use hanse_api::name::project_of_namespace;
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors;
+use hanse_apiserver::hooks::DeletePlan;
+use hanse_apiserver::kind::{KindInfo, Listing};
+use hanse_state::objects::Stored;
+use serde_json::json;
+
+const KIND: &KindName = &PLACEMENT_POLICIES;
+/// Subresource of a project whose `update` permission allows changing the project's policy.
+const PROJECT_SUBRESOURCE: &str = "placementPolicy";
+
+pub(in crate::kinds) struct PlacementPolicies;
+
+#[async_trait]
+impl TypedKind for PlacementPolicies {
+    type Object = PlacementPolicy;
+
+    const INFO: KindInfo = KindInfo {
+        description: "The regions in which tenant clusters may run, and whether they fail over. A project or tenant \
+            cluster selects one with the annotation `hanse.dev/placement-policy`, and it cannot be deleted meanwhile. \
+            Every user may read it.",
+        example: || json!({ "metadata": { "name": "patient" }, "spec": { "failover": { "afterSeconds": 60 } } }),
+        listing: Listing::Copied,
+        ..KindInfo::of::<Self::Object>(KIND)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column(
+            "Allowed",
+            "Regions in which tenant clusters may run",
+            |policy| match policy.spec.allowed_regions.as_slice() {
+                [] => "*".to_owned(),
+                regions => regions.join(","),
+            },
+        ),
+        column("Preferred", "Regions that are tried first", |policy| {
+            policy.spec.preferred_regions.join(",")
+        }),
+        column(
+            "Failover",
+            "Time for which a host must be unreachable before a failover",
+            failover_cell,
+        ),
+    ];
+
+    fn validate(_old: Option<&PlacementPolicy>, new: &PlacementPolicy) -> Vec<Cause> {
+        placement_policy::validate(new)
+    }
+
+    /// Only what a request changes is checked, so that the removal of a region does not block unrelated changes.
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, PlacementPolicy>) -> ApiResult<()> {
+        let Change { old, new, .. } = change;
+
+        let (before, after) = (&old.spec, &new.spec);
+        let regions = authz.backend.objects.api::<Region>().select(|_| true).await?;
+        let known: Vec<String> = regions.into_iter().map(|region| region.object.metadata.name).collect();
+        for (field, before, after) in [
+            ("spec.allowedRegions", &before.allowed_regions, &after.allowed_regions),
+            (
+                "spec.preferredRegions",
+                &before.preferred_regions,
+                &after.preferred_regions,
+            ),
+        ] {
+            if let Some(name) = after
+                .iter()
+                .find(|name| !before.contains(name) && !known.contains(name))
+            {
+                let problem = format!("{name:?}: no such region; choose from: {}", known.join(", "));
+                return Err(errors::invalid_field(KIND, new.name(), field, &problem));
+            }
+        }
+        let allowed = &after.allowed_regions;
+        if allowed.is_empty() || *allowed == before.allowed_regions {
+            return Ok(());
+        }
+        let clusters = authz.backend.objects.api::<Cluster>().select(|_| true).await?;
+        if clusters.iter().any(|c| allowed.iter().any(|name| name == region_of(c))) {
+            return Ok(());
+        }
+        let problem =
+            format!("{allowed:?}: no connected cluster is in these regions; connect one, or allow another region");
+        Err(errors::invalid_field(KIND, new.name(), "spec.allowedRegions", &problem))
+    }
+
+    async fn admit_delete(
+        backend: &Backend,
+        _authz: Option<AuthzContext<'_>>,
+        object: &PlacementPolicy,
+    ) -> ApiResult<DeletePlan> {
+        let name = object.name();
+        for kind in [&PROJECTS, &VIRTUAL_CLUSTER_INSTANCES] {
+            let objects = backend.objects.api_of::<AnyObject>(kind);
+            if let Some(user) = objects
+                .select(|user| selected_by(&user.metadata) == name)
+                .await?
+                .first()
+            {
+                let path = format!("{}/{}", user.namespace(), user.name());
+                let message = format!(
+                    "placement policy {name:?} is still used by {} {}; change its annotation \
+                     {ANNOTATION_PLACEMENT_POLICY} first",
+                    kind.kind,
+                    path.trim_start_matches('/')
+                );
+                return Err(Box::new(Status::new(Reason::Conflict, message)));
+            }
+        }
+        Ok(DeletePlan::default())
+    }
+}
+
+/// Returns the name of the policy that an object selects, or an empty string.
+fn selected_by(meta: &ObjectMeta) -> &str {
+    meta.annotations
+        .get(ANNOTATION_PLACEMENT_POLICY)
+        .map_or("", String::as_str)
+}
+
+fn failover_cell(policy: &PlacementPolicy) -> String {
+    let failover = &policy.spec.failover;
+    match failover.enabled {
+        Some(false) => "never".to_owned(),
+        _ => format!("{}s", failover.after_seconds.unwrap_or(DEFAULT_FAILOVER_AFTER_SECONDS)),
+    }
+}
+
+fn annotation_field(annotation: &str) -> String {
+    format!("metadata.annotations[{annotation}]")
+}
+
+/// Admits a change of a project's policy. It is a restriction, so the project's administrators may not change it.
+pub(in crate::kinds) async fn admit_project(authz: AuthzContext<'_>, change: &Change<'_, Project>) -> ApiResult<()> {
+    let Change { old, new, written } = *change;
+    let is_repair = written.is_update() && is_stand_in(&old.metadata);
+    if selected_by(&old.metadata) == selected_by(&new.metadata) && !is_repair {
+        return Ok(());
+    }
+    if written.is_update() {
+        authz
+            .require("update", &PROJECTS, Some(PROJECT_SUBRESOURCE), "", Some(new.name()))
+            .await?;
+    }
+    let policies = authz.backend.objects.api::<PlacementPolicy>().select(|_| true).await?;
+    let clusters = authz.backend.objects.api::<Cluster>().select(|_| true).await?;
+    rules(&policies, &new.metadata, &ObjectMeta::default())
+        .and_then(|rules| check_satisfiable(&rules, new, &clusters))
+        .map_err(|reason| rejected_selection(&PROJECTS, &new.metadata, &reason))
+}
+
+/// Admits a change of a tenant cluster's policy, and the host or region that a new tenant cluster asks for.
+pub(in crate::kinds) async fn admit_tenant(
+    backend: &Backend,
+    change: &Change<'_, VirtualClusterInstance>,
+) -> ApiResult<()> {
+    let Change { old, new, written } = *change;
+    let is_selected =
+        !selected_by(&new.metadata).is_empty() && selected_by(&old.metadata) != selected_by(&new.metadata);
+    if written.is_update() && !is_selected {
+        return Ok(());
+    }
+    let name = project_of_namespace(new.namespace()).unwrap_or_default();
+    // A missing project is reported when the tenant cluster is created.
+    let Some(project) = find(backend.objects.api::<Project>(), name).await? else {
+        return Ok(());
+    };
+    if !is_selected && selected(&project.metadata).is_none() {
+        return Ok(());
+    }
+    let policies = backend.objects.api::<PlacementPolicy>().select(|_| true).await?;
+    let clusters = backend.objects.api::<Cluster>().select(|_| true).await?;
+    let kind = &VIRTUAL_CLUSTER_INSTANCES;
+    let rules = rules(&policies, &project.metadata, &new.metadata)
+        .and_then(|rules| check_satisfiable(&rules, &project, &clusters).map(|()| rules))
+        .map_err(|reason| rejected_selection(kind, &new.metadata, &reason))?;
+    match conflicting_request(&rules, new, &clusters).filter(|_| !written.is_update()) {
+        Some((field, problem)) => Err(errors::invalid_field(kind, new.name(), &field, &problem)),
+        None => Ok(()),
+    }
+}
+
+fn rejected_selection(kind: &KindName, meta: &ObjectMeta, reason: &str) -> Box<Status> {
+    let problem = format!("{:?}: {reason}", selected_by(meta));
+    errors::invalid_field(
+        kind,
+        &meta.name,
+        &annotation_field(ANNOTATION_PLACEMENT_POLICY),
+        &problem,
+    )
+}
+
+/// Fails if `rules` exclude every connected cluster that the project allows.
+fn check_satisfiable(rules: &Rules, project: &Project, clusters: &[Stored<Cluster>]) -> Result<(), String> {
+    let Some(regions) = &rules.allowed_regions else {
+        return Ok(());
+    };
+    let fits = |c: &Stored<Cluster>| project.spec.allows_cluster(&c.metadata.name) && rules.allows_region(region_of(c));
+    if project.spec.allowed_clusters.is_empty() || clusters.iter().any(fits) {
+        return Ok(());
+    }
+    Err(format!(
+        "the project allows no connected cluster in the policy's regions ({}); choose another policy, or ask an \
+         administrator to change the project's spec.allowedClusters",
+        regions.join(", ")
+    ))
+}
+
+/// Returns the field and the problem if `tenant` asks for a host or a region that `rules` exclude.
+fn conflicting_request(
+    rules: &Rules,
+    tenant: &VirtualClusterInstance,
+    clusters: &[Stored<Cluster>],
+) -> Option<(String, String)> {
+    let allowed = rules.allowed_regions.as_ref()?.join(", ");
+    let problem = |value: &str| format!("{value:?}: the placement policy allows only these regions: {allowed}");
+    let host = &tenant.spec.cluster_ref.cluster;
+    let is_excluded = |c: &Stored<Cluster>| c.metadata.name == *host && !rules.allows_region(region_of(c));
+    if clusters.iter().any(is_excluded) {
+        return Some(("spec.clusterRef.cluster".to_owned(), problem(host)));
+    }
+    let region = tenant.metadata.annotations.get(ANNOTATION_REQUESTED_REGION)?;
+    let is_excluded = !region.is_empty() && !rules.allows_region(region);
+    is_excluded.then(|| (annotation_field(ANNOTATION_REQUESTED_REGION), problem(region)))
+}

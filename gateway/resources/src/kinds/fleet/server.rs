@@ -1,0 +1,106 @@
+//! Servers. Their addresses are stored, and their status is queried on each read. Deleting a server removes it from the
+//! installation.
+
+pub(crate) mod subresources;
+
+use crate::admission::TypedKind;
+use crate::columns::{Column, cell, column, wide_column};
+use crate::context::Context;
+use async_trait::async_trait;
+use hanse_api::fleet::Server;
+use hanse_api::kinds::SERVERS;
+use hanse_api::status::ApiResult;
+use hanse_apiserver::hooks::{Caller, Statuses};
+use hanse_apiserver::kind::{KindInfo, Subresource};
+use hanse_apiserver::object;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// Interval at which a watch looks for changes of the status.
+const STATUS_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(crate) struct Servers;
+
+#[async_trait]
+impl TypedKind for Servers {
+    type Object = Server;
+
+    const INFO: KindInfo = KindInfo {
+        description: "A Hanse server. Servers are added with `hanse server join`, and deleting one removes it \
+            permanently. Its status is queried on each read.",
+        // Servers are created by `hanse server join`, and deletion is permanent.
+        verbs: &["delete", "get", "list", "watch"],
+        status_interval: Some(STATUS_INTERVAL),
+        subresources: &[
+            Subresource {
+                name: "move",
+                kind: "ServerMove",
+                verbs: &["create"],
+                description: "Changes the peer address (`spec.raft`) at which other members reach the server. For \
+                    administrators.",
+            },
+            Subresource {
+                name: "keyrotation",
+                kind: "ServerKeyRotation",
+                verbs: &["create"],
+                description: "Replaces the service account signing keys that removed servers know, which restarts the \
+                    API servers of all tenant clusters. The name must be `removed`. For administrators.",
+            },
+        ],
+        ..KindInfo::of::<Self::Object>(&SERVERS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Region", "Region of the server", |server| cell(&server.spec.region)),
+        column("Online", "Whether the server is reachable", |server| {
+            cell(server.status.online)
+        }),
+        column(
+            "Role",
+            "Voter, Promoting, Learner, or None if it is not a member",
+            |server| cell(server.status.role),
+        ),
+        column("Raft State", "Raft state in the management group", |server| {
+            cell(server.status.groups.first().map(|group| &group.role))
+        }),
+        column("Term", "Raft term of the management group", |server| {
+            cell(server.status.groups.first().map(|group| &group.term))
+        }),
+        column("Applied", "Last applied log index of the management group", |server| {
+            cell(server.status.groups.first().map(|group| &group.applied_index))
+        }),
+        wide_column("Version", "Version of the server binary", |server| {
+            cell(&server.status.version)
+        }),
+        wide_column("Gateway", "Base URL of the server's gateway", |server| {
+            cell(&server.spec.gateway)
+        }),
+    ];
+
+    async fn custom_delete(context: &Context, object: &Server) -> ApiResult<bool> {
+        let (name, id) = (object.name(), object.spec.id);
+        context.backend.objects.record_start().await?;
+        let removed = context.cluster_status.remove(&context.backend.objects, name, id).await;
+        removed
+            .map_err(|error| subresources::membership_error(&format!("server {name:?} cannot be removed"), &error))?;
+        Ok(true)
+    }
+
+    async fn decorate(context: &Context, _caller: Caller<'_>, objects: &mut [Value]) {
+        if objects.is_empty() {
+            return;
+        }
+        let live = context.cluster_status.servers().await;
+        for object in objects {
+            let name = object::name(object);
+            let found = live.iter().find(|server| server.name() == name);
+            object["status"] = found.map_or_else(|| json!({ "online": false }), |server| json!(server.status));
+        }
+    }
+
+    async fn sample_statuses(context: &Context) -> Statuses {
+        let servers = context.cluster_status.sampled_servers().await.into_iter();
+        servers
+            .map(|server| (server.metadata.name, serde_json::json!(server.status)))
+            .collect()
+    }
+}

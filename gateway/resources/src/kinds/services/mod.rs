@@ -1,0 +1,6 @@
+//! Snapshots, cost and integrations.
+
+pub(crate) mod cost;
+pub(crate) mod snapshot;
+pub(crate) mod snapshot_restore;
+pub(crate) mod webhook;

@@ -1,0 +1,285 @@
+//! The `restore` subresource of tenant clusters and snapshots (docs/design/0061-restore.md). It records the request in
+//! the status of the tenant cluster, or of a new clone, and a controller restores the data.
+
+use super::snapshot::{require_control, require_tenant_control};
+use crate::adapter::served;
+use crate::admission::{AuthzContext, find};
+use crate::context::Context;
+use crate::kinds::tenants::virtual_cluster_instance::VirtualClusterInstances;
+use crate::request::SpecialRequest;
+use hanse_api::access::Principal;
+use hanse_api::fleet::intent::Runtime;
+use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
+use hanse_api::kinds::{self, KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::services::restore::{RestorePhase, RestoreRequest, RestoreStatus};
+use hanse_api::services::snapshot::{Snapshot, SnapshotTrigger};
+use hanse_api::services::snapshot_rules::{self, check_version};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::loss::{FIELD_CONFIRM, Operation};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::hooks::Hooks;
+use hanse_apiserver::kind::{Subresource, WriteInfo, typed};
+use hanse_apiserver::request_info::RequestInfo;
+use hanse_apiserver::{errors, object};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, Stored, retry_on_conflict};
+use serde_json::{Value, json};
+
+const TENANTS: &KindName = &VIRTUAL_CLUSTER_INSTANCES;
+/// Discovery information of the subresource of a tenant cluster.
+pub(crate) const RESTORE: Subresource = Subresource {
+    name: "restore",
+    kind: "RestoreRequest",
+    verbs: &["create"],
+    description: "Replaces the objects of this tenant cluster with those in `snapshot`, by default the latest. It \
+         saves the current ones first, unless `skipSafetySnapshot` is true. With `into`, it creates a clone of that \
+         name instead. It requires `update`, and cluster-admin inside. `status.restore` shows the progress. If \
+         it can lose volumes or running work, `confirmLoss` must have the code from the refusal.",
+};
+/// Discovery information of the subresource of a snapshot.
+pub(crate) const CLONE: Subresource = Subresource {
+    description: "Creates the tenant cluster `into` from this snapshot, even if the original was deleted.",
+    ..RESTORE
+};
+/// Annotations that a clone gets from its source.
+const CLONED_ANNOTATIONS: [&str; 8] = [
+    ANNOTATION_PLACEMENT_POLICY,
+    kinds::ANNOTATION_CHART_VERSION,
+    kinds::ANNOTATION_REQUESTED_REGION,
+    kinds::ANNOTATION_SIMULATED_GPUS,
+    kinds::ANNOTATION_SIMULATED_NODES,
+    kinds::ANNOTATION_STORE_BYTES,
+    kinds::ANNOTATION_STORE_KEYS,
+    kinds::ANNOTATION_STORE_WRITES,
+];
+
+/// Returns true if the request is for either subresource.
+pub(crate) fn handles(info: &RequestInfo) -> bool {
+    let is_for = |kind: &KindName| info.group == kind.group && info.version == "v1" && info.resource == kind.plural;
+    info.subresource == RESTORE.name && (is_for(TENANTS) || is_for(&SNAPSHOTS))
+}
+
+/// Handles an authorized request for either subresource.
+pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let (info, principal) = (request.info, request.principal);
+    // A null is rejected here, because the absence of `into` or `snapshot` replaces data.
+    let sent = request.flat_document::<RestoreRequest>()?;
+    let sent = hanse_api::json::decode(&sent).map_err(|error| Status::new(Reason::BadRequest, error.to_string()))?;
+    let call = Call {
+        context,
+        principal,
+        info,
+        sent,
+    };
+    let RestoreStatus { snapshot, id, .. } = retry_on_conflict(|| async {
+        let (restore, ops) = Box::pin(call.prepare()).await?;
+        match context.backend.objects.commit(ops).await {
+            Err(ObjectError::PreconditionFailed { index: 0, .. }) if !call.sent.into.is_empty() => {
+                Err(Status::already_exists(TENANTS.group, TENANTS.plural, &call.sent.into).into())
+            }
+            result => result.map(|_| restore),
+        }
+    })
+    .await?;
+    let accepted = RestoreRequest {
+        snapshot,
+        id,
+        ..call.sent
+    };
+    Ok(request.flat_response(RESTORE.kind, accepted))
+}
+
+/// One request.
+struct Call<'a> {
+    context: &'a Context,
+    principal: &'a Principal,
+    info: &'a RequestInfo,
+    sent: RestoreRequest,
+}
+
+impl Call<'_> {
+    fn invalid(&self, field: &str, problem: &str) -> Box<Status> {
+        let cause = Cause::invalid(field, format!("Invalid value: {problem}"));
+        Box::new(Status::invalid(
+            &self.info.group,
+            RESTORE.kind,
+            &self.info.name,
+            vec![cause],
+        ))
+    }
+
+    /// Admits the request. Returns the new restore, and the operations that start it.
+    async fn prepare(&self) -> ApiResult<(RestoreStatus, Vec<Op>)> {
+        let (backend, info) = (&self.context.backend, self.info);
+        let authz = AuthzContext::new(self.context, self.principal);
+        if info.resource == SNAPSHOTS.plural {
+            if self.sent.into.is_empty() {
+                return Err(self.invalid("into", "\"\": must be the name of the new tenant cluster"));
+            }
+            if !self.sent.snapshot.is_empty() && self.sent.snapshot != info.name {
+                return Err(self.invalid("snapshot", "must be empty, or the name in the URL"));
+            }
+            let snapshot = self.snapshot(&info.name, None).await?;
+            require_control(authz, &snapshot).await?;
+            return Box::pin(self.prepare_clone(&snapshot, &Value::Null)).await;
+        }
+        let key = ObjectKey::new(TENANTS, &info.namespace, &info.name);
+        let stored = backend.objects.get(&key).await?;
+        let stored = stored.ok_or_else(|| Status::not_found(TENANTS.group, TENANTS.plural, &info.name))?;
+        let value = Backend::parse(&stored)?;
+        let mut tenant = Stored::<VirtualClusterInstance>::decode(TENANTS, stored)?;
+        require_tenant_control(authz, &tenant).await?;
+        let uid = &tenant.metadata.uid;
+        let name = match self.sent.snapshot.as_str() {
+            "" => self.latest(uid).await?,
+            name => name.to_owned(),
+        };
+        let snapshot = self.snapshot(&name, Some(uid)).await?;
+        if !self.sent.into.is_empty() {
+            return Box::pin(self.prepare_clone(&snapshot, &value)).await;
+        }
+        let is_busy = tenant.status.restore.as_ref().is_some_and(|other| other.is_active());
+        let busy = is_busy.then_some("another restore is in progress; wait until it has ended");
+        if let Some(problem) = busy.or_else(|| snapshot_rules::blocker(&tenant)) {
+            let message = format!("tenant cluster {:?} cannot be restored: {problem}", info.name);
+            return Err(Box::new(Status::new(Reason::Conflict, message)));
+        }
+        let mut restore = self.new_restore(&snapshot, &tenant.status.kubernetes_version)?;
+        let code = &self.sent.confirm_loss;
+        crate::kinds::confirmation::require(self.context, &tenant, Operation::Restore, FIELD_CONFIRM, code).await?;
+        if !self.sent.skip_safety_snapshot {
+            let prefix = snapshot_rules::name_prefix(&info.name, restore.started_at);
+            restore.safety_snapshot = format!("{prefix}{:.5}", restore.id);
+        }
+        tenant.status.restore = Some(Box::new(restore.clone()));
+        Ok((restore, vec![tenant.update()?, snapshot.require()]))
+    }
+
+    /// Returns the name of a tenant cluster's latest snapshot. Safety snapshots do not count, or repeating a restore
+    /// would undo it.
+    async fn latest(&self, uid: &str) -> ApiResult<String> {
+        let is_candidate = |found: &Snapshot| {
+            let is_regular = found.status.trigger != SnapshotTrigger::Restore;
+            found.spec.tenant_uid == uid && snapshot_rules::is_restorable(found) && is_regular
+        };
+        let all = self.context.api().within(&self.info.namespace);
+        let candidates = all.select(is_candidate).await?.into_iter();
+        let latest = candidates.map(|found| (found.status.sequence, found.key.name)).max();
+        latest.map(|(_, name)| name).ok_or_else(|| {
+            let name = &self.info.name;
+            let message = format!(
+                "tenant cluster {name:?} has no completed manual or scheduled snapshot; see `hanse snapshot list {name}`"
+            );
+            Box::new(Status::new(Reason::NotFound, message))
+        })
+    }
+
+    /// Returns a snapshot that can be restored. One of another tenant cluster than `uid` is treated as missing.
+    async fn snapshot(&self, name: &str, uid: Option<&str>) -> ApiResult<Stored<Snapshot>> {
+        let found = find(self.context.api::<Snapshot>().within(&self.info.namespace), name).await?;
+        let found = found.filter(|snapshot| uid.is_none_or(|uid| snapshot.spec.tenant_uid == uid));
+        let found = found.ok_or_else(|| {
+            let message = format!("the tenant cluster has no snapshot {name:?}; see `hanse snapshot list`");
+            Status::new(Reason::NotFound, message)
+        })?;
+        if !snapshot_rules::is_restorable(&found) {
+            let problem = format!("{name:?}: it has not completed, or is being deleted; choose another snapshot");
+            return Err(self.invalid("snapshot", &problem));
+        }
+        Ok(found)
+    }
+
+    /// Returns a restore of `snapshot` into a tenant cluster with this Kubernetes `version`.
+    fn new_restore(&self, snapshot: &Snapshot, version: &str) -> ApiResult<RestoreStatus> {
+        let (backend, written) = (&self.context.backend, &snapshot.status.kubernetes_version);
+        check_version(written, version).map_err(|problem| self.invalid("snapshot", &problem))?;
+        let mut restore = RestoreStatus {
+            id: backend.rng.uuid(),
+            snapshot: snapshot.metadata.name.clone(),
+            snapshot_uid: snapshot.metadata.uid.clone(),
+            kubernetes_version: written.clone(),
+            started_at: backend.clock.wall(),
+            ..RestoreStatus::default()
+        };
+        restore.enter(RestorePhase::Verifying, restore.started_at);
+        Ok(restore)
+    }
+
+    /// Admits a clone like any new tenant cluster. It has the definition that the snapshot recorded, or else that of
+    /// the `current` tenant cluster.
+    async fn prepare_clone(&self, snapshot: &Stored<Snapshot>, current: &Value) -> ApiResult<(RestoreStatus, Vec<Op>)> {
+        let (context, principal, kind) = (self.context, self.principal, served::<VirtualClusterInstances>());
+        let (namespace, name, source) = (&self.info.namespace, &self.sent.into, &snapshot.status);
+        AuthzContext::new(context, principal)
+            .require("create", TENANTS, None, namespace, None)
+            .await?;
+        let original = [&source.instance, current].into_iter().find(|found| !found.is_null());
+        let problem = "the definition of its tenant cluster was too large to record; clone it through the tenant \
+                       cluster, after `hanse undelete` if necessary";
+        let mut tenant = copy_definition(
+            original.ok_or_else(|| self.invalid("snapshot", problem))?,
+            namespace,
+            name,
+        );
+        let now = context.backend.clock.wall();
+        object::init_metadata(&mut tenant, context.backend.rng.uuid(), now);
+        kind.prepare(None, &mut tenant, principal)?;
+        Hooks::mutate(context, kind, principal, None, &mut tenant).await?;
+        let reject = |errors| errors::invalid(TENANTS, name, errors);
+        let version = pin_version(&mut tenant, snapshot).map_err(|error| reject(vec![error]))?;
+        let causes = [object::validate_metadata(&tenant), kind.validate(None, &tenant)].concat();
+        errors::require_valid(TENANTS, name, causes)?;
+        let (user, user_agent) = (principal.user.as_str(), "");
+        kind.apply_commands(None, &mut tenant, WriteInfo { user, user_agent, now })?;
+        let mut restore = self.new_restore(snapshot, &version)?;
+        restore.cloned_from.clone_from(&snapshot.spec.tenant);
+        let mut clone: VirtualClusterInstance = typed(&tenant).map_err(|error| reject(vec![error]))?;
+        clone.status.restore = Some(Box::new(restore.clone()));
+        clone.status.runtime = Some(source.runtime.unwrap_or_default());
+        clone.status.service_cidr.clone_from(&source.service_cidr);
+        let tenant = hanse_api::json::encode_over(&tenant, &clone)
+            .map_err(|error| Status::new(Reason::InternalError, error.to_string()))?;
+        Hooks::admit_change(context, kind, principal, None, &tenant).await?;
+        let guards = Hooks::admit_create(context, kind, &tenant).await?;
+        let create = Op::put(ObjectKey::new(TENANTS, namespace, name), &tenant, None)?;
+        Ok((restore, [vec![create, snapshot.require()], guards].concat()))
+    }
+}
+
+/// Returns a new tenant cluster with the definition of `original`, but without its owner, sharing and host.
+fn copy_definition(original: &Value, namespace: &str, name: &str) -> Value {
+    let subset = |fields: &Value, names: &[&str]| {
+        let mut fields = fields.as_object().cloned().unwrap_or_default();
+        fields.retain(|name, value| names.contains(&name.as_str()) && value != "");
+        fields
+    };
+    let annotations = subset(&original["metadata"]["annotations"], &CLONED_ANNOTATIONS);
+    let mut spec = Value::from(subset(&original["spec"], &["parameters", "template", "templateRef"]));
+    if let Some(access) = spec.pointer_mut("/template/access").and_then(Value::as_object_mut) {
+        access.remove("rules");
+    }
+    json!({
+        "apiVersion": TENANTS.api_version(), "kind": TENANTS.kind,
+        "metadata": { "name": name, "namespace": namespace, "annotations": annotations },
+        "spec": spec,
+    })
+}
+
+/// Returns the Kubernetes version that a clone requests. If its definition has none, it gets that of the snapshot.
+fn pin_version(tenant: &mut Value, snapshot: &Snapshot) -> Result<String, Cause> {
+    let decoded: VirtualClusterInstance = typed(tenant)?;
+    if let Some(requested) = TenantConfig::of(&decoded).requested_version(&decoded.metadata) {
+        return Ok(requested.to_owned());
+    }
+    // A host may no longer have the patch release, but the image of a vCluster needs one.
+    let parts = if snapshot.status.runtime == Some(Runtime::Helm) {
+        3
+    } else {
+        2
+    };
+    let written = snapshot.status.kubernetes_version.trim_start_matches('v');
+    let version = Vec::from_iter(written.split(['.', '-', '+']).take(parts)).join(".");
+    tenant["metadata"]["annotations"][kinds::ANNOTATION_KUBERNETES_VERSION] = version.as_str().into();
+    Ok(version)
+}

@@ -1,0 +1,79 @@
+//! Admission of a tenant cluster's deletion, and of the changes that lead to it.
+
+use crate::admission::{AuthzContext, is_stand_in};
+use crate::limits;
+use hanse_api::access::limits::UNDELETE_SECONDS;
+use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::name::project_of_namespace;
+use hanse_api::status::ApiResult;
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::deleted::ANNOTATION_FIRST_OWNER;
+use hanse_api::tenants::deletion::{auto, retention};
+use hanse_apiserver::backend::Backend;
+use std::time::Duration;
+
+/// Requires `delete` on a tenant cluster for an update that can make it be deleted sooner.
+pub(crate) async fn admit_auto_deletion(
+    authz: AuthzContext<'_>,
+    old: Option<&VirtualClusterInstance>,
+    new: &VirtualClusterInstance,
+) -> ApiResult<()> {
+    let Some(old) = old else {
+        return Ok(());
+    };
+    let Err(mut status) = authz
+        .require(
+            "delete",
+            &VIRTUAL_CLUSTER_INSTANCES,
+            None,
+            new.namespace(),
+            Some(new.name()),
+        )
+        .await
+    else {
+        return Ok(());
+    };
+    let (before, after) = (TenantConfig::of(old), TenantConfig::of(new));
+    if !auto::hastens_deletion((&old.metadata, &before), (&new.metadata, &after)) {
+        return Ok(());
+    }
+    status
+        .message
+        .push_str("; that is needed because the change can make it be deleted for inactivity sooner");
+    Err(status)
+}
+
+/// Maintains the annotation that names the first owner, whatever the client sends. `old` is `None` for a create.
+pub(crate) fn track_first_owner(old: Option<&VirtualClusterInstance>, new: &mut VirtualClusterInstance) {
+    let first = match old {
+        // Only an administrator can repair an object, and then decides on this too.
+        Some(old) if is_stand_in(&old.metadata) => return,
+        Some(old) => {
+            let [before, after] = [old, &*new].map(|tenant| retention::owner_id(tenant.spec.owner.as_ref()));
+            let recorded = old.metadata.annotations.get(ANNOTATION_FIRST_OWNER).cloned();
+            recorded.or((before != after).then_some(before))
+        }
+        None => None,
+    };
+    match first {
+        Some(first) => new.metadata.annotations.insert(ANNOTATION_FIRST_OWNER.into(), first),
+        None => new.metadata.annotations.remove(ANNOTATION_FIRST_OWNER),
+    };
+}
+
+/// Returns the warning that tells the client until when the deletion can be undone, if it can.
+pub(crate) async fn undelete_notice(backend: &Backend, vci: &VirtualClusterInstance) -> ApiResult<Option<String>> {
+    if !retention::has_run(vci) {
+        return Ok(None);
+    }
+    if hanse_api::tenants::external::is_external(vci) {
+        return Ok(Some("it is external, so its vCluster keeps running".to_owned()));
+    }
+    let project = project_of_namespace(vci.namespace()).unwrap_or_default();
+    let values = limits::load(&backend.objects, &PROJECTS, project).await;
+    let seconds = values?.get(&UNDELETE_SECONDS);
+    let (name, until) = (vci.name(), backend.clock.wall().plus(Duration::from_secs(seconds)));
+    let notice = format!("its data is kept until {until}; restore it with `hanse undelete {name} --project {project}`");
+    Ok((seconds > 0).then_some(notice))
+}

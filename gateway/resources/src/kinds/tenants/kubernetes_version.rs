@@ -1,0 +1,76 @@
+//! Admission of the Kubernetes version that a tenant cluster requests.
+
+use hanse_api::access::Project;
+use hanse_api::fleet::Cluster;
+use hanse_api::kinds::{ANNOTATION_REGION, ANNOTATION_REQUESTED_REGION, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::name::project_of_namespace;
+use hanse_api::status::{ApiResult, Cause};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::kubernetes_version::{self as rules, Version};
+use hanse_api::tenants::virtual_cluster_instance::{host, template_name};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors;
+
+/// Rejects a change of the requested version that no host could carry out. A request that stays the same is not judged
+/// again, so a host that loses a version does not block unrelated changes.
+pub(crate) async fn admit_version(
+    backend: &Backend,
+    old: &VirtualClusterInstance,
+    new: &VirtualClusterInstance,
+) -> ApiResult<()> {
+    let (before, after) = (TenantConfig::of(old), TenantConfig::of(new));
+    let annotated = rules::annotated(&new.metadata);
+    let is_unchanged =
+        annotated == rules::annotated(&old.metadata) && after.kubernetes_version == before.kubernetes_version;
+    let Some(requested) = after.requested_version(&new.metadata).filter(|_| !is_unchanged) else {
+        return Ok(());
+    };
+    let reject = |cause: Cause| errors::invalid(&VIRTUAL_CLUSTER_INSTANCES, new.name(), vec![cause]);
+    let (field, source) = match (&after.kubernetes_version, template_name(new)) {
+        (None, _) => (rules::annotation_field(), String::new()),
+        (Some(_), Some(template)) => ("spec.templateRef".to_owned(), format!("the template {template:?}")),
+        (Some(_), None) => (
+            "spec.template.helmRelease.values".to_owned(),
+            "vcluster.yaml".to_owned(),
+        ),
+    };
+    if let Some((annotated, configured)) = annotated.zip(after.kubernetes_version.as_deref())
+        && !rules::agree(annotated, configured)
+    {
+        let reason =
+            format!("{source} sets the Kubernetes version to {configured}; remove the annotation, and change it there");
+        return Err(reject(rules::cause(&rules::annotation_field(), annotated, &reason)));
+    }
+    if before.requested_version(&old.metadata) == Some(requested) {
+        return Ok(());
+    }
+    let running = Version::parse(&old.status.kubernetes_version);
+    match rules::choose(requested, running, &available(backend, new).await?) {
+        Ok(_version) => Ok(()),
+        Err(reason) => Err(reject(rules::cause(&field, requested, &reason))),
+    }
+}
+
+/// Returns the versions of the tenant cluster's host, or of all hosts on which it could be placed.
+async fn available(backend: &Backend, tenant: &VirtualClusterInstance) -> ApiResult<Vec<Version>> {
+    let name = project_of_namespace(tenant.namespace());
+    let Some(name) = name else { return Ok(Vec::new()) };
+    let project = backend.objects.api::<Project>().get(name).await?;
+    let host = host(tenant);
+    let region = tenant.metadata.annotations.get(ANNOTATION_REQUESTED_REGION);
+    let region = region.filter(|region| !region.is_empty());
+    let has_run = !tenant.status.kubernetes_version.is_empty();
+    let is_candidate = |cluster: &Cluster| {
+        let meta = &cluster.metadata;
+        let is_allowed = project.spec.allows_cluster(&meta.name);
+        if !host.is_empty() {
+            return meta.name == host && (is_allowed || has_run);
+        }
+        let is_in_region = region.is_none() || region == meta.annotations.get(ANNOTATION_REGION);
+        is_allowed && is_in_region && !cluster.spec.unusable
+    };
+    let clusters = backend.objects.api::<Cluster>().select(is_candidate).await?.into_iter();
+    let versions = Vec::from_iter(clusters.flat_map(|cluster| cluster.object.status.kubernetes_versions));
+    Ok(Version::parse_all(&versions))
+}

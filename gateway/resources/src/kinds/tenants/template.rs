@@ -1,0 +1,89 @@
+//! VirtualClusterTemplate: reusable definitions of tenant clusters.
+
+use crate::admission::{AuthzContext, Change, TypedKind};
+use crate::columns::{Column, cell, column, wide_column};
+use crate::kinds::access::grants::admit_grants;
+use crate::limits;
+use async_trait::async_trait;
+use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_TEMPLATES};
+use hanse_api::status::{ApiResult, Cause};
+use hanse_api::tenants::rollout::validate_annotations;
+use hanse_api::tenants::{TemplateSpec, VirtualClusterTemplate, instance_metadata};
+use hanse_apiserver::errors;
+use hanse_apiserver::kind::{KindInfo, Listing};
+use serde_json::json;
+use std::collections::BTreeSet;
+
+pub(crate) struct VirtualClusterTemplates;
+
+#[async_trait]
+impl TypedKind for VirtualClusterTemplates {
+    type Object = VirtualClusterTemplate;
+
+    const INFO: KindInfo = KindInfo {
+        description: "A reusable definition of tenant clusters, with typed parameters and optional versions. A \
+            project lists the templates that it allows, and its members see them through its `templates` \
+            subresource.",
+        example: || {
+            json!({
+                "metadata": { "name": "sleepy" },
+                "spec": {
+                    "displayName": "Sleeps when idle",
+                    "parameters": [{ "variable": "idle", "options": ["30m", "2h"], "defaultValue": "30m" }],
+                    "template": {
+                        "helmRelease": { "values": "sleep:\n  auto:\n    afterInactivity: {{ .Values.idle }}\n" },
+                    },
+                },
+            })
+        },
+        short_names: &["vct"],
+        has_status: true,
+        listing: Listing::Copied,
+        ..KindInfo::of::<Self::Object>(&VIRTUAL_CLUSTER_TEMPLATES)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Display Name", "Human-readable name", |template| {
+            cell(&template.spec.display_name)
+        }),
+        column("Latest", "Latest version", |template| {
+            cell(hanse_template::select(&template.spec, "").map_or("", |selected| selected.version))
+        }),
+        wide_column("Description", "Human-readable description", |template| {
+            cell(&template.spec.description)
+        }),
+    ];
+
+    /// Checks the rollout settings. Parsing is too slow for an async worker, so admission does it.
+    fn validate(_old: Option<&Self::Object>, new: &Self::Object) -> Vec<Cause> {
+        validate_annotations(&new.metadata)
+    }
+
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
+        admit_template(authz, &VIRTUAL_CLUSTER_TEMPLATES, change).await
+    }
+}
+
+/// Admits a change of a template of tenant clusters or spaces.
+pub(crate) async fn admit_template(
+    authz: AuthzContext<'_>,
+    kind: &KindName,
+    change: Change<'_, VirtualClusterTemplate>,
+) -> ApiResult<()> {
+    let Change { old, new, written } = change;
+    // The roles and objects in the definition grant no access to the template itself.
+    if old.spec.owner != new.spec.owner || old.spec.access != new.spec.access {
+        admit_grants(authz, kind, written).await?;
+    }
+    if written.keeps_spec() {
+        return Ok(());
+    }
+    errors::require_valid(kind, new.name(), hanse_template::validate(&new.spec))?;
+    let annotations = |spec: &TemplateSpec| -> BTreeSet<_> {
+        let all = spec.definitions().map(instance_metadata::of);
+        all.map(|metadata| metadata.annotations).collect()
+    };
+    for added in annotations(&new.spec).difference(&annotations(&old.spec)) {
+        limits::admit_template_annotations(authz, added).await?;
+    }
+    Ok(())
+}

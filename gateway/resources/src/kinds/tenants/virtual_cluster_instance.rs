@@ -1,0 +1,342 @@
+//! Tenant clusters.
+
+use super::deletion::{admit_auto_deletion, track_first_owner, undelete_notice};
+use super::kubernetes_version::admit_version;
+use super::template_admission;
+use crate::admission::{AuthzContext, Change, TypedKind, add_finalizer, default_to};
+use crate::columns::{Column, cell, column, wide_column};
+use crate::context::Context;
+use crate::kinds::access::grants::{admit_grants, prepare_owner};
+use crate::kinds::access::project::require_active_project;
+use crate::kinds::deletion_protection::check_tenant_protection;
+use async_trait::async_trait;
+use hanse_api::access::{Action, Principal, Target, decide};
+use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::name::project_of_namespace;
+use hanse_api::status::{ApiResult, Cause};
+use hanse_api::tenants::config::admission as config_rules;
+use hanse_api::tenants::encryption::{self, ANNOTATION_ROTATE, MAX_REQUEST_BYTES};
+use hanse_api::tenants::{InstanceKind, VirtualClusterInstance, external, virtual_cluster_instance as rules};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::hooks::{Caller, DeletePlan};
+use hanse_apiserver::kind::{KindInfo, Listing, Subresource, WriteInfo};
+use hanse_apiserver::object;
+use hanse_auth::authz::roles::RoleCache;
+use hanse_state::objects::Op;
+use serde_json::{Value, json};
+
+pub(crate) struct VirtualClusterInstances;
+
+#[async_trait]
+impl TypedKind for VirtualClusterInstances {
+    type Object = VirtualClusterInstance;
+
+    const INFO: KindInfo = KindInfo {
+        description: "A tenant cluster in a project. `spec.clusterRef` is its first host and is immutable, and \
+            `status.placement` has the current one. With `?extended=true`, responses include what the caller may do \
+            with it.",
+        example: || {
+            json!({
+                "metadata": { "name": "dev", "namespace": "p-default" },
+                "spec": { "displayName": "Development", "clusterRef": { "cluster": "eu" } },
+            })
+        },
+        short_names: &["vci"],
+        categories: &["all"],
+        has_status: true,
+        subresources: &[
+            Subresource {
+                name: "accesskey",
+                kind: "VirtualClusterAccessKey",
+                verbs: &["get"],
+                description: "Creates an access key that is scoped to this tenant cluster, or the registration token \
+                    of an external one.",
+            },
+            crate::kinds::confirmation::DELETION_PLAN,
+            Subresource {
+                name: "forcedeletion",
+                kind: "ForceDeletion",
+                verbs: &["create"],
+                description: "Deletes this tenant cluster without waiting for its host to stop it. It requires a role \
+                    that allows it, in addition to `delete`. Being the owner is not enough.",
+            },
+            Subresource {
+                name: "kubeconfig",
+                kind: "VirtualClusterInstanceKubeConfig",
+                verbs: &["create"],
+                description: "Creates a kubeconfig with which the caller accesses this tenant cluster.",
+            },
+            Subresource {
+                name: "log",
+                kind: "VirtualClusterInstanceLog",
+                verbs: &["get"],
+                description: "The logs of the control plane, as text. `container` is kube-apiserver (the default), \
+                    kube-controller-manager, kube-scheduler or kwok. `tailLines` and `follow` work as for pod logs.",
+            },
+            crate::kinds::fleet::placement::moves::MOVE,
+            crate::kinds::nodes::token::NODE_TOKEN,
+            crate::kinds::services::snapshot_restore::RESTORE,
+        ],
+        listing: Listing::CopiedUnlessExtended,
+        ..KindInfo::of::<Self::Object>(&VIRTUAL_CLUSTER_INSTANCES)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Phase", "Lifecycle phase", phase_cell),
+        column("Online", "Whether its API server is reachable", |tenant| {
+            cell(tenant.status.online)
+        }),
+        column("Cluster", "Connected cluster that hosts it", |tenant| {
+            cell(rules::host(tenant))
+        }),
+        column("Version", "Kubernetes version", |tenant| {
+            cell(&tenant.status.kubernetes_version)
+        }),
+        wide_column("Template", "Template that it is created from", |tenant| {
+            cell(tenant.spec.template_ref.as_ref().map(|reference| &reference.name))
+        }),
+        wide_column("Reason", "Reason why it is not ready", |tenant| {
+            cell(&tenant.status.reason)
+        }),
+        wide_column("Message", "Human-readable reason why it is not ready", |tenant| {
+            cell(&tenant.status.message)
+        }),
+    ];
+    const KEPT_FIELDS: &[&str] = &[
+        "owner",
+        "clusterRef.cluster",
+        "clusterRef.namespace",
+        "clusterRef.virtualCluster",
+    ];
+
+    fn defaults(_name: &str) -> Value {
+        json!({ "status": { "phase": "Pending" } })
+    }
+
+    fn prepare(old: Option<&Self::Object>, new: &mut Self::Object, caller: &Principal) {
+        prepare_owner(
+            old.map(|old| &old.spec.owner),
+            &mut new.spec.owner,
+            &mut new.spec.access,
+            caller,
+        );
+        track_first_owner(old, new);
+        if let Some(old) = old {
+            return template_admission::keep_version(old, new);
+        }
+        add_finalizer(&mut new.metadata, FINALIZER_TENANT);
+        // vCluster Platform clients display this as the name.
+        default_to(&mut new.spec.cluster_ref.virtual_cluster, &new.metadata.name);
+    }
+
+    fn validate(old: Option<&Self::Object>, new: &Self::Object) -> Vec<Cause> {
+        [
+            old.map_or_else(|| rules::validate(new), |old| rules::validate_update(old, new)),
+            external::validate(new),
+            old.map_or_else(Vec::new, |old| external::validate_change(old, new)),
+            config_rules::validate(old, new),
+            old.map_or_else(Vec::new, |old| validate_placement(old, new)),
+            validate_rotation(old, new),
+        ]
+        .concat()
+    }
+
+    async fn mutate(authz: AuthzContext<'_>, old: Option<&Self::Object>, new: &mut Self::Object) -> ApiResult<()> {
+        Box::pin(template_admission::admit(authz, old, new, Self::validate)).await?;
+        if old.is_none() {
+            crate::limits::set_defaults(&authz.backend.objects, new).await?;
+        }
+        Ok(())
+    }
+
+    /// Owners and project administrators control access to a tenant cluster. Members may create one for themselves or
+    /// their teams.
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
+        let Change { old, new, written } = change;
+        let existing = written.is_update().then_some(old);
+        admit_auto_deletion(authz, existing, new).await?;
+        Box::pin(crate::kinds::services::snapshot::admit_settings(authz, existing, new)).await?;
+        admit_version(authz.backend, old, new).await?;
+        super::helm::admit_release(authz.backend, old, new).await?;
+        crate::kinds::fleet::placement::policy::admit_tenant(authz.backend, &change).await?;
+        crate::kinds::access::project::argocd::admit_tenant(authz, &change).await?;
+        crate::kinds::access::project::quotas::admit_owner(authz, &change).await?;
+        admit_grants(authz, &VIRTUAL_CLUSTER_INSTANCES, written).await
+    }
+
+    fn apply_commands(old: Option<&Self::Object>, new: &mut Self::Object, write: WriteInfo<'_>) -> Vec<Cause> {
+        super::sleep::apply_commands(old, new, write)
+    }
+
+    async fn admit_create(backend: &Backend, new: &Self::Object) -> ApiResult<Vec<Op>> {
+        require_active_project(backend, &VIRTUAL_CLUSTER_INSTANCES, new.namespace(), new.name()).await
+    }
+
+    fn warnings(old: Option<&Self::Object>, new: &Self::Object) -> Vec<String> {
+        config_rules::warnings(old, new)
+    }
+
+    async fn admit_delete(
+        backend: &Backend,
+        _authz: Option<AuthzContext<'_>>,
+        object: &Self::Object,
+    ) -> ApiResult<DeletePlan> {
+        check_tenant_protection(object)?;
+        Ok(DeletePlan {
+            warnings: Vec::from_iter(undelete_notice(backend, object).await?),
+            ..DeletePlan::default()
+        })
+    }
+
+    async fn decorate(context: &Context, caller: Caller<'_>, objects: &mut [Value]) {
+        if !caller.extended {
+            return;
+        }
+        let mut roles = RoleCache::new(&context.authorizer, caller.principal);
+        for object in objects {
+            let (name, namespace) = (
+                object::name(object).to_owned(),
+                object::meta_str(object, "namespace").to_owned(),
+            );
+            let project = project_of_namespace(&namespace).unwrap_or_default();
+            let roles = roles.for_object(Some(project), Some(&*object)).await;
+            let allows = |verb, target: &Target<'_>| decide(caller.principal, &Action { verb }, target, &roles).allowed;
+            // Spaces are decorated in the same way.
+            let kind = InstanceKind::named(object["kind"].as_str().unwrap_or_default());
+            let can_use = match kind {
+                InstanceKind::Tenant => allows("use", &Target::Tenant { project, name: &name }),
+                InstanceKind::Space => allows("use", &Target::Space { project, name: &name }),
+            };
+            let can_update = allows(
+                "update",
+                &Target::Resource {
+                    group: VIRTUAL_CLUSTER_INSTANCES.group,
+                    resource: kind.instances().plural,
+                    subresource: None,
+                    namespace: Some(&namespace),
+                    name: Some(&name),
+                },
+            );
+            super::sleep::add_sleep_mode_config(object, context.backend.clock.wall());
+            // `vcluster describe` reads the definition here, even if it is inline.
+            let definition = object["spec"].get("template").cloned().unwrap_or_else(|| json!({}));
+            let status = object::member_mut(object, "status");
+            status.entry(kind.rendered_field()).or_insert(definition);
+            status.insert("canUse".into(), can_use.into());
+            status.insert("canUpdate".into(), can_update.into());
+            status.entry("online").or_insert(false.into());
+        }
+    }
+}
+
+/// Rejects a new request to rotate the encryption key that would have no effect.
+fn validate_rotation(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstance) -> Vec<Cause> {
+    let request = new.metadata.annotations.get(ANNOTATION_ROTATE);
+    if request.is_none() || request == old.and_then(|old| old.metadata.annotations.get(ANNOTATION_ROTATE)) {
+        return Vec::new();
+    }
+    let message = if encryption::request(&new.metadata).is_none() {
+        format!("Invalid value: must have 1 to {MAX_REQUEST_BYTES} bytes")
+    } else if new.status.has_state_in_cluster() || external::is_external(new) {
+        "Invalid value: the tenant cluster has no key, because its state is not in Hanse's store".to_owned()
+    } else {
+        return Vec::new();
+    };
+    vec![Cause::invalid(
+        format!("metadata.annotations[{ANNOTATION_ROTATE}]"),
+        message,
+    )]
+}
+
+/// Rejects a write to `/status` that changes the placement, which must agree with the tenant's fenced host.
+fn validate_placement(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> Vec<Cause> {
+    if (old.status.runtime, &old.status.helm) != (new.status.runtime, &new.status.helm) {
+        return vec![Cause::forbidden(
+            "status.helm",
+            "Forbidden: only the server writes the runtime and the release",
+        )];
+    }
+    if old.status.restore != new.status.restore {
+        return vec![Cause::forbidden(
+            "status.restore",
+            "Forbidden: only the server writes it; use `hanse snapshot restore`",
+        )];
+    }
+    if old.status.placement == new.status.placement {
+        return Vec::new();
+    }
+    vec![Cause::forbidden(
+        "status.placement",
+        "Forbidden: only the server writes it; use `hanse move` to change the host",
+    )]
+}
+
+/// Returns the table cell with the phase of a tenant cluster or a space.
+pub(crate) fn phase_cell(instance: &VirtualClusterInstance) -> String {
+    match instance.metadata.deletion_timestamp {
+        Some(_) => "Terminating".to_owned(),
+        None => cell(instance.status.phase),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::adapter::served;
+
+    fn prepared(mut object: Value) -> Value {
+        served::<VirtualClusterInstances>()
+            .prepare(
+                None,
+                &mut object,
+                &Principal {
+                    user: "ann".into(),
+                    ..Default::default()
+                },
+            )
+            .unwrap();
+        object
+    }
+
+    #[test]
+    fn new_instance_gets_defaults() {
+        let got = prepared(json!({ "metadata": { "name": "demo" } }));
+        assert_eq!(got["spec"]["owner"]["user"], "ann");
+        assert_eq!(got["spec"]["clusterRef"]["virtualCluster"], "demo");
+        assert_eq!(got["metadata"]["finalizers"][0], FINALIZER_TENANT);
+        let with_owner = prepared(json!({ "metadata": { "name": "demo" }, "spec": { "owner": { "team": "t" } } }));
+        assert_eq!(with_owner["spec"]["owner"], json!({ "team": "t" }));
+    }
+
+    #[test]
+    fn update_without_placement_keeps_the_existing_placement() {
+        let old = json!({ "spec": { "owner": { "user": "ann" }, "clusterRef": { "cluster": "eu", "virtualCluster": "demo" } } });
+        let mut new = json!({ "spec": { "displayName": "x" } });
+        served::<VirtualClusterInstances>()
+            .prepare(Some(&old), &mut new, &Principal::default())
+            .unwrap();
+        assert_eq!(new["spec"]["clusterRef"], old["spec"]["clusterRef"]);
+        assert_eq!(new["spec"]["owner"]["user"], "ann");
+        let mut moved = json!({ "spec": { "clusterRef": { "cluster": "us" } } });
+        served::<VirtualClusterInstances>()
+            .prepare(Some(&old), &mut moved, &Principal::default())
+            .unwrap();
+        assert_eq!(
+            served::<VirtualClusterInstances>().validate(Some(&old), &moved).len(),
+            2,
+            "only the host change is an error; both lack the name"
+        );
+    }
+
+    #[test]
+    fn phase_column_shows_pending_and_terminating() {
+        let phase = |object: Value| served::<VirtualClusterInstances>().cells(&object)[0].clone();
+        assert_eq!(phase(json!({})), "Pending");
+        assert_eq!(phase(json!({ "status": { "phase": "Ready" } })), "Ready");
+        assert_eq!(
+            phase(
+                json!({ "metadata": { "deletionTimestamp": "2026-01-02T03:04:05Z" }, "status": { "phase": "Ready" } })
+            ),
+            "Terminating"
+        );
+    }
+}

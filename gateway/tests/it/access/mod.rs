@@ -1,0 +1,29 @@
+//! Users, teams, projects and credentials: who may do what, and how much.
+
+pub(crate) mod access_lists;
+pub(crate) mod accounts;
+pub(crate) mod audit;
+pub(crate) mod audit_policy;
+pub(crate) mod audit_sinks;
+pub(crate) mod browser_sessions;
+pub(crate) mod credential_binding;
+pub(crate) mod credentials;
+pub(crate) mod decisions;
+pub(crate) mod expiry;
+pub(crate) mod filtered_lists;
+pub(crate) mod grantors;
+pub(crate) mod limits;
+pub(crate) mod oidc;
+pub(crate) mod oidc_browser;
+pub(crate) mod oidc_fixture;
+pub(crate) mod oidc_hostile;
+pub(crate) mod oidc_issuer;
+pub(crate) mod oidc_logout;
+pub(crate) mod oidc_objects;
+pub(crate) mod oidc_pages;
+pub(crate) mod projects;
+pub(crate) mod quotas;
+pub(crate) mod roles;
+pub(crate) mod scoped_tokens;
+pub(crate) mod secrets;
+pub(crate) mod throttle;

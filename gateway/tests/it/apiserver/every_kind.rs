@@ -1,0 +1,157 @@
+//! Checks auditing, garbage collection and project isolation for every served kind.
+//!
+//! The expectations are stated here and never read from the registry, so a wrongly declared property fails the test.
+
+use crate::fixture::{API, Fixture};
+use hanse_api::access::PROJECT_ADMIN;
+use hanse_api::audit_event::AuditEvent;
+use hanse_api::fleet::DrillPhase;
+use hanse_api::kinds::{AUDIT_EVENTS, DELETED_PROJECTS, DRILLS, KindName, PROJECTS};
+use hanse_api::meta::Object;
+use hanse_apiserver::kind::{Kind, api_version};
+use hanse_regions::audit::server_author;
+use hanse_resources::kinds::REGISTRY;
+use hanse_state::objects::ObjectKey;
+use hanse_testkit::eventually;
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// The exceptions to invariant 14.
+const UNAUDITED: [&str; 2] = ["events", "leases"];
+/// Events expire, and a server must leave its Raft groups.
+const NOT_COLLECTED: [&str; 2] = ["events", "servers"];
+/// What a deleted project keeps until it is purged.
+const KEPT: [&str; 8] = [
+    "configmaps",
+    "deletedvirtualclusters",
+    "projectsecrets",
+    "secrets",
+    "serviceaccounts",
+    "sharedsecrets",
+    "virtualclustersnapshots",
+    "webhooks",
+];
+const SERVER: &str = "system:hanse:server:eu-1";
+
+#[tokio::test]
+async fn every_served_kind_is_audited_collected_and_isolated() {
+    let fixture = Fixture::with(|deps| {
+        // The example of a drill needs a quorum.
+        deps.cluster_status = Arc::new(crate::fleet::drills::ThreeServers);
+        deps.objects = deps.objects.with_author(server_author("eu-1", &deps.clock, &deps.rng));
+    })
+    .await;
+    crate::nodes::put_provider(&fixture).await;
+    crate::services::snapshots::put_tenant(&fixture, json!({})).await;
+    let members = json!({ "members": [{ "kind": "User", "name": "bob", "clusterRole": PROJECT_ADMIN }] });
+    fixture.put(&PROJECTS, "", "bobs", members).await;
+
+    let (mut collected, mut contents) = (Vec::new(), Vec::new());
+    for &kind in &REGISTRY.kinds {
+        let (names, is_deletable) = (kind.names(), kind.info().verbs.contains(&"delete"));
+        let key = create(&fixture, kind, is_deletable).await;
+        check_isolation(&fixture, names, &key).await;
+        if is_deletable && !NOT_COLLECTED.contains(&names.plural) {
+            collected.push(key.clone());
+        }
+        if is_deletable && names.namespaced {
+            fixture.put(&key.kind, "p-bobs", "content", json!({})).await;
+            contents.push(ObjectKey::new(&key.kind, "p-bobs", "content"));
+        }
+    }
+
+    // An example can depend on earlier ones.
+    for key in collected.iter().rev() {
+        orphan(&fixture, key).await;
+        check_deleted(&fixture, key).await;
+    }
+
+    let (admin, deleted) = (fixture.admin(), format!("{}/bobs", path(&DELETED_PROJECTS, "")));
+    admin.delete(&format!("{API}/projects/bobs")).await.ok();
+    admin.wait_for_code(&deleted, 200).await;
+    for key in &contents {
+        let is_kept = fixture.objects.get(key).await.unwrap().is_some();
+        assert_eq!(is_kept, KEPT.contains(&key.kind.plural), "{key}");
+    }
+    admin.delete(&deleted).await.ok();
+    for key in &contents {
+        check_deleted(&fixture, key).await;
+    }
+}
+
+fn path(names: &KindName, namespace: &str) -> String {
+    let root = if names.group.is_empty() { "api" } else { "apis" };
+    let base = format!("/kubernetes/management/{root}/{}", api_version(names));
+    match namespace {
+        "" => format!("{base}/{}", names.plural),
+        _ => format!("{base}/namespaces/{namespace}/{}", names.plural),
+    }
+}
+
+/// Creates the kind's example through the API. Without one, it stores an object if a later check needs it.
+async fn create(fixture: &Fixture, kind: &dyn Kind, is_deletable: bool) -> ObjectKey {
+    let (names, example) = (kind.names(), (kind.info().example)());
+    let default = if names.namespaced { "p-default" } else { "" };
+    let namespace = example["metadata"]["namespace"].as_str().unwrap_or(default);
+    if example.is_null() {
+        if is_deletable || names.namespaced {
+            fixture.put(kind.stored_as(), namespace, "stored", json!({})).await;
+        }
+        return ObjectKey::new(kind.stored_as(), namespace, "stored");
+    }
+    let created = fixture.admin().post(&path(names, namespace), &example).await.ok();
+    let name = created["metadata"]["name"].as_str().unwrap();
+    let key = ObjectKey::new(kind.stored_as(), namespace, name);
+    check_audited(fixture, "admin", "create", &key).await;
+    key
+}
+
+/// Checks that the administrator of another project cannot delete the object, nor see it if it is namespaced.
+async fn check_isolation(fixture: &Fixture, names: &KindName, key: &ObjectKey) {
+    let (bob, collection) = (fixture.bob(), path(names, &key.namespace));
+    let item = format!("{collection}/{}", key.name);
+    let code = bob.delete(&item).await.code.as_u16();
+    assert!(matches!(code, 403..=405), "{item}: {code}");
+    if names.namespaced {
+        bob.get(&path(names, "p-bobs")).await.ok();
+        for path in [&collection, &item] {
+            assert_eq!(bob.get(path).await.code, 403, "{path}");
+        }
+        let all = bob.get(&path(names, "")).await;
+        let is_filtered = all.code == 200 && !all.text.contains(&key.namespace);
+        assert!(all.code == 403 || is_filtered, "{key}: {}", all.text);
+    }
+}
+
+/// Gives the object an owner that no longer exists, and does the work of the controllers that would hold it back.
+async fn orphan(fixture: &Fixture, key: &ObjectKey) {
+    let owner = json!({ "apiVersion": "management.loft.sh/v1", "kind": "Team", "name": "gone", "uid": "gone" });
+    let api = fixture.objects.api_of::<Value>(&key.kind).within(&key.namespace);
+    let change = |object: &mut Value| {
+        object["metadata"]["ownerReferences"] = json!([owner]);
+        object["metadata"]["finalizers"] = json!([]);
+        if key.kind == DRILLS {
+            object["status"]["phase"] = json!(DrillPhase::Failed);
+        }
+        Ok(())
+    };
+    api.update_with(&key.name, change).await.unwrap();
+}
+
+async fn check_deleted(fixture: &Fixture, key: &ObjectKey) {
+    let is_gone = async || fixture.objects.get(key).await.unwrap().is_none();
+    eventually(&format!("the deletion of {key}"), is_gone).await.unwrap();
+    check_audited(fixture, SERVER, "delete", key).await;
+}
+
+async fn check_audited(fixture: &Fixture, user: &str, verb: &str, key: &ObjectKey) {
+    let matches = |Object { status: event, .. }: &Object<Value, AuditEvent>| {
+        let object = event.object_ref.clone().unwrap_or_default();
+        event.user.username == user
+            && event.verb == verb
+            && object.resource == key.kind.plural
+            && object.name == key.name
+    };
+    let events = fixture.objects.api_of(&AUDIT_EVENTS).select(matches).await.unwrap();
+    assert_eq!(events.is_empty(), UNAUDITED.contains(&key.kind.plural), "{verb} {key}");
+}

@@ -1,0 +1,9 @@
+//! Requests to tenant clusters.
+
+pub(crate) mod audit;
+pub(crate) mod smuggling;
+pub(crate) mod streams;
+pub(crate) mod tenant_authority;
+pub(crate) mod tenant_impersonation;
+pub(crate) mod upgrades;
+pub(crate) mod vulnerabilities;

@@ -1,0 +1,6 @@
+//! Snapshots, cost and integrations.
+
+pub(crate) mod restore;
+pub(crate) mod snapshots;
+pub(crate) mod webhook_receiver;
+pub(crate) mod webhooks;

@@ -1,0 +1,12 @@
+//! Tenant clusters and spaces: their definitions, templates, sleep, upgrades and deletion.
+
+pub(crate) mod config;
+pub(crate) mod deletion;
+pub(crate) mod external_tenants;
+pub(crate) mod forced_deletion;
+pub(crate) mod kubernetes_versions;
+pub(crate) mod sleep;
+pub(crate) mod spaces;
+pub(crate) mod template_previews;
+pub(crate) mod templates;
+pub(crate) mod unsupported_fields;

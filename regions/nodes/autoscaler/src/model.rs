@@ -1,0 +1,87 @@
+//! The input and the result of the planner.
+
+use crate::ledger::Ledger;
+use hanse_api::Timestamp;
+use hanse_api::access::Project;
+use hanse_api::nodes::claim::{NodeClaimSpec, NodeClaimStatus, Release};
+use hanse_api::nodes::pool::Pool;
+use hanse_api::nodes::pool_set::NodePoolSetStatus;
+use hanse_api::nodes::report::NodesReport;
+use hanse_api::nodes::{NodeClaim, NodeProfile, NodeType};
+
+/// Whether a tenant cluster needs nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TenantState {
+    /// It runs or is starting.
+    Awake,
+    /// It runs, but no longer sets `privateNodes.enabled`, so no agent cordons or drains its nodes.
+    WithoutPrivateNodes,
+    /// It sleeps. All machines of providers are released, and those that joined with a token stay.
+    Asleep,
+    /// It is being deleted, or is gone. All of its claims are released.
+    Deleted,
+}
+
+/// Everything that the plan of one tenant cluster depends on. All objects must be from the same revision.
+#[derive(Clone, Copy)]
+pub struct Input<'a> {
+    /// The current time.
+    pub now: Timestamp,
+    /// Name of the tenant cluster.
+    pub tenant_name: &'a str,
+    /// UID of the tenant cluster.
+    pub tenant_uid: &'a str,
+    /// Whether it needs nodes.
+    pub state: TenantState,
+    /// Its region.
+    pub region: &'a str,
+    /// Its project.
+    pub project: &'a Project,
+    /// Its pools. The claims of a pool that is not listed are released, so do not plan with an unreadable definition.
+    pub pools: &'a [Pool],
+    /// All of its claims, including those that users created and those that are being deleted.
+    pub claims: &'a [&'a NodeClaim],
+    /// Its latest report. It must be `None` if the report is from an earlier host epoch or its agent is disconnected.
+    /// Without a report, no pod gets a node, and no node is released for being empty, drifted or unhealthy.
+    pub report: Option<&'a NodesReport>,
+    /// The status of the previous plan, which carries the backoffs and the removals.
+    pub previous: &'a NodePoolSetStatus,
+    /// The node types of all providers that can launch machines.
+    pub types: &'a [&'a NodeType],
+    /// All node profiles.
+    pub profiles: &'a [&'a NodeProfile],
+    /// The allocations of all projects, including `claims`.
+    pub ledger: &'a Ledger,
+}
+
+/// What to do for one tenant cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// Claims to create. Each group must be created in one transaction: it is a gang or a single claim. Any subset of
+    /// the groups is within all limits.
+    pub create: Vec<Vec<NewClaim>>,
+    /// Claims to delete. One that is being deleted already is listed only to bring its deadline forward.
+    pub release: Vec<ReleasedClaim>,
+    /// The new status. Commit it with or before the releases, because it records the failures that caused them.
+    pub status: NodePoolSetStatus,
+    /// Time at which to plan again even if the input has not changed. It is after `Input::now`.
+    pub replan_at: Option<Timestamp>,
+}
+
+/// A claim to create. The caller adds its metadata, phase and conditions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NewClaim {
+    /// Its complete spec.
+    pub spec: NodeClaimSpec,
+    /// Its tenant, pool, gang, nominated pods and allocation.
+    pub status: NodeClaimStatus,
+}
+
+/// A claim to delete.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReleasedClaim {
+    /// Name of the claim.
+    pub name: String,
+    /// The value for its `status.release`.
+    pub release: Release,
+}

@@ -1,0 +1,238 @@
+//! The decisions for one tenant cluster.
+//!
+//! - `members`, `shapes`, `bins`, `catalog`: the claims, the pods, the free space, and what can be claimed.
+//! - `failures`, `backoff`: claims that failed, repair, and the pauses after failures.
+//! - `static_pools`, `demand`, `gangs`, `packing`: new claims.
+//! - `disruption`, `removal`: empty, drifted and underutilized nodes, and the steps of their removal.
+//! - `explain`: why pods get no node.
+
+mod backoff;
+mod bins;
+mod catalog;
+mod demand;
+mod disruption;
+mod explain;
+mod failures;
+mod gangs;
+mod members;
+mod packing;
+mod removal;
+mod shapes;
+mod static_pools;
+
+use crate::blocker::Blocker;
+use crate::machine::{format_amount, is_deleted};
+use crate::model::{Input, Plan, ReleasedClaim, TenantState};
+use backoff::Backoffs;
+use bins::Bin;
+use catalog::Catalog;
+use hanse_api::Timestamp;
+use hanse_api::nodes::claim::Release;
+use hanse_api::nodes::pool::Pool;
+use hanse_api::nodes::pool_set::PoolStatus;
+use hanse_api::nodes::report::NodesReport;
+use members::Member;
+use shapes::Shapes;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Returns the claims to create and to release for one tenant cluster, and the status of its pools.
+///
+/// The work is bounded whatever the report contains. Pods that it does not reach wait for a later plan.
+pub fn plan(input: &Input<'_>) -> Plan {
+    let no_report = NodesReport::default();
+    let mut planner = Planner::new(*input, input.report.unwrap_or(&no_report));
+    match input.state {
+        TenantState::Awake | TenantState::WithoutPrivateNodes => planner.run(),
+        TenantState::Asleep => planner.release_all("TenantAsleep", "the tenant cluster is asleep"),
+        TenantState::Deleted => planner.release_all("TenantDeleted", "the tenant cluster was deleted"),
+    }
+    planner.finish()
+}
+
+/// A plan in the making.
+struct Planner<'a> {
+    input: Input<'a>,
+    /// The report, or an empty one.
+    report: &'a NodesReport,
+    shapes: Shapes<'a>,
+    /// The claims, oldest first.
+    members: Vec<Member<'a>>,
+    catalog: Catalog<'a>,
+    /// The nodes that can take pods, including those that this plan claims.
+    bins: Vec<Bin>,
+    backoffs: Backoffs,
+    /// Why each pool is not at its target.
+    notes: BTreeMap<&'a str, Blocker>,
+    plan: Plan,
+}
+
+impl<'a> Planner<'a> {
+    fn new(input: Input<'a>, report: &'a NodesReport) -> Self {
+        Self {
+            input,
+            report,
+            shapes: Shapes::new(&input, report),
+            members: members::list(&input, report),
+            catalog: Catalog::default(),
+            bins: Vec::new(),
+            backoffs: Backoffs::new(&input),
+            notes: BTreeMap::new(),
+            plan: Plan::default(),
+        }
+    }
+
+    fn run(&mut self) {
+        let pools = self.input.pools;
+        self.release_reclaimed();
+        self.continue_evictions();
+        self.empty_removed_pools();
+        self.pause_failing_pools();
+        let gangs = self.gangs();
+        self.release_partial_gangs(&gangs);
+        self.catalog = Catalog::new(&self.input, &self.shapes, &self.backoffs);
+        for pool in pools {
+            self.repair(pool);
+            self.shrink_static(pool);
+        }
+        self.bins = self.existing_bins();
+        for pool in pools {
+            self.grow_static(pool);
+        }
+        self.provision(&gangs);
+        self.disrupt();
+        if let Some(time) = self.input.ledger.next_change() {
+            self.replan_at(time);
+        }
+    }
+
+    fn release_all(&mut self, reason: &str, message: &str) {
+        for index in 0..self.members.len() {
+            // Waking could not bring back a machine that joined with a token.
+            let has_provider = !self.members[index].claim.spec.provider_ref.is_empty();
+            if has_provider || self.input.state == TenantState::Deleted {
+                self.release(index, reason, message.to_owned(), Duration::ZERO);
+            }
+        }
+    }
+
+    /// Releases a claim. Its drain may take `grace`.
+    fn release(&mut self, index: usize, reason: &str, message: String, grace: Duration) {
+        let release = Release {
+            reason: reason.to_owned(),
+            message,
+            deadline: Some(self.input.now.plus(grace)),
+        };
+        self.release_as(index, release);
+    }
+
+    fn release_as(&mut self, index: usize, release: Release) {
+        let member = &mut self.members[index];
+        let current = member.claim.status.release.as_ref().and_then(|r| r.deadline);
+        let is_sooner = release.deadline.is_some_and(|new| current.is_none_or(|old| new < old));
+        if !member.is_leaving || (is_deleted(member.claim) && is_sooner) {
+            member.is_leaving = true;
+            let name = member.claim.metadata.name.clone();
+            self.plan.release.push(ReleasedClaim { name, release });
+        }
+    }
+
+    /// Returns true if `time` has come. Otherwise, asks for another plan at that time.
+    fn is_due(&mut self, time: Timestamp) -> bool {
+        self.replan_at(time);
+        time <= self.input.now
+    }
+
+    fn replan_at(&mut self, time: Timestamp) {
+        if time > self.input.now && self.plan.replan_at.is_none_or(|earliest| time < earliest) {
+            self.plan.replan_at = Some(time);
+        }
+    }
+
+    /// Records why a pool is not at its target. The first reason stays.
+    fn note(&mut self, pool: &'a Pool, blocker: Blocker) {
+        self.notes.entry(&pool.name).or_insert(blocker);
+    }
+
+    /// Returns the indices of a pool's claims that are not leaving.
+    fn staying(&self, pool: &Pool) -> Vec<usize> {
+        let stays = |index: &usize| self.members[*index].is_in(pool) && !self.members[*index].is_leaving;
+        (0..self.members.len()).filter(stays).collect()
+    }
+
+    fn finish(mut self) -> Plan {
+        for bin in &self.bins {
+            if let Some((group, index)) = bin.new_claim {
+                let pods = bin.placed.iter();
+                let pods = pods.map(|(shape, count)| (self.shapes.all[*shape].id.to_owned(), *count));
+                self.plan.create[group][index].status.nominated = pods.collect();
+            }
+        }
+        // A pool that was removed is shown for as long as it keeps a node.
+        let removed = self
+            .notes
+            .keys()
+            .filter(|name| self.input.pools.iter().all(|pool| pool.name != **name));
+        let removed = Vec::from_iter(removed.map(|name| Pool {
+            name: (*name).to_owned(),
+            quantity: Some(0),
+            ..Pool::default()
+        }));
+        self.plan.status.removals.sort_by(|a, b| a.node.cmp(&b.node));
+        self.plan.status.pools = self
+            .input
+            .pools
+            .iter()
+            .chain(&removed)
+            .map(|pool| self.pool_status(pool))
+            .collect();
+        for backoff in self.backoffs.list() {
+            self.replan_at(backoff.until.unwrap_or_default());
+            self.plan.status.backoffs.push(backoff);
+        }
+        self.plan
+    }
+
+    fn pool_status(&self, pool: &Pool) -> PoolStatus {
+        let members = self.members.iter().filter(|member| member.is_in(pool));
+        let new = self.plan.create.iter().flatten().map(|claim| &claim.status);
+        let claims = members.clone().map(|member| &member.claim.status);
+        let claims = claims.chain(new.filter(|status| status.pool == pool.name));
+        let capacity = catalog::total_capacity(claims.clone()).into_iter();
+        let ready = members.filter(|member| member.is_ready() && !member.is_leaving);
+        let note = self.notes.get(pool.name.as_str()).cloned();
+        let note = note.or_else(|| self.catalog.problem_of(pool));
+        PoolStatus {
+            name: pool.name.clone(),
+            provider: pool.provider.clone(),
+            quantity: pool.quantity,
+            nodes: u32::try_from(claims.count()).unwrap_or(u32::MAX),
+            ready: u32::try_from(ready.count()).unwrap_or(u32::MAX),
+            capacity: capacity
+                .map(|(name, sum)| (name.to_owned(), format_amount(name, sum)))
+                .collect(),
+            limits: pool.limits.clone(),
+            reason: note.as_ref().map_or("", |note| note.reason).to_owned(),
+            message: note.map(|note| note.message).unwrap_or_default(),
+        }
+    }
+}
+
+/// The steps that a part of the planner may still take. One step is about one comparison of a pod with a node.
+struct Effort(usize);
+
+impl Effort {
+    /// Takes `steps` and returns true, or returns false if fewer are left.
+    fn spend(&mut self, steps: usize) -> bool {
+        let left = self.0.checked_sub(steps);
+        self.0 = left.unwrap_or(self.0);
+        left.is_some()
+    }
+}
+
+/// Returns the time for which a pool's nodes may drain.
+fn grace_of(pool: &Pool) -> Option<Duration> {
+    pool.disruption
+        .termination_grace_period_seconds
+        .map(Duration::from_secs)
+}

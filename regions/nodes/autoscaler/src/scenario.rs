@@ -1,0 +1,239 @@
+//! One tenant cluster and its surroundings as plain values, for tests and benchmarks.
+
+use crate::ledger::Ledger;
+use crate::model::{Input, Plan, TenantState};
+use hanse_api::access::Project;
+use hanse_api::meta::Object;
+use hanse_api::name::project_namespace;
+use hanse_api::nodes::labels::{GPU_MODEL, NODE_TYPE, ZONE};
+use hanse_api::nodes::pool::{Disruption, Pool};
+use hanse_api::nodes::pool_set::NodePoolSetStatus;
+use hanse_api::nodes::report::{NodesReport, PendingPods, PodShape};
+use hanse_api::nodes::{GpuReservation, Labels, NodeClaim, NodeProfile, NodeType, amount};
+use hanse_api::{ObjectMeta, Timestamp};
+use std::time::Duration;
+
+/// Name of the provider of all node types and pools.
+pub const PROVIDER: &str = "sim";
+/// Name of the tenant cluster's project.
+pub const PROJECT: &str = "research";
+
+/// The owned form of an [`Input`].
+#[derive(Clone, Debug)]
+pub struct Scenario {
+    /// The current time.
+    pub now: Timestamp,
+    /// State of the tenant cluster.
+    pub state: TenantState,
+    /// Its project.
+    pub project: Project,
+    /// Its pools.
+    pub pools: Vec<Pool>,
+    /// Its claims.
+    pub claims: Vec<NodeClaim>,
+    /// Its report.
+    pub report: NodesReport,
+    /// False if the planner gets no report.
+    pub is_reporting: bool,
+    /// The status of the previous plan.
+    pub status: NodePoolSetStatus,
+    /// All node types.
+    pub types: Vec<NodeType>,
+    /// All node profiles.
+    pub profiles: Vec<NodeProfile>,
+    /// The claims of other tenant clusters.
+    pub other_claims: Vec<NodeClaim>,
+    /// All reservations.
+    pub reservations: Vec<GpuReservation>,
+}
+
+impl Scenario {
+    /// Returns a tenant cluster with no nodes and the dynamic pool `auto`, which has no limits and no budgets.
+    pub fn new(types: Vec<NodeType>) -> Self {
+        Self {
+            // Midnight, UTC.
+            now: Timestamp::from_millis(1_767_225_600_000),
+            state: TenantState::Awake,
+            project: named(PROJECT),
+            pools: vec![pool("auto")],
+            claims: Vec::new(),
+            report: NodesReport {
+                checks_removals: true,
+                ..NodesReport::default()
+            },
+            is_reporting: true,
+            status: NodePoolSetStatus::default(),
+            types,
+            profiles: Vec::new(),
+            other_claims: Vec::new(),
+            reservations: Vec::new(),
+        }
+    }
+
+    /// Sets the pending pods of a shape.
+    pub fn set_pending(&mut self, id: &str, shape: PodShape, count: u32) {
+        let pods = PendingPods {
+            count,
+            since: Some(self.now),
+            example: format!("default/{id}"),
+        };
+        self.report.shapes.insert(id.to_owned(), shape);
+        self.report.pending.insert(id.to_owned(), pods);
+    }
+
+    /// Returns the ledger of all claims.
+    pub fn ledger(&self) -> Ledger {
+        let claims = Vec::from_iter(self.claims.iter().chain(&self.other_claims));
+        let (types, reservations) = (Vec::from_iter(&self.types), Vec::from_iter(&self.reservations));
+        Ledger::new(self.now, &types, &claims, &reservations)
+    }
+
+    /// Returns the plan for the current state.
+    pub fn plan(&self) -> Plan {
+        crate::planner::plan(&Input {
+            now: self.now,
+            tenant_name: "train",
+            tenant_uid: "train-uid",
+            state: self.state,
+            region: "eu",
+            project: &self.project,
+            pools: &self.pools,
+            claims: &Vec::from_iter(&self.claims),
+            report: self.is_reporting.then_some(&self.report),
+            previous: &self.status,
+            types: &Vec::from_iter(&self.types),
+            profiles: &Vec::from_iter(&self.profiles),
+            ledger: &self.ledger(),
+        })
+    }
+
+    /// Plans, applies the plan as a controller would, and advances the time by one second. Released claims stay, as
+    /// being deleted.
+    pub fn step(&mut self) -> Plan {
+        let plan = self.plan();
+        for released in &plan.release {
+            for claim in self.claims.iter_mut().filter(|c| c.metadata.name == released.name) {
+                claim.metadata.deletion_timestamp = Some(self.now);
+                claim.status.release = Some(released.release.clone());
+            }
+        }
+        for (index, new) in plan.create.iter().flatten().enumerate() {
+            let mut claim: NodeClaim = named(&format!("node-{}-{index:04}", self.now.as_millis()));
+            claim.metadata.namespace = Some(project_namespace(PROJECT));
+            claim.metadata.creation_timestamp = Some(self.now);
+            (claim.spec, claim.status) = (new.spec.clone(), new.status.clone());
+            self.claims.push(claim);
+        }
+        self.status = plan.status.clone();
+        self.now = self.now.plus(Duration::from_secs(1));
+        plan
+    }
+
+    /// Returns the least cost of new nodes for all pending pods, by trying every partition of them. It knows only
+    /// requests, and that GPUs are for pods that ask for them. Returns `None` if a pod fits no type, or if there are
+    /// more than 16 pods.
+    pub fn optimal_cost(&self) -> Option<u64> {
+        const RESOURCES: [&str; 4] = ["nvidia.com/gpu", "cpu", "memory", "pods"];
+        let amounts = |list: &Labels| RESOURCES.map(|name| amount(list, name).as_millis());
+        let mut pods = Vec::new();
+        for (id, pending) in &self.report.pending {
+            let requests = amounts(&self.report.shapes.get(id)?.requests);
+            pods.extend((0..pending.count.min(17)).map(|_| requests));
+        }
+        if pods.len() > 16 {
+            return None;
+        }
+        let types = Vec::from_iter(self.types.iter().map(|t| (amounts(&t.spec.resources), t.spec.cost)));
+        let node_cost = |set: usize| {
+            let members = Vec::from_iter((0..pods.len()).filter(|i| (set >> i) & 1 == 1).map(|i| pods[i]));
+            let suits = |size: &[u64; 4]| {
+                let fits = (0..RESOURCES.len()).all(|r| members.iter().map(|pod| pod[r]).sum::<u64>() <= size[r]);
+                fits && (size[0] == 0 || members.iter().all(|pod| pod[0] > 0))
+            };
+            types
+                .iter()
+                .filter(|(size, _)| suits(size))
+                .map(|(_, cost)| *cost)
+                .min()
+        };
+        let single = Vec::from_iter((0..1_usize << pods.len()).map(node_cost));
+        let mut best = vec![Some(0_u64)];
+        for set in 1..single.len() {
+            let parts = std::iter::successors(Some(set), |part| Some((part - 1) & set).filter(|next| *next > 0));
+            let least = parts.filter_map(|part| Some(single[part]? + best[set ^ part]?)).min();
+            best.push(least);
+        }
+        best.pop()?
+    }
+}
+
+/// Returns the total cost of the claims that a plan creates.
+pub fn cost_of(plan: &Plan) -> u64 {
+    let machines = plan
+        .create
+        .iter()
+        .flatten()
+        .filter_map(|c| c.status.allocation.as_ref());
+    machines.map(|machine| machine.cost).sum()
+}
+
+/// Returns an empty object with a name.
+pub fn named<Spec: Default, Status: Default>(name: &str) -> Object<Spec, Status> {
+    Object {
+        metadata: ObjectMeta {
+            name: name.to_owned(),
+            ..ObjectMeta::default()
+        },
+        ..Object::default()
+    }
+}
+
+/// Returns labels or resources.
+pub fn map(entries: &[(&str, &str)]) -> Labels {
+    entries
+        .iter()
+        .map(|&(key, value)| (key.to_owned(), value.to_owned()))
+        .collect()
+}
+
+/// Returns a dynamic pool that releases empty nodes after 30 seconds.
+pub fn pool(name: &str) -> Pool {
+    Pool {
+        name: name.to_owned(),
+        provider: PROVIDER.to_owned(),
+        disruption: Disruption {
+            consolidate_after_seconds: Some(30),
+            ..Disruption::default()
+        },
+        ..Pool::default()
+    }
+}
+
+/// Returns the node type `sim.<name>` in the zone `a`. Its GPUs are of the model `h100`.
+pub fn node_type(name: &str, cpus: u32, memory_gib: u32, gpus: u32, cost: u64) -> NodeType {
+    let mut node_type: NodeType = named(&format!("{PROVIDER}.{name}"));
+    let spec = &mut node_type.spec;
+    spec.provider_ref = PROVIDER.to_owned();
+    spec.cost = cost;
+    spec.resources = shape(cpus, memory_gib, gpus).requests;
+    spec.resources.insert("pods".to_owned(), "110".to_owned());
+    spec.properties = map(&[(NODE_TYPE, node_type.metadata.name.as_str()), (ZONE, "a")]);
+    if gpus > 0 {
+        spec.properties.insert(GPU_MODEL.to_owned(), "h100".to_owned());
+    }
+    node_type
+}
+
+/// Returns a shape that has only requests.
+pub fn shape(cpus: u32, memory_gib: u32, gpus: u32) -> PodShape {
+    let mut requests = map(&[("pods", "1")]);
+    requests.insert("cpu".to_owned(), cpus.to_string());
+    requests.insert("memory".to_owned(), format!("{memory_gib}Gi"));
+    if gpus > 0 {
+        requests.insert("nvidia.com/gpu".to_owned(), gpus.to_string());
+    }
+    PodShape {
+        requests,
+        ..PodShape::default()
+    }
+}

@@ -1,0 +1,125 @@
+use crate::support::*;
+use hanse_api::nodes::claim::Release;
+use hanse_api::nodes::report::NodeProblem;
+use hanse_autoscaler::scenario::{Scenario, shape};
+
+fn break_node(s: &mut Scenario, claim: usize, condition: &str) {
+    let problem = NodeProblem {
+        condition: condition.to_owned(),
+        message: "XID 79".to_owned(),
+        since: Some(s.now),
+    };
+    node(s, claim).problems.push(problem);
+}
+
+/// Gives all claims up, as the claim controller does.
+fn fail_all(s: &mut Scenario, reason: &str) {
+    for claim in &mut s.claims {
+        claim.metadata.deletion_timestamp = (!claim.status.pool.is_empty()).then_some(s.now);
+        claim.status.release = Some(Release {
+            reason: reason.to_owned(),
+            ..Release::default()
+        });
+    }
+}
+
+#[test]
+fn fault_is_tolerated_for_a_time_that_depends_on_its_condition() {
+    for (condition, seconds, expected) in [
+        ("AcceleratedHardwareReady", 599, 0),
+        ("AcceleratedHardwareReady", 600, 1),
+        ("Ready", 1799, 0),
+        ("Ready", 1800, 1),
+        ("MemoryPressure", 86_400, 0),
+    ] {
+        let mut s = busy(1);
+        break_node(&mut s, 0, condition);
+        node(&mut s, 0).immovable = "a Job".into();
+        wait(&mut s, seconds);
+        let plan = s.plan();
+        assert_eq!(released(&plan), vec!["Unhealthy"; expected], "{condition} {seconds}");
+        assert!(plan.release.iter().all(|claim| claim.release.deadline.is_some()));
+    }
+}
+
+#[test]
+fn repair_stops_above_a_fifth_of_the_pool() {
+    for (size, unhealthy, repaired) in [(10, 2, 2), (10, 3, 0), (3, 1, 1), (3, 2, 0)] {
+        let mut s = busy(size);
+        s.pools[0].quantity = Some(size);
+        (0..unhealthy).for_each(|claim| break_node(&mut s, claim, "Ready"));
+        wait(&mut s, 1800);
+        let plan = s.plan();
+        assert_eq!((plan.release.len(), plan.create.len()), (repaired, repaired));
+        assert_eq!(plan.status.pools[0].reason == "RepairPaused", repaired == 0);
+    }
+}
+
+#[test]
+fn node_in_repair_counts_as_unhealthy() {
+    let mut s = busy(5);
+    break_node(&mut s, 0, "Ready");
+    wait(&mut s, 1800);
+    assert_eq!(released(&s.step()), ["Unhealthy"]);
+    break_node(&mut s, 1, "Ready");
+    wait(&mut s, 1800);
+    assert!(is_idle(&s.plan()));
+    remove_released(&mut s);
+    assert_eq!(released(&s.plan()), ["Unhealthy"]);
+}
+
+#[test]
+fn failed_claims_pause_their_pool_for_longer_each_time() {
+    let mut s = scenario();
+    s.set_pending("job", shape(1, 1, 1), 2);
+    for pause in [30, 60, 120] {
+        assert_eq!(created(&s.step()), ["gpu1"; 2]);
+        fail_all(&mut s, "LaunchFailed");
+        let plan = s.step();
+        assert_eq!(waiting(&plan), ["PoolBackoff"]);
+        remove_released(&mut s);
+        wait(&mut s, pause - 2);
+        assert!(is_idle(&s.step()));
+    }
+    s.step();
+    initialize(&mut s, 0);
+    assert!(s.plan().status.backoffs.is_empty());
+}
+
+#[test]
+fn failed_claim_whose_release_is_stuck_pauses_its_pool_once() {
+    let mut s = scenario();
+    s.set_pending("job", shape(1, 1, 1), 1);
+    s.step();
+    fail_all(&mut s, "NotJoined");
+    assert_eq!(waiting(&s.step()), ["PoolBackoff"]);
+    wait(&mut s, 30);
+    assert_eq!(created(&s.plan()), ["gpu1"]);
+}
+
+#[test]
+fn other_failures_do_not_pause_the_pool() {
+    for (pool, reason) in [("auto", "NoCapacity"), ("auto", "Interrupted"), ("", "NotJoined")] {
+        let mut s = scenario();
+        s.set_pending("job", shape(1, 1, 1), 1);
+        s.step();
+        s.claims[0].status.pool = pool.to_owned();
+        fail_all(&mut s, reason);
+        assert_eq!(created(&s.plan()), ["gpu1"], "{reason}");
+    }
+}
+
+#[test]
+fn repair_deletes_protected_pods_only_by_policy_and_never_a_volume() {
+    for (grace, has_local_volumes, expected) in [(None, false, 0), (Some(60), false, 1), (Some(60), true, 0)] {
+        let mut s = busy(1);
+        s.pools[0].disruption.termination_grace_period_seconds = grace;
+        break_node(&mut s, 0, "Ready");
+        node(&mut s, 0).blocked = "protected".into();
+        node(&mut s, 0).has_local_volumes = has_local_volumes;
+        wait(&mut s, 1800);
+        let plan = s.plan();
+        assert_eq!(plan.release.len(), expected);
+        assert_eq!(plan.status.pools[0].reason == "RepairBlocked", expected == 0);
+    }
+}

@@ -1,0 +1,105 @@
+//! The provider of simulated nodes. A machine is only a record: the tenant's agent creates its node, and kwok runs it.
+
+use crate::provider::{Machine, MachineRequest, NodeProvider, Operation, ProviderError, Records};
+use crate::records;
+use async_trait::async_trait;
+use hanse_api::nodes::provider::SimulatedProvider;
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::fault_injection::{Bug, planted};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Prefix of the key of a machine. The UID of its claim follows.
+const PREFIX: &str = "machine.";
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SimulatedMachine {
+    is_running: bool,
+}
+
+impl SimulatedMachine {
+    fn describe(&self, claim_uid: &str) -> Machine {
+        let provider_id = self.is_running.then(|| format!("simulated://{claim_uid}"));
+        Machine {
+            claim_uid: claim_uid.to_owned(),
+            provider_id: provider_id.unwrap_or_default(),
+            addresses: Vec::new(),
+        }
+    }
+}
+
+pub(crate) struct Simulated {
+    spec: SimulatedProvider,
+    records: Arc<dyn Records>,
+    clock: SharedClock,
+}
+
+impl Simulated {
+    pub(crate) fn new(spec: SimulatedProvider, records: Arc<dyn Records>, clock: SharedClock) -> Self {
+        Self { spec, records, clock }
+    }
+
+    /// Stores an incomplete machine, and returns the revision of its record.
+    async fn allocate(&self, key: &str, request: &MachineRequest) -> Result<i64, ProviderError> {
+        let name = &request.declared_type(&self.spec.node_types)?.name;
+        if self.spec.exhausted_node_types.contains(name) {
+            let message = format!("{name} is listed in spec.simulated.exhaustedNodeTypes");
+            return Err(ProviderError::NoCapacity(message));
+        }
+        let machine = records::encode(&SimulatedMachine { is_running: false })?;
+        self.records.put(key, machine, None).await
+    }
+}
+
+#[async_trait]
+impl NodeProvider for Simulated {
+    async fn create(&self, request: &MachineRequest, operation: &Operation) -> Result<Machine, ProviderError> {
+        operation.check()?;
+        let uid = &request.claim.metadata.uid;
+        let key = format!("{PREFIX}{uid}");
+        let revision = match self.records.get(&key).await? {
+            Some(record) => {
+                let machine: SimulatedMachine = records::decode(&key, &record)?;
+                if machine.is_running {
+                    return Ok(machine.describe(uid));
+                }
+                record.revision
+            }
+            None => self.allocate(&key, request).await?,
+        };
+        let node_type = &request.node_type;
+        operation
+            .log
+            .line(&format!("Creating a simulated machine of type {node_type}"));
+        if self.spec.provisioning_seconds > 0 {
+            let delay = Duration::from_secs(self.spec.provisioning_seconds.into());
+            operation.run(self.clock.sleep(delay)).await?;
+        }
+        let machine = SimulatedMachine { is_running: true };
+        self.records
+            .put(&key, records::encode(&machine)?, Some(revision))
+            .await?;
+        operation.log.line("The machine is running");
+        Ok(machine.describe(uid))
+    }
+
+    async fn delete(&self, claim_uid: &str, operation: &Operation) -> Result<(), ProviderError> {
+        operation.check()?;
+        if !planted(Bug::LeakedMachine) {
+            self.records.delete(&format!("{PREFIX}{claim_uid}")).await?;
+        }
+        operation.log.line("The machine is released");
+        Ok(())
+    }
+
+    async fn list(&self) -> Result<Vec<Machine>, ProviderError> {
+        let mut machines = Vec::new();
+        for (key, record) in self.records.list(PREFIX).await? {
+            let machine: SimulatedMachine = records::decode(&key, &record)?;
+            machines.push(machine.describe(key.trim_start_matches(PREFIX)));
+        }
+        Ok(machines)
+    }
+}

@@ -1,0 +1,157 @@
+//! The inputs of a module. `var.vcluster` has the shape that modules for vCluster Platform expect.
+
+use super::redact::strings;
+use super::state::Outputs;
+use crate::provider::{EnvironmentRequest, MachineRequest};
+use hanse_api::meta::ObjectMeta;
+use hanse_api::nodes::provider::{ProviderNodeType, TerraformTemplate};
+use hanse_api::nodes::scheduling::Operator;
+use hanse_api::nodes::{Labels, NodeProvider, catalog};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+/// Minimum length of a word of the user data that is treated as a token.
+const MIN_TOKEN_BYTES: usize = 16;
+
+/// Everything that a run needs, except for credentials. It has no `Debug`, because it contains a join token.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Inputs {
+    /// The module. Once the inputs are stored, a Git module names a commit.
+    pub(super) module: TerraformTemplate,
+    /// The content of the variable file.
+    pub(super) variables: Value,
+    /// The parts of `variables` that must not appear in logs.
+    pub(super) secrets: Vec<String>,
+}
+
+impl Inputs {
+    pub(super) fn for_machine(
+        provider: &NodeProvider,
+        declared: &ProviderNodeType,
+        module: &TerraformTemplate,
+        request: &MachineRequest,
+        environment: &Outputs,
+    ) -> Self {
+        let claim = &request.claim;
+        let mut node_type = catalog::node_type(provider, declared);
+        // Unlike the NodeType object, a module also gets the properties that are not labels.
+        let mut trusted = provider.spec.properties.clone();
+        trusted.extend(declared.properties.clone());
+        node_type.spec.properties.extend(trusted);
+        // The administrator's properties win, so that a project member cannot get another machine than the one that
+        // quotas count.
+        let mut properties = claim.spec.properties.clone();
+        properties.extend(node_type.spec.properties.clone());
+        let mut requirements = Labels::new();
+        for requirement in &claim.spec.requirements {
+            if let (Operator::In, [value]) = (requirement.operator, requirement.values.as_slice()) {
+                requirements.insert(requirement.key.clone(), value.clone());
+            }
+        }
+        requirements.extend(properties.clone());
+
+        let mut input = shared(provider, &request.project, &claim.spec.v_cluster_ref, &claim.metadata);
+        input["properties"] = json!(properties);
+        input["requirements"] = json!(requirements);
+        input["nodeClaim"] = json!({ "metadata": identity(&claim.metadata), "spec": claim.spec });
+        input["nodeType"] = json!({ "metadata": { "name": node_type.metadata.name }, "spec": node_type.spec });
+        let mut secrets = tokens(&request.user_data, &claim.metadata);
+        input["userData"] = json!(request.user_data);
+        secrets.push(request.user_data.clone());
+
+        let mut outputs = Map::new();
+        for (name, output) in environment {
+            outputs.insert(name.clone(), output.value.clone());
+            if output.sensitive {
+                secrets.extend(strings(&output.value).into_iter().map(str::to_owned));
+            }
+        }
+        // Older modules read an output directly, and newer ones below the name of the environment's module.
+        let infrastructure = Value::Object(outputs.clone());
+        outputs.insert("infrastructure".to_owned(), infrastructure);
+        input["nodeEnvironment"] = json!({ "metadata": { "uid": request.environment_uid }, "outputs": outputs });
+        Self {
+            module: module.clone(),
+            variables: json!({ "vcluster": input }),
+            secrets,
+        }
+    }
+
+    pub(super) fn for_environment(
+        provider: &NodeProvider,
+        module: &TerraformTemplate,
+        request: &EnvironmentRequest,
+    ) -> Self {
+        let (metadata, spec) = (&request.environment.metadata, &request.environment.spec);
+        let mut properties = spec.properties.clone();
+        properties.extend(provider.spec.properties.clone());
+        let mut input = shared(provider, &request.project, &spec.v_cluster_ref, metadata);
+        input["properties"] = json!(properties);
+        input["requirements"] = json!(properties);
+        input["nodeEnvironment"] = json!({ "metadata": identity(metadata), "spec": spec });
+        Self {
+            module: module.clone(),
+            variables: json!({ "vcluster": input }),
+            secrets: Vec::new(),
+        }
+    }
+}
+
+/// Returns the fields that all modules get.
+fn shared(provider: &NodeProvider, project: &str, tenant: &str, metadata: &ObjectMeta) -> Value {
+    let namespace = metadata.namespace.as_deref().unwrap_or_default();
+    json!({
+        "name": tenant,
+        "namespace": namespace,
+        "project": project,
+        "instance": { "metadata": { "name": tenant, "namespace": namespace } },
+        "nodeProvider": { "metadata": { "name": provider.metadata.name } },
+    })
+}
+
+fn identity(metadata: &ObjectMeta) -> Value {
+    json!({ "name": metadata.name, "namespace": metadata.namespace, "uid": metadata.uid })
+}
+
+/// Returns the long words of the user data, because a module may print the join token on its own.
+fn tokens(user_data: &str, claim: &ObjectMeta) -> Vec<String> {
+    let words = user_data.split(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '_');
+    let is_token = |word: &&str| word.len() >= MIN_TOKEN_BYTES && *word != claim.uid && *word != claim.name;
+    words.filter(is_token).map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn claim_cannot_replace_a_property_of_its_type_or_provider() {
+        let provider: NodeProvider = serde_json::from_value(json!({
+            "metadata": { "name": "cloud" },
+            "spec": {
+                "properties": { "image": "https://example.com/os", "size": "default" },
+                "terraform": { "nodeTypes": [{ "name": "small", "properties": { "size": "small" } }] },
+            },
+        }))
+        .unwrap();
+        let claim = json!({ "spec": {
+            "properties": { "size": "huge", "image": "mine", "disk": "100" },
+            "requirements": [{ "key": "size", "values": ["huge"] }, { "key": "rack", "values": ["a"] }],
+        }});
+        let request = MachineRequest {
+            claim: serde_json::from_value(claim).unwrap(),
+            ..MachineRequest::default()
+        };
+        let (declared, module) = (&provider.spec.node_types()[0], TerraformTemplate::default());
+        let inputs = Inputs::for_machine(&provider, declared, &module, &request, &Outputs::new());
+        let input = &inputs.variables["vcluster"];
+        for properties in [&input["properties"], &input["requirements"]] {
+            assert_eq!(properties["size"], "small");
+            assert_eq!(properties["image"], "https://example.com/os");
+            assert_eq!(properties["disk"], "100");
+        }
+        assert_eq!(input["requirements"]["rack"], "a");
+        assert!(input["nodeType"]["spec"]["properties"]["disk"].is_null());
+    }
+}

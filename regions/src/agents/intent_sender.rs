@@ -1,0 +1,328 @@
+//! Delivers intents to the agents that have a session with this server, on every change and on connect. It runs on
+//! every server.
+//!
+//! An agent has sessions with several servers and receives the same intent from each. It picks the newest by epoch and
+//! revision. Servers therefore need no coordination, and an agent that is cut off from one region is served by the
+//! others.
+//!
+//! A tenant whose keys cannot be unsealed is sent without them. The agent then reports it as failed, and leaves it as
+//! it is. The same revision is sent again when the keys can be unsealed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hanse_api::Timestamp;
+use hanse_api::fleet::IntentObject;
+use hanse_api::fleet::intent::{Intent, TenantIntent};
+use hanse_controller::{CachedObject, SharedCache, StepError};
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::seal::Sealer;
+use hanse_tunnel::AgentHub;
+use tokio_util::sync::CancellationToken;
+
+use super::key_audit::KeyAudit;
+use crate::cache::ManagementCache;
+use crate::servers::key_rotation::{key_version, total_key_version};
+use crate::tenant_pki;
+
+/// Interval between retries of undelivered intents when nothing changes.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// An intent and the sealed keys of its tenants.
+struct SealedIntent {
+    intent: CachedObject<IntentObject>,
+    keys: Vec<String>,
+}
+
+/// Revision of the last intent sent to a cluster, and the session that it was sent to.
+struct SentIntent {
+    revision: i64,
+    session: (Timestamp, String),
+    /// The tenants whose keys could not be unsealed.
+    without_keys: Vec<String>,
+}
+
+/// Task that sends intents to agents.
+pub struct IntentSender {
+    /// Cache of management objects.
+    pub cache: Arc<SharedCache<ManagementCache>>,
+    /// Tunnel hub with the agents connected to this server.
+    pub hub: Arc<dyn AgentHub>,
+    /// Unseals the tenants' private keys.
+    pub sealer: Sealer,
+    /// Records the delivery of those keys.
+    pub audit: KeyAudit,
+    /// Source of time.
+    pub clock: SharedClock,
+}
+
+impl IntentSender {
+    /// Runs until `cancel` is cancelled.
+    pub async fn run(self, cancel: CancellationToken) {
+        let (mut version, mut connected) = (self.cache.version(), self.hub.changes());
+        let mut sent = BTreeMap::new();
+        loop {
+            version.mark_unchanged();
+            connected.mark_unchanged();
+            let complete = self.deliver(&mut sent);
+            tokio::select! {
+                biased;
+                () = cancel.cancelled() => return,
+                recorded = self.audit.commit() => if recorded { continue },
+            }
+            let retry = async {
+                if complete {
+                    futures::future::pending::<()>().await;
+                }
+                self.clock.sleep(RETRY_INTERVAL).await;
+            };
+            tokio::select! {
+                biased;
+                () = cancel.cancelled() => return,
+                changed = version.changed() => if changed.is_err() { return },
+                changed = connected.changed() => if changed.is_err() { return },
+                () = retry => {}
+            }
+        }
+    }
+
+    /// Sends all pending intents. Returns true if none remain.
+    fn deliver(&self, sent: &mut BTreeMap<String, SentIntent>) -> bool {
+        let mut sessions = BTreeMap::new();
+        for session in self.hub.sessions() {
+            let latest = sessions
+                .entry(session.cluster)
+                .or_insert((session.connected_at, session.boot_id.clone()));
+            if session.connected_at >= latest.0 {
+                *latest = (session.connected_at, session.boot_id);
+            }
+        }
+        sent.retain(|cluster, _| sessions.contains_key(cluster));
+        self.audit.retain(|cluster| sessions.contains_key(cluster));
+        let mut complete = true;
+        for (cluster, session) in sessions {
+            let Some(revision) = self
+                .cache
+                .read(|cache| cache.intents.get_by_name(&cluster).map(|i| i.revision))
+            else {
+                continue;
+            };
+            if let Some(last) = sent.get(&cluster)
+                && (last.revision, &last.session) == (revision, &session)
+                && !last.without_keys.iter().any(|tenant| self.can_unseal(tenant))
+            {
+                complete &= last.without_keys.is_empty();
+                continue;
+            }
+            match self.send(&cluster) {
+                Ok(Some((revision, without_keys))) => {
+                    complete &= without_keys.is_empty();
+                    sent.insert(
+                        cluster,
+                        SentIntent {
+                            revision,
+                            session,
+                            without_keys,
+                        },
+                    );
+                }
+                // The session has ended, or the keys are not cached or not audited yet. Another attempt follows.
+                Ok(None) => complete = false,
+                Err(error) => {
+                    // Never send a partial intent: an agent removes any tenant that its intent does not list.
+                    tracing::error!(cluster, %error, "cannot send the intent");
+                    complete = false;
+                }
+            }
+        }
+        complete
+    }
+
+    fn can_unseal(&self, tenant: &str) -> bool {
+        let keys = self
+            .cache
+            .read(|cache| cache.host_of(tenant).map(|store| store.object.spec.sealed_pki.clone()));
+        keys.is_some_and(|keys| tenant_pki::open(&self.sealer, tenant, &keys).is_ok())
+    }
+
+    /// Returns the revision that was sent, and the tenants whose keys it lacks.
+    fn send(&self, cluster: &str) -> Result<Option<(i64, Vec<String>)>, StepError> {
+        let Some(mut sealed) = self.cache.read(|cache| sealed_intent(cache, cluster)) else {
+            return Ok(None);
+        };
+        let revision = sealed.intent.revision;
+        let (tenants, without_keys) = unseal_tenants(&self.sealer, &mut sealed);
+        let sessions = self.hub.sessions().into_iter();
+        let session = sessions
+            .filter(|session| session.cluster == cluster)
+            .max_by_key(|session| session.connected_at);
+        if !session.is_some_and(|session| self.audit.is_recorded(&session, &tenants, &sealed.keys)) {
+            return Ok(None);
+        }
+        let intent = Intent {
+            cluster: cluster.to_owned(),
+            epoch: sealed.intent.object.spec.epoch,
+            revision,
+            tenants,
+            apps: sealed.intent.object.spec.apps.clone(),
+            spaces: sealed.intent.object.spec.spaces.clone(),
+            roles: sealed.intent.object.spec.roles.clone(),
+            cluster_roles: sealed.intent.object.spec.cluster_roles.clone(),
+            agent_version: sealed.intent.object.spec.agent_version.clone(),
+        };
+        let bytes = serde_json::to_vec(&intent).map_err(|source| StepError::Json {
+            what: format!("the intent of cluster {cluster}"),
+            source,
+        })?;
+        let accepted = self.hub.send_intent(cluster, Bytes::from(bytes));
+        tracing::debug!(cluster, revision, accepted, "intent sent");
+        Ok(accepted.then_some((revision, without_keys)))
+    }
+}
+
+/// Returns the intent of `cluster` with its sealed keys, or `None` if any of them is not cached yet.
+fn sealed_intent(cache: &ManagementCache, cluster: &str) -> Option<SealedIntent> {
+    let intent = cache.intents.get_by_name(cluster)?.clone();
+    // An agent accepts each revision once, so it would keep an old key that is sent with this one.
+    if total_key_version(cache, &intent.object.spec.tenants) < key_version(&intent.object.metadata) {
+        return None;
+    }
+    let keys = intent
+        .object
+        .spec
+        .tenants
+        .iter()
+        .map(|tenant| {
+            cache
+                .host_of(&tenant.tenant)
+                .filter(|store| store.object.spec.key_generation() >= tenant.key_generation)
+                .map(|store| store.object.spec.sealed_pki.clone())
+                // The release of a deleted tenant is only kept, which needs no keys.
+                .or_else(|| tenant.is_sleeping().then(String::new))
+        })
+        .collect::<Option<Vec<_>>>()?;
+    Some(SealedIntent { intent, keys })
+}
+
+/// Returns the tenants with their keys, and the IDs of those whose keys cannot be unsealed. It removes such keys from
+/// `sealed`, so that the audit log does not list them as delivered.
+fn unseal_tenants(sealer: &Sealer, sealed: &mut SealedIntent) -> (Vec<TenantIntent>, Vec<String>) {
+    let (mut tenants, mut without_keys) = (sealed.intent.object.spec.tenants.clone(), Vec::new());
+    for (tenant, keys) in tenants
+        .iter_mut()
+        .zip(&mut sealed.keys)
+        .filter(|(_, keys)| !keys.is_empty())
+    {
+        match tenant_pki::open(sealer, &tenant.tenant, keys) {
+            Ok(pki) => tenant.pki = Some(pki),
+            Err(error) => {
+                tracing::error!(tenant = tenant.tenant, %error, "cannot unseal the keys of a tenant");
+                without_keys.push(tenant.tenant.clone());
+                keys.clear();
+            }
+        }
+    }
+    (tenants, without_keys)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::servers::key_rotation::set_key_version;
+    use crate::testing::simulation::Agent;
+    use crate::testing::{Fixture, START, objects, tenant_ref, vci};
+    use hanse_api::kinds::{INTENTS, TENANT_STORES};
+    use hanse_controller::{Cache, Delta};
+    use hanse_runtime::clock::SystemClock;
+    use hanse_runtime::clock::testing::ManualClock;
+    use hanse_runtime::rng::{SeededRng, SystemRng};
+    use hanse_tunnel::AgentEvents;
+    use hanse_tunnel::testing::LoopbackHub;
+
+    #[tokio::test]
+    async fn intent_is_sent_once_per_session_and_unreadable_keys_fail_alone() {
+        let rng = SeededRng::new(4);
+        let sealer = Sealer::from_key(&Sealer::generate(&rng)).unwrap();
+        let mut fixture = Fixture::new();
+        for name in ["a", "b"] {
+            fixture.tenant(&vci(name)).store(name, "eu");
+        }
+        let revision = fixture.intent("eu", &["a", "b"]);
+        let (hub, agent) = (Arc::new(LoopbackHub::new()), Agent::new("eu"));
+        let connect = || hub.connect("eu", Arc::clone(&agent) as Arc<dyn AgentEvents>);
+        connect();
+        let sender = IntentSender {
+            cache: Arc::new(SharedCache::new(fixture.cache)),
+            hub: Arc::clone(&hub) as Arc<dyn AgentHub>,
+            sealer: sealer.clone(),
+            audit: KeyAudit::new("eu-1", objects(), SystemClock::shared(), SystemRng::shared()),
+            clock: Arc::new(ManualClock::new(START)),
+        };
+        let mut sent = BTreeMap::new();
+        let seal = |name: &str| {
+            let pki = tenant_pki::generate(&format!("uid-{name}"), START).unwrap();
+            let sealed = tenant_pki::seal(&sealer, &rng, &format!("uid-{name}"), &pki).unwrap();
+            let mut store = sender
+                .cache
+                .read(|cache| cache.stores.get(&tenant_ref(name)).unwrap().object.as_ref().clone());
+            store.spec.sealed_pki = sealed;
+            let delta = Delta::put(
+                TENANT_STORES,
+                tenant_ref(name),
+                serde_json::to_vec(&store).unwrap(),
+                900,
+            );
+            sender.cache.update(|cache| cache.apply(&delta));
+        };
+        seal("a");
+        assert!(!sender.deliver(&mut sent) && sender.audit.commit().await);
+        assert!(!sender.deliver(&mut sent), "the keys of b cannot be opened");
+        let tenants = agent.take_intent().unwrap().tenants;
+        assert!(tenants[0].pki.is_some() && tenants[1].pki.is_none());
+        assert!(!sender.deliver(&mut sent));
+        assert_eq!(agent.last_intent(), None);
+        seal("b");
+        assert!(!sender.deliver(&mut sent), "the delivery is not audited yet");
+        assert_eq!(agent.last_intent(), None);
+        assert!(sender.audit.commit().await);
+        assert!(sender.deliver(&mut sent));
+        let intent = agent.take_intent().unwrap();
+        assert_eq!((intent.revision, intent.tenants.len()), (revision, 2));
+        assert!(intent.tenants.iter().all(|tenant| tenant.pki.is_some()));
+        assert!(sender.deliver(&mut sent));
+        assert_eq!(agent.last_intent(), None, "the intent must be sent only once");
+        hub.disconnect("eu");
+        assert!(sender.deliver(&mut sent));
+        connect();
+        assert!(!sender.deliver(&mut sent) && sender.audit.commit().await);
+        assert!(sender.deliver(&mut sent));
+        assert_eq!(
+            agent.last_intent().unwrap().revision,
+            revision,
+            "a new session must receive the intent again"
+        );
+    }
+
+    #[test]
+    fn intent_is_held_back_until_its_replaced_key_is_cached() {
+        let mut fixture = Fixture::new();
+        fixture.tenant(&vci("a")).store("a", "eu").intent("eu", &["a"]);
+        let mut intent = fixture.cache.intents.get_by_name("eu").unwrap().object.as_ref().clone();
+        set_key_version(&mut intent.metadata, 1);
+        fixture.put(INTENTS, &hanse_controller::ObjectRef::cluster_scoped("eu"), &intent);
+        assert!(sealed_intent(&fixture.cache, "eu").is_none());
+        let mut store = fixture
+            .cache
+            .stores
+            .get(&tenant_ref("a"))
+            .unwrap()
+            .object
+            .as_ref()
+            .clone();
+        set_key_version(&mut store.metadata, 1);
+        fixture.put(TENANT_STORES, &tenant_ref("a"), &store);
+        assert!(sealed_intent(&fixture.cache, "eu").is_some());
+    }
+}

@@ -1,0 +1,235 @@
+//! The next status of one instance. This module is pure.
+
+use std::time::Duration;
+
+use hanse_api::apps::app::AppDefinition;
+use hanse_api::apps::app_instance::{
+    ANNOTATION_REDEPLOY, AppInstanceStatus, AppOperation, AppPhase, AppResult, release_name,
+};
+use hanse_api::apps::{App, AppInstance, digest};
+use hanse_api::meta::Condition;
+use hanse_api::{Conditions, Timestamp};
+use hanse_runtime::backoff::Backoff;
+use serde_json::json;
+
+use super::destination::{Availability, Destination};
+
+/// Number of failed attempts after which only a change of the inputs leads to another one.
+pub(super) const MAX_ATTEMPTS: u32 = 10;
+/// Delays between attempts. The last one is made after about 45 minutes.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::MAX);
+/// Time after a deletion from which no further attempt is made to uninstall the release.
+pub(super) const UNINSTALL_DEADLINE: Duration = Duration::from_secs(600);
+/// Time after a deletion at which even a queued attempt is abandoned.
+const QUEUED_UNINSTALL_DEADLINE: Duration = Duration::from_secs(3600);
+/// The input digest of an instance that is being deleted.
+const UNINSTALL: &str = "uninstall";
+
+/// What to do with an instance.
+#[derive(Debug, PartialEq)]
+pub(super) enum Next {
+    /// Store this status, and plan again at the given time.
+    Status(Box<AppInstanceStatus>, Option<Timestamp>),
+    /// Remove the finalizer. The text says why the release is left behind, if it is.
+    Finish(Option<String>),
+}
+
+/// Plans an instance that is not being deleted. `app` is the app that it refers to.
+pub(super) fn deploy(
+    instance: &AppInstance,
+    app: Option<&App>,
+    destination: Option<&Destination<'_>>,
+    now: Timestamp,
+) -> Next {
+    let mut progress = Progress::new(instance, now);
+    let Some(destination) = destination else {
+        let message = format!("{} does not exist; create it", instance.spec.destination.label());
+        return progress.unresolved(AppPhase::Pending, "DestinationNotFound", &message);
+    };
+    progress.status.destination_uid.clone_from(&destination.metadata.uid);
+    if destination.availability == Availability::Unsupported {
+        return progress.unresolved(AppPhase::Failed, "DestinationNotSupported", &destination.explain());
+    }
+    let (version, definition) = match resolve(instance, app) {
+        Ok(resolved) => resolved,
+        Err((reason, message)) => return progress.unresolved(AppPhase::Failed, reason, &message),
+    };
+    progress.condition("Synced", true, "Resolved", "");
+    version.clone_into(&mut progress.status.version);
+    let (spec, redeploy) = (&instance.spec, instance.metadata.annotations.get(ANNOTATION_REDEPLOY));
+    let content = json!([
+        version,
+        definition.config,
+        definition.parameters,
+        definition.wait,
+        definition.timeout
+    ]);
+    progress.set_inputs(&digest(
+        &json!([content, spec.parameters, spec.owner(), redeploy]).to_string(),
+    ));
+    let retry_time = progress.retry_time();
+    match progress.status.result.clone() {
+        Some(result) if result.is_success() => return progress.report(AppPhase::Ready, "", &result.message, None),
+        Some(result) if retry_time.is_none_or(|time| now < time) => {
+            let outlook = retry_time.map_or("run `hanse app upgrade` to try again", |_| "it will be retried");
+            let message = format!("{} ({outlook})", result.message);
+            return progress.report(AppPhase::Failed, &result.reason, &message, retry_time);
+        }
+        Some(_) | None => {}
+    }
+    if destination.availability != Availability::Ready {
+        progress.status.operation = None;
+        return progress.report(AppPhase::Pending, "DestinationNotReady", &destination.explain(), None);
+    }
+    if progress.status.release_namespace.is_empty() {
+        let space = destination.space().map(|space| &space.spec.cluster_ref.namespace);
+        let requested = spec.destination.get().map(|(_, to)| &to.namespace);
+        let mut names = [space, requested, Some(&definition.default_namespace)]
+            .into_iter()
+            .flatten();
+        let name = names.find(|name| !name.is_empty()).map_or("default", String::as_str);
+        name.clone_into(&mut progress.status.release_namespace);
+    }
+    let message = progress.request(destination, false);
+    progress.report(AppPhase::Deploying, "Deploying", &message, None)
+}
+
+/// Plans an instance that was deleted at `deleted`.
+pub(super) fn uninstall(
+    instance: &AppInstance,
+    destination: Option<&Destination<'_>>,
+    deleted: Timestamp,
+    now: Timestamp,
+) -> Next {
+    let mut progress = Progress::new(instance, now);
+    progress.set_inputs(UNINSTALL);
+    let result = progress.status.result.clone();
+    let has_release =
+        !instance.status.release_namespace.is_empty() && !result.as_ref().is_some_and(AppResult::is_success);
+    let Some(destination) = destination.filter(|to| has_release && to.metadata.deletion_timestamp.is_none()) else {
+        return Next::Finish(None);
+    };
+    let is_queued = progress.status.operation.is_some() && destination.can_uninstall();
+    let deadline = deleted.plus(if is_queued {
+        QUEUED_UNINSTALL_DEADLINE
+    } else {
+        UNINSTALL_DEADLINE
+    });
+    let retry_time = progress.retry_time();
+    // An owner who was never allowed to install the release should not have to wait for the deadline.
+    let is_final =
+        |result: &AppResult| retry_time.is_none() || instance.status.revision == 0 && result.reason == "Forbidden";
+    if now >= deadline || result.as_ref().is_some_and(is_final) {
+        return Next::Finish(Some(
+            result.map_or_else(|| destination.explain(), |result| result.message),
+        ));
+    }
+    let (reason, problem, time) = match result.zip(retry_time) {
+        Some((result, time)) if now < time => (result.reason, result.message, time.min(deadline)),
+        _ if !destination.can_uninstall() => ("DestinationNotReady".to_owned(), destination.explain(), deadline),
+        _ => {
+            let message = progress.request(destination, true);
+            return progress.report(AppPhase::Deleting, "Uninstalling", &message, Some(deadline));
+        }
+    };
+    progress.status.operation = None;
+    let message = format!("{problem} (at {deadline}, the instance is removed and its release stays)");
+    progress.report(AppPhase::Deleting, &reason, &message, Some(time))
+}
+
+/// Returns the version and the definition of an instance, or a reason and a message.
+fn resolve<'a>(
+    instance: &'a AppInstance,
+    app: Option<&'a App>,
+) -> Result<(&'a str, &'a AppDefinition), (&'static str, String)> {
+    if let Some(definition) = instance.spec.template.as_deref() {
+        return Ok(("", definition));
+    }
+    let reference = instance.spec.template_ref.clone().unwrap_or_default();
+    let missing = || {
+        format!(
+            "app {} does not exist; `hanse app catalog` lists the apps",
+            reference.name
+        )
+    };
+    let app = app.ok_or_else(|| ("AppNotFound", missing()))?;
+    hanse_template::app::select(&app.spec, &reference.version).map_err(|error| ("UnresolvableVersion", error.message))
+}
+
+struct Progress {
+    status: AppInstanceStatus,
+    now: Timestamp,
+}
+
+impl Progress {
+    fn new(instance: &AppInstance, now: Timestamp) -> Self {
+        let status = AppInstanceStatus {
+            observed_generation: instance.metadata.generation,
+            release_name: release_name(instance).to_owned(),
+            ..instance.status.clone()
+        };
+        Self { status, now }
+    }
+
+    /// Cancels the current attempt and forgets earlier ones, if the inputs have changed.
+    fn set_inputs(&mut self, digest: &str) {
+        let status = &mut self.status;
+        if status.input_digest != digest {
+            digest.clone_into(&mut status.input_digest);
+            (status.operation, status.result, status.deploy_attempts) = (None, None, 0);
+        }
+    }
+
+    /// Returns the time of the next attempt after a failure, if there is to be one.
+    fn retry_time(&self) -> Option<Timestamp> {
+        let (attempts, ended) = (self.status.deploy_attempts, self.status.last_deploy_time?);
+        let may_retry = self.status.result.as_ref()?.retryable && attempts < MAX_ATTEMPTS;
+        may_retry.then(|| ended.plus(RETRY.delay(attempts.saturating_sub(1))))
+    }
+
+    /// Asks the destination's agent for an attempt, unless it was asked already. Returns the message for the user.
+    fn request(&mut self, destination: &Destination<'_>, uninstall: bool) -> String {
+        let (status, cluster) = (&mut self.status, destination.cluster);
+        if status
+            .operation
+            .as_ref()
+            .is_none_or(|operation| operation.cluster != cluster)
+        {
+            status.operation = Some(AppOperation {
+                id: format!("{}-{}", status.input_digest, self.now.as_millis()),
+                cluster: cluster.to_owned(),
+                uninstall,
+                request_time: self.now,
+            });
+        }
+        match &status.result {
+            Some(failure) => format!("trying again after this failure: {}", failure.message),
+            None => format!("waiting for helm on cluster {cluster}"),
+        }
+    }
+
+    fn condition(&mut self, kind: &str, is_true: bool, reason: &str, message: &str) {
+        let condition = Condition::new(kind, is_true, reason, message);
+        self.status
+            .conditions
+            .set(condition, self.status.observed_generation, self.now);
+    }
+
+    fn unresolved(mut self, phase: AppPhase, reason: &str, message: &str) -> Next {
+        self.status.operation = None;
+        self.condition("Synced", false, reason, message);
+        self.report(phase, reason, message, None)
+    }
+
+    fn report(mut self, phase: AppPhase, reason: &str, message: &str, requeue: Option<Timestamp>) -> Next {
+        let is_ready = phase == AppPhase::Ready;
+        self.condition(
+            "Deployed",
+            is_ready,
+            if is_ready { "Deployed" } else { reason },
+            message,
+        );
+        (self.status.phase, self.status.reason, self.status.message) = (phase, reason.to_owned(), message.to_owned());
+        Next::Status(Box::new(self.status), requeue)
+    }
+}

@@ -1,0 +1,250 @@
+use std::time::Duration;
+
+use hanse_api::apps::app_instance::AppResult;
+use hanse_api::apps::protocol::record_result;
+use hanse_api::kinds::{APPS, CLUSTERS, KindName};
+use hanse_controller::{Cache, Delta};
+use serde_json::{Value, json};
+
+use super::progress::{MAX_ATTEMPTS, UNINSTALL_DEADLINE};
+use super::*;
+
+/// A cache to which the planned steps are applied directly.
+#[derive(Default)]
+struct World {
+    cache: ManagementCache,
+    now: Timestamp,
+    warnings: Vec<String>,
+    wakes: usize,
+}
+
+impl World {
+    fn new() -> Self {
+        let mut world = Self::default();
+        world.put(
+            CLUSTERS,
+            &json!({ "metadata": { "name": "eu", "uid": "eu" }, "status": { "online": true } }),
+        );
+        world.tenant("p-a", "shop", |_| {});
+        world.versions(&["1.0.0"]);
+        world
+    }
+
+    fn put(&mut self, kind: KindName, object: &Value) {
+        let field = |name: &str| object["metadata"][name].as_str().unwrap_or_default();
+        let object_ref = ObjectRef::new(field("namespace"), field("name"));
+        self.cache.apply(&Delta::put(kind, object_ref, object.to_string(), 1));
+    }
+
+    fn tenant(&mut self, namespace: &str, name: &str, edit: impl FnOnce(&mut Value)) {
+        let mut tenant = json!({
+            "metadata": { "namespace": namespace, "name": name, "uid": name },
+            "spec": { "owner": { "user": "ann" }, "clusterRef": { "cluster": "eu" } }, "status": { "phase": "Ready" },
+        });
+        edit(&mut tenant);
+        self.put(VIRTUAL_CLUSTER_INSTANCES, &tenant);
+        self.settle();
+    }
+
+    fn versions(&mut self, versions: &[&str]) {
+        let versions: Vec<Value> = versions
+            .iter()
+            .map(|v| json!({ "version": v, "config": { "manifests": v } }))
+            .collect();
+        self.put(
+            APPS,
+            &json!({ "metadata": { "name": "web" }, "spec": { "versions": versions } }),
+        );
+        self.settle();
+    }
+
+    fn install(&mut self, namespace: &str, name: &str, tenant: &str) {
+        let instance = json!({
+            "metadata": { "namespace": namespace, "name": name, "finalizers": [FINALIZER_APP] },
+            "spec": {
+                "templateRef": { "name": "web", "version": "1.x.x" },
+                "destination": { "virtualCluster": { "name": tenant } },
+            },
+        });
+        self.put(APP_INSTANCES, &instance);
+        self.advance(Duration::from_secs(1));
+    }
+
+    fn first(&self) -> Option<&AppInstance> {
+        self.cache
+            .apps
+            .instances
+            .iter()
+            .next()
+            .map(|(_, cached)| cached.object.as_ref())
+    }
+
+    fn phase(&self) -> Option<AppPhase> {
+        self.first().map(|instance| instance.status.phase)
+    }
+
+    fn edit(&mut self, edit: impl FnOnce(&mut AppInstance, Timestamp)) {
+        let mut instance = self.first().unwrap().clone();
+        edit(&mut instance, self.now);
+        self.put(APP_INSTANCES, &json!(instance));
+        self.settle();
+    }
+
+    fn report(&mut self, result: AppResult) {
+        assert_eq!(self.cache.apps.tasks("eu").len(), 1);
+        self.edit(|instance, now| record_result(&mut instance.status, result, now));
+    }
+
+    fn advance(&mut self, time: Duration) {
+        self.now = self.now.plus(time);
+        self.settle();
+    }
+
+    fn settle(&mut self) {
+        let apps = Apps { server: "eu".into() };
+        for _ in 0..5 {
+            let mut has_written = false;
+            for key in apps.keys(&self.cache) {
+                for planned in apps.plan(&self.cache, &key, self.now).steps {
+                    let Step::Write { instance, warning, .. } = planned.step else {
+                        self.wakes += 1;
+                        continue;
+                    };
+                    has_written = true;
+                    self.warnings.extend(warning.map(|event| event.message));
+                    self.put(APP_INSTANCES, &json!(instance));
+                    if instance.metadata.finalizers.is_empty() {
+                        self.cache.apply(&Delta::delete(
+                            APP_INSTANCES,
+                            ObjectRef::new("p-a", &instance.metadata.name),
+                            "{}",
+                            1,
+                        ));
+                    }
+                }
+            }
+            if !has_written {
+                return;
+            }
+        }
+        panic!("the plans do not converge");
+    }
+}
+
+fn deployed() -> World {
+    let mut world = World::new();
+    world.install("p-a", "web", "shop");
+    world.report(AppResult {
+        revision: 1,
+        ..AppResult::default()
+    });
+    assert_eq!(world.phase(), Some(AppPhase::Ready));
+    world
+}
+
+fn sleep(tenant: &mut Value) {
+    tenant["status"] = json!({ "phase": "Sleeping", "sleep": { "sleepingSince": "1970-01-01T00:00:01Z" } });
+}
+
+#[test]
+fn only_a_matching_version_is_deployed_and_it_does_not_wake_the_tenant() {
+    let mut world = deployed();
+    world.tenant("p-a", "shop", sleep);
+    world.versions(&["1.0.0", "2.0.0"]);
+    assert_eq!(world.phase(), Some(AppPhase::Ready));
+    world.versions(&["1.0.0", "1.1.0"]);
+    assert_eq!((world.phase(), world.wakes), (Some(AppPhase::Pending), 0));
+    world.tenant("p-a", "shop", |_| {});
+    assert_eq!(world.phase(), Some(AppPhase::Deploying));
+    world.versions(&["2.0.0"]);
+    assert_eq!(world.first().unwrap().status.reason, "UnresolvableVersion");
+    assert_eq!(world.cache.apps.tasks("eu"), []);
+}
+
+#[test]
+fn retries_are_bounded_until_the_inputs_change() {
+    let mut world = World::new();
+    world.install("p-a", "web", "shop");
+    for _ in 0..MAX_ATTEMPTS {
+        world.report(AppResult::failure("DeployFailed", "500"));
+        assert_eq!(world.phase(), Some(AppPhase::Failed));
+        world.advance(Duration::from_secs(7200));
+    }
+    assert!(world.first().unwrap().status.message.contains("hanse app upgrade"));
+    world.versions(&["1.0.1"]);
+    assert_eq!(world.phase(), Some(AppPhase::Deploying));
+}
+
+#[test]
+fn deletion_wakes_the_tenant_and_ends_even_if_it_stays_asleep() {
+    for wakes_up in [true, false] {
+        let mut world = deployed();
+        world.tenant("p-a", "shop", sleep);
+        world.edit(|instance, now| instance.metadata.deletion_timestamp = Some(now));
+        assert_eq!((world.phase(), world.wakes), (Some(AppPhase::Deleting), 1));
+        if wakes_up {
+            world.tenant("p-a", "shop", |_| {});
+            world.report(AppResult::default());
+        }
+        world.advance(UNINSTALL_DEADLINE);
+        assert_eq!((world.phase(), world.warnings.is_empty()), (None, wakes_up));
+    }
+}
+
+#[test]
+fn instance_never_reaches_a_later_tenant_of_the_same_name() {
+    let mut world = deployed();
+    world.tenant("p-a", "shop", |tenant| tenant["metadata"]["uid"] = "other".into());
+    assert_eq!(world.phase(), None);
+}
+
+#[test]
+fn one_destination_or_project_cannot_take_all_tasks() {
+    let mut world = World::new();
+    for (namespace, name, tenant) in [
+        ("p-a", "a", "x"),
+        ("p-a", "b", "x"),
+        ("p-a", "c", "y"),
+        ("p-a", "d", "z"),
+        ("p-b", "e", "x"),
+        ("p-c", "f", "x"),
+    ] {
+        world.tenant(namespace, tenant, |_| {});
+        world.install(namespace, name, tenant);
+    }
+    let names: Vec<String> = world.cache.apps.tasks("eu").into_iter().map(|task| task.name).collect();
+    assert_eq!(names, ["a", "c", "e"]);
+}
+
+#[test]
+fn instances_follow_the_definition_and_are_uninstalled_only_on_request() {
+    let mut world = World::new();
+    let with_chart = |version: &'static str| {
+        move |tenant: &mut Value| {
+            tenant["spec"]["template"]["charts"] = json!([{ "name": "db", "version": version, "repoURL": "oci://r" }]);
+        }
+    };
+    for version in ["1.0.0", "1.0.1"] {
+        world.tenant("p-a", "shop", with_chart(version));
+        world.report(AppResult::default());
+    }
+    assert_eq!(world.first().unwrap().spec.owner().user, "ann");
+    world.tenant("p-a", "shop", with_chart("--invalid"));
+    world.tenant("p-a", "shop", sleep);
+    assert_eq!(world.phase(), Some(AppPhase::Ready));
+    world.tenant("p-a", "shop", |_| {});
+    assert_eq!((world.phase(), world.warnings.len()), (Some(AppPhase::Ready), 1));
+    world.tenant("p-a", "shop", with_chart("1.0.1"));
+    assert!(!is_retained(world.first().unwrap()));
+    world.tenant("p-a", "shop", |tenant| tenant["spec"]["owner"]["user"] = "bob".into());
+    assert!(
+        world
+            .first()
+            .is_some_and(|kept| is_retained(kept) && kept.spec.owner().user == "bob")
+    );
+    world.tenant("p-a", "shop", |tenant| {
+        tenant["metadata"]["annotations"][ANNOTATION_PRUNE_APPS] = "true".into()
+    });
+    world.report(AppResult::default());
+    assert_eq!(world.phase(), None);
+}

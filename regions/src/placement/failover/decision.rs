@@ -1,0 +1,277 @@
+//! Decides whether a tenant cluster changes its host, to which one, and when.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hanse_api::access::Project;
+use hanse_api::fleet::placement::{Candidate, PlacementRequest, Rules, check_target, choose};
+use hanse_api::fleet::{HostChangeReason, TenantStore};
+use hanse_api::name::project_of_namespace;
+use hanse_api::tenants::external::is_external;
+use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
+use hanse_api::{Conditions, Timestamp};
+use hanse_controller::{CachedObject, ObjectRef};
+
+use super::{MOVE_REJECTED, announced_epoch, refusal};
+use crate::cache::ManagementCache;
+use crate::placement::status::{self, INVALID_POLICY};
+use crate::tenants::upgrades::{CONFIGURATION_APPLIED, UPGRADING};
+
+/// Number of moved control planes that are starting on one host at which the next move waits for one of them.
+pub(super) const MAX_STARTS_PER_HOST: usize = 4;
+/// Maximum number of one project's starts that count against another project. Members can make starts fail, so one
+/// project must not be able to hold back all others.
+const MAX_STARTS_OF_OTHER_PROJECT: usize = MAX_STARTS_PER_HOST / 2;
+/// Longest time for which an upgrade delays a planned move. Members can prolong an upgrade by changing it repeatedly.
+const MAX_UPGRADE_WAIT: Duration = Duration::from_secs(600);
+/// Time after which a control plane that is not ready no longer holds back other moves.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Minimum wait for an agent that this server has not heard since it started. After a restart of all processes, agents
+/// come up later than servers.
+const STARTUP_GRACE: Duration = Duration::from_secs(30);
+/// Interval at which a tenant cluster checks whether it is its turn.
+const PACING_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which a blocked tenant cluster checks for free capacity.
+pub(super) const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A tenant cluster that has a host, and is neither external nor being deleted.
+pub(super) struct Subject<'a> {
+    pub(super) key: &'a ObjectRef,
+    pub(super) tenant: &'a CachedObject<VirtualClusterInstance>,
+    pub(super) store: &'a CachedObject<TenantStore>,
+    project: Option<&'a Project>,
+}
+
+impl<'a> Subject<'a> {
+    pub(super) fn find(cache: &'a ManagementCache, key: &'a ObjectRef) -> Option<Self> {
+        let ((tenant, _), store) = (cache.placed(key)?, cache.stores.get(key)?);
+        let project = project_of_namespace(&key.namespace).and_then(|name| cache.projects.get_by_name(name));
+        let project = project.map(|project| project.object.as_ref());
+        // The two kinds have separate watches, so the cache may show only half of a move.
+        let (epoch, spec) = (tenant.object.status.placement.epoch, &store.object.spec);
+        let is_usable = !spec.cluster.is_empty() && epoch <= spec.epoch && !is_external(&tenant.object);
+        is_usable.then_some(Self {
+            key,
+            tenant,
+            store,
+            project,
+        })
+    }
+
+    pub(super) fn host(&self) -> &'a str {
+        &self.store.object.spec.cluster
+    }
+
+    /// Returns true if a move was interrupted, so that the fence may already exclude the host.
+    pub(super) fn is_fenced(&self) -> bool {
+        announced_epoch(&self.store.object).is_some()
+    }
+
+    pub(super) fn next_epoch(&self) -> u64 {
+        let store = &self.store.object;
+        announced_epoch(store).unwrap_or(store.spec.epoch.saturating_add(1))
+    }
+
+    /// Returns true if a change of host for `reason` can lose something that no user has given up.
+    pub(super) fn is_guarded(&self, reason: HostChangeReason) -> bool {
+        let is_confirmed = reason == HostChangeReason::Move && self.status().placement.loss_confirmed;
+        self.status().helm.is_some() && !is_confirmed
+    }
+
+    /// Returns true if the policy lets a failover or a drain delete the volumes.
+    pub(super) fn discards_volumes(&self, cache: &ManagementCache) -> bool {
+        self.rules(cache).is_ok_and(|(_, rules)| rules.discard_volumes)
+    }
+
+    fn status(&self) -> &'a VciStatus {
+        &self.tenant.object.status
+    }
+
+    fn rules(&self, cache: &ManagementCache) -> Result<(&'a Project, Rules), String> {
+        let project = self
+            .project
+            .ok_or_else(|| "its project does not exist; create it again".to_owned())?;
+        Ok((project, status::rules(cache, project, &self.tenant.object)?))
+    }
+}
+
+/// What happens to a tenant cluster.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    /// It has no cause to move. It may have one at the given time.
+    Stay(Option<Timestamp>),
+    /// It has to move, but not before this time.
+    Wait(Timestamp),
+    /// It moves to the cluster `to`.
+    Move { to: String, reason: HostChangeReason },
+    /// It should move, but cannot. The message has the remedy.
+    Blocked {
+        reason: &'static str,
+        message: String,
+        retry_at: Option<Timestamp>,
+    },
+}
+
+/// Returns what happens to a tenant cluster at `now`.
+pub(super) fn decide(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Decision {
+    let reason = match cause(cache, subject, now) {
+        Ok(reason) => reason,
+        Err(decision) => return decision,
+    };
+    let blocked = |otherwise: &'static str, message: String| Decision::Blocked {
+        reason: if reason == HostChangeReason::Move {
+            MOVE_REJECTED
+        } else {
+            otherwise
+        },
+        message,
+        retry_at: Some(now.plus(BLOCKED_INTERVAL)),
+    };
+    let (project, rules) = match subject.rules(cache) {
+        Ok(found) => found,
+        Err(message) => return blocked(INVALID_POLICY, message),
+    };
+    // A planned move whose host is already fenced is an outage, and so it does not wait.
+    let may_wait = reason == HostChangeReason::Failover || !subject.is_fenced();
+    let wait = Decision::Wait(now.plus(PACING_INTERVAL));
+    if may_wait && is_deferred(cache, subject, reason, now) {
+        return wait;
+    }
+    let mut candidates = status::candidates(cache, subject.key, &subject.tenant.object, project, &rules);
+    candidates.retain(|candidate| candidate.cluster != subject.host());
+    for candidate in &mut candidates {
+        // The status shows a loss only after a grace period.
+        candidate.online &= cache.session_state(&candidate.cluster).connected;
+    }
+    let best = match target(subject, reason, &candidates) {
+        Ok(best) => best.clone(),
+        Err(message) if reason == HostChangeReason::Drain => return blocked("DrainBlocked", message),
+        Err(message) => return blocked("FailoverBlocked", message),
+    };
+    if may_wait && !subject.status().is_asleep() {
+        let is_free = |cluster: &str| starts_on(cache, cluster, &subject.key.namespace, now) < MAX_STARTS_PER_HOST;
+        candidates.retain(|c| c.preference == best.preference && is_free(&c.cluster));
+    }
+    target(subject, reason, &candidates).map_or(wait, |target| Decision::Move {
+        to: target.cluster.clone(),
+        reason,
+    })
+}
+
+/// Returns why a tenant cluster has to move, or else the decision to leave it where it is.
+fn cause(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Result<HostChangeReason, Decision> {
+    let (host, requested) = (subject.host(), &subject.status().placement.requested_cluster);
+    if requested == host {
+        return Err(Decision::Stay(None));
+    }
+    if !requested.is_empty() {
+        return Ok(HostChangeReason::Move);
+    }
+    let due_at = failover_due_at(cache, subject);
+    let is_due = due_at.is_some_and(|at| at <= now) && is_confirmed_offline(cache, host);
+    if is_due && !cache.most_agents_lost() {
+        return Ok(HostChangeReason::Failover);
+    }
+    if cache.is_draining(host) {
+        return Ok(HostChangeReason::Drain);
+    }
+    if !is_due {
+        return Err(Decision::Stay(due_at.filter(|at| *at > now)));
+    }
+    Err(Decision::Blocked {
+        reason: "FailoverSuspended",
+        message: "more than half of the agents are unreachable, so the fault may be in the servers' network and \
+                  nothing fails over; restore the agents, revoke those that are gone, or run `hanse move`"
+            .to_owned(),
+        retry_at: None,
+    })
+}
+
+/// Returns the end of the wait for a lost host, or `None` if this server hears the host or failover is disabled.
+fn failover_due_at(cache: &ManagementCache, subject: &Subject<'_>) -> Option<Timestamp> {
+    let session = cache.session_state(subject.host());
+    if session.connected {
+        return None;
+    }
+    // An invalid policy moves nothing, but is reported after the default wait.
+    let rules = subject
+        .rules(cache)
+        .map_or_else(|_| Rules::default(), |(_, rules)| rules);
+    let wait = rules.failover_wait(subject.status().runtime.unwrap_or_default())?;
+    let due_at = session.since.max(cache.observing_since()).plus(wait);
+    let grace = if cache.has_heard(subject.host()) {
+        Duration::ZERO
+    } else {
+        STARTUP_GRACE
+    };
+    Some(due_at.max(session.since.plus(grace)))
+}
+
+/// Returns true if the coordinator of the cluster's region has lost the agent too, or if the cluster was removed.
+fn is_confirmed_offline(cache: &ManagementCache, cluster: &str) -> bool {
+    let key = ObjectRef::cluster_scoped(cluster);
+    !cache.clusters.is_unreadable(&key) && cache.clusters.get(&key).is_none_or(|c| !c.object.status.online)
+}
+
+/// Returns true if something else comes first: the end of an upgrade, or the tenants that are awake.
+fn is_deferred(cache: &ManagementCache, subject: &Subject<'_>, reason: HostChangeReason, now: Timestamp) -> bool {
+    let is_connected = cache.session_state(subject.host()).connected;
+    let waits_for_upgrade = |status: &VciStatus| is_connected && is_upgrading(status, now);
+    if !subject.status().is_asleep() {
+        return waits_for_upgrade(subject.status());
+    }
+    let others = cache.active_on(subject.host());
+    let mut others = others.filter_map(|(key, _)| Subject::find(cache, key));
+    let can_move = |status: &VciStatus| !status.is_asleep() && refusal(status).is_none() && !waits_for_upgrade(status);
+    reason != HostChangeReason::Move
+        && others.any(|other| can_move(other.status()) && cause(cache, &other, now).is_ok())
+}
+
+/// Returns true if a tenant cluster is being upgraded, and for less than [`MAX_UPGRADE_WAIT`].
+pub(super) fn is_upgrading(status: &VciStatus, now: Timestamp) -> bool {
+    let condition = status.conditions.find(CONFIGURATION_APPLIED);
+    condition.is_some_and(|c| c.reason == UPGRADING && now.since(c.last_transition_time) < MAX_UPGRADE_WAIT)
+}
+
+/// Returns the requested host, or else the best one. The error has the reason and the remedy.
+fn target<'c>(
+    subject: &Subject<'_>,
+    reason: HostChangeReason,
+    candidates: &'c [Candidate],
+) -> Result<&'c Candidate, String> {
+    if reason == HostChangeReason::Move {
+        return check_target(&subject.status().placement.requested_cluster, candidates);
+    }
+    let remedy = "connect another cluster, or make one fit; the move is retried automatically";
+    if candidates.is_empty() {
+        return Err(format!("there is no other connected cluster; {remedy}"));
+    }
+    choose(&PlacementRequest::default(), candidates).map_err(|error| format!("{error}; {remedy}"))
+}
+
+/// Returns the time of a tenant cluster's latest change of host, if its control plane has not become ready since.
+pub(super) fn starting_since(status: &VciStatus) -> Option<Timestamp> {
+    let latest = status.placement.history.last()?;
+    latest.moved_at.filter(|_| latest.ready_at.is_none() && !latest.asleep)
+}
+
+/// Returns the number of moved control planes that are starting on `cluster` and count against a move in `namespace`.
+fn starts_on(cache: &ManagementCache, cluster: &str, namespace: &str, now: Timestamp) -> usize {
+    let starting = cache.active_on(cluster).filter(|(key, _)| {
+        let tenant = cache.placed(key).map(|(tenant, _)| &tenant.object);
+        let since = tenant.and_then(|tenant| starting_since(&tenant.status));
+        since.is_some_and(|since| now.since(since) < START_TIMEOUT)
+    });
+    count_starts(starting.map(|(key, _)| key.namespace.as_str()), namespace)
+}
+
+/// Returns how many starts count against a move in the namespace `own`. `starts` has the namespace of each.
+pub(super) fn count_starts<'a>(starts: impl Iterator<Item = &'a str>, own: &str) -> usize {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for namespace in starts {
+        *counts.entry(namespace).or_default() += 1;
+    }
+    let of_own = counts.remove(own).unwrap_or(0);
+    let of_others = counts.into_values().map(|count| count.min(MAX_STARTS_OF_OTHER_PROJECT));
+    of_own + of_others.sum::<usize>()
+}

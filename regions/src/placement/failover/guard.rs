@@ -1,0 +1,108 @@
+//! Keeps a change of host from losing the volumes and the running work of a vCluster, which its previous host removes.
+//!
+//! The volume claims are read from the tenant's key space when the step runs. Unlike a report of the agent, that is
+//! exact even if the host is unreachable or the tenant sleeps.
+
+use hanse_api::fleet::HostChangeReason;
+use hanse_api::fleet::placement::HAS_VOLUMES;
+use hanse_api::tenants::loss::{Operation, WORK_IN_PROGRESS};
+use hanse_api::{Condition, Timestamp};
+use hanse_controller::{Plan, StepCtx, StepError};
+use hanse_nodes::Inspector;
+use hanse_state::{Access, keys, pb};
+
+use super::decision::{BLOCKED_INTERVAL, Subject};
+use super::{MOVE_REJECTED, RELOCATED, Step, plan_refusal, plan_reinstatement};
+use crate::cache::ManagementCache;
+
+/// Prefix of the keys under which kube-apiserver stores volume claims.
+const CLAIMS: &str = "/registry/persistentvolumeclaims/";
+
+/// The preconditions of a move. Each one that applies has the step to take if it fails.
+#[derive(Debug)]
+pub(super) struct Guard {
+    volumes: Option<Refusal>,
+    work: Option<Refusal>,
+}
+
+/// The step that reports why a tenant stays. `None` if its status already says so.
+#[derive(Debug)]
+struct Refusal(Option<Box<Step>>);
+
+/// Plans the move in `step` for the case that it loses nothing, and a refusal otherwise.
+pub(super) fn plan_guarded(
+    cache: &ManagementCache,
+    subject: &Subject<'_>,
+    mut step: Step,
+    cause: HostChangeReason,
+    now: Timestamp,
+) -> Plan<Step> {
+    let is_requested = cause == HostChangeReason::Move;
+    let refusal = |reason, why: &str| {
+        let reason = if is_requested { MOVE_REJECTED } else { reason };
+        let message = format!("it stays on cluster {}, because {why}", subject.host());
+        let mut plan = match subject.is_fenced() {
+            true => plan_reinstatement(cache, subject),
+            false => plan_refusal(subject, Condition::no(RELOCATED, reason, message), now),
+        };
+        Refusal(plan.steps.pop().map(|planned| Box::new(planned.step)))
+    };
+    let volumes = "it has volume claims and volumes do not move; to give up their data, run `hanse move` and confirm, \
+                   or select a placement policy with discardVolumes";
+    let work = "it has unfinished Jobs or pods; wait for them to end, or run `hanse move` and confirm";
+    step.guard = Some(Guard {
+        volumes: (is_requested || !subject.discards_volumes(cache)).then(|| refusal(HAS_VOLUMES, volumes)),
+        // The pods on a lost host never report their end.
+        work: (cause != HostChangeReason::Failover).then(|| refusal(WORK_IN_PROGRESS, work)),
+    });
+    let description = format!(
+        "move to cluster {}, unless that loses something",
+        step.tenant.status.placement.cluster
+    );
+    Plan::one(description, step).with_requeue(Some(now.plus(BLOCKED_INTERVAL)))
+}
+
+/// Returns the step to take for the planned one, if any.
+pub(super) async fn choose<'a>(
+    inspector: &Inspector,
+    ctx: &StepCtx,
+    step: &'a Step,
+) -> Result<Option<&'a Step>, StepError> {
+    let Some(guard) = &step.guard else {
+        return Ok(Some(step));
+    };
+    if let Some(refusal) = &guard.volumes
+        && has_claims(ctx, step).await?
+    {
+        return Ok(refusal.0.as_deref());
+    }
+    if let Some(refusal) = &guard.work {
+        let mut loss = inspector.loss(&step.tenant, Operation::Move).await?;
+        loss.volumes.clear();
+        if !loss.is_empty() {
+            return Ok(refusal.0.as_deref());
+        }
+    }
+    Ok(Some(step))
+}
+
+/// Fails if the tenant created a claim just before its fence was raised. The next plan then reinstates its host.
+pub(super) async fn confirm(ctx: &StepCtx, step: &Step) -> Result<(), StepError> {
+    if step.guard.as_ref().is_some_and(|guard| guard.volumes.is_some()) && has_claims(ctx, step).await? {
+        return Err(StepError::Conflict(format!("the volume claims of {}", step.key)));
+    }
+    Ok(())
+}
+
+async fn has_claims(ctx: &StepCtx, step: &Step) -> Result<bool, StepError> {
+    let request = pb::RangeRequest {
+        key: CLAIMS.into(),
+        range_end: keys::prefix_end(CLAIMS.as_bytes()).into(),
+        limit: 1,
+        keys_only: true,
+        ..Default::default()
+    };
+    let access = Access::tenant(&step.tenant.metadata.uid);
+    let response = ctx.tenants.range(&access, request).await;
+    Ok(!response.map_err(StepError::TenantStore)?.kvs.is_empty())
+}

@@ -1,0 +1,87 @@
+//! Metrics of failovers, moves and drains.
+
+use std::sync::Arc;
+
+use hanse_api::fleet::HostChangeReason;
+use hanse_controller::SharedCache;
+use hanse_runtime::metrics::{self, IntCounterVec, MetricFamily, Registry};
+
+use super::decision::starting_since;
+use super::refusal;
+use crate::cache::ManagementCache;
+
+/// Metrics of the `failover` controller. Clones share their values.
+#[derive(Clone, Debug)]
+pub struct FailoverMetrics {
+    host_changes: IntCounterVec,
+}
+
+impl Default for FailoverMetrics {
+    fn default() -> Self {
+        let host_changes = metrics::counter_vec(
+            "hanse_tenant_host_changes_total",
+            "Number of tenant clusters that this server has moved to another host, by cause.",
+            &["reason"],
+        );
+        // A series that starts at 0 lets `increase` see the first failover.
+        for reason in [
+            HostChangeReason::Failover,
+            HostChangeReason::Move,
+            HostChangeReason::Drain,
+        ] {
+            host_changes.with_label_values(&[label(reason)]).reset();
+        }
+        Self { host_changes }
+    }
+}
+
+impl FailoverMetrics {
+    /// Exports the counter, and the gauges that are read from `cache`.
+    pub fn register(&self, registry: &Registry, cache: &Arc<SharedCache<ManagementCache>>) {
+        metrics::register(registry, self.host_changes.clone());
+        let cache = Arc::clone(cache);
+        metrics::register_callback(registry, "failover", move || cache.read(gauges));
+    }
+
+    pub(super) fn count(&self, reason: HostChangeReason) {
+        self.host_changes.with_label_values(&[label(reason)]).inc();
+    }
+}
+
+const fn label(reason: HostChangeReason) -> &'static str {
+    match reason {
+        HostChangeReason::Failover => "failover",
+        HostChangeReason::Move => "move",
+        HostChangeReason::Drain => "drain",
+    }
+}
+
+fn gauges(cache: &ManagementCache) -> Vec<MetricFamily> {
+    let (mut starting, mut blocked) = (0_u32, 0_u32);
+    for (_, tenant) in cache.tenants.iter() {
+        starting += u32::from(starting_since(&tenant.object.status).is_some());
+        blocked += u32::from(refusal(&tenant.object.status).is_some());
+    }
+    vec![
+        metrics::gauge_value(
+            "hanse_tenant_moves_in_progress",
+            "Number of tenant clusters that have a new host and are not ready there yet.",
+            starting,
+        ),
+        metrics::gauge_value(
+            "hanse_tenant_moves_blocked",
+            "Number of tenant clusters whose Relocated condition is False.",
+            blocked,
+        ),
+        metrics::gauge_value(
+            "hanse_agents_lost",
+            "Number of agents that this server does not hear.",
+            u32::try_from(cache.lost_agents().0).unwrap_or(u32::MAX),
+        ),
+        metrics::gauge_value(
+            "hanse_failover_suspended",
+            "1 if this server does not hear more than half of the agents, and so would move nothing.",
+            u32::from(cache.most_agents_lost()),
+        ),
+    ]
+}

@@ -1,0 +1,322 @@
+//! The `failover` controller: moves tenant clusters to another host after a failure, on request, and for a drain.
+//!
+//! **Flow.** `decision` says whether a tenant cluster moves, and where. A move has three writes. The first announces
+//! the next epoch on the `TenantStore`, the second raises the key space's fence to it, and the third commits the new
+//! host, the status and an event together.
+//!
+//! **Guarantees.** The fence is raised before any host learns of the new epoch, so two epochs never write one key
+//! space. The fence is raised only to an announced epoch, and an announcement is always completed, if necessary by
+//! giving the new epoch to the same host. A tenant is therefore never left behind its fence.
+//! Only a user's confirmation or a policy lets a vCluster leave its volumes behind; see `guard`.
+//!
+//! **Assumptions.** Each agent keeps a session with every server.
+//!
+//! **Caveats.** A tenant cluster that is being deleted does not move. A policy is checked when a host is chosen, so a
+//! change of policy alone moves nothing. See docs/design/0045-failover.md.
+
+mod decision;
+mod guard;
+mod metrics;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use hanse_api::event::Notice;
+use hanse_api::fleet::placement_status::MAX_HOST_CHANGES;
+use hanse_api::fleet::{HostChange, HostChangeReason, TenantStore};
+use hanse_api::kinds::{CLUSTERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::meta::Condition;
+use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
+use hanse_api::{Conditions, Timestamp};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_nodes::Inspector;
+use hanse_state::objects::Op;
+
+use self::decision::{Decision, Subject, decide};
+pub use self::metrics::FailoverMetrics;
+use super::status::set_host;
+use crate::audit::with_change_reason;
+use crate::cache::{Change, ManagementCache};
+use crate::tenants::conditions::{self, DEPLOYED, ONLINE, READY, SCHEDULED};
+
+/// Condition that is `True` after a change of host, and `False` if a change is due but cannot be made. It does not
+/// affect readiness.
+pub const RELOCATED: &str = "Relocated";
+/// Reason of that condition if a requested move was rejected.
+const MOVE_REJECTED: &str = "MoveRejected";
+/// Time for which the condition reports a rejected move.
+const REJECTION_RETENTION: Duration = Duration::from_secs(600);
+/// `TenantStore` annotation: the epoch to which the fence may already have been raised.
+const ANNOTATION_NEXT_EPOCH: &str = "hanse.dev/next-epoch";
+
+/// Reconciler that moves tenant clusters between hosts.
+#[derive(Debug)]
+pub struct Failover {
+    /// Name of this server, for audit events.
+    pub server: String,
+    /// Tells what an operation would lose.
+    pub inspector: Inspector,
+    /// Counts the changes of host.
+    pub metrics: FailoverMetrics,
+}
+
+/// A step of the `failover` controller. It writes a tenant cluster's status, and may first begin a new host epoch.
+#[derive(Debug)]
+pub struct Step {
+    key: ObjectRef,
+    /// The tenant cluster, with its new status.
+    tenant: Box<VirtualClusterInstance>,
+    /// Revision of the tenant cluster that the plan is based on.
+    revision: i64,
+    handover: Option<Handover>,
+    event: Option<Notice>,
+    /// Set if the step may be taken only while the tenant has nothing to lose.
+    guard: Option<guard::Guard>,
+}
+
+/// The start of a host epoch. The new status names its host and number.
+#[derive(Debug)]
+struct Handover {
+    store: CachedObject<TenantStore>,
+    /// Revision of the new host and the cause of the change. `None` if the host stays the same.
+    change: Option<(i64, HostChangeReason)>,
+}
+
+#[async_trait]
+impl Reconciler for Failover {
+    type Cache = ManagementCache;
+    type Key = ObjectRef;
+    type Step = Step;
+
+    const NAME: &'static str = "failover";
+    // Move one tenant at a time, so that each choice sees the previous moves.
+    const CONCURRENCY: usize = 1;
+
+    fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
+        match change {
+            Change::Tenant(key) | Change::Store(key, _) if needs_attention(cache, key) => vec![key.clone()],
+            Change::Cluster(_)
+            | Change::SessionState(_)
+            | Change::Region(_)
+            | Change::Project(_)
+            | Change::Policy(_) => self.keys(cache),
+            _ => Vec::new(),
+        }
+    }
+
+    fn keys(&self, cache: &ManagementCache) -> Vec<ObjectRef> {
+        let all = cache.stores.iter().map(|(key, _)| key);
+        all.filter(|key| needs_attention(cache, key)).cloned().collect()
+    }
+
+    fn plan(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        let Some(subject) = Subject::find(cache, key) else {
+            return Plan::converged();
+        };
+        match decide(cache, &subject, now) {
+            Decision::Move { to, reason } => plan_move(cache, &subject, &to, reason, now),
+            Decision::Wait(until) => Plan::requeue(until),
+            _ if subject.is_fenced() => plan_reinstatement(cache, &subject),
+            Decision::Stay(check_at) => plan_stay(&subject, check_at, now),
+            Decision::Blocked {
+                reason,
+                message,
+                retry_at,
+            } => plan_refusal(&subject, Condition::no(RELOCATED, reason, message), now).with_requeue(retry_at),
+        }
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        let Some(step) = guard::choose(&self.inspector, ctx, step).await? else {
+            return Ok(StepOutcome::Converged);
+        };
+        let key = step.key.key(VIRTUAL_CLUSTER_INSTANCES);
+        let (tenant, event) = (&step.tenant, step.event.as_slice());
+        let mut ops = ctx.update_ops(key.clone(), tenant, step.revision, event).await?;
+        let Some(handover) = &step.handover else {
+            return ctx.commit(ops).await;
+        };
+        ops.push(fence(ctx, step, &handover.store).await?);
+        guard::confirm(ctx, step).await?;
+        let (Some((revision, reason)), Some(event)) = (handover.change, &step.event) else {
+            return ctx.commit(ops).await;
+        };
+        ops.push(Op::Require {
+            key: ObjectRef::cluster_scoped(&step.tenant.status.placement.cluster).key(CLUSTERS),
+            revision,
+        });
+        let audited = with_change_reason(ctx, &self.server, "update", &key, &event.message);
+        let outcome = audited.commit(ops).await?;
+        self.metrics.count(reason);
+        Ok(outcome)
+    }
+}
+
+/// Announces the step's epoch and raises the fence to it. Returns the operation that gives the epoch to the new host.
+async fn fence(ctx: &StepCtx, step: &Step, cached: &CachedObject<TenantStore>) -> Result<Op, StepError> {
+    let (key, placement) = (step.key.key(TENANT_STORES), &step.tenant.status.placement);
+    let (mut store, mut expected) = (TenantStore::clone(&cached.object), cached.revision);
+    if announced_epoch(&store).is_none() {
+        let annotations = &mut store.metadata.annotations;
+        annotations.insert(ANNOTATION_NEXT_EPOCH.to_owned(), placement.epoch.to_string());
+        if let StepOutcome::Committed(commit) = ctx.update(key.clone(), &store, expected).await? {
+            expected = commit.revision;
+        }
+    }
+    let fenced = ctx.tenants.set_fence(&store.spec.tenant, placement.epoch).await;
+    fenced.map_err(StepError::TenantStore)?;
+    store.metadata.annotations.remove(ANNOTATION_NEXT_EPOCH);
+    store.spec.cluster.clone_from(&placement.cluster);
+    store.spec.epoch = placement.epoch;
+    Ok(Op::put(key, &store, Some(expected))?)
+}
+
+/// Returns the epoch that was announced and that no host has yet.
+fn announced_epoch(store: &TenantStore) -> Option<u64> {
+    let epoch = store.metadata.annotations.get(ANNOTATION_NEXT_EPOCH)?.parse().ok();
+    epoch.filter(|epoch| *epoch > store.spec.epoch)
+}
+
+/// Returns the condition that says why a tenant cluster was not moved.
+fn refusal(status: &VciStatus) -> Option<&Condition> {
+    status.conditions.unmet(RELOCATED)
+}
+
+/// Returns true if a tenant cluster may have to move, or has a refusal to withdraw.
+fn needs_attention(cache: &ManagementCache, key: &ObjectRef) -> bool {
+    Subject::find(cache, key).is_some_and(|subject| {
+        let (host, status) = (subject.host(), &subject.tenant.object.status);
+        !cache.session_state(host).connected
+            || cache.is_draining(host)
+            || subject.is_fenced()
+            || !status.placement.requested_cluster.is_empty()
+            || refusal(status).is_some()
+    })
+}
+
+/// Returns a step that writes the tenant cluster as it is.
+fn unchanged(subject: &Subject<'_>) -> Step {
+    Step {
+        key: subject.key.clone(),
+        tenant: Box::new(subject.tenant.object.as_ref().clone()),
+        revision: subject.tenant.revision,
+        handover: None,
+        event: None,
+        guard: None,
+    }
+}
+
+fn plan_move(
+    cache: &ManagementCache,
+    subject: &Subject<'_>,
+    to: &str,
+    reason: HostChangeReason,
+    now: Timestamp,
+) -> Plan<Step> {
+    let Some(target) = cache.clusters.get_by_name(to) else {
+        return Plan::converged();
+    };
+    let (from, epoch, mut step) = (subject.host(), subject.next_epoch(), unchanged(subject));
+    let VirtualClusterInstance { metadata, status, .. } = step.tenant.as_mut();
+    let change = HostChange {
+        reason,
+        from: from.to_owned(),
+        from_region: cache
+            .region_of_cluster(from)
+            .unwrap_or(&status.placement.region)
+            .to_owned(),
+        to: to.to_owned(),
+        to_region: cache.region_of_cluster(to).unwrap_or_default().to_owned(),
+        epoch,
+        lost_at: (reason == HostChangeReason::Failover).then(|| cache.session_state(from).since),
+        moved_at: Some(now),
+        ready_at: None,
+        asleep: status.is_asleep(),
+    };
+    let history = &mut status.placement.history;
+    history.push(change);
+    history.drain(..history.len().saturating_sub(MAX_HOST_CHANGES));
+    status.placement.end_request();
+    set_host(cache, status, to, epoch);
+    let event = move_event(from, to, reason);
+    let mut observed = vec![
+        Condition::yes(SCHEDULED, "ClusterChosen", format!("placed on cluster {to}")),
+        Condition::yes(RELOCATED, &event.reason, &event.message),
+    ];
+    if !status.is_asleep() {
+        let message = format!("the control plane is moving to cluster {to}");
+        observed.extend([DEPLOYED, READY, ONLINE].map(|kind| Condition::no(kind, "Relocating", &message)));
+    }
+    status.online = false;
+    status.conditions.unset(RELOCATED);
+    conditions::update_status(status, metadata, now, observed, false);
+    step.handover = Some(Handover {
+        store: subject.store.clone(),
+        change: Some((target.revision, reason)),
+    });
+    let description = event.message.clone();
+    step.event = Some(event);
+    if subject.is_guarded(reason) {
+        return guard::plan_guarded(cache, subject, step, reason, now);
+    }
+    Plan::one(description, step)
+}
+
+fn move_event(from: &str, to: &str, cause: HostChangeReason) -> Notice {
+    let (reason, why) = match cause {
+        HostChangeReason::Failover => ("FailedOver", "because the agent was unreachable"),
+        HostChangeReason::Move => ("Moved", "on request"),
+        HostChangeReason::Drain => ("Drained", "because the region is drained"),
+    };
+    Notice::new(
+        cause == HostChangeReason::Failover,
+        reason,
+        format!("moved from cluster {from} to cluster {to}, {why}"),
+    )
+}
+
+/// Plans to give an announced epoch to the current host, because the move was interrupted and is no longer possible.
+fn plan_reinstatement(cache: &ManagementCache, subject: &Subject<'_>) -> Plan<Step> {
+    let mut step = unchanged(subject);
+    set_host(cache, &mut step.tenant.status, subject.host(), subject.next_epoch());
+    step.handover = Some(Handover {
+        store: subject.store.clone(),
+        change: None,
+    });
+    Plan::one("a move was abandoned: its host gets the new epoch", step)
+}
+
+/// Plans to remove a request for the current host, and a refusal that no longer applies.
+fn plan_stay(subject: &Subject<'_>, check_at: Option<Timestamp>, now: Timestamp) -> Plan<Step> {
+    let before = &subject.tenant.object.status;
+    let rejection = refusal(before).filter(|refusal| refusal.reason == MOVE_REJECTED);
+    let kept_until = rejection.map(|rejection| rejection.last_transition_time.plus(REJECTION_RETENTION));
+    let kept_until = kept_until.filter(|until| now < *until);
+    if before.placement.requested_cluster.is_empty() && (refusal(before).is_none() || kept_until.is_some()) {
+        return Plan::converged().with_requeue(check_at.into_iter().chain(kept_until).min());
+    }
+    let mut step = unchanged(subject);
+    let status = &mut step.tenant.status;
+    status.placement.end_request();
+    status.conditions.retain(|c| c.kind != RELOCATED || c.is_true());
+    Plan::one("it no longer has to move", step)
+}
+
+/// Plans to report why the tenant cluster cannot move. That also ends a request.
+fn plan_refusal(subject: &Subject<'_>, condition: Condition, now: Timestamp) -> Plan<Step> {
+    let (before, mut step) = (&subject.tenant.object, unchanged(subject));
+    let is_rejection = condition.reason == MOVE_REJECTED;
+    if is_rejection || refusal(&before.status).is_none_or(|old| old.reason != condition.reason) {
+        step.tenant.status.conditions.unset(RELOCATED);
+        step.event = Some(Notice::warning(&condition.reason, &condition.message));
+    }
+    let (status, description) = (&mut step.tenant.status, condition.message.clone());
+    status.placement.end_request();
+    status.conditions.set(condition, before.metadata.generation, now);
+    if *status == before.status {
+        return Plan::converged();
+    }
+    Plan::one(description, step)
+}

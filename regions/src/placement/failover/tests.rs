@@ -1,0 +1,411 @@
+//! Tests of failovers, moves and drains with all controllers, in the simulation.
+
+use std::time::Duration;
+
+use hanse_api::access::limits::CLUSTER_TENANTS;
+use hanse_api::fleet::HostChangeReason;
+use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
+use hanse_api::kinds::{
+    ANNOTATION_REQUESTED_REGION, CLUSTERS, EVENTS, PLACEMENT_POLICIES, REGIONS, TENANT_STORES,
+    VIRTUAL_CLUSTER_INSTANCES,
+};
+use hanse_api::tenants::{Phase, VciStatus};
+use hanse_api::{Condition, Conditions};
+use hanse_controller::{ObjectRef, Scope};
+use hanse_state::StoreError;
+use hanse_state::objects::{ObjectKey, Op};
+use serde_json::{Value, json};
+
+use super::decision::{MAX_STARTS_PER_HOST, count_starts, is_upgrading};
+use super::{ANNOTATION_NEXT_EPOCH, refusal};
+use crate::simulation_tests::{put, put_key};
+use crate::tenants::upgrades::{CONFIGURATION_APPLIED, UPGRADING};
+use crate::testing::simulation::{AgentBehaviour, Simulation};
+use crate::testing::{START, tenant_ref};
+
+/// Returns three regions with a ready tenant cluster `demo` in `region`, and its UID. `ap-1` has the fleet lease.
+async fn tenant_in(region: &str) -> (Simulation, String) {
+    let sim = Simulation::three_regions().await;
+    sim.create_vci("demo", Some(region)).await;
+    sim.run_until_quiet().await;
+    assert_eq!(sim.lease(&Scope::Fleet).await.0, "ap-1");
+    let uid = sim.vci("demo").await.unwrap().metadata.uid;
+    (sim, uid)
+}
+
+async fn advance(sim: &Simulation, seconds: u64) {
+    sim.advance(Duration::from_secs(seconds)).await;
+}
+
+async fn status(sim: &Simulation) -> VciStatus {
+    sim.vci("demo").await.unwrap().status
+}
+
+/// Returns the host and the epoch of `demo`, after checking that its status agrees with its `TenantStore`.
+async fn host(sim: &Simulation) -> String {
+    let (store, placement) = (sim.store("demo").await.unwrap().spec, status(sim).await.placement);
+    assert_eq!((&store.cluster, store.epoch), (&placement.cluster, placement.epoch));
+    format!("{} {}", store.cluster, store.epoch)
+}
+
+async fn refusal_reason(sim: &Simulation) -> String {
+    refusal(&status(sim).await)
+        .map(|c| c.reason.clone())
+        .unwrap_or_default()
+}
+
+async fn edit_tenant(sim: &Simulation, change: impl FnOnce(&mut Value)) {
+    sim.edit(tenant_ref("demo").key(VIRTUAL_CLUSTER_INSTANCES), change)
+        .await;
+}
+
+async fn request_move(sim: &Simulation, to: &str) {
+    edit_tenant(sim, |vci| vci["status"]["placement"]["requestedCluster"] = to.into()).await;
+}
+
+async fn set_capacity(sim: &Simulation, cluster: &str, capacity: usize) {
+    sim.edit(ObjectRef::cluster_scoped(cluster).key(CLUSTERS), |cluster| {
+        cluster["metadata"]["annotations"][CLUSTER_TENANTS.annotation()] = capacity.to_string().into();
+    })
+    .await;
+}
+
+async fn set_drain(sim: &Simulation, region: &str, drain: bool) {
+    let key = ObjectRef::cluster_scoped(region).key(REGIONS);
+    sim.edit(key, |region| region["spec"]["drain"] = drain.into()).await;
+}
+
+fn tenants_on(sim: &Simulation, cluster: &str) -> usize {
+    sim.nodes["eu-1"]
+        .regions
+        .cache()
+        .read(|cache| cache.tenants_on(cluster))
+}
+
+#[tokio::test]
+async fn tenant_of_a_lost_region_restarts_elsewhere_and_its_old_host_is_fenced() {
+    // The lost region also has the fleet lease, whose takeover must not add to the wait.
+    let (mut sim, uid) = tenant_in("ap").await;
+    let (agent, pki) = (
+        sim.agents["ap"].clone(),
+        sim.store("demo").await.unwrap().spec.sealed_pki,
+    );
+    sim.kill("ap");
+    sim.cluster_offline("ap");
+    advance(&sim, 9).await;
+    assert_eq!(host(&sim).await, "ap 1");
+    advance(&sim, 3).await;
+    assert_eq!(host(&sim).await, "eu 2");
+    sim.run_until_quiet().await;
+    let status = status(&sim).await;
+    let change = &status.placement.history[0];
+    assert_eq!((status.phase, status.placement.region.as_str()), (Phase::Ready, "eu"));
+    assert_eq!(
+        (change.reason, change.from.as_str()),
+        (HostChangeReason::Failover, "ap")
+    );
+    assert!(change.lost_at.is_some() && change.lost_at < change.moved_at && change.moved_at <= change.ready_at);
+    assert!(matches!(put(&sim, &uid, 1).await, Err(StoreError::Fenced { .. })));
+    put(&sim, &uid, 2).await.unwrap();
+    assert_eq!(sim.store("demo").await.unwrap().spec.sealed_pki, pki);
+    let event = ObjectKey::new(&EVENTS, "p-default", "demo.failedover");
+    assert!(sim.objects.get(&event).await.unwrap().is_some());
+
+    sim.agents.insert("ap".into(), agent);
+    sim.cluster_online("ap");
+    sim.run_until_quiet().await;
+    assert_eq!(sim.agents["ap"].last_intent().unwrap().tenants, []);
+    assert_eq!(host(&sim).await, "eu 2");
+    request_move(&sim, "ap").await;
+    sim.run_until_quiet().await;
+    assert_eq!(host(&sim).await, "ap 3");
+    assert_eq!(sim.agents["ap"].last_intent().unwrap().tenants[0].epoch, 3);
+}
+
+#[tokio::test]
+async fn silent_agent_is_lost_only_if_its_coordinator_and_the_fleet_agree() {
+    let (mut sim, _) = tenant_in("us").await;
+    for server in ["ap-1", "us-1"] {
+        sim.nodes[server].hub.silence("us");
+        advance(&sim, 30).await;
+        assert_eq!(host(&sim).await, "us 1", "only {server} has lost the agent");
+        sim.cluster_online("us");
+        sim.run_until_quiet().await;
+    }
+    for node in sim.nodes.values() {
+        node.hub.silence("us");
+    }
+    advance(&sim, 9).await;
+    assert_eq!(host(&sim).await, "us 1");
+    advance(&sim, 3).await;
+    assert_eq!(host(&sim).await, "ap 2");
+}
+
+#[tokio::test]
+async fn nothing_moves_while_most_agents_are_lost_and_the_wait_restarts_afterwards() {
+    let (mut sim, _) = tenant_in("us").await;
+    let eu = sim.agents["eu"].clone();
+    sim.cluster_offline("us");
+    sim.cluster_offline("eu");
+    advance(&sim, 30).await;
+    assert_eq!(host(&sim).await, "us 1");
+    assert_eq!(refusal_reason(&sim).await, "FailoverSuspended");
+    sim.agents.insert("eu".into(), eu);
+    sim.cluster_online("eu");
+    advance(&sim, 9).await;
+    assert_eq!(host(&sim).await, "us 1");
+    advance(&sim, 3).await;
+    assert_eq!(host(&sim).await, "ap 2");
+}
+
+#[tokio::test]
+async fn restarted_servers_give_agents_time_to_start() {
+    let (mut sim, _) = tenant_in("us").await;
+    for region in ["ap", "eu", "us"] {
+        sim.kill(region);
+    }
+    sim.cluster_offline("us");
+    for region in ["ap", "eu", "us"] {
+        sim.start(region).await;
+    }
+    advance(&sim, 25).await;
+    assert_eq!(host(&sim).await, "us 1");
+    advance(&sim, 10).await;
+    assert_eq!(host(&sim).await, "ap 2");
+}
+
+#[tokio::test]
+async fn policy_sets_the_wait_and_the_target() {
+    let (mut sim, _) = tenant_in("us").await;
+    let policy = json!({ "preferredRegions": ["eu"], "failover": { "afterSeconds": 5 } });
+    sim.set_project_policy(policy).await;
+    sim.cluster_offline("us");
+    advance(&sim, 7).await;
+    assert_eq!(host(&sim).await, "eu 2");
+    sim.create_vci("new", None).await;
+    sim.run_until_quiet().await;
+    assert_eq!(sim.store("new").await.unwrap().spec.cluster, "eu");
+}
+
+#[tokio::test]
+async fn tenant_stays_if_its_policy_forbids_the_move_or_is_missing() {
+    for (policy, own_policy, reason) in [
+        (json!({ "failover": { "enabled": false } }), "", ""),
+        (json!({ "allowedRegions": ["us"] }), "", "FailoverBlocked"),
+        (json!({}), "missing", "InvalidPlacementPolicy"),
+    ] {
+        let (mut sim, _) = tenant_in("us").await;
+        sim.set_project_policy(policy).await;
+        edit_tenant(&sim, |vci| {
+            vci["metadata"]["annotations"][ANNOTATION_PLACEMENT_POLICY] = own_policy.into()
+        })
+        .await;
+        sim.cluster_offline("us");
+        advance(&sim, 15).await;
+        assert_eq!(host(&sim).await, "us 1");
+        assert_eq!(refusal_reason(&sim).await, reason);
+        sim.cluster_online("us");
+        sim.run_until_quiet().await;
+        assert_eq!(refusal_reason(&sim).await, "");
+    }
+}
+
+#[tokio::test]
+async fn mass_failover_is_paced_and_respects_capacity() {
+    let (mut sim, _) = tenant_in("us").await;
+    for n in 0..MAX_STARTS_PER_HOST + 3 {
+        sim.create_vci(&format!("t{n}"), Some("us")).await;
+    }
+    set_capacity(&sim, "ap", 1).await;
+    set_capacity(&sim, "eu", MAX_STARTS_PER_HOST + 2).await;
+    sim.run_until_quiet().await;
+    *sim.agents["eu"].behaviour.lock() = AgentBehaviour::Slow;
+    sim.cluster_offline("us");
+    advance(&sim, 20).await;
+    assert_eq!(
+        ["ap", "eu", "us"].map(|c| tenants_on(&sim, c)),
+        [1, MAX_STARTS_PER_HOST, 3]
+    );
+    *sim.agents["eu"].behaviour.lock() = AgentBehaviour::Normal;
+    advance(&sim, 10).await;
+    assert_eq!(
+        ["ap", "eu", "us"].map(|c| tenants_on(&sim, c)),
+        [1, MAX_STARTS_PER_HOST + 2, 1]
+    );
+}
+
+#[test]
+fn one_project_cannot_hold_back_the_moves_of_another() {
+    for (starts, own, must_wait) in [
+        ("a a a a", "a", true),
+        ("a a a a", "b", false),
+        ("a a a a b", "b", false),
+        ("a a a a b b", "b", true),
+        ("a b c d", "e", true),
+    ] {
+        let count = count_starts(starts.split(' '), own);
+        assert_eq!(count >= MAX_STARTS_PER_HOST, must_wait, "{own} after {starts}");
+    }
+}
+
+#[test]
+fn endless_upgrade_does_not_delay_a_move_for_ever() {
+    let mut status = VciStatus::default();
+    for (seconds, expected) in [(0, true), (599, true), (600, false)] {
+        let now = START.plus(Duration::from_secs(seconds));
+        let observed = Condition::no(CONFIGURATION_APPLIED, UPGRADING, seconds.to_string());
+        status.conditions.set(observed, 1, now);
+        assert_eq!(is_upgrading(&status, now), expected, "after {seconds} s");
+    }
+}
+
+#[tokio::test]
+async fn sleeping_tenant_is_only_reassigned_and_a_deleted_one_stays() {
+    let (mut sim, _) = tenant_in("us").await;
+    sim.create_vci("deleted", Some("us")).await;
+    edit_tenant(&sim, |vci| vci["status"]["sleep"]["sleepingSince"] = json!(START)).await;
+    sim.run_until_quiet().await;
+    assert_eq!(status(&sim).await.phase, Phase::Sleeping);
+    sim.cluster_offline("us");
+    sim.delete_vci("deleted").await;
+    advance(&sim, 15).await;
+    let status = status(&sim).await;
+    assert_eq!(host(&sim).await, "ap 2");
+    assert!(status.phase == Phase::Sleeping && status.placement.history[0].asleep);
+    assert_eq!(sim.agents["ap"].last_intent().unwrap().tenants, []);
+    assert_eq!(sim.store("deleted").await.unwrap().spec.cluster, "us");
+}
+
+#[tokio::test]
+async fn moved_tenant_is_ready_only_when_its_new_host_says_so() {
+    let (sim, _) = tenant_in("us").await;
+    *sim.agents["us"].behaviour.lock() = AgentBehaviour::NeverStops;
+    *sim.agents["eu"].behaviour.lock() = AgentBehaviour::Slow;
+    request_move(&sim, "eu").await;
+    sim.run_until_quiet().await;
+    let moving = status(&sim).await;
+    assert_eq!(host(&sim).await, "eu 2");
+    assert_eq!(
+        (moving.phase, moving.placement.history[0].ready_at),
+        (Phase::Pending, None)
+    );
+    *sim.agents["eu"].behaviour.lock() = AgentBehaviour::Normal;
+    sim.run_until_quiet().await;
+    assert!(status(&sim).await.placement.history[0].ready_at.is_some());
+
+    request_move(&sim, "nowhere").await;
+    sim.run_until_quiet().await;
+    let rejected = status(&sim).await;
+    assert_eq!(refusal_reason(&sim).await, "MoveRejected");
+    assert_eq!(
+        (rejected.phase, rejected.placement.requested_cluster.as_str()),
+        (Phase::Ready, "")
+    );
+}
+
+#[tokio::test]
+async fn drain_moves_tenants_and_keeps_new_ones_away() {
+    let (sim, _) = tenant_in("us").await;
+    set_drain(&sim, "us", true).await;
+    sim.create_vci("new", Some("us")).await;
+    sim.run_until_quiet().await;
+    let drained = status(&sim).await;
+    assert_eq!(host(&sim).await, "ap 2");
+    assert_eq!(
+        (drained.phase, drained.placement.history[0].reason),
+        (Phase::Ready, HostChangeReason::Drain)
+    );
+    let new = sim.vci("new").await.unwrap();
+    assert_eq!(new.metadata.annotations[ANNOTATION_REQUESTED_REGION], "us");
+    assert!(new.status.message.contains("its region is drained"), "{:?}", new.status);
+    set_drain(&sim, "us", false).await;
+    sim.run_until_quiet().await;
+    assert_eq!(sim.store("new").await.unwrap().spec.cluster, "us");
+    assert_eq!(host(&sim).await, "ap 2");
+}
+
+#[tokio::test]
+async fn abandoned_move_gives_the_new_epoch_to_the_same_host() {
+    let (sim, uid) = tenant_in("us").await;
+    sim.tenant_store().set_fence(&uid, 2).await.unwrap();
+    sim.edit(tenant_ref("demo").key(TENANT_STORES), |store| {
+        store["metadata"]["annotations"][ANNOTATION_NEXT_EPOCH] = "2".into();
+    })
+    .await;
+    sim.run_until_quiet().await;
+    assert_eq!(host(&sim).await, "us 2");
+    assert_eq!(status(&sim).await.phase, Phase::Ready);
+    assert_eq!(sim.agents["us"].last_intent().unwrap().tenants[0].epoch, 2);
+}
+
+#[tokio::test]
+async fn move_is_completed_if_its_server_dies_after_the_fence() {
+    let (mut sim, uid) = tenant_in("us").await;
+    sim.nodes["ap-1"].management.fail_after(1);
+    request_move(&sim, "eu").await;
+    advance(&sim, 2).await;
+    assert_eq!(host(&sim).await, "us 1");
+    put(&sim, &uid, 1).await.unwrap_err();
+    sim.kill("ap");
+    sim.run_until_quiet().await;
+    assert_eq!(host(&sim).await, "eu 2");
+    assert_eq!(status(&sim).await.phase, Phase::Ready);
+}
+
+#[tokio::test]
+async fn volume_claims_keep_a_release_on_its_host_unless_the_policy_discards_them() {
+    let (mut sim, uid) = tenant_in("ap").await;
+    edit_tenant(&sim, |vci| vci["status"]["helm"] = json!({ "release": "demo" })).await;
+    set_drain(&sim, "ap", true).await;
+    advance(&sim, 20).await;
+    assert_eq!(host(&sim).await, "eu 2");
+
+    put_key(&sim, &uid, 2, "/registry/persistentvolumeclaims/default/data")
+        .await
+        .unwrap();
+    set_drain(&sim, "ap", false).await;
+    set_drain(&sim, "eu", true).await;
+    advance(&sim, 20).await;
+    assert_eq!(refusal_reason(&sim).await, "HasVolumes");
+    set_drain(&sim, "eu", false).await;
+    sim.cluster_offline("eu");
+    advance(&sim, 70).await;
+    assert_eq!(refusal_reason(&sim).await, "HasVolumes");
+    put(&sim, &uid, 2).await.unwrap();
+
+    let policy = json!({ "metadata": { "name": "stateless" }, "spec": { "discardVolumes": true } });
+    let (key, value) = (
+        ObjectKey::new(&PLACEMENT_POLICIES, "", "stateless"),
+        policy.to_string().into(),
+    );
+    sim.objects.commit(vec![Op::Create { key, value }]).await.unwrap();
+    edit_tenant(&sim, |vci| {
+        vci["metadata"]["annotations"][ANNOTATION_PLACEMENT_POLICY] = "stateless".into()
+    })
+    .await;
+    advance(&sim, 10).await;
+    assert_eq!(host(&sim).await, "ap 3");
+}
+
+#[tokio::test]
+async fn only_a_confirmed_move_interrupts_the_job_of_a_release() {
+    let (sim, _) = tenant_in("ap").await;
+    edit_tenant(&sim, |vci| vci["status"]["helm"] = json!({ "release": "demo" })).await;
+    sim.put_job("demo", false).await;
+    advance(&sim, 5).await;
+    request_move(&sim, "eu").await;
+    advance(&sim, 5).await;
+    assert_eq!(refusal_reason(&sim).await, "MoveRejected");
+    set_drain(&sim, "ap", true).await;
+    advance(&sim, 10).await;
+    assert_eq!(refusal_reason(&sim).await, "WorkInProgress");
+
+    edit_tenant(&sim, |vci| {
+        vci["status"]["placement"]["requestedCluster"] = "eu".into();
+        vci["status"]["placement"]["lossConfirmed"] = true.into();
+    })
+    .await;
+    advance(&sim, 10).await;
+    assert_eq!(host(&sim).await, "eu 2");
+    assert!(!status(&sim).await.placement.loss_confirmed);
+}

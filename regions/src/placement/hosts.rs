@@ -1,0 +1,171 @@
+//! Maps each tenant to its host cluster and host epoch, so that store requests from the wrong host are rejected early.
+//!
+//! The store's fence is what guarantees safety: it rejects a stale epoch regardless of this check. But the fence does
+//! not know the caller, whereas this check gets the cluster name from the tunnel's client certificate. The cache may be
+//! slightly stale, so anything unknown is rejected with a retryable error.
+
+use hanse_api::access::quota::parse_compute_limits;
+use hanse_api::name::project_of_namespace;
+use hanse_api::tenants::config::objects::ObjectBundle;
+use hanse_api::tenants::virtual_cluster_instance::definition;
+use hanse_controller::{ObjectRef, SharedCache};
+use std::sync::Arc;
+
+use crate::cache::ManagementCache;
+use crate::space_cache;
+
+/// Reason why a cluster may not access a tenant's key space.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HostCheckError {
+    /// The tenant is not in this server's cache.
+    #[error("tenant {tenant} has no host known to this server")]
+    UnknownTenant {
+        /// ID of the tenant.
+        tenant: String,
+    },
+    /// Another cluster hosts the tenant.
+    #[error("tenant {tenant} is not hosted by cluster {cluster}")]
+    WrongHost {
+        /// ID of the tenant.
+        tenant: String,
+        /// Name of the calling cluster.
+        cluster: String,
+    },
+    /// The caller is the host, but uses an old epoch.
+    #[error("tenant {tenant}: epoch {called} is stale, the current epoch is {current}")]
+    StaleEpoch {
+        /// ID of the tenant.
+        tenant: String,
+        /// Epoch in the request.
+        called: u64,
+        /// Current epoch.
+        current: u64,
+    },
+    /// The caller's epoch is newer than the one in this server's cache.
+    #[error("tenant {tenant}: this server does not know epoch {called} yet")]
+    UnknownEpoch {
+        /// ID of the tenant.
+        tenant: String,
+        /// Epoch in the request.
+        called: u64,
+    },
+}
+
+impl HostCheckError {
+    /// Returns true if the same request may succeed later or on another server.
+    pub const fn retryable(&self) -> bool {
+        match self {
+            Self::UnknownTenant { .. } | Self::UnknownEpoch { .. } => true,
+            Self::WrongHost { .. } | Self::StaleEpoch { .. } => false,
+        }
+    }
+}
+
+/// Lookup of tenants' hosts in this server's cache.
+#[derive(Clone, Debug)]
+pub struct Hosts {
+    cache: Arc<SharedCache<ManagementCache>>,
+}
+
+impl Hosts {
+    /// Creates a lookup that reads from `cache`.
+    pub fn new(cache: Arc<SharedCache<ManagementCache>>) -> Self {
+        Self { cache }
+    }
+
+    /// Returns the host cluster and host epoch of `tenant`.
+    pub fn host(&self, tenant: &str) -> Option<(String, u64)> {
+        self.cache.read(|cache| {
+            cache
+                .host_of(tenant)
+                .map(|s| (s.object.spec.cluster.clone(), s.object.spec.epoch))
+        })
+    }
+
+    /// Returns the namespace and name of the tenant cluster with the ID `tenant`.
+    pub fn namespaced_name(&self, tenant: &str) -> Option<(String, String)> {
+        self.cache.read(|cache| {
+            let metadata = &cache.host_of(tenant)?.object.metadata;
+            Some((metadata.namespace.clone()?, metadata.name.clone()))
+        })
+    }
+
+    /// Returns the namespace and name of the space with this UID, if `cluster` hosts it.
+    pub fn space_on(&self, cluster: &str, uid: &str) -> Option<(String, String)> {
+        self.cache.read(|cache| {
+            let space = cache
+                .spaces
+                .by_uid(uid)
+                .filter(|space| space_cache::host(space) == Some(cluster))?;
+            Some((space.metadata.namespace.clone()?, space.metadata.name.clone()))
+        })
+    }
+
+    /// Returns the objects to apply inside the tenant cluster or space with the ID `tenant`, if they have this digest.
+    pub fn objects(&self, tenant: &str, digest: &str) -> Option<ObjectBundle> {
+        if let Some(bundle) = self
+            .cache
+            .read(|cache| cache.spaces.by_uid(tenant).map(hanse_api::tenants::space::bundle))
+        {
+            return (bundle.digest() == digest).then_some(bundle);
+        }
+        let (namespace, name) = self.namespaced_name(tenant)?;
+        let object_ref = ObjectRef { namespace, name };
+        self.cache.read(|cache| {
+            let (vci, config) = (&cache.tenants.get(&object_ref)?.object, cache.config(&object_ref));
+            // A newer tenant cluster of the same name may have another host.
+            (vci.metadata.uid == tenant && config.objects_digest == digest).then(|| config.bundle(definition(vci)))
+        })
+    }
+
+    /// Returns the tenant cluster with the ID `tenant`, and what its compute quotas limit.
+    pub fn quota_subject(&self, tenant: &str) -> Option<hanse_quota::Subject> {
+        let (namespace, name) = self.namespaced_name(tenant)?;
+        let key = ObjectRef::new(namespace, name);
+        let limited = self.cache.read(|cache| {
+            let project = project_of_namespace(&key.namespace).and_then(|name| cache.projects.get_by_name(name));
+            let shared = project.map(|project| project.object.spec.quotas.compute_limits().names());
+            let mut limited = shared.unwrap_or_default();
+            limited.extend(parse_compute_limits(&cache.config(&key).resource_quota).into_keys());
+            limited
+        });
+        let ObjectRef { namespace, name } = key;
+        Some(hanse_quota::Subject {
+            namespace,
+            name,
+            limited,
+        })
+    }
+
+    /// Checks that `cluster` may access the key space of `tenant` with `epoch`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error unless `cluster` is the tenant's host and `epoch` is the current host epoch in the cache.
+    pub fn check(&self, cluster: &str, tenant: &str, epoch: u64) -> Result<(), HostCheckError> {
+        let tenant_owned = || tenant.to_owned();
+        let Some((host, current)) = self.host(tenant) else {
+            return Err(HostCheckError::UnknownTenant { tenant: tenant_owned() });
+        };
+        if epoch > current {
+            return Err(HostCheckError::UnknownEpoch {
+                tenant: tenant_owned(),
+                called: epoch,
+            });
+        }
+        if host != cluster {
+            return Err(HostCheckError::WrongHost {
+                tenant: tenant_owned(),
+                cluster: cluster.to_owned(),
+            });
+        }
+        if epoch < current {
+            return Err(HostCheckError::StaleEpoch {
+                tenant: tenant_owned(),
+                called: epoch,
+                current,
+            });
+        }
+        Ok(())
+    }
+}

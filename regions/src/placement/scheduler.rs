@@ -1,0 +1,604 @@
+//! The `placement` controller: assigns a host to each new tenant cluster.
+//!
+//! **Flow.** [`hanse_api::fleet::placement::choose`] selects a connected cluster for each tenant cluster that has no
+//! `TenantStore`. The choice is narrowed by `spec.clusterRef.cluster` and the `hanse.dev/requested-region` annotation,
+//! and limited by the project's `allowedClusters`, the placement policies, drains and each cluster's capacity.
+//! The key space's fence is first raised to 1. One commit then sets the
+//! host, finalizer and condition on the tenant cluster, and creates its `TenantStore` with epoch 1 and the sealed PKI.
+//! A restored tenant cluster already has a `TenantStore` without a host. It prefers its previous host, and waits for it
+//! if that keeps its volumes.
+//!
+//! **Guarantees.** Only the holder of the fleet lease places tenants, so two regions never place the same tenant and
+//! the tenant count per cluster is accurate. A tenant has both a host and keys, or neither.
+//!
+//! **Assumptions.** The UID of a tenant cluster is never reused, because it names the key space.
+//!
+//! **Caveats.** Placement happens once. Moving a tenant to another host, with a higher epoch, is left to the `failover`
+//! controller. If a tenant cluster is deleted between the fence and the commit, the fence of the unused key space is
+//! left behind.
+
+use async_trait::async_trait;
+use hanse_api::access::Project;
+use hanse_api::access::limits::CLUSTER_TENANTS;
+use hanse_api::fleet::intent::BackingStore;
+use hanse_api::fleet::placement::{Candidate, PlacementRequest, choose, full_clusters, only_revoked};
+use hanse_api::fleet::{Cluster, StoreLimits, TenantStore, TenantStoreSpec};
+use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, CLUSTERS, FINALIZER_TENANT, PROJECTS, TENANT_STORES};
+use hanse_api::name::project_of_namespace;
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::external::{ExternalRelease, is_external};
+use hanse_api::{Condition, Conditions, Timestamp};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_state::objects::Op;
+
+use super::status;
+use crate::agents::health::AGENT_REVOKED;
+use crate::cache::{Change, ManagementCache};
+use crate::servers::key_rotation::{read_key_version, set_key_version};
+use crate::tenant_pki;
+use crate::tenants::conditions::{self, RECONCILED, SCHEDULED};
+use crate::tenants::events::update_tenant;
+use crate::tenants::external;
+
+/// Initial host epoch of a key space.
+const FIRST_EPOCH: u64 = 1;
+
+/// Reconciler that chooses hosts for tenant clusters.
+#[derive(Debug, Default)]
+pub struct Placement;
+
+/// A step of the `placement` controller.
+#[derive(Debug)]
+pub enum Step {
+    /// Assigns a host to the tenant cluster and generates its keys.
+    AssignHost {
+        /// Namespace and name of the tenant cluster.
+        object_ref: ObjectRef,
+        /// The tenant cluster, with its host set.
+        tenant: Box<VirtualClusterInstance>,
+        /// Revision of the tenant cluster that the plan is based on.
+        revision: i64,
+        /// Name and revision of the chosen cluster.
+        cluster: (String, i64),
+        /// Name and revision of the project.
+        project: (String, i64),
+    },
+    /// Records in the status why the tenant cluster has no host.
+    ReportUnschedulable {
+        /// Namespace and name of the tenant cluster.
+        object_ref: ObjectRef,
+        /// The tenant cluster, with its new status.
+        tenant: Box<VirtualClusterInstance>,
+        /// Revision of the tenant cluster that the plan is based on.
+        revision: i64,
+    },
+}
+
+#[async_trait]
+impl Reconciler for Placement {
+    type Cache = ManagementCache;
+    type Key = ObjectRef;
+    type Step = Step;
+
+    const NAME: &'static str = "placement";
+    // Place one tenant at a time, so that each choice sees the previous placements.
+    const CONCURRENCY: usize = 1;
+
+    fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
+        match change {
+            Change::Tenant(object_ref) if needs_placement(cache, object_ref) => vec![object_ref.clone()],
+            // The intent changes when a tenant falls asleep, which frees capacity.
+            Change::Project(_) | Change::Cluster(_) | Change::Region(_) | Change::Intent(_) | Change::Policy(_) => {
+                self.keys(cache)
+            }
+            Change::Store(object_ref, _)
+                if needs_placement(cache, object_ref) && cache.stores.get(object_ref).is_some() =>
+            {
+                vec![object_ref.clone()]
+            }
+            Change::Observation(cluster) if external::has_registrations(cache, cluster) => self.keys(cache),
+            // A deleted tenant frees capacity.
+            Change::Store(object_ref, _) if cache.stores.get(object_ref).is_none() => self.keys(cache),
+            Change::Tenant(_)
+            | Change::Store(..)
+            | Change::Server(_)
+            | Change::Lease(_)
+            | Change::Role(_)
+            | Change::Space { .. }
+            | Change::SpaceTemplate(_)
+            | Change::App(_)
+            | Change::Observation(_)
+            | Change::Template { .. }
+            | Change::SessionState(_) => Vec::new(),
+        }
+    }
+
+    fn keys(&self, cache: &ManagementCache) -> Vec<ObjectRef> {
+        cache
+            .tenants
+            .iter()
+            .map(|(object_ref, _)| object_ref)
+            .filter(|a| needs_placement(cache, a))
+            .cloned()
+            .collect()
+    }
+
+    fn plan(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        let Some(tenant) = cache.tenants.get(key).filter(|_| needs_placement(cache, key)) else {
+            return Plan::converged();
+        };
+        match find_host(cache, key, &tenant.object) {
+            Ok(choice) => plan_assignment(cache, key, tenant, choice, now),
+            Err(unschedulable) => plan_unschedulable(
+                key,
+                tenant,
+                now,
+                Condition::no(SCHEDULED, unschedulable.reason, unschedulable.message),
+            ),
+        }
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        match step {
+            Step::ReportUnschedulable {
+                object_ref,
+                tenant,
+                revision,
+            } => update_tenant(ctx, object_ref, tenant, *revision, Vec::new()).await,
+            Step::AssignHost {
+                object_ref,
+                tenant,
+                revision,
+                cluster,
+                project,
+            } => {
+                let extra_ops = vec![
+                    assign_store(ctx, object_ref, tenant, &cluster.0).await?,
+                    Op::Require {
+                        key: ObjectRef::cluster_scoped(&cluster.0).key(CLUSTERS),
+                        revision: cluster.1,
+                    },
+                    Op::Require {
+                        key: ObjectRef::cluster_scoped(&project.0).key(PROJECTS),
+                        revision: project.1,
+                    },
+                ];
+                update_tenant(ctx, object_ref, tenant, *revision, extra_ops).await
+            }
+        }
+    }
+
+    fn on_give_up(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp, failure: &str) -> Plan<Step> {
+        let Some(tenant) = cache.tenants.get(key).filter(|_| needs_placement(cache, key)) else {
+            return Plan::converged();
+        };
+        plan_unschedulable(key, tenant, now, Condition::no(RECONCILED, "PlacementFailed", failure))
+    }
+}
+
+/// Returns true if the tenant cluster exists, is not being deleted, and has no host.
+fn needs_placement(cache: &ManagementCache, object_ref: &ObjectRef) -> bool {
+    cache
+        .tenants
+        .get(object_ref)
+        .is_some_and(|t| t.object.metadata.deletion_timestamp.is_none())
+        && cache
+            .stores
+            .get(object_ref)
+            .is_none_or(|store| store.object.spec.cluster.is_empty())
+        && !cache.stores.is_unreadable(object_ref)
+}
+
+struct Unschedulable {
+    reason: &'static str,
+    message: String,
+}
+
+struct ChosenHost<'a> {
+    project: &'a CachedObject<Project>,
+    cluster: &'a CachedObject<Cluster>,
+    backing_store: BackingStore,
+    /// The vCluster, if the tenant cluster is external.
+    external: Option<&'a ExternalRelease>,
+}
+
+fn find_host<'a>(
+    cache: &'a ManagementCache,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+) -> Result<ChosenHost<'a>, Unschedulable> {
+    let no_project = |message: String| Unschedulable {
+        reason: "ProjectNotFound",
+        message,
+    };
+    let name = project_of_namespace(&object_ref.namespace).ok_or_else(|| {
+        no_project(format!(
+            "namespace {:?} is not a project namespace (p-<project>)",
+            object_ref.namespace
+        ))
+    })?;
+    let project = cache.projects.get_by_name(name).ok_or_else(|| {
+        no_project(format!(
+            "project {name:?} does not exist; placement continues once it is created"
+        ))
+    })?;
+    if is_external(tenant) {
+        return find_external_host(cache, project, tenant);
+    }
+    let request = PlacementRequest {
+        cluster: Some(tenant.spec.cluster_ref.cluster.clone()).filter(|c| !c.is_empty()),
+        region: tenant
+            .metadata
+            .annotations
+            .get(ANNOTATION_REQUESTED_REGION)
+            .filter(|r| !r.is_empty())
+            .cloned(),
+    };
+    let rules = status::rules(cache, &project.object, tenant).map_err(|message| Unschedulable {
+        reason: status::INVALID_POLICY,
+        message,
+    })?;
+    let candidates = status::candidates(cache, object_ref, tenant, &project.object, &rules);
+    let chosen = choose_host(cache, tenant, &request, &candidates)?;
+    let vanished = || Unschedulable {
+        reason: "NoClusterFits",
+        message: format!("cluster {} no longer exists", chosen.cluster),
+    };
+    let cluster = cache.clusters.get_by_name(&chosen.cluster).ok_or_else(vanished)?;
+    Ok(ChosenHost {
+        project,
+        cluster,
+        backing_store: rules.backing_store.unwrap_or_default(),
+        external: None,
+    })
+}
+
+fn choose_host<'a>(
+    cache: &ManagementCache,
+    tenant: &VirtualClusterInstance,
+    request: &PlacementRequest,
+    candidates: &'a [Candidate],
+) -> Result<&'a Candidate, Unschedulable> {
+    let host = &tenant.status.deletion.previous_cluster;
+    let has_volumes =
+        request.cluster.is_none() && crate::tenants::helm::listed_release(cache, host, &tenant.metadata.uid).is_some();
+    let previous = PlacementRequest {
+        cluster: request.cluster.clone().or_else(|| Some(host.clone())),
+        region: request.region.clone().filter(|_| !has_volumes),
+    };
+    match choose(&previous, candidates) {
+        Ok(chosen) => Ok(chosen),
+        Err(error) if has_volumes => {
+            let alternative = match tenant.status.has_state_in_cluster() {
+                true => "",
+                false => "; to start it elsewhere and delete its volumes, set spec.clusterRef.cluster",
+            };
+            Err(Unschedulable {
+                reason: "HasVolumes",
+                message: format!("{error}. It waits for cluster {host}, which keeps its volumes{alternative}"),
+            })
+        }
+        Err(_) => choose(request, candidates).map_err(|error| explain(request, candidates, &error)),
+    }
+}
+
+fn find_external_host<'a>(
+    cache: &'a ManagementCache,
+    project: &'a CachedObject<Project>,
+    tenant: &VirtualClusterInstance,
+) -> Result<ChosenHost<'a>, Unschedulable> {
+    let found = external::locate(cache, &project.object, tenant);
+    let (cluster, release) = found.map_err(|(reason, message)| Unschedulable { reason, message })?;
+    Ok(ChosenHost {
+        project,
+        cluster,
+        backing_store: BackingStore::Cluster,
+        external: Some(release),
+    })
+}
+
+/// Returns the reason and the remedy for an `error` from [`choose`].
+fn explain(request: &PlacementRequest, candidates: &[Candidate], error: &str) -> Unschedulable {
+    let (reason, remedy) = match full_clusters(request, candidates).first() {
+        Some(full) => {
+            let remedy = format!(
+                "Cluster {} hosts {} of {} allowed tenant clusters. Delete one, connect another cluster, or ask an \
+                 administrator to raise the cluster's annotation {}",
+                full.cluster,
+                full.tenants,
+                full.capacity,
+                CLUSTER_TENANTS.annotation()
+            );
+            ("ClustersFull", remedy)
+        }
+        None => {
+            let is_revoked = only_revoked(request, candidates);
+            let reason = if is_revoked { AGENT_REVOKED } else { "NoClusterFits" };
+            (reason, "Start an agent or change the requested placement".to_owned())
+        }
+    };
+    Unschedulable {
+        reason,
+        message: format!("{error}. {remedy}; placement is retried automatically"),
+    }
+}
+
+fn plan_assignment(
+    cache: &ManagementCache,
+    object_ref: &ObjectRef,
+    tenant: &CachedObject<VirtualClusterInstance>,
+    choice: ChosenHost<'_>,
+    now: Timestamp,
+) -> Plan<Step> {
+    let project_name = &choice.project.object.metadata.name;
+    let cluster = &choice.cluster.object.metadata.name;
+    let mut hosted = tenant.object.as_ref().clone();
+    let before = hosted.spec.cluster_ref.clone();
+    match choice.external {
+        Some(release) => external::bind(&mut hosted, release),
+        None => crate::tenants::helm::assign(cache, &mut hosted, &choice.cluster.object, choice.backing_store),
+    }
+    let host = &mut hosted.spec.cluster_ref;
+    host.cluster.clone_from(cluster);
+    if host.namespace.is_empty() {
+        host.namespace = format!("loft-{project_name}-v-{}", object_ref.name);
+    }
+    if host.virtual_cluster.is_empty() {
+        host.virtual_cluster.clone_from(&object_ref.name);
+    }
+    if hosted.spec.cluster_ref != before {
+        hosted.metadata.generation += 1;
+    }
+    if !hosted.metadata.finalizers.iter().any(|f| f == FINALIZER_TENANT) {
+        hosted.metadata.finalizers.push(FINALIZER_TENANT.to_owned());
+    }
+    let restored = cache.stores.get(object_ref).map(|store| &store.object.spec);
+    let restored = restored.filter(|store| store.tenant == hosted.metadata.uid);
+    let epoch = restored.map_or(FIRST_EPOCH, |store| store.epoch);
+    status::set_host(cache, &mut hosted.status, cluster, epoch);
+    if hosted.status.deletion.restores == 0 {
+        hosted.status.encryption = crate::tenants::encryption::can_encrypt(cache, &hosted, cluster).then(Box::default);
+    }
+    hosted.status.conditions.unset(RECONCILED);
+    let placed = Condition::yes(SCHEDULED, "ClusterChosen", format!("placed on cluster {cluster}"));
+    conditions::update_status(&mut hosted.status, &hosted.metadata, now, vec![placed], false);
+    Plan::one(
+        format!("place on cluster {cluster}"),
+        Step::AssignHost {
+            object_ref: object_ref.clone(),
+            tenant: Box::new(hosted),
+            revision: tenant.revision,
+            cluster: (cluster.clone(), choice.cluster.revision),
+            project: (project_name.clone(), choice.project.revision),
+        },
+    )
+}
+
+fn plan_unschedulable(
+    object_ref: &ObjectRef,
+    tenant: &CachedObject<VirtualClusterInstance>,
+    now: Timestamp,
+    condition: Condition,
+) -> Plan<Step> {
+    let mut updated = tenant.object.as_ref().clone();
+    let reason = condition.message.clone();
+    updated.status.online = false;
+    updated.status.observed_generation = updated.metadata.generation;
+    if condition.kind == SCHEDULED {
+        updated.status.conditions.unset(RECONCILED);
+    }
+    conditions::update_status(&mut updated.status, &updated.metadata, now, vec![condition], false);
+    if updated.status == tenant.object.status {
+        return Plan::converged();
+    }
+    let step = Step::ReportUnschedulable {
+        object_ref: object_ref.clone(),
+        tenant: Box::new(updated),
+        revision: tenant.revision,
+    };
+    Plan::one(reason, step)
+}
+
+/// Returns the operation that assigns the tenant's key space to `cluster`. A new tenant gets its keys with it.
+async fn assign_store(
+    ctx: &StepCtx,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    cluster: &str,
+) -> Result<Op, StepError> {
+    let (id, key) = (&tenant.metadata.uid, object_ref.key(TENANT_STORES));
+    if tenant.status.deletion.restores == 0 {
+        ctx.tenants
+            .set_fence(id, FIRST_EPOCH)
+            .await
+            .map_err(StepError::TenantStore)?;
+        let version = read_key_version(ctx).await?;
+        let mut store = tenant_store(ctx, object_ref, id, cluster)?;
+        set_key_version(&mut store.metadata, version);
+        if tenant.status.encryption.is_some() {
+            Box::pin(crate::tenants::encryption::first_key(
+                ctx,
+                &tenant.metadata,
+                &mut store.spec,
+            ))
+            .await?;
+        }
+        return Ok(Op::put(key, &store, None)?);
+    }
+    let stores = ctx.objects.api::<TenantStore>().within(&key.namespace);
+    let stored = stores.get_opt(&key.name).await?;
+    let mut store = stored
+        .filter(|store| store.spec.tenant == *id && store.spec.cluster.is_empty())
+        .ok_or_else(|| StepError::Conflict(format!("the TenantStore {object_ref}")))?;
+    cluster.clone_into(&mut store.spec.cluster);
+    Ok(store.update()?)
+}
+
+fn tenant_store(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, cluster: &str) -> Result<TenantStore, StepError> {
+    let now = ctx.clock.wall();
+    let pki = tenant_pki::generate(id, now)?;
+    let spec = TenantStoreSpec {
+        limits: StoreLimits::default(),
+        force_deletion: false,
+        staging: None,
+        ca_expires: Some(tenant_pki::ca_expiry(&pki)?),
+        encryption: None,
+        tenant: id.to_owned(),
+        cluster: cluster.to_owned(),
+        epoch: FIRST_EPOCH,
+        sealed_pki: tenant_pki::seal(&ctx.sealer, ctx.rng.as_ref(), id, &pki)?,
+    };
+    Ok(TenantStore::new(&TENANT_STORES, &object_ref.namespace, &object_ref.name, spec).created(ctx.rng.uuid(), now))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Fixture, START, tenant_ref, vci};
+    use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
+    use hanse_api::tenants::Phase;
+
+    fn plan(fixture: &Fixture, name: &str) -> Vec<Step> {
+        Placement
+            .plan(&fixture.cache, &tenant_ref(name), START)
+            .steps
+            .into_iter()
+            .map(|p| p.step)
+            .collect()
+    }
+
+    fn placed_on(steps: &[Step]) -> Option<&str> {
+        match steps {
+            [Step::AssignHost { cluster, .. }] => Some(&cluster.0),
+            _ => None,
+        }
+    }
+
+    fn reason_and_message(steps: &[Step]) -> (String, String) {
+        match steps {
+            [Step::ReportUnschedulable { tenant, .. }] => (tenant.status.reason.clone(), tenant.status.message.clone()),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn placement_honours_requests_and_policy_and_spreads_tenants() {
+        let mut fixture = Fixture::new();
+        let mut wants_us = vci("a");
+        wants_us
+            .metadata
+            .annotations
+            .insert(ANNOTATION_REQUESTED_REGION.into(), "us".into());
+        let mut names_us = vci("b");
+        names_us.spec.cluster_ref.cluster = "us".into();
+        fixture.tenant(&vci("free")).tenant(&wants_us).tenant(&names_us);
+        assert_eq!(
+            placed_on(&plan(&fixture, "free")),
+            Some("eu"),
+            "fewest tenants, then by name"
+        );
+        assert_eq!(placed_on(&plan(&fixture, "a")), Some("us"));
+        assert_eq!(placed_on(&plan(&fixture, "b")), Some("us"));
+        fixture.tenant(&vci("old")).store("old", "eu");
+        assert_eq!(
+            placed_on(&plan(&fixture, "free")),
+            Some("us"),
+            "eu has one tenant already"
+        );
+        fixture.project("default", &["eu"]);
+        assert_eq!(placed_on(&plan(&fixture, "free")), Some("eu"), "only eu is allowed");
+        let (reason, message) = reason_and_message(&plan(&fixture, "b"));
+        assert_eq!(reason, "NoClusterFits");
+        assert!(message.contains("us: not allowed by the project"), "{message}");
+    }
+
+    #[test]
+    fn placement_sets_namespace_finalizer_generation_and_condition() {
+        let mut fixture = Fixture::new();
+        fixture.tenant(&vci("demo"));
+        let steps = plan(&fixture, "demo");
+        let [Step::AssignHost { tenant, project, .. }] = &steps[..] else {
+            panic!("{steps:?}")
+        };
+        let host = &tenant.spec.cluster_ref;
+        assert_eq!(
+            (host.namespace.as_str(), host.virtual_cluster.as_str()),
+            ("loft-default-v-demo", "demo")
+        );
+        assert_eq!(tenant.metadata.finalizers, [FINALIZER_TENANT]);
+        assert_eq!((tenant.metadata.generation, project.0.as_str()), (2, "default"));
+        assert_eq!(tenant.status.phase, Phase::Pending);
+        assert!(tenant.status.conditions.is_true(SCHEDULED));
+    }
+
+    #[test]
+    fn unschedulable_is_reported_once_and_other_tenants_are_ignored() {
+        let mut fixture = Fixture::new();
+        fixture
+            .cluster("eu", "eu", false)
+            .cluster("us", "us", false)
+            .tenant(&vci("demo"));
+        let steps = plan(&fixture, "demo");
+        let (reason, message) = reason_and_message(&steps);
+        assert_eq!(reason, "NoClusterFits");
+        assert!(
+            message.contains("eu: its agent is not connected") && message.contains("Start an agent"),
+            "{message}"
+        );
+        let [Step::ReportUnschedulable { tenant, .. }] = &steps[..] else {
+            panic!("{steps:?}")
+        };
+        fixture.tenant(tenant);
+        assert!(plan(&fixture, "demo").is_empty(), "the status is already written");
+        let mut deleting = vci("gone");
+        deleting.metadata.deletion_timestamp = Some(START);
+        fixture.tenant(&deleting).tenant(&vci("hosted")).store("hosted", "eu");
+        for name in ["gone", "hosted", "absent"] {
+            assert!(plan(&fixture, name).is_empty(), "{name}");
+        }
+    }
+
+    #[test]
+    fn full_clusters_get_no_tenants_until_capacity_is_free() {
+        let mut fixture = Fixture::new();
+        for (name, capacity) in [("eu", "0"), ("us", "1")] {
+            let mut cluster = fixture
+                .cache
+                .clusters
+                .get_by_name(name)
+                .unwrap()
+                .object
+                .as_ref()
+                .clone();
+            let annotations = &mut cluster.metadata.annotations;
+            annotations.insert(CLUSTER_TENANTS.annotation(), capacity.into());
+            fixture.put(CLUSTERS, &ObjectRef::cluster_scoped(name), &cluster);
+        }
+        fixture.tenant(&vci("new"));
+        assert_eq!(placed_on(&plan(&fixture, "new")), Some("us"));
+        fixture.tenant(&vci("old")).store("old", "us");
+        let (reason, message) = reason_and_message(&plan(&fixture, "new"));
+        assert_eq!(reason, "ClustersFull");
+        assert!(message.contains("limits.hanse.dev/tenants"), "{message}");
+        let deleted = Change::Store(tenant_ref("gone"), vec!["us".into()]);
+        assert_eq!(Placement.affected_keys(&fixture.cache, &deleted), [tenant_ref("new")]);
+    }
+
+    #[test]
+    fn missing_project_is_reported() {
+        let mut fixture = Fixture::new();
+        let mut lost = vci("lost");
+        lost.metadata.namespace = Some("p-nowhere".into());
+        let object_ref = ObjectRef::new("p-nowhere", "lost");
+        fixture.put(VIRTUAL_CLUSTER_INSTANCES, &object_ref, &lost);
+        let steps: Vec<Step> = Placement
+            .plan(&fixture.cache, &object_ref, START)
+            .steps
+            .into_iter()
+            .map(|p| p.step)
+            .collect();
+        let (reason, message) = reason_and_message(&steps);
+        assert_eq!(reason, "ProjectNotFound");
+        assert!(message.contains("\"nowhere\""), "{message}");
+    }
+}

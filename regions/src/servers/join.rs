@@ -1,0 +1,606 @@
+//! Server join: registers a new server in exchange for a one-time token.
+//!
+//! A join token has the form `<id>.<secret>`, like an enrolment token, but is a separate kind, so neither can be used
+//! as the other. It is stored with the region that it is for.
+//!
+//! Its first use binds it to one key, name and ID, in the same transaction that creates the `Server` object. Of two
+//! servers that race for one token or name, only one succeeds. The same key may repeat the request in case the response
+//! was lost.
+//!
+//! This module does not change the Raft membership: a registered server is not a member yet.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use hanse_api::Timestamp;
+use hanse_api::access::AccessKey;
+use hanse_api::fleet::{JoinToken, JoinTokenUse, RevokedKey, RevokedKeySpec, Server, ServerSpec};
+use hanse_api::kinds::{ACCESS_KEYS, REVOKED_KEYS, SERVERS};
+use hanse_api::name::check_subdomain;
+use hanse_controller::{ObjectRef, key_of};
+use hanse_runtime::pki::{Ca, LeafSpec, PkiError, csr_key_sha256, sha256_hex};
+use hanse_runtime::rng::Rng;
+use hanse_state::objects::{Conflict, ObjectError, Objects, Op, Stored, StoredObject, retry_on_conflict};
+
+/// Lifetime of a server's certificate, in days. It is the same as for the initial servers.
+const CERTIFICATE_DAYS: u32 = 3650;
+/// Maximum size of a token or CSR, in bytes.
+const MAX_INPUT_BYTES: usize = 64 << 10;
+
+/// Error of a server's join request. The message is shown to the server's operator.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// The token is malformed, unknown or not a join token, or its secret is wrong. These cases share one message to
+    /// prevent probing.
+    #[error("the token is not valid, or not for a server; create a new one with `hanse server token create`")]
+    InvalidToken,
+    /// The token has expired.
+    #[error(
+        "the token for a server of region {region:?} expired at {expires}; create a new one with `hanse server \
+         token create`"
+    )]
+    Expired {
+        /// Region of the token.
+        region: String,
+        /// Expiry time of the token.
+        expires: Timestamp,
+    },
+    /// The access key that created the token is no longer a valid key of an administrator.
+    #[error(
+        "the login or access key that created the token was revoked, has expired or is no longer an administrator's; \
+         create a new token with `hanse server token create`"
+    )]
+    ParentRevoked,
+    /// The token was already used with another key.
+    #[error(
+        "the token for a server of region {region:?} was used by another key; create a new one, and investigate \
+         who used it"
+    )]
+    Used {
+        /// Region of the token.
+        region: String,
+    },
+    /// The token was already used for a server with another name.
+    #[error("the token was used for the server {name:?}; continue with that name, or create a new token")]
+    NameMismatch {
+        /// Name of that server.
+        name: String,
+    },
+    /// The server that joined with this token has been removed.
+    #[error(
+        "the server {name:?} that joined with this token was permanently removed; create a new token, and join \
+         with an empty directory"
+    )]
+    Removed {
+        /// Name of that server.
+        name: String,
+    },
+    /// The key belongs to a removed server.
+    #[error("the key in this directory belongs to a server that was permanently removed; join with an empty directory")]
+    KeyRevoked,
+    /// Another server already has the name.
+    #[error("a server named {name:?} already exists; choose another name, or remove that server first")]
+    NameTaken {
+        /// The requested name.
+        name: String,
+    },
+    /// Every attempt conflicted with a concurrent change.
+    #[error("other servers joined or left at the same time; try again")]
+    Contended,
+    /// The CSR could not be parsed or signed.
+    #[error("the certificate request is not valid")]
+    InvalidCsr(#[source] PkiError),
+    /// The management group is unavailable.
+    #[error("the management group is unavailable; check that a majority of servers is running, and try again")]
+    Management(#[source] ObjectError),
+    /// A stored object could not be decoded.
+    #[error("cannot decode a stored token or server")]
+    Json(#[source] ObjectError),
+}
+
+impl From<ObjectError> for JoinError {
+    fn from(error: ObjectError) -> Self {
+        match error {
+            ObjectError::PreconditionFailed { .. } => Self::Contended,
+            ObjectError::Json { .. } => Self::Json(error),
+            _ => Self::Management(error),
+        }
+    }
+}
+
+impl Conflict for JoinError {
+    fn is_conflict(&self) -> bool {
+        matches!(self, Self::Contended)
+    }
+}
+
+impl JoinError {
+    /// Returns true if the same request may succeed later.
+    pub fn retryable(&self) -> bool {
+        match self {
+            Self::Management(error) => error.retryable(),
+            Self::Contended => true,
+            Self::InvalidToken | Self::Expired { .. } | Self::Used { .. } | Self::NameMismatch { .. } => false,
+            Self::Removed { .. } | Self::KeyRevoked | Self::ParentRevoked | Self::NameTaken { .. } => false,
+            Self::InvalidCsr(_) | Self::Json(_) => false,
+        }
+    }
+}
+
+/// Returns the URI that identifies the server `name` in its certificate.
+pub fn server_uri(name: &str) -> String {
+    format!("hanse://server/{name}")
+}
+
+/// Join request of a new server.
+#[derive(Clone, Copy, Debug)]
+pub struct JoinReservation<'a> {
+    /// The secret join token.
+    pub token: &'a str,
+    /// Certificate signing request. Only its key is used.
+    pub csr_pem: &'a str,
+    /// Requested server name.
+    pub name: &'a str,
+    /// Addresses of the server. Its ID and region are ignored.
+    pub addresses: &'a ServerSpec,
+}
+
+/// Current and former Raft members.
+#[derive(Clone, Debug, Default)]
+pub struct MemberIds {
+    /// Names of the current members, by ID.
+    pub current: BTreeMap<u64, String>,
+    /// IDs of removed members.
+    pub removed: BTreeSet<u64>,
+}
+
+/// Binds the token to the requesting server and creates its `Server` object. Returns the spec with the assigned ID and
+/// region. The caller must have validated the token's [`parent_key`].
+///
+/// # Errors
+///
+/// Returns an error if the token or CSR is not valid for this server, if the key is revoked or the name is taken, or if
+/// the write cannot be committed.
+pub async fn reserve(
+    objects: &Objects,
+    request: &JoinReservation<'_>,
+    members: &MemberIds,
+    rng: &dyn Rng,
+    now: Timestamp,
+) -> Result<ServerSpec, JoinError> {
+    if request.token.len() > MAX_INPUT_BYTES || request.csr_pem.len() > MAX_INPUT_BYTES {
+        return Err(JoinError::InvalidToken);
+    }
+    let (id, secret) = request.token.trim().split_once('.').ok_or(JoinError::InvalidToken)?;
+    check_subdomain(id).map_err(|_| JoinError::InvalidToken)?;
+    retry_on_conflict(|| async {
+        let token = objects.api::<JoinToken>().get_opt(id).await?;
+        let mut token = token.ok_or(JoinError::InvalidToken)?;
+        let key_sha256 = validate_token(&token, secret, request, now)?;
+        if is_revoked(objects, &key_sha256).await? {
+            return Err(JoinError::KeyRevoked);
+        }
+        let (name, servers) = (request.name.to_owned(), objects.api::<Server>().list().await?);
+        let id = assign_id(&token, &name, members, &servers)?;
+        let spec = ServerSpec {
+            id,
+            region: token.spec.region.clone(),
+            key_sha256: key_sha256.clone(),
+            ..request.addresses.clone()
+        };
+        let mut ops = match servers.into_iter().find(|server| server.key.name == name) {
+            Some(server) if server.spec == spec => Vec::new(),
+            Some(mut server) => {
+                server.spec = spec.clone();
+                server.metadata.generation += 1;
+                vec![server.update()?]
+            }
+            None => {
+                let server = Server::new(&SERVERS, "", &name, spec.clone()).created(rng.uuid(), now);
+                vec![Op::put(key_of(&server), &server, None)?]
+            }
+        };
+        let used = Some(JoinTokenUse { key_sha256, name, id });
+        if token.spec.used != used {
+            token.spec.used = used;
+            ops.push(token.update()?);
+        }
+        if !ops.is_empty() {
+            objects.commit(ops).await?;
+        }
+        Ok(spec)
+    })
+    .await
+}
+
+/// Returns the stored access key that created the token `id`, or `None` if the token does not record one.
+///
+/// # Errors
+///
+/// Returns an error if the token or its secret is wrong, if the key was deleted or replaced, or if a read fails.
+pub async fn parent_key(objects: &Objects, id: &str, secret: &str) -> Result<Option<StoredObject>, JoinError> {
+    check_subdomain(id).map_err(|_| JoinError::InvalidToken)?;
+    let token = objects.api::<JoinToken>().get_opt(id).await?;
+    let token = token.ok_or(JoinError::InvalidToken)?;
+    if sha256_hex(secret.as_bytes()) != token.spec.secret_sha256 {
+        return Err(JoinError::InvalidToken);
+    }
+    let Some(parent) = &token.spec.parent else {
+        return Ok(None);
+    };
+    let stored = objects
+        .get(&ObjectRef::cluster_scoped(&parent.name).key(ACCESS_KEYS))
+        .await;
+    let stored = stored?.ok_or(JoinError::ParentRevoked)?;
+    let key = Stored::<AccessKey>::decode(&ACCESS_KEYS, stored.clone())?;
+    if key.metadata.uid != parent.uid {
+        return Err(JoinError::ParentRevoked);
+    }
+    Ok(Some(stored))
+}
+
+async fn is_revoked(objects: &Objects, key_sha256: &str) -> Result<bool, JoinError> {
+    let key = ObjectRef::cluster_scoped(key_sha256).key(REVOKED_KEYS);
+    Ok(objects.get(&key).await?.is_some())
+}
+
+/// Deletes the `Server` object of a server that registered with `id` but never became a member. Does nothing if there
+/// is none.
+///
+/// # Errors
+///
+/// Returns an error if the object cannot be read or the deletion cannot be committed.
+pub async fn withdraw(objects: &Objects, name: &str, id: u64) -> Result<(), JoinError> {
+    delete_server(objects, name, id, None).await
+}
+
+/// Deletes the `Server` object of a removed member and revokes its key.
+///
+/// # Errors
+///
+/// Returns an error if the object cannot be read or the deletion cannot be committed.
+pub async fn retire(objects: &Objects, rng: &dyn Rng, name: &str, id: u64) -> Result<(), JoinError> {
+    let uid = rng.uuid();
+    delete_server(objects, name, id, Some(uid.as_str())).await
+}
+
+/// Updates the ID of a server that rejoined under a new one. Its key stays valid, because it is the same server on the
+/// same machine.
+///
+/// # Errors
+///
+/// Returns an error if the object cannot be read or the update cannot be committed.
+pub async fn update_rejoined_id(objects: &Objects, name: &str, old: u64, new: u64) -> Result<(), JoinError> {
+    let renumber = |server: &mut Server| {
+        if server.spec.id == old {
+            server.spec.id = new;
+            server.metadata.generation += 1;
+        }
+        Ok(())
+    };
+    match objects.api().update_with(name, renumber).await {
+        Err(error) if error.is_not_found() => Ok(()),
+        result => Ok(result?),
+    }
+}
+
+/// Deletes a `Server` object. With `revocation_uid`, it also revokes the key.
+async fn delete_server(objects: &Objects, name: &str, id: u64, revocation_uid: Option<&str>) -> Result<(), JoinError> {
+    retry_on_conflict(|| async {
+        let server = objects.api::<Server>().get_opt(name).await?;
+        let Some(server) = server.filter(|server| server.spec.id == id) else {
+            return Ok(());
+        };
+        let (mut ops, hash) = (vec![server.delete()], &server.spec.key_sha256);
+        if let Some(uid) = revocation_uid
+            && !hash.is_empty()
+            && !is_revoked(objects, hash).await?
+        {
+            let server = name.to_owned();
+            let mut revoked = RevokedKey::new(&REVOKED_KEYS, "", hash, RevokedKeySpec { server, id });
+            // Logins rely on the UID as a value that the removed server cannot know.
+            uid.clone_into(&mut revoked.metadata.uid);
+            ops.push(Op::put(key_of(&revoked), &revoked, None)?);
+        }
+        objects.commit(ops).await?;
+        Ok(())
+    })
+    .await
+}
+
+/// Issues a certificate for the key in `csr_pem`, for the server `name` that clients reach at `hosts`.
+///
+/// # Errors
+///
+/// Returns an error if the CSR is invalid or cannot be signed.
+pub fn certificate(ca: &Ca, csr_pem: &str, name: &str, hosts: &[String], now: Timestamp) -> Result<String, PkiError> {
+    let (mut ips, mut dns) = (Vec::new(), Vec::new());
+    for host in hosts {
+        match host.parse::<IpAddr>() {
+            Ok(ip) => ips.push(ip),
+            Err(_) => dns.push(host.clone()),
+        }
+    }
+    let leaf = LeafSpec {
+        common_name: name.to_owned(),
+        uris: vec![server_uri(name)],
+        dns,
+        ips,
+        client: true,
+        server: true,
+        days: CERTIFICATE_DAYS,
+        ..LeafSpec::default()
+    };
+    ca.sign_csr(csr_pem, &leaf, now)
+}
+
+/// Validates the token, its secret and the key. Returns the key's hash.
+fn validate_token(
+    token: &JoinToken,
+    secret: &str,
+    request: &JoinReservation<'_>,
+    now: Timestamp,
+) -> Result<String, JoinError> {
+    let spec = &token.spec;
+    let region = || spec.region.clone();
+    // Comparing hashes means that timing reveals nothing about the secret.
+    if sha256_hex(secret.as_bytes()) != spec.secret_sha256 {
+        return Err(JoinError::InvalidToken);
+    }
+    if now >= spec.expires {
+        return Err(JoinError::Expired {
+            region: region(),
+            expires: spec.expires,
+        });
+    }
+    let key = csr_key_sha256(request.csr_pem).map_err(JoinError::InvalidCsr)?;
+    match &spec.used {
+        Some(used) if used.key_sha256 != key => Err(JoinError::Used { region: region() }),
+        Some(used) if used.name != request.name => Err(JoinError::NameMismatch {
+            name: used.name.clone(),
+        }),
+        Some(_) | None => Ok(key),
+    }
+}
+
+/// Returns the ID for the joining server: the one assigned earlier, or else one that has never been used.
+fn assign_id(token: &JoinToken, name: &str, members: &MemberIds, servers: &[Stored<Server>]) -> Result<u64, JoinError> {
+    let used = token.spec.used.as_ref().map(|used| used.id);
+    if used.is_some_and(|id| members.removed.contains(&id)) {
+        return Err(JoinError::Removed { name: name.to_owned() });
+    }
+    let taken_by_other = |id: &u64| members.current.get(id).is_some_and(|member_name| member_name != name);
+    let reserved = used.filter(|id| !taken_by_other(id));
+    let registered = servers.iter().find(|server| server.key.name == name);
+    let registered_id = registered.map(|server| server.spec.id);
+    let member = members
+        .current
+        .iter()
+        .find(|(_, member_name)| *member_name == name)
+        .map(|(id, _)| *id);
+    // Another server may have become a member with the ID reserved for this one. The `Server` object still belongs to
+    // this one.
+    if registered_id.is_some_and(|id| used != Some(id)) || member.is_some_and(|id| reserved != Some(id)) {
+        return Err(JoinError::NameTaken { name: name.to_owned() });
+    }
+    let used_ids = members.current.keys().chain(&members.removed).copied();
+    let used_ids = used_ids.chain(servers.iter().map(|server| server.spec.id));
+    let next_id = used_ids.max().unwrap_or(0) + 1;
+    Ok(reserved.unwrap_or(next_id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agents::enrolment;
+    use crate::testing::{START, objects};
+    use hanse_api::fleet::JoinTokenSpec;
+    use hanse_api::kinds::JOIN_TOKENS;
+    use hanse_runtime::pki::generate_csr;
+    use hanse_runtime::rng::SeededRng;
+    use hanse_state::objects::Page;
+    use std::time::Duration;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    /// Stores a join token for `region` and returns it.
+    async fn issue(objects: &Objects, id: &str, region: &str) -> String {
+        let mut token = JoinToken {
+            api_version: JOIN_TOKENS.api_version(),
+            kind: JOIN_TOKENS.kind.to_owned(),
+            spec: JoinTokenSpec {
+                region: region.to_owned(),
+                secret_sha256: sha256_hex(b"secret"),
+                expires: START.plus(HOUR),
+                used: None,
+                parent: None,
+            },
+            ..JoinToken::default()
+        };
+        token.metadata.name = id.to_owned();
+        let key = ObjectRef::cluster_scoped(id).key(JOIN_TOKENS);
+        let put = Op::put(key, &token, None).unwrap();
+        objects.commit(vec![put]).await.unwrap();
+        format!("{id}.secret")
+    }
+
+    fn initial_members() -> MemberIds {
+        MemberIds {
+            current: BTreeMap::from([(1, "eu-1".to_owned())]),
+            removed: BTreeSet::from([4]),
+        }
+    }
+
+    async fn join(
+        objects: &Objects,
+        (token, csr_pem, name): (&str, &str, &str),
+        members: &MemberIds,
+        now: Timestamp,
+    ) -> Result<ServerSpec, JoinError> {
+        let addresses = ServerSpec {
+            id: 77,
+            region: "moon".into(),
+            raft: format!("{name}:8444"),
+            ..ServerSpec::default()
+        };
+        let request = JoinReservation {
+            token,
+            csr_pem,
+            name,
+            addresses: &addresses,
+        };
+        reserve(objects, &request, members, &SeededRng::new(1), now).await
+    }
+
+    #[tokio::test]
+    async fn token_registers_one_server_in_its_region_with_an_unused_id() {
+        let objects = objects();
+        let token = issue(&objects, "t1", "us").await;
+        let (_, csr) = generate_csr("x").unwrap();
+        let members = initial_members();
+        let spec = join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
+        assert_eq!(
+            (spec.id, spec.region.as_str(), spec.raft.as_str()),
+            (5, "us", "us-1:8444")
+        );
+        // Retry, as if the response was lost.
+        let again = join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
+        assert_eq!(again, spec);
+        let (_, thief) = generate_csr("x").unwrap();
+        let rejected = join(&objects, (&token, &thief, "us-1"), &members, START).await;
+        assert!(matches!(rejected, Err(JoinError::Used { .. })), "{rejected:?}");
+        let rejected = join(&objects, (&token, &csr, "us-2"), &members, START).await;
+        assert!(matches!(rejected, Err(JoinError::NameMismatch { .. })), "{rejected:?}");
+        let mut removed = members;
+        removed.removed.insert(5);
+        let rejected = join(&objects, (&token, &csr, "us-1"), &removed, START).await;
+        assert!(matches!(rejected, Err(JoinError::Removed { .. })), "{rejected:?}");
+    }
+
+    #[tokio::test]
+    async fn rejected_requests_write_nothing_and_keep_the_token_valid() {
+        let objects = objects();
+        let token = issue(&objects, "t1", "us").await;
+        let (_, csr) = generate_csr("x").unwrap();
+        let members = initial_members();
+        let revision = objects.store().revision();
+        for bad in ["", "t1", "t1.wrong", "t2.secret", "../t1.secret"] {
+            let rejected = join(&objects, (bad, &csr, "us-1"), &members, START).await;
+            assert!(matches!(rejected, Err(JoinError::InvalidToken)), "{bad}: {rejected:?}");
+        }
+        let rejected = join(&objects, (&token, &csr, "us-1"), &members, START.plus(HOUR)).await;
+        assert!(matches!(rejected, Err(JoinError::Expired { .. })), "{rejected:?}");
+        let rejected = join(&objects, (&token, "nonsense", "us-1"), &members, START).await;
+        assert!(matches!(rejected, Err(JoinError::InvalidCsr(_))), "{rejected:?}");
+        let rejected = join(&objects, (&token, &csr, "eu-1"), &members, START).await;
+        assert!(matches!(rejected, Err(JoinError::NameTaken { .. })), "{rejected:?}");
+        assert_eq!(objects.store().revision(), revision);
+        join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn enrolment_and_join_tokens_are_not_interchangeable() {
+        let (objects, rng) = (objects(), SeededRng::new(3));
+        let ca = Ca::generate("system", 10, START).unwrap();
+        let (_, csr) = generate_csr("x").unwrap();
+        let agents = enrolment::issue(&objects, &rng, "us", HOUR, START).await.unwrap();
+        let rejected = join(&objects, (&agents, &csr, "us-1"), &initial_members(), START).await;
+        assert!(matches!(rejected, Err(JoinError::InvalidToken)), "{rejected:?}");
+        let servers = issue(&objects, "t1", "us").await;
+        let rejected = enrolment::enrol(&objects, &ca, &servers, &csr, START).await;
+        assert!(
+            matches!(rejected, Err(enrolment::EnrolError::InvalidToken)),
+            "{rejected:?}"
+        );
+    }
+
+    #[tokio::test]
+    async fn concurrent_joins_get_distinct_ids_and_names() {
+        let objects = objects();
+        let (a, b) = (issue(&objects, "a", "us").await, issue(&objects, "b", "ap").await);
+        let ((_, csr_a), (_, csr_b)) = (generate_csr("x").unwrap(), generate_csr("x").unwrap());
+        let members = initial_members();
+        let (first, second) = tokio::join!(
+            join(&objects, (&a, &csr_a, "n"), &members, START),
+            join(&objects, (&b, &csr_b, "n"), &members, START)
+        );
+        assert!(first.is_ok() != second.is_ok(), "{first:?} {second:?}");
+        let (token, csr) = if first.is_ok() { (b, csr_b) } else { (a, csr_a) };
+        let spec = join(&objects, (&token, &csr, "m"), &members, START).await.unwrap();
+        assert_eq!(spec.id, 6);
+        // Another server became member 6, so a new ID is assigned.
+        let mut changed = members;
+        changed.current.insert(6, "k".into());
+        let spec = join(&objects, (&token, &csr, "m"), &changed, START).await.unwrap();
+        assert_eq!(spec.id, 7);
+        withdraw(&objects, "m", 6).await.unwrap();
+        assert_eq!(
+            objects.list(&SERVERS, None, Page::default()).await.unwrap().items.len(),
+            2
+        );
+        withdraw(&objects, "m", 7).await.unwrap();
+        assert_eq!(
+            objects.list(&SERVERS, None, Page::default()).await.unwrap().items.len(),
+            1
+        );
+    }
+
+    #[tokio::test]
+    async fn rejoined_server_keeps_its_object_and_key() {
+        let objects = objects();
+        let token = issue(&objects, "a", "us").await;
+        let (_, csr) = generate_csr("x").unwrap();
+        join(&objects, (&token, &csr, "us-1"), &initial_members(), START)
+            .await
+            .unwrap();
+        for (old, new, now) in [(4, 9, 5), (5, 9, 9), (5, 10, 9)] {
+            update_rejoined_id(&objects, "us-1", old, new).await.unwrap();
+            let stored = objects
+                .get(&ObjectRef::cluster_scoped("us-1").key(SERVERS))
+                .await
+                .unwrap()
+                .unwrap();
+            let server: Server = serde_json::from_slice(&stored.value).unwrap();
+            assert_eq!(server.spec.id, now, "{old} to {new}");
+        }
+        retire(&objects, &SeededRng::new(2), "us-1", 5).await.unwrap();
+        let revoked = objects.list(&REVOKED_KEYS, None, Page::default()).await.unwrap();
+        assert!(
+            revoked.items.is_empty(),
+            "retiring an old ID does not revoke the server's key"
+        );
+        update_rejoined_id(&objects, "nobody", 5, 9).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn key_is_revoked_on_removal_but_not_on_withdrawal() {
+        let objects = objects();
+        let (_, csr) = generate_csr("x").unwrap();
+        let revoked = || async {
+            let list = objects.list(&REVOKED_KEYS, None, Page::default()).await.unwrap();
+            list.items.into_iter().map(|stored| stored.name).collect::<Vec<_>>()
+        };
+        let members = initial_members();
+        let token = issue(&objects, "a", "us").await;
+        join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
+        withdraw(&objects, "us-1", 5).await.unwrap();
+        assert_eq!(revoked().await, Vec::<String>::new());
+        let spec = join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
+        retire(&objects, &SeededRng::new(2), "us-1", 4).await.unwrap();
+        assert_eq!(
+            revoked().await,
+            Vec::<String>::new(),
+            "retiring another ID must not revoke the key"
+        );
+        retire(&objects, &SeededRng::new(2), "us-1", 5).await.unwrap();
+        assert_eq!(revoked().await, [spec.key_sha256]);
+        let list = objects.list(&REVOKED_KEYS, None, Page::default()).await.unwrap();
+        let record: RevokedKey = serde_json::from_slice(&list.items[0].value).unwrap();
+        assert_eq!(record.metadata.uid, SeededRng::new(2).uuid());
+        let fresh = issue(&objects, "b", "us").await;
+        let rejected = join(&objects, (&fresh, &csr, "us-2"), &members, START).await;
+        assert!(matches!(rejected, Err(JoinError::KeyRevoked)), "{rejected:?}");
+        let (_, other) = generate_csr("x").unwrap();
+        join(&objects, (&fresh, &other, "us-2"), &members, START).await.unwrap();
+    }
+}

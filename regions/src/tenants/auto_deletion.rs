@@ -1,0 +1,214 @@
+//! The `auto_deletion` controller: warns about inactive tenant clusters, and then deletes them.
+//!
+//! **Flow.** [`hanse_api::tenants::deletion::auto`] decides. Each warning is a condition and an event. The deletion only marks
+//! the object, as the API server would, and `tenant_lifecycle` does the rest.
+//!
+//! **Guarantees.** The deletion requires the revision that was judged, so new activity or protection prevents it. It
+//! commits together with its audit event. A tenant cluster is planned again only when it changes or a warning is due.
+//! Each warning and the deletion first look for unfinished work, which makes the limit start again.
+//!
+//! **Caveats.** Activity that is not recorded yet does not count.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use hanse_api::event::Notice;
+use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::tenants::VirtualClusterInstance;
+pub use hanse_api::tenants::deleted::AUTO_DELETION_SCHEDULED;
+use hanse_api::tenants::deletion::auto::{self, Stage};
+use hanse_api::tenants::loss::{Loss, Operation, WORK_IN_PROGRESS};
+use hanse_api::tenants::sleep::last_activity;
+use hanse_api::{Condition, Conditions, Timestamp};
+use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
+use hanse_nodes::Inspector;
+use hanse_runtime::metrics::IntCounter;
+
+use crate::audit::with_deletion_reason;
+use crate::cache::{Change, ManagementCache};
+
+/// The tenant cluster has an inactivity limit, but cannot be deleted. Absent otherwise.
+pub const AUTO_DELETION_BLOCKED: &str = "VirtualClusterAutoDeletionBlocked";
+
+/// Reconciler that deletes the inactive tenant clusters of one scope.
+#[derive(Debug)]
+pub struct AutoDeletion {
+    /// Scope whose tenant clusters are reconciled.
+    pub scope: Scope,
+    /// Name of this server, for audit events.
+    pub server: String,
+    /// Tells what an operation would lose.
+    pub inspector: Inspector,
+    /// Counter of the deletions.
+    pub deletions: IntCounter,
+}
+
+/// The step of the `auto_deletion` controller: writes a tenant cluster with a warning, or marked for deletion.
+#[derive(Debug)]
+pub struct Step {
+    object_ref: ObjectRef,
+    tenant: Box<VirtualClusterInstance>,
+    /// Revision of the tenant cluster that was judged.
+    revision: i64,
+    /// Reason and message of the event, if there is one.
+    warning: Option<Notice>,
+    /// The stored tenant cluster, if this step leads to its deletion.
+    at_risk: Option<Arc<VirtualClusterInstance>>,
+}
+
+impl AutoDeletion {
+    /// Returns true if the tenant cluster is in this scope, and has a limit or a leftover of one.
+    fn is_relevant(&self, cache: &ManagementCache, key: &ObjectRef) -> bool {
+        let Some(tenant) = cache.tenants.get(key).map(|cached| cached.object.as_ref()) else {
+            return false;
+        };
+        let has_condition = || {
+            let mut kinds = tenant.status.conditions.iter().map(|condition| condition.kind.as_str());
+            kinds.any(|kind| kind == AUTO_DELETION_SCHEDULED || kind == AUTO_DELETION_BLOCKED)
+        };
+        tenant.metadata.deletion_timestamp.is_none()
+            && (auto::limit(&tenant.metadata, cache.config(key)).is_some() || has_condition())
+            && cache.scope_of_tenant(key) == self.scope
+    }
+}
+
+#[async_trait]
+impl Reconciler for AutoDeletion {
+    type Cache = ManagementCache;
+    type Key = ObjectRef;
+    type Step = Step;
+
+    const NAME: &'static str = "auto_deletion";
+
+    fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
+        match change {
+            Change::Tenant(key) | Change::Store(key, _) if self.is_relevant(cache, key) => vec![key.clone()],
+            // The resync finds the tenant clusters of a host that has moved to this scope.
+            _ => Vec::new(),
+        }
+    }
+
+    fn keys(&self, cache: &ManagementCache) -> Vec<ObjectRef> {
+        let keys = cache.tenants.iter().map(|(key, _)| key);
+        keys.filter(|key| self.is_relevant(cache, key)).cloned().collect()
+    }
+
+    fn plan(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        let Some(cached) = cache.tenants.get(key).filter(|_| self.is_relevant(cache, key)) else {
+            return Plan::converged();
+        };
+        let stage = auto::stage(&cached.object, cache.config(key), now);
+        let mut tenant = cached.object.as_ref().clone();
+        let warning = apply(&stage, &mut tenant, now);
+        if tenant == *cached.object {
+            return Plan::converged().with_requeue(match stage {
+                Stage::Active { until } | Stage::Postponed { until } | Stage::Warning { until, .. } => Some(until),
+                Stage::FinalWarning { at } => Some(at),
+                Stage::Off | Stage::Blocked { .. } | Stage::Delete => None,
+            });
+        }
+        let is_at_risk = matches!(
+            stage,
+            Stage::Warning { .. } | Stage::FinalWarning { .. } | Stage::Delete
+        );
+        let step = Step {
+            object_ref: key.clone(),
+            tenant: Box::new(tenant),
+            revision: cached.revision,
+            warning,
+            at_risk: is_at_risk.then(|| Arc::clone(&cached.object)),
+        };
+        Plan::one(format!("inactivity: {stage:?}"), step)
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        let key = step.object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
+        if let Some(stored) = &step.at_risk {
+            let work = self.inspector.loss(stored, Operation::Automatic).await?;
+            if !work.is_empty() {
+                return ctx
+                    .update(key, &postponed(stored, &work, ctx.clock.wall()), step.revision)
+                    .await;
+            }
+        }
+        let (tenant, warning) = (&step.tenant, step.warning.as_slice());
+        let ops = ctx.update_ops(key.clone(), tenant, step.revision, warning).await?;
+        if step.tenant.metadata.deletion_timestamp.is_none() {
+            return ctx.commit(ops).await;
+        }
+        let reason = format!("inactive since {}", last_activity(&step.tenant));
+        let outcome = with_deletion_reason(ctx, &self.server, &key, &reason)
+            .commit(ops)
+            .await?;
+        self.deletions.inc();
+        Ok(outcome)
+    }
+}
+
+/// Changes a tenant cluster as `stage` requires. Returns the reason and message of the event for that change.
+fn apply(stage: &Stage, tenant: &mut VirtualClusterInstance, now: Timestamp) -> Option<Notice> {
+    let since = last_activity(tenant);
+    let scheduled = |reason: &'static str, at: &Timestamp| {
+        let message = format!(
+            "it has been inactive since {since} and will be deleted at {at}; use it before then, or remove its \
+             inactivity limit"
+        );
+        Some(Condition::yes(AUTO_DELETION_SCHEDULED, reason, message))
+    };
+    let condition = match stage {
+        Stage::Off | Stage::Active { .. } => None,
+        Stage::Postponed { .. } => return None,
+        Stage::Blocked { reason, remedy } => {
+            let message = format!("it will not be deleted for inactivity; to allow that, {remedy}");
+            Some(Condition::yes(AUTO_DELETION_BLOCKED, reason, message))
+        }
+        Stage::Warning { at, .. } => scheduled("AutoDeletionPending", at),
+        Stage::FinalWarning { at } => scheduled("AutoDeletionImminent", at),
+        Stage::Delete => {
+            mark_for_deletion(tenant, now);
+            let message = format!("deleted because it has been inactive since {since}");
+            return Some(Notice::warning("AutoDeleted", message));
+        }
+    };
+    let status = &mut tenant.status;
+    status.deletion.scheduled_at = match stage {
+        Stage::FinalWarning { at } => Some(*at),
+        _ => None,
+    };
+    for kind in [AUTO_DELETION_SCHEDULED, AUTO_DELETION_BLOCKED] {
+        if condition.as_ref().is_none_or(|condition| condition.kind != kind) {
+            status.conditions.unset(kind);
+        }
+    }
+    let condition = condition?;
+    let is_known = status
+        .conditions
+        .iter()
+        .any(|old| old.reason == condition.reason && old.message == condition.message);
+    let warning = (!is_known).then(|| Notice::warning(&condition.reason, &condition.message));
+    status.conditions.set(condition, tenant.metadata.generation, now);
+    warning
+}
+
+/// Returns a tenant cluster whose inactivity limit starts again, because it has unfinished `work`.
+fn postponed(stored: &VirtualClusterInstance, work: &Loss, now: Timestamp) -> VirtualClusterInstance {
+    let mut tenant = stored.clone();
+    let status = &mut tenant.status;
+    (status.deletion.scheduled_at, status.deletion.postponed_at) = (None, Some(now.max(last_activity(stored))));
+    status.conditions.unset(AUTO_DELETION_SCHEDULED);
+    let message = format!("its inactivity limit started again at {now}, because it had {work}");
+    let condition = Condition::yes(AUTO_DELETION_BLOCKED, WORK_IN_PROGRESS, message);
+    status.conditions.set(condition, stored.metadata.generation, now);
+    tenant
+}
+
+fn mark_for_deletion(tenant: &mut VirtualClusterInstance, now: Timestamp) {
+    let meta = &mut tenant.metadata;
+    meta.deletion_timestamp = Some(now);
+    meta.deletion_grace_period_seconds = Some(0);
+    meta.generation += 1;
+    if !meta.finalizers.iter().any(|finalizer| finalizer == FINALIZER_TENANT) {
+        meta.finalizers.push(FINALIZER_TENANT.to_owned());
+    }
+    tenant.status.deletion.automatic = true;
+}

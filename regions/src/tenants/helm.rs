@@ -1,0 +1,251 @@
+//! Tenant clusters under the `helm` runtime: the release in their intent, and the status of its upgrades.
+//!
+//! An agent uninstalls a release that its intent does not list, which deletes the tenant's volumes. A tenant that must
+//! not run, because it sleeps, is being restored or has no acceptable configuration, is listed as sleeping. So is
+//! a deleted one, until it is purged.
+
+use std::collections::BTreeSet;
+
+use hanse_api::Condition;
+use hanse_api::fleet::intent::{
+    BackingStore, HelmConfig, HelmIntent, Runtime, TenantIntent, TenantReport, UpgradeStage,
+};
+use hanse_api::fleet::{Cluster, TenantStore};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::config::helm;
+use hanse_api::tenants::deletion::retention::has_run;
+use hanse_api::tenants::helm_status::{HelmStatus, host_namespace, release_name};
+use hanse_api::tenants::virtual_cluster_instance::{custom_roles, template_name};
+use hanse_controller::ObjectRef;
+
+use super::conditions::SYNCED;
+use super::upgrades::{APPLIED, CONFIGURATION_APPLIED, PENDING, UPGRADING, desired_version};
+use crate::cache::ManagementCache;
+
+const REMEDY: &str = "correct the chart version or the values, for example with `hanse upgrade`";
+
+/// Returns true if the agent of `cluster` has the `helm` runtime.
+pub(crate) fn is_helm_host(cache: &ManagementCache, cluster: &str) -> bool {
+    let host = cache.clusters.get_by_name(cluster);
+    host.is_some_and(|host| host.object.status.runtime == Some(Runtime::Helm))
+}
+
+/// Returns the release of the tenant with the UID `id`, if the intent of `cluster` lists it.
+pub(crate) fn listed_release<'a>(cache: &'a ManagementCache, cluster: &str, id: &str) -> Option<&'a HelmIntent> {
+    let tenants = &cache.intents.get_by_name(cluster)?.object.spec.tenants;
+    tenants.iter().find(|tenant| tenant.tenant == id)?.helm.as_deref()
+}
+
+/// Returns the sleeping entry that keeps the volumes of a release that `cluster` should no longer run.
+///
+/// A release is given up only if it has moved, or was deleted before it ever ran. A missing object proves nothing,
+/// because the cache may show only half of a deletion or a restore. The `retention` controller removes the entry.
+pub(crate) fn kept_release(cache: &ManagementCache, cluster: &str, old: &TenantIntent) -> Option<TenantIntent> {
+    let host = cache
+        .host_of(&old.tenant)
+        .map_or("", |store| store.object.spec.cluster.as_str());
+    let tenant = cache.tenant_ref(&old.tenant).and_then(|key| cache.tenants.get(key));
+    let is_unused = tenant.is_some_and(|tenant| {
+        let meta = &tenant.object.metadata;
+        meta.uid == old.tenant && meta.deletion_timestamp.is_some() && !has_run(&tenant.object)
+    });
+    if is_unused || !host.is_empty() && host != cluster {
+        return None;
+    }
+    let mut kept = old.clone();
+    // Its record is missing, which is no reason to give up its volumes.
+    if old.name.is_empty() && is_helm_host(cache, cluster) {
+        return Some(kept);
+    }
+    let release = kept.helm.as_mut()?;
+    (release.sleeping, release.config, release.previous) = (true, HelmConfig::default(), None);
+    // It has no account any more. Its namespace keeps the limits that it had.
+    release.has_quota = false;
+    Some(kept)
+}
+
+/// Records the runtime of a tenant cluster that is being placed on `host`, and names its release.
+pub(crate) fn assign(
+    cache: &ManagementCache,
+    tenant: &mut VirtualClusterInstance,
+    host: &Cluster,
+    backing_store: BackingStore,
+) {
+    tenant.status.runtime = Some(host.status.runtime.unwrap_or_default());
+    if tenant.status.runtime != Some(Runtime::Helm) {
+        return;
+    }
+    let meta = &tenant.metadata;
+    // Namespaces are unique across all clusters, because a tenant keeps its own when it moves.
+    let others = cache
+        .tenants
+        .iter()
+        .filter(|(_, other)| other.object.metadata.uid != meta.uid);
+    let releases = others.filter_map(|(_, other)| other.object.status.helm.as_ref());
+    let mut taken: BTreeSet<&str> = releases.map(|release| release.namespace.as_str()).collect();
+    // A deleted tenant cluster keeps its namespace too.
+    let intents = cache
+        .clusters
+        .iter()
+        .filter_map(|(key, _)| cache.intents.get_by_name(&key.name));
+    let listed = intents
+        .flat_map(|intent| &intent.object.spec.tenants)
+        .filter(|other| other.tenant != meta.uid);
+    taken.extend(listed.filter_map(|other| Some(other.helm.as_ref()?.namespace.as_str())));
+    // A restored tenant cluster already has a release.
+    let release = tenant.status.helm.get_or_insert_with(|| {
+        Box::new(HelmStatus {
+            release: release_name(&meta.name).to_owned(),
+            backing_store,
+            ..HelmStatus::default()
+        })
+    });
+    if release.namespace.is_empty() || taken.contains(release.namespace.as_str()) {
+        release.namespace = host_namespace(meta, |name| taken.contains(name));
+    }
+    if tenant.spec.cluster_ref.namespace.is_empty() {
+        tenant.spec.cluster_ref.namespace.clone_from(&release.namespace);
+    }
+}
+
+/// Returns the requested configuration, or the reason and the message why it is not used.
+pub(crate) fn requested(
+    cache: &ManagementCache,
+    key: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> Result<HelmConfig, (&'static str, String)> {
+    // Admission may have rendered the template without knowing the runtime, and so without checking its parameters.
+    if template_name(tenant).is_some() && tenant.status.applied_template.is_none() {
+        return Err((PENDING, "the template has not been applied yet".to_owned()));
+    }
+    let host = cache.clusters.get_by_name(&store.spec.cluster);
+    let default = host.map_or("", |host| host.object.status.default_chart_version.as_str());
+    let mut config = helm::resolve(tenant, cache.config(key), default).map_err(|errors| {
+        let first = errors
+            .first()
+            .map(|error| format!("{}: {}", error.field, error.message));
+        ("NotAllowed", first.unwrap_or_default())
+    })?;
+    let kubernetes = desired_version(cache, key, tenant, store);
+    if let Some(error) = kubernetes.error {
+        return Err(("InvalidVersion", format!("{error}; request another Kubernetes version")));
+    }
+    helm::set_kubernetes_version(&mut config, &kubernetes.version);
+    Ok(config)
+}
+
+/// Returns the intent of a tenant cluster that has a release. A rejected request leaves the release as it is.
+pub(crate) fn intent(
+    cache: &ManagementCache,
+    key: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> Option<TenantIntent> {
+    let status = tenant.status.helm.as_ref()?;
+    let config = match tenant.status.is_asleep() || tenant.status.is_held_by_restore() {
+        true => None,
+        false => requested(cache, key, tenant, store)
+            .ok()
+            .or_else(|| status.applied.clone()),
+    };
+    let is_replaced = |applied: &HelmConfig| config.as_ref().is_some_and(|config| config != applied);
+    let project =
+        hanse_api::name::project_of_namespace(&key.namespace).and_then(|name| cache.projects.get_by_name(name));
+    let has_own_quota = !cache.config(key).resource_quota.is_empty() && !tenant.status.has_state_in_cluster();
+    let release = HelmIntent {
+        has_quota: has_own_quota
+            || project.is_none_or(|project| !project.object.spec.quotas.compute_limits().is_empty()),
+        namespace: status.namespace.clone(),
+        release: status.release.clone(),
+        backing_store: status.backing_store,
+        sleeping: config.is_none(),
+        previous: status.applied.clone().filter(is_replaced),
+        config: config.unwrap_or_default(),
+    };
+    Some(TenantIntent {
+        tenant: store.spec.tenant.clone(),
+        project: hanse_api::name::project_of_namespace(&key.namespace)
+            .unwrap_or_default()
+            .to_owned(),
+        name: key.name.clone(),
+        epoch: store.spec.epoch,
+        key_generation: store.spec.key_generation(),
+        roles: custom_roles(tenant),
+        objects_digest: cache.config(key).objects_digest.clone(),
+        helm: Some(Box::new(release)),
+        ..TenantIntent::default()
+    })
+}
+
+/// Returns the `VirtualClusterSynced` condition of a release that cannot be installed for the first time.
+pub(crate) fn install_blocker(
+    cache: &ManagementCache,
+    key: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> Option<Condition> {
+    if tenant.status.helm.as_ref()?.applied.is_some() {
+        return None;
+    }
+    requested(cache, key, tenant, store)
+        .err()
+        .map(|(reason, message)| Condition::no(SYNCED, reason, message))
+}
+
+/// Records the chart and the values that are in effect in the status of `tenant`. Returns the `ConfigurationApplied`
+/// condition, or nothing while a new tenant cluster starts.
+pub(crate) fn observe(
+    cache: &ManagementCache,
+    key: &ObjectRef,
+    tenant: &mut VirtualClusterInstance,
+    store: &TenantStore,
+    report: Option<&TenantReport>,
+) -> Option<Condition> {
+    let desired = requested(cache, key, tenant, store);
+    let kubernetes = desired_version(cache, key, tenant, store).version;
+    super::upgrades::set_target_version(&mut tenant.status, kubernetes);
+    let status = tenant.status.helm.as_mut()?;
+    status.target_chart_version.clear();
+    if let Ok(desired) = &desired {
+        if report.is_some_and(|report| report.config_digest == desired.digest()) {
+            status.chart_version.clone_from(&desired.chart.version);
+            status.applied = Some(desired.clone());
+        } else if status.chart_version != desired.chart.version {
+            status.target_chart_version.clone_from(&desired.chart.version);
+        }
+    }
+    match desired {
+        Err((reason, message)) => Some(Condition::no(CONFIGURATION_APPLIED, reason, message)),
+        Ok(desired) => condition(status, &desired, report),
+    }
+}
+
+fn condition(status: &HelmStatus, desired: &HelmConfig, report: Option<&TenantReport>) -> Option<Condition> {
+    let no = |reason, message: String| Some(Condition::no(CONFIGURATION_APPLIED, reason, message));
+    let (running, target) = (&status.chart_version, &desired.chart.version);
+    let is_applied = status.applied.as_ref().map(|applied| applied == desired);
+    let failed = report.and_then(|report| report.failed_config.as_ref());
+    let error = failed
+        .filter(|failed| failed.digest == desired.digest())
+        .map(|failed| &failed.error);
+    match (is_applied, error, report.and_then(|report| report.upgrade)) {
+        (Some(false), Some(error), Some(_)) => no(UPGRADING, format!("rolling back to chart {running}: {error}")),
+        (Some(false), Some(error), None) => no(
+            "RolledBack",
+            format!("{error}; chart {running} keeps the previous values; {REMEDY}"),
+        ),
+        (_, Some(error), _) => no("StartFailed", format!("the control plane does not start: {error}")),
+        (None, ..) => None,
+        (Some(true), _, None) => {
+            let message = format!("chart {running} with the requested values");
+            Some(Condition::yes(CONFIGURATION_APPLIED, APPLIED, message))
+        }
+        _ if report.is_none() => no(PENDING, "the release is upgraded when it next starts".to_owned()),
+        (.., Some(UpgradeStage::Verifying)) => no(
+            UPGRADING,
+            format!("waiting for the control plane of chart {target} to become healthy"),
+        ),
+        _ => no(UPGRADING, format!("upgrading the release to chart {target}")),
+    }
+}

@@ -1,0 +1,244 @@
+//! Tests of tenant clusters under the `helm` runtime, across the plans of several controllers.
+
+use hanse_api::Conditions;
+use hanse_api::fleet::intent::{ApplyResult, HelmIntent, Runtime, TenantReport, TenantState};
+use hanse_api::fleet::placement::{Rules, check_target};
+use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
+use hanse_api::kinds::{ANNOTATION_CHART_VERSION, INTENTS, OBSERVATIONS, PLACEMENT_POLICIES, PROJECTS};
+use hanse_api::tenants::sleep::SleepTransition;
+use hanse_api::tenants::{Phase, VirtualClusterInstance};
+use hanse_controller::{ObjectRef, Reconciler, Scope};
+use serde_json::json;
+
+use super::lifecycle;
+use super::upgrades::CONFIGURATION_APPLIED;
+use crate::agents::intents;
+use crate::agents::observation::{Observation, ObservationSpec};
+use crate::placement::scheduler;
+use crate::testing::{Fixture, START, meta, object, tenant_ref, vci};
+
+/// Returns a fixture in which the clusters `a` and `b` have the `helm` runtime.
+fn fixture() -> Fixture {
+    let mut fixture = Fixture::new();
+    for name in ["a", "b"] {
+        fixture.cluster_with(name, "eu", |_, status| {
+            status.online = true;
+            status.runtime = Some(Runtime::Helm);
+            status.default_chart_version = "0.36.1".into();
+            status.kubernetes_versions = vec!["1.36.3".into()];
+            status.default_kubernetes_version = "1.36.3".into();
+        });
+    }
+    fixture
+}
+
+fn set_values(tenant: &mut VirtualClusterInstance, values: &str) {
+    let definition = json!({ "helmRelease": { "values": values } });
+    tenant.spec.template = serde_json::from_value(definition).unwrap();
+}
+
+fn demo(fixture: &Fixture) -> VirtualClusterInstance {
+    fixture
+        .cache
+        .tenants
+        .get(&tenant_ref("demo"))
+        .unwrap()
+        .object
+        .as_ref()
+        .clone()
+}
+
+/// Creates and places `demo`. Returns its host, or the reason why it has none.
+fn place(fixture: &mut Fixture, change: impl FnOnce(&mut VirtualClusterInstance)) -> Result<String, String> {
+    let mut tenant = vci("demo");
+    change(&mut tenant);
+    fixture.tenant(&tenant);
+    let mut plan = scheduler::Placement.plan(&fixture.cache, &tenant_ref("demo"), START);
+    match plan.steps.remove(0).step {
+        scheduler::Step::AssignHost { tenant, cluster, .. } => {
+            fixture.tenant(&tenant).store("demo", &cluster.0);
+            settle(fixture);
+            Ok(cluster.0)
+        }
+        scheduler::Step::ReportUnschedulable { tenant, .. } => Err(tenant.status.message),
+    }
+}
+
+/// Writes the intents and the status, twice, because each depends on the other.
+fn settle(fixture: &mut Fixture) {
+    let scope = || Scope::Region("eu".into());
+    let compiler = intents::IntentCompiler { scope: scope() };
+    let lifecycle = lifecycle::TenantLifecycle {
+        scope: scope(),
+        metrics: Default::default(),
+    };
+    for cluster in ["a", "b", "a", "b"] {
+        for planned in compiler.plan(&fixture.cache, &cluster.to_owned(), START).steps {
+            if let intents::Step::Write { intent, .. } = planned.step {
+                fixture.put(INTENTS, &ObjectRef::cluster_scoped(cluster), &intent);
+            }
+        }
+        for planned in lifecycle.plan(&fixture.cache, &tenant_ref("demo"), START).steps {
+            if let lifecycle::Step::UpdateStatus { tenant, .. } = planned.step {
+                fixture.tenant(&tenant);
+            }
+        }
+    }
+}
+
+fn edit(fixture: &mut Fixture, change: impl FnOnce(&mut VirtualClusterInstance)) {
+    let mut tenant = demo(fixture);
+    change(&mut tenant);
+    settle(fixture.tenant(&tenant));
+}
+
+fn release(fixture: &Fixture, cluster: &str) -> Option<Box<HelmIntent>> {
+    let intent = fixture.cache.intents.get_by_name(cluster)?;
+    intent.object.spec.tenants.first()?.helm.clone()
+}
+
+/// Stores a report of cluster `a`, with the digests of the configurations that serve and that have failed.
+fn report(fixture: &mut Fixture, state: TenantState, serving: &str, failed: Option<String>) {
+    let report = TenantReport {
+        tenant: "uid-demo".into(),
+        epoch: 1,
+        state,
+        kubernetes_version: "v1.36.3".into(),
+        config_digest: serving.into(),
+        failed_config: failed.map(|digest| ApplyResult {
+            digest,
+            error: "no such image".into(),
+            ..ApplyResult::default()
+        }),
+        ..TenantReport::default()
+    };
+    let spec = ObservationSpec {
+        intent_revision: i64::MAX,
+        tenants: vec![report],
+        ..ObservationSpec::default()
+    };
+    let observation: Observation = object(OBSERVATIONS, meta("a"), spec);
+    fixture.put(OBSERVATIONS, &ObjectRef::cluster_scoped("a"), &observation);
+    settle(fixture);
+}
+
+/// Returns a fixture in which `demo` is ready on cluster `a`, and the digest of its configuration.
+fn running() -> (Fixture, String) {
+    let mut fixture = fixture();
+    place(&mut fixture, |tenant| {
+        tenant.spec.cluster_ref.namespace = "kube-system".into()
+    })
+    .unwrap();
+    let release = release(&fixture, "a").unwrap();
+    assert_eq!(release.namespace, "loft-default-v-demo");
+    report(&mut fixture, TenantState::Ready, &release.config.digest(), None);
+    assert_eq!(demo(&fixture).status.phase, Phase::Ready);
+    (fixture, release.config.digest())
+}
+
+/// Returns the reason of the `ConfigurationApplied` condition, and the chart version that runs.
+fn progress(fixture: &Fixture) -> String {
+    let status = demo(fixture).status;
+    let condition = status.conditions.find(CONFIGURATION_APPLIED);
+    format!("{} {}", condition.unwrap().reason, status.helm.unwrap().chart_version)
+}
+
+fn check_move(fixture: &Fixture, to: &str) -> Result<(), String> {
+    let (cache, project) = (&fixture.cache, fixture.cache.projects.get_by_name("default").unwrap());
+    let tenant = (&tenant_ref("demo"), &demo(fixture));
+    let candidates =
+        crate::placement::status::candidates(cache, tenant.0, tenant.1, &project.object, &Rules::default());
+    check_target(to, &candidates).map(drop)
+}
+
+#[test]
+fn sleeping_release_stays_listed_until_it_is_reassigned() {
+    let (mut fixture, digest) = running();
+    edit(&mut fixture, |tenant| {
+        tenant.status.sleep.sleeping_since = Some(START);
+        tenant.status.sleep.transition = Some(SleepTransition::Stopping);
+    });
+    assert!(!demo(&fixture).status.sleep.is_stopped());
+    report(&mut fixture, TenantState::Sleeping, &digest, None);
+    assert!(demo(&fixture).status.sleep.is_stopped());
+    assert!(release(&fixture, "a").unwrap().sleeping);
+    settle(fixture.store("demo", "b"));
+    assert!(release(&fixture, "a").is_none() && release(&fixture, "b").unwrap().sleeping);
+    edit(&mut fixture, |tenant| tenant.metadata.deletion_timestamp = Some(START));
+    assert!(release(&fixture, "b").unwrap().sleeping);
+}
+
+#[test]
+fn chart_version_changes_only_after_the_health_gate() {
+    let (mut fixture, old) = running();
+    edit(&mut fixture, |tenant| {
+        tenant
+            .metadata
+            .annotations
+            .insert(ANNOTATION_CHART_VERSION.into(), "0.36.2".into());
+    });
+    assert_eq!(progress(&fixture), "Upgrading 0.36.1");
+    let new = release(&fixture, "a").unwrap().config.digest();
+    report(&mut fixture, TenantState::Ready, &old, Some(new.clone()));
+    assert_eq!(progress(&fixture), "RolledBack 0.36.1");
+    assert_eq!(release(&fixture, "a").unwrap().previous.unwrap().digest(), old);
+    report(&mut fixture, TenantState::Ready, &new, None);
+    assert_eq!(progress(&fixture), "Applied 0.36.2");
+    assert_eq!(release(&fixture, "a").unwrap().previous, None);
+}
+
+#[test]
+fn forbidden_values_never_reach_an_intent() {
+    let values = "rbac: {clusterRole: {enabled: true}}";
+    let (mut ready, digest) = running();
+    edit(&mut ready, |tenant| set_values(tenant, values));
+    assert_eq!(progress(&ready), "NotAllowed 0.36.1");
+    assert_eq!(release(&ready, "a").unwrap().config.digest(), digest);
+    assert_eq!(
+        place(&mut fixture(), |tenant| set_values(tenant, values)).unwrap(),
+        "eu"
+    );
+    let mut new = fixture();
+    let placed = place(&mut new, |tenant| {
+        set_values(tenant, values);
+        tenant.spec.cluster_ref.cluster = "a".into();
+    });
+    assert!(release(&new, &placed.unwrap()).unwrap().sleeping);
+    assert_eq!(demo(&new).status.reason, "NotAllowed");
+}
+
+#[test]
+fn tenant_moves_only_within_its_runtime() {
+    let (helm, _) = running();
+    check_move(&helm, "b").unwrap();
+    assert!(check_move(&helm, "eu").unwrap_err().contains("runtime, helm"));
+    let mut process = fixture();
+    place(&mut process, |tenant| {
+        set_values(tenant, "privateNodes: {enabled: true}")
+    })
+    .unwrap();
+    assert!(check_move(&process, "a").unwrap_err().contains("runtime, process"));
+}
+
+#[test]
+fn state_in_the_cluster_excludes_quotas_and_moves() {
+    let mut fixture = fixture();
+    let policy = json!({ "metadata": meta("local"), "spec": { "backingStore": "Cluster" } });
+    fixture.put(PLACEMENT_POLICIES, &ObjectRef::cluster_scoped("local"), &policy);
+    let spec = json!({ "allowedClusters": [{ "name": "a" }], "quotas": { "user": { "requests.cpu": "1" } } });
+    let project = json!({ "metadata": meta("default"), "spec": spec });
+    fixture.put(PROJECTS, &ObjectRef::cluster_scoped("default"), &project);
+    let select = |tenant: &mut VirtualClusterInstance| {
+        tenant
+            .metadata
+            .annotations
+            .insert(ANNOTATION_PLACEMENT_POLICY.into(), "local".into());
+    };
+    assert!(place(&mut fixture, select).unwrap_err().contains("compute quotas"));
+    place(fixture.project("default", &["*"]), select).unwrap();
+    assert!(
+        check_move(&fixture, "b")
+            .unwrap_err()
+            .contains("state is stored in its host")
+    );
+}

@@ -1,0 +1,561 @@
+//! The `tenant_lifecycle` controller: maintains the status of tenant clusters and finalizes deleted ones.
+//!
+//! **Flow.** The conditions follow from the host's health, the compiled intent and the agent's observation. The phase,
+//! reason and message follow from the conditions.
+//!
+//! On deletion, the `intents` controller first removes the tenant from its host's intent. Once the agent applies that
+//! intent and no longer reports the tenant, the `deletion` module hands its key space to the `retention` controller and
+//! removes the finalizer. A vCluster is scaled to zero instead, so that its volumes stay.
+//!
+//! **Guarantees.** A tenant's key space is never fenced while its host may still run it, unless the host's `Cluster`
+//! object was removed or the deletion is forced. In that case, the fence rejects the host's writes, and the host
+//! removes the tenant when it receives its next intent.
+//!
+//! **Assumptions.** An agent reports the revision of the intent that it has applied or is applying, and every tenant
+//! that still has a process or a file.
+//!
+//! **Caveats.** A tenant whose host never returns is not deleted until the deletion is forced. Its condition
+//! explains this.
+
+mod deletion;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use hanse_api::access::limits::CLUSTER_TENANTS;
+use hanse_api::fleet::intent::TenantState;
+use hanse_api::fleet::{StoreLimits, TenantStore};
+use hanse_api::kinds::TENANT_STORES;
+use hanse_api::meta::ObjectMeta;
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::external::is_external;
+use hanse_api::tenants::virtual_cluster_instance::{simulated_gpus, simulated_nodes, store_limits};
+use hanse_api::{Condition, Conditions, Timestamp};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
+
+use self::deletion::{plan_deletion, plan_finalization};
+use super::conditions::{self, ISOLATED, ONLINE, READY, RECONCILED, SCHEDULED, STORE_LIMITED, SYNCED};
+use super::events::update_tenant;
+use super::observed_conditions::{HostState, deployed, isolated, online, ready};
+use super::template_conditions::start_blocker;
+use super::{helm, restore, sleep_status, upgrades};
+use crate::agents::intents::tenant_intent;
+use crate::cache::{Change, ManagementCache};
+use crate::metrics::LifecycleMetrics;
+
+/// Reconciler for the lifecycle of one scope's tenant clusters.
+#[derive(Debug)]
+pub struct TenantLifecycle {
+    /// Scope whose tenant clusters are reconciled.
+    pub scope: Scope,
+    /// Durations of wakes and failovers.
+    pub metrics: LifecycleMetrics,
+}
+
+/// A step of the `tenant_lifecycle` controller.
+#[derive(Debug)]
+pub enum Step {
+    /// Writes the tenant cluster's status.
+    UpdateStatus {
+        /// The tenant cluster before the change.
+        before: Arc<VirtualClusterInstance>,
+        /// Namespace and name of the tenant cluster.
+        object_ref: ObjectRef,
+        /// The tenant cluster, with its new status.
+        tenant: Box<VirtualClusterInstance>,
+        /// Revision of the tenant cluster that the plan is based on.
+        revision: i64,
+    },
+    /// Applies limits to the key space.
+    SetLimits {
+        /// Namespace and name of the tenant cluster.
+        object_ref: ObjectRef,
+        /// The `TenantStore`, with the new limits.
+        store: Box<TenantStore>,
+        /// Revision of the `TenantStore` that the plan is based on.
+        revision: i64,
+    },
+    /// Takes the next step of the tenant cluster's deletion.
+    Delete(deletion::Step),
+}
+
+#[async_trait]
+impl Reconciler for TenantLifecycle {
+    type Cache = ManagementCache;
+    type Key = ObjectRef;
+    type Step = Step;
+
+    const NAME: &'static str = "tenant_lifecycle";
+
+    fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
+        let mut object_refs: Vec<ObjectRef> = match change {
+            Change::Tenant(object_ref) | Change::Store(object_ref, _) => vec![object_ref.clone()],
+            Change::Intent(cluster) | Change::Observation(cluster) => active_or_reported(cache, cluster),
+            Change::Cluster(cluster) => cache
+                .hosted_by(cluster)
+                .map(|(object_ref, _)| object_ref.clone())
+                .collect(),
+            Change::Region(_) => return self.keys(cache),
+            Change::Template { .. } | Change::Policy(_) => Vec::new(),
+            Change::Project(_)
+            | Change::Server(_)
+            | Change::Lease(_)
+            | Change::Role(_)
+            | Change::Space { .. }
+            | Change::SpaceTemplate(_)
+            | Change::App(_)
+            | Change::SessionState(_) => Vec::new(),
+        };
+        object_refs.retain(|object_ref| cache.scope_of_tenant(object_ref) == self.scope);
+        object_refs
+    }
+
+    fn keys(&self, cache: &ManagementCache) -> Vec<ObjectRef> {
+        let stores = cache.stores.iter().map(|(a, _)| a);
+        let mut keys: Vec<ObjectRef> = cache.tenants.iter().map(|(a, _)| a).chain(stores).cloned().collect();
+        keys.sort();
+        keys.dedup();
+        keys.retain(|object_ref| cache.scope_of_tenant(object_ref) == self.scope);
+        keys
+    }
+
+    fn plan(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        let unreadable = cache.tenants.is_unreadable(key) || cache.stores.is_unreadable(key);
+        if unreadable || cache.scope_of_tenant(key) != self.scope {
+            return Plan::converged();
+        }
+        match (cache.tenants.get(key), cache.stores.get(key)) {
+            (Some(tenant), Some(store)) if owns_store(&tenant.object, &store.object) => {
+                if tenant.object.metadata.deletion_timestamp.is_some() {
+                    return plan_deletion(cache, key, Some(tenant), store, now);
+                }
+                if store.object.spec.cluster.is_empty() {
+                    // It was restored, and waits for placement.
+                    return Plan::converged();
+                }
+                if tenant.object.status.placement.epoch > store.object.spec.epoch {
+                    // It has moved, and the cached store still names the previous host, whose reports no longer count.
+                    return Plan::converged();
+                }
+                let plan = plan_status_update(key, tenant, "status changed", |status| {
+                    compute_status(cache, key, store, now, status)
+                });
+                // Set limits last. During a rolling upgrade the store may reject them for a while, and that must not
+                // block the status.
+                match limits_step(key, &tenant.object, store) {
+                    Some(step) => plan.then("its limits have changed", step),
+                    None => plan,
+                }
+            }
+            (_, Some(store)) => plan_deletion(cache, key, None, store, now),
+            (Some(tenant), None) if tenant.object.metadata.deletion_timestamp.is_some() => {
+                plan_finalization(key, tenant, now)
+            }
+            (Some(_) | None, None) => Plan::converged(),
+        }
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        match step {
+            Step::UpdateStatus {
+                before,
+                object_ref,
+                tenant,
+                revision,
+            } => {
+                let outcome = update_tenant(ctx, object_ref, tenant, *revision, Vec::new()).await?;
+                self.metrics.observe(&before.status, &tenant.status, ctx.clock.wall());
+                Ok(outcome)
+            }
+            Step::SetLimits {
+                object_ref,
+                store,
+                revision,
+            } => {
+                let result = ctx.tenants.set_limits(&store.spec.tenant, store.spec.limits).await;
+                result.map_err(StepError::TenantStore)?;
+                ctx.update(object_ref.key(TENANT_STORES), store.as_ref(), *revision)
+                    .await
+            }
+            Step::Delete(step) => deletion::execute(ctx, step).await,
+        }
+    }
+
+    fn on_give_up(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp, failure: &str) -> Plan<Step> {
+        let Some(tenant) = cache.tenants.get(key) else {
+            return Plan::converged();
+        };
+        plan_status_update(key, tenant, "a controller gave up", |tenant| {
+            let condition = Condition::no(RECONCILED, "LifecycleFailed", failure);
+            conditions::update_status(&mut tenant.status, &tenant.metadata, now, vec![condition], false);
+        })
+    }
+}
+
+/// Returns the tenants whose status may depend on the intent or the observation of `cluster`.
+fn active_or_reported(cache: &ManagementCache, cluster: &str) -> Vec<ObjectRef> {
+    let observation = cache.observations.get_by_name(cluster);
+    let reports = observation.into_iter().flat_map(|o| &o.object.spec.tenants);
+    let reported = reports.filter_map(|report| cache.host_of(&report.tenant)).map(|store| {
+        let meta = &store.object.metadata;
+        ObjectRef::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone())
+    });
+    let active = cache.active_on(cluster).map(|(key, _)| key.clone());
+    active.chain(reported).collect()
+}
+
+/// Returns true if `store` belongs to `tenant`, and not to an earlier object of the same name.
+fn owns_store(tenant: &VirtualClusterInstance, store: &TenantStore) -> bool {
+    tenant.metadata.uid == store.spec.tenant
+}
+
+/// Returns the step that applies changed limits, if any. An invalid annotation, which the API normally rejects, leaves
+/// the limits unchanged.
+fn limits_step(
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &CachedObject<TenantStore>,
+) -> Option<Step> {
+    let limits = store_limits(&tenant.metadata).ok()?;
+    if store.object.spec.limits == limits {
+        return None;
+    }
+    let mut changed = store.object.as_ref().clone();
+    changed.spec.limits = limits;
+    Some(Step::SetLimits {
+        object_ref: object_ref.clone(),
+        store: Box::new(changed),
+        revision: store.revision,
+    })
+}
+
+fn describe_limits(limits: StoreLimits) -> String {
+    let format_limit = |limit: u64, unit: &str| (limit > 0).then(|| format!("{limit} {unit}"));
+    let parts = [
+        format_limit(limits.bytes, "bytes"),
+        format_limit(limits.keys, "keys"),
+        format_limit(limits.writes_per_second.into(), "writes per second"),
+    ];
+    let parts: Vec<String> = parts.into_iter().flatten().collect();
+    if parts.is_empty() {
+        "the store is not limited".to_owned()
+    } else {
+        format!("the store is limited to {}", parts.join(", "))
+    }
+}
+
+/// Returns the `StoreLimited` condition if limits are applied or requested.
+fn limits_condition(meta: &ObjectMeta, applied: StoreLimits) -> Option<Condition> {
+    let requested = match store_limits(meta) {
+        Ok(requested) => requested,
+        Err(errors) => {
+            let errors: Vec<&str> = errors.iter().map(|error| error.message.as_str()).collect();
+            let message = format!(
+                "{}; the limit annotations are invalid: {}",
+                describe_limits(applied),
+                errors.join("; ")
+            );
+            return Some(Condition::no(STORE_LIMITED, "InvalidAnnotation", message));
+        }
+    };
+    if requested != applied {
+        let message = format!(
+            "{}; its limits are applied once all servers run a version that supports limits",
+            describe_limits(applied)
+        );
+        return Some(Condition::no(STORE_LIMITED, "LimitsPending", message));
+    }
+    (!applied.is_none()).then(|| Condition::yes(STORE_LIMITED, "AsAnnotated", describe_limits(applied)))
+}
+
+/// Returns a plan that writes the status produced by `change`, or an empty plan if the status is unchanged.
+fn plan_status_update(
+    object_ref: &ObjectRef,
+    tenant: &CachedObject<VirtualClusterInstance>,
+    reason: &str,
+    change: impl FnOnce(&mut VirtualClusterInstance),
+) -> Plan<Step> {
+    let mut changed = tenant.object.as_ref().clone();
+    change(&mut changed);
+    if changed.status == tenant.object.status {
+        return Plan::converged();
+    }
+    let reason = format!("{reason}: {:?} {}", changed.status.phase, changed.status.reason);
+    let step = Step::UpdateStatus {
+        before: Arc::clone(&tenant.object),
+        object_ref: object_ref.clone(),
+        tenant: Box::new(changed),
+        revision: tenant.revision,
+    };
+    Plan::one(reason, step)
+}
+
+fn compute_status(
+    cache: &ManagementCache,
+    object_ref: &ObjectRef,
+    store: &CachedObject<TenantStore>,
+    now: Timestamp,
+    tenant: &mut VirtualClusterInstance,
+) {
+    let spec = &store.object.spec;
+    let host = HostState::from_cache(cache, &spec.cluster);
+    let report = cache
+        .observations
+        .get_by_name(&spec.cluster)
+        .and_then(|o| o.object.spec.tenant(&spec.tenant))
+        .filter(|report| report.epoch == spec.epoch);
+    let report = sleep_status::advance(cache, spec, report, &mut tenant.status);
+    let synced = synced_condition(cache, object_ref, tenant, &store.object);
+    if synced.is_true() {
+        tenant.status.observed_generation = tenant.metadata.generation;
+    }
+    let mut observed = vec![
+        Condition::yes(
+            SCHEDULED,
+            "ClusterChosen",
+            format!("placed on cluster {}", spec.cluster),
+        ),
+        synced,
+        deployed(&host, report),
+        ready(&host, report),
+    ];
+    observed.extend(super::settings::observe(cache.config(object_ref), tenant, report));
+    match limits_condition(&tenant.metadata, spec.limits).filter(|_| !is_external(tenant)) {
+        Some(condition) => observed.push(condition),
+        None => tenant.status.conditions.unset(STORE_LIMITED),
+    }
+    match report.filter(|_| tenant.status.helm.is_none() && !is_external(tenant)) {
+        Some(report) => observed.push(isolated(&host, report)),
+        None => tenant.status.conditions.unset(ISOLATED),
+    }
+    observed.push(online(&host, observed.is_true(READY)));
+    if let Some(version) = report.map(|r| &r.kubernetes_version).filter(|v| !v.is_empty()) {
+        tenant.status.kubernetes_version.clone_from(version);
+    }
+    sleep_status::explain(&host, tenant, &mut observed);
+    let has_no_data = restore::observe(cache, spec, now, &mut tenant.status, &mut observed);
+    let applied = match tenant.status.helm {
+        Some(_) => helm::observe(cache, object_ref, tenant, &store.object, report),
+        None if is_external(tenant) => None,
+        None => upgrades::observe(cache, object_ref, tenant, &store.object, report),
+    };
+    match applied {
+        Some(condition) => observed.push(condition),
+        None => tenant.status.conditions.unset(upgrades::CONFIGURATION_APPLIED),
+    }
+    tenant.status.online = observed.is_true(ONLINE);
+    let failed = has_no_data || !host.exists || host.online && report.is_some_and(|r| r.state == TenantState::Failed);
+    tenant.status.conditions.unset(RECONCILED);
+    conditions::update_status(&mut tenant.status, &tenant.metadata, now, observed, failed);
+    tenant.status.encryption = super::encryption::status(cache, spec);
+    crate::placement::status::observe(cache, spec, now, &mut tenant.status);
+}
+
+fn synced_condition(
+    cache: &ManagementCache,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> Condition {
+    let errors = [
+        simulated_nodes(&tenant.metadata).err(),
+        simulated_gpus(&tenant.metadata).err(),
+    ];
+    if let Some(error) = errors.into_iter().flatten().next() {
+        let message = format!("{}: {}; the default is used", error.field, error.message);
+        return Condition::no(SYNCED, "InvalidAnnotation", message);
+    }
+    if let Some(blocker) = start_blocker(tenant).or_else(|| helm::install_blocker(cache, object_ref, tenant, store)) {
+        return blocker;
+    }
+    let desired = tenant_intent(cache, object_ref, tenant, store);
+    if let Some(too_large) = crate::agents::intent_limits::condition(&desired) {
+        return too_large;
+    }
+    let written = cache.intents.get_by_name(&store.spec.cluster).is_some_and(|i| {
+        i.object
+            .spec
+            .tenants
+            .iter()
+            .any(|written| upgrades::is_same_apart_from_config(written, &desired))
+    });
+    if written {
+        return Condition::yes(SYNCED, "IntentWritten", "the agent's configuration is up to date");
+    }
+    let cluster = &store.spec.cluster;
+    let running = cache.intents.get_by_name(cluster).map(|i| &i.object.spec.tenants);
+    let is_full = running.is_some_and(|running| {
+        let live = running.iter().filter(|other| cache.host_of(&other.tenant).is_some());
+        (live.count() >= cache.capacity_of(cluster) || running.len() >= crate::agents::observation::MAX_TENANTS)
+            && running.iter().all(|other| other.tenant != desired.tenant)
+    });
+    if is_full && !tenant.status.is_asleep() && cache.clusters.get_by_name(cluster).is_some() {
+        let message = format!(
+            "cluster {cluster} runs as many tenant clusters as it may; this one starts when another one sleeps or is \
+             deleted, or when an administrator raises the cluster's annotation {}",
+            CLUSTER_TENANTS.annotation()
+        );
+        return Condition::no(SYNCED, "ClusterFull", message);
+    }
+    Condition::no(SYNCED, "IntentPending", "preparing the agent's configuration")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Fixture, START, tenant_ref, vci};
+    use hanse_api::kinds::{ANNOTATION_SIMULATED_NODES, ANNOTATION_STORE_BYTES, FINALIZER_TENANT};
+    use hanse_api::tenants::Phase;
+
+    pub(crate) const EU: &str = "eu";
+
+    fn lifecycle() -> TenantLifecycle {
+        TenantLifecycle {
+            metrics: LifecycleMetrics::default(),
+            scope: Scope::Region(EU.into()),
+        }
+    }
+
+    pub(crate) fn plan(fixture: &Fixture) -> Vec<Step> {
+        lifecycle()
+            .plan(&fixture.cache, &tenant_ref("demo"), START)
+            .steps
+            .into_iter()
+            .map(|p| p.step)
+            .collect()
+    }
+
+    /// Returns a fixture with a tenant in the intent of cluster eu, and the revision of that intent.
+    pub(crate) fn hosted() -> (Fixture, i64) {
+        let mut fixture = Fixture::new();
+        let mut demo = vci("demo");
+        demo.metadata.finalizers = vec![FINALIZER_TENANT.into()];
+        fixture.tenant(&demo).store("demo", EU);
+        let revision = fixture.intent(EU, &["demo"]);
+        (fixture, revision)
+    }
+
+    pub(crate) fn observed(fixture: &Fixture) -> VirtualClusterInstance {
+        match &plan(fixture)[..] {
+            [Step::UpdateStatus { tenant, .. }] => tenant.as_ref().clone(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn phase_reason_and_online_follow_the_agent() {
+        use TenantState::{Failed, Ready, Starting, Stopping, Unhealthy};
+        for (state, agent, phase, reason, online) in [
+            (None, true, Phase::Pending, "WaitingForAgent", false),
+            (None, false, Phase::Pending, "AgentOffline", false),
+            (Some(Starting), true, Phase::Pending, "Starting", false),
+            (Some(Ready), true, Phase::Ready, "", true),
+            (Some(Ready), false, Phase::Pending, "AgentOffline", false),
+            (Some(Unhealthy), true, Phase::Pending, "Unhealthy", false),
+            (Some(Stopping), true, Phase::Pending, "Stopping", false),
+            (Some(Failed), true, Phase::Failed, "DeployFailed", false),
+            (Some(Failed), false, Phase::Pending, "DeployFailed", false),
+        ] {
+            let (mut fixture, revision) = hosted();
+            fixture.cluster(EU, EU, agent);
+            let reports: Vec<(&str, TenantState)> = state.map(|s| ("demo", s)).into_iter().collect();
+            fixture.observed(EU, revision, &reports);
+            let status = observed(&fixture).status;
+            let case = format!("{state:?}, agent {agent}");
+            assert_eq!(
+                (status.phase, status.reason.as_str(), status.online),
+                (phase, reason, online),
+                "{case}"
+            );
+            assert_eq!(status.observed_generation, 1, "{case}");
+            let mut again = vci("demo");
+            again.status = status;
+            fixture.tenant(&again);
+            assert!(plan(&fixture).is_empty(), "{case}: the status is written once");
+        }
+    }
+
+    /// Returns the `StoreLimited` condition, if present.
+    fn limits_status(tenant: &VirtualClusterInstance) -> Option<(bool, &str, &str)> {
+        let shown = tenant.status.conditions.find(STORE_LIMITED)?;
+        Some((shown.is_true(), shown.reason.as_str(), shown.message.as_str()))
+    }
+
+    #[test]
+    fn limits_reach_the_store_and_are_shown() {
+        let (mut fixture, _) = hosted();
+        let mut limited = vci("demo");
+        let annotations = &mut limited.metadata.annotations;
+        annotations.insert(ANNOTATION_STORE_BYTES.into(), "67108864".into());
+        annotations.insert("hanse.dev/store-keys".into(), "0".into());
+        annotations.insert("hanse.dev/store-writes-per-second".into(), "0".into());
+        fixture.tenant(&limited);
+        let steps = plan(&fixture);
+        let [Step::UpdateStatus { tenant, .. }, Step::SetLimits { store, .. }] = &steps[..] else {
+            panic!("{steps:?}")
+        };
+        let (is_true, reason, message) = limits_status(tenant).unwrap();
+        assert!(
+            !is_true && reason == "LimitsPending" && message.starts_with("the store is limited to 1073741824 bytes"),
+            "{message}"
+        );
+        assert_eq!(store.spec.limits.bytes, 64 << 20);
+        // While the store has not accepted the limits, only that step is retried.
+        fixture.tenant(tenant);
+        let steps = plan(&fixture);
+        assert!(matches!(&steps[..], [Step::SetLimits { .. }]), "{steps:?}");
+        fixture.put(TENANT_STORES, &tenant_ref("demo"), store.as_ref());
+        let applied = observed(&fixture);
+        let expected = (true, "AsAnnotated", "the store is limited to 67108864 bytes");
+        assert_eq!(limits_status(&applied), Some(expected));
+        // Setting every limit to 0 removes the condition.
+        let mut free = applied.clone();
+        free.metadata
+            .annotations
+            .values_mut()
+            .for_each(|text| *text = "0".into());
+        fixture.tenant(&free);
+        let steps = plan(&fixture);
+        let [Step::UpdateStatus { tenant, .. }, Step::SetLimits { store, .. }] = &steps[..] else {
+            panic!("{steps:?}")
+        };
+        assert!(store.spec.limits.is_none());
+        fixture.tenant(tenant);
+        fixture.put(TENANT_STORES, &tenant_ref("demo"), store.as_ref());
+        assert_eq!(limits_status(&observed(&fixture)), None);
+    }
+
+    #[test]
+    fn report_with_older_epoch_is_ignored() {
+        let (mut fixture, revision) = hosted();
+        fixture.observed(EU, revision, &[("demo", TenantState::Ready)]);
+        let mut moved = fixture
+            .cache
+            .stores
+            .get(&tenant_ref("demo"))
+            .unwrap()
+            .object
+            .as_ref()
+            .clone();
+        moved.spec.epoch = 2;
+        fixture.put(TENANT_STORES, &tenant_ref("demo"), &moved);
+        assert_eq!(observed(&fixture).status.reason, "IntentPending");
+    }
+
+    #[test]
+    fn invalid_annotation_is_reported_and_generation_is_not_observed() {
+        let (mut fixture, _) = hosted();
+        let mut invalid = vci("demo");
+        invalid
+            .metadata
+            .annotations
+            .insert(ANNOTATION_SIMULATED_NODES.into(), "many".into());
+        fixture.tenant(&invalid);
+        let status = observed(&fixture).status;
+        assert_eq!(
+            (status.reason.as_str(), status.observed_generation),
+            ("InvalidAnnotation", 0)
+        );
+        assert!(status.message.contains("simulated-nodes"), "{}", status.message);
+    }
+}

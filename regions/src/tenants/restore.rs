@@ -1,0 +1,45 @@
+//! The status of a tenant cluster that is stopped for a restore (docs/design/0061-restore.md).
+
+use hanse_api::fleet::TenantStoreSpec;
+use hanse_api::fleet::intent::TenantState;
+use hanse_api::services::restore::RestorePhase;
+use hanse_api::tenants::VciStatus;
+use hanse_api::{Condition, Timestamp};
+
+use super::conditions::{DEPLOYED, ONLINE, READY, SYNCED};
+use super::sleep_status::intent_state;
+use crate::cache::ManagementCache;
+
+/// Ends the `Stopping` phase once the host has stopped the control plane, and replaces the `observed` conditions that
+/// the restore explains. Returns true for a clone that will never get its data.
+pub(crate) fn observe(
+    cache: &ManagementCache,
+    store: &TenantStoreSpec,
+    now: Timestamp,
+    status: &mut VciStatus,
+    observed: &mut [Condition],
+) -> bool {
+    let Some(restore) = status.restore.as_mut().filter(|restore| restore.holds_tenant()) else {
+        return false;
+    };
+    if restore.phase == RestorePhase::Stopping && (status.sleep.is_stopped() || has_stopped(cache, store)) {
+        restore.enter(RestorePhase::Saving, now);
+    }
+    let has_failed = restore.phase == RestorePhase::Failed;
+    let (reason, message) = match has_failed {
+        true => ("RestoreFailed", restore.message.clone()),
+        false => ("Restoring", format!("restoring snapshot {}", restore.snapshot)),
+    };
+    for condition in observed {
+        if [SYNCED, DEPLOYED, READY, ONLINE].contains(&condition.kind.as_str()) {
+            *condition = Condition::no(&condition.kind, reason, &message);
+        }
+    }
+    has_failed
+}
+
+fn has_stopped(cache: &ManagementCache, store: &TenantStoreSpec) -> bool {
+    let observation = cache.observations.get_by_name(&store.cluster);
+    let report = observation.and_then(|observation| observation.object.spec.tenant(&store.tenant));
+    intent_state(cache, store) == (false, true) && report.is_none_or(|report| report.state == TenantState::Sleeping)
+}

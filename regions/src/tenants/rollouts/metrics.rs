@@ -1,0 +1,53 @@
+//! Metrics of rollouts. They are read from the cache, so every server exports the same values.
+
+use std::sync::Arc;
+
+use hanse_api::tenants::rollout::RolloutPhase;
+use hanse_controller::SharedCache;
+use hanse_runtime::metrics::{self, MetricFamily, Registry};
+
+use crate::cache::ManagementCache;
+
+/// Exports the progress of each template's latest rollout.
+pub fn export_metrics(registry: &Registry, cache: &Arc<SharedCache<ManagementCache>>) {
+    let cache = Arc::clone(cache);
+    metrics::register_callback(registry, "rollouts", move || cache.read(families));
+}
+
+pub(super) fn families(cache: &ManagementCache) -> Vec<MetricFamily> {
+    let phases = metrics::gauge_vec(
+        "hanse_template_rollout_phase",
+        "1 for the phase of a template's latest rollout, and 0 for the other phases.",
+        &["template", "phase"],
+    );
+    let tenants = metrics::gauge_vec(
+        "hanse_template_rollout_tenants",
+        "Number of tenant clusters in a template's latest rollout, by state.",
+        &["template", "state"],
+    );
+    for (name, template) in cache.templates.iter() {
+        let Some(rollout) = &template.object.status.rollout else {
+            continue;
+        };
+        for (label, phase) in [
+            ("Progressing", RolloutPhase::Progressing),
+            ("Paused", RolloutPhase::Paused),
+            ("Complete", RolloutPhase::Complete),
+        ] {
+            let gauge = phases.with_label_values(&[name.as_str(), label]);
+            gauge.set(i64::from(rollout.phase == phase));
+        }
+        for (state, count) in [
+            ("pending", rollout.pending),
+            ("updating", rollout.batch.len()),
+            ("verified", rollout.verified),
+            ("failed", rollout.failures.len()),
+            ("skipped", rollout.skipped.len()),
+            ("render_error", rollout.render_errors),
+        ] {
+            let gauge = tenants.with_label_values(&[name.as_str(), state]);
+            gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
+        }
+    }
+    metrics::collect(&[&phases, &tenants])
+}

@@ -1,0 +1,182 @@
+//! The conditions that report how a tenant cluster's definition is honoured. None affects readiness.
+
+use hanse_api::event::Notice;
+use hanse_api::fleet::intent::{ApplyResult, TenantReport};
+use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::config::admission::definition_path;
+use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
+use hanse_api::{Condition, Conditions};
+
+/// Set to `False` if a field has no effect. Absent otherwise.
+const SPEC_SUPPORTED: &str = "SpecSupported";
+/// The objects of the definition exist inside the tenant cluster. Absent if there are none.
+const OBJECTS_SYNCED: &str = "ObjectsSynced";
+/// Set to `False` while objects that have left the definition are kept. Absent otherwise.
+pub(crate) const OBJECTS_PRUNED: &str = "ObjectsPruned";
+/// Maximum length of the list of fields in a message, in bytes.
+const MAX_LIST_BYTES: usize = 800;
+
+/// Records the range of Services once the host has the tenant cluster, removes the conditions that no longer apply, and
+/// returns the others.
+pub(crate) fn observe(
+    config: &TenantConfig,
+    tenant: &mut VirtualClusterInstance,
+    report: Option<&TenantReport>,
+) -> Vec<Condition> {
+    if hanse_api::tenants::external::is_external(tenant) {
+        return Vec::new();
+    }
+    // A vCluster uses the range of its host.
+    if report.is_some() && tenant.status.helm.is_none() && tenant.status.service_cidr.is_empty() {
+        config.service_cidr().clone_into(&mut tenant.status.service_cidr);
+    }
+    let mut current = vec![(SPEC_SUPPORTED, spec_supported(config, tenant))];
+    // A sleeping tenant cluster keeps its last result.
+    if !tenant.status.is_asleep() {
+        current.push((OBJECTS_SYNCED, objects_synced(config, report)));
+        current.push((
+            OBJECTS_PRUNED,
+            objects_pruned(report.and_then(|report| report.objects.as_ref())),
+        ));
+    }
+    for (kind, _) in current.iter().filter(|(_, condition)| condition.is_none()) {
+        tenant.status.conditions.unset(kind);
+    }
+    current.into_iter().filter_map(|(_, condition)| condition).collect()
+}
+
+fn spec_supported(config: &TenantConfig, tenant: &VirtualClusterInstance) -> Option<Condition> {
+    // Only a definition that was stored before this version can be invalid.
+    if let Some(error) = config.errors.first() {
+        let (path, field, reason) = (definition_path(tenant), &error.field, &error.message);
+        let message = format!("correct {path}.{field}, which has no effect: {reason}");
+        return Some(Condition::no(SPEC_SUPPORTED, "InvalidFields", message));
+    }
+    let paths = config.unsupported_fields(tenant);
+    let mut length = 0;
+    let fitting = paths.iter().take_while(|path| {
+        length += path.len() + ", ".len();
+        length <= MAX_LIST_BYTES
+    });
+    let listed: Vec<&str> = fitting.map(String::as_str).collect();
+    let more = if listed.len() < paths.len() { " and more" } else { "" };
+    let message = format!(
+        "these fields have no effect, because the {} runtime does not support them: {}{more}; remove them if you \
+         do not need them elsewhere",
+        tenant.status.runtime.unwrap_or_default(),
+        listed.join(", ")
+    );
+    (!paths.is_empty()).then(|| Condition::no(SPEC_SUPPORTED, "UnsupportedFields", message))
+}
+
+fn objects_synced(config: &TenantConfig, report: Option<&TenantReport>) -> Option<Condition> {
+    let result = report.and_then(|report| report.objects.as_ref());
+    Some(match result.filter(|result| result.digest == config.objects_digest) {
+        Some(result) if !result.error.is_empty() => {
+            let message = format!("{}; this is retried; if it lasts, correct the definition", result.error);
+            Condition::no(OBJECTS_SYNCED, "ObjectsFailed", message)
+        }
+        _ if config.objects_digest.is_empty() => return None,
+        Some(_) => Condition::yes(
+            OBJECTS_SYNCED,
+            "ObjectsApplied",
+            "all objects of the definition are applied",
+        ),
+        None => {
+            let message = "the objects of the definition are applied once the API server is ready";
+            Condition::unknown(OBJECTS_SYNCED, "ObjectsPending", message)
+        }
+    })
+}
+
+/// Returns the condition of a tenant cluster or space whose agent keeps objects that may hold data.
+pub(crate) fn objects_pruned(result: Option<&ApplyResult>) -> Option<Condition> {
+    let retained = &result.filter(|result| !result.retained.is_empty())?.retained;
+    let message = format!(
+        "no longer in the definition, but kept because they may hold data: {retained}; delete them with kubectl, or \
+         remove their label hanse.dev/applied to keep them for good"
+    );
+    Some(Condition::no(OBJECTS_PRUNED, "DataRetained", message))
+}
+
+/// Returns an event for each of these conditions that has become `False`.
+pub(crate) fn events(before: &VciStatus, now: &VciStatus) -> Vec<Notice> {
+    let mut events = Vec::new();
+    // The `vcluster` CLI always sets unsupported fields, so those are no cause for a warning.
+    for kind in [SPEC_SUPPORTED, OBJECTS_SYNCED, OBJECTS_PRUNED] {
+        let was_false = before.conditions.find(kind).is_some_and(Condition::is_false);
+        let failed = now.conditions.find(kind).filter(|c| c.is_false());
+        let new = failed.filter(|_| !was_false);
+        events.extend(new.map(|new| Notice::new(kind != SPEC_SUPPORTED, &new.reason, &new.message)));
+    }
+    events
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_result_for_the_current_objects_counts() {
+        for (desired, reported, error, expected) in [
+            ("", "", "", None),
+            ("", "old", "failed", None),
+            ("", "", "cannot delete", Some("False")),
+            ("new", "old", "", Some("Unknown")),
+            ("new", "old", "failed", Some("Unknown")),
+            ("new", "new", "failed", Some("False")),
+            ("new", "new", "", Some("True")),
+        ] {
+            let config = TenantConfig {
+                objects_digest: desired.into(),
+                ..TenantConfig::default()
+            };
+            let objects = Some(ApplyResult {
+                digest: reported.into(),
+                error: error.into(),
+                ..ApplyResult::default()
+            });
+            let report = TenantReport {
+                objects,
+                ..TenantReport::default()
+            };
+            let status = objects_synced(&config, Some(&report)).map(|condition| condition.status.as_str());
+            assert_eq!(status, expected, "{desired:?} {reported:?} {error:?}");
+        }
+    }
+
+    #[test]
+    fn unsupported_fields_are_listed_within_a_bound_and_cause_one_event() {
+        let config = TenantConfig {
+            unsupported: vec!["x".repeat(100); 32],
+            ..TenantConfig::default()
+        };
+        let mut tenant = VirtualClusterInstance::default();
+        let before = tenant.status.clone();
+        let condition = observe(&config, &mut tenant, None).remove(0);
+        assert!(
+            condition.message.len() < 1024 && condition.message.contains("x and more; remove"),
+            "{condition:?}"
+        );
+        tenant
+            .status
+            .conditions
+            .set(condition, 1, hanse_api::Timestamp::default());
+        assert_eq!(events(&before, &tenant.status).len(), 1);
+        assert!(events(&tenant.status, &tenant.status).is_empty());
+        assert!(observe(&TenantConfig::default(), &mut tenant, None).is_empty());
+        assert!(tenant.status.conditions.is_empty());
+    }
+
+    #[test]
+    fn service_range_is_recorded_once() {
+        let (mut config, mut tenant) = (TenantConfig::default(), VirtualClusterInstance::default());
+        observe(&config, &mut tenant, None);
+        assert_eq!(tenant.status.service_cidr, "");
+        for cidr in ["10.128.0.0/20", "10.129.0.0/20"] {
+            config.control_plane.service_cidr = cidr.into();
+            observe(&config, &mut tenant, Some(&TenantReport::default()));
+            assert_eq!(tenant.status.service_cidr, "10.128.0.0/20");
+        }
+    }
+}

@@ -1,0 +1,373 @@
+//! Upgrades of tenant clusters: the configuration that an agent is asked to run, and the status that follows from its
+//! report. The agent carries out the upgrade (docs/design/0036-runtimes-and-upgrades.md).
+//!
+//! The status records the version and the settings that last worked. An agent forgets them while the tenant sleeps, so
+//! the intent repeats them for as long as they differ from the desired ones.
+
+use std::sync::Arc;
+
+use hanse_api::event::Notice;
+use hanse_api::fleet::intent::{PreviousConfig, TenantIntent, TenantReport, TenantState, UpgradeStage};
+use hanse_api::fleet::{ClusterStatus, TenantStore};
+use hanse_api::tenants::kubernetes_version::{self as rules, Selector, Version};
+use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
+use hanse_api::{Condition, Conditions};
+use hanse_controller::{ObjectRef, SharedCache};
+use hanse_runtime::metrics::{self, MetricFamily, Registry};
+
+use crate::cache::ManagementCache;
+
+/// The control plane runs the requested version and settings. It does not affect readiness.
+pub const CONFIGURATION_APPLIED: &str = "ConfigurationApplied";
+/// Reason of that condition while the agent replaces the control plane.
+pub const UPGRADING: &str = "Upgrading";
+/// Reason of that condition until a sleeping or starting control plane can be upgraded.
+pub const PENDING: &str = "Pending";
+/// Reason of that condition once the configuration is in effect.
+pub const APPLIED: &str = "Applied";
+
+const REMEDY: &str = "correct the version or the configuration, for example with `hanse upgrade`";
+
+/// The version for a tenant's intent.
+pub(crate) struct DesiredVersion {
+    /// A release if the host's versions are known. Empty if nothing is known at all.
+    pub(crate) version: String,
+    /// Reason why the requested version is not used.
+    pub(crate) error: Option<String>,
+}
+
+pub(crate) fn desired_version(
+    cache: &ManagementCache,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> DesiredVersion {
+    let unknown = ClusterStatus::default();
+    let host = cache.clusters.get_by_name(&store.spec.cluster);
+    let host = host.map_or(&unknown, |cluster| &cluster.object.status);
+    let running = Version::parse(&tenant.status.kubernetes_version);
+    let kept = |otherwise: &str| running.map_or_else(|| otherwise.to_owned(), |running| running.to_string());
+    let Some(requested) = cache.config(object_ref).requested_version(&tenant.metadata) else {
+        return DesiredVersion {
+            version: kept(&host.default_kubernetes_version),
+            error: None,
+        };
+    };
+    let available = Version::parse_all(&host.kubernetes_versions);
+    let (version, error) = match rules::choose(requested, running, &available) {
+        Ok(chosen) if available.is_empty() && Some(chosen) != running => (requested.to_owned(), None),
+        Ok(chosen) => (chosen.to_string(), None),
+        Err(reason) => {
+            // A new tenant must not start with another version, from which the requested one may be unreachable.
+            let unavailable = Selector::parse(requested).map_or("", |_| requested);
+            let error = rules::cause("", requested, &reason).message;
+            (kept(unavailable), Some(error))
+        }
+    };
+    DesiredVersion { version, error }
+}
+
+/// Returns true if the tenant cluster requests a version that it cannot run.
+pub(crate) fn has_rejected_version(
+    cache: &ManagementCache,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> bool {
+    desired_version(cache, object_ref, tenant, store).error.is_some()
+}
+
+/// Returns `intent` with the Kubernetes version, and with the configuration that last worked if that is another one.
+pub(crate) fn with_version(
+    cache: &ManagementCache,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+    mut intent: TenantIntent,
+) -> TenantIntent {
+    intent.kubernetes_version = desired_version(cache, object_ref, tenant, store).version;
+    intent.previous = previous_config(&tenant.status, &intent);
+    intent
+}
+
+fn previous_config(status: &VciStatus, desired: &TenantIntent) -> Option<PreviousConfig> {
+    let kubernetes_version = Version::parse(&status.kubernetes_version)?.to_string();
+    let is_desired = kubernetes_version == desired.kubernetes_version && status.control_plane == desired.control_plane;
+    (!is_desired).then(|| PreviousConfig {
+        kubernetes_version,
+        control_plane: status.control_plane.clone(),
+    })
+}
+
+/// Returns true if `written` differs from `desired` at most in what the agent applies without an interruption. Other
+/// conditions report that, so the tenant cluster stays ready meanwhile.
+pub(crate) fn is_same_apart_from_config(written: &TenantIntent, desired: &TenantIntent) -> bool {
+    written.tenant == desired.tenant
+        && written.is_sleeping() == desired.is_sleeping()
+        && *written
+            == TenantIntent {
+                kubernetes_version: written.kubernetes_version.clone(),
+                control_plane: written.control_plane.clone(),
+                previous: written.previous.clone(),
+                helm: written.helm.clone(),
+                key_generation: written.key_generation,
+                objects_digest: written.objects_digest.clone(),
+                ..desired.clone()
+            }
+}
+
+/// Records the configuration that is in effect in the status of `tenant`, whose `kubernetesVersion` must be up to date.
+/// Returns the `ConfigurationApplied` condition, or nothing while a new tenant cluster starts.
+pub(crate) fn observe(
+    cache: &ManagementCache,
+    object_ref: &ObjectRef,
+    tenant: &mut VirtualClusterInstance,
+    store: &TenantStore,
+    report: Option<&TenantReport>,
+) -> Option<Condition> {
+    let DesiredVersion { version, error } = desired_version(cache, object_ref, tenant, store);
+    let desired = TenantIntent {
+        kubernetes_version: version,
+        control_plane: cache.config(object_ref).control_plane_of(tenant),
+        ..TenantIntent::default()
+    };
+    let status = &mut tenant.status;
+    let condition = condition(status, &desired, report);
+    if condition.as_ref().is_some_and(Condition::is_true) {
+        status.control_plane.clone_from(&desired.control_plane);
+    }
+    set_target_version(status, desired.kubernetes_version);
+    let Some(error) = error else { return condition };
+    let message = format!(
+        "the requested Kubernetes version is not used: {error}; request another one in the template, in vcluster.yaml \
+         or with `hanse upgrade`"
+    );
+    Some(Condition::no(CONFIGURATION_APPLIED, "InvalidVersion", message))
+}
+
+/// Records the `desired` Kubernetes version as the target, if the tenant cluster runs another one.
+pub(crate) fn set_target_version(status: &mut VciStatus, desired: String) {
+    let running = Version::parse(&status.kubernetes_version);
+    let is_other = running.is_some_and(|running| running.to_string() != desired);
+    status.target_kubernetes_version = if is_other { desired } else { String::new() };
+}
+
+fn condition(status: &VciStatus, desired: &TenantIntent, report: Option<&TenantReport>) -> Option<Condition> {
+    let no = |reason, message: String| Some(Condition::no(CONFIGURATION_APPLIED, reason, message));
+    let running = &status.kubernetes_version;
+    let applied = || {
+        let message = format!("Kubernetes {running} with the requested configuration");
+        Some(Condition::yes(CONFIGURATION_APPLIED, APPLIED, message))
+    };
+    let rolled_back = |error: &str| {
+        let message = format!("{error}; Kubernetes {running} keeps the previous configuration; {REMEDY}");
+        no("RolledBack", message)
+    };
+    let digest = desired.config_digest();
+    let failed = report.and_then(|report| report.failed_config.as_ref());
+    let failed = failed.filter(|failed| failed.digest == digest);
+    let Some(report) = report.filter(|report| !report.config_digest.is_empty()) else {
+        if let Some(failed) = failed {
+            if report.is_some_and(|report| report.state != TenantState::Failed) {
+                // The agent or the previous configuration is restarting.
+                return rolled_back(&failed.error);
+            }
+            let remedy = "if its version or configuration is the cause, change that with `hanse upgrade`";
+            let message = format!("the control plane does not start: {}; {remedy}", failed.error);
+            return no("StartFailed", message);
+        }
+        if running.is_empty() {
+            return None;
+        }
+        return match previous_config(status, desired) {
+            None => applied(),
+            Some(_) => {
+                let message = "the control plane next starts as it last ran, and is then upgraded";
+                no(PENDING, message.to_owned())
+            }
+        };
+    };
+    let is_serving = report.config_digest == digest;
+    if let Some(failed) = failed {
+        let error = &failed.error;
+        if is_serving {
+            let message = format!("the API server has the requested configuration, but {error}; {REMEDY}");
+            return no("ComponentFailed", message);
+        }
+        return rolled_back(error);
+    }
+    let stage = match (is_serving, report.upgrade) {
+        (true, None | Some(UpgradeStage::Waiting | UpgradeStage::Starting)) => return applied(),
+        (true, Some(UpgradeStage::Draining)) => "the new API server is serving, and the old one finishes its requests",
+        (true, Some(UpgradeStage::Verifying)) => "the controller manager and the scheduler are being replaced",
+        (false, Some(UpgradeStage::Starting)) => "the new API server is starting beside the old one",
+        (false, _) => "waiting for the agent to start the new API server",
+    };
+    no(UPGRADING, stage.to_owned())
+}
+
+/// Returns the event for a change of the `ConfigurationApplied` condition.
+pub(crate) fn event(before: &VciStatus, now: &VciStatus) -> Option<Notice> {
+    let old = before.conditions.find(CONFIGURATION_APPLIED);
+    let new = now.conditions.find(CONFIGURATION_APPLIED)?;
+    // The first start is not an upgrade.
+    if old.map_or(APPLIED, |old| old.reason.as_str()) == new.reason {
+        return None;
+    }
+    match new.reason.as_str() {
+        PENDING => None,
+        APPLIED => Some(Notice::normal("Upgraded", &new.message)),
+        UPGRADING => Some(Notice::normal(UPGRADING, &new.message)),
+        reason => Some(Notice::warning(reason, &new.message)),
+    }
+}
+
+/// Exports the number of tenant clusters by version and state. Every server reads the same values from its cache.
+pub fn export_metrics(registry: &Registry, cache: &Arc<SharedCache<ManagementCache>>) {
+    let cache = Arc::clone(cache);
+    metrics::register_callback(registry, "upgrades", move || cache.read(metric_families));
+}
+
+fn metric_families(cache: &ManagementCache) -> Vec<MetricFamily> {
+    let tenants = metrics::gauge_vec(
+        "hanse_tenant_configurations",
+        "Number of tenant clusters by Kubernetes version and by the reason of their ConfigurationApplied condition.",
+        &["version", "reason"],
+    );
+    for (_, tenant) in cache.tenants.iter() {
+        let status = &tenant.object.status;
+        if let Some(condition) = status.conditions.find(CONFIGURATION_APPLIED) {
+            let version = Version::parse(&status.kubernetes_version).map(|version| version.to_string());
+            let labels = [version.as_deref().unwrap_or_default(), condition.reason.as_str()];
+            tenants.with_label_values(&labels).inc();
+        }
+    }
+    metrics::collect(&[&tenants])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agents::intents::tenant_intent;
+    use crate::testing::{Fixture, START, tenant_ref, vci};
+    use hanse_api::fleet::intent::ApplyResult;
+    use hanse_api::kinds::ANNOTATION_KUBERNETES_VERSION;
+
+    /// Returns a tenant on a host that has three versions. Empty arguments are absent.
+    fn hosted(running: &str, requested: &str) -> (Fixture, VirtualClusterInstance, TenantStore) {
+        let (mut fixture, mut tenant) = (Fixture::new(), vci("a"));
+        fixture.cluster_with("eu", "eu", |_, status| {
+            status.kubernetes_versions = ["1.35.0", "1.34.3", "1.33.4"].map(String::from).to_vec();
+            status.default_kubernetes_version = "1.34.3".into();
+        });
+        tenant.status.kubernetes_version = running.into();
+        if !requested.is_empty() {
+            let annotations = &mut tenant.metadata.annotations;
+            annotations.insert(ANNOTATION_KUBERNETES_VERSION.into(), requested.into());
+        }
+        fixture.tenant(&tenant).store("a", "eu");
+        let store = fixture.cache.stores.get(&tenant_ref("a")).unwrap();
+        let store = store.object.as_ref().clone();
+        (fixture, tenant, store)
+    }
+
+    #[test]
+    fn tenant_changes_its_version_only_on_a_valid_request() {
+        for (running, requested, version, previous, reason) in [
+            ("", "", "1.34.3", None, None),
+            ("", "1.33", "1.33.4", None, None),
+            ("", "1.30", "1.30", None, Some("InvalidVersion")),
+            ("v1.33.4", "", "1.33.4", None, Some(APPLIED)),
+            ("v1.34.1", "1.34", "1.34.1", None, Some(APPLIED)),
+            ("v1.33.4", "1.34", "1.34.3", Some("1.33.4"), Some(PENDING)),
+            ("v1.33.4", "1.35", "1.33.4", None, Some("InvalidVersion")),
+            ("v1.34.3", "1.33", "1.34.3", None, Some("InvalidVersion")),
+        ] {
+            let (fixture, mut tenant, store) = hosted(running, requested);
+            let intent = tenant_intent(&fixture.cache, &tenant_ref("a"), &tenant, &store);
+            let condition = observe(&fixture.cache, &tenant_ref("a"), &mut tenant, &store, None);
+            let actual = (
+                intent.kubernetes_version.as_str(),
+                intent
+                    .previous
+                    .as_ref()
+                    .map(|config| config.kubernetes_version.as_str()),
+                condition.as_ref().map(|condition| condition.reason.as_str()),
+            );
+            assert_eq!(actual, (version, previous, reason), "{running} to {requested}");
+        }
+    }
+
+    #[test]
+    fn settings_are_recorded_only_once_they_work() {
+        use UpgradeStage::{Draining, Starting, Verifying};
+        for (serving, upgrade, failed, reason) in [
+            ("", None, None, PENDING),
+            ("", None, Some("new"), "StartFailed"),
+            ("", Some(Starting), Some("new"), "RolledBack"),
+            ("old", None, None, UPGRADING),
+            ("old", Some(Starting), None, UPGRADING),
+            ("old", None, Some("earlier"), UPGRADING),
+            ("old", None, Some("new"), "RolledBack"),
+            ("new", Some(Draining), None, UPGRADING),
+            ("new", Some(Verifying), None, UPGRADING),
+            ("new", None, Some("new"), "ComponentFailed"),
+            ("new", None, None, APPLIED),
+        ] {
+            let (fixture, mut tenant, store) = hosted("v1.34.3", "");
+            tenant.status.control_plane.api_server_args = vec!["--old=true".into()];
+            let intent =
+                |tenant: &VirtualClusterInstance| tenant_intent(&fixture.cache, &tenant_ref("a"), tenant, &store);
+            let before = intent(&tenant);
+            let digest = |name: &str| {
+                if name == "new" {
+                    before.config_digest()
+                } else {
+                    name.to_owned()
+                }
+            };
+            let report = TenantReport {
+                state: if reason == "StartFailed" {
+                    TenantState::Failed
+                } else {
+                    TenantState::Starting
+                },
+                config_digest: digest(serving),
+                upgrade,
+                failed_config: failed.map(|name| ApplyResult {
+                    digest: digest(name),
+                    error: "it exited".into(),
+                    ..ApplyResult::default()
+                }),
+                ..TenantReport::default()
+            };
+            let condition = observe(&fixture.cache, &tenant_ref("a"), &mut tenant, &store, Some(&report));
+            assert_eq!(condition.unwrap().reason, reason, "{report:?}");
+            let after = intent(&tenant);
+            assert_eq!(after.previous.is_none(), reason == APPLIED, "{report:?}");
+            assert!(is_same_apart_from_config(&before, &after));
+        }
+    }
+
+    #[test]
+    fn upgrades_and_their_failures_are_events() {
+        let status = |reason: &'static str| {
+            let mut status = VciStatus::default();
+            if !reason.is_empty() {
+                let condition = Condition::no(CONFIGURATION_APPLIED, reason, "");
+                status.conditions.set(condition, 1, START);
+            }
+            status
+        };
+        for (before, now, expected) in [
+            ("", APPLIED, None),
+            (APPLIED, UPGRADING, Some(("Normal", UPGRADING))),
+            (UPGRADING, UPGRADING, None),
+            (UPGRADING, APPLIED, Some(("Normal", "Upgraded"))),
+            (UPGRADING, "RolledBack", Some(("Warning", "RolledBack"))),
+        ] {
+            let event = event(&status(before), &status(now));
+            assert_eq!(event.as_ref().map(|e| (e.event_type.as_str(), &*e.reason)), expected);
+        }
+    }
+}

@@ -1,0 +1,312 @@
+//! Enrols real nodes, and relays connections between each node and the agent that hosts its tenant cluster.
+//!
+//! A node's tenant comes from its credential, and a tenant's host from this server's cache. Neither end names the
+//! other's identity, so a node reaches only its own API server, and an agent only the nodes of its own tenants.
+
+mod budget;
+#[cfg(test)]
+mod tests;
+
+use super::agent_sync::{list_local, server_list};
+use super::tunnel_handlers::TunnelHandlers;
+use async_trait::async_trait;
+use budget::Budget;
+use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_CREDENTIALS, REVOKED_KEYS, SERVERS};
+use hanse_api::nodes::NodeClaim;
+use hanse_api::nodes::join::{NodeBootstrap, cluster_dns};
+use hanse_nodes::credentials::{self, CredentialError};
+use hanse_regions::{Regions, tenant_pki};
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::metrics::{self, GaugeGuard, IntCounterVec, IntGaugeVec, Registry};
+use hanse_runtime::pki::Ca;
+use hanse_runtime::seal::{SealError, Sealer};
+use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
+use hanse_state::objects::{ObjectError, ObjectEvent, Objects};
+use hanse_tunnel::{
+    DialError, DialHead, EnrolledNode, EnrolmentToken, Hub, NodeEnrolments, NodeEvents, NodeGrant, NodeRejection,
+    TunnelIo, Upstream,
+};
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// Interval at which an open connection checks that its tenant has not moved to another host.
+const HOST_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Delay before a watch is restarted.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum length of the address that an agent asks for: a DNS name and a port.
+const MAX_ADDRESS_BYTES: usize = 260;
+
+/// What the relay needs to know about tenant clusters.
+trait Tenants: Send + Sync {
+    /// Returns the host cluster and host epoch of `tenant`.
+    fn host(&self, tenant: &str) -> Option<(String, u64)>;
+    /// Returns the sealed keys of `tenant`, and its range of Services.
+    fn settings(&self, tenant: &str) -> Option<(String, String)>;
+}
+
+impl Tenants for OnceLock<Regions> {
+    fn host(&self, tenant: &str) -> Option<(String, u64)> {
+        self.get()?.hosts().host(tenant)
+    }
+
+    fn settings(&self, tenant: &str) -> Option<(String, String)> {
+        self.get()?.cache().read(|cache| {
+            let object_ref = cache.tenant_ref(tenant)?;
+            let (vci, store) = cache.placed(object_ref)?;
+            let control_plane = cache.config(object_ref).control_plane_of(&vci.object);
+            Some((store.spec.sealed_pki.clone(), control_plane.service_cidr))
+        })
+    }
+}
+
+struct Metrics {
+    enrolments: IntCounterVec,
+    dials: IntCounterVec,
+    connections: IntGaugeVec,
+}
+
+impl Metrics {
+    fn new(registry: &Registry) -> Self {
+        let enrolments = metrics::counter_vec("hanse_node_enrolments_total", "Join requests of nodes.", &["result"]);
+        let dials = metrics::counter_vec(
+            "hanse_node_relay_dials_total",
+            "Requests for connections to and from nodes.",
+            &["direction", "result"],
+        );
+        let connections = metrics::gauge_vec(
+            "hanse_node_relay_connections",
+            "Open connections to and from nodes.",
+            &["direction"],
+        );
+        Self {
+            enrolments: metrics::register(registry, enrolments),
+            dials: metrics::register(registry, dials),
+            connections: metrics::register(registry, connections),
+        }
+    }
+}
+
+/// The connections of one direction.
+struct Direction {
+    label: &'static str,
+    budget: Budget,
+}
+
+impl Direction {
+    fn new(label: &'static str) -> Self {
+        let budget = Budget::default();
+        Self { label, budget }
+    }
+}
+
+/// The server's decisions about nodes.
+struct NodeRelay {
+    objects: Objects,
+    tenants: Arc<dyn Tenants>,
+    ca: Arc<Ca>,
+    sealer: Sealer,
+    clock: SharedClock,
+    metrics: Metrics,
+    from_node: Direction,
+    to_node: Direction,
+}
+
+/// Lets `hub` serve nodes until the server shuts down.
+pub(crate) fn start(hub: &Hub, handlers: &TunnelHandlers, registry: &Registry, supervisor: &Supervisor) {
+    let relay = NodeRelay {
+        objects: handlers.objects.clone(),
+        tenants: Arc::clone(&handlers.regions) as _,
+        ca: Arc::clone(&handlers.authority.ca),
+        sealer: handlers.join_handler.keyring.sealer(),
+        clock: Arc::clone(&handlers.clock),
+        metrics: Metrics::new(registry),
+        from_node: Direction::new("from_node"),
+        to_node: Direction::new("to_node"),
+    };
+    relay.serve(hub, supervisor);
+    let hub = hub.clone();
+    metrics::register_callback(registry, "node_sessions", move || {
+        let count = u64::try_from(hub.node_count()).unwrap_or(u64::MAX);
+        let help = "Nodes that are connected to this server.";
+        vec![metrics::gauge_value("hanse_node_sessions", help, count)]
+    });
+}
+
+/// Disconnects each node whose object of this kind is deleted. It watches the local replica, so it needs no quorum.
+async fn follow_deletions(objects: Objects, kind: KindName, hub: Hub, clock: SharedClock) -> Infallible {
+    loop {
+        if let Err(error) = watch_deletions(&objects, &kind, &hub).await {
+            tracing::debug!(kind = kind.plural, %error, "cannot watch for deleted nodes; will retry");
+        }
+        clock.sleep(RETRY_INTERVAL).await;
+    }
+}
+
+async fn watch_deletions(objects: &Objects, kind: &KindName, hub: &Hub) -> Result<(), ObjectError> {
+    let watch = objects.watch(kind, None, 0).await;
+    // This covers the deletions that happened while there was no watch.
+    hub.recheck_nodes(None);
+    let mut watch = watch?;
+    while let Some(event) = watch.next().await {
+        match event? {
+            ObjectEvent::Deleted { old, .. } if kind.plural == NODE_CREDENTIALS.plural => {
+                hub.recheck_nodes(Some(&old.name));
+            }
+            ObjectEvent::Deleted { old, .. } => match hanse_api::json::from_slice::<NodeClaim>(&old.value) {
+                Ok(claim) => hub.recheck_nodes(Some(&claim.metadata.uid)),
+                Err(_unknown_uid) => hub.recheck_nodes(None),
+            },
+            ObjectEvent::Put { .. } | ObjectEvent::Progress { .. } => {}
+            ObjectEvent::Expired { .. } => break,
+        }
+    }
+    Ok(())
+}
+
+impl NodeRelay {
+    fn serve(self, hub: &Hub, supervisor: &Supervisor) {
+        for kind in [NODE_CREDENTIALS, NODE_CLAIMS] {
+            let stop = supervisor.shutdown_token().phase(TaskKind::Session.phase());
+            let follow = follow_deletions(self.objects.clone(), kind, hub.clone(), Arc::clone(&self.clock));
+            supervisor.spawn(TaskKind::Session, format!("deleted {}", kind.plural), async move {
+                stop.run_until_cancelled(follow).await;
+                Ok(())
+            });
+        }
+        hub.serve_nodes(Arc::new(self));
+    }
+
+    async fn enrol_node(&self, token: &EnrolmentToken, csr_pem: &str) -> Result<EnrolledNode, CredentialError> {
+        let (ca, sealer) = (&*self.ca, &self.sealer);
+        let enrolment = credentials::enrol(&self.objects, ca, sealer, token, csr_pem, self.clock.wall()).await?;
+        let Some((sealed_pki, service_cidr)) = self.tenants.settings(&enrolment.tenant) else {
+            return Err(CredentialError::NoTenant(enrolment.bootstrap.name));
+        };
+        let pki = tenant_pki::open(&self.sealer, &enrolment.tenant, &sealed_pki).map_err(|_| SealError::Open)?;
+        let servers = list_local(&self.objects, &SERVERS).await?;
+        let revoked = list_local(&self.objects, &REVOKED_KEYS).await?;
+        let bootstrap = NodeBootstrap {
+            ca_pem: pki.ca.cert.clone(),
+            cluster_dns: cluster_dns(&service_cidr).to_string(),
+            servers: server_list(&servers, &revoked),
+            ..enrolment.bootstrap
+        };
+        Ok(EnrolledNode {
+            cert_pem: enrolment.cert_pem,
+            ca_pem: self.ca.cert_pem().to_owned(),
+            join_info: serde_json::json!(bootstrap).to_string().into(),
+        })
+    }
+
+    fn host(&self, tenant: &str) -> Result<(String, u64), DialError> {
+        let unknown = || DialError::Unavailable("this server knows of no host of the tenant cluster".to_owned());
+        self.tenants.host(tenant).ok_or_else(unknown)
+    }
+
+    /// Runs `dial` within the limits. The connection ends once `host` no longer hosts `tenant` at that epoch.
+    async fn connect(
+        &self,
+        direction: &Direction,
+        tenant: &str,
+        host: &(String, u64),
+        dial: impl Future<Output = Result<TunnelIo, DialError>>,
+    ) -> Result<Upstream, DialError> {
+        let permit = direction.budget.acquire(&host.0, tenant).ok_or_else(|| {
+            DialError::Unavailable("the tenant cluster has too many connections to and from its nodes".to_owned())
+        })?;
+        let io = dial.await?;
+        let counted = GaugeGuard::new(&self.metrics.connections.with_label_values(&[direction.label]));
+        let (tenants, clock) = (Arc::clone(&self.tenants), Arc::clone(&self.clock));
+        let (tenant, host) = (tenant.to_owned(), Some(host.clone()));
+        let until = Box::pin(async move {
+            let _held = (permit, counted);
+            while tenants.host(&tenant) == host {
+                clock.sleep(HOST_CHECK_INTERVAL).await;
+            }
+        });
+        Ok(Upstream { io, until })
+    }
+
+    async fn connect_node(&self, hub: &Hub, node: &NodeGrant) -> Result<Upstream, DialError> {
+        let host = self.host(&node.tenant)?;
+        let dial = hub.dial_api_server(&host.0, &node.tenant);
+        self.connect(&self.from_node, &node.tenant, &host, dial).await
+    }
+
+    async fn connect_agent(&self, hub: &Hub, cluster: &str, head: DialHead) -> Result<Upstream, DialError> {
+        let host = self.host(&head.tenant)?;
+        if head.epoch > host.1 {
+            let reason = format!("this server does not know host epoch {} yet", head.epoch);
+            return Err(DialError::Unavailable(reason));
+        }
+        if host.0 != cluster || host.1 != head.epoch {
+            let reason = format!(
+                "cluster {cluster} does not host the tenant cluster at epoch {}",
+                head.epoch
+            );
+            return Err(DialError::Failed(reason));
+        }
+        if !(1..=MAX_ADDRESS_BYTES).contains(&head.address.len()) {
+            return Err(DialError::Failed("the address must be host:port".to_owned()));
+        }
+        let node = NodeGrant {
+            tenant: head.tenant,
+            name: head.node,
+        };
+        let dial = hub.dial_from_node(&node, &head.address);
+        self.connect(&self.to_node, &node.tenant, &host, dial).await
+    }
+
+    fn count(&self, direction: &Direction, outcome: Result<Upstream, DialError>) -> Result<Upstream, DialError> {
+        let result = match &outcome {
+            Ok(_) => "connected",
+            Err(DialError::Unavailable(_)) => "unavailable",
+            Err(DialError::Failed(_)) => "failed",
+        };
+        self.metrics.dials.with_label_values(&[direction.label, result]).inc();
+        outcome
+    }
+}
+
+#[async_trait]
+impl NodeEnrolments for NodeRelay {
+    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<EnrolledNode, NodeRejection> {
+        let rejection = |error: CredentialError| NodeRejection {
+            message: error.to_string(),
+            retryable: error.retryable(),
+        };
+        let token = EnrolmentToken::parse(token).map_err(|_| rejection(CredentialError::InvalidToken))?;
+        let outcome = self.enrol_node(&token, csr_pem).await;
+        let result = match &outcome {
+            Ok(_) => "enrolled",
+            Err(CredentialError::Used(_)) => "reused",
+            Err(error) if error.retryable() => "unavailable",
+            Err(_) => "rejected",
+        };
+        self.metrics.enrolments.with_label_values(&[result]).inc();
+        match &outcome {
+            Ok(_) => tracing::info!(claim = token.id(), "enrolled a node"),
+            Err(error) => tracing::warn!(claim = token.id(), error = error_chain(error), "rejected a node"),
+        }
+        outcome.map_err(rejection)
+    }
+}
+
+#[async_trait]
+impl NodeEvents for NodeRelay {
+    async fn authorize(&self, claim: &str, key_sha256: &str) -> Result<Option<NodeGrant>, String> {
+        let decided = credentials::authorize(&self.objects, claim, key_sha256).await;
+        decided.map_err(|error| error.to_string())
+    }
+
+    async fn node_dial(&self, hub: &Hub, node: &NodeGrant) -> Result<Upstream, DialError> {
+        let outcome = self.connect_node(hub, node).await;
+        self.count(&self.from_node, outcome)
+    }
+
+    async fn agent_dial(&self, hub: &Hub, cluster: &str, head: DialHead) -> Result<Upstream, DialError> {
+        let outcome = self.connect_agent(hub, cluster, head).await;
+        self.count(&self.to_node, outcome)
+    }
+}

@@ -1,0 +1,181 @@
+//! The reconciler. Its key is the name of a project.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use hanse_api::access::Project;
+use hanse_api::meta::Condition;
+use hanse_api::services::argocd::{ArgoCdSpec, CONDITION_SYNCED};
+use hanse_api::{Conditions, Timestamp};
+use hanse_controller::{CachedObject, Manager, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
+
+use crate::access::{Access, ENABLE_AGAIN};
+use crate::cache::{ArgoCdCache, Tenant};
+use crate::deps::ArgoCd;
+use crate::error::{Problem, problem, split};
+use crate::registration::Destination;
+use crate::sync::{Desired, DestinationSync};
+
+/// Interval between the passes of a project whose condition is false.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of a project's former destinations that wait for the removal of their Secrets. The Secrets of further
+/// ones are left behind.
+const MAX_FORMER_DESTINATIONS: usize = 3;
+
+/// The work for one project.
+#[derive(Debug)]
+pub struct SyncProject {
+    name: String,
+    project: Option<CachedObject<Project>>,
+    /// `None` if the integration is disabled.
+    desired: Option<Result<Desired, Problem>>,
+    /// Former destinations, each with true if its cluster still exists.
+    former: Vec<(Destination, bool)>,
+}
+
+/// Returns the UID of the cluster in which Argo CD runs, and the tenant cluster if it is one.
+fn locate<'a>(cache: &'a ArgoCdCache, project: &str, spec: &ArgoCdSpec) -> Option<(&'a str, Option<&'a Tenant>)> {
+    if spec.virtual_cluster_instance.is_empty() {
+        return Some((&cache.clusters.get_by_name(&spec.cluster)?.object.metadata.uid, None));
+    }
+    let tenant = cache.tenant(project, &spec.virtual_cluster_instance)?;
+    Some((&tenant.uid, Some(tenant)))
+}
+
+fn desired(cache: &ArgoCdCache, project: &Project, spec: ArgoCdSpec) -> Result<Desired, Problem> {
+    let name = &project.metadata.name;
+    let message = format!("it is not recorded who enabled the integration; {ENABLE_AGAIN}");
+    let status = project.status.argo_cd.as_ref();
+    let status = status.ok_or_else(|| problem("Forbidden", message))?;
+    let message = "the cluster that spec.argoCD names does not exist; create it, or correct the name";
+    let (uid, tenant) = locate(cache, name, &spec).ok_or_else(|| problem("DestinationNotFound", message))?;
+    Ok(Desired {
+        destination: Destination {
+            project: name.clone(),
+            project_uid: project.metadata.uid.clone(),
+            spec,
+            cluster_uid: uid.to_owned(),
+        },
+        enabled_by: status.enabled_by.clone(),
+        is_ready: tenant.is_none_or(|tenant| tenant.is_ready),
+        readers: tenant.map(|tenant| tenant.subjects.clone()).unwrap_or_default(),
+        tenants: cache.imported(name),
+    })
+}
+
+/// Registers the controller.
+pub fn register(manager: &mut Manager, argocd: ArgoCd) {
+    let cache = manager.cache(ArgoCdCache::default());
+    manager.on_fleet_lease(move |tenure| tenure.run(&cache, argocd.clone()));
+}
+
+#[async_trait]
+impl Reconciler for ArgoCd {
+    type Cache = ArgoCdCache;
+    type Key = String;
+    type Step = SyncProject;
+
+    const NAME: &'static str = "argocd";
+    /// Bounds the delay for what is not watched: users, teams, roles, and the Secrets themselves.
+    const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+
+    fn affected_keys(&self, _cache: &ArgoCdCache, project: &String) -> Vec<String> {
+        vec![project.clone()]
+    }
+
+    fn keys(&self, cache: &ArgoCdCache) -> Vec<String> {
+        cache.project_names()
+    }
+
+    fn plan(&self, cache: &ArgoCdCache, name: &String, now: Timestamp) -> Plan<SyncProject> {
+        let project = cache.projects.get_by_name(name);
+        let project = project.filter(|project| project.object.metadata.deletion_timestamp.is_none());
+        let desired = project.and_then(|project| {
+            let spec = project.object.spec.argo_cd.if_enabled()?.clone();
+            Some(desired(cache, &project.object, spec))
+        });
+        let current = desired.iter().flatten().next().map(|desired| desired.destination.id());
+        let mut former = Vec::new();
+        for (id, registration) in cache.registrations.iter() {
+            let destination = &registration.object.spec.destination;
+            if destination.project == *name && Some(&id.name) != current.as_ref() {
+                let cluster = locate(cache, name, &destination.spec);
+                let exists = cluster.is_some_and(|(uid, _)| uid == destination.cluster_uid);
+                former.push((destination.clone(), exists));
+            }
+        }
+        let condition = project.and_then(|project| project.object.status.conditions.find(CONDITION_SYNCED));
+        if desired.is_none() && former.is_empty() && condition.is_none() {
+            return Plan::converged();
+        }
+        let step = SyncProject {
+            name: name.clone(),
+            project: project.cloned(),
+            desired,
+            former,
+        };
+        let is_failing = condition.is_some_and(|condition| !condition.is_true());
+        Plan::one("the state of the integration changed", step)
+            .with_requeue(is_failing.then(|| now.plus(RETRY_INTERVAL)))
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &SyncProject) -> Result<StepOutcome, StepError> {
+        let access = Access {
+            deps: self,
+            ctx,
+            project: &step.name,
+        };
+        let mut retired = Vec::new();
+        for (destination, exists) in &step.former {
+            let mut pass = DestinationSync::start(access, destination).await?;
+            pass.retire().await?;
+            retired.push((pass, !exists || retired.len() >= MAX_FORMER_DESTINATIONS));
+        }
+        let mut result = match &step.desired {
+            Some(Ok(desired)) => {
+                let pass = DestinationSync::start(access, &desired.destination).await?;
+                Some(split(pass.register(desired).await)?)
+            }
+            Some(Err(problem)) => Some(Err(problem.clone())),
+            None => None,
+        };
+        for (pass, leave_secrets) in retired {
+            if let Err(cause) = split(pass.remove(leave_secrets).await)? {
+                let message = format!("Secrets with revoked keys remain at a former destination: {cause}");
+                match &mut result {
+                    Some(Ok(summary)) => *summary = format!("{summary}; {message}"),
+                    Some(Err(_)) => {}
+                    None => result = Some(Err(problem("RemovalPending", message))),
+                }
+            }
+        }
+        match &step.project {
+            Some(project) => report(ctx, project, result).await,
+            None => Ok(StepOutcome::Converged),
+        }
+    }
+}
+
+/// Sets the project's condition, or removes it if there is no result.
+async fn report(
+    ctx: &StepCtx,
+    project: &CachedObject<Project>,
+    result: Option<Result<String, Problem>>,
+) -> Result<StepOutcome, StepError> {
+    let mut conditions = project.object.status.conditions.clone();
+    if let Some(result) = result {
+        let condition = match result {
+            Ok(message) => Condition::yes(CONDITION_SYNCED, "Synced", message),
+            Err(Problem { reason, message }) => Condition::no(CONDITION_SYNCED, reason, message),
+        };
+        conditions.set(condition, project.object.metadata.generation, ctx.clock.wall());
+    } else {
+        conditions.unset(CONDITION_SYNCED);
+    }
+    if conditions == project.object.status.conditions {
+        return Ok(StepOutcome::Converged);
+    }
+    let mut changed = Project::clone(&project.object);
+    changed.status.conditions = conditions;
+    ctx.update(key_of(&changed), &changed, project.revision).await
+}

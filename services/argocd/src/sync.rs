@@ -1,0 +1,245 @@
+//! One pass over a destination. Revocation needs only the store, and comes before any request to the destination.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use hanse_api::access::access_key::access_key;
+use hanse_api::access::{AccessKey, AccessKeySpec, Grantor, KeyReference, Subject};
+use hanse_api::kinds::{ACCESS_KEYS, ARGOCD_REGISTRATIONS};
+use hanse_api::tenants::sleep::annotations::IGNORE_ACTIVITY;
+use hanse_controller::{StepError, StepOutcome, key_of};
+use hanse_runtime::pki::sha256_hex;
+use hanse_state::objects::{ObjectKey, Op, Stored};
+
+use crate::access::Access;
+use crate::cache::Tenants;
+use crate::client::{Client, unavailable};
+use crate::error::{Problem, SyncError, problem, split};
+use crate::keys::{self, Rotation};
+use crate::registration::{Destination, Registration, RegistrationSpec};
+use crate::secret::{self, Secret};
+
+/// Maximum number of registered tenant clusters of one project.
+const MAX_TENANTS: usize = 500;
+/// Time after which the Secrets at a former destination are left behind. Their keys are already revoked.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// What a project asks for.
+#[derive(Debug)]
+pub(crate) struct Desired {
+    pub(crate) destination: Destination,
+    pub(crate) enabled_by: Grantor,
+    /// False for a tenant cluster that is asleep or starting.
+    pub(crate) is_ready: bool,
+    /// Those who have access to the destination, if it is a tenant cluster.
+    pub(crate) readers: Vec<Subject>,
+    /// The tenant clusters to register.
+    pub(crate) tenants: Tenants,
+}
+
+/// The keys that should exist, by the name of their tenant cluster.
+type WantedKeys = BTreeMap<String, AccessKeySpec>;
+
+/// A registration that is being brought up to date.
+pub(crate) struct DestinationSync<'a> {
+    access: Access<'a>,
+    record: Registration,
+    /// `None` until the first key is issued.
+    revision: Option<i64>,
+    /// The tenant clusters that are not registered.
+    failures: BTreeMap<String, Problem>,
+}
+
+impl<'a> DestinationSync<'a> {
+    pub(crate) async fn start(access: Access<'a>, destination: &Destination) -> Result<Self, StepError> {
+        let (ctx, id) = (access.ctx, destination.id());
+        let stored = ctx.objects.api_of(&ARGOCD_REGISTRATIONS).local().get_opt(&id).await?;
+        let (record, revision) = stored.map(|stored| (stored.object, stored.revision)).unzip();
+        let spec = RegistrationSpec {
+            destination: destination.clone(),
+            url: access.deps.external_url.trim_end_matches('/').to_owned(),
+            ..RegistrationSpec::default()
+        };
+        let new = Registration::new(&ARGOCD_REGISTRATIONS, "", id, spec);
+        Ok(Self {
+            record: record.unwrap_or_else(|| new.created(ctx.rng.uuid(), ctx.clock.wall())),
+            access,
+            revision,
+            failures: BTreeMap::new(),
+        })
+    }
+
+    /// Registers the desired tenant clusters and no others. Returns the message of the condition.
+    pub(crate) async fn register(mut self, desired: &Desired) -> Result<String, SyncError> {
+        let spec = &mut self.record.spec;
+        let is_changed = spec.retired.take().is_some() || spec.enabled_by != desired.enabled_by;
+        spec.enabled_by = desired.enabled_by.clone();
+        if is_changed && self.revision.is_some() {
+            self.commit(None).await?;
+        }
+        let allowed = split(self.access.check(&self.record.spec, &desired.readers).await)?;
+        let wanted = match allowed {
+            Ok(()) => self.wanted_keys(&desired.tenants).await?,
+            Err(_) => WantedKeys::new(),
+        };
+        self.revoke_except(&wanted).await?;
+        let written = match desired.is_ready {
+            true => split(self.write_secrets(&wanted).await)?,
+            false => Err(unavailable()),
+        };
+        allowed.and(written)?;
+        let total = desired.tenants.len();
+        let summary = format!(
+            "{} of {total} tenant clusters are registered",
+            total - self.failures.len()
+        );
+        match self.failures.first_key_value() {
+            Some((name, first)) => Err(problem(first.reason, format!("{summary}; {name}: {first}")).into()),
+            None => Ok(format!("{summary} with the URL {}", self.record.spec.url)),
+        }
+    }
+
+    /// Revokes all keys of a former destination.
+    pub(crate) async fn retire(&mut self) -> Result<(), StepError> {
+        self.revoke_except(&WantedKeys::new()).await?;
+        if self.revision.is_some() && self.record.spec.retired.is_none() {
+            self.record.spec.retired = Some(self.access.ctx.clock.wall());
+            self.commit(None).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the Secrets of a retired destination, unless they are to be left behind, and then its record.
+    pub(crate) async fn remove(mut self, leave_secrets: bool) -> Result<(), SyncError> {
+        let (ctx, Some((expected, retired))) = (self.access.ctx, self.revision.zip(self.record.spec.retired)) else {
+            return Ok(());
+        };
+        if !leave_secrets && ctx.clock.wall().since(retired) < REMOVAL_TIMEOUT {
+            self.write_secrets(&WantedKeys::new()).await?;
+        }
+        let key = ObjectKey::new(&ARGOCD_REGISTRATIONS, "", &self.record.metadata.name);
+        ctx.commit(vec![Op::Delete { key, expected }]).await?;
+        Ok(())
+    }
+
+    async fn wanted_keys(&mut self, tenants: &Tenants) -> Result<WantedKeys, StepError> {
+        let (mut wanted, mut ordered) = (WantedKeys::new(), Vec::from_iter(tenants));
+        // New tenant clusters must not displace registered ones at the limit.
+        ordered.sort_by_key(|(name, _)| !self.record.spec.keys.contains_key(*name));
+        for (name, tenant) in ordered {
+            let key = match wanted.len() < MAX_TENANTS {
+                true => split(self.access.key_for(&self.record.spec, name, tenant).await)?,
+                false => Err(problem(
+                    "LimitExceeded",
+                    format!("the limit is {MAX_TENANTS}; use another project"),
+                )),
+            };
+            match key {
+                Ok(key) => drop(wanted.insert(name.clone(), key)),
+                Err(problem) => drop(self.failures.insert(name.clone(), problem)),
+            }
+        }
+        Ok(wanted)
+    }
+
+    async fn stored_key(&self, tenant: &str) -> Result<Option<Stored<AccessKey>>, StepError> {
+        let Some(reference) = self.record.spec.keys.get(tenant) else {
+            return Ok(None);
+        };
+        let keys = self.access.ctx.objects.api::<AccessKey>().local();
+        let stored = keys.get_opt(&reference.name).await?;
+        Ok(stored.filter(|key| key.metadata.uid == reference.uid))
+    }
+
+    async fn revoke_except(&mut self, wanted: &WantedKeys) -> Result<(), StepError> {
+        for tenant in self.record.spec.keys.clone().into_keys() {
+            let stored = self.stored_key(&tenant).await?;
+            let both = stored.as_ref().zip(wanted.get(&tenant));
+            if !both.is_some_and(|(stored, wanted)| keys::is_same_binding(&stored.spec, wanted)) {
+                self.record.spec.keys.remove(&tenant);
+                self.commit(stored.map(|key| key.delete())).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_secrets(&mut self, wanted: &WantedKeys) -> Result<(), SyncError> {
+        let client = Client::new(self.access, &self.record.spec).await?;
+        let (listed, mut kept) = (client.list().await?, BTreeSet::new());
+        for (tenant, key) in wanted {
+            let name = secret::name(self.access.project, tenant);
+            if let Err(problem) = split(self.write_secret(&client, tenant, key, listed.get(&name)).await)? {
+                self.failures.insert(tenant.clone(), problem);
+            }
+            kept.insert(name);
+        }
+        for (name, secret) in &listed {
+            if !kept.contains(name) && name.starts_with(&secret::name(self.access.project, "")) {
+                client.delete(name, secret).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_secret(
+        &mut self,
+        client: &Client<'_>,
+        tenant: &str,
+        wanted: &AccessKeySpec,
+        listed: Option<&Secret>,
+    ) -> Result<(), SyncError> {
+        let (ctx, now) = (self.access.ctx, self.access.ctx.clock.wall());
+        let stored = self.stored_key(tenant).await?;
+        let (key, revision) = stored.map(|key| (key.object, key.revision)).unzip();
+        let mut key = key.unwrap_or_else(|| {
+            let suffix: String = ctx.rng.uuid().replace('-', "").chars().take(12).collect();
+            AccessKey::new(&ACCESS_KEYS, "", format!("argocd-{suffix}"), wanted.clone()).created(ctx.rng.uuid(), now)
+        });
+        let (name, uid) = (key.metadata.name.clone(), key.metadata.uid.clone());
+        if key.spec.disabled || key.metadata.deletion_timestamp.is_some() {
+            let message = format!("its access key {name} is disabled; enable it, or revoke it to get a new one");
+            return Err(problem("KeyDisabled", message).into());
+        }
+        let mut token = listed.and_then(secret::token).unwrap_or_default();
+        let delivered = token.strip_prefix(&access_key(&name, ""));
+        let delivered = delivered.map(|secret| sha256_hex(secret.as_bytes()));
+        match keys::rotation(&key.spec, delivered.as_deref(), now) {
+            Rotation::NotDue => {}
+            Rotation::TooSoon => return Err(problem("Pending", "its access key is about to be replaced").into()),
+            Rotation::Due => {
+                // Do not issue or replace a secret that the destination would reject.
+                client.write(self.render(tenant, "dry-run"), listed, true).await?;
+                let secret = ctx.rng.token();
+                token = access_key(&name, &secret);
+                keys::rotate(&mut key.spec, sha256_hex(secret.as_bytes()), delivered.as_deref(), now);
+                // A rotation by a user has bound the key to that user's credential.
+                key.spec.binding.clone_from(&wanted.binding);
+                key.metadata.labels.insert(IGNORE_ACTIVITY.into(), "true".into());
+                key.metadata.generation += i64::from(revision.is_some());
+                self.record.spec.keys.insert(tenant.into(), KeyReference { name, uid });
+                self.commit(Some(Op::put(key_of(&key), &key, revision)?)).await?;
+            }
+        }
+        let rendered = self.render(tenant, &token);
+        if !listed.is_some_and(|listed| secret::is_current(listed, &rendered)) {
+            client.write(rendered, listed, false).await?;
+        }
+        Ok(())
+    }
+
+    fn render(&self, tenant: &str, token: &str) -> Secret {
+        let spec = &self.record.spec;
+        secret::render(spec, tenant, token, self.access.deps.ca_for(&spec.url))
+    }
+
+    /// Stores the record together with the change of a key, so that no key exists that the record does not list.
+    async fn commit(&mut self, key: Option<Op>) -> Result<(), StepError> {
+        let record = ObjectKey::new(&ARGOCD_REGISTRATIONS, "", self.record.name());
+        let mut ops = vec![Op::put(record, &self.record, self.revision)?];
+        ops.extend(key);
+        if let StepOutcome::Committed(commit) = self.access.ctx.commit(ops).await? {
+            self.revision = Some(commit.revision);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,162 @@
+//! The events, and which changes of an object cause them.
+
+use hanse_api::Conditions;
+use hanse_api::access::Owner;
+use hanse_api::fleet::HostChangeReason;
+use hanse_api::json::from_slice;
+use hanse_api::kinds::{KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::meta::Condition;
+use hanse_api::services::snapshot::{Snapshot, SnapshotPhase};
+use hanse_api::services::webhook::WebhookEventType;
+use hanse_api::tenants::deleted::AUTO_DELETION_SCHEDULED;
+use hanse_api::tenants::{Phase, VciStatus, VirtualClusterInstance};
+use serde_json::{Value, json};
+
+/// Kinds whose changes can cause events.
+pub(crate) const SOURCES: [KindName; 2] = [VIRTUAL_CLUSTER_INSTANCES, SNAPSHOTS];
+/// Maximum length of a text in an event. Up to sixty copies must fit into the transaction of the cause.
+const MAX_TEXT_BYTES: usize = 1024;
+
+/// Something that has happened in a project.
+#[derive(Debug)]
+pub(crate) struct Event {
+    pub(crate) kind: WebhookEventType,
+    /// The payload's `data` object, without the project.
+    pub(crate) data: Value,
+}
+
+/// Returns the events that a change of a stored object causes. An object that cannot be decoded causes none.
+pub(crate) fn of_change(kind: KindName, old: Option<&[u8]>, new: &[u8]) -> Vec<Event> {
+    let old = old.unwrap_or(b"{}");
+    if kind == SNAPSHOTS {
+        let decoded = from_slice(old).ok().zip(from_slice(new).ok());
+        return Vec::from_iter(decoded.and_then(|(old, new)| of_snapshot(&old, &new)));
+    }
+    let decoded = from_slice::<VirtualClusterInstance>(old).ok().zip(from_slice(new).ok());
+    decoded
+        .map(|(old, new)| of_tenant(&old.status, &new))
+        .unwrap_or_default()
+}
+
+fn of_snapshot(old: &Snapshot, new: &Snapshot) -> Option<Event> {
+    let has_failed = |snapshot: &Snapshot| snapshot.status.phase == SnapshotPhase::Failed;
+    (has_failed(new) && !has_failed(old)).then(|| Event {
+        kind: WebhookEventType::SnapshotFailed,
+        data: json!({
+            "tenant": new.spec.tenant, "tenantUID": new.spec.tenant_uid, "snapshot": new.metadata.name,
+            "trigger": new.status.trigger, "message": truncated(&new.status.message),
+        }),
+    })
+}
+
+/// Returns at most three events.
+fn of_tenant(before: &VciStatus, tenant: &VirtualClusterInstance) -> Vec<Event> {
+    let (after, mut events) = (&tenant.status, Vec::new());
+    let mut add = |kind, mut data: Value| {
+        data["tenant"] = json!(tenant.metadata.name);
+        data["tenantUID"] = json!(tenant.metadata.uid);
+        data["owner"] = owner_of(tenant);
+        data["cluster"] = json!(after.placement.cluster);
+        data["region"] = json!(after.placement.region);
+        events.push(Event { kind, data });
+    };
+    let last_epoch = before.placement.history.last().map(|change| change.epoch);
+    if let Some(change) = after.placement.history.last()
+        && change.reason == HostChangeReason::Failover
+        && Some(change.epoch) != last_epoch
+    {
+        let message = format!("cluster {} was lost; failed over to cluster {}", change.from, change.to);
+        let data = json!({ "message": message, "fromCluster": change.from, "fromRegion": change.from_region });
+        add(WebhookEventType::TenantFailedOver, data);
+    }
+    match after.phase {
+        Phase::Ready if before.phase != Phase::Ready => {
+            add(
+                WebhookEventType::TenantReady,
+                json!({ "message": "the tenant cluster is ready" }),
+            );
+        }
+        Phase::Failed if before.phase != Phase::Failed => {
+            add(
+                WebhookEventType::TenantFailed,
+                json!({ "reason": truncated(&after.reason), "message": truncated(&after.message) }),
+            );
+        }
+        Phase::Ready | Phase::Failed | Phase::Pending | Phase::Sleeping => {}
+    }
+    if let Some(warning) = deletion_warning(after)
+        && deletion_warning(before).is_none_or(|old| (&old.reason, &old.message) != (&warning.reason, &warning.message))
+    {
+        let data = json!({
+            "reason": warning.reason, "message": warning.message, "deleteAt": after.deletion.scheduled_at,
+        });
+        add(WebhookEventType::TenantAutoDeletionScheduled, data);
+    }
+    events
+}
+
+/// Returns the owner with truncated names, because a member can put text of any size into that field.
+fn owner_of(tenant: &VirtualClusterInstance) -> Value {
+    let owner = tenant.spec.owner.as_ref().filter(|owner| **owner != Owner::default());
+    let owner = owner.map(|owner| Owner {
+        user: truncated(&owner.user).to_owned(),
+        team: truncated(&owner.team).to_owned(),
+    });
+    json!(owner)
+}
+
+fn truncated(text: &str) -> &str {
+    &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]
+}
+
+fn deletion_warning(status: &VciStatus) -> Option<&Condition> {
+    status.conditions.find(AUTO_DELETION_SCHEDULED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn types(kind: KindName, before: &Value, after: &Value) -> String {
+        let [old, new] = [before, after].map(|status| json!({ "status": status }).to_string());
+        let events = of_change(kind, Some(old.as_bytes()), new.as_bytes());
+        events.iter().map(|event| event.kind.as_str()).collect()
+    }
+
+    #[test]
+    fn a_member_cannot_make_an_event_large() {
+        let padding = "x".repeat(100_000);
+        let tenant = json!({
+            "spec": { "owner": { "user": "ann", "padding": padding } },
+            "status": { "phase": "Failed", "message": padding },
+        });
+        let events = of_change(VIRTUAL_CLUSTER_INSTANCES, None, tenant.to_string().as_bytes());
+        assert_eq!(events[0].data["owner"], json!({ "user": "ann" }));
+        assert!(events[0].data.to_string().len() < 2 * MAX_TEXT_BYTES);
+    }
+
+    #[test]
+    fn only_transitions_cause_events() {
+        let phase = |phase| json!({ "phase": phase });
+        let moved = |reason, epoch| json!({ "placement": { "history": [{ "reason": reason, "epoch": epoch }] } });
+        let warned = |reason: &str| {
+            let (kind, reason) = (AUTO_DELETION_SCHEDULED.into(), reason.into());
+            json!({ "conditions": [Condition { kind, reason, ..Condition::default() }] })
+        };
+        for (before, after, expected) in [
+            (phase("Pending"), phase("Ready"), "tenant.ready"),
+            (phase("Ready"), phase("Failed"), "tenant.failed"),
+            (phase("Ready"), phase("Sleeping"), ""),
+            (moved("Failover", 2), moved("Failover", 3), "tenant.failed_over"),
+            (moved("Failover", 2), moved("Drain", 3), ""),
+            (json!({}), warned("Early"), "tenant.auto_deletion_scheduled"),
+            (warned("Early"), warned("Final"), "tenant.auto_deletion_scheduled"),
+            (warned("Final"), json!({}), ""),
+        ] {
+            assert_eq!(types(VIRTUAL_CLUSTER_INSTANCES, &before, &after), expected, "{after}");
+            assert_eq!(types(VIRTUAL_CLUSTER_INSTANCES, &after, &after), "", "{after}");
+        }
+        assert_eq!(types(SNAPSHOTS, &phase("Running"), &phase("Failed")), "snapshot.failed");
+        assert_eq!(types(SNAPSHOTS, &phase("Failed"), &phase("Failed")), "");
+    }
+}

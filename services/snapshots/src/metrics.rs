@@ -1,0 +1,47 @@
+//! Metrics of snapshots.
+
+use hanse_api::services::snapshot::SnapshotTrigger;
+use hanse_runtime::metrics::{self, Histogram, IntCounter, IntCounterVec, Registry};
+
+/// Metrics of the snapshots that this server handles.
+#[derive(Clone, Debug)]
+pub struct SnapshotMetrics {
+    finished: IntCounterVec,
+    pub(crate) duration: Histogram,
+    pub(crate) abandoned: IntCounter,
+}
+
+impl SnapshotMetrics {
+    /// Creates the metrics, and exports them.
+    pub fn register(registry: &Registry) -> Self {
+        let finished = metrics::counter_vec("hanse_snapshots_total", "Finished snapshots.", &["trigger", "result"]);
+        let buckets = vec![0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0, 300.0, 900.0];
+        let duration = metrics::histogram("hanse_snapshot_duration_seconds", "Time to write a snapshot.", buckets);
+        let help = "Deleted snapshots whose file could not be deleted.";
+        let abandoned = metrics::counter("hanse_snapshot_files_abandoned_total", help);
+        let all = Self {
+            finished: metrics::register(registry, finished),
+            duration: metrics::register(registry, duration),
+            abandoned: metrics::register(registry, abandoned),
+        };
+        for trigger in [
+            SnapshotTrigger::Manual,
+            SnapshotTrigger::Schedule,
+            SnapshotTrigger::Restore,
+        ] {
+            all.finished(trigger, true).reset();
+            all.finished(trigger, false).reset();
+        }
+        all
+    }
+
+    pub(crate) fn finished(&self, trigger: SnapshotTrigger, has_completed: bool) -> IntCounter {
+        let trigger = match trigger {
+            SnapshotTrigger::Manual => "manual",
+            SnapshotTrigger::Schedule => "schedule",
+            SnapshotTrigger::Restore => "restore",
+        };
+        let result = if has_completed { "completed" } else { "failed" };
+        self.finished.with_label_values(&[trigger, result])
+    }
+}

@@ -1,0 +1,365 @@
+//! The phases of one restore. Each can be repeated from its start by another server.
+
+use super::copy::{self, Progress};
+use super::{Failure, Restores};
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use hanse_api::Reason;
+use hanse_api::fleet::TenantStore;
+use hanse_api::fleet::internal::StagingSpace;
+use hanse_api::services::restore::{RESTORED_KEY, RestorePhase, RestoreStatus};
+use hanse_api::services::snapshot::{Snapshot, SnapshotPhase, SnapshotTrigger};
+use hanse_api::services::snapshot_rules::{self, check_version};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::virtual_cluster_instance::{DEFAULT_STORE_LIMITS, store_limits};
+use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, key_of};
+use hanse_state::Access;
+use hanse_state::objects::{ObjectError, Op, Stored, retry_on_conflict};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Time limit of reading the snapshot, including the wait for a turn and for the placement of a clone.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// Time that the host has to stop the control plane.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// Time limit of the safety snapshot.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Interval between updates of the progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+impl From<ObjectError> for Failure {
+    fn from(error: ObjectError) -> Self {
+        Self::Retry(error.into())
+    }
+}
+
+fn staging_id(restore: &RestoreStatus) -> String {
+    format!("restore-{}", restore.id)
+}
+
+/// Takes the next step for the tenant cluster `key`.
+pub(super) async fn advance(restores: &Restores, ctx: &StepCtx, key: &ObjectRef) -> Result<StepOutcome, StepError> {
+    let stores = ctx.objects.api::<TenantStore>().within(&key.namespace);
+    let tenants = ctx.objects.api::<VirtualClusterInstance>().within(&key.namespace);
+    // In this order, a staging key space without an active restore belongs to one that has ended.
+    let mut store = stores.get_opt(&key.name).await?;
+    let tenant = tenants.get_opt(&key.name).await?.map(|tenant| tenant.object);
+    let restore = tenant.as_ref().and_then(|tenant| tenant.status.restore.clone());
+    let restore = restore.filter(|restore| restore.is_active());
+    let needed = restore.as_deref().map(staging_id);
+    if let Some(store) = &mut store
+        && let Some(unused) = store.spec.staging.take_if(|space| Some(&space.id) != needed.as_ref())
+    {
+        ctx.tenants
+            .drop_space(&unused.id)
+            .await
+            .map_err(StepError::TenantStore)?;
+        return ctx.commit(vec![store.update()?]).await;
+    }
+    let Some((tenant, restore)) = tenant.zip(restore) else {
+        return Ok(StepOutcome::Converged);
+    };
+    let job = Box::new(Job {
+        restores,
+        ctx,
+        key,
+        staging: Access::tenant(staging_id(&restore)),
+        target: Access::tenant(&*tenant.metadata.uid),
+        store: store.filter(|store| store.spec.tenant == tenant.metadata.uid),
+        tenant,
+        restore,
+    });
+    match job.run_phase().await {
+        Ok(outcome) => Ok(outcome),
+        Err(Failure::Retry(error)) => Err(error),
+        Err(Failure::Fatal(problem)) => Box::pin(job.fail(&problem)).await,
+    }
+}
+
+/// Returns the reason to give up a restore that has been in `phase` for `elapsed`.
+fn abort_reason(tenant: &VirtualClusterInstance, phase: RestorePhase, elapsed: Duration) -> Option<&'static str> {
+    match phase {
+        RestorePhase::Replacing | RestorePhase::Completed | RestorePhase::Failed => None,
+        _ if tenant.metadata.deletion_timestamp.is_some() => Some("the tenant cluster is being deleted"),
+        RestorePhase::Verifying if elapsed > VERIFY_TIMEOUT => {
+            Some("the snapshot was not read in time; check its storage, and that the tenant cluster has a host")
+        }
+        RestorePhase::Stopping if elapsed > STOP_TIMEOUT => {
+            Some("the host did not stop the control plane in time; check that its agent is connected")
+        }
+        RestorePhase::Saving if elapsed > SAVE_TIMEOUT => {
+            Some("the safety snapshot was not taken in time; check the storage, or use --skip-safety-snapshot")
+        }
+        RestorePhase::Verifying | RestorePhase::Stopping | RestorePhase::Saving => {
+            snapshot_rules::unsupported_reason(tenant)
+        }
+    }
+}
+
+/// An active restore, and its objects as they were at the start of the step.
+struct Job<'a> {
+    restores: &'a Restores,
+    ctx: &'a StepCtx,
+    key: &'a ObjectRef,
+    tenant: VirtualClusterInstance,
+    restore: Box<RestoreStatus>,
+    /// `None` until a clone is placed.
+    store: Option<Stored<TenantStore>>,
+    staging: Access,
+    target: Access,
+}
+
+impl Job<'_> {
+    async fn run_phase(&self) -> Result<StepOutcome, Failure> {
+        self.check_abort(&self.tenant)?;
+        let Some(store) = self.store.clone() else {
+            return Ok(StepOutcome::Converged);
+        };
+        match self.restore.phase {
+            RestorePhase::Verifying => Box::pin(self.verify(store)).await,
+            RestorePhase::Saving => Box::pin(self.commit(store)).await,
+            RestorePhase::Replacing => Box::pin(self.replace(store)).await,
+            // The `tenant_lifecycle` controller ends the `Stopping` phase.
+            RestorePhase::Stopping | RestorePhase::Completed | RestorePhase::Failed => Ok(StepOutcome::Converged),
+        }
+    }
+
+    fn check_abort(&self, tenant: &VirtualClusterInstance) -> Result<(), Failure> {
+        let elapsed = self.ctx.clock.wall().since(self.restore.phase_started_at);
+        abort_reason(tenant, self.restore.phase, elapsed).map_or(Ok(()), |reason| Err(Failure::Fatal(reason.into())))
+    }
+
+    /// Reads the snapshot into the staging key space.
+    async fn verify(&self, mut store: Stored<TenantStore>) -> Result<StepOutcome, Failure> {
+        let (ctx, restore) = (self.ctx, &self.restore);
+        let Some(_turn) = self.restores.take_turn(&self.key.namespace) else {
+            return Ok(StepOutcome::Converged);
+        };
+        let snapshot = self.snapshot(&restore.snapshot).await?;
+        let snapshot = snapshot.filter(|found| found.metadata.uid == restore.snapshot_uid);
+        let snapshot = snapshot.ok_or_else(|| Failure::Fatal("the snapshot was deleted".to_owned()))?;
+        let (id, committed) = (staging_id(restore), false);
+        store.spec.staging = Some(StagingSpace { id, committed });
+        let attempt = self.begin_attempt(&store).await?;
+        let staging = self.staging.clone().with_epoch(attempt.cast_unsigned());
+        let file = self.restores.files.read(&snapshot).await;
+        let file = file.map_err(|error| Failure::Fatal(crate::transfers::message(&error)))?;
+        let (file, progress) = (file.map_err(|error| error.to_string()), Progress::default());
+        let (tenant, is_clone) = (&snapshot.spec.tenant_uid, restore.is_clone());
+        let origin = copy::Origin { tenant, is_clone };
+        let work = copy::stage(ctx, file, &staging, &self.target, &store.spec, origin, &progress);
+        self.with_progress(Box::pin(work), &progress, snapshot.status.bytes)
+            .await??;
+        // This early check saves the tenant a restart. The one that counts is in `commit`.
+        Box::pin(self.admit()).await?;
+        let next = if restore.is_clone() {
+            RestorePhase::Saving
+        } else {
+            RestorePhase::Stopping
+        };
+        Ok(self.enter(next, Vec::new()).await?)
+    }
+
+    /// Waits for the safety snapshot, and then makes the staged data the tenant's.
+    async fn commit(&self, mut store: Stored<TenantStore>) -> Result<StepOutcome, Failure> {
+        if !Box::pin(self.is_saved()).await? {
+            return Ok(StepOutcome::Converged);
+        }
+        copy::keep_machines(self.ctx, &self.staging, &self.target).await?;
+        if self.tenant.status.helm.is_some() {
+            copy::put(self.ctx, &self.staging, RESTORED_KEY.into(), Bytes::new()).await?;
+        }
+        let Some(mut ops) = Box::pin(self.admit()).await? else {
+            return Ok(StepOutcome::Converged);
+        };
+        let (id, committed) = (staging_id(&self.restore), true);
+        store.spec.staging = Some(StagingSpace { id, committed });
+        ops.push(store.update()?);
+        Ok(self.enter(RestorePhase::Replacing, ops).await?)
+    }
+
+    /// Copies the staged data over the tenant's. A new host epoch fences earlier attempts and control planes.
+    async fn replace(&self, mut store: Stored<TenantStore>) -> Result<StepOutcome, Failure> {
+        store.spec.epoch = store.spec.epoch.saturating_add(1);
+        self.begin_attempt(&store).await?;
+        let (target, progress) = (self.target.clone().with_epoch(store.spec.epoch), Progress::default());
+        let total = self.ctx.tenants.machine().usage(&self.staging)?.live_bytes;
+        let work = copy::replace(self.ctx, &self.staging, &target, &progress);
+        self.with_progress(Box::pin(work), &progress, total).await??;
+        let stores = self.ctx.objects.api::<TenantStore>().within(&self.key.namespace);
+        let current = stores.get_opt(&self.key.name).await?;
+        let current = current.filter(|current| current.spec.epoch == store.spec.epoch);
+        let mut store = current.ok_or_else(|| self.conflict())?;
+        let (id, committed) = (staging_id(&self.restore), false);
+        store.spec.staging = Some(StagingSpace { id, committed });
+        let ops = vec![store.update()?];
+        let outcome = self.enter(RestorePhase::Completed, ops).await?;
+        self.restores.results.with_label_values(&["completed"]).inc();
+        let elapsed = self.ctx.clock.wall().since(self.restore.started_at);
+        self.restores.duration.observe(elapsed.as_secs_f64());
+        Ok(outcome)
+    }
+
+    async fn fail(&self, problem: &str) -> Result<StepOutcome, StepError> {
+        let effect = match self.restore.is_clone() {
+            true => "the clone has no data and does not start, so delete it",
+            false => "the tenant cluster's data is unchanged",
+        };
+        let change = |restore: &mut RestoreStatus| {
+            restore.enter(RestorePhase::Failed, self.ctx.clock.wall());
+            restore.message = format!("{problem}; {effect}");
+            restore.safety_snapshot.clear();
+        };
+        let outcome = self.update_status(&change, Vec::new()).await?;
+        tracing::warn!(tenant = %self.key, problem, "restore failed");
+        self.restores.results.with_label_values(&["failed"]).inc();
+        Ok(outcome)
+    }
+
+    async fn snapshot(&self, name: &str) -> Result<Option<Snapshot>, StepError> {
+        let found = self.ctx.objects.api().within(&self.key.namespace).get_opt(name).await?;
+        Ok(found.map(|snapshot| snapshot.object))
+    }
+
+    /// Requests the safety snapshot if necessary. Returns true if it has completed, or if none is wanted.
+    async fn is_saved(&self) -> Result<bool, Failure> {
+        let (name, id) = (&self.restore.safety_snapshot, &self.restore.id);
+        if name.is_empty() {
+            return Ok(true);
+        }
+        let Some(snapshot) = self.snapshot(name).await? else {
+            let bucket = TenantConfig::of(&self.tenant).snapshots.bucket;
+            let now = self.ctx.clock.wall();
+            let mut snapshot = snapshot_rules::request(&self.tenant, bucket, SnapshotTrigger::Restore, now, id.clone());
+            snapshot.metadata.name.clone_from(name);
+            snapshot.spec.description = format!("before restoring {}", self.restore.snapshot);
+            let create = Op::put(key_of(&snapshot), &snapshot, None)?;
+            self.ctx.commit(vec![create]).await?;
+            return Ok(false);
+        };
+        let problem = match snapshot.status.phase {
+            _ if snapshot.metadata.uid != *id => "its name is taken",
+            SnapshotPhase::Failed => &snapshot.status.message,
+            phase => return Ok(phase.is_finished()),
+        };
+        Err(Failure::Fatal(format!(
+            "the safety snapshot failed: {problem}; to restore without one, use --skip-safety-snapshot"
+        )))
+    }
+
+    /// Checks the staged data against the tenant's version, limits and quotas. Returns the operations that charge the
+    /// quotas, or `None` while the project's usage is not known.
+    async fn admit(&self) -> Result<Option<Vec<Op>>, Failure> {
+        let (ctx, tenant) = (self.ctx, &self.tenant);
+        let config = TenantConfig::of(tenant);
+        let version = match tenant.status.kubernetes_version.as_str() {
+            "" => config.requested_version(&tenant.metadata).unwrap_or_default(),
+            running => running,
+        };
+        check_version(&self.restore.kubernetes_version, version).map_err(Failure::Fatal)?;
+        // This read fails unless the staging key space is complete.
+        copy::get(ctx, &self.staging, RESTORED_KEY.as_bytes()).await?;
+        let usage = ctx.tenants.machine().usage(&self.staging)?;
+        let limits = store_limits(&tenant.metadata).unwrap_or(DEFAULT_STORE_LIMITS);
+        for (unit, used, limit) in [
+            ("bytes", usage.live_bytes, limits.bytes),
+            ("keys", usage.live_keys, limits.keys),
+        ] {
+            if limit != 0 && used > limit {
+                return Err(Failure::Fatal(format!(
+                    "the snapshot has {used} {unit}, but the limit is {limit}; raise the annotation \
+                     hanse.dev/store-{unit}"
+                )));
+            }
+        }
+        match hanse_quota::admit_staged(&ctx.objects, ctx.tenants.as_ref(), self.key, &self.staging).await {
+            Ok(ops) => Ok(Some(ops)),
+            Err(ObjectError::Rejected(status)) if status.reason == Reason::TooManyRequests => Ok(None),
+            Err(ObjectError::Rejected(status)) => Err(Failure::Fatal(status.message)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Runs `work`, and publishes its progress towards `total` bytes. Stops it if the restore must be given up.
+    async fn with_progress<T>(&self, work: impl Future<Output = T>, done: &Progress, total: u64) -> Result<T, Failure> {
+        let report = async {
+            loop {
+                self.ctx.clock.sleep(PROGRESS_INTERVAL).await;
+                let percent = done.load(Ordering::Relaxed).saturating_mul(100) / total.max(1);
+                match Box::pin(self.report(u32::try_from(percent.min(99)).unwrap_or_default())).await {
+                    Ok(()) => {}
+                    Err(stop @ (Failure::Fatal(_) | Failure::Retry(StepError::Fenced(_)))) => return stop,
+                    Err(Failure::Retry(error)) => tracing::debug!(%error, "cannot publish the progress of a restore"),
+                }
+            }
+        };
+        tokio::select! {
+            result = work => Ok(result),
+            failure = report => Err(failure),
+        }
+    }
+
+    async fn report(&self, percent: u32) -> Result<(), Failure> {
+        let mut tenant = self.reload().await?;
+        self.check_abort(&tenant)?;
+        if let Some(restore) = tenant.status.restore.as_mut().filter(|old| old.percent != percent) {
+            restore.percent = percent;
+            self.ctx.commit(vec![tenant.update()?]).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the tenant cluster again. Fails with a conflict unless this restore is still in the same phase.
+    async fn reload(&self) -> Result<Box<Stored<VirtualClusterInstance>>, StepError> {
+        let tenants = self.ctx.objects.api::<VirtualClusterInstance>();
+        let found = tenants.within(&self.key.namespace).get_opt(&self.key.name).await?;
+        let is_same = |now: &RestoreStatus| now.id == self.restore.id && now.phase == self.restore.phase;
+        let found = found.filter(|tenant| tenant.status.restore.as_deref().is_some_and(is_same));
+        found.map(Box::new).ok_or_else(|| self.conflict())
+    }
+
+    fn conflict(&self) -> StepError {
+        StepError::Conflict(format!("the restore of {}", self.key))
+    }
+
+    /// Stores `store` and resets the progress. Returns the revision, which is higher than that of any earlier attempt.
+    async fn begin_attempt(&self, store: &Stored<TenantStore>) -> Result<i64, StepError> {
+        let ops = vec![store.update()?];
+        match self.update_status(&|restore| restore.percent = 0, ops).await? {
+            StepOutcome::Committed(commit) => Ok(commit.revision),
+            StepOutcome::Done | StepOutcome::Converged => Err(self.conflict()),
+        }
+    }
+
+    async fn enter(&self, phase: RestorePhase, ops: Vec<Op>) -> Result<StepOutcome, StepError> {
+        let now = self.ctx.clock.wall();
+        self.update_status(&|restore| restore.enter(phase, now), ops).await
+    }
+
+    /// Commits a change of the restore's status together with `ops`.
+    async fn update_status(
+        &self,
+        change: &(dyn Fn(&mut RestoreStatus) + Sync),
+        ops: Vec<Op>,
+    ) -> Result<StepOutcome, StepError> {
+        let attempts = retry_on_conflict(|| async {
+            let mut tenant = match self.reload().await {
+                Ok(tenant) => tenant,
+                Err(error) => return Ok(Err(error)),
+            };
+            change(tenant.status.restore.get_or_insert_default());
+            let result = self.ctx.commit([ops.clone(), vec![tenant.update()?]].concat()).await;
+            match result {
+                // Only a change of the tenant cluster is retried. Stale `ops` would fail every time.
+                Err(conflict @ StepError::Conflict(_))
+                    if self.reload().await.is_ok_and(|now| now.revision != tenant.revision) =>
+                {
+                    Err(conflict)
+                }
+                result => Ok(result),
+            }
+        });
+        attempts.await?
+    }
+}

@@ -1,0 +1,178 @@
+//! The `restores` controller: restores tenant clusters from snapshots (docs/design/0061-restore.md).
+//!
+//! **Flow.** The snapshot is read into a staging key space while the tenant runs. The tenant then stops, and a safety
+//! snapshot is taken. One transaction commits the staging key space, which is then copied over the tenant's.
+//!
+//! **Guarantees.** Before that transaction, the tenant's data is unchanged. After it, the restore needs only the
+//! replicated store, so any server can finish it. Each attempt fences the earlier ones.
+//!
+//! - `job`: the phases of one restore.
+//! - `copy`: moves keys from a file or from another key space.
+//! - `rules`: decides which stored objects are restored.
+
+mod copy;
+mod external;
+mod job;
+mod rules;
+
+use crate::files::Files;
+use async_trait::async_trait;
+use hanse_api::Timestamp;
+use hanse_api::fleet::TenantStore;
+use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::services::restore::RestoreStatus;
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_controller::{Cache, Handlers, KindCache, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_runtime::metrics::{self, Histogram, IntCounterVec, MetricFamily, Registry, register};
+use hanse_state::StoreError;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval between checks while a restore waits.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of snapshots that are read at once. Each project gets one turn at a time, because its bucket may be
+/// slow on purpose.
+const MAX_READS: usize = 4;
+
+/// Reason why a phase did not finish.
+#[derive(Debug)]
+enum Failure {
+    /// The restore cannot succeed. The message is for the user.
+    Fatal(String),
+    /// The phase should be repeated.
+    Retry(StepError),
+}
+
+impl From<StepError> for Failure {
+    fn from(error: StepError) -> Self {
+        Self::Retry(error)
+    }
+}
+
+impl From<StoreError> for Failure {
+    fn from(error: StoreError) -> Self {
+        Self::Retry(StepError::TenantStore(error))
+    }
+}
+
+/// Reconciler of the restores of all tenant clusters.
+#[derive(Clone)]
+pub struct Restores {
+    files: Files,
+    /// Namespaces of the projects for which a snapshot is being read.
+    reading: Arc<Mutex<BTreeSet<String>>>,
+    results: IntCounterVec,
+    duration: Histogram,
+}
+
+impl std::fmt::Debug for Restores {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Restores").finish_non_exhaustive()
+    }
+}
+
+/// A project's turn to read a snapshot. It ends on drop.
+struct Turn<'a>(&'a Restores, &'a str);
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.0.reading.lock().remove(self.1);
+    }
+}
+
+impl Restores {
+    /// Creates the reconciler and registers its metrics.
+    pub fn new(files: Files, registry: &Registry) -> Self {
+        let help = "Restores of tenant clusters that have ended, including clones.";
+        let results = metrics::counter_vec("hanse_restores_total", help, &["result"]);
+        for result in ["completed", "failed"] {
+            results.with_label_values(&[result]);
+        }
+        let help = "Time from the request for a restore until its data is in place.";
+        let buckets = vec![1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 1800.0];
+        let duration = metrics::histogram("hanse_restore_duration_seconds", help, buckets);
+        Self {
+            files,
+            reading: Arc::default(),
+            results: register(registry, results),
+            duration: register(registry, duration),
+        }
+    }
+
+    fn take_turn<'a>(&'a self, namespace: &'a str) -> Option<Turn<'a>> {
+        let mut reading = self.reading.lock();
+        (reading.len() < MAX_READS && reading.insert(namespace.to_owned())).then(|| Turn(self, namespace))
+    }
+}
+
+/// The tenant clusters that have an unfinished restore or a staging key space. Steps read everything else from the
+/// store, because a stale view must never cause a key space to be replaced or dropped.
+#[derive(Debug, Default)]
+pub struct RestoreCache {
+    active: KindCache<bool>,
+    staged: KindCache<bool>,
+}
+
+impl RestoreCache {
+    fn has_work(&self, key: &ObjectRef) -> bool {
+        [self.active.object(key), self.staged.object(key)].contains(&Some(&true))
+    }
+
+    pub(crate) fn gauges(&self) -> Vec<MetricFamily> {
+        let help = "Restores that have not ended. It is 0 except on the fleet coordinator.";
+        let count = self.active.objects().filter(|is_active| **is_active).count();
+        vec![metrics::gauge_value("hanse_restores_in_progress", help, count as u64)]
+    }
+}
+
+impl Cache for RestoreCache {
+    type Change = ObjectRef;
+
+    fn handlers(&self) -> Handlers<Self> {
+        Handlers::<Self>::default()
+            .on(VIRTUAL_CLUSTER_INSTANCES, |c, delta| {
+                c.active.summarize(delta, |vci: &VirtualClusterInstance| {
+                    vci.status.restore.as_deref().is_some_and(RestoreStatus::is_active)
+                });
+                c.has_work(&delta.key).then(|| delta.key.clone())
+            })
+            .on(TENANT_STORES, |c, delta| {
+                c.staged
+                    .summarize(delta, |store: &TenantStore| store.spec.staging.is_some());
+                c.has_work(&delta.key).then(|| delta.key.clone())
+            })
+    }
+}
+
+#[async_trait]
+impl Reconciler for Restores {
+    type Cache = RestoreCache;
+    type Key = ObjectRef;
+    /// The tenant cluster whose restore to continue.
+    type Step = ObjectRef;
+
+    const NAME: &'static str = "restores";
+    const CONCURRENCY: usize = 2 * MAX_READS;
+
+    fn affected_keys(&self, _cache: &RestoreCache, change: &ObjectRef) -> Vec<ObjectRef> {
+        vec![change.clone()]
+    }
+
+    fn keys(&self, cache: &RestoreCache) -> Vec<ObjectRef> {
+        let keys = cache.active.iter().chain(cache.staged.iter()).map(|(key, _)| key);
+        keys.filter(|key| cache.has_work(key)).cloned().collect()
+    }
+
+    fn plan(&self, cache: &RestoreCache, key: &ObjectRef, now: Timestamp) -> Plan<ObjectRef> {
+        if !cache.has_work(key) {
+            return Plan::converged();
+        }
+        Plan::one("a restore is in progress", key.clone()).with_requeue(Some(now.plus(POLL_INTERVAL)))
+    }
+
+    async fn step(&self, ctx: &StepCtx, key: &ObjectRef) -> Result<StepOutcome, StepError> {
+        Box::pin(job::advance(self, ctx, key)).await
+    }
+}

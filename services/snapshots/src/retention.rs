@@ -1,0 +1,180 @@
+//! The `snapshot_retention` controller: deletes old snapshots, and those of deleted tenant clusters.
+//!
+//! **Flow.** While a tenant cluster exists, its snapshots follow its name and owner, and those that its retention does
+//! not keep are marked for deletion. When it is gone, they all get an expiry time instead, which an undelete clears.
+//!
+//! **Guarantees.** The newest completed snapshot of each trigger of an existing tenant cluster is kept, and so is every
+//! manual one. A snapshot is deleted only if the newest one of its trigger is unchanged, and only after a linearizable
+//! read has shown that no restore uses it.
+
+use crate::cache::SnapshotCache;
+use crate::records::require_no_tenant;
+use async_trait::async_trait;
+use hanse_api::Timestamp;
+use hanse_api::access::limits::{ORPHANED_SNAPSHOT_SECONDS, UNDELETE_SECONDS};
+use hanse_api::services::Snapshot;
+use hanse_api::services::retention::Retention;
+use hanse_api::services::snapshot::{SnapshotPhase, SnapshotTrigger};
+use hanse_api::services::snapshot_rules::{is_used_by, owner_of};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_controller::limits::project_limits;
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
+use hanse_state::objects::Op;
+use std::time::Duration;
+
+/// Retention of failed snapshots, and of those that restores take.
+const SHORT_RETENTION: Retention = Retention {
+    max_age_days: 30,
+    max_count: 3,
+};
+
+/// Reconciler that applies retention. Its keys are tenant keys. Periods are days long, so the resync notices their end.
+#[derive(Debug)]
+pub struct SnapshotRetention;
+
+/// A step of the `snapshot_retention` controller.
+#[derive(Debug)]
+pub enum Step {
+    /// Replaces the snapshot with this revision.
+    Update(Box<Snapshot>, i64),
+    /// Sets the expiry time of a snapshot whose tenant cluster is gone.
+    SetExpiry(CachedObject<Snapshot>),
+    /// Marks the first snapshot for deletion. The second one supersedes it, or else its tenant cluster is gone.
+    Delete(CachedObject<Snapshot>, Option<CachedObject<Snapshot>>),
+}
+
+#[async_trait]
+impl Reconciler for SnapshotRetention {
+    type Cache = SnapshotCache;
+    type Key = ObjectRef;
+    type Step = Step;
+
+    const NAME: &'static str = "snapshot_retention";
+
+    fn affected_keys(&self, _cache: &SnapshotCache, tenant: &ObjectRef) -> Vec<ObjectRef> {
+        vec![tenant.clone()]
+    }
+
+    fn keys(&self, cache: &SnapshotCache) -> Vec<ObjectRef> {
+        cache.tenant_keys()
+    }
+
+    fn plan(&self, cache: &SnapshotCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        let mut snapshots = cache.snapshots_of(key);
+        snapshots.retain(|cached| cached.object.metadata.deletion_timestamp.is_none());
+        if snapshots.is_empty() {
+            return Plan::converged();
+        }
+        let Some((tenant, settings)) = cache.tenant(key) else {
+            return plan_orphans(cache, &snapshots, now);
+        };
+        let mut plan = follow_tenant(&tenant.object, &snapshots);
+        if !plan.steps.is_empty() {
+            return plan;
+        }
+        let scheduled = settings.schedule.as_ref().map(|(_, retention)| *retention);
+        for (phase, trigger, retention) in [
+            (SnapshotPhase::Completed, SnapshotTrigger::Schedule, scheduled),
+            (
+                SnapshotPhase::Completed,
+                SnapshotTrigger::Restore,
+                Some(SHORT_RETENTION),
+            ),
+            (SnapshotPhase::Failed, SnapshotTrigger::Manual, Some(SHORT_RETENTION)),
+            (SnapshotPhase::Failed, SnapshotTrigger::Schedule, Some(SHORT_RETENTION)),
+            (SnapshotPhase::Failed, SnapshotTrigger::Restore, Some(SHORT_RETENTION)),
+        ] {
+            let mut group = snapshots.clone();
+            group.retain(|cached| (cached.object.status.phase, cached.object.status.trigger) == (phase, trigger));
+            for expired in retention
+                .map(|retention| expired(retention, &group, now))
+                .unwrap_or_default()
+            {
+                if !cache.is_in_use(&expired.object) {
+                    let reason = format!("snapshot {} is past its retention", expired.object.metadata.name);
+                    plan = plan.then(reason, Step::Delete(expired.clone(), group.last().copied().cloned()));
+                }
+            }
+        }
+        plan
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        match step {
+            Step::Update(snapshot, revision) => ctx.update(key_of(snapshot), &**snapshot, *revision).await,
+            Step::SetExpiry(cached) => {
+                let (mut snapshot, key) = (cached.object.as_ref().clone(), key_of(&cached.object));
+                let (_, limits) = project_limits(ctx, &key.namespace).await?;
+                let seconds = limits
+                    .get(&ORPHANED_SNAPSHOT_SECONDS)
+                    .max(limits.get(&UNDELETE_SECONDS));
+                snapshot.status.expires = Some(ctx.clock.wall().plus(Duration::from_secs(seconds)));
+                ctx.update(key, &snapshot, cached.revision).await
+            }
+            Step::Delete(cached, newest) => {
+                let (mut snapshot, key) = (cached.object.as_ref().clone(), key_of(&cached.object));
+                let needs_it = |tenant: &VirtualClusterInstance| {
+                    is_used_by(tenant, &key.name) || newest.is_none() && tenant.metadata.uid == snapshot.spec.tenant_uid
+                };
+                require_no_tenant(ctx, &key.namespace, needs_it).await?;
+                snapshot.metadata.deletion_timestamp = Some(ctx.clock.wall());
+                snapshot.metadata.deletion_grace_period_seconds = Some(0);
+                let mut ops = vec![Op::put(key, &snapshot, Some(cached.revision))?];
+                ops.extend(newest.as_ref().map(|newest| Op::Require {
+                    key: key_of(&newest.object),
+                    revision: newest.revision,
+                }));
+                ctx.commit(ops).await
+            }
+        }
+    }
+}
+
+/// Returns the snapshots of `group`, which is ordered oldest first, that `retention` does not keep.
+fn expired<'a>(
+    retention: Retention,
+    group: &[&'a CachedObject<Snapshot>],
+    now: Timestamp,
+) -> Vec<&'a CachedObject<Snapshot>> {
+    // The clocks of successive coordinators may differ, which must not change the order.
+    let mut taken_at = Timestamp::default();
+    let mut retained = Vec::from_iter(group.iter().map(|cached| {
+        taken_at = taken_at.max(cached.object.status.taken_at.unwrap_or(now));
+        (taken_at, *cached)
+    }));
+    // Of two with the same time, the first counts as newer.
+    retained.reverse();
+    retention.expired(retained, now)
+}
+
+fn follow_tenant(tenant: &VirtualClusterInstance, snapshots: &[&CachedObject<Snapshot>]) -> Plan<Step> {
+    let (mut plan, name, owner) = (Plan::converged(), &tenant.metadata.name, owner_of(tenant));
+    for cached in snapshots {
+        let old = cached.object.as_ref();
+        if (&old.spec.tenant, &old.spec.owner, old.status.expires) != (name, &owner, None) {
+            let mut new = Box::new(old.clone());
+            (new.spec.tenant, new.spec.owner, new.status.expires) = (name.clone(), owner.clone(), None);
+            plan = plan.then(
+                "it was undeleted or has a new owner",
+                Step::Update(new, cached.revision),
+            );
+        }
+    }
+    plan
+}
+
+fn plan_orphans(cache: &SnapshotCache, snapshots: &[&CachedObject<Snapshot>], now: Timestamp) -> Plan<Step> {
+    let mut plan = Plan::converged();
+    for &cached in snapshots {
+        match cached.object.status.expires {
+            None => plan = plan.then("it was deleted", Step::SetExpiry(cached.clone())),
+            Some(expires) if expires <= now && !cache.is_in_use(&cached.object) => {
+                let reason = format!("snapshot {} has expired", cached.object.metadata.name);
+                plan = plan.then(reason, Step::Delete(cached.clone(), None));
+            }
+            Some(_) => {}
+        }
+    }
+    let times = snapshots.iter().filter_map(|cached| cached.object.status.expires);
+    plan.with_requeue(times.filter(|expires| *expires > now).min())
+}

@@ -1,0 +1,204 @@
+//! The `snapshot_schedules` controller: requests the snapshots of `snapshots.auto`, and reports how they end.
+//!
+//! **Flow.** The tenant's status holds the next time. When it has passed, one commit creates the snapshot and advances
+//! the time. The result of the snapshot becomes the condition `ScheduledSnapshots`.
+//!
+//! **Guarantees.** Each time yields at most one snapshot, also across coordinators. Times that were missed, or that
+//! pass while the tenant cluster is starting or being restored, yield one snapshot afterwards.
+
+use crate::cache::SnapshotCache;
+use async_trait::async_trait;
+use hanse_api::access::limits::quota::PROJECT_SNAPSHOTS;
+use hanse_api::meta::Condition;
+use hanse_api::services::Snapshot;
+use hanse_api::services::retention::Schedule;
+use hanse_api::services::snapshot::{CONDITION_SCHEDULED_SNAPSHOTS, ProjectBucket, SnapshotPhase, SnapshotTrigger};
+use hanse_api::services::snapshot_rules::{blocker, is_restorable, request, unsupported_reason};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::{Conditions, Timestamp};
+use hanse_controller::limits::project_limits;
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
+use hanse_state::objects::Op;
+
+/// Reconciler of snapshot schedules. Its keys are tenant keys.
+#[derive(Debug)]
+pub struct Schedules;
+
+/// The step of the `snapshot_schedules` controller: writes a tenant's status, and requests a snapshot if one is due.
+#[derive(Debug)]
+pub struct Step {
+    pub(crate) tenant: VirtualClusterInstance,
+    revision: i64,
+    pub(crate) is_due: bool,
+    bucket: Option<ProjectBucket>,
+    snapshots_in_project: u64,
+}
+
+#[async_trait]
+impl Reconciler for Schedules {
+    type Cache = SnapshotCache;
+    type Key = ObjectRef;
+    type Step = Step;
+
+    const NAME: &'static str = "snapshot_schedules";
+    /// Each plan counts the project's snapshots, and must see those of the previous one.
+    const CONCURRENCY: usize = 1;
+
+    fn affected_keys(&self, _cache: &SnapshotCache, tenant: &ObjectRef) -> Vec<ObjectRef> {
+        vec![tenant.clone()]
+    }
+
+    fn keys(&self, cache: &SnapshotCache) -> Vec<ObjectRef> {
+        cache.tenant_keys()
+    }
+
+    fn plan(&self, cache: &SnapshotCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        let Some((cached, settings)) = cache.tenant(key) else {
+            return Plan::converged();
+        };
+        let is_unused = settings.schedule.is_none() && condition(&cached.object).is_none();
+        if is_unused || cached.object.metadata.deletion_timestamp.is_some() {
+            return Plan::converged();
+        }
+        let (mut tenant, mut is_due) = (cached.object.as_ref().clone(), false);
+        match (&settings.schedule, unsupported_reason(&tenant)) {
+            (None, _) => {
+                tenant.status.snapshots = None;
+                tenant.status.conditions.unset(CONDITION_SCHEDULED_SNAPSHOTS);
+            }
+            (Some(_), Some(reason)) => {
+                tenant.status.snapshots = None;
+                report(
+                    &mut tenant,
+                    now,
+                    false,
+                    "Unsupported",
+                    &format!("no snapshots are taken: {reason}"),
+                );
+            }
+            (Some((schedule, _)), None) => {
+                observe(&mut tenant, &cache.snapshots_of(key), now);
+                is_due = advance(&mut tenant, schedule, now);
+            }
+        }
+        if tenant.status == cached.object.status {
+            let next = tenant.status.snapshots.and_then(|state| state.next_time);
+            return Plan::converged().with_requeue(next.filter(|next| *next > now));
+        }
+        let step = Step {
+            tenant,
+            revision: cached.revision,
+            is_due,
+            bucket: settings.bucket.clone(),
+            snapshots_in_project: cache.snapshots.of_namespace(&key.namespace).count() as u64,
+        };
+        Plan::one(
+            if is_due {
+                "a snapshot is due"
+            } else {
+                "the state of its schedule has changed"
+            },
+            step,
+        )
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        let (mut tenant, now, mut ops) = (step.tenant.clone(), ctx.clock.wall(), Vec::new());
+        let namespace = step.tenant.metadata.namespace.as_deref().unwrap_or_default();
+        if step.is_due {
+            let max = project_limits(ctx, namespace).await?.1.get(&PROJECT_SNAPSHOTS.count);
+            if step.snapshots_in_project < max {
+                let snapshot = request(
+                    &tenant,
+                    step.bucket.clone(),
+                    SnapshotTrigger::Schedule,
+                    now,
+                    ctx.rng.uuid(),
+                );
+                ops.push(Op::put(key_of(&snapshot), &snapshot, None)?);
+                tenant.status.snapshots.get_or_insert_default().active = snapshot.metadata.name;
+            } else {
+                let message = format!(
+                    "the project has reached its limit of {max} snapshots; delete some, or ask an administrator to raise {}",
+                    PROJECT_SNAPSHOTS.count.annotation()
+                );
+                report(&mut tenant, now, false, "QuotaExceeded", &message);
+            }
+        }
+        ops.push(Op::put(key_of(&tenant), &tenant, Some(step.revision))?);
+        ctx.commit(ops).await
+    }
+}
+
+/// Returns the condition `ScheduledSnapshots`.
+pub(crate) fn condition(tenant: &VirtualClusterInstance) -> Option<&Condition> {
+    tenant.status.conditions.find(CONDITION_SCHEDULED_SNAPSHOTS)
+}
+
+fn report(tenant: &mut VirtualClusterInstance, now: Timestamp, is_true: bool, reason: &str, message: &str) {
+    let condition = Condition::new(CONDITION_SCHEDULED_SNAPSHOTS, is_true, reason, message);
+    tenant.status.conditions.set(condition, tenant.metadata.generation, now);
+}
+
+/// Sets the condition from the scheduled snapshot that has finished, or from any that was taken after a failure.
+fn observe(tenant: &mut VirtualClusterInstance, snapshots: &[&CachedObject<Snapshot>], now: Timestamp) {
+    let snapshots = || snapshots.iter().rev().map(|cached| cached.object.as_ref());
+    // `kubectl wait` ignores a condition of an earlier generation.
+    let mut conditions = tenant.status.conditions.iter_mut();
+    match conditions.find(|c| c.kind == CONDITION_SCHEDULED_SNAPSHOTS) {
+        Some(condition) => condition.observed_generation = tenant.metadata.generation,
+        None => report(tenant, now, true, "Scheduled", "the first snapshot is scheduled"),
+    }
+    let failing_since = condition(tenant)
+        .filter(|c| !c.is_true())
+        .map(|c| c.last_transition_time);
+    let recovery =
+        failing_since.and_then(|since| snapshots().find(|s| is_restorable(s) && s.status.taken_at > Some(since)));
+    let state = tenant.status.snapshots.get_or_insert_default();
+    let active = snapshots().find(|snapshot| snapshot.metadata.name == state.active);
+    let finished = active.filter(|snapshot| snapshot.status.phase.is_finished());
+    if active.is_none() || finished.is_some() {
+        state.active.clear();
+    }
+    if let Some(snapshot) = finished.or(recovery) {
+        let (name, status) = (&snapshot.metadata.name, &snapshot.status);
+        match status.phase == SnapshotPhase::Completed {
+            true => report(
+                tenant,
+                now,
+                true,
+                "SnapshotCompleted",
+                &format!("snapshot {name} has completed"),
+            ),
+            false => report(
+                tenant,
+                now,
+                false,
+                "SnapshotFailed",
+                &format!("snapshot {name} has failed: {}", status.message),
+            ),
+        }
+    }
+}
+
+/// Sets the next time. Returns true if a snapshot is to be requested now.
+fn advance(tenant: &mut VirtualClusterInstance, schedule: &Schedule, now: Timestamp) -> bool {
+    let (is_blocked, text) = (blocker(tenant).is_some(), schedule.to_string());
+    let state = tenant.status.snapshots.get_or_insert_default();
+    if state.schedule != text {
+        (state.schedule, state.next_time) = (text, schedule.next_after(now));
+    }
+    if is_blocked || state.next_time.is_none_or(|next| next > now) {
+        return false;
+    }
+    state.next_time = schedule.next_after(now);
+    if state.active.is_empty() {
+        return true;
+    }
+    let message = format!(
+        "a snapshot was skipped, because {} has not finished; check the storage",
+        state.active
+    );
+    report(tenant, now, false, "SnapshotSkipped", &message);
+    false
+}

@@ -1,0 +1,201 @@
+//! Tests of `snapshots.auto`, and of the plans for schedules and retention.
+
+use crate::retention::Step;
+use crate::schedules::condition;
+use crate::{Schedules, SnapshotCache, SnapshotRetention};
+use hanse_api::Timestamp;
+use hanse_api::kinds::{KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::tenants::Definition;
+use hanse_api::tenants::config::TenantConfig;
+use hanse_controller::{Cache, Delta, ObjectRef, Reconciler, SharedCache};
+use hanse_runtime::metrics::Registry;
+use serde_json::{Value, json};
+
+const DAILY: &str = "schedule: '0 0 * * *', retention: {period: 10, maxSnapshots: 2}";
+
+fn day(number: i64) -> Timestamp {
+    Timestamp::from_millis((20_000 + number) * 86_400_000)
+}
+
+fn definition(auto: &str) -> Definition {
+    Definition::with_values(format!("snapshots: {{auto: {{{auto}}}}}"))
+}
+
+struct Fixture {
+    cache: SnapshotCache,
+    tenant: Value,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let tenant = json!({
+            "metadata": { "uid": "one" }, "spec": { "template": definition(DAILY) },
+            "status": { "kubernetesVersion": "1.36.0" },
+        });
+        let cache = SnapshotCache::default();
+        Self { cache, tenant }
+    }
+
+    fn put(&mut self, kind: KindName, name: &str, object: &Value) {
+        let key = ObjectRef::new("p-a", name);
+        self.cache.apply(&Delta::put(kind, key, object.to_string(), 1));
+    }
+
+    /// Adds the snapshot `sN` of day N.
+    fn snapshot(&mut self, number: i64, trigger: &str, phase: &str) {
+        let status = json!({ "phase": phase, "trigger": trigger, "takenAt": day(number), "sequence": number });
+        let object = json!({ "spec": { "tenant": "demo", "tenantUID": "one" }, "status": status });
+        self.put(SNAPSHOTS, &format!("s{number}"), &object);
+    }
+
+    fn store_tenant(&mut self) -> ObjectRef {
+        self.put(VIRTUAL_CLUSTER_INSTANCES, "demo", &self.tenant.clone());
+        ObjectRef::new("p-a", "one")
+    }
+
+    /// Applies the plan of the schedule. Returns whether a snapshot was due, and the reason of the condition.
+    fn schedule(&mut self, today: i64) -> Option<(bool, String)> {
+        let key = self.store_tenant();
+        let step = Schedules.plan(&self.cache, &key, day(today)).steps.pop()?.step;
+        self.tenant = json!(step.tenant);
+        if step.is_due {
+            self.tenant["status"]["snapshots"]["active"] = format!("s{today}").into();
+            self.snapshot(today, "Schedule", "Pending");
+        }
+        self.store_tenant();
+        assert!(Schedules.plan(&self.cache, &key, day(today)).steps.is_empty());
+        Some((step.is_due, condition(&step.tenant).cloned().unwrap_or_default().reason))
+    }
+
+    fn retention(&mut self, today: i64) -> Vec<String> {
+        let key = self.store_tenant();
+        let steps = SnapshotRetention.plan(&self.cache, &key, day(today)).steps;
+        Vec::from_iter(steps.iter().map(|planned| match &planned.step {
+            Step::Update(snapshot, _) => format!("update {}", snapshot.metadata.name),
+            Step::SetExpiry(cached) => format!("orphan {}", cached.object.metadata.name),
+            Step::Delete(cached, _) => cached.object.metadata.name.clone(),
+        }))
+    }
+}
+
+#[test]
+fn settings_change_neither_the_control_plane_nor_the_chart() {
+    let storage = "storage: {type: s3, s3: {url: 's3://bucket/a', credential: {secretName: s3}}}";
+    let mut config = TenantConfig::parse(&definition(&format!("{DAILY}, timezone: Asia/Tokyo, {storage}")));
+    let settings = std::mem::take(&mut config.snapshots);
+    assert_eq!(config, TenantConfig::parse(Definition::empty()));
+    assert_eq!(settings.schedule.unwrap().0.to_string(), "0 0 * * * (Asia/Tokyo)");
+    assert_eq!(settings.bucket.unwrap().secret_name, "s3");
+}
+
+#[test]
+fn invalid_and_unsupported_settings_are_rejected() {
+    for (auto, field) in [
+        ("schedule: nightly", "schedule"),
+        ("retention: {period: 1}", "schedule"),
+        ("schedule: '@daily', timezone: Mars", "timezone"),
+        ("schedule: '@daily', enabled: false", "enabled"),
+        (
+            "schedule: '@daily', retention: {maxSnapshots: 0}",
+            "retention.maxSnapshots",
+        ),
+        ("schedule: '@daily', volumes: {enabled: true}", "volumes.enabled"),
+        ("storage: {type: oci}", "storage.type"),
+        ("storage: {s3: {url: 's3://bucket'}}", "storage.s3.url"),
+        ("storage: {type: s3, s3: {url: /etc}}", "storage.s3.url"),
+        ("storage: {type: gcs, gcs: {url: 's3://bucket'}}", "storage.gcs.url"),
+        (
+            "storage: {type: s3, s3: {url: 's3://bucket'}}",
+            "storage.s3.credential.secretName",
+        ),
+    ] {
+        let fields = Vec::from_iter(
+            TenantConfig::parse(&definition(auto))
+                .errors
+                .into_iter()
+                .map(|e| e.field),
+        );
+        assert_eq!(
+            fields,
+            [format!("helmRelease.values[snapshots.auto.{field}]")],
+            "{auto}"
+        );
+    }
+}
+
+#[test]
+fn schedule_catches_up_once_and_reports_each_result() {
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.schedule(0), Some((false, "Scheduled".into())));
+    assert_eq!(fixture.schedule(5), Some((true, "Scheduled".into())));
+    assert_eq!(fixture.schedule(6), Some((false, "SnapshotSkipped".into())));
+    fixture.snapshot(5, "Schedule", "Failed");
+    assert_eq!(fixture.schedule(6), Some((false, "SnapshotFailed".into())));
+    assert_eq!(fixture.cache.failing_schedules(false), 1);
+    fixture.snapshot(7, "Manual", "Completed");
+    assert_eq!(fixture.schedule(8), Some((true, "SnapshotCompleted".into())));
+    assert_eq!(fixture.cache.failing_schedules(false), 0);
+    fixture.tenant["status"]["restore"] = json!({ "phase": "Replacing" });
+    assert_eq!(fixture.schedule(9), None);
+    fixture.tenant["spec"] = json!({});
+    assert_eq!(fixture.schedule(9), Some((false, String::new())));
+}
+
+#[test]
+fn schedule_fails_if_the_state_is_not_in_the_store() {
+    let mut fixture = Fixture::new();
+    fixture.tenant["status"]["helm"] = json!({ "backingStore": "Cluster" });
+    assert_eq!(fixture.schedule(0), Some((false, "Unsupported".into())));
+    let (cache, registry) = (std::sync::Arc::new(SharedCache::new(fixture.cache)), Registry::new());
+    cache.export_gauges(&registry, "snapshots", SnapshotCache::gauges);
+    let scrape = || hanse_runtime::metrics::encode(&registry.gather());
+    let controller = cache.subscribe();
+    assert!(scrape().contains("\"installation\"} 1"));
+    drop(controller);
+    assert!(
+        scrape().contains("\"installation\"} 0"),
+        "the gauge ends with the lease"
+    );
+}
+
+#[test]
+fn retention_keeps_the_last_good_snapshot_manual_ones_and_those_in_use() {
+    let mut fixture = Fixture::new();
+    fixture.snapshot(0, "Manual", "Completed");
+    (1..=3).for_each(|n| fixture.snapshot(n, "Schedule", "Completed"));
+    (4..=7).for_each(|n| fixture.snapshot(n, "Schedule", "Failed"));
+    assert_eq!(fixture.retention(7), ["s1", "s4"]);
+    assert_eq!(fixture.retention(999), ["s1", "s2", "s4", "s5", "s6"]);
+    fixture.tenant["status"]["restore"] = json!({ "phase": "Verifying", "snapshot": "s1" });
+    assert_eq!(fixture.retention(20), ["s2", "s4"]);
+    fixture.tenant["spec"] = json!({});
+    assert_eq!(fixture.retention(20), ["s4"]);
+}
+
+#[test]
+fn snapshots_follow_the_uid_and_an_owner_with_full_control() {
+    let mut fixture = Fixture::new();
+    fixture.snapshot(1, "Manual", "Completed");
+    fixture.tenant["spec"]["owner"] = json!({ "user": "ann" });
+    assert_eq!(fixture.retention(1), ["update s1"]);
+    fixture.tenant["spec"]["template"]["access"] = json!({ "defaultClusterRole": "edit" });
+    assert!(fixture.retention(1).is_empty());
+    fixture.tenant["metadata"]["uid"] = "two".into();
+    assert_eq!(fixture.retention(1), ["orphan s1"]);
+    let orphan = json!({ "spec": { "tenant": "demo", "tenantUID": "one" }, "status": { "expires": day(8) } });
+    fixture.put(SNAPSHOTS, "s1", &orphan);
+    assert!(fixture.retention(7).is_empty());
+    assert_eq!(fixture.retention(8), ["s1"]);
+    fixture.tenant["metadata"]["uid"] = "one".into();
+    assert_eq!(fixture.retention(8), ["update s1"]);
+}
+
+#[test]
+fn padding_in_the_owner_is_not_copied_to_snapshots() {
+    let owner = json!({ "user": "ann", "team": "x".repeat(1000), "padding": "x" });
+    let tenant = serde_json::from_value(json!({ "spec": { "owner": owner } })).unwrap();
+    assert_eq!(
+        json!(hanse_api::services::snapshot_rules::owner_of(&tenant)),
+        json!({ "user": "ann" })
+    );
+}

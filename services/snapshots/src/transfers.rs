@@ -1,0 +1,369 @@
+//! The `snapshot_files` controller: writes the file of each new snapshot, and deletes that of each deleted one.
+//!
+//! **Flow.** A step waits for its project's turn, counts the attempt in the status, streams the tenant's key space to
+//! the storage, and records the file. The next coordinator starts an unfinished snapshot again. Deleting a snapshot
+//! cancels its upload.
+//!
+//! **Guarantees.** `Completed` is committed only after the whole file is stored. The tenant's object is never written,
+//! and its control plane is never contacted. No file is deleted while a restore uses it.
+//!
+//! **Assumptions.** No restore starts from a snapshot that is being deleted.
+//!
+//! **Caveats.** A file that cannot be deleted within [`ABANDON_AFTER`] is left behind, without its key.
+
+use crate::cache::SnapshotCache;
+use crate::error::SnapshotError;
+use crate::failure_budget::FailureBudget;
+use crate::files::{Files, folder};
+use crate::metrics::SnapshotMetrics;
+use crate::queue::FairQueue;
+use crate::records::require_no_tenant;
+use async_trait::async_trait;
+use futures::StreamExt as _;
+use hanse_api::Timestamp;
+use hanse_api::access::limits::{SNAPSHOT_STORAGE_BYTES, UNLIMITED};
+use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
+use hanse_api::services::Snapshot;
+use hanse_api::services::snapshot::{FINALIZER_SNAPSHOT, SnapshotPhase, SnapshotStatus};
+use hanse_api::services::snapshot_rules::{is_used_by, record_source};
+use hanse_api::services::storage::StoredFile;
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_controller::limits::project_limits;
+use hanse_controller::{
+    COMMIT_TIMEOUT, CachedObject, Commit, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome,
+    key_of, update_or_remove,
+};
+use hanse_runtime::clock::timeout;
+use hanse_state::objects::{ObjectKey, retry_on_conflict};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Maximum number of times that a snapshot is started.
+const MAX_ATTEMPTS: u32 = 3;
+/// Maximum duration of an upload, in minutes. It holds a slot and a view of the storage engine.
+const UPLOAD_MINUTES: u64 = 15;
+/// Maximum duration of one attempt to delete a file, in minutes.
+const DELETE_MINUTES: u64 = 1;
+/// Time after which a deleted snapshot is removed although its file remains, so that its project can be deleted.
+pub const ABANDON_AFTER: Duration = Duration::from_secs(3600);
+/// Interval between reports of an upload's progress, and between checks whether a restore has ended.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum length of a message in the status, in characters. A bucket's server chooses part of it.
+const MAX_MESSAGE_CHARS: usize = 600;
+
+/// Reconciler that writes and deletes the files of snapshots.
+pub struct Transfers {
+    files: Files,
+    metrics: SnapshotMetrics,
+    cache: Arc<SharedCache<SnapshotCache>>,
+    uploads: FairQueue,
+    deletions: FairQueue,
+    failures: FailureBudget,
+}
+
+/// A step of the `snapshot_files` controller.
+#[derive(Debug)]
+pub enum Step {
+    /// Takes the snapshot.
+    Take(ObjectRef, Arc<Snapshot>),
+    /// Deletes the snapshot's file, and then its finalizer.
+    Delete(CachedObject<Snapshot>),
+}
+
+fn is_wanted(snapshot: &Snapshot) -> bool {
+    snapshot.metadata.deletion_timestamp.is_none() && !snapshot.status.phase.is_finished()
+}
+
+fn awaits_cleanup(snapshot: &Snapshot) -> bool {
+    let meta = &snapshot.metadata;
+    meta.deletion_timestamp.is_some() && meta.finalizers.iter().any(|name| name == FINALIZER_SNAPSHOT)
+}
+
+fn key_with_work(cached: &CachedObject<Snapshot>) -> Option<ObjectRef> {
+    let key = (is_wanted(&cached.object) || awaits_cleanup(&cached.object)).then(|| key_of(&cached.object))?;
+    Some(ObjectRef::new(key.namespace, key.name))
+}
+
+#[async_trait]
+impl Reconciler for Transfers {
+    type Cache = SnapshotCache;
+    type Key = ObjectRef;
+    type Step = Step;
+
+    const NAME: &'static str = "snapshot_files";
+    /// Nearly all steps only wait for their turn. A low limit would let one project's backlog keep the others out.
+    const CONCURRENCY: usize = 1 << 16;
+
+    fn affected_keys(&self, cache: &SnapshotCache, tenant: &ObjectRef) -> Vec<ObjectRef> {
+        cache
+            .snapshots_of(tenant)
+            .into_iter()
+            .filter_map(key_with_work)
+            .collect()
+    }
+
+    fn keys(&self, cache: &SnapshotCache) -> Vec<ObjectRef> {
+        cache
+            .snapshots
+            .iter()
+            .filter_map(|(_, cached)| key_with_work(cached))
+            .collect()
+    }
+
+    fn plan(&self, cache: &SnapshotCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        match cache.snapshots.get(key) {
+            Some(cached) if is_wanted(&cached.object) => {
+                Plan::one("it was requested", Step::Take(key.clone(), Arc::clone(&cached.object)))
+            }
+            Some(cached) if awaits_cleanup(&cached.object) => match cache.is_in_use(&cached.object) {
+                true => Plan::requeue(now.plus(POLL_INTERVAL)),
+                false => Plan::one("it was deleted", Step::Delete(cached.clone())),
+            },
+            _ => Plan::converged(),
+        }
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        match step {
+            Step::Take(key, snapshot) => {
+                let is_deleted = |cache: &SnapshotCache| {
+                    let current = cache.snapshots.get(key);
+                    current.is_none_or(|cached| cached.object.metadata.deletion_timestamp.is_some())
+                };
+                tokio::select! {
+                    outcome = self.take_in_turn(ctx, &key.namespace, snapshot) => outcome,
+                    () = self.cache.wait_until(is_deleted) => Ok(StepOutcome::Done),
+                }
+            }
+            Step::Delete(cached) => {
+                let key = key_of(&cached.object);
+                let _slot = self
+                    .deletions
+                    .acquire(&key.namespace, cached.object.status.bucket.is_some())
+                    .await;
+                Box::pin(self.delete(ctx, key, cached)).await
+            }
+        }
+    }
+}
+
+impl Transfers {
+    /// Creates the reconciler for one tenure. `cache` is the one that its controller plans from.
+    pub fn new(files: Files, metrics: SnapshotMetrics, cache: Arc<SharedCache<SnapshotCache>>) -> Self {
+        Self {
+            files,
+            metrics,
+            cache,
+            uploads: FairQueue::default(),
+            deletions: FairQueue::default(),
+            failures: FailureBudget::default(),
+        }
+    }
+
+    async fn take_in_turn(
+        &self,
+        ctx: &StepCtx,
+        namespace: &str,
+        snapshot: &Snapshot,
+    ) -> Result<StepOutcome, StepError> {
+        loop {
+            let slot = self.uploads.acquire(namespace, snapshot.status.bucket.is_some()).await;
+            let delay = self.failures.delay(&snapshot.spec.tenant_uid, ctx.clock.mono());
+            if delay.is_zero() {
+                return Box::pin(self.take(ctx, namespace, snapshot)).await;
+            }
+            drop(slot);
+            ctx.clock.sleep(delay).await;
+        }
+    }
+
+    async fn take(&self, ctx: &StepCtx, namespace: &str, snapshot: &Snapshot) -> Result<StepOutcome, StepError> {
+        let (started, attempt) = (ctx.clock.mono(), AtomicU32::new(0));
+        let start = update_status(ctx, snapshot, |status| {
+            status.attempts += 1;
+            (status.phase, status.bytes) = (SnapshotPhase::Running, 0);
+            status.taken_at = Some(ctx.clock.wall());
+            attempt.store(status.attempts, Ordering::Relaxed);
+        });
+        let StepOutcome::Committed(Commit { revision: sequence, .. }) = start.await? else {
+            return Ok(StepOutcome::Done);
+        };
+        let attempt = attempt.into_inner();
+        let tenants = ctx
+            .objects
+            .api_of::<Box<VirtualClusterInstance>>(&VIRTUAL_CLUSTER_INSTANCES);
+        let tenant = tenants.within(namespace).get_opt(&snapshot.spec.tenant).await?;
+        let tenant = tenant.filter(|tenant| tenant.metadata.uid == snapshot.spec.tenant_uid);
+        let result = match &tenant {
+            None => Err(SnapshotError::TenantDeleted),
+            Some(_) if attempt > MAX_ATTEMPTS => Err(SnapshotError::Interrupted(MAX_ATTEMPTS)),
+            Some(_) => {
+                let (used, max) = self.quota(ctx, namespace, snapshot).await?;
+                let upload = Box::pin(self.upload(ctx, snapshot, used, max));
+                within(ctx, UPLOAD_MINUTES, upload).await
+            }
+        };
+        let result = match result {
+            // The storage client has already retried its own failures.
+            Err(SnapshotError::Store(error)) if error.retryable() && attempt < MAX_ATTEMPTS => {
+                return Err(StepError::TenantStore(error));
+            }
+            result => result.map_err(|error| message(&error)),
+        };
+        let finish = update_status(ctx, snapshot, |status| {
+            (status.finished_at, status.sequence) = (Some(ctx.clock.wall()), sequence);
+            status.file = result.as_ref().ok().cloned();
+            (status.phase, status.bytes, status.message) = match &result {
+                Ok(file) => (SnapshotPhase::Completed, file.size_bytes, String::new()),
+                Err(message) => (SnapshotPhase::Failed, 0, message.clone()),
+            };
+            if let (Ok(_), Some(tenant)) = (&result, &tenant) {
+                record_source(status, tenant);
+            }
+        });
+        let outcome = finish.await?;
+        if let StepOutcome::Committed(commit) = &outcome {
+            self.metrics.finished(snapshot.status.trigger, result.is_ok()).inc();
+            match &result {
+                Ok(_) => self
+                    .metrics
+                    .duration
+                    .observe(ctx.clock.mono().saturating_sub(started).as_secs_f64()),
+                Err(error) => {
+                    self.failures.charge(&snapshot.spec.tenant_uid, ctx.clock.mono());
+                    tracing::warn!(namespace, snapshot = snapshot.metadata.name, error, "snapshot failed");
+                }
+            }
+            // The project's next snapshot reads the usage of the quota from the cache.
+            let synced = self.cache.wait_for_writes(&commit.keys, commit.revision);
+            let synced = timeout(ctx.clock.as_ref(), COMMIT_TIMEOUT, synced).await;
+            synced.map_err(|_| StepError::Timeout("waiting for the cache"))?;
+        }
+        Ok(outcome)
+    }
+
+    /// Returns the bytes that the project has in the snapshot's storage, and their limit.
+    async fn quota(&self, ctx: &StepCtx, namespace: &str, snapshot: &Snapshot) -> Result<(u64, u64), StepError> {
+        if snapshot.status.bucket.is_some() {
+            return Ok((0, UNLIMITED));
+        }
+        let (_, limits) = project_limits(ctx, namespace).await?;
+        let used = self.cache.read(|cache| cache.stored_bytes(namespace));
+        Ok((used, limits.get(&SNAPSHOT_STORAGE_BYTES)))
+    }
+
+    async fn upload(
+        &self,
+        ctx: &StepCtx,
+        snapshot: &Snapshot,
+        used: u64,
+        max: u64,
+    ) -> Result<StoredFile, SnapshotError> {
+        let storage = self.files.storage(snapshot).await?;
+        let backup = self.files.sources.backup(&snapshot.spec.tenant_uid).await;
+        let (written, available) = (Arc::new(AtomicU64::new(0)), max.saturating_sub(used));
+        let counter = Arc::clone(&written);
+        let content = backup.map_err(SnapshotError::Store)?.map(move |chunk| {
+            let size = chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
+            match counter.fetch_add(size, Ordering::Relaxed) + size > available {
+                true => Err(SnapshotError::QuotaExceeded { max }.into()),
+                false => chunk,
+            }
+        });
+        let (path, content) = (format!("{}/{}.age", folder(snapshot), ctx.rng.uuid()), content.boxed());
+        let stored = tokio::select! {
+            stored = storage.put(&path, content) => stored,
+            never = report_progress(ctx, snapshot, &written) => match never {},
+        };
+        match written.load(Ordering::Relaxed) > available {
+            true => Err(SnapshotError::QuotaExceeded { max }),
+            false => Ok(stored?),
+        }
+    }
+
+    async fn delete(
+        &self,
+        ctx: &StepCtx,
+        key: ObjectKey,
+        cached: &CachedObject<Snapshot>,
+    ) -> Result<StepOutcome, StepError> {
+        let (mut snapshot, expected) = (cached.object.as_ref().clone(), cached.revision);
+        require_no_tenant(ctx, &key.namespace, |tenant| is_used_by(tenant, &key.name)).await?;
+        if let Err(error) = within(ctx, DELETE_MINUTES, Box::pin(self.files.delete(&snapshot))).await {
+            let waited = ctx
+                .clock
+                .wall()
+                .since(snapshot.metadata.deletion_timestamp.unwrap_or_default());
+            let (has_file, text) = (snapshot.status.file.is_some(), message(&error));
+            if has_file && waited < ABANDON_AFTER && !matches!(error, SnapshotError::SecretMissing(_)) {
+                // Writing a message that differs each time would bypass the backoff.
+                if !snapshot.status.message.is_empty() {
+                    return Err(StepError::Timeout("deleting the file of a snapshot"));
+                }
+                snapshot.status.message = format!("cannot delete its file: {text}");
+                return ctx.update(key, &snapshot, expected).await;
+            }
+            let (namespace, folder) = (&key.namespace, folder(&snapshot));
+            tracing::warn!(
+                namespace,
+                folder,
+                has_file,
+                error = text,
+                "cannot delete the folder of a snapshot"
+            );
+            self.metrics.abandoned.inc_by(has_file.into());
+        }
+        snapshot.status.file = None;
+        snapshot.metadata.finalizers.retain(|name| name != FINALIZER_SNAPSHOT);
+        ctx.commit(vec![update_or_remove(key, &snapshot, expected)?]).await
+    }
+}
+
+async fn within<T>(
+    ctx: &StepCtx,
+    minutes: u64,
+    transfer: impl Future<Output = Result<T, SnapshotError>>,
+) -> Result<T, SnapshotError> {
+    let result = timeout(ctx.clock.as_ref(), Duration::from_secs(60 * minutes), transfer).await;
+    result.unwrap_or(Err(SnapshotError::TooSlow(minutes)))
+}
+
+pub(crate) fn message(error: &SnapshotError) -> String {
+    let text = error.to_string().replace(char::is_control, " ");
+    text.chars().take(MAX_MESSAGE_CHARS).collect()
+}
+
+async fn report_progress(ctx: &StepCtx, snapshot: &Snapshot, written: &AtomicU64) -> std::convert::Infallible {
+    let mut reported = 0;
+    loop {
+        ctx.clock.sleep(POLL_INTERVAL).await;
+        let bytes = written.load(Ordering::Relaxed);
+        if bytes != reported {
+            match update_status(ctx, snapshot, |status| status.bytes = bytes).await {
+                Ok(_) => reported = bytes,
+                Err(error) => tracing::warn!(%error, "cannot report the progress of a snapshot"),
+            }
+        }
+    }
+}
+
+/// Changes the latest status of a snapshot. Commits nothing if the snapshot has finished or was deleted.
+async fn update_status(
+    ctx: &StepCtx,
+    snapshot: &Snapshot,
+    change: impl Fn(&mut SnapshotStatus),
+) -> Result<StepOutcome, StepError> {
+    let snapshots = ctx.objects.api::<Snapshot>().within(snapshot.namespace());
+    retry_on_conflict(|| async {
+        let update = match snapshots.get_opt(snapshot.name()).await? {
+            Some(mut latest) if latest.metadata.uid == snapshot.metadata.uid && is_wanted(&latest) => {
+                change(&mut latest.status);
+                latest.update()?
+            }
+            _ => return Ok(StepOutcome::Done),
+        };
+        ctx.commit(vec![update]).await
+    })
+    .await
+}

@@ -1,0 +1,258 @@
+//! Turns changes of management objects into changes of meters, and those into records. No I/O.
+//!
+//! Planning is idempotent: an object that the meters already reflect causes no change. A revision whose changes were
+//! only partly committed can therefore be replayed.
+
+use crate::calendar::{Resolution, seconds};
+use crate::meter::{Activity, Meter, Requests, State, Subject, Tenant};
+use crate::observe;
+use crate::record::Records;
+use hanse_api::access::Project;
+use hanse_api::json;
+use hanse_api::kinds::{KindName, NODE_CLAIMS, PRICE_LISTS, PROJECTS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::name::project_of_namespace;
+use hanse_api::nodes::NodeClaim;
+use hanse_api::services::cost::CostAccount;
+use hanse_api::services::price_list::{self, PriceList, PriceListSpec};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_controller::ObjectRef;
+use hanse_runtime::BoxError;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The kinds that usage depends on. Each depends only on those before it.
+pub(crate) const KINDS: [KindName; 5] = [
+    PROJECTS,
+    PRICE_LISTS,
+    SPACE_INSTANCES,
+    VIRTUAL_CLUSTER_INSTANCES,
+    NODE_CLAIMS,
+];
+
+/// The progress of metering. It is written in every transaction that writes a meter or a record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Cursor {
+    /// Revision of the management group up to which all changes are metered, or 0 before the first list.
+    pub(crate) revision: i64,
+    /// The latest time that was found in the history. It dates changes that have no timestamp of their own.
+    pub(crate) revision_time: i64,
+    /// The watermark: no change takes effect before this time.
+    pub(crate) until: i64,
+    /// The latest time of any coordinator's clock. It determines the resolution of records.
+    pub(crate) now: i64,
+    /// The latest intervals whose history was compacted before it was metered.
+    pub(crate) gaps: Vec<(i64, i64)>,
+}
+
+/// A new state of a meter, or its end.
+#[derive(Debug)]
+pub(crate) struct Change {
+    pub(crate) key: ObjectRef,
+    pub(crate) at: i64,
+    pub(crate) state: Option<State>,
+}
+
+/// Returns the key of an object's meter.
+pub(crate) fn meter_key(kind: KindName, namespace: &str, name: &str) -> ObjectRef {
+    ObjectRef::new(namespace, format!("{}.{name}", kind.plural))
+}
+
+/// The state of metering at the cursor.
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    pub(crate) cursor: Cursor,
+    pub(crate) meters: BTreeMap<ObjectRef, Meter>,
+    pub(crate) prices: PriceListSpec,
+    /// UIDs of the projects, by name.
+    pub(crate) projects: BTreeMap<String, String>,
+}
+
+impl Ledger {
+    /// Plans the changes for a new version of an object, or for its deletion if there is no `value`. The first two
+    /// changes must be committed together.
+    pub(crate) fn observe(
+        &mut self,
+        kind: KindName,
+        namespace: &str,
+        name: &str,
+        value: Option<&[u8]>,
+    ) -> Result<Vec<Change>, BoxError> {
+        let key = meter_key(kind, namespace, name);
+        let mut changes = match (kind, value) {
+            (PROJECTS, Some(value)) => {
+                self.projects
+                    .insert(name.to_owned(), json::from_slice::<Project>(value)?.metadata.uid);
+                Vec::new()
+            }
+            (PROJECTS, None) => {
+                self.projects.remove(name);
+                Vec::new()
+            }
+            (PRICE_LISTS, Some(value)) => {
+                let list: PriceList = json::from_slice(value)?;
+                if let Some(cause) = price_list::validate(&list).pop() {
+                    return Err(format!("{}: {}", cause.field, cause.message).into());
+                }
+                self.set_prices(list.spec)
+            }
+            (PRICE_LISTS, None) => self.set_prices(PriceListSpec::default()),
+            (NODE_CLAIMS, Some(value)) => self.observe_claim(&key, &json::from_slice(value)?),
+            (NODE_CLAIMS, None) => self.end_machine(&key, None),
+            (_, Some(value)) => self.observe_tenant(&key, &json::from_slice(value)?, kind == SPACE_INSTANCES),
+            (_, None) => vec![self.change(&key, None, None)],
+        };
+        changes.retain(|change| self.meters.get(&change.key).map(|meter| &meter.state) != change.state.as_ref());
+        Ok(changes)
+    }
+
+    fn change(&self, key: &ObjectRef, at: Option<i64>, state: Option<State>) -> Change {
+        let (key, at) = (key.clone(), at.unwrap_or(self.cursor.revision_time));
+        Change { key, at, state }
+    }
+
+    fn state(&self, key: &ObjectRef, uid: &str) -> Option<&State> {
+        self.meters
+            .get(key)
+            .map(|meter| &meter.state)
+            .filter(|state| state.uid == uid)
+    }
+
+    fn new_account(&self, namespace: &str, tenant: &str, tenant_uid: &str) -> CostAccount {
+        let project = project_of_namespace(namespace).unwrap_or(namespace);
+        CostAccount {
+            project: project.to_owned(),
+            project_uid: self.projects.get(project).cloned().unwrap_or_default(),
+            tenant: tenant.to_owned(),
+            tenant_uid: tenant_uid.to_owned(),
+            owner: String::new(),
+        }
+    }
+
+    fn set_prices(&mut self, prices: PriceListSpec) -> Vec<Change> {
+        self.prices = prices;
+        let reprice = |(key, Meter { state, .. }): (&ObjectRef, &Meter)| {
+            self.change(key, None, Some(state.with(state.subject.clone(), &self.prices)))
+        };
+        self.meters.iter().map(reprice).collect()
+    }
+
+    fn observe_tenant(&self, key: &ObjectRef, vci: &VirtualClusterInstance, is_space: bool) -> Vec<Change> {
+        let (meta, (activity, since)) = (&vci.metadata, observe::activity(vci));
+        let old = self.state(key, &meta.uid);
+        let before = old.and_then(State::tenant);
+        let at = match (before, observe::placed_since(vci)) {
+            (Some(before), _) => since.filter(|_| before.activity != activity),
+            (None, None) => return vec![self.change(key, meta.creation_timestamp.map(seconds), None)],
+            (None, placed) => since.max(placed),
+        };
+        let before = before.unwrap_or_default();
+        let reported = observe::host_requests(vci);
+        let tenant = Tenant {
+            activity,
+            has_private_nodes: !is_space && observe::has_private_nodes(vci),
+            is_space,
+            is_sampled_by_host: is_space || reported.is_some(),
+            // The last sample before a sleep estimates its savings.
+            requests: reported
+                .filter(|_| activity == Activity::Awake)
+                .unwrap_or(before.requests),
+            released: if activity == Activity::Asleep {
+                before.released
+            } else {
+                0
+            },
+        };
+        let old_account = old.map(|old| &old.labels.account);
+        let mut account =
+            (old_account.cloned()).unwrap_or_else(|| self.new_account(&key.namespace, &meta.name, &meta.uid));
+        account.owner = observe::owner(vci);
+        // The machines come first, because a replay does not look at them once the tenant's account is current.
+        let mut changes = match old_account == Some(&account) {
+            true => Vec::new(),
+            false => self.transfer_machines(&key.namespace, &account),
+        };
+        let state = State::new(&meta.uid, account, Subject::Tenant(tenant), &self.prices);
+        changes.push(self.change(key, at, Some(state)));
+        changes
+    }
+
+    /// Attributes the machines of a tenant cluster to its new account.
+    fn transfer_machines(&self, namespace: &str, account: &CostAccount) -> Vec<Change> {
+        let first = meter_key(NODE_CLAIMS, namespace, "");
+        self.meters
+            .range(first.clone()..)
+            .take_while(|(key, _)| key.namespace == namespace && key.name.starts_with(&first.name))
+            .filter(|(_, meter)| meter.state.labels.account.tenant_uid == account.tenant_uid)
+            .map(|(key, Meter { state, .. })| {
+                let state = State::new(&state.uid, account.clone(), state.subject.clone(), &self.prices);
+                self.change(key, None, Some(state))
+            })
+            .collect()
+    }
+
+    fn observe_claim(&self, key: &ObjectRef, claim: &NodeClaim) -> Vec<Change> {
+        let (uid, tenant_name, tenant_uid) = (&claim.metadata.uid, &claim.spec.v_cluster_ref, &claim.status.tenant_uid);
+        let tenant_key = meter_key(VIRTUAL_CLUSTER_INSTANCES, &key.namespace, tenant_name);
+        let (old, parent) = (self.state(key, uid), self.state(&tenant_key, tenant_uid));
+        let (machine, at) = observe::machine(claim);
+        if let Some(machine) = machine {
+            let known = parent.or(old).map(|state| state.labels.account.clone());
+            let account = known.unwrap_or_else(|| self.new_account(&key.namespace, tenant_name, tenant_uid));
+            let state = State::new(uid, account, Subject::Machine(machine), &self.prices);
+            return vec![self.change(key, at.filter(|_| old.is_none()), Some(state))];
+        }
+        self.end_machine(key, at)
+    }
+
+    fn end_machine(&self, key: &ObjectRef, at: Option<i64>) -> Vec<Change> {
+        let mut changes = vec![self.change(key, at, None)];
+        let Some(Meter { state: old, .. }) = self.meters.get(key) else {
+            return changes;
+        };
+        let account = &old.labels.account;
+        let tenant_key = meter_key(VIRTUAL_CLUSTER_INSTANCES, &key.namespace, &account.tenant);
+        if matches!(&old.subject, Subject::Machine(machine) if machine.is_released_by_sleep)
+            && let Some(parent) = self.state(&tenant_key, &account.tenant_uid)
+            && let Some(mut tenant) = parent.tenant().filter(|tenant| tenant.activity == Activity::Asleep)
+        {
+            tenant.released = tenant.released.saturating_add(old.hourly_cost());
+            changes.push(self.change(
+                &tenant_key,
+                at,
+                Some(parent.with(Subject::Tenant(tenant), &self.prices)),
+            ));
+        }
+        changes
+    }
+
+    /// Plans the change for a sample of a tenant cluster's requests, if they have changed.
+    pub(crate) fn observe_requests(&self, key: &ObjectRef, requests: Requests) -> Option<Change> {
+        let state = &self.meters.get(key)?.state;
+        let tenant = state.tenant().filter(|tenant| tenant.requests != requests)?;
+        let state = state.with(Subject::Tenant(Tenant { requests, ..tenant }), &self.prices);
+        Some(self.change(key, Some(self.cursor.until), Some(state)))
+    }
+
+    /// Plans the daily recording of meters that have not changed, which keeps the work of reports small.
+    pub(crate) fn overdue(&self) -> impl Iterator<Item = Change> {
+        let today = Resolution::Day.floor(self.cursor.until);
+        let overdue = self.meters.iter().filter(move |(_, meter)| meter.since < today);
+        overdue.map(|(key, meter)| self.change(key, Some(self.cursor.until), Some(meter.state.clone())))
+    }
+
+    /// Applies a change, and adds the usage of the previous state to `records`.
+    pub(crate) fn apply(&mut self, Change { key, at, state }: Change, records: &mut Records) {
+        let mut since = at.min(self.cursor.now).max(self.cursor.until);
+        let mut started = since;
+        if let Some(old) = self.meters.remove(&key) {
+            // The first state lasts for at least a second, so that nothing is free.
+            since = since.max(old.since).max(old.started + 1);
+            started = old.started;
+            old.accrue(since, self.cursor.now, records);
+        }
+        if let Some(state) = state {
+            self.meters.insert(key, Meter { state, started, since });
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Usage metering and cost reports (docs/design/0062-usage.md). The report's types are in `hanse_api::services::cost`.
+//!
+//! The pure core:
+//!
+//! - `calendar`: resolutions and their retention; `record`: past usage; `meter`: the current rates of one object.
+//! - `observe`: what is billable about an object; `ledger`: how changes of objects change meters and records.
+//! - `query`, `summary`: the parameters and the sums of a report.
+//!
+//! The shell:
+//!
+//! - `controller`: one pass of metering, with changes from `history` and pods' requests from `sampler`.
+//! - `writer`: fenced transactions and rollups; `storage`: keys and reads; `report`: reads a report.
+
+mod calendar;
+mod controller;
+mod history;
+mod ledger;
+mod meter;
+mod observe;
+mod query;
+mod record;
+mod report;
+mod sampler;
+mod storage;
+mod summary;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub use controller::{UsageController, UsageMetrics, register};
+pub use query::ReportQuery;
+pub use report::{Visibility, report};
