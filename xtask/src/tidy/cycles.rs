@@ -1,8 +1,8 @@
-//! Finds import cycles between the top-level modules of each crate.
+//! Finds import cycles between the modules of each crate.
 //!
-//! A module depends on another if its product code contains a path into it, starting with `crate::` or with enough
-//! `super::`. A name that the crate root re-exports counts as part of the module that defines it. Items defined in the
-//! root itself form one more module.
+//! A folder whose `mod.rs` only declares and re-exports modules is a group, and each of its members counts on its own.
+//! Any other module counts together with its children, which may share its types. A re-exported name belongs to the
+//! module that defines it. Tests do not count.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
@@ -10,46 +10,45 @@ use std::path::{Path, PathBuf};
 use super::finding::Finding;
 use super::source;
 
-/// Name of the crate root in the graph.
-const ROOT: &str = "crate";
+/// Maximum number of re-exports that are followed for one path.
+const MAX_REEXPORTS: usize = 8;
 
+/// The segments of a Rust path. The path of a module starts with `crate`.
+type Segments<'a> = Vec<&'a str>;
 /// Maps each module to the modules that it uses, with the file and line of the first use.
-type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, (&'a Path, usize)>>;
+type Graph<'a> = BTreeMap<String, BTreeMap<String, (&'a Path, usize)>>;
+type Modules<'a> = BTreeMap<Segments<'a>, Module<'a>>;
 
-/// A source file's path, its module path within the crate, and the tokens of its product code with their lines.
+/// The product code of one file.
 struct Module<'a> {
     file: &'a Path,
-    path: Vec<&'a str>,
-    tokens: Vec<(&'a str, usize)>,
+    is_group: bool,
+    /// The paths that it uses, with their lines.
+    uses: Vec<(Segments<'a>, usize)>,
+    /// The paths that it imports or re-exports.
+    imports: Vec<Segments<'a>>,
 }
 
 /// Returns one finding per import that is part of a cycle. `files` contains the output of [`source::code_only`].
 pub(super) fn check(files: &[(PathBuf, String)]) -> Vec<Finding> {
-    let mut crates = BTreeMap::<&str, Vec<Module<'_>>>::new();
+    let mut crates = BTreeMap::<&str, Modules<'_>>::new();
     for (file, code) in files {
         let Some((crate_dir, inner)) = file.to_str().and_then(|name| name.split_once("/src/")) else {
             continue;
         };
         if !source::is_test_file(Path::new(inner)) {
-            let mut path = Vec::from_iter(inner.trim_end_matches(".rs").split('/'));
+            let mut path = Vec::from_iter(["crate"].into_iter().chain(inner.trim_end_matches(".rs").split('/')));
             path.pop_if(|last| matches!(*last, "mod" | "lib" | "main"));
-            crates.entry(crate_dir).or_default().push(Module {
-                file,
-                path,
-                tokens: product_tokens(code),
-            });
+            crates.entry(crate_dir).or_default().insert(path, parse(file, code));
         }
     }
     let mut findings = Vec::new();
-    for modules in crates.values() {
-        let graph = build_graph(modules);
+    for graph in crates.values().map(build_graph) {
         for (from, edges) in &graph {
             for (to, (file, line)) in edges {
                 if let Some(path) = shortest_path(&graph, to, from) {
-                    let message = format!(
-                        "{from} -> {}: move the shared items into a lower module",
-                        path.join(" -> ")
-                    );
+                    let path = path.join(" -> ");
+                    let message = format!("{from} -> {path}: move the shared items into a lower module");
                     findings.push(Finding::new(file, *line, "import-cycle", message));
                 }
             }
@@ -77,81 +76,87 @@ fn product_tokens(code: &str) -> Vec<(&str, usize)> {
     tokens
 }
 
-fn build_graph<'a>(modules: &[Module<'a>]) -> Graph<'a> {
-    let top_level = BTreeSet::from_iter(modules.iter().filter_map(|module| module.path.first().copied()));
-    // Maps each name in the crate root to the module that defines it.
-    let mut owners = BTreeMap::from_iter(top_level.iter().map(|&name| (name, name)));
-    let mut graph = Graph::new();
-    for root in modules.iter().filter(|module| module.path.is_empty()) {
-        for statement in root.tokens.split(|(token, _)| *token == ";") {
-            let words = Vec::from_iter(statement.iter().map(|(token, _)| *token));
-            let import = words.iter().position(|word| *word == "use");
-            let is_reexport = import.is_some_and(|at| at > 0 && matches!(words[at - 1], "pub" | ")"));
-            for at in (0..words.len()).filter(|&at| top_level.contains(words[at]) && words.get(at + 1) == Some(&"::")) {
-                if at >= 2 && words[at - 1] == "::" && words[at - 2] != ROOT {
-                    continue;
-                }
-                if import.is_some_and(|import| import < at) {
-                    for name in &words[at + 1..] {
-                        owners.entry(name).or_insert(words[at]);
-                    }
-                }
-                if !is_reexport || import.is_some_and(|import| at < import) {
-                    graph
-                        .entry(ROOT)
-                        .or_default()
-                        .entry(words[at])
-                        .or_insert((root.file, statement[at].1));
-                }
+fn parse<'a>(file: &'a Path, code: &'a str) -> Module<'a> {
+    let (mut is_group, mut uses, mut imports) = (true, Vec::new(), Vec::new());
+    for statement in product_tokens(code).split_inclusive(|(token, _)| *token == ";") {
+        let find = |word| statement.iter().position(|(token, _)| *token == word);
+        let (code, import) = statement.split_at(find("use").unwrap_or(statement.len()));
+        is_group &= find("use").or(find("mod")).is_some() && code.iter().all(|(token, _)| *token != "{");
+        let is_reexport = matches!(code.last(), Some(("pub" | ")", _)));
+        uses.extend(paths(if is_reexport { code } else { statement }));
+        imports.extend(paths(import).into_iter().map(|(path, _)| path));
+    }
+    Module {
+        file,
+        is_group,
+        uses,
+        imports,
+    }
+}
+
+/// Returns the paths of two or more segments in `tokens`, with `a::{b, c}` expanded.
+fn paths<'a>(tokens: &[(&'a str, usize)]) -> Vec<(Segments<'a>, usize)> {
+    let (mut found, mut prefixes, mut path) = (Vec::new(), Vec::<Segments<'_>>::new(), Vec::new());
+    for (at, &(token, line)) in tokens.iter().enumerate() {
+        match token {
+            "::" => {}
+            "{" if !path.is_empty() => prefixes.push(std::mem::take(&mut path)),
+            "}" => drop(prefixes.pop()),
+            _ if path.is_empty() && !token.bytes().all(source::is_word) => {}
+            _ if matches!(tokens.get(at + 1), Some(("::", _))) => path.push(token),
+            _ if path.is_empty() && prefixes.is_empty() => {}
+            _ => found.push((
+                [prefixes.concat(), std::mem::take(&mut path), vec![token]].concat(),
+                line,
+            )),
+        }
+    }
+    found
+}
+
+/// Returns the module that defines what `path` means in the module `from`. That is `from` for another crate's item.
+fn resolve<'a>(modules: &Modules<'a>, from: &[&'a str], path: &[&'a str], budget: usize) -> Segments<'a> {
+    let mut current = from.to_vec();
+    for (at, &segment) in path.iter().enumerate() {
+        match segment {
+            "crate" => current.truncate(1),
+            "super" if current.len() > 1 => current.truncate(current.len() - 1),
+            "self" => {}
+            _ if modules.contains_key(&[&current[..], &[segment]].concat()) => current.push(segment),
+            _ => {
+                let mut imports = modules.get(&current).into_iter().flat_map(|module| &module.imports);
+                return match imports.find(|import| budget > 0 && import.last() == Some(&segment)) {
+                    Some(import) => resolve(modules, &current, &[import, &path[at + 1..]].concat(), budget - 1),
+                    None => current,
+                };
             }
         }
     }
-    for module in modules {
-        let Some(&from) = module.path.first() else { continue };
-        for (name, line) in names_from_root(module) {
-            let to = owners.get(name).copied().unwrap_or(ROOT);
+    current
+}
+
+fn build_graph<'a>(modules: &Modules<'a>) -> Graph<'a> {
+    let node = |path: &[&'a str]| {
+        let is_group = |end: usize| modules.get(&path[..end]).is_some_and(|module| module.is_group);
+        let end = (2..path.len()).find(|&end| !is_group(end)).unwrap_or(path.len());
+        path[usize::from(end > 1)..end].join("/")
+    };
+    let mut graph = Graph::new();
+    for (path, module) in modules {
+        let from = node(path);
+        let edges = graph.entry(from.clone()).or_default();
+        for (used, line) in &module.uses {
+            let to = node(&resolve(modules, path, used, MAX_REEXPORTS));
             if to != from {
-                graph.entry(from).or_default().entry(to).or_insert((module.file, line));
+                edges.entry(to).or_insert((module.file, *line));
             }
         }
     }
     graph
 }
 
-/// Returns the first segment of every path in `module` that starts at the crate root.
-fn names_from_root<'a>(module: &Module<'a>) -> Vec<(&'a str, usize)> {
-    let tokens = &module.tokens;
-    let is = |at: usize, text: &str| tokens.get(at).is_some_and(|(token, _)| *token == text);
-    let mut names = Vec::new();
-    for start in (0..tokens.len()).filter(|&at| at == 0 || !is(at - 1, "::")) {
-        let supers = (0..)
-            .take_while(|n| is(start + 2 * n, "super") && is(start + 2 * n + 1, "::"))
-            .count();
-        let first = match supers {
-            0 if is(start, ROOT) && is(start + 1, "::") => start + 2,
-            _ if supers == module.path.len() => start + 2 * supers,
-            _ => continue,
-        };
-        if !is(first, "{") {
-            names.extend(tokens.get(first));
-            continue;
-        }
-        let mut depth = 0;
-        for at in first..tokens.len() {
-            depth += i32::from(is(at, "{")) - i32::from(is(at, "}"));
-            if depth == 0 {
-                break;
-            }
-            if depth == 1 && (is(at, "{") || is(at, ",")) && !is(at + 1, "}") {
-                names.extend(tokens.get(at + 1));
-            }
-        }
-    }
-    names
-}
-
 /// Returns the shortest path from `from` to `to`, including both, by breadth-first search.
-fn shortest_path<'a>(graph: &Graph<'a>, from: &'a str, to: &str) -> Option<Vec<&'a str>> {
+fn shortest_path<'a>(graph: &'a Graph<'_>, from: &'a str, to: &str) -> Option<Vec<&'a str>> {
     let mut visited = BTreeSet::from([from]);
     let mut queue = VecDeque::from([vec![from]]);
     while let Some(path) = queue.pop_front() {
@@ -159,7 +164,7 @@ fn shortest_path<'a>(graph: &Graph<'a>, from: &'a str, to: &str) -> Option<Vec<&
         if last == to {
             return Some(path);
         }
-        let neighbours = graph.get(last).into_iter().flat_map(BTreeMap::keys);
+        let neighbours = graph.get(last).into_iter().flat_map(BTreeMap::keys).map(String::as_str);
         queue.extend(
             neighbours
                 .filter(|next| visited.insert(next))
@@ -194,7 +199,7 @@ mod tests {
             ("b/mod.rs", "use super::a;"),
             ("b/inner.rs", "fn f() { super::super::a::f() }"),
         ] {
-            let found = cycles(&[root, ("a.rs", "use crate::b::B;"), (file, text)]);
+            let found = cycles(&[root, ("a.rs", "use crate::b::B;"), ("b.rs", "struct B;"), (file, text)]);
             assert_eq!(found, ["a -> b -> a", "b -> a -> b"], "{file}: {text}");
         }
     }
@@ -208,11 +213,22 @@ mod tests {
             ("b/inner.rs", "use super::a;"),
         ] {
             assert_eq!(
-                cycles(&[("a.rs", "use crate::b::B;"), (file, text)]),
+                cycles(&[("a.rs", "use crate::b::B;"), ("b.rs", "struct B;"), (file, text)]),
                 [""; 0],
                 "{file}: {text}"
             );
         }
+    }
+
+    #[test]
+    fn members_of_a_group_count_on_their_own() {
+        let (x, y) = (("a/x.rs", "use super::Y;"), ("a/y.rs", "use crate::a::x::X;"));
+        let found = |parent| cycles(&[("a/mod.rs", parent), x, y]);
+        assert_eq!(
+            found("mod x; mod y; pub use y::Y;"),
+            ["a/x -> a/y -> a/x", "a/y -> a/x -> a/y"]
+        );
+        assert_eq!(found("mod x; mod y; pub use y::Y; struct A;"), [""; 0]);
     }
 
     #[test]
