@@ -187,3 +187,11 @@ async fn escalation_check_is_bounded() {
     fixture.bob().post(&roles, &role(30)).await.fails(403);
     fixture.bob().post(&roles, &role(3)).await.ok();
 }
+
+#[tokio::test]
+async fn restore_request_cannot_choose_its_id() {
+    let fixture = Fixture::start().await;
+    let path = format!("{API}/namespaces/p-default/virtualclusterinstances/none/restore");
+    fixture.admin().post(&path, &json!({})).await.fails(404);
+    fixture.admin().post(&path, &json!({ "id": "a" })).await.fails(422);
+}

@@ -113,6 +113,9 @@ impl Call<'_> {
     async fn prepare(&self) -> ApiResult<(RestoreStatus, Vec<Op>)> {
         let (backend, info) = (&self.context.backend, self.info);
         let authz = AuthzContext::new(self.context, self.principal);
+        if !self.sent.id.is_empty() {
+            return Err(self.invalid("id", "only the response has it; omit it"));
+        }
         if info.resource == SNAPSHOTS.plural {
             if self.sent.into.is_empty() {
                 return Err(self.invalid("into", "\"\": must be the name of the new tenant cluster"));
