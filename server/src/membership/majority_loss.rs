@@ -9,6 +9,7 @@ use crate::diagnostics::local::peer_access;
 use crate::error::ServerError;
 use crate::files::{self, DataDirLock, RECOVERY_MARKER};
 use hanse_api::fleet::Server;
+use hanse_api::kinds::SERVERS;
 use hanse_consensus::identity::stored_id;
 use hanse_consensus::probe::ProbeResponse;
 use hanse_consensus::recovery::survivor::{LogEnd, force_single_voter, read_log_end};
@@ -24,7 +25,7 @@ use hanse_runtime::shutdown::Shutdown;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::backup::mark_restored;
 use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
-use hanse_state::objects::Objects;
+use hanse_state::objects::{Objects, Page, Stored};
 use hanse_state::{LocalStore, LocalStoreDeps};
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -210,8 +211,10 @@ impl Survivor {
         let author = server_author(self.name(), &deps.clock, &deps.rng);
         let objects = Objects::new(LocalStore::open(GroupId::MANAGEMENT, deps.clone())?).with_author(author);
         let tenants = LocalStore::open(GroupId::TENANTS, deps.clone())?;
-        for server in objects.api::<Server>().list().await? {
-            if server.key.name != self.name() {
+        for stored in objects.list(&SERVERS, None, Page::default()).await?.items {
+            // The survivor's own object is not decoded, because it could not be repaired without a quorum.
+            if stored.name != self.name() {
+                let server = Stored::<Server>::decode(&SERVERS, stored)?;
                 join::retire(&objects, deps.rng.as_ref(), &server.key.name, server.spec.id).await?;
             }
         }
