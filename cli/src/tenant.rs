@@ -127,9 +127,9 @@ impl<'a> Instance<'a> {
         format!("`{} get {} --project {}`", self.kind.command(), self.name, self.project)
     }
 
-    /// Returns the object. If it does not exist, the error lists the existing ones.
+    /// Returns the object, [leniently](Api::lenient). If it does not exist, the error lists the existing ones.
     pub(crate) async fn require(self) -> Result<Served<VirtualClusterInstance>> {
-        self.or_not_found(self.api().get(self.name).await?).await
+        self.or_not_found(self.api().lenient(true).get(self.name).await?).await
     }
 
     async fn or_not_found<T>(self, found: Option<T>) -> Result<T> {

@@ -4,7 +4,7 @@ use super::management::{ManagementClient, path, percent_encode};
 use super::served::Served;
 use crate::suggest;
 use hanse_api::Resource;
-use hanse_api::json::{decode, encode, encode_over};
+use hanse_api::json::{Verbatim, decode, encode, encode_over};
 use hanse_api::kinds::{KindName, PROJECTS, TEAMS, USERS};
 use hanse_api::meta::Object;
 use hanse_api::name::{check_subdomain, project_namespace};
@@ -48,6 +48,7 @@ pub(crate) struct Api<K> {
     namespace: Option<String>,
     /// Query of creations and updates.
     write_query: &'static str,
+    is_lenient: bool,
     object: PhantomData<K>,
 }
 
@@ -64,6 +65,7 @@ impl ManagementClient {
             kind: *kind,
             namespace: None,
             write_query: "",
+            is_lenient: false,
             object: PhantomData,
         }
     }
@@ -84,6 +86,13 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
     /// Lets the server check creations and updates without storing them.
     pub(crate) const fn dry_run(mut self, enabled: bool) -> Self {
         self.write_query = if enabled { "?dryRun=All" } else { "" };
+        self
+    }
+
+    /// Lets [`Self::get`] return [only the metadata](Served::listed) of an object that cannot be decoded, so that it
+    /// can be shown and deleted.
+    pub(crate) const fn lenient(mut self, enabled: bool) -> Self {
+        self.is_lenient = enabled;
         self
     }
 
@@ -129,10 +138,15 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
         if !self.is_valid(name) {
             return Ok(None);
         }
-        match self.client.fetch(&self.path(name)).await {
-            Err(error) if error.kind() == ErrorClass::NotFound => Ok(None),
-            result => result.map(Some),
-        }
+        let Verbatim(document) = match self.client.fetch::<Verbatim>(&self.path(name)).await {
+            Err(error) if error.kind() == ErrorClass::NotFound => return Ok(None),
+            result => result?,
+        };
+        let object = match self.is_lenient {
+            true => Served::<K>::listed(document),
+            false => decode::<Served<K>>(&document),
+        };
+        object.map(Some).map_err(|error| self.client.decode_error(&error))
     }
 
     /// Returns true if the object exists, even if it cannot be decoded.
@@ -140,7 +154,8 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
         Ok(self.untyped().get(name).await?.is_some())
     }
 
-    fn untyped(&self) -> Api<AnyObject> {
+    /// Returns the API of the same objects, of which only the metadata is decoded.
+    pub(crate) fn untyped(&self) -> Api<AnyObject> {
         self.client.api_of(&self.kind).within(self.namespace.as_deref())
     }
 

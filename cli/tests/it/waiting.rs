@@ -45,3 +45,23 @@ fn outage_ends_a_wait_only_at_its_deadline() {
     let run = user.run(&["wake", "demo", "--timeout", "1s"]);
     assert!(run.code == 124 && run.err.contains("no quorum"), "{run:?}");
 }
+
+#[test]
+fn undecodable_object_can_be_shown_and_deleted() {
+    for prefix in [&[][..], &["space"][..]] {
+        let is_deleted = AtomicBool::new(false);
+        let server = Server::start(move |_, path, _| {
+            if is_deleted.fetch_or(path.contains("watch=true"), Ordering::Relaxed) {
+                return (404, status_body(404, "NotFound", "not found"));
+            }
+            let metadata = json!({ "name": "demo", "deletionTimestamp": "2040-01-01T00:00:00Z" });
+            (200, json!({ "metadata": metadata, "spec": "damaged" }).to_string())
+        });
+        let user = User::new();
+        user.log_in(&server);
+        let run = user.run(&[prefix, &["get", "demo", "-o", "yaml"][..]].concat());
+        assert!(run.code == 0 && run.out.contains("damaged"), "{run:?}");
+        let run = user.run(&[prefix, &["delete", "demo", "--yes", "--wait"][..]].concat());
+        assert!(run.code == 0 && run.out.contains("deleted"), "{run:?}");
+    }
+}

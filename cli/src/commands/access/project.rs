@@ -241,7 +241,7 @@ async fn wait_deleted(management: &ManagementClient, project: &str, step: &mut S
         format!("project {project} still exists after {waited}: {status}")
     })
     .hint("the deletion continues in the background")
-    .wait_for(management.api::<Project>(), project, async |found| {
+    .wait_for(management.api::<Project>().untyped(), project, async |found| {
         let Some(object) = found else {
             return Ok(Progress::Done(()));
         };

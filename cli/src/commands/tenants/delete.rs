@@ -131,7 +131,7 @@ async fn delete_instance(
         format!("tenant cluster {name} still exists after {waited}: {status}")
     })
     .hint("the deletion continues in the background")
-    .wait_for(instance.api(), name, async |found| {
+    .wait_for(instance.api().lenient(true), name, async |found| {
         match found.filter(|vci| remains(&vci.metadata)) {
             None => Ok(Progress::Done(())),
             Some(vci) if vci.metadata.deletion_timestamp.is_some() => Ok(Progress::Waiting(tenant::waiting_for(&vci))),

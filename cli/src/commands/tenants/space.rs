@@ -5,7 +5,7 @@ use super::definition::{DefinitionArgs, parse_assignment};
 use super::delete::remove_tenant_contexts;
 use super::sleep::{annotate, wake_changes};
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::{AnyObject, ManagementClient};
 use crate::confirm::ConfirmArgs;
 use crate::duration::parse_ttl;
 use crate::flags::{KubeconfigArgs, OutputArgs, ProjectArgs, TimeoutArgs, parse_pair};
@@ -387,11 +387,12 @@ impl SpaceArgs {
     }
 
     async fn remove_finalizer(&self, management: &ManagementClient) -> Result<()> {
-        let edit = |space: &mut VirtualClusterInstance| {
+        let edit = |space: &mut AnyObject| {
             space.metadata.finalizers.retain(|name| name != FINALIZER_SPACE);
             Ok(space.metadata.deletion_timestamp.is_some())
         };
-        match self.instance(management).api().try_update_with(&self.name, edit).await {
+        let spaces = self.instance(management).api().untyped();
+        match spaces.try_update_with(&self.name, edit).await {
             Err(error) if error.kind() != ErrorClass::NotFound => Err(error),
             Ok(_) | Err(_) => Ok(()),
         }
@@ -410,18 +411,17 @@ impl SpaceArgs {
         }
         let hint = format!("run `hanse space get {name} --project {project}` for details");
         let mut step = Step::start(app.output, &app.clock, &format!("space {name}"));
+        let spaces = self.instance(management).api().lenient(goal == Goal::Deleted);
         Wait::new(&mut step, wait.timeout.timeout, |waited, status| {
             format!("space {name} is not {done} after {waited}: {status}")
         })
         .hint(&hint)
-        .wait_for(self.instance(management).api(), name, async |space| {
-            match goal.is_reached(space.as_deref()) {
-                Ok(true) => Ok(Progress::Done(())),
-                Ok(false) => Ok(Progress::Waiting(objects::cell(
-                    space.as_ref().map(|s| &s.status.message),
-                ))),
-                Err(reason) => Err(Error::failed(format!("space {name} is not {done}: {reason}")).with_hint(&hint)),
-            }
+        .wait_for(spaces, name, async |space| match goal.is_reached(space.as_deref()) {
+            Ok(true) => Ok(Progress::Done(())),
+            Ok(false) => Ok(Progress::Waiting(objects::cell(
+                space.as_ref().map(|s| &s.status.message),
+            ))),
+            Err(reason) => Err(Error::failed(format!("space {name} is not {done}: {reason}")).with_hint(&hint)),
         })
         .await?;
         step.done(done);

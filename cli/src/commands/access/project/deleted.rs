@@ -85,7 +85,7 @@ pub(super) async fn purge(app: &App, management: &ManagementClient, name: &str, 
         format!("project {name} still has snapshots or other objects with finalizers")
     })
     .hint("the purge continues in the background")
-    .wait_for(management.api::<DeletedProject>(), name, async |found| {
+    .wait_for(management.api::<DeletedProject>().untyped(), name, async |found| {
         Ok(found.map_or(Progress::Done(()), |_| Progress::Waiting(String::new())))
     })
     .await?;

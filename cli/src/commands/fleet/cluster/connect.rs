@@ -129,7 +129,7 @@ fn check_conflicts<'a>(name: &str, uid: &str, has_agent: bool, clusters: &'a [Cl
     }
     let is_elsewhere = |cluster: &Cluster| {
         // An agent without cluster-wide permissions has stated no UID, so the one that was found may be it.
-        !cluster.status.kubernetes_uid.as_str().is_empty() || !has_agent && !cluster.status.phase.is_empty()
+        !cluster.status.kubernetes_uid.is_empty() || !has_agent && !cluster.status.phase.is_empty()
     };
     match clusters.iter().find(|cluster| cluster.name() == name) {
         None if has_agent => conflict(
