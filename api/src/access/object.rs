@@ -114,6 +114,13 @@ fn field<T: Default + for<'a> Deserialize<'a>>(parent: &Value, name: &str) -> T 
         .unwrap_or_default()
 }
 
+/// Decodes each item of a list alone. If a malformed one hid the others from admission, its removal together with a
+/// deleted user would put them into effect.
+fn items<T: for<'a> Deserialize<'a>>(parent: &Value, name: &str) -> Vec<T> {
+    let list = parent.get(name).and_then(Value::as_array).into_iter().flatten();
+    list.filter_map(|item| json::decode(item).ok()).collect()
+}
+
 impl ObjectAccess {
     /// Creates the settings of a `spec` with this `owner` and `access` list.
     pub fn new(owner: Option<&Owner>, access: &[AccessEntry]) -> Self {
@@ -157,9 +164,9 @@ impl ObjectAccess {
         let roles = &definition["access"];
         let roles = InstanceRoles {
             default_cluster_role: field(roles, "defaultClusterRole"),
-            rules: field(roles, "rules"),
+            rules: items(roles, "rules"),
         };
-        let extra_rules: Vec<RoleRule> = field(spec, "extraAccessRules");
+        let extra_rules: Vec<RoleRule> = items(spec, "extraAccessRules");
         let mut access = Self::from_non_cluster_spec(spec).with_roles(&extra_rules, &roles);
         access.is_orphaned = is_default(&access.owner) && !spec["owner"].is_null();
         access.template_rules = if is_rendered { roles.rules.len() } else { 0 };
@@ -170,7 +177,7 @@ impl ObjectAccess {
     pub fn from_non_cluster_spec(spec: &Value) -> Self {
         Self {
             owner: field(spec, "owner"),
-            entries: field(spec, "access"),
+            entries: items(spec, "access"),
             ..Self::default()
         }
     }
@@ -415,6 +422,13 @@ fn owner_subjects(owner: &Owner) -> impl Iterator<Item = Subject> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn malformed_rule_does_not_hide_the_others() {
+        let rules = json!([{ "users": ["ann"], "clusterRole": 1 }, { "users": ["eve"] }]);
+        let access = ObjectAccess::from_spec(&json!({ "extraAccessRules": rules }));
+        assert_eq!(Subject::shared_with(&access), [Subject::User("eve".to_owned())]);
+    }
 
     #[test]
     fn custom_roles_are_collected_from_rules() {
