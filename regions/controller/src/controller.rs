@@ -126,22 +126,22 @@ impl<R: Reconciler> Controller<R> {
             self.publish();
             let wait = self.time_until_next_wake();
             tokio::select! {
-                            biased;
-                            () = cancel.cancelled() => {
-                                self.drain(runs).await;
-                                return ExitReason::Cancelled;
-                            }
-                            Some((key, outcome)) = runs.next(), if !runs.is_empty() => {
-                                if self.finish(&key, outcome, &mut runs) == Some(ExitReason::Fenced) {
-                                    return ExitReason::Fenced;
-                                }
-                            }
-                            change = changes.recv() => match change {
-                                Some(change) => self.wake(|reconciler, cache| reconciler.affected_keys(cache, &change)),
-            None => self.resync_at = Duration::ZERO,
-                            },
-                            () = self.ctx.clock.sleep(wait) => {}
-                        }
+                biased;
+                () = cancel.cancelled() => {
+                    self.drain(runs).await;
+                    return ExitReason::Cancelled;
+                }
+                Some((key, outcome)) = runs.next(), if !runs.is_empty() => {
+                    if self.finish(&key, outcome, &mut runs) == Some(ExitReason::Fenced) {
+                        return ExitReason::Fenced;
+                    }
+                }
+                change = changes.recv() => match change {
+                    Some(change) => self.wake(|reconciler, cache| reconciler.affected_keys(cache, &change)),
+                    None => self.resync_at = Duration::ZERO,
+                },
+                () = self.ctx.clock.sleep(wait) => {}
+            }
         }
     }
 
