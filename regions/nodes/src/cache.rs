@@ -24,9 +24,9 @@ use hanse_api::nodes::{
     GpuReservation, NodeClaim, NodeCredential, NodeEnvironment, NodeLedger, NodePoolSet, NodeProfile, NodeProvider,
     NodeType,
 };
-use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
-use hanse_api::tenants::virtual_cluster_instance::find_definition;
+use hanse_api::tenants::virtual_cluster_instance::{find_definition, template_name};
+use hanse_api::tenants::{Definition, VirtualClusterInstance};
 use hanse_api::{Cause, Timestamp};
 use hanse_autoscaler::Ledger;
 use hanse_controller::{Cache, CachedObject, Delta, Handlers, Index, KindCache, ObjectRef, Plan, Scope};
@@ -63,14 +63,17 @@ pub(crate) struct Tenant {
     pub(crate) is_asleep: bool,
     is_online: bool,
     pub(crate) private_nodes: Option<PrivateNodes>,
-    /// False if pools may be missing from `private_nodes`, because the definition is invalid or not rendered yet.
+    /// False if pools may be missing from `private_nodes`, because the definition is invalid or missing.
     pub(crate) has_valid_pools: bool,
 }
 
 impl Tenant {
     fn new(vci: &VirtualClusterInstance, config: &TenantConfig) -> Self {
         let hides_pools = |e: &Cause| e.field == "helmRelease.values" || e.field.contains("privateNodes");
-        let is_valid = find_definition(vci).is_some() && !config.errors.iter().any(hides_pools);
+        // A template without a definition renders an empty one, which is no request to remove the pools.
+        let definition =
+            find_definition(vci).filter(|found| template_name(vci).is_none() || *found != Definition::empty());
+        let is_valid = definition.is_some() && !config.errors.iter().any(hides_pools);
         // The open-source vCluster cannot join nodes, so none may be claimed for it.
         let is_helm = vci.status.helm.is_some();
         Self {
@@ -384,5 +387,32 @@ impl Cache for NodesCache {
 
     fn on_synced(&mut self, revision: i64) {
         self.synced = self.synced.max(revision);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn missing_definition_is_not_taken_for_one_without_pools() {
+        let templated = json!({ "templateRef": { "name": "gpu" } });
+        for (spec, status, expected) in [
+            (json!({}), json!({}), false),
+            (json!({ "template": {} }), json!({}), true),
+            (templated.clone(), json!({}), false),
+            (templated.clone(), json!({ "virtualCluster": {} }), false),
+            (
+                templated,
+                json!({ "virtualCluster": { "helmRelease": { "values": "{}" } } }),
+                true,
+            ),
+        ] {
+            let vci: VirtualClusterInstance =
+                serde_json::from_value(json!({ "spec": spec, "status": status })).unwrap();
+            let tenant = Tenant::new(&vci, &TenantConfig::of(&vci));
+            assert_eq!(tenant.has_valid_pools, expected, "{spec} {status}");
+        }
     }
 }
