@@ -102,8 +102,12 @@ async fn empty_project(
     step: &Step,
 ) -> Result<StepOutcome, StepError> {
     let (name, namespace) = (&step.key.name, project_namespace(&step.key.name));
-    let period = Duration::from_secs(project_limits(ctx, &namespace).await?.1.get(&UNDELETE_SECONDS));
-    let is_purge = step.key.kind == DELETED_PROJECTS || period.is_zero();
+    // A purge reads no limits, so that it also works for a record that cannot be decoded.
+    let period = match step.key.kind == DELETED_PROJECTS {
+        true => Duration::ZERO,
+        false => Duration::from_secs(project_limits(ctx, &namespace).await?.1.get(&UNDELETE_SECONDS)),
+    };
+    let is_purge = period.is_zero();
     let (kept, deleted): (Vec<&ServedKind>, Vec<&ServedKind>) = kinds
         .iter()
         .partition(|kind| !is_purge && kind.stored_as.traits.project == InProject::Kept);

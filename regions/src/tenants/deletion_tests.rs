@@ -5,8 +5,8 @@ use std::time::Duration;
 use hanse_api::access::Project;
 use hanse_api::fleet::TenantStore;
 use hanse_api::kinds::{
-    ANNOTATION_NON_DELETABLE, AUDIT_EVENTS, DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, EVENTS, KindName, PROJECTS,
-    RETAINED_STORES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+    ANNOTATION_NON_DELETABLE, AUDIT_EVENTS, CONFIG_MAPS, DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, EVENTS, KindName,
+    PLATFORM_NAMESPACE, PROJECTS, RETAINED_STORES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::tenants::deleted::ANNOTATION_DELETE_AFTER;
 use hanse_api::tenants::deletion::retention::{record_name, restored};
@@ -407,6 +407,19 @@ async fn key_space_without_its_object_is_kept_until_it_is_restored() {
     sim.run_until_quiet().await;
     assert_eq!(sim.vci("found").await.unwrap().status.phase, Phase::Ready);
     assert!(assert_no_orphans(&sim, &[uid]).await.is_empty());
+}
+
+#[tokio::test]
+async fn undecodable_limits_neither_block_a_deletion_nor_lose_its_data() {
+    let sim = two_regions().await;
+    let uid = running(&sim, "demo", None).await;
+    let key = ObjectRef::new(PLATFORM_NAMESPACE, hanse_api::access::limits::DEFAULTS_NAME).key(CONFIG_MAPS);
+    let put = Op::put(key, &serde_json::json!({ "data": 1 }), None).unwrap();
+    sim.objects.commit(vec![put]).await.unwrap();
+    sim.delete_vci("demo").await;
+    sim.run_until_quiet().await;
+    assert!(sim.vci("demo").await.is_none() && has_data(&sim, &uid).await);
+    assert_eq!(list(&sim, DELETED_VIRTUAL_CLUSTERS).await[0]["spec"]["orphaned"], true);
 }
 
 #[tokio::test]

@@ -252,14 +252,16 @@ async fn record(
     namespace: &str,
     tenant: &VirtualClusterInstance,
 ) -> Result<Option<DeletedVirtualCluster>, StepError> {
-    let (project, limits) = project_limits(ctx, namespace).await?;
-    let period = Duration::from_secs(limits.get(&UNDELETE_SECONDS));
     if !retention::has_run(tenant) || is_external(tenant) {
         return Ok(None);
     }
-    if project.name.is_empty() {
-        return Ok(Some(orphan_record(ctx, tenant)));
-    }
+    let (project, limits) = match project_limits(ctx, namespace).await {
+        Ok((project, limits)) if !project.name.is_empty() => (project, limits),
+        // The undelete period is unknown, so the deletion goes ahead and the data is kept.
+        Ok(_) | Err(StepError::Unreadable(_)) => return Ok(Some(orphan_record(ctx, tenant))),
+        Err(error) => return Err(error),
+    };
+    let period = Duration::from_secs(limits.get(&UNDELETE_SECONDS));
     let mut record = retention::record(tenant, &project.uid, ctx.clock.wall(), period);
     record.spec.with_project = project.deletion_timestamp.is_some();
     Ok((!period.is_zero()).then_some(record))
