@@ -6,21 +6,17 @@
 //! - `re_enrolment`: enrols again after a revocation.
 //! - [`self_upgrade`]: changes the image of an agent in a pod when the servers ask for it.
 //! - [`intent_store`], [`executor`]: the latest intent, and its distribution to one worker per tenant.
-//! - [`runtime`]: the ways to run a tenant's control plane. The `process` runtime executes the pure plans of [`plan`].
+//! - [`runtimes`]: the ways to run a control plane. The `process` runtime executes the pure plans of [`plan`].
 //! - [`helm`]: the client for the `helm` program, and chart downloads; `apps`: installs apps with it.
 //! - [`external`]: access to vClusters that were installed by other means.
 //! - [`tenant`]: the files, probes and reconcilers of one tenant.
 //! - [`process`], [`ports`], [`tools`]: child processes that outlive the agent, their ports and their binaries.
 //! - [`isolation`]: the user, cgroup and directories that separate a tenant from the host and from other tenants.
-//! - [`store_socket`], [`store_service`]: the etcd endpoint of a tenant's kube-apiserver, in a process or in a pod.
-//! - [`vcluster_state`]: the Secrets, values and stored objects with which a vCluster can start on any cluster.
-//! - [`egress`]: the proxy that restricts where a tenant's kube-apiserver connects.
-//! - [`api_proxy`], [`cluster_api`]: the proxy for user requests, and access to the connected cluster's own API.
+//! - [`store`]: the etcd endpoint of a tenant's kube-apiserver, in a process or in a pod.
+//! - [`proxy`]: traffic to and from the API servers of tenants and of the connected cluster.
 //! - [`host_namespace`]: the namespaces that the agent owns in the connected cluster.
 //! - `host_limits`: the quotas and the admission policy of those namespaces.
 //! - `spaces`: the roles, sleep and contents of the namespaces of spaces.
-//! - [`node_relay`]: connections between a tenant's API server and its real nodes.
-//! - `simulated_pods`: the HTTP stub behind `kubectl port-forward` to simulated pods.
 //! - [`metrics`]: what the agent exports to Prometheus.
 //! - [`paths`], [`files`], [`error`]: the data directory, file helpers and error types.
 

@@ -6,6 +6,7 @@
 //! - [`client`]: the HTTPS client and the management API client.
 //! - [`objects`], [`tenant`]: helpers for management API objects and for tenant clusters.
 //! - [`wait`]: waiting on a watch, with progress and a deadline.
+//! - [`confirm`]: the confirmation of destructive commands.
 //! - [`logins`]: stored credentials.
 //! - [`browser`]: opens pages in the user's browser.
 //! - [`kubeconfig`]: kubeconfig contexts.
@@ -13,7 +14,7 @@
 //! - [`output`]: tables, JSON and YAML documents, and progress messages.
 //! - [`suggest`]: "did you mean" hints.
 //!
-//! The local installation is in [`hanse_local`], with the [`error`] type and the [`files`] helpers that commands share.
+//! The local installation is in [`hanse_local`], with the error type and the file helpers that commands share.
 
 mod app;
 mod browser;

@@ -1,5 +1,5 @@
-//! Syncs project secrets to the tenant clusters that request them (`hanse_api::tenants::secret_sync`). Spaces are treated in
-//! the same way, and may also request shared secrets.
+//! Syncs project secrets to the tenant clusters that request them (`hanse_api::tenants::secret_sync`). Spaces are
+//! treated in the same way, and may also request shared secrets.
 //!
 //! A tenant cluster receives only the secrets that both its owner and its project may use.
 //! As for long-running requests, the owner and the owner's permissions are checked again whenever permissions or

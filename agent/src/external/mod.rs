@@ -1,5 +1,5 @@
-//! [External tenants](hanse_api::tenants::external): vClusters on the connected cluster that were installed by other means. This
-//! module only reads from that cluster.
+//! [External tenants](hanse_api::tenants::external): vClusters on the connected cluster that were installed by other
+//! means. This module only reads from that cluster.
 //!
 //! - `discovery`: finds the vClusters that have a registration token.
 //! - `worker`: connects the proxy to one of them, once the intent lists it.

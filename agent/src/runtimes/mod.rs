@@ -2,7 +2,7 @@
 //!
 //! - [`TenantRuntime`]: the interface that the executor uses. `tests/it/conformance` checks its contract.
 //! - [`process`]: control planes as processes on the agent's host.
-//! - [`helm`]: control planes as vClusters in the connected cluster.
+//! - [`vcluster`]: the `helm` runtime, with control planes as vClusters in the connected cluster.
 //! - `disabled`: no control planes, for an agent in a pod that lacks the rights for vClusters.
 //! - `failure`, `log_request`: the retries of failed configurations and the log options, which runtimes share.
 

@@ -1,4 +1,7 @@
 //! The etcd endpoint of a tenant's API server, and the state with which a vCluster can start on any cluster.
+//!
+//! - [`socket`], [`service`]: the endpoint for a process, and the one for a pod.
+//! - [`vcluster_state`]: the Secrets, values and stored objects of a vCluster.
 
 pub mod service;
 pub mod socket;

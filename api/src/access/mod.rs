@@ -1,4 +1,4 @@
-//! Authorization model: principals, roles and scopes. The decision itself is one pure function, [`decide`].
+//! Users, projects, credentials and the authorization model. The decision itself is one pure function, [`decide`].
 
 pub mod access_key;
 pub mod cluster_access;

@@ -1,9 +1,9 @@
-//! The rules of apps (docs/design/0058-apps.md). Their resources are in [`crate::apps::app`] and
-//! [`crate::apps::app_instance`].
+//! Apps and their rules (docs/design/0058-apps.md).
 //!
-//! - [`validation`]: checks apps and instances.
+//! - [`app`], [`app_instance`]: the two kinds. [`validation`] checks them.
 //! - [`embedded`]: turns the `charts` and `apps` of a definition into instances.
 //! - [`protocol`]: how an agent gets its work and reports the result.
+//! - `digest`: digests of the inputs of a release.
 
 pub mod app;
 pub mod app_instance;

@@ -1,9 +1,10 @@
-//! Private nodes and node pools (docs/design/0042-node-pools.md): the types that their kinds, controllers and agents
-//! share.
+//! Private nodes and node pools (docs/design/0042-node-pools.md).
 //!
-//! - [`labels`]: well-known labels, annotations and resource names.
-//! - [`properties`], `findings`: the keys that only a provider may set, and shared validation.
-//! - [`scheduling`]: requirements, taints and tolerations.
+//! - [`provider`], [`profile`], [`claim`], [`gpu_reservation`]: the kinds that users write.
+//! - [`node_type`], [`environment`], [`pool_set`], [`ledger`], [`credential`], [`log`]: the kinds that servers write.
+//! - [`validation`], `findings`, [`properties`]: validation, and the keys that only a provider may set.
+//! - [`labels`], `resource_list`, [`scheduling`]: labels, resources, requirements, taints and tolerations.
+//! - [`catalog`]: derives the node types of a provider.
 //! - [`pool`]: the pools in a tenant cluster's `vcluster.yaml`.
 //! - [`gpus`], [`capacity`]: what counts as a GPU, and the capacity report.
 //! - [`intent`], [`report`]: messages between servers and agents.

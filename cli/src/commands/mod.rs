@@ -1,4 +1,5 @@
-//! The command line. Each module defines the arguments of a command, or of a few related commands, and implements it.
+//! The command line, with one folder per product area. Each module defines the arguments of a command, or of a few
+//! related commands, and implements it.
 
 pub(crate) mod access;
 mod apps;

@@ -4,6 +4,7 @@
 //! - `entry_cache` keeps the most recent entries in memory.
 //! - `size` tracks the size of the log, and `purge` decides how much of it to retain.
 //! - [`watermark`] records how far the log has reached, so that lost entries are detected at startup.
+//!   `watermark_sync` schedules its fsync.
 
 mod entry_cache;
 pub(crate) mod purge;

@@ -1,4 +1,4 @@
-//! End-to-end tests with real processes, by subject. Only `cargo xtask e2e` runs the modules named `e2e_<suite>`.
+//! End-to-end tests with real processes, by area. Only `cargo xtask e2e` runs the modules named `e2e_<suite>`.
 
 #![allow(
     clippy::unwrap_used,

@@ -3,6 +3,7 @@
 //! - `limiter`: what an identity uses of this server, and the reserve for administrators.
 //! - `quota`: the commit hook that enforces quotas on stored objects; `charges`: its records of usage per identity.
 //! - `responses`: responses that clients have not read yet; `connections`: who holds the connections.
+//! - `pool`: counters of what is in use, with reservations that end on drop.
 
 mod charges;
 mod connections;

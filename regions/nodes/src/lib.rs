@@ -11,7 +11,7 @@
 //! - `inspector`: reads the machines and workloads that an operation would lose.
 //! - `pacing`: limits on the reports and the planning time of one project.
 //! - [`credentials`]: the join tokens and keys of real nodes.
-//! - `writes`, `conditions`, `metrics`: commits, status conditions and metrics.
+//! - `writes`, `metrics`: commits and metrics.
 
 mod agent_calls;
 mod cache;

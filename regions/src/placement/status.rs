@@ -1,4 +1,5 @@
-//! The inputs of [`hanse_api::fleet::placement`] from the cache, and the upkeep of a tenant cluster's `status.placement`.
+//! The inputs of [`hanse_api::fleet::placement`] from the cache, and the upkeep of a tenant cluster's
+//! `status.placement`.
 
 use hanse_api::Timestamp;
 use hanse_api::access::Project;

@@ -1,7 +1,7 @@
 //! The `auto_deletion` controller: warns about inactive tenant clusters, and then deletes them.
 //!
-//! **Flow.** [`hanse_api::tenants::deletion::auto`] decides. Each warning is a condition and an event. The deletion only marks
-//! the object, as the API server would, and `tenant_lifecycle` does the rest.
+//! **Flow.** [`hanse_api::tenants::deletion::auto`] decides. Each warning is a condition and an event. The deletion
+//! only marks the object, as the API server would, and `tenant_lifecycle` does the rest.
 //!
 //! **Guarantees.** The deletion requires the revision that was judged, so new activity or protection prevents it. It
 //! commits together with its audit event. A tenant cluster is planned again only when it changes or a warning is due.

@@ -1,4 +1,12 @@
 //! Tenant clusters: their lifecycle, status, templates, sleep, upgrades and deletion.
+//!
+//! - [`lifecycle`], [`templates`], [`rollouts`], [`sleep`], [`encryption`], [`auto_deletion`], [`retention`]: the
+//!   controllers.
+//! - [`conditions`], `observed_conditions`, [`template_conditions`], `settings`: status conditions. `events` records
+//!   their changes.
+//! - `sleep_status`, `restore`, [`upgrades`]: the progress of a sleep or wake, a restore and an upgrade.
+//! - `helm`, `external`: what differs under the `helm` runtime, and for external tenant clusters.
+//! - [`template_cache`]: the cached templates.
 
 pub mod auto_deletion;
 pub mod conditions;

@@ -1,7 +1,8 @@
 //! The `sleep` controller: puts tenant clusters to sleep after inactivity or on schedule, and wakes them on schedule.
 //!
-//! **Flow.** [`hanse_api::tenants::sleep`] decides from the stored status alone. A step writes the result, and the `intents`
-//! controller then removes the tenant from its host's intent or adds it again. The key is requeued for its next timer.
+//! **Flow.** [`hanse_api::tenants::sleep`] decides from the stored status alone. A step writes the result, and the
+//! `intents` controller then removes the tenant from its host's intent or adds it again. The key is requeued for its
+//! next timer.
 //!
 //! **Guarantees.** Every write requires the revision that it was planned from, so activity or a manual action that is
 //! recorded first takes precedence. A scheduled wake stays within the project's quota. If it would not, it is skipped

@@ -1,4 +1,9 @@
 //! Backups of the installation, and their restore.
+//!
+//! - [`online`] takes a backup. [`restore`] creates a data directory from one.
+//! - [`restore_staging`] stages uploads for an online restore, and `restore_secrets` encrypts their Secrets with the
+//!   current key.
+//! - [`storage`] opens the directory or bucket for snapshots, to which `scheduled` also writes backups.
 
 pub mod online;
 pub mod restore;

@@ -1,4 +1,8 @@
 //! Certificates and keys, and their rotation.
+//!
+//! - `secrets` loads them. [`keyring`] holds those that all servers share, and `rotation` changes them.
+//! - `member_keys` decides which keys the Raft port accepts.
+//! - [`public_certificate`] reloads the certificate that browsers see. `certificates` exports expiry times.
 
 pub(crate) mod certificates;
 pub mod keyring;

@@ -1,4 +1,11 @@
 //! The members of the Raft groups: founding, joining, recovery and the placement of leaders.
+//!
+//! - [`founding`] lets the first server bootstrap the cluster exactly once. [`join`] adds the others.
+//! - `objects` keeps the Server objects in line with the Raft membership.
+//! - `shared_settings` defines the settings that all servers must share, and reports differences.
+//! - `recovery` lets a member that lost data rejoin under a new ID. [`majority_loss`] makes one survivor the only
+//!   member.
+//! - `leader_placement` moves Raft leaders to their preferred regions, and out of drained ones.
 
 pub mod founding;
 pub mod join;

@@ -1,4 +1,4 @@
-//! Users, teams, projects and credentials: who may do what, and how much.
+//! Commands for users, teams, projects, credentials, quotas and the audit log.
 
 pub(crate) mod audit;
 pub(crate) mod auth;

@@ -1,4 +1,4 @@
-//! Regions, servers and connected clusters, and the placement of tenants on them.
+//! Commands for the installation: its regions, servers, connected clusters, placement and backups.
 
 pub(crate) mod agent;
 pub(crate) mod agent_join;

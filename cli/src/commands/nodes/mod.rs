@@ -1,4 +1,4 @@
-//! Node pools, machines and GPUs.
+//! Commands for node pools, machines and GPUs.
 
 pub(crate) mod gpus;
 pub(crate) mod node;

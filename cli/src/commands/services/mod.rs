@@ -1,4 +1,4 @@
-//! Snapshots, cost and integrations.
+//! Commands for snapshots, cost and webhooks.
 
 pub(crate) mod cost;
 pub(crate) mod snapshot;

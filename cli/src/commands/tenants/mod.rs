@@ -1,4 +1,4 @@
-//! Tenant clusters and spaces: their definitions, templates, sleep, upgrades and deletion.
+//! Commands for tenant clusters, spaces and templates.
 
 pub(crate) mod connect;
 pub(crate) mod create;

@@ -1,4 +1,4 @@
-//! Auditing, revocation and the handling of secrets.
+//! Grants, quotas, auditing, revocation and the handling of secrets.
 
 mod audit_sinks;
 pub(crate) mod grants;

@@ -1,4 +1,4 @@
-//! What an installation reports: costs, metrics, traces and events.
+//! Cost reports, metrics, traces, restores and integrations.
 
 pub mod cost;
 pub mod gitops;

@@ -1,7 +1,10 @@
-//! The kinds of the management API. Each module holds everything that is specific to one kind.
+//! The kinds of the management API, each with its admission, columns and subresources.
 //!
-//! Shared between kinds: `grants` (owners and access lists), `credentials`, `members` and `deletion_protection`.
-//! `special` lists the resources that are not stored, and `dispatch` connects the kinds to the API server.
+//! - `tenants`, `fleet`, `access`, `nodes`, `apps`, `services`: Hanse's kinds, by product area.
+//! - `builtin`, `namespace`: the Kubernetes kinds that its tools expect.
+//! - `confirmation`, `deletion_protection`: checks that several kinds share.
+//! - `special`: the resources that are not stored.
+//! - `dispatch`: connects the kinds to the API server.
 
 pub(crate) mod access;
 mod apps;

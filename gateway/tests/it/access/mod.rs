@@ -1,4 +1,4 @@
-//! Users, teams, projects and credentials: who may do what, and how much.
+//! Tests of users, teams, projects, credentials, quotas and the audit log.
 
 pub(crate) mod access_lists;
 pub(crate) mod accounts;

@@ -678,7 +678,7 @@ async fn code_that_a_removed_server_could_have_sealed_is_rejected() {
 }
 
 /// Covers the few routes that are public when identity providers are configured. All others still require credentials
-/// (`access::every_route_needs_credentials`).
+/// (`access::decisions::every_route_needs_credentials`).
 #[tokio::test]
 async fn each_oidc_route_enforces_its_own_authentication() {
     let front = BoundGateway::bind().await;

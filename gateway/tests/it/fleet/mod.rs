@@ -1,4 +1,4 @@
-//! Regions, servers and connected clusters, and the placement of tenants on them.
+//! Tests of regions, servers, connected clusters and placement.
 
 pub(crate) mod agents;
 pub(crate) mod backup;

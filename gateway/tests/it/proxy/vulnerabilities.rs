@@ -150,7 +150,7 @@ async fn ambiguous_paths_are_rejected() {
 }
 
 /// CVE-2023-48312: an empty token authenticates. CVE-2026-39429: an endpoint bypasses authentication
-/// (`access::every_route_needs_credentials` covers all routes).
+/// (`access::decisions::every_route_needs_credentials` covers all routes).
 #[tokio::test]
 async fn empty_token_is_rejected() {
     let fixture = Fixture::start().await;

@@ -1,4 +1,4 @@
-//! Snapshots, cost and integrations.
+//! Tests of snapshots, restores and webhooks.
 
 pub(crate) mod restore;
 pub(crate) mod snapshots;

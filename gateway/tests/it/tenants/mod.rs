@@ -1,4 +1,4 @@
-//! Tenant clusters and spaces: their definitions, templates, sleep, upgrades and deletion.
+//! Tests of tenant clusters, spaces and templates.
 
 pub(crate) mod config;
 pub(crate) mod deletion;

@@ -1,5 +1,5 @@
-//! Applies a rejoin ([`crate::membership::recovery`]) to a server's configuration. The file is not modified. The new ID is
-//! substituted when it is loaded.
+//! Applies a rejoin ([`crate::membership::recovery`]) to a server's configuration. The file is not modified. The new ID
+//! is substituted when it is loaded.
 
 use super::{LocalMember, RecoveryHints, RejoinRecord};
 use crate::config::{InitialClusterState, MemberConfig, ServerConfig};

@@ -1,4 +1,6 @@
 //! Users, teams, projects and credentials: who may do what, and how much.
+//!
+//! Several kinds share `grants` (owners and access lists), `credentials` and `members`.
 
 pub(crate) mod access_key;
 pub(crate) mod access_review;

@@ -1,4 +1,5 @@
-//! Where tenant clusters run. The decisions are those of [`hanse_api::fleet::placement`], which the controllers make too.
+//! Where tenant clusters run. The decisions are those of [`hanse_api::fleet::placement`], which the controllers make
+//! too.
 //!
 //! - `policy`: the PlacementPolicy kind, and the admission of the annotation that selects one.
 //! - `moves`: the `move` subresource of a tenant cluster.
