@@ -15,8 +15,8 @@ export function policyName(object: KubeObject | undefined): string | undefined {
 }
 
 /**
- * Combines the named policies as `hanse_api::placement::rules` does: a later one narrows the allowed regions, and each
- * other field that it sets replaces the earlier value. `problem` says why the tenant cluster cannot move at all.
+ * Combines the named policies as `hanse_api::fleet::placement::rules` does: a later one narrows the allowed regions,
+ * and each other field that it sets replaces the earlier value. `problem` says why the tenant cluster cannot move.
  */
 export function combinePolicies(
   names: (string | undefined)[],
