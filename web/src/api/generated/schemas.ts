@@ -696,12 +696,7 @@ export interface components {
                 /** @description Users, teams and roles that apply in each of the clusters. */
                 localClusterAccessTemplate?: {
                     /** @description Labels and annotations of the objects created in the clusters. Not supported in this version. */
-                    metadata?: {
-                        /** @description Labels. */
-                        labels?: {
-                            [key: string]: string;
-                        };
-                    };
+                    metadata?: Record<string, unknown>;
                     /** @description Users and teams, and their roles in the cluster. */
                     spec?: {
                         /** @description ClusterRoles that are granted in the clusters. */
@@ -772,8 +767,12 @@ export interface components {
                             };
                         }[];
                     };
-                    /** @description Labels of the role in tenant clusters. */
+                    /** @description Metadata of the ClusterRole that is created in tenant clusters. Only its labels are used. */
                     metadata?: {
+                        /** @description Annotations. */
+                        annotations?: {
+                            [key: string]: string;
+                        };
                         /** @description Labels. */
                         labels?: {
                             [key: string]: string;
@@ -1606,7 +1605,7 @@ export interface components {
             metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
             /** @description Owner, scope and lifetime of an access key. */
             spec?: {
-                /** @description The objects that the key depends on. Set by the server, and absent on keys from earlier versions. */
+                /** @description The objects that the key depends on. Set by the server. */
                 binding?: {
                     /** @description True if the key is a browser session, or a one-time link that starts one. */
                     browser?: boolean;
@@ -2072,9 +2071,73 @@ export interface components {
                             users?: string[];
                         }[];
                     };
-                    /** @description Settings of the VirtualClusterInstance. */
+                    /** @description Apps from the catalog that are installed inside the space. */
+                    apps?: {
+                        /** @description Bookkeeping of vCluster Platform, which exported definitions contain. */
+                        hash?: string;
+                        /** @description Name of the app. */
+                        name?: string;
+                        /** @description Namespace of the release. */
+                        namespace?: string;
+                        /** @description Values of the app's parameters, as YAML. */
+                        parameters?: string;
+                        /** @description Name of the release. The default is the name of the app. */
+                        releaseName?: string;
+                        /** @description Version of the app, or a pattern such as `1.x.x`. */
+                        version?: string;
+                    }[];
+                    /** @description Helm charts that are installed inside the space. */
+                    charts?: {
+                        /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
+                        insecureSkipTlsVerify?: boolean;
+                        /** @description Name of the chart. */
+                        name?: string;
+                        /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
+                        password?: string;
+                        /** @description Secret that holds the password. */
+                        passwordRef?: {
+                            /** @description The project secret that holds it. */
+                            projectSecretRef?: {
+                                /** @description Key of the value. It can be empty if the secret has only one. */
+                                key?: string;
+                                /** @description Name of the secret. */
+                                name?: string;
+                                /** @description Name of the project. */
+                                project?: string;
+                            };
+                        };
+                        /** @description Name of the release. The default is the name of the chart. */
+                        releaseName?: string;
+                        /** @description Namespace of the release. */
+                        releaseNamespace?: string;
+                        /** @description URL of the repository or registry, with the scheme `https`, `http` or `oci`. */
+                        repoURL?: string;
+                        /** @description Time limit of a deployment, such as `5m`. */
+                        timeout?: string;
+                        /** @description User name for the repository. */
+                        username?: string;
+                        /** @description Secret that holds the user name. */
+                        usernameRef?: {
+                            /** @description The project secret that holds it. */
+                            projectSecretRef?: {
+                                /** @description Key of the value. It can be empty if the secret has only one. */
+                                key?: string;
+                                /** @description Name of the secret. */
+                                name?: string;
+                                /** @description Name of the project. */
+                                project?: string;
+                            };
+                        };
+                        /** @description Helm values, as YAML. */
+                        values?: string;
+                        /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                        version?: string;
+                        /** @description If true, a deployment waits until the workloads are ready. */
+                        wait?: boolean;
+                    }[];
+                    /** @description Settings of the instance. */
                     instanceTemplate?: {
-                        /** @description Labels and annotations that are set on the space. */
+                        /** @description Labels and annotations of the instance. They take precedence over the definition's `metadata`. */
                         metadata?: {
                             /** @description Annotations. */
                             annotations?: {
@@ -2086,7 +2149,7 @@ export interface components {
                             };
                         };
                     };
-                    /** @description Labels and annotations that are set on the space. */
+                    /** @description Labels and annotations of the instance and, for a space, of its namespace. */
                     metadata?: {
                         /** @description Annotations. */
                         annotations?: {
@@ -2097,6 +2160,8 @@ export interface components {
                             [key: string]: string;
                         };
                     };
+                    /** @description Manifests that are applied inside the space, as YAML. */
+                    objects?: string;
                 };
                 /** @description Template that the space is created from. It excludes `template`. */
                 templateRef?: {
@@ -2276,7 +2341,113 @@ export interface components {
                 /** @description Sleep settings and statistics. Computed on request. */
                 sleepModeConfig?: Record<string, unknown>;
                 /** @description Definition that was rendered from the template. */
-                space?: Record<string, unknown>;
+                space?: {
+                    /** @description Roles inside the space. */
+                    access?: {
+                        /** @description ClusterRole of the users that no rule matches. */
+                        defaultClusterRole?: string;
+                        /** @description Rules that grant roles inside the space. */
+                        rules?: {
+                            /** @description ClusterRole that they have in the space. */
+                            clusterRole?: string;
+                            /** @description Names of teams. */
+                            teams?: string[];
+                            /** @description Names of users. `*` matches all users. */
+                            users?: string[];
+                        }[];
+                    };
+                    /** @description Apps from the catalog that are installed inside the space. */
+                    apps?: {
+                        /** @description Bookkeeping of vCluster Platform, which exported definitions contain. */
+                        hash?: string;
+                        /** @description Name of the app. */
+                        name?: string;
+                        /** @description Namespace of the release. */
+                        namespace?: string;
+                        /** @description Values of the app's parameters, as YAML. */
+                        parameters?: string;
+                        /** @description Name of the release. The default is the name of the app. */
+                        releaseName?: string;
+                        /** @description Version of the app, or a pattern such as `1.x.x`. */
+                        version?: string;
+                    }[];
+                    /** @description Helm charts that are installed inside the space. */
+                    charts?: {
+                        /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
+                        insecureSkipTlsVerify?: boolean;
+                        /** @description Name of the chart. */
+                        name?: string;
+                        /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
+                        password?: string;
+                        /** @description Secret that holds the password. */
+                        passwordRef?: {
+                            /** @description The project secret that holds it. */
+                            projectSecretRef?: {
+                                /** @description Key of the value. It can be empty if the secret has only one. */
+                                key?: string;
+                                /** @description Name of the secret. */
+                                name?: string;
+                                /** @description Name of the project. */
+                                project?: string;
+                            };
+                        };
+                        /** @description Name of the release. The default is the name of the chart. */
+                        releaseName?: string;
+                        /** @description Namespace of the release. */
+                        releaseNamespace?: string;
+                        /** @description URL of the repository or registry, with the scheme `https`, `http` or `oci`. */
+                        repoURL?: string;
+                        /** @description Time limit of a deployment, such as `5m`. */
+                        timeout?: string;
+                        /** @description User name for the repository. */
+                        username?: string;
+                        /** @description Secret that holds the user name. */
+                        usernameRef?: {
+                            /** @description The project secret that holds it. */
+                            projectSecretRef?: {
+                                /** @description Key of the value. It can be empty if the secret has only one. */
+                                key?: string;
+                                /** @description Name of the secret. */
+                                name?: string;
+                                /** @description Name of the project. */
+                                project?: string;
+                            };
+                        };
+                        /** @description Helm values, as YAML. */
+                        values?: string;
+                        /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                        version?: string;
+                        /** @description If true, a deployment waits until the workloads are ready. */
+                        wait?: boolean;
+                    }[];
+                    /** @description Settings of the instance. */
+                    instanceTemplate?: {
+                        /** @description Labels and annotations of the instance. They take precedence over the definition's `metadata`. */
+                        metadata?: {
+                            /** @description Annotations. */
+                            annotations?: {
+                                [key: string]: string;
+                            };
+                            /** @description Labels. */
+                            labels?: {
+                                [key: string]: string;
+                            };
+                        };
+                    };
+                    /** @description Labels and annotations of the instance and, for a space, of its namespace. */
+                    metadata?: {
+                        /** @description Annotations. */
+                        annotations?: {
+                            [key: string]: string;
+                        };
+                        /** @description Labels. */
+                        labels?: {
+                            [key: string]: string;
+                        };
+                    };
+                    /** @description Manifests that are applied inside the space, as YAML. */
+                    objects?: string;
+                };
             };
         };
         /** @description A reusable definition of spaces, with typed parameters and optional versions. A project lists the templates that it allows, and its members see them through its `templates` subresource. */
@@ -2364,9 +2535,73 @@ export interface components {
                             users?: string[];
                         }[];
                     };
-                    /** @description Settings of the VirtualClusterInstance. */
+                    /** @description Apps from the catalog that are installed inside the space. */
+                    apps?: {
+                        /** @description Bookkeeping of vCluster Platform, which exported definitions contain. */
+                        hash?: string;
+                        /** @description Name of the app. */
+                        name?: string;
+                        /** @description Namespace of the release. */
+                        namespace?: string;
+                        /** @description Values of the app's parameters, as YAML. */
+                        parameters?: string;
+                        /** @description Name of the release. The default is the name of the app. */
+                        releaseName?: string;
+                        /** @description Version of the app, or a pattern such as `1.x.x`. */
+                        version?: string;
+                    }[];
+                    /** @description Helm charts that are installed inside the space. */
+                    charts?: {
+                        /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
+                        insecureSkipTlsVerify?: boolean;
+                        /** @description Name of the chart. */
+                        name?: string;
+                        /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
+                        password?: string;
+                        /** @description Secret that holds the password. */
+                        passwordRef?: {
+                            /** @description The project secret that holds it. */
+                            projectSecretRef?: {
+                                /** @description Key of the value. It can be empty if the secret has only one. */
+                                key?: string;
+                                /** @description Name of the secret. */
+                                name?: string;
+                                /** @description Name of the project. */
+                                project?: string;
+                            };
+                        };
+                        /** @description Name of the release. The default is the name of the chart. */
+                        releaseName?: string;
+                        /** @description Namespace of the release. */
+                        releaseNamespace?: string;
+                        /** @description URL of the repository or registry, with the scheme `https`, `http` or `oci`. */
+                        repoURL?: string;
+                        /** @description Time limit of a deployment, such as `5m`. */
+                        timeout?: string;
+                        /** @description User name for the repository. */
+                        username?: string;
+                        /** @description Secret that holds the user name. */
+                        usernameRef?: {
+                            /** @description The project secret that holds it. */
+                            projectSecretRef?: {
+                                /** @description Key of the value. It can be empty if the secret has only one. */
+                                key?: string;
+                                /** @description Name of the secret. */
+                                name?: string;
+                                /** @description Name of the project. */
+                                project?: string;
+                            };
+                        };
+                        /** @description Helm values, as YAML. */
+                        values?: string;
+                        /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                        version?: string;
+                        /** @description If true, a deployment waits until the workloads are ready. */
+                        wait?: boolean;
+                    }[];
+                    /** @description Settings of the instance. */
                     instanceTemplate?: {
-                        /** @description Labels and annotations that are set on the space. */
+                        /** @description Labels and annotations of the instance. They take precedence over the definition's `metadata`. */
                         metadata?: {
                             /** @description Annotations. */
                             annotations?: {
@@ -2378,7 +2613,7 @@ export interface components {
                             };
                         };
                     };
-                    /** @description Labels and annotations that are set on the space. */
+                    /** @description Labels and annotations of the instance and, for a space, of its namespace. */
                     metadata?: {
                         /** @description Annotations. */
                         annotations?: {
@@ -2389,6 +2624,8 @@ export interface components {
                             [key: string]: string;
                         };
                     };
+                    /** @description Manifests that are applied inside the space, as YAML. */
+                    objects?: string;
                 };
                 /** @description Versions of the template. If there are any, spaces use one of them. */
                 versions?: {
@@ -2443,9 +2680,73 @@ export interface components {
                                 users?: string[];
                             }[];
                         };
-                        /** @description Settings of the VirtualClusterInstance. */
+                        /** @description Apps from the catalog that are installed inside the space. */
+                        apps?: {
+                            /** @description Bookkeeping of vCluster Platform, which exported definitions contain. */
+                            hash?: string;
+                            /** @description Name of the app. */
+                            name?: string;
+                            /** @description Namespace of the release. */
+                            namespace?: string;
+                            /** @description Values of the app's parameters, as YAML. */
+                            parameters?: string;
+                            /** @description Name of the release. The default is the name of the app. */
+                            releaseName?: string;
+                            /** @description Version of the app, or a pattern such as `1.x.x`. */
+                            version?: string;
+                        }[];
+                        /** @description Helm charts that are installed inside the space. */
+                        charts?: {
+                            /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
+                            insecureSkipTlsVerify?: boolean;
+                            /** @description Name of the chart. */
+                            name?: string;
+                            /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
+                            password?: string;
+                            /** @description Secret that holds the password. */
+                            passwordRef?: {
+                                /** @description The project secret that holds it. */
+                                projectSecretRef?: {
+                                    /** @description Key of the value. It can be empty if the secret has only one. */
+                                    key?: string;
+                                    /** @description Name of the secret. */
+                                    name?: string;
+                                    /** @description Name of the project. */
+                                    project?: string;
+                                };
+                            };
+                            /** @description Name of the release. The default is the name of the chart. */
+                            releaseName?: string;
+                            /** @description Namespace of the release. */
+                            releaseNamespace?: string;
+                            /** @description URL of the repository or registry, with the scheme `https`, `http` or `oci`. */
+                            repoURL?: string;
+                            /** @description Time limit of a deployment, such as `5m`. */
+                            timeout?: string;
+                            /** @description User name for the repository. */
+                            username?: string;
+                            /** @description Secret that holds the user name. */
+                            usernameRef?: {
+                                /** @description The project secret that holds it. */
+                                projectSecretRef?: {
+                                    /** @description Key of the value. It can be empty if the secret has only one. */
+                                    key?: string;
+                                    /** @description Name of the secret. */
+                                    name?: string;
+                                    /** @description Name of the project. */
+                                    project?: string;
+                                };
+                            };
+                            /** @description Helm values, as YAML. */
+                            values?: string;
+                            /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                            version?: string;
+                            /** @description If true, a deployment waits until the workloads are ready. */
+                            wait?: boolean;
+                        }[];
+                        /** @description Settings of the instance. */
                         instanceTemplate?: {
-                            /** @description Labels and annotations that are set on the space. */
+                            /** @description Labels and annotations of the instance. They take precedence over the definition's `metadata`. */
                             metadata?: {
                                 /** @description Annotations. */
                                 annotations?: {
@@ -2457,7 +2758,7 @@ export interface components {
                                 };
                             };
                         };
-                        /** @description Labels and annotations that are set on the space. */
+                        /** @description Labels and annotations of the instance and, for a space, of its namespace. */
                         metadata?: {
                             /** @description Annotations. */
                             annotations?: {
@@ -2468,6 +2769,8 @@ export interface components {
                                 [key: string]: string;
                             };
                         };
+                        /** @description Manifests that are applied inside the space, as YAML. */
+                        objects?: string;
                     };
                     /** @description Semantic version, such as `1.2.0`. */
                     version?: string;
@@ -2665,9 +2968,99 @@ export interface components {
                             users?: string[];
                         }[];
                     };
-                    /** @description Settings of the VirtualClusterInstance. */
+                    /** @description Access through an ingress. It has no effect. */
+                    accessPoint?: Record<string, unknown>;
+                    /** @description Apps from the catalog that are installed inside the tenant cluster. */
+                    apps?: {
+                        /** @description Bookkeeping of vCluster Platform, which exported definitions contain. */
+                        hash?: string;
+                        /** @description Name of the app. */
+                        name?: string;
+                        /** @description Namespace of the release. */
+                        namespace?: string;
+                        /** @description Values of the app's parameters, as YAML. */
+                        parameters?: string;
+                        /** @description Name of the release. The default is the name of the app. */
+                        releaseName?: string;
+                        /** @description Version of the app, or a pattern such as `1.x.x`. */
+                        version?: string;
+                    }[];
+                    /** @description Helm charts that are installed inside the tenant cluster. */
+                    charts?: {
+                        /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
+                        insecureSkipTlsVerify?: boolean;
+                        /** @description Name of the chart. */
+                        name?: string;
+                        /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
+                        password?: string;
+                        /** @description Secret that holds the password. */
+                        passwordRef?: {
+                            /** @description The project secret that holds it. */
+                            projectSecretRef?: {
+                                /** @description Key of the value. It can be empty if the secret has only one. */
+                                key?: string;
+                                /** @description Name of the secret. */
+                                name?: string;
+                                /** @description Name of the project. */
+                                project?: string;
+                            };
+                        };
+                        /** @description Name of the release. The default is the name of the chart. */
+                        releaseName?: string;
+                        /** @description Namespace of the release. */
+                        releaseNamespace?: string;
+                        /** @description URL of the repository or registry, with the scheme `https`, `http` or `oci`. */
+                        repoURL?: string;
+                        /** @description Time limit of a deployment, such as `5m`. */
+                        timeout?: string;
+                        /** @description User name for the repository. */
+                        username?: string;
+                        /** @description Secret that holds the user name. */
+                        usernameRef?: {
+                            /** @description The project secret that holds it. */
+                            projectSecretRef?: {
+                                /** @description Key of the value. It can be empty if the secret has only one. */
+                                key?: string;
+                                /** @description Name of the secret. */
+                                name?: string;
+                                /** @description Name of the project. */
+                                project?: string;
+                            };
+                        };
+                        /** @description Helm values, as YAML. */
+                        values?: string;
+                        /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                        version?: string;
+                        /** @description If true, a deployment waits until the workloads are ready. */
+                        wait?: boolean;
+                    }[];
+                    /** @description Forwards tokens. It has no effect. */
+                    forwardToken?: boolean;
+                    /** @description Only `Off` is supported. */
+                    forwardTokenMode?: string;
+                    /** @description Configuration of the control plane. */
+                    helmRelease?: {
+                        /** @description The vCluster chart, under the `helm` runtime. */
+                        chart?: {
+                            /** @description It has no effect. */
+                            insecureSkipTlsVerify?: boolean;
+                            /** @description Name of the chart. */
+                            name?: string;
+                            /** @description Password for the repository. It has no effect. */
+                            password?: string;
+                            /** @description URL of the repository. */
+                            repo?: string;
+                            /** @description User name for the repository. It has no effect. */
+                            username?: string;
+                            /** @description Version of the chart. */
+                            version?: string;
+                        };
+                        /** @description The `vcluster.yaml`. */
+                        values?: string;
+                    };
+                    /** @description Settings of the instance. */
                     instanceTemplate?: {
-                        /** @description Labels and annotations that are set on the tenant cluster. */
+                        /** @description Labels and annotations of the instance. They take precedence over the definition's `metadata`. */
                         metadata?: {
                             /** @description Annotations. */
                             annotations?: {
@@ -2679,7 +3072,7 @@ export interface components {
                             };
                         };
                     };
-                    /** @description Labels and annotations that are set on the tenant cluster. */
+                    /** @description Labels and annotations of the instance and, for a space, of its namespace. */
                     metadata?: {
                         /** @description Annotations. */
                         annotations?: {
@@ -2690,6 +3083,12 @@ export interface components {
                             [key: string]: string;
                         };
                     };
+                    /** @description Manifests that are applied inside the tenant cluster, as YAML. */
+                    objects?: string;
+                    /** @description Licensed features. It has no effect. */
+                    pro?: Record<string, unknown>;
+                    /** @description The host namespace. It has no effect. */
+                    spaceTemplate?: Record<string, unknown>;
                 };
                 /** @description Template that the tenant cluster is created from. It excludes `template`. */
                 templateRef?: {
@@ -3050,7 +3449,143 @@ export interface components {
                 /** @description Version to which the tenant cluster is being upgraded. Empty if it runs the requested one. */
                 targetKubernetesVersion?: string;
                 /** @description Definition that was rendered from the template. */
-                virtualCluster?: Record<string, unknown>;
+                virtualCluster?: {
+                    /** @description Roles inside the tenant cluster. */
+                    access?: {
+                        /** @description ClusterRole of the users that no rule matches. */
+                        defaultClusterRole?: string;
+                        /** @description Rules that grant roles inside the tenant cluster. */
+                        rules?: {
+                            /** @description ClusterRole that they have in the tenant cluster. */
+                            clusterRole?: string;
+                            /** @description Names of teams. */
+                            teams?: string[];
+                            /** @description Names of users. `*` matches all users. */
+                            users?: string[];
+                        }[];
+                    };
+                    /** @description Access through an ingress. It has no effect. */
+                    accessPoint?: Record<string, unknown>;
+                    /** @description Apps from the catalog that are installed inside the tenant cluster. */
+                    apps?: {
+                        /** @description Bookkeeping of vCluster Platform, which exported definitions contain. */
+                        hash?: string;
+                        /** @description Name of the app. */
+                        name?: string;
+                        /** @description Namespace of the release. */
+                        namespace?: string;
+                        /** @description Values of the app's parameters, as YAML. */
+                        parameters?: string;
+                        /** @description Name of the release. The default is the name of the app. */
+                        releaseName?: string;
+                        /** @description Version of the app, or a pattern such as `1.x.x`. */
+                        version?: string;
+                    }[];
+                    /** @description Helm charts that are installed inside the tenant cluster. */
+                    charts?: {
+                        /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
+                        insecureSkipTlsVerify?: boolean;
+                        /** @description Name of the chart. */
+                        name?: string;
+                        /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
+                        password?: string;
+                        /** @description Secret that holds the password. */
+                        passwordRef?: {
+                            /** @description The project secret that holds it. */
+                            projectSecretRef?: {
+                                /** @description Key of the value. It can be empty if the secret has only one. */
+                                key?: string;
+                                /** @description Name of the secret. */
+                                name?: string;
+                                /** @description Name of the project. */
+                                project?: string;
+                            };
+                        };
+                        /** @description Name of the release. The default is the name of the chart. */
+                        releaseName?: string;
+                        /** @description Namespace of the release. */
+                        releaseNamespace?: string;
+                        /** @description URL of the repository or registry, with the scheme `https`, `http` or `oci`. */
+                        repoURL?: string;
+                        /** @description Time limit of a deployment, such as `5m`. */
+                        timeout?: string;
+                        /** @description User name for the repository. */
+                        username?: string;
+                        /** @description Secret that holds the user name. */
+                        usernameRef?: {
+                            /** @description The project secret that holds it. */
+                            projectSecretRef?: {
+                                /** @description Key of the value. It can be empty if the secret has only one. */
+                                key?: string;
+                                /** @description Name of the secret. */
+                                name?: string;
+                                /** @description Name of the project. */
+                                project?: string;
+                            };
+                        };
+                        /** @description Helm values, as YAML. */
+                        values?: string;
+                        /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                        version?: string;
+                        /** @description If true, a deployment waits until the workloads are ready. */
+                        wait?: boolean;
+                    }[];
+                    /** @description Forwards tokens. It has no effect. */
+                    forwardToken?: boolean;
+                    /** @description Only `Off` is supported. */
+                    forwardTokenMode?: string;
+                    /** @description Configuration of the control plane. */
+                    helmRelease?: {
+                        /** @description The vCluster chart, under the `helm` runtime. */
+                        chart?: {
+                            /** @description It has no effect. */
+                            insecureSkipTlsVerify?: boolean;
+                            /** @description Name of the chart. */
+                            name?: string;
+                            /** @description Password for the repository. It has no effect. */
+                            password?: string;
+                            /** @description URL of the repository. */
+                            repo?: string;
+                            /** @description User name for the repository. It has no effect. */
+                            username?: string;
+                            /** @description Version of the chart. */
+                            version?: string;
+                        };
+                        /** @description The `vcluster.yaml`. */
+                        values?: string;
+                    };
+                    /** @description Settings of the instance. */
+                    instanceTemplate?: {
+                        /** @description Labels and annotations of the instance. They take precedence over the definition's `metadata`. */
+                        metadata?: {
+                            /** @description Annotations. */
+                            annotations?: {
+                                [key: string]: string;
+                            };
+                            /** @description Labels. */
+                            labels?: {
+                                [key: string]: string;
+                            };
+                        };
+                    };
+                    /** @description Labels and annotations of the instance and, for a space, of its namespace. */
+                    metadata?: {
+                        /** @description Annotations. */
+                        annotations?: {
+                            [key: string]: string;
+                        };
+                        /** @description Labels. */
+                        labels?: {
+                            [key: string]: string;
+                        };
+                    };
+                    /** @description Manifests that are applied inside the tenant cluster, as YAML. */
+                    objects?: string;
+                    /** @description Licensed features. It has no effect. */
+                    pro?: Record<string, unknown>;
+                    /** @description The host namespace. It has no effect. */
+                    spaceTemplate?: Record<string, unknown>;
+                };
                 /** @description Objects applied inside the tenant cluster. */
                 virtualClusterObjects?: Record<string, unknown>;
             };
@@ -3140,9 +3675,99 @@ export interface components {
                             users?: string[];
                         }[];
                     };
-                    /** @description Settings of the VirtualClusterInstance. */
+                    /** @description Access through an ingress. It has no effect. */
+                    accessPoint?: Record<string, unknown>;
+                    /** @description Apps from the catalog that are installed inside the tenant cluster. */
+                    apps?: {
+                        /** @description Bookkeeping of vCluster Platform, which exported definitions contain. */
+                        hash?: string;
+                        /** @description Name of the app. */
+                        name?: string;
+                        /** @description Namespace of the release. */
+                        namespace?: string;
+                        /** @description Values of the app's parameters, as YAML. */
+                        parameters?: string;
+                        /** @description Name of the release. The default is the name of the app. */
+                        releaseName?: string;
+                        /** @description Version of the app, or a pattern such as `1.x.x`. */
+                        version?: string;
+                    }[];
+                    /** @description Helm charts that are installed inside the tenant cluster. */
+                    charts?: {
+                        /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
+                        insecureSkipTlsVerify?: boolean;
+                        /** @description Name of the chart. */
+                        name?: string;
+                        /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
+                        password?: string;
+                        /** @description Secret that holds the password. */
+                        passwordRef?: {
+                            /** @description The project secret that holds it. */
+                            projectSecretRef?: {
+                                /** @description Key of the value. It can be empty if the secret has only one. */
+                                key?: string;
+                                /** @description Name of the secret. */
+                                name?: string;
+                                /** @description Name of the project. */
+                                project?: string;
+                            };
+                        };
+                        /** @description Name of the release. The default is the name of the chart. */
+                        releaseName?: string;
+                        /** @description Namespace of the release. */
+                        releaseNamespace?: string;
+                        /** @description URL of the repository or registry, with the scheme `https`, `http` or `oci`. */
+                        repoURL?: string;
+                        /** @description Time limit of a deployment, such as `5m`. */
+                        timeout?: string;
+                        /** @description User name for the repository. */
+                        username?: string;
+                        /** @description Secret that holds the user name. */
+                        usernameRef?: {
+                            /** @description The project secret that holds it. */
+                            projectSecretRef?: {
+                                /** @description Key of the value. It can be empty if the secret has only one. */
+                                key?: string;
+                                /** @description Name of the secret. */
+                                name?: string;
+                                /** @description Name of the project. */
+                                project?: string;
+                            };
+                        };
+                        /** @description Helm values, as YAML. */
+                        values?: string;
+                        /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                        version?: string;
+                        /** @description If true, a deployment waits until the workloads are ready. */
+                        wait?: boolean;
+                    }[];
+                    /** @description Forwards tokens. It has no effect. */
+                    forwardToken?: boolean;
+                    /** @description Only `Off` is supported. */
+                    forwardTokenMode?: string;
+                    /** @description Configuration of the control plane. */
+                    helmRelease?: {
+                        /** @description The vCluster chart, under the `helm` runtime. */
+                        chart?: {
+                            /** @description It has no effect. */
+                            insecureSkipTlsVerify?: boolean;
+                            /** @description Name of the chart. */
+                            name?: string;
+                            /** @description Password for the repository. It has no effect. */
+                            password?: string;
+                            /** @description URL of the repository. */
+                            repo?: string;
+                            /** @description User name for the repository. It has no effect. */
+                            username?: string;
+                            /** @description Version of the chart. */
+                            version?: string;
+                        };
+                        /** @description The `vcluster.yaml`. */
+                        values?: string;
+                    };
+                    /** @description Settings of the instance. */
                     instanceTemplate?: {
-                        /** @description Labels and annotations that are set on the tenant cluster. */
+                        /** @description Labels and annotations of the instance. They take precedence over the definition's `metadata`. */
                         metadata?: {
                             /** @description Annotations. */
                             annotations?: {
@@ -3154,7 +3779,7 @@ export interface components {
                             };
                         };
                     };
-                    /** @description Labels and annotations that are set on the tenant cluster. */
+                    /** @description Labels and annotations of the instance and, for a space, of its namespace. */
                     metadata?: {
                         /** @description Annotations. */
                         annotations?: {
@@ -3165,6 +3790,12 @@ export interface components {
                             [key: string]: string;
                         };
                     };
+                    /** @description Manifests that are applied inside the tenant cluster, as YAML. */
+                    objects?: string;
+                    /** @description Licensed features. It has no effect. */
+                    pro?: Record<string, unknown>;
+                    /** @description The host namespace. It has no effect. */
+                    spaceTemplate?: Record<string, unknown>;
                 };
                 /** @description Versions of the template. If there are any, tenant clusters use one of them. */
                 versions?: {
@@ -3219,9 +3850,99 @@ export interface components {
                                 users?: string[];
                             }[];
                         };
-                        /** @description Settings of the VirtualClusterInstance. */
+                        /** @description Access through an ingress. It has no effect. */
+                        accessPoint?: Record<string, unknown>;
+                        /** @description Apps from the catalog that are installed inside the tenant cluster. */
+                        apps?: {
+                            /** @description Bookkeeping of vCluster Platform, which exported definitions contain. */
+                            hash?: string;
+                            /** @description Name of the app. */
+                            name?: string;
+                            /** @description Namespace of the release. */
+                            namespace?: string;
+                            /** @description Values of the app's parameters, as YAML. */
+                            parameters?: string;
+                            /** @description Name of the release. The default is the name of the app. */
+                            releaseName?: string;
+                            /** @description Version of the app, or a pattern such as `1.x.x`. */
+                            version?: string;
+                        }[];
+                        /** @description Helm charts that are installed inside the tenant cluster. */
+                        charts?: {
+                            /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
+                            insecureSkipTlsVerify?: boolean;
+                            /** @description Name of the chart. */
+                            name?: string;
+                            /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
+                            password?: string;
+                            /** @description Secret that holds the password. */
+                            passwordRef?: {
+                                /** @description The project secret that holds it. */
+                                projectSecretRef?: {
+                                    /** @description Key of the value. It can be empty if the secret has only one. */
+                                    key?: string;
+                                    /** @description Name of the secret. */
+                                    name?: string;
+                                    /** @description Name of the project. */
+                                    project?: string;
+                                };
+                            };
+                            /** @description Name of the release. The default is the name of the chart. */
+                            releaseName?: string;
+                            /** @description Namespace of the release. */
+                            releaseNamespace?: string;
+                            /** @description URL of the repository or registry, with the scheme `https`, `http` or `oci`. */
+                            repoURL?: string;
+                            /** @description Time limit of a deployment, such as `5m`. */
+                            timeout?: string;
+                            /** @description User name for the repository. */
+                            username?: string;
+                            /** @description Secret that holds the user name. */
+                            usernameRef?: {
+                                /** @description The project secret that holds it. */
+                                projectSecretRef?: {
+                                    /** @description Key of the value. It can be empty if the secret has only one. */
+                                    key?: string;
+                                    /** @description Name of the secret. */
+                                    name?: string;
+                                    /** @description Name of the project. */
+                                    project?: string;
+                                };
+                            };
+                            /** @description Helm values, as YAML. */
+                            values?: string;
+                            /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                            version?: string;
+                            /** @description If true, a deployment waits until the workloads are ready. */
+                            wait?: boolean;
+                        }[];
+                        /** @description Forwards tokens. It has no effect. */
+                        forwardToken?: boolean;
+                        /** @description Only `Off` is supported. */
+                        forwardTokenMode?: string;
+                        /** @description Configuration of the control plane. */
+                        helmRelease?: {
+                            /** @description The vCluster chart, under the `helm` runtime. */
+                            chart?: {
+                                /** @description It has no effect. */
+                                insecureSkipTlsVerify?: boolean;
+                                /** @description Name of the chart. */
+                                name?: string;
+                                /** @description Password for the repository. It has no effect. */
+                                password?: string;
+                                /** @description URL of the repository. */
+                                repo?: string;
+                                /** @description User name for the repository. It has no effect. */
+                                username?: string;
+                                /** @description Version of the chart. */
+                                version?: string;
+                            };
+                            /** @description The `vcluster.yaml`. */
+                            values?: string;
+                        };
+                        /** @description Settings of the instance. */
                         instanceTemplate?: {
-                            /** @description Labels and annotations that are set on the tenant cluster. */
+                            /** @description Labels and annotations of the instance. They take precedence over the definition's `metadata`. */
                             metadata?: {
                                 /** @description Annotations. */
                                 annotations?: {
@@ -3233,7 +3954,7 @@ export interface components {
                                 };
                             };
                         };
-                        /** @description Labels and annotations that are set on the tenant cluster. */
+                        /** @description Labels and annotations of the instance and, for a space, of its namespace. */
                         metadata?: {
                             /** @description Annotations. */
                             annotations?: {
@@ -3244,6 +3965,12 @@ export interface components {
                                 [key: string]: string;
                             };
                         };
+                        /** @description Manifests that are applied inside the tenant cluster, as YAML. */
+                        objects?: string;
+                        /** @description Licensed features. It has no effect. */
+                        pro?: Record<string, unknown>;
+                        /** @description The host namespace. It has no effect. */
+                        spaceTemplate?: Record<string, unknown>;
                     };
                     /** @description Semantic version, such as `1.2.0`. */
                     version?: string;
@@ -3958,7 +4685,10 @@ export interface components {
             spec?: {
                 /** @description Note for users, of at most 256 bytes. */
                 description?: string;
-                /** @description User or team that controls the snapshot once the tenant cluster is deleted. The server sets it to the tenant cluster's owner, if the owner is cluster-admin there. */
+                /**
+                 * @description User or team that controls the snapshot once the tenant cluster is deleted. The server sets it to the tenant
+                 *     cluster's owner, if the owner is cluster-admin there.
+                 */
                 owner?: {
                     /** @description Name of a team. */
                     team?: string;
@@ -4339,7 +5069,7 @@ export interface components {
             metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
             /** @description Owner, scope and lifetime of an access key. */
             spec?: {
-                /** @description The objects that the key depends on. Set by the server, and absent on keys from earlier versions. */
+                /** @description The objects that the key depends on. Set by the server. */
                 binding?: {
                     /** @description True if the key is a browser session, or a one-time link that starts one. */
                     browser?: boolean;
