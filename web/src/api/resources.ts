@@ -30,6 +30,8 @@ export type Tenant = ObjectOf<'sh.loft.management.v1.VirtualClusterInstance'>;
 export type Space = ObjectOf<'sh.loft.management.v1.SpaceInstance'>;
 export type Template = ObjectOf<'sh.loft.management.v1.VirtualClusterTemplate'>;
 export type Project = ObjectOf<'sh.loft.management.v1.Project'>;
+/** The user or team that owns an object. */
+export type OwnerRef = NonNullable<NonNullable<Project['spec']>['owner']>;
 export type ProjectSecret = ObjectOf<'sh.loft.management.v1.ProjectSecret'>;
 export type Cluster = ObjectOf<'sh.loft.management.v1.Cluster'>;
 export type User = ObjectOf<'sh.loft.management.v1.User'>;

@@ -1,3 +1,5 @@
+import type { OwnerRef } from '@/api/resources';
+
 /** A user or a team. */
 export interface Subject {
   kind: 'User' | 'Team';
@@ -8,12 +10,6 @@ export interface SubjectOption extends Subject {
   displayName?: string;
   /** True if the name is only what the user typed, and may not exist. */
   typed?: boolean;
-}
-
-/** A subject as the API writes an owner. */
-export interface OwnerRef {
-  user?: string;
-  team?: string;
 }
 
 /** Most options of each kind that a picker shows. Typing finds the others. */

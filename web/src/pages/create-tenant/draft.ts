@@ -1,4 +1,4 @@
-import { TENANTS, type Cluster, type Tenant } from '@/api/resources';
+import { TENANTS, type Cluster, type OwnerRef, type Tenant } from '@/api/resources';
 import { command } from '@/lib/format';
 import { getIn, setIn } from '@/lib/json';
 import { projectNamespace } from '@/lib/tenant';
@@ -18,7 +18,7 @@ export interface Draft {
   gpus: string;
   name: string;
   description: string;
-  owner?: { user?: string; team?: string };
+  owner?: OwnerRef;
   /** `region:NAME`, `cluster:NAME`, or empty. */
   placement: string;
   kubernetes: string;

@@ -1,4 +1,4 @@
-import type { Project, Tenant } from '@/api/resources';
+import type { OwnerRef, Project, Tenant } from '@/api/resources';
 import { command } from '@/lib/format';
 
 /** Quantities by the name of the resource. */
@@ -21,7 +21,7 @@ export interface QuotaUsage {
   /** Used share of the limit. It exceeds 1 if the limit was lowered, and is 0 for an unused limit of zero. */
   fraction: number;
   /** Set if the limit is one that applies to each owner. */
-  owner?: { user?: string; team?: string };
+  owner?: OwnerRef;
 }
 
 const SUFFIXES: Record<string, number> = {

@@ -6,7 +6,7 @@ import { resolveVersion, versionsOf } from '../create-tenant/versions';
 /** The parameters and the definition of one version, or of a template without versions. */
 export type Content = NonNullable<NonNullable<Template['spec']>['versions']>[number];
 
-/** The definition's two texts. The OpenAPI document leaves them out, because it keeps vCluster's fields open. */
+/** The paths of the definition's two texts. */
 export const VALUES = 'template.helmRelease.values';
 export const OBJECTS = 'template.objects';
 
@@ -69,7 +69,7 @@ export function followers(template: Template, version: string | undefined, tenan
 
 /** Returns the parts of a version as texts to compare, by title. */
 export function comparableParts({ parameters, template }: Content): Record<string, string> {
-  const { helmRelease, objects, ...rest } = (template ?? {}) as { helmRelease?: { values?: string }; objects?: string };
+  const { helmRelease, objects, ...rest } = template ?? {};
   const { values, ...release } = helmRelease ?? {};
   const other = Object.keys(release).length > 0 ? { ...rest, helmRelease: release } : rest;
   return {

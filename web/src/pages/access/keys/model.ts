@@ -21,7 +21,7 @@ export function keyState({ spec, status }: AccessKey, now: number): KeyState {
 export function sessionType({ spec }: AccessKey): string | undefined {
   if (spec?.type === 'Reset') return 'Password link';
   if (spec?.type === 'Link') return 'Sign-in link';
-  if ((spec?.binding as { browser?: boolean } | undefined)?.browser) return 'Browser';
+  if (spec?.binding?.browser) return 'Browser';
   return spec?.type === 'Login' ? 'CLI' : undefined;
 }
 
