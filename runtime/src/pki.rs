@@ -98,7 +98,7 @@ impl Ca {
     ///
     /// Returns an error if key generation or signing fails.
     pub fn generate(common_name: &str, days: u32, now: Timestamp) -> Result<Self, PkiError> {
-        let key = RcgenKey::generate().map_err(pki_error("generating a CA"))?;
+        let key = generate_p256().map_err(pki_error("generating a CA"))?;
         Self::self_signed(&key, common_name, days, now)
     }
 
@@ -202,7 +202,7 @@ impl Ca {
     /// Returns an error if `spec` contains an invalid name, or if signing fails.
     pub fn issue(&self, spec: &LeafSpec, now: Timestamp) -> Result<KeyPair, PkiError> {
         let operation = "issuing a certificate";
-        let key = RcgenKey::generate().map_err(pki_error(operation))?;
+        let key = generate_p256().map_err(pki_error(operation))?;
         let cert = leaf_params(spec, self.leaf_lifetime(spec), now)?
             .signed_by(&key, &self.issuer)
             .map_err(pki_error(operation))?;
@@ -263,7 +263,7 @@ impl Ca {
 /// Returns an error if key generation or signing fails.
 pub fn generate_csr(common_name: &str) -> Result<(String, String), PkiError> {
     let operation = "creating a certificate request";
-    let key = RcgenKey::generate().map_err(pki_error(operation))?;
+    let key = generate_p256().map_err(pki_error(operation))?;
     let csr = csr_for_key(common_name, &key.serialize_pem())?;
     Ok((key.serialize_pem(), csr))
 }
@@ -377,7 +377,7 @@ pub fn hmac_hex(secret: &[u8], message: &[u8]) -> String {
 ///
 /// Returns an error if key generation fails.
 pub fn generate_key_pair() -> Result<KeyPair, PkiError> {
-    let key = RcgenKey::generate().map_err(pki_error("generating a key"))?;
+    let key = generate_p256().map_err(pki_error("generating a key"))?;
     Ok(KeyPair {
         cert: key.public_key_pem(),
         key: key.serialize_pem(),
@@ -469,6 +469,11 @@ pub fn load_key(pem: &str) -> Result<PrivateKeyDer<'static>, PkiError> {
 /// Returns the SHA-256 (FIPS 180-4) of `bytes` in lower-case hex.
 pub fn sha256_hex(bytes: &[u8]) -> String {
     HEXLOWER.encode(digest::digest(&digest::SHA256, bytes).as_ref())
+}
+
+/// Generates an ECDSA P-256 key, which identity assertions require. The default of rcgen depends on its version.
+fn generate_p256() -> Result<RcgenKey, rcgen::Error> {
+    RcgenKey::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 #[cfg(test)]
