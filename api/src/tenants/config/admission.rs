@@ -52,7 +52,7 @@ pub fn check_service_cidr(vci: &VirtualClusterInstance, config: &TenantConfig) -
             "Invalid value: {requested:?}: field is immutable, because Services have addresses in {current}; keep that \
              range, or create a new tenant cluster"
         );
-        Cause::invalid(&reader::field(SERVICE_CIDR), message)
+        Cause::invalid(reader::field(SERVICE_CIDR), message)
     })
 }
 

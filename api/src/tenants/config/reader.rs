@@ -76,7 +76,7 @@ impl Reader {
     /// Records an error. It returns `None`, so that the setting has its default.
     pub(super) fn reject<T>(&mut self, path: &str, reason: &str) -> Option<T> {
         self.errors
-            .push(Cause::invalid(&self.field(path), format!("Invalid value: {reason}")));
+            .push(Cause::invalid(self.field(path), format!("Invalid value: {reason}")));
         None
     }
 
