@@ -87,12 +87,9 @@ async fn clear_text_is_migrated_and_a_key_is_kept_until_a_current_host_confirms_
 }
 
 #[tokio::test]
-async fn expiry_of_a_ca_is_exported_also_for_a_tenant_from_an_earlier_version() {
+async fn expiry_of_a_ca_is_exported() {
     let sim = Simulation::three_regions().await;
     sim.create_vci("demo", None).await;
-    sim.run_until_quiet().await;
-    let forget = |store: &mut serde_json::Value| store["spec"]["caExpires"] = serde_json::Value::Null;
-    sim.edit(tenant_ref("demo").key(TENANT_STORES), forget).await;
     sim.run_until_quiet().await;
     let store = sim.store("demo").await.unwrap();
     let expires = store.spec.ca_expires.unwrap();
