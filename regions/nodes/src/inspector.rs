@@ -18,7 +18,7 @@ use hanse_api::nodes::report::NodeObservation;
 use hanse_api::tenants::loss::{self, Loss, Operation, Workloads, assess};
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::tenants::{InstanceKind, VirtualClusterInstance, space};
-use hanse_k8s::{Object, Recipient, Selection, TunnelClusterApi};
+use hanse_k8s::{Recipient, Selection, TunnelClusterApi};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_state::objects::{ObjectError, Objects};
@@ -189,8 +189,8 @@ impl Inspector {
         let (mut left, mut result) = (PAGE_SIZE as usize * MAX_PAGES, Ok(()));
         let mut add = |object: serde_json::Value| {
             left = left.checked_sub(1).ok_or("there are too many objects")?;
-            let Object { metadata } = Object::deserialize(&object)?;
-            let name = printable(&format!("{}/{}", metadata.namespace, metadata.name));
+            let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
+            let name = printable(&format!("{}/{}", text("namespace"), text("name")));
             match resource {
                 Resource::Volumes => into.volumes.push(name),
                 Resource::Jobs => Job::deserialize(object)?.add(name, into),
