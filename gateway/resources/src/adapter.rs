@@ -82,7 +82,14 @@ impl<K: TypedKind> Adapter<K> {
     fn write_back(document: &mut Value, before: &K::Object, after: &K::Object) -> ApiResult<()> {
         if before != after {
             let failed = |error| Status::new(Reason::InternalError, format!("cannot encode object: {error}"));
-            *document = json::encode_over(document, after).map_err(failed)?;
+            let mut encoded = json::encode_over(document, after).map_err(failed)?;
+            // A list that the client wrote stays, even if the hook has removed its last entry.
+            for (field, value) in object::spec(document).as_object().into_iter().flatten() {
+                if value.is_array() && K::INFO.native.is_none() && object::spec(&encoded).get(field).is_none() {
+                    object::member_mut(&mut encoded, "spec").insert(field.clone(), json!([]));
+                }
+            }
+            *document = encoded;
         }
         Ok(())
     }

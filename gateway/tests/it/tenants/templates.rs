@@ -133,7 +133,7 @@ async fn invalid_tenants_are_rejected_with_their_field() {
             "spec.parameters[ha]",
         ),
         (
-            json!({ "templateRef": small, "template": values("") }),
+            json!({ "templateRef": small, "template": values("{}") }),
             422,
             "spec.template",
         ),

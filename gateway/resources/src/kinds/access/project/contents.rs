@@ -41,7 +41,7 @@ pub(crate) async fn delete_plan(
 ) -> ApiResult<DeletePlan> {
     let namespace = project_namespace(project);
     let mut guards = Vec::with_capacity(PROJECT_KINDS.len());
-    for kind in PROJECT_KINDS.iter().copied() {
+    for kind in PROJECT_KINDS.iter() {
         if !has_any(backend, kind.stored_as(), &namespace).await? {
             guards.push(Op::none_created_since(kind.stored_as(), &namespace, 0));
         } else if let Some(authz) = authz.filter(|_| kind.names().traits.project != InProject::Ephemeral) {
