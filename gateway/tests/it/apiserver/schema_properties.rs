@@ -7,7 +7,7 @@ use hanse_api::access::{ClusterAccess, ClusterRoleTemplate, Identity, ObjectAcce
 use hanse_api::kinds::{self, ANNOTATION_UNDECODABLE, KindName};
 use hanse_apiserver::kind::{Kind, api_version};
 use hanse_resources::kinds::REGISTRY;
-use hanse_state::objects::ObjectKey;
+use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::strategy::ValueTree;
@@ -205,8 +205,13 @@ async fn check(
     // This covers the base of a rejected update, and tenant clusters, whose finalizer no controller removes here.
     for (kind, namespace) in [(kind.stored_as(), namespace), (&kinds::DELETED_PROJECTS, "")] {
         let key = ObjectKey::new(kind, namespace, name);
-        if fixture.objects.get(&key).await.unwrap().is_some() {
-            fixture.remove(kind, namespace, name).await;
+        let stored = fixture.objects.get(&key).await.unwrap();
+        if let Some(expected) = stored.map(|stored| stored.revision) {
+            match fixture.objects.commit(vec![Op::Delete { key, expected }]).await {
+                // The garbage collector may finish the deletion of a project first.
+                Err(ObjectError::PreconditionFailed { found: None, .. }) if *kind == kinds::PROJECTS => {}
+                result => assert!(result.is_ok(), "{case}: {result:?}"),
+            }
         }
     }
     is_accepted
