@@ -11,4 +11,5 @@ mod power_loss;
 mod restore;
 mod state_machine;
 mod support;
+mod typed_api;
 mod watch_limits;
