@@ -45,6 +45,7 @@ async fn concurrent_updates_all_apply_and_keep_unknown_fields() {
             .unwrap_err()
             .is_not_found()
     );
+    drop((objects, other));
     fixture.stop().await;
 }
 
@@ -67,5 +68,6 @@ async fn undecodable_object_is_an_error_unless_the_caller_skips_it() {
     assert!(matches!(&events[0], Err(ObjectError::Json { .. })));
     assert!(matches!(&events[1], Ok(WatchEvent::Deleted(key)) if key.name == "good"));
     assert!(matches!(&events[2], Ok(WatchEvent::Put(new)) if new.object.count == 2));
+    drop(objects);
     fixture.stop().await;
 }
