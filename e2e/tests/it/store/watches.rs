@@ -12,9 +12,12 @@ use tonic::transport::Channel;
 const MEMBERS: usize = 3;
 /// Link delay that makes an election long enough for many watches to start during it.
 const LINK_DELAY: Duration = Duration::from_millis(25);
+/// Time for which a new watch must wait for a leader.
+const LEADER_WAIT: Duration = Duration::from_secs(3);
 
-/// Opens and closes a watch, and returns the Raft term in which it was created.
-async fn watch(channel: Channel) -> Result<u64> {
+/// Opens and closes a watch. Returns the Raft term in which it was created, or `None` if there was no leader for
+/// [`LEADER_WAIT`]. An earlier rejection is an error.
+async fn watch(channel: Channel) -> Result<Option<u64>> {
     let create = pb::WatchCreateRequest {
         key: "k".into(),
         ..Default::default()
@@ -24,19 +27,27 @@ async fn watch(channel: Channel) -> Result<u64> {
     };
     let mut request = tonic::Request::new(futures::stream::iter([create]).chain(futures::stream::pending()));
     request.metadata_mut().insert("hasleader", "true".parse()?);
-    let mut responses = WatchClient::new(channel).watch(request).await?.into_inner();
+    let started = Instant::now();
+    let mut responses = match WatchClient::new(channel).watch(request).await {
+        Err(status) if status.message() == "etcdserver: no leader" && started.elapsed() >= LEADER_WAIT => {
+            return Ok(None);
+        }
+        response => response
+            .with_context(|| format!("rejected after {:?}", started.elapsed()))?
+            .into_inner(),
+    };
     let created = responses
         .message()
         .await?
         .context("the stream ended without a response")?;
-    Ok(created.header.context("the response has no header")?.raft_term)
+    Ok(Some(created.header.context("the response has no header")?.raft_term))
 }
 
-/// Opens watches without a pause, until one is created in a term after `term`.
-async fn watch_until_new_term(channel: Channel, term: u64) -> Result<()> {
+/// Opens watches without a pause, until `is_done` accepts a result of [`watch`].
+async fn watch_until(channel: &Channel, is_done: impl Fn(Option<u64>) -> bool) -> Result<()> {
     let started = Instant::now();
-    while watch(channel.clone()).await.context("start a watch")? <= term {
-        ensure!(started.elapsed() < TIMEOUT, "no election within {TIMEOUT:?}");
+    while !is_done(watch(channel.clone()).await.context("start a watch")?) {
+        ensure!(started.elapsed() < TIMEOUT, "no change of leader within {TIMEOUT:?}");
     }
     Ok(())
 }
@@ -52,21 +63,24 @@ async fn watch_created_during_an_election_is_not_rejected() -> Result<()> {
     };
     let mut cluster = StoreCluster::start_with_links(StoreKind::Hanse, &programs, MEMBERS, LINK_DELAY).await?;
     let leader = cluster.leader().await?;
-    let term = watch(cluster.channel(leader)?).await?;
+    let term = watch(cluster.channel(leader)?).await?.context("there is no leader")?;
     let [first, second] = [1, 2].map(|step| cluster.channel((leader + step) % MEMBERS));
     let (first, second) = (first?, second?);
     cluster.kill(leader)?;
     tokio::try_join!(
-        watch_until_new_term(first.clone(), term),
-        watch_until_new_term(second, term)
+        watch_until(&first, |created| created > Some(term)),
+        watch_until(&second, |created| created > Some(term))
     )?;
     let put = pb::PutRequest {
         key: "k".into(),
         ..Default::default()
     };
-    KvClient::new(first)
+    KvClient::new(first.clone())
         .put(put)
         .await
         .context("write after the election")?;
-    Ok(())
+
+    // Without a majority the election never ends, so a watch is rejected after the full wait.
+    cluster.kill((leader + 2) % MEMBERS)?;
+    watch_until(&first, |created| created.is_none()).await
 }

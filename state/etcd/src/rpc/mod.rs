@@ -100,9 +100,7 @@ impl Service {
 
     /// Returns the caller's [`Access`]. Fails if there is none, or if the request requires a leader and there is none.
     fn access<T>(&self, request: &Request<T>) -> Result<Access, Status> {
-        let access = request.extensions().get::<Access>().cloned();
-        let access =
-            access.ok_or_else(|| Status::permission_denied("hanse: the client has no access to any key space"))?;
+        let access = granted_access(request)?;
         if requires_leader(request) && !self.store.has_leader() {
             return Err(StoreError::NoLeader.status());
         }
@@ -130,6 +128,12 @@ impl Service {
             ..self.store.header()
         })
     }
+}
+
+/// Returns the [`Access`] that the listener has granted to the caller.
+fn granted_access<T>(request: &Request<T>) -> Result<Access, Status> {
+    let access = request.extensions().get::<Access>().cloned();
+    access.ok_or_else(|| Status::permission_denied("hanse: the client has no access to any key space"))
 }
 
 /// Returns true if the request has etcd's `hasleader` metadata, so it must fail on a member without a leader.

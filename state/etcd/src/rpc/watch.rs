@@ -5,7 +5,7 @@
 
 use super::grpc_errors::to_etcd_status;
 use super::watch_set::{TaggedItem, WatchSet};
-use super::{Service, requires_leader, to_status};
+use super::{Service, granted_access, requires_leader, to_status};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt};
@@ -28,9 +28,8 @@ const FRAGMENT_BYTES: usize = hanse_state::mvcc::MAX_REQUEST_BYTES;
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of consecutive checks without a leader after which such a stream fails.
 const MAX_LEADERLESS_CHECKS: u32 = 3;
-/// Number of checks and the delay between them while a new stream waits for a leader. The total of 1.5 s is the longest
-/// that an election should take.
-const LEADER_WAIT: (u32, Duration) = (60, Duration::from_millis(25));
+/// Interval at which a new stream that waits for a leader checks for one.
+const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Watch ID of responses that do not belong to a watch.
 const INVALID_WATCH_ID: i64 = -1;
 
@@ -43,10 +42,11 @@ impl WatchApi for Service {
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let needs_leader = requires_leader(&request);
+        let access = granted_access(&request)?;
+        // The leader is not checked again here, because the next election may already have begun.
         if needs_leader {
-            self.wait_for_leader().await;
+            self.wait_for_leader().await?;
         }
-        let access = self.access(&request)?;
         let session = WatchSession {
             service: self.clone(),
             access,
@@ -70,14 +70,17 @@ impl Service {
     /// Waits briefly for a leader to be elected. When a leader dies, its clients reconnect to the other members
     /// immediately. etcd's members still report the old leader for a second, but ours are already campaigning.
     /// Rejecting the watch would make kube-apiserver list everything again.
-    async fn wait_for_leader(&self) {
-        let (attempts, pause) = LEADER_WAIT;
-        for _ in 0..attempts {
-            if self.store.has_leader() {
-                return;
+    ///
+    /// A new stream gets as long as an open one, which is enough for a split vote.
+    async fn wait_for_leader(&self) -> Result<(), Status> {
+        let deadline = self.clock.mono() + LEADER_CHECK_INTERVAL * MAX_LEADERLESS_CHECKS;
+        while !self.store.has_leader() {
+            if self.clock.mono() >= deadline {
+                return Err(StoreError::NoLeader.status());
             }
-            self.clock.sleep(pause).await;
+            self.clock.sleep(ELECTION_POLL_INTERVAL).await;
         }
+        Ok(())
     }
 }
 
