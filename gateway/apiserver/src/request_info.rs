@@ -63,7 +63,7 @@ impl RequestInfo {
     pub fn may_upgrade(&self) -> bool {
         let streams = self.group.is_empty()
             && self.resource == "pods"
-            && matches!(self.subresource.as_str(), "exec" | "attach" | "portforward");
+            && matches!(self.subresource.as_str(), "exec" | "attach" | "portforward" | "log");
         self.is_resource && (streams || self.is_app_proxy() || self.verb == "watch")
     }
 
@@ -394,13 +394,14 @@ mod tests {
             "/api/v1/namespaces/a/pods/x/exec",
             "/api/v1/namespaces/a/pods?watch=1",
             "/api/v1/namespaces/a/pods/x/portforward",
+            "/api/v1/namespaces/a/pods/x/log",
         ] {
             assert!(info("GET", yes).may_upgrade(), "{yes}");
         }
         for no in [
             "/api/v1/namespaces/a/pods",
             "/version",
-            "/api/v1/namespaces/a/pods/x/log",
+            "/api/v1/namespaces/a/pods/x/status",
             "/apis/x/v1/namespaces/a/pods/x/exec",
         ] {
             assert!(!info("GET", no).may_upgrade(), "{no}");

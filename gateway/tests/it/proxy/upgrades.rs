@@ -203,7 +203,7 @@ async fn invalid_upgrades_are_not_forwarded() {
     for path in [
         "/version",
         "/api/v1/namespaces/a/secrets",
-        "/api/v1/namespaces/a/pods/p/log",
+        "/api/v1/namespaces/a/pods/p/status",
     ] {
         admin
             .send(admin.request("GET", &format!("{DEMO}{path}"), &WEBSOCKET, ""))
