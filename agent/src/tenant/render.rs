@@ -358,6 +358,8 @@ impl RenderContext<'_> {
             format!("--tls-private-key-file={}", self.pki_path("apiserver.key")),
             format!("--client-ca-file={}", self.pki_path("ca.crt")),
             format!("--service-account-issuer={ISSUER}"),
+            // The default is the port on the host, which pods cannot reach.
+            format!("--service-account-jwks-uri={ISSUER}/openid/v1/jwks"),
             format!("--service-account-key-file={}", self.pki_path("sa.pub")),
             format!("--service-account-signing-key-file={}", self.pki_path("sa.key")),
             format!("--service-cluster-ip-range={}", settings::service_cidr(config)),
