@@ -90,7 +90,7 @@ pub struct MoveRequest {
     /// Code with which the caller accepts what is lost. The response to a request that needs one has it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub confirm_loss: String,
-    /// Connected cluster that hosts it now. Only the response sets it.
+    /// Connected cluster that hosts it now. In a request, it is an optional precondition.
     #[serde(skip_serializing_if = "is_default")]
     pub from: String,
 }

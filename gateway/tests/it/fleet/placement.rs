@@ -195,6 +195,13 @@ async fn move_is_the_only_way_to_request_another_host() {
     let dry_run = format!("{demo}/move?dryRun=All");
     assert_eq!(bob.post(&dry_run, &json!({ "cluster": "us" })).await.ok()["from"], "eu");
     bob.post(&dry_run, &json!({ "to": "us" })).await.fails(422);
+    let from = |host: &str| json!({ "cluster": "us", "from": host });
+    bob.post(&dry_run, &from("eu")).await.ok();
+    assert_rejected(
+        &bob.post(&format!("{demo}/move"), &from("ap")).await,
+        409,
+        "is on cluster",
+    );
     assert_eq!(requested().await, Value::Null);
 
     assert_eq!(move_to(&bob, "us").await.ok()["from"], "eu");

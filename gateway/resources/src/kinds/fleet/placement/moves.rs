@@ -28,8 +28,9 @@ pub(crate) const MOVE: Subresource = Subresource {
     kind: "MoveRequest",
     verbs: &["create"],
     description: "Moves the control plane to the connected cluster in `cluster`, and returns the current host in \
-         `from`. It requires `update` on this tenant cluster. `status.placement` shows the progress. If the move \
-         loses volumes or running work, `confirmLoss` must have the code from the refusal.",
+         `from`. A request that sets `from` fails unless that is the current host. It requires `update` on this \
+         tenant cluster. `status.placement` shows the progress. If the move loses volumes or running work, \
+         `confirmLoss` must have the code from the refusal.",
 };
 /// Number of moves within [`MOVE_WINDOW`] after which only administrators may ask for another. Each move starts a
 /// control plane, which is expensive for the host.
@@ -56,7 +57,7 @@ async fn request_move(
     let mut tenant = context.api().within(&info.namespace).get(&info.name).await?;
     let store: Option<Stored<TenantStore>> = context.api().within(&info.namespace).get_opt(&info.name).await?;
     let has_host = store.is_some_and(|store| !store.spec.cluster.is_empty());
-    check_state(&tenant.object, has_host, cluster)?;
+    check_state(&tenant.object, has_host, sent)?;
     if !is_admin(principal) {
         check_rate(&tenant.status.placement.history, backend.clock.wall())?;
     }
@@ -72,8 +73,8 @@ async fn request_move(
     Ok(host(&tenant).to_owned())
 }
 
-/// Fails with 409 unless `tenant` is in a state in which it can be asked to move to `cluster`.
-fn check_state(tenant: &VirtualClusterInstance, has_host: bool, cluster: &str) -> ApiResult<()> {
+/// Fails with 409 unless `tenant` is in a state in which it can make the move that was `sent`.
+fn check_state(tenant: &VirtualClusterInstance, has_host: bool, sent: &MoveRequest) -> ApiResult<()> {
     let requested = &tenant.status.placement.requested_cluster;
     let problem = if tenant.metadata.deletion_timestamp.is_some() {
         "is being deleted, so it cannot be moved".to_owned()
@@ -81,7 +82,9 @@ fn check_state(tenant: &VirtualClusterInstance, has_host: bool, cluster: &str) -
         "is external, so Hanse does not have its state and cannot move it".to_owned()
     } else if !has_host {
         "has no host yet; wait until it is placed".to_owned()
-    } else if !requested.is_empty() && requested != cluster {
+    } else if !sent.from.is_empty() && sent.from != host(tenant) {
+        format!("is on cluster {:?}; correct or omit `from`", host(tenant))
+    } else if !requested.is_empty() && *requested != sent.cluster {
         format!("is about to move to cluster {requested:?}; wait until that move is made")
     } else {
         return Ok(());
