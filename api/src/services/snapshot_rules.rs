@@ -109,8 +109,9 @@ pub fn name_prefix(tenant: &str, now: Timestamp) -> String {
     format!("{tenant:.40}-{}-", time.strftime("%Y%m%d-%H%M"))
 }
 
-/// Records what a restore needs to know about the tenant cluster that a snapshot is taken of.
-pub fn record_source(status: &mut SnapshotStatus, tenant: &VirtualClusterInstance) {
+/// Records what a restore needs to know about the tenant cluster that a snapshot is taken of. `written` is its
+/// stored document.
+pub fn record_source(status: &mut SnapshotStatus, tenant: &VirtualClusterInstance, written: &Value) {
     let (spec, source) = (&tenant.spec, &tenant.status);
     // The target of an upgrade that is pending or was rolled back would make the snapshot too new to restore.
     let is_upgrading = source.conditions.iter().any(|c| c.reason == "Upgrading");
@@ -132,7 +133,7 @@ pub fn record_source(status: &mut SnapshotStatus, tenant: &VirtualClusterInstanc
         // The users that the rules name may be deleted before the snapshot is.
         inline.access = InstanceRoles::default();
     }
-    let instance = json!({ "metadata": { "annotations": annotations }, "spec": kept });
+    let instance = json!({ "metadata": { "annotations": annotations }, "spec": kept.spelled_as(written) });
     status.instance = if instance.to_string().len() <= MAX_INSTANCE_BYTES {
         instance
     } else {

@@ -86,6 +86,13 @@ pub struct VciSpec {
     pub other: BTreeMap<String, Value>,
 }
 
+impl VciSpec {
+    /// Encodes it with the zero values that the document `tenant` has in its `spec`, if it has one.
+    pub(crate) fn spelled_as(&self, tenant: &Value) -> Value {
+        crate::json::encode_over(&tenant["spec"], self).unwrap_or_else(|_| serde_json::json!(self))
+    }
+}
+
 /// Lifecycle phase of a tenant cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Phase {

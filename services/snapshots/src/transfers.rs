@@ -34,7 +34,7 @@ use hanse_controller::{
     key_of, update_or_remove,
 };
 use hanse_runtime::clock::timeout;
-use hanse_state::objects::{ObjectKey, retry_on_conflict};
+use hanse_state::objects::{ObjectKey, Stored, retry_on_conflict};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -211,6 +211,7 @@ impl Transfers {
             }
             result => result.map_err(|error| message(&error)),
         };
+        let written = tenant.as_ref().map(Stored::written).transpose()?;
         let finish = update_status(ctx, snapshot, |status| {
             (status.finished_at, status.sequence) = (Some(ctx.clock.wall()), sequence);
             status.file = result.as_ref().ok().cloned();
@@ -218,8 +219,8 @@ impl Transfers {
                 Ok(file) => (SnapshotPhase::Completed, file.size_bytes, String::new()),
                 Err(message) => (SnapshotPhase::Failed, 0, message.clone()),
             };
-            if let (Ok(_), Some(tenant)) = (&result, &tenant) {
-                record_source(status, tenant);
+            if let (Ok(_), Some(tenant), Some(written)) = (&result, &tenant, &written) {
+                record_source(status, tenant, written);
             }
         });
         let outcome = finish.await?;

@@ -95,13 +95,22 @@ impl<K: Serialize + DeserializeOwned> Stored<K> {
         })
     }
 
+    /// Returns the document that [`Self::object`] was decoded from.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ObjectError::Json`] if it cannot be parsed.
+    pub fn written(&self) -> Result<Value, ObjectError> {
+        json::parse_stored(&self.written).map_err(|error| json_error(&self.key, error))
+    }
+
     /// Returns the operation that stores the changes to [`Self::object`]. Other fields stay as they were written.
     ///
     /// # Errors
     ///
     /// Returns [`ObjectError::Json`] if the object cannot be encoded.
     pub fn update(&self) -> Result<Op, ObjectError> {
-        let encoded = json::parse_stored(&self.written).and_then(|written| json::encode_over(&written, &self.object));
+        let encoded = json::encode_over(&self.written()?, &self.object);
         Ok(Op::Update {
             key: self.key.clone(),
             value: to_bytes(&self.key, encoded)?,

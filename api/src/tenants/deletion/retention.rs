@@ -11,7 +11,7 @@ use crate::tenants::helm_status::HelmStatus;
 use crate::tenants::{DeletedVirtualCluster, DeletedVirtualClusterSpec, VciStatus, VirtualClusterInstance};
 use crate::time::Timestamp;
 use data_encoding::HEXLOWER;
-use serde_json::json;
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::time::Duration;
 
@@ -60,9 +60,11 @@ pub fn stand_in(store: &TenantStore, release: Option<&HelmIntent>) -> VirtualClu
     vci
 }
 
-/// Returns the record of a tenant cluster that is deleted at `now`. The caller sets its UID.
+/// Returns the record of a tenant cluster that is deleted at `now`. The caller sets its UID. `written` is the stored
+/// document of the tenant cluster, or null if there is none.
 pub fn record(
     vci: &VirtualClusterInstance,
+    written: &Value,
     project_uid: &str,
     now: Timestamp,
     period: Duration,
@@ -85,7 +87,12 @@ pub fn record(
         applied_template: status.applied_template.clone(),
         ..VciStatus::default()
     };
-    let metadata = json!({ "labels": meta.labels, "annotations": meta.annotations, "generation": meta.generation });
+    let metadata = ObjectMeta {
+        labels: meta.labels.clone(),
+        annotations: meta.annotations.clone(),
+        generation: meta.generation,
+        ..ObjectMeta::default()
+    };
     let cluster = match crate::tenants::virtual_cluster_instance::host(vci) {
         "" => status.deletion.previous_cluster.as_str(),
         cluster => cluster,
@@ -110,7 +117,7 @@ pub fn record(
             orphaned: false,
             expires: Some(now.plus(period)),
             owner,
-            instance: json!({ "metadata": metadata, "spec": spec, "status": kept }),
+            instance: json!({ "metadata": metadata, "spec": spec.spelled_as(written), "status": kept }),
         },
         status: (),
     }
@@ -271,7 +278,7 @@ mod tests {
         }))
         .unwrap();
         let now = Timestamp::from_millis(1_800_000_000_000);
-        let stored = serde_json::to_vec(&record(&vci, "project", now, Duration::from_secs(60))).unwrap();
+        let stored = serde_json::to_vec(&record(&vci, &json!(vci), "project", now, Duration::from_secs(60))).unwrap();
         let record: DeletedVirtualCluster = json::from_slice(&stored).unwrap();
         assert!(record.spec.automatic && json!(record.spec)["access"].is_null());
         assert_eq!(Owners::of(&record).first, "user:ann");

@@ -62,10 +62,12 @@ async fn retain_with(
     edit: fn(&mut DeletedVirtualClusterSpec),
 ) -> String {
     let admin = fixture.admin();
-    let vci: VirtualClusterInstance = serde_json::from_value(admin.get(&format!("{VCIS}/{name}")).await.ok()).unwrap();
+    let written = admin.get(&format!("{VCIS}/{name}")).await.ok();
+    let vci: VirtualClusterInstance = serde_json::from_value(written.clone()).unwrap();
     let project = admin.get(PROJECT).await.ok();
     let mut record = record(
         &vci,
+        &written,
         project["metadata"]["uid"].as_str().unwrap(),
         SystemClock::new().wall(),
         period,
@@ -122,6 +124,22 @@ async fn only_the_owner_and_project_administrators_see_restore_and_purge() {
     let path = retain(&fixture, "dev", DAY).await;
     bob.delete(&path).await.ok();
     pat.post(&format!("{path}/restore"), &json!({})).await.fails(404);
+}
+
+#[tokio::test]
+async fn restore_keeps_the_zero_values_of_the_spec() {
+    let fixture = start().await;
+    let bob = fixture.bob();
+    let spec = json!({ "description": "", "external": false, "template": { "objects": "", "charts": [] } });
+    bob.post(VCIS, &json!({ "metadata": { "name": "dev" }, "spec": spec }))
+        .await
+        .ok();
+    let path = retain(&fixture, "dev", DAY).await;
+    bob.post(&format!("{path}/restore"), &json!({})).await.ok();
+    let restored = bob.get(&format!("{VCIS}/dev")).await.ok();
+    for (field, value) in spec.as_object().unwrap() {
+        assert_eq!(restored["spec"][field], *value, "{field}");
+    }
 }
 
 #[tokio::test]

@@ -21,6 +21,7 @@ use hanse_controller::limits::project_limits;
 use hanse_controller::{CachedObject, ObjectRef, Plan, StepCtx, StepError, StepOutcome, update_or_remove};
 use hanse_state::StoreError;
 use hanse_state::objects::Op;
+use serde_json::Value;
 
 use super::{Step as LifecycleStep, plan_status_update};
 use crate::audit::already_audited;
@@ -191,7 +192,7 @@ async fn retire(
 ) -> Result<StepOutcome, StepError> {
     let mut retained = TenantStore::clone(&store.object);
     let spec = &mut retained.spec;
-    check_deleted(ctx, object_ref, &spec.tenant, tenant.is_some()).await?;
+    let written = read_deleted(ctx, object_ref, &spec.tenant, tenant.is_some()).await?;
     spec.epoch = spec.epoch.saturating_add(1);
     spec.cluster.clear();
     spec.force_deletion = false;
@@ -219,9 +220,13 @@ async fn retire(
             key: object_ref.key(VIRTUAL_CLUSTER_INSTANCES),
             revision: tenant.revision,
         });
-        record(ctx, &object_ref.namespace, &tenant.object).await?
+        record(ctx, &object_ref.namespace, &tenant.object, &written).await?
     } else {
-        Some(orphan_record(ctx, &retention::stand_in(&store.object, release)))
+        Some(orphan_record(
+            ctx,
+            &retention::stand_in(&store.object, release),
+            &written,
+        ))
     };
     if let Some(mut record) = record {
         record.metadata.uid = ctx.rng.uuid();
@@ -231,19 +236,19 @@ async fn retire(
 }
 
 /// Verifies with a linearizable read that the tenant `id` is gone or, if the plan has seen its object, terminating. The
-/// cache may show a restored tenant's `TenantStore` before its object, and a fence cannot be lowered again.
-async fn check_deleted(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, is_cached: bool) -> Result<(), StepError> {
+/// cache may show a restored tenant's `TenantStore` before its object, and a fence cannot be lowered again. Returns its
+/// stored document, or null if it is gone.
+async fn read_deleted(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, is_cached: bool) -> Result<Value, StepError> {
     let tenants = ctx
         .objects
         .api::<VirtualClusterInstance>()
         .within(&object_ref.namespace);
-    if let Some(tenant) = tenants.get_opt(&object_ref.name).await?
-        && tenant.metadata.uid == id
-        && !(is_cached && tenant.metadata.deletion_timestamp.is_some())
-    {
-        return Err(StepError::Conflict(format!("tenant cluster {object_ref}")));
+    let tenant = tenants.get_opt(&object_ref.name).await?;
+    match tenant.filter(|tenant| tenant.metadata.uid == id) {
+        None => Ok(Value::Null),
+        Some(tenant) if is_cached && tenant.metadata.deletion_timestamp.is_some() => Ok(tenant.written()?),
+        Some(_) => Err(StepError::Conflict(format!("tenant cluster {object_ref}"))),
     }
-    Ok(())
 }
 
 /// Returns the record from which a deleted tenant cluster can be restored, or `None` if it is not retained.
@@ -251,6 +256,7 @@ async fn record(
     ctx: &StepCtx,
     namespace: &str,
     tenant: &VirtualClusterInstance,
+    written: &Value,
 ) -> Result<Option<DeletedVirtualCluster>, StepError> {
     if !retention::has_run(tenant) || is_external(tenant) {
         return Ok(None);
@@ -258,19 +264,19 @@ async fn record(
     let (project, limits) = match project_limits(ctx, namespace).await {
         Ok((project, limits)) if !project.name.is_empty() => (project, limits),
         // The undelete period is unknown, so the deletion goes ahead and the data is kept.
-        Ok(_) | Err(StepError::Unreadable(_)) => return Ok(Some(orphan_record(ctx, tenant))),
+        Ok(_) | Err(StepError::Unreadable(_)) => return Ok(Some(orphan_record(ctx, tenant, written))),
         Err(error) => return Err(error),
     };
     let period = Duration::from_secs(limits.get(&UNDELETE_SECONDS));
-    let mut record = retention::record(tenant, &project.uid, ctx.clock.wall(), period);
+    let mut record = retention::record(tenant, written, &project.uid, ctx.clock.wall(), period);
     record.spec.with_project = project.deletion_timestamp.is_some();
     Ok((!period.is_zero()).then_some(record))
 }
 
 /// Returns the record of a key space whose tenant cluster or project is missing. Nothing shows that its deletion was
 /// intended, so it does not expire.
-fn orphan_record(ctx: &StepCtx, tenant: &VirtualClusterInstance) -> DeletedVirtualCluster {
-    let mut record = retention::record(tenant, "", ctx.clock.wall(), Duration::ZERO);
+fn orphan_record(ctx: &StepCtx, tenant: &VirtualClusterInstance, written: &Value) -> DeletedVirtualCluster {
+    let mut record = retention::record(tenant, written, "", ctx.clock.wall(), Duration::ZERO);
     (record.spec.orphaned, record.spec.expires) = (true, None);
     record
 }

@@ -18,7 +18,6 @@ use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::loss::{FIELD_CONFIRM, Operation};
-use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::Hooks;
 use hanse_apiserver::kind::{Subresource, WriteInfo, typed};
 use hanse_apiserver::request_info::RequestInfo;
@@ -127,11 +126,8 @@ impl Call<'_> {
             require_control(authz, &snapshot).await?;
             return Box::pin(self.prepare_clone(&snapshot, &Value::Null)).await;
         }
-        let key = ObjectKey::new(TENANTS, &info.namespace, &info.name);
-        let stored = backend.objects.get(&key).await?;
-        let stored = stored.ok_or_else(|| Status::not_found(TENANTS.group, TENANTS.plural, &info.name))?;
-        let value = Backend::parse(&stored)?;
-        let mut tenant = Stored::<VirtualClusterInstance>::decode(TENANTS, stored)?;
+        let tenants = backend.objects.api::<VirtualClusterInstance>().within(&info.namespace);
+        let mut tenant = tenants.get(&info.name).await?;
         require_tenant_control(authz, &tenant).await?;
         let uid = &tenant.metadata.uid;
         let name = match self.sent.snapshot.as_str() {
@@ -140,7 +136,7 @@ impl Call<'_> {
         };
         let snapshot = self.snapshot(&name, Some(uid)).await?;
         if !self.sent.into.is_empty() {
-            return Box::pin(self.prepare_clone(&snapshot, &value)).await;
+            return Box::pin(self.prepare_clone(&snapshot, &tenant.written()?)).await;
         }
         let is_busy = tenant.status.restore.as_ref().is_some_and(|other| other.is_active());
         let busy = is_busy.then_some("another restore is in progress; wait until it has ended");
@@ -254,10 +250,11 @@ impl Call<'_> {
 fn copy_definition(original: &Value, namespace: &str, name: &str) -> Value {
     let subset = |fields: &Value, names: &[&str]| {
         let mut fields = fields.as_object().cloned().unwrap_or_default();
-        fields.retain(|name, value| names.contains(&name.as_str()) && value != "");
+        fields.retain(|name, _| names.contains(&name.as_str()));
         fields
     };
-    let annotations = subset(&original["metadata"]["annotations"], &CLONED_ANNOTATIONS);
+    let mut annotations = subset(&original["metadata"]["annotations"], &CLONED_ANNOTATIONS);
+    annotations.retain(|_, value| value != "");
     let mut spec = Value::from(subset(&original["spec"], &["parameters", "template", "templateRef"]));
     if let Some(access) = spec.pointer_mut("/template/access").and_then(Value::as_object_mut) {
         access.remove("rules");
@@ -285,4 +282,22 @@ fn pin_version(tenant: &mut Value, snapshot: &Snapshot) -> Result<String, Cause>
     let version = Vec::from_iter(written.split(['.', '-', '+']).take(parts)).join(".");
     tenant["metadata"]["annotations"][kinds::ANNOTATION_KUBERNETES_VERSION] = version.as_str().into();
     Ok(version)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clone_has_the_zero_values_of_its_source_but_not_its_sharing() {
+        let spec =
+            json!({ "parameters": "", "template": { "objects": "", "charts": [{ "name": "a", "wait": false }] } });
+        let mut written = json!({ "spec": spec });
+        written["spec"]["owner"] = json!({ "user": "ann" });
+        written["spec"]["template"]["access"] = json!({ "rules": [{ "users": ["bob"] }] });
+        let mut status = Snapshot::default().status;
+        snapshot_rules::record_source(&mut status, &typed(&written).unwrap(), &written);
+        assert_eq!(status.instance["spec"], spec);
+        assert_eq!(copy_definition(&status.instance, "p-a", "copy")["spec"], spec);
+    }
 }

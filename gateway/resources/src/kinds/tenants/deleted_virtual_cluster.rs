@@ -13,6 +13,7 @@ use crate::request::SpecialRequest;
 use async_trait::async_trait;
 use hanse_api::access::{Principal, Project};
 use hanse_api::fleet::TenantStore;
+use hanse_api::json::encode_over;
 use hanse_api::kinds::{
     DELETED_VIRTUAL_CLUSTERS, HANSE_GROUP, KindName, RETAINED_STORES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
@@ -144,13 +145,15 @@ async fn try_undelete(
     }
     check_record(backend, &record, namespace).await?;
     let name = if name.is_empty() { &record.spec.name } else { name };
-    let tenant = retention::restored(&record, name, backend.clock.wall()).map_err(|_| {
+    let unreadable = |_| {
         let message = format!("the deleted tenant cluster {id:?} cannot be read");
         Status::new(Reason::InternalError, message)
-    })?;
+    };
+    let tenant = retention::restored(&record, name, backend.clock.wall()).map_err(unreadable)?;
     errors::require_valid(TENANTS, name, VirtualClusterInstances::validate(None, &tenant))?;
     template_admission::admit_restore(context, principal, &tenant).await?;
-    let (kind, tenant) = (served::<VirtualClusterInstances>(), json!(tenant));
+    let kind = served::<VirtualClusterInstances>();
+    let tenant = encode_over(&record.spec.instance, &tenant).map_err(unreadable)?;
     Hooks::admit_change(context, kind, principal, None, &tenant).await?;
     let guards = Hooks::admit_create(context, kind, &tenant).await?;
     let (tenant_key, store_key) = (key(TENANTS, name), key(&TENANT_STORES, name));
