@@ -1,9 +1,9 @@
 //! `management.loft.sh/v1` Project: the policy boundary for members and tenant clusters.
 
-use super::quota::Quotas;
+use super::quota::{QuotaStatus, Quotas};
 use crate::access::{AccessEntry, Member, Owner, ProjectAccess};
 use crate::kinds::{LOFT_GROUP, STORAGE_GROUP, VIRTUAL_CLUSTER_TEMPLATES};
-use crate::meta::{Condition, Object, add_ignored_fields, add_preserved_fields, is_default};
+use crate::meta::{Condition, Object, add_ignored_fields, is_default};
 use crate::name;
 use crate::services::argocd::ArgoCdSpec;
 use crate::status::Cause;
@@ -150,11 +150,14 @@ pub struct ProjectSpec {
 /// Observed state of a project.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = extend_status_schema)]
 pub struct ProjectStatus {
     /// Set while `spec.argoCD` is enabled. The condition `ArgoCDSynced` reports the state of the integration.
     #[serde(rename = "argoCD", skip_serializing_if = "Option::is_none")]
     pub argo_cd: Option<crate::services::argocd::ArgoCdStatus>,
+    /// Limits and usage of the quotas. Computed on get and list.
+    #[serde(skip_serializing)]
+    #[schemars(!skip_serializing)]
+    pub quotas: Option<Box<QuotaStatus>>,
     /// Set if it was restored after a deletion.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deletion: Option<crate::tenants::deleted::ProjectDeletionStatus>,
@@ -330,18 +333,6 @@ fn extend_spec_schema(schema: &mut Schema) {
             ),
             ("vault", "object", "Integration with Vault."),
         ],
-    );
-}
-
-/// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
-fn extend_status_schema(schema: &mut Schema) {
-    add_preserved_fields(
-        schema,
-        &[(
-            "quotas",
-            "object",
-            "Limits and usage of the quotas. Computed on get and list.",
-        )],
     );
 }
 

@@ -1,7 +1,8 @@
-//! `status.sleep` of a tenant cluster. [`super::sleep`] has the rules that change it.
+//! `status.sleep` and `status.sleepModeConfig` of a tenant cluster. [`super::sleep`] has the rules that set them.
 
+use crate::meta::add_preserved_fields;
 use crate::time::Timestamp;
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 
 /// Sleep state and last activity of a tenant cluster.
@@ -168,4 +169,100 @@ impl SleepStatus {
     pub const fn is_waking(&self) -> bool {
         self.sleeping_since.is_none() && self.transition.is_some()
     }
+}
+
+/// Sleep settings and statistics, in the format of vCluster Platform.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[schemars(transform = extend_config_schema)]
+pub struct SleepModeConfig {
+    /// Settings that are in effect, from the definition or from annotations.
+    pub spec: SleepModeSpec,
+    /// State and statistics. Times are in seconds since the Unix epoch.
+    pub status: SleepModeStatus,
+}
+
+fn extend_config_schema(schema: &mut Schema) {
+    add_preserved_fields(
+        schema,
+        &[("metadata", "object", "Go clients send it. It has no effect.")],
+    );
+}
+
+/// Sleep settings that are in effect.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SleepModeSpec {
+    /// True if a user put it to sleep.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub force_sleep: Option<bool>,
+    /// Seconds for which requests do not wake it. 0 means until an explicit wake.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub force_sleep_duration: Option<u64>,
+    /// Seconds without activity after which it is deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delete_after: Option<u64>,
+    /// Seconds without activity after which it sleeps.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sleep_after: Option<u64>,
+    /// Cron schedule on which it sleeps.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sleep_schedule: Option<String>,
+    /// Cron schedule on which it wakes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wakeup_schedule: Option<String>,
+    /// IANA time zone of the schedules.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timezone: Option<String>,
+    /// True if open connections do not count as activity.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ignore_active_connections: Option<bool>,
+    /// True if no request counts as activity.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ignore_all: Option<bool>,
+    /// Groups whose requests do not count as activity.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ignore_groups: Option<String>,
+    /// Verbs that do not count as activity.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ignore_verbs: Option<String>,
+    /// Resources whose requests do not count as activity.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ignore_resources: Option<String>,
+    /// Verbs on particular resources that do not count as activity.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ignore_resource_verbs: Option<String>,
+    /// Objects whose requests do not count as activity.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ignore_resource_names: Option<String>,
+    /// User agents whose requests do not count as activity.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ignore_user_agents: Option<String>,
+}
+
+/// Sleep state and statistics. Times are in seconds since the Unix epoch.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SleepModeStatus {
+    /// Time of the last activity, or else of the creation.
+    pub last_activity: i64,
+    /// The last request that counts as activity.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_activity_info: Option<Box<ActivityInfo>>,
+    /// Time at which it was put to sleep. Absent while it is awake.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sleeping_since: Option<i64>,
+    /// Reason why it sleeps. Absent while it is awake.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sleep_type: Option<SleepType>,
+    /// Next time of the sleep schedule.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scheduled_sleep: Option<i64>,
+    /// Next time of the wake schedule.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scheduled_wakeup: Option<i64>,
+    /// Percentage of the last 7 days that it was asleep.
+    pub slept_last_seven_days: f64,
+    /// Percentage of the last 30 days that it was asleep.
+    pub slept_last_thirty_days: f64,
 }

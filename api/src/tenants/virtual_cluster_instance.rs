@@ -215,6 +215,10 @@ pub struct VciStatus {
     pub encryption: Option<Box<super::encryption::EncryptionStatus>>,
     /// Sleep state and last activity.
     pub sleep: SleepStatus,
+    /// Sleep settings and statistics. Computed on request.
+    #[serde(skip_serializing)]
+    #[schemars(!skip_serializing)]
+    pub sleep_mode_config: Option<Box<super::sleep_status::SleepModeConfig>>,
     /// State of the schedule in `snapshots.auto`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshots: Option<Box<crate::services::snapshot::SnapshotScheduleStatus>>,
@@ -469,11 +473,6 @@ fn extend_status_schema(schema: &mut Schema) {
                 "ignoreReconciliation",
                 "boolean",
                 "True if reconciliation is suspended.",
-            ),
-            (
-                "sleepModeConfig",
-                "object",
-                "Sleep settings and statistics. Computed on request.",
             ),
             (
                 "canUse",

@@ -1,6 +1,7 @@
 //! `status.quotas` of a project, in the shape that vCluster Platform uses.
 
 use super::{Amounts, Holder, Holding, Quotas, add, amount, format_amount};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ const NO_OWNER: &str = "(none)";
 type Texts = BTreeMap<String, String>;
 
 /// Limits and usage of a project.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct QuotaStatus {
     /// The quota of the whole project.
@@ -21,7 +22,7 @@ pub struct QuotaStatus {
 }
 
 /// Limits and usage of a whole project. Usage covers the names in both quotas.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ProjectQuotaStatus {
     /// Limits.
@@ -35,7 +36,7 @@ pub struct ProjectQuotaStatus {
 }
 
 /// Usage on one connected cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Usage {
     /// Usage, including reservations.
@@ -43,7 +44,7 @@ pub struct Usage {
 }
 
 /// Limits and usage of each owner. Usage covers the names in both quotas.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct UserQuotaStatus {
     /// Limits.
@@ -57,7 +58,7 @@ pub struct UserQuotaStatus {
 }
 
 /// Usage by owner.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct OwnerUsage {
     /// Usage by user name.

@@ -9,10 +9,9 @@ use super::settings::AutoSleep;
 use super::{last_activity, unix_seconds};
 use crate::audit_event::{AuditEvent, AuditUser, ObjectReference};
 use crate::name::project_of_namespace;
-use crate::tenants::sleep_status::{SleepType, Wake, WakeCause};
+use crate::tenants::sleep_status::{SleepModeConfig, SleepModeSpec, SleepModeStatus, SleepType, Wake, WakeCause};
 use crate::tenants::{InstanceKind, VirtualClusterInstance};
 use crate::time::Timestamp;
-use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Says why a tenant cluster is asleep, and how to wake it.
@@ -58,40 +57,43 @@ pub fn sleep_mode_config(
     settings: &AutoSleep,
     delete_after: Option<Duration>,
     now: Timestamp,
-) -> Value {
-    let (sleep, text) = (&vci.status.sleep, |key: &str| vci.metadata.annotations.get(key));
+) -> SleepModeConfig {
+    let (sleep, text) = (&vci.status.sleep, |key: &str| {
+        vci.metadata.annotations.get(key).cloned()
+    });
     let flag = |key: &str| text(key).map(|value| value == "true");
     let forced = sleep.forced_until.zip(sleep.sleeping_since);
     let forced = forced.map_or(0, |(end, start)| end.since(start).as_secs());
     let delete_after = delete_after.map(|limit| limit.as_secs());
     let created = vci.metadata.creation_timestamp.unwrap_or(now);
-    let mut parts = [
-        json!({
-            "forceSleep": sleep.is_manual().then_some(true),
-            "forceSleepDuration": (sleep.sleep_type == Some(SleepType::ForcedDuration)).then_some(forced),
-            "deleteAfter": delete_after.or_else(|| text(DELETE_AFTER)?.parse::<u32>().ok().map(u64::from)),
-            "sleepAfter": settings.after_inactivity.map(|limit| limit.as_secs()),
-            "sleepSchedule": settings.schedule, "wakeupSchedule": settings.wakeup_schedule,
-            "timezone": settings.timezone,
-            "ignoreActiveConnections": flag(IGNORE_ACTIVE_CONNECTIONS), "ignoreAll": flag(IGNORE_ALL),
-            "ignoreGroups": text(IGNORE_GROUPS), "ignoreVerbs": text(IGNORE_VERBS),
-            "ignoreResources": text(IGNORE_RESOURCES), "ignoreResourceVerbs": text(IGNORE_RESOURCE_VERBS),
-            "ignoreResourceNames": text(IGNORE_RESOURCE_NAMES), "ignoreUserAgents": text(IGNORE_USER_AGENTS),
-        }),
-        json!({
-            "lastActivity": unix_seconds(last_activity(vci)), "lastActivityInfo": sleep.last_activity_info,
-            "sleepingSince": sleep.sleeping_since.map(unix_seconds), "sleepType": sleep.sleep_type,
-            "scheduledSleep": sleep.scheduled_sleep.map(unix_seconds),
-            "scheduledWakeup": sleep.scheduled_wakeup.map(unix_seconds),
-            "sleptLastSevenDays": percent_asleep(sleep, created, 7, now),
-            "sleptLastThirtyDays": percent_asleep(sleep, created, 30, now),
-        }),
-    ];
-    for fields in parts.iter_mut().filter_map(Value::as_object_mut) {
-        fields.retain(|_, value| !value.is_null());
-    }
-    let [spec, status] = parts;
-    json!({ "spec": spec, "status": status })
+    let spec = SleepModeSpec {
+        force_sleep: sleep.is_manual().then_some(true),
+        force_sleep_duration: (sleep.sleep_type == Some(SleepType::ForcedDuration)).then_some(forced),
+        delete_after: delete_after.or_else(|| text(DELETE_AFTER)?.parse::<u32>().ok().map(u64::from)),
+        sleep_after: settings.after_inactivity.map(|limit| limit.as_secs()),
+        sleep_schedule: settings.schedule.clone(),
+        wakeup_schedule: settings.wakeup_schedule.clone(),
+        timezone: settings.timezone.clone(),
+        ignore_active_connections: flag(IGNORE_ACTIVE_CONNECTIONS),
+        ignore_all: flag(IGNORE_ALL),
+        ignore_groups: text(IGNORE_GROUPS),
+        ignore_verbs: text(IGNORE_VERBS),
+        ignore_resources: text(IGNORE_RESOURCES),
+        ignore_resource_verbs: text(IGNORE_RESOURCE_VERBS),
+        ignore_resource_names: text(IGNORE_RESOURCE_NAMES),
+        ignore_user_agents: text(IGNORE_USER_AGENTS),
+    };
+    let status = SleepModeStatus {
+        last_activity: unix_seconds(last_activity(vci)),
+        last_activity_info: sleep.last_activity_info.clone(),
+        sleeping_since: sleep.sleeping_since.map(unix_seconds),
+        sleep_type: sleep.sleep_type,
+        scheduled_sleep: sleep.scheduled_sleep.map(unix_seconds),
+        scheduled_wakeup: sleep.scheduled_wakeup.map(unix_seconds),
+        slept_last_seven_days: percent_asleep(sleep, created, 7, now),
+        slept_last_thirty_days: percent_asleep(sleep, created, 30, now),
+    };
+    SleepModeConfig { spec, status }
 }
 
 /// Returns the audit event of a sleep or a wake that is not a request to the management API. `vci` is the result, and

@@ -5,13 +5,10 @@ use crate::client::ManagementClient;
 use crate::flags::OutputArgs;
 use crate::output::table::Table;
 use clap::{Args, Subcommand};
+use hanse_api::access::Project;
 use hanse_api::access::quota::{QuotaStatus, Quotas, format_amount};
-use hanse_api::access::{Project, ProjectSpec};
-use hanse_api::kinds::PROJECTS;
-use hanse_api::meta::Object;
 use hanse_api::quantity::Quantity;
 use hanse_local::error::{Error, Result};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const EXAMPLES: &str = "\
@@ -88,18 +85,12 @@ pub(crate) async fn quota(app: &App, args: QuotaArgs) -> Result<()> {
 }
 
 async fn load(management: &ManagementClient, project: &str) -> Result<QuotaStatus> {
-    /// The part of a project's status that is computed for each request.
-    #[derive(Clone, Default, Serialize, Deserialize)]
-    struct Usage {
-        quotas: Option<QuotaStatus>,
-    }
-    let projects = management.api_of::<Object<ProjectSpec, Usage>>(&PROJECTS);
-    let object = projects.require(project).await?.into_inner();
+    let object = management.api::<Project>().require(project).await?.into_inner();
     if object.spec.quotas.is_empty() {
         return Ok(QuotaStatus::default());
     }
     let missing = || Error::failed(format!("the server did not report the usage of project {project}"));
-    object.status.quotas.ok_or_else(missing)
+    Ok(*object.status.quotas.ok_or_else(missing)?)
 }
 
 fn edit(quotas: &mut Quotas, command: &QuotaCommand) -> Result<()> {

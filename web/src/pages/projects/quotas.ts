@@ -4,11 +4,7 @@ import { command } from '@/lib/format';
 /** Quantities by the name of the resource. */
 export type Amounts = Record<string, string>;
 
-/** A project's `status.quotas`, which the OpenAPI document leaves untyped. */
-export interface QuotaStatus {
-  project?: { limit?: Amounts; used?: Amounts; clusters?: Record<string, { used?: Amounts }> };
-  user?: { limit?: Amounts; used?: { users?: Record<string, Amounts>; teams?: Record<string, Amounts> } };
-}
+type QuotaStatus = NonNullable<NonNullable<Project['status']>['quotas']>;
 
 /** The usage of one limit. */
 export interface QuotaUsage {

@@ -23,7 +23,7 @@ test.each([
   ['0', '0', 0],
   ['1', '0', 1],
 ])('%s of %s is the fraction %d', (used, limit, fraction) => {
-  const quotas = { project: { limit: { memory: limit }, used: { memory: used } } };
+  const quotas = { project: { limit: { memory: limit }, used: used === undefined ? undefined : { memory: used } } };
   expect(usageOf({ metadata: { name: 'shop' }, status: { quotas } })).toMatchObject([{ project: 'shop', fraction }]);
 });
 

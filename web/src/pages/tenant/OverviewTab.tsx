@@ -82,7 +82,7 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
 function details(tenant: Tenant & Space): Fact[] {
   const { annotations = {}, labels = {} } = tenant.metadata;
   const { sleepAfter, sleepSchedule, deleteAfter } = sleepConfig(tenant).spec ?? {};
-  const after = (seconds: unknown) => `after ${exactDuration(Number(seconds))} without activity`;
+  const after = (seconds: number) => `after ${exactDuration(seconds)} without activity`;
   const sleeps = [sleepAfter && after(sleepAfter), sleepSchedule && 'on a schedule'].filter(Boolean).join(', and ');
   const shares = grantsOf(tenant.spec?.extraAccessRules).map(({ name }) => (name === '*' ? 'all users' : name));
   const badges = Object.entries(labels).map(([key, value]) => <Badge key={key}>{`${key}=${value}`}</Badge>);

@@ -37,13 +37,10 @@ export type SleepSetting = keyof typeof SLEEP_SETTINGS;
 export const DELETE_AFTER = 'sleepmode.loft.sh/delete-after';
 
 /** The settings that are in effect, wherever they come from, and the percentage of time asleep. */
-interface SleepConfig {
-  spec?: Partial<Record<SleepSetting | 'deleteAfter', string | number>>;
-  status?: { sleptLastSevenDays?: number; sleptLastThirtyDays?: number };
-}
+type SleepConfig = NonNullable<NonNullable<Tenant['status']>['sleepModeConfig']>;
 
 export function sleepConfig({ status }: Tenant): SleepConfig {
-  return (status?.sleepModeConfig ?? {}) as SleepConfig;
+  return status?.sleepModeConfig ?? {};
 }
 
 /** Returns true if a setting is in effect that does not come from its annotation, but from the definition. */

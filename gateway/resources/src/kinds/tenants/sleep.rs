@@ -10,7 +10,7 @@ use hanse_api::tenants::sleep::{self, Client};
 use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_apiserver::kind::WriteInfo;
 use hanse_apiserver::object;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// Validates the sleep annotations that a write changes, and carries out their commands.
 pub(crate) fn apply_commands(
@@ -42,5 +42,5 @@ pub(crate) fn add_sleep_mode_config(object: &mut Value, now: Timestamp) {
         .sleep
         .with_annotations(definition(&vci), &vci.metadata.annotations);
     let computed = sleep::sleep_mode_config(&vci, &settings, config.delete_after, now);
-    object::member_mut(object, "status").insert("sleepModeConfig".into(), computed);
+    object::member_mut(object, "status").insert("sleepModeConfig".into(), json!(computed));
 }
