@@ -55,8 +55,7 @@ pub(crate) async fn run(app: &App, command: &EncryptionCommand) -> Result<()> {
                 .require()
                 .await?;
             let text = format!("{name}: {}", progress(&vci).1);
-            app.output
-                .show(output.output, &vci.document()["status"]["encryption"], &text)
+            app.output.show(output.output, &vci.status.encryption, &text)
         }
     }
 }

@@ -10,9 +10,10 @@ use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::status::ApiResult;
+use hanse_api::tenants::VirtualClusterInstance;
 use hanse_apiserver::errors::unknown_path;
 use hanse_apiserver::hooks::{Caller, DeletePlan, Hooks, Statuses};
-use hanse_apiserver::kind::Kind;
+use hanse_apiserver::kind::{Kind, typed};
 use hanse_apiserver::server::ApiServer;
 use hanse_state::objects::Op;
 use serde_json::Value;
@@ -30,6 +31,13 @@ pub(crate) fn api_server(context: &Context) -> ApiServer {
 
 fn hooks(kind: &dyn Kind) -> ApiResult<&'static dyn KindHooks> {
     hooks_of(kind.names()).ok_or_else(unknown_path)
+}
+
+/// Returns true if a write restores a deleted tenant cluster. Only the server creates an object with a status.
+fn is_undelete(kind: &dyn Kind, written: Written<'_>) -> bool {
+    *kind.stored_as() == VIRTUAL_CLUSTER_INSTANCES
+        && !written.is_update()
+        && typed::<VirtualClusterInstance>(written.new).is_ok_and(|tenant| tenant.status.deletion.restores > 0)
 }
 
 #[async_trait]
@@ -58,8 +66,7 @@ impl Hooks for Context {
         limits::admit_change(authz, kind.stored_as(), written).await?;
         hooks(kind)?.admit_change(authz, written).await?;
         // The server copies the owner of a snapshot, and the owner and shares of an undeleted tenant cluster.
-        let is_undelete = old.is_none() && new["status"]["deletion"]["restores"].is_number();
-        if *kind.stored_as() == SNAPSHOTS || (*kind.stored_as() == VIRTUAL_CLUSTER_INSTANCES && is_undelete) {
+        if *kind.stored_as() == SNAPSHOTS || is_undelete(kind, written) {
             return Ok(());
         }
         grants::admit_owner(authz, written).await?;

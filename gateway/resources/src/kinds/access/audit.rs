@@ -7,7 +7,7 @@ use hanse_api::audit_event::{AuditEvent, TARGET};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, AUDIT_SINKS};
 use hanse_api::meta::Object;
 use hanse_apiserver::kind::{KindInfo, READ_VERBS};
-use hanse_apiserver::object;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub(crate) struct Events;
@@ -56,10 +56,17 @@ impl TypedKind for Events {
     ];
 }
 
+/// The event that the `spec` of a chain or a sink points to.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Position {
+    sequence: Option<u64>,
+    hash: Option<String>,
+}
+
 pub(crate) struct Chains;
 
 impl TypedKind for Chains {
-    type Object = Value;
+    type Object = Object<Position, Value>;
 
     const INFO: KindInfo = KindInfo {
         description: "The first or last position of the audit log's hash chain.",
@@ -69,16 +76,16 @@ impl TypedKind for Chains {
     };
     const COLUMNS: &[Column<Self::Object>] = &[
         column("Sequence", "Sequence number of the event", |chain| {
-            cell(&object::spec(chain)["sequence"])
+            cell(chain.spec.sequence)
         }),
-        column("Hash", "Hash of the event", |chain| cell(&object::spec(chain)["hash"])),
+        column("Hash", "Hash of the event", |chain| cell(&chain.spec.hash)),
     ];
 }
 
 pub(crate) struct Sinks;
 
 impl TypedKind for Sinks {
-    type Object = Value;
+    type Object = Object<Position, Value>;
 
     const INFO: KindInfo = KindInfo {
         description: "The delivery progress of an audit sink.",
@@ -89,7 +96,7 @@ impl TypedKind for Sinks {
     const COLUMNS: &[Column<Self::Object>] = &[column(
         "Sequence",
         "Sequence number of the last delivered event",
-        |sink| cell(&object::spec(sink)["sequence"]),
+        |sink| cell(sink.spec.sequence),
     )];
 }
 

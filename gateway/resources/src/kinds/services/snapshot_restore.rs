@@ -225,25 +225,32 @@ impl Call<'_> {
         object::init_metadata(&mut tenant, context.backend.rng.uuid(), now);
         kind.prepare(None, &mut tenant, principal)?;
         Hooks::mutate(context, kind, principal, None, &mut tenant).await?;
-        let reject = |errors| errors::invalid(TENANTS, name, errors);
-        let version = pin_version(&mut tenant, snapshot).map_err(|error| reject(vec![error]))?;
+        let version = edit(&mut tenant, |clone| pin_version(clone, snapshot))?;
         let causes = [object::validate_metadata(&tenant), kind.validate(None, &tenant)].concat();
         errors::require_valid(TENANTS, name, causes)?;
         let (user, user_agent) = (principal.user.as_str(), "");
         kind.apply_commands(None, &mut tenant, WriteInfo { user, user_agent, now })?;
         let mut restore = self.new_restore(snapshot, &version)?;
         restore.cloned_from.clone_from(&snapshot.spec.tenant);
-        let mut clone: VirtualClusterInstance = typed(&tenant).map_err(|error| reject(vec![error]))?;
-        clone.status.restore = Some(Box::new(restore.clone()));
-        clone.status.runtime = Some(source.runtime.unwrap_or_default());
-        clone.status.service_cidr.clone_from(&source.service_cidr);
-        let tenant = hanse_api::json::encode_over(&tenant, &clone)
-            .map_err(|error| Status::new(Reason::InternalError, error.to_string()))?;
+        edit(&mut tenant, |clone| {
+            clone.status.restore = Some(Box::new(restore.clone()));
+            clone.status.runtime = Some(source.runtime.unwrap_or_default());
+            clone.status.service_cidr.clone_from(&source.service_cidr);
+        })?;
         Hooks::admit_change(context, kind, principal, None, &tenant).await?;
         let guards = Hooks::admit_create(context, kind, &tenant).await?;
         let create = Op::put(ObjectKey::new(TENANTS, namespace, name), &tenant, None)?;
         Ok((restore, [vec![create, snapshot.require()], guards].concat()))
     }
+}
+
+/// Applies `change` to the document of a tenant cluster. The other fields stay as they were written.
+fn edit<T>(tenant: &mut Value, change: impl FnOnce(&mut VirtualClusterInstance) -> T) -> ApiResult<T> {
+    let mut decoded = typed(tenant).map_err(|cause| errors::invalid(TENANTS, object::name(tenant), vec![cause]))?;
+    let result = change(&mut decoded);
+    *tenant = hanse_api::json::encode_over(tenant, &decoded)
+        .map_err(|error| Status::new(Reason::InternalError, error.to_string()))?;
+    Ok(result)
 }
 
 /// Returns a new tenant cluster with the definition of `original`, but without its owner, sharing and host.
@@ -267,10 +274,9 @@ fn copy_definition(original: &Value, namespace: &str, name: &str) -> Value {
 }
 
 /// Returns the Kubernetes version that a clone requests. If its definition has none, it gets that of the snapshot.
-fn pin_version(tenant: &mut Value, snapshot: &Snapshot) -> Result<String, Cause> {
-    let decoded: VirtualClusterInstance = typed(tenant)?;
-    if let Some(requested) = TenantConfig::of(&decoded).requested_version(&decoded.metadata) {
-        return Ok(requested.to_owned());
+fn pin_version(tenant: &mut VirtualClusterInstance, snapshot: &Snapshot) -> String {
+    if let Some(requested) = TenantConfig::of(tenant).requested_version(&tenant.metadata) {
+        return requested.to_owned();
     }
     // A host may no longer have the patch release, but the image of a vCluster needs one.
     let parts = if snapshot.status.runtime == Some(Runtime::Helm) {
@@ -280,8 +286,9 @@ fn pin_version(tenant: &mut Value, snapshot: &Snapshot) -> Result<String, Cause>
     };
     let written = snapshot.status.kubernetes_version.trim_start_matches('v');
     let version = Vec::from_iter(written.split(['.', '-', '+']).take(parts)).join(".");
-    tenant["metadata"]["annotations"][kinds::ANNOTATION_KUBERNETES_VERSION] = version.as_str().into();
-    Ok(version)
+    let key = kinds::ANNOTATION_KUBERNETES_VERSION.to_owned();
+    tenant.metadata.annotations.insert(key, version.clone());
+    version
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
 //! The parts of project quotas that belong to admission and to reads. `hanse-quota` enforces the limits.
 
 use crate::admission::{AuthzContext, Change};
-use hanse_api::access::Owner;
-use hanse_api::access::quota::Quotas;
+use hanse_api::access::{Owner, ProjectSpec};
 use hanse_api::json;
 use hanse_api::kinds::PROJECTS;
 use hanse_api::name::project_of_namespace;
@@ -14,7 +13,7 @@ use serde_json::{Value, json};
 
 /// Adds `status.quotas` to a project that has quotas.
 pub(super) async fn add_status(objects: &Objects, project: &mut Value) {
-    let quotas: Quotas = json::decode(&object::spec(project)["quotas"]).unwrap_or_default();
+    let ProjectSpec { quotas, .. } = json::decode(object::spec(project)).unwrap_or_default();
     if quotas.is_empty() {
         return;
     }
