@@ -267,9 +267,14 @@ async fn post(http: &HttpClient, path: &str, body: &Value) -> Result<HttpRespons
 }
 
 fn parse_access_key(http: &HttpClient, reply: &HttpResponse) -> Result<String> {
-    let value: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
-    let malformed = || Error::failed(format!("the response from {} has no access key", http.base()));
-    value["accessKey"].as_str().map(str::to_owned).ok_or_else(malformed)
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Session {
+        access_key: String,
+    }
+    let malformed = |_| Error::failed(format!("the response from {} has no access key", http.base()));
+    let session: Session = serde_json::from_slice(&reply.body).map_err(malformed)?;
+    Ok(session.access_key)
 }
 
 #[cfg(test)]

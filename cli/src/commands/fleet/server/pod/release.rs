@@ -110,27 +110,27 @@ impl Release {
             );
             return Err(Error::usage(message).with_hint("restore the previous values of region and addresses"));
         }
-        let current = serde_json::to_value(current).map_err(invalid_config)?;
+        let document = serde_json::to_value(current).map_err(invalid_config)?;
         let mut settings = self.config.clone();
         settings.extend(
             GENERATED
                 .into_iter()
-                .filter_map(|key| Some((key.to_owned(), current.get(key)?.clone()))),
+                .filter_map(|key| Some((key.to_owned(), document.get(key)?.clone()))),
         );
         for (section, key, value) in [
-            ("gateway", "external_url", &json!(self.external_url)),
-            ("gateway", "listen", &current["gateway"]["listen"]),
-            ("tunnel", "listen", &current["tunnel"]["listen"]),
-            ("raft", "listen", &current["raft"]["listen"]),
+            ("gateway", "external_url", json!(self.external_url)),
+            ("gateway", "listen", json!(current.gateway.listen)),
+            ("tunnel", "listen", json!(current.tunnel.listen)),
+            ("raft", "listen", json!(current.raft.listen)),
             (
                 "raft",
                 "initial_cluster_state",
-                &current["raft"]["initial_cluster_state"],
+                json!(current.raft.initial_cluster_state),
             ),
         ] {
             let fields = settings.entry(section).or_insert(json!({})).as_object_mut();
             let fields = fields.ok_or_else(|| invalid_config(format!("{section} must be a map")))?;
-            fields.insert(key.to_owned(), value.clone());
+            fields.insert(key.to_owned(), value);
         }
         let mut config: ServerConfig = serde_json::from_value(settings.into()).map_err(invalid_config)?;
         let public = |file: &str| self.public_certificate.then(|| Path::new(TLS_DIR).join(file));
