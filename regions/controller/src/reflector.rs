@@ -2,7 +2,12 @@
 //! that want it. A server has one, like client-go's shared informer factory.
 //!
 //! Each cache applies its deltas in a task of its own, behind a queue. A long plan, a definition that is slow to parse
-//! or a panic therefore affects no other cache. If a queue is full, the reflector waits.
+//! or a panic therefore affects no other cache.
+//!
+//! **Failures.** If some caches do not keep up, or one of their kinds cannot be listed, the reflector splits in two, so
+//! that the other caches do not wait for them. All kinds of a cache still come from one reflector, and from one
+//! revision. The two share no objects, which costs memory until the server restarts. An object that cannot be unsealed
+//! is cached as unreadable.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -22,7 +27,9 @@ use hanse_runtime::cpu_shares;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
-use hanse_state::objects::{ObjectError, ObjectEvent, ObjectWatch, Objects, Page, StoredObject};
+use hanse_state::StoreError;
+use hanse_state::objects::{ObjectError, ObjectEvent, ObjectKey, ObjectWatch, Objects, Page, StoredObject};
+use hanse_state::sealed::is_sealed;
 use tokio::sync::mpsc;
 
 use crate::cache::{Cache, SharedCache};
@@ -31,6 +38,10 @@ use crate::object_ref::ObjectRef;
 
 /// Number of messages that a cache may lag behind the reflector.
 const QUEUE_SIZE: usize = 256;
+/// Time in which a cache must work off half of a full queue, or be split off.
+const LAG_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval at which the objects that could not be unsealed are tried again.
+const UNSEAL_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of objects per list page.
 const PAGE_SIZE: i64 = 500;
 /// Minimum and maximum backoff after a list or watch fails.
@@ -60,7 +71,7 @@ enum Message {
     Progress(KindName, i64),
     /// The deltas of all kinds up to this revision have been sent.
     Synced(i64),
-    /// The list or a watch has failed, and a new list follows.
+    /// The watches are not running, and a list follows.
     Interrupted,
 }
 
@@ -74,9 +85,38 @@ struct Subscriber {
 }
 
 impl Subscriber {
-    async fn send(&self, message: Message) {
-        // Sending fails only at shutdown.
-        self.queue.send(message).await.ok();
+    fn is_lagging(&self) -> bool {
+        self.queue.capacity() < QUEUE_SIZE / 2
+    }
+}
+
+/// The reason why a reflector lists again.
+#[derive(Debug, thiserror::Error)]
+enum Restart {
+    #[error("cannot read the store: {0}")]
+    Store(ObjectError),
+    #[error("cannot list or watch {}: {error}", kind.plural)]
+    Kind { kind: KindName, error: Box<ObjectError> },
+    #[error("the watch of {0} has ended")]
+    WatchEnded(&'static str),
+    #[error("a cache does not keep up")]
+    Lagging,
+    #[error("an object that could not be unsealed is now readable or gone")]
+    Unsealed,
+}
+
+impl Restart {
+    fn of(kind: KindName, error: ObjectError) -> Self {
+        let error = Box::new(error);
+        Self::Kind { kind, error }
+    }
+
+    fn affects(&self, subscriber: &Subscriber) -> bool {
+        match self {
+            Self::Kind { kind, .. } => subscriber.kinds.contains(kind),
+            Self::Lagging => subscriber.is_lagging(),
+            Self::Store(_) | Self::WatchEnded(_) | Self::Unsealed => true,
+        }
     }
 }
 
@@ -88,23 +128,26 @@ struct KindWatch {
     synced: i64,
 }
 
-/// Keeps all caches of a server current.
-#[derive(Default)]
+/// Keeps caches current.
 struct Reflector {
     subscribers: Vec<Subscriber>,
+    objects: Objects,
+    clock: SharedClock,
+    /// The objects that could not be unsealed since the latest list began.
+    sealed: BTreeSet<ObjectKey>,
 }
 
 /// The caches of a server before its reflector starts.
 #[derive(Default)]
 pub(crate) struct Caches {
-    reflector: Reflector,
+    subscribers: Vec<Subscriber>,
     tasks: Vec<(&'static str, BoxFuture<'static, ()>)>,
 }
 
 impl Caches {
     pub(crate) fn add<C: Cache>(&mut self, cache: C) -> Arc<SharedCache<C>> {
         let (queue, messages) = mpsc::channel(QUEUE_SIZE);
-        self.reflector.subscribers.push(Subscriber {
+        self.subscribers.push(Subscriber {
             kinds: cache.handlers().kinds(),
             queue,
             needs_sync: C::NEEDS_SYNC,
@@ -120,8 +163,8 @@ impl Caches {
 
     /// Starts the tasks. They stop one phase after the controllers, whose last steps wait for their caches.
     pub(crate) fn start(mut self, objects: &Objects, clock: &SharedClock, rng: &SharedRng, supervisor: &Supervisor) {
-        let reflector = self.reflector.run(objects.clone(), Arc::clone(clock), Arc::clone(rng));
-        self.tasks.push(("reflector", reflector.boxed()));
+        let reflector = Reflector::new(self.subscribers, objects, clock);
+        self.tasks.push(("reflector", reflector.run(Arc::clone(rng))));
         for (name, task) in self.tasks {
             let stop = supervisor.shutdown_token().phase(Phase::Agents);
             supervisor.spawn(TaskKind::Apply, name, async move {
@@ -171,45 +214,102 @@ async fn apply_messages<C: Cache>(shared: Arc<SharedCache<C>>, mut messages: mps
 }
 
 impl Reflector {
-    /// Lists and watches, and lists again whenever that fails. It never returns.
-    async fn run(mut self, objects: Objects, clock: SharedClock, rng: SharedRng) {
-        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
-        loop {
-            let Err(reason) = async {
-                let watches = self.list_and_open_watches(&objects, &clock).await?;
-                backoff.reset();
-                self.follow(watches, &clock).await
-            }
-            .await;
-            tracing::info!(reason, "restarting the list and watch of management objects");
-            for subscriber in &self.subscribers {
-                subscriber.send(Message::Interrupted).await;
-            }
-            clock.sleep(backoff.next(rng.as_ref())).await;
+    fn new(subscribers: Vec<Subscriber>, objects: &Objects, clock: &SharedClock) -> Self {
+        Self {
+            subscribers,
+            objects: objects.clone(),
+            clock: Arc::clone(clock),
+            sealed: BTreeSet::new(),
         }
+    }
+
+    /// Lists and watches, and starts again or splits whenever that fails. It never completes.
+    fn run(mut self, rng: SharedRng) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (mut backoff, mut delay) = (Backoff::new(BACKOFF.0, BACKOFF.1), None);
+            loop {
+                let Err(reason) = async {
+                    self.send_to_all(Message::Interrupted).await?;
+                    if let Some(delay) = delay {
+                        self.clock.sleep(delay).await;
+                    }
+                    let watches = self.list_and_open_watches().await?;
+                    backoff.reset();
+                    self.follow(watches).await
+                }
+                .await;
+                let affected = Vec::from_iter(self.subscribers.extract_if(.., |one| reason.affects(one)));
+                if !affected.is_empty() && !self.subscribers.is_empty() {
+                    tracing::warn!(%reason, caches = affected.len(), "moving caches to a reflector of their own");
+                    let other = Self::new(affected, &self.objects, &self.clock).run(Arc::clone(&rng));
+                    tokio::join!(self.run(rng), other);
+                    return;
+                }
+                self.subscribers.extend(affected);
+                tracing::info!(%reason, "restarting the list and watch of management objects");
+                delay = Some(backoff.next(rng.as_ref()));
+            }
+        })
+    }
+
+    /// Sends a message to one cache. Fails if the wait for that cache holds up another.
+    async fn send(&self, subscriber: &Subscriber, message: Message) -> Result<(), Restart> {
+        let queue = &subscriber.queue;
+        if queue.capacity() == 0 {
+            while timeout(self.clock.as_ref(), LAG_TIMEOUT, queue.reserve_many(QUEUE_SIZE / 2))
+                .await
+                .is_err()
+            {
+                if subscriber.is_lagging() && !self.subscribers.iter().all(Subscriber::is_lagging) {
+                    return Err(Restart::Lagging);
+                }
+            }
+        }
+        // Sending fails only at shutdown.
+        queue.send(message).await.ok();
+        Ok(())
+    }
+
+    async fn send_to_all(&self, message: Message) -> Result<(), Restart> {
+        for subscriber in &self.subscribers {
+            self.send(subscriber, message.clone()).await?;
+        }
+        Ok(())
     }
 
     /// Sends a message about `revision` to the caches that watch `kind`.
-    async fn publish(&mut self, kind: KindName, revision: i64, message: Message) {
-        for subscriber in &mut self.subscribers {
+    async fn publish(&mut self, kind: KindName, revision: i64, message: Message) -> Result<(), Restart> {
+        for index in 0..self.subscribers.len() {
+            let subscriber = &mut self.subscribers[index];
             if subscriber.kinds.contains(&kind) {
                 subscriber.awaited = subscriber.awaited.max(subscriber.needs_sync.then_some(revision));
-                subscriber.send(message.clone()).await;
+                self.send(&self.subscribers[index], message.clone()).await?;
             }
         }
+        Ok(())
     }
 
-    /// Sends a list of all kinds at one revision, and returns watches that continue from it. Fails with the reason.
-    async fn list_and_open_watches(
-        &mut self,
-        objects: &Objects,
-        clock: &SharedClock,
-    ) -> Result<Vec<KindWatch>, String> {
+    fn put(&mut self, kind: KindName, stored: StoredObject) -> Message {
+        let key = ObjectRef::new(stored.namespace, stored.name);
+        self.sealed.extend(is_sealed(&stored.value).then(|| key.key(kind)));
+        Message::Delta(Arc::new(Delta::put(kind, key, stored.value, stored.revision)))
+    }
+
+    async fn read<T>(&self, read: impl Future<Output = Result<T, ObjectError>>) -> Result<T, ObjectError> {
+        let result = timeout(self.clock.as_ref(), PAGE_TIMEOUT, read).await;
+        result.map_err(|_| StoreError::Timeout)?
+    }
+
+    /// Sends a list of all kinds at one revision, and returns watches that continue from it.
+    async fn list_and_open_watches(&mut self) -> Result<Vec<KindWatch>, Restart> {
+        let objects = self.objects.lenient();
+        self.sealed.clear();
         // Kinds are listed in the order in which the caches name them.
         let mut kinds = Vec::from_iter(self.subscribers.iter().flat_map(|subscriber| subscriber.kinds.clone()));
         let mut seen = BTreeSet::new();
         kinds.retain(|kind| seen.insert(*kind));
-        let mut revision = 0;
+        // Without a quorum this read fails, so that no kind is blamed.
+        let mut revision = self.read(objects.revision()).await.map_err(Restart::Store)?;
         for &kind in &kinds {
             let mut next = Some(Page {
                 limit: PAGE_SIZE,
@@ -217,13 +317,12 @@ impl Reflector {
                 ..Page::default()
             });
             while let Some(page) = next {
-                let list = timeout(clock.as_ref(), PAGE_TIMEOUT, objects.list(&kind, None, page.clone()))
-                    .await
-                    .map_err(|elapsed| format!("cannot list {}: {elapsed}", kind.plural))?
-                    .map_err(|error| format!("cannot list {}: {error}", kind.plural))?;
+                let list = self.read(objects.list(&kind, None, page.clone())).await;
+                let list = list.map_err(|error| Restart::of(kind, error))?;
                 (revision, next) = (list.revision, list.next_page(page));
                 for stored in list.items {
-                    self.publish(kind, revision, put(kind, stored)).await;
+                    let message = self.put(kind, stored);
+                    self.publish(kind, revision, message).await?;
                 }
             }
         }
@@ -232,48 +331,57 @@ impl Reflector {
             let watch = objects.watch(&kind, None, revision).await;
             watches.push(KindWatch {
                 kind,
-                watch: watch.map_err(|error| format!("cannot watch {}: {error}", kind.plural))?,
+                watch: watch.map_err(|error| Restart::of(kind, error))?,
                 synced: revision,
             });
         }
-        for subscriber in &self.subscribers {
-            subscriber.send(Message::Listed(revision)).await;
-        }
+        self.send_to_all(Message::Listed(revision)).await?;
         Ok(watches)
     }
 
-    /// Sends events until a watch ends, and fails with the reason.
-    async fn follow(&mut self, mut watches: Vec<KindWatch>, clock: &SharedClock) -> Result<Infallible, String> {
+    /// Sends events until a new list is needed.
+    async fn follow(&mut self, mut watches: Vec<KindWatch>) -> Result<Infallible, Restart> {
+        let clock = Arc::clone(&self.clock);
+        let mut unseal_at = clock.mono() + UNSEAL_INTERVAL;
         loop {
-            for subscriber in &mut self.subscribers {
+            // The arrival of a key causes no event.
+            if clock.mono() >= unseal_at {
+                for key in &self.sealed {
+                    if self.objects.get_local(key).await.is_ok() {
+                        return Err(Restart::Unsealed);
+                    }
+                }
+                unseal_at = clock.mono() + UNSEAL_INTERVAL;
+            }
+            for index in 0..self.subscribers.len() {
+                let subscriber = &mut self.subscribers[index];
                 if subscriber.awaited.is_some() {
                     let synced = synced_revision(&watches, &subscriber.kinds);
                     subscriber.awaited.take_if(|awaited| *awaited <= synced);
-                    subscriber.send(Message::Synced(synced)).await;
+                    self.send(&self.subscribers[index], Message::Synced(synced)).await?;
                 }
             }
             let awaits_sync = self.subscribers.iter().any(|subscriber| subscriber.awaited.is_some());
             let (index, event) = tokio::select! {
                 next = next_event(&mut watches) => next,
                 () = async { clock.sleep(PROGRESS_POLL_INTERVAL).await }, if awaits_sync => continue,
+                () = async { clock.sleep(UNSEAL_INTERVAL).await }, if !self.sealed.is_empty() => continue,
             };
             let kind = watches[index].kind;
-            let (revision, message) = match event.ok_or("a watch ended")? {
-                Ok(ObjectEvent::Put { new, .. }) => (new.revision, put(kind, new)),
+            let (revision, message) = match event.ok_or(Restart::WatchEnded(kind.plural))? {
+                Ok(ObjectEvent::Put { new, .. }) => (new.revision, self.put(kind, new)),
                 Ok(ObjectEvent::Deleted { old, revision }) => {
                     let delta = Delta::delete(kind, ObjectRef::new(old.namespace, old.name), old.value, revision);
                     (revision, Message::Delta(Arc::new(delta)))
                 }
                 Ok(ObjectEvent::Progress { revision }) => (revision, Message::Progress(kind, revision)),
-                Ok(ObjectEvent::Expired { compacted }) => {
-                    return Err(format!("{} is compacted up to {compacted}", kind.plural));
-                }
-                Err(error) => return Err(format!("watch of {}: {error}", kind.plural)),
+                Ok(ObjectEvent::Expired { .. }) => return Err(Restart::WatchEnded(kind.plural)),
+                Err(error) => return Err(Restart::of(kind, error)),
             };
             // After a delta, more with the same revision may follow.
             let synced = revision - i64::from(matches!(message, Message::Delta(_)));
             watches[index].synced = watches[index].synced.max(synced);
-            self.publish(kind, revision, message).await;
+            self.publish(kind, revision, message).await?;
             // Poll this watch last next time, so that a busy kind cannot starve the others.
             watches.rotate_left(index + 1);
         }
@@ -300,18 +408,20 @@ async fn next_event(watches: &mut [KindWatch]) -> (usize, Option<Result<ObjectEv
     .await
 }
 
-fn put(kind: KindName, stored: StoredObject) -> Message {
-    let key = ObjectRef::new(stored.namespace, stored.name);
-    Message::Delta(Arc::new(Delta::put(kind, key, stored.value, stored.revision)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cache::Handlers;
     use crate::kind_cache::KindCache;
     use hanse_api::access::Project;
-    use hanse_api::kinds::PROJECTS;
+    use hanse_api::kinds::{PROJECTS, SECRETS};
+    use hanse_runtime::clock::SystemClock;
+    use hanse_runtime::rng::SystemRng;
+    use hanse_runtime::seal::Sealer;
+    use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
+    use hanse_state::objects::Op;
+    use hanse_state::sealed::SealedStore;
+    use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
 
     #[derive(Default)]
     struct Projects(KindCache<Project>);
@@ -338,9 +448,9 @@ mod tests {
         let mut caches = Caches::default();
         let cache = caches.add(Projects::default());
         for message in messages {
-            caches.reflector.subscribers[0].send(message.clone()).await;
+            caches.subscribers[0].queue.send(message.clone()).await.unwrap();
         }
-        drop(caches.reflector);
+        drop(caches.subscribers);
         caches.tasks.remove(0).1.await;
         cache
     }
@@ -371,5 +481,80 @@ mod tests {
         let object = |cache: &Projects| Arc::clone(&cache.0.get_by_name("a").unwrap().object);
         assert!(Arc::ptr_eq(&first.read(object), &second.read(object)));
         assert!(first.read(|cache| cache.0.is_unreadable(&ObjectRef::cluster_scoped("panic"))));
+    }
+
+    fn open_store(supervisor: &Supervisor) -> Objects {
+        let deps = LocalStoreDeps {
+            writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
+            clock: SystemClock::shared(),
+            rng: SystemRng::shared(),
+            supervisor: supervisor.clone(),
+        };
+        Objects::new(LocalStore::open(GroupId::MANAGEMENT, deps).unwrap())
+    }
+
+    async fn create(objects: &Objects, kind: KindName, name: &str) {
+        let (key, value) = (ObjectKey::new(&kind, "", name), "{}".into());
+        objects.commit(vec![Op::Create { key, value }]).await.unwrap();
+    }
+
+    async fn wait_for(cache: &SharedCache<Projects>, name: &str) {
+        let cached = cache.wait_until(|cache| cache.0.get_by_name(name).is_some());
+        timeout(SystemClock::shared().as_ref(), Duration::from_secs(60), cached)
+            .await
+            .expect(name);
+    }
+
+    #[tokio::test]
+    async fn stuck_cache_holds_up_no_other_and_catches_up() {
+        let (supervisor, mut caches) = (Supervisor::default(), Caches::default());
+        let (stuck, healthy) = (caches.add(Projects::default()), caches.add(Projects::default()));
+        let (objects, (_, resume)) = (open_store(&supervisor), caches.tasks.remove(0));
+        caches.start(&objects, &SystemClock::shared(), &SystemRng::shared(), &supervisor);
+        for number in 0..QUEUE_SIZE {
+            create(&objects, PROJECTS, &number.to_string()).await;
+        }
+        create(&objects, PROJECTS, "last").await;
+        wait_for(&healthy, "last").await;
+        futures::future::select(resume, pin!(wait_for(&stuck, "last"))).await;
+        assert_eq!(stuck.read(|cache| cache.0.object_refs().len()), QUEUE_SIZE + 1);
+    }
+
+    #[tokio::test]
+    async fn kind_that_cannot_be_listed_stops_only_its_caches() {
+        let (supervisor, mut caches) = (Supervisor::default(), Caches::default());
+        let (failing, healthy) = (caches.add(Projects::default()), caches.add(Projects::default()));
+        caches.subscribers[0].kinds.push(SECRETS);
+        let (objects, mut without_namespace) = (open_store(&supervisor), SECRETS);
+        without_namespace.namespaced = false;
+        create(&objects, without_namespace, "invalid-key").await;
+        create(&objects, PROJECTS, "a").await;
+        caches.start(&objects, &SystemClock::shared(), &SystemRng::shared(), &supervisor);
+        wait_for(&healthy, "a").await;
+        assert!(!failing.is_live());
+    }
+
+    #[tokio::test]
+    async fn object_that_cannot_be_unsealed_is_unreadable_until_its_key_arrives() {
+        let (supervisor, mut caches) = (Supervisor::default(), Caches::default());
+        let (raw, cache) = (open_store(&supervisor), caches.add(Projects::default()));
+        let keys = [[1; 32], [2; 32]];
+        let sealers = keys.map(|key| Sealer::from_key(&key).unwrap());
+        let [ours, theirs] = sealers.clone().map(|sealer| {
+            let store = SealedStore::new(Arc::clone(raw.store()), &[PROJECTS], sealer, SystemRng::shared());
+            Objects::new(Arc::new(store))
+        });
+        create(&theirs, PROJECTS, "listed").await;
+        create(&ours, PROJECTS, "a").await;
+        caches.start(&ours, &SystemClock::shared(), &SystemRng::shared(), &supervisor);
+        wait_for(&cache, "a").await;
+        create(&theirs, PROJECTS, "watched").await;
+        create(&ours, PROJECTS, "b").await;
+        wait_for(&cache, "b").await;
+        for name in ["listed", "watched"] {
+            assert!(cache.read(|cache| cache.0.is_unreadable(&ObjectRef::cluster_scoped(name))));
+        }
+        sealers[0].set_keys(&keys[0], &keys).unwrap();
+        wait_for(&cache, "listed").await;
     }
 }
