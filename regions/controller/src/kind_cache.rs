@@ -90,6 +90,11 @@ impl<T> KindCache<T> {
         self.unreadable.contains(object_ref)
     }
 
+    /// Iterates over the objects in `namespace` that this version cannot decode.
+    pub fn unreadable_in<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a ObjectRef> + use<'a, T> {
+        self.unreadable.range(range_of(namespace))
+    }
+
     /// Returns true if this version cannot decode some object of this kind.
     pub fn has_unreadable(&self) -> bool {
         !self.unreadable.is_empty()

@@ -1,6 +1,6 @@
 //! The parts of projects, clusters and registrations that the controller plans from.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use hanse_api::access::{Project, Subject};
@@ -66,6 +66,12 @@ impl ArgoCdCache {
     pub(crate) fn tenant(&self, project: &str, name: &str) -> Option<&Tenant> {
         let tenant = self.tenants.object(&ObjectRef::new(project_namespace(project), name));
         tenant.filter(|tenant| !tenant.is_deleted)
+    }
+
+    /// Returns the names of the tenant clusters of a project that cannot be decoded.
+    pub(crate) fn unreadable(&self, project: &str) -> BTreeSet<String> {
+        let keys = self.tenants.unreadable_in(&project_namespace(project));
+        keys.map(|key| key.name.clone()).collect()
     }
 
     /// Returns the tenant clusters of a project that are to be registered.

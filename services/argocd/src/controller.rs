@@ -7,12 +7,12 @@ use hanse_api::access::Project;
 use hanse_api::meta::Condition;
 use hanse_api::services::argocd::{ArgoCdSpec, CONDITION_SYNCED};
 use hanse_api::{Conditions, Timestamp};
-use hanse_controller::{CachedObject, Manager, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
+use hanse_controller::{CachedObject, Manager, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
 
 use crate::access::{Access, ENABLE_AGAIN};
 use crate::cache::{ArgoCdCache, Tenant};
 use crate::deps::ArgoCd;
-use crate::error::{Problem, problem, split};
+use crate::error::{Problem, problem, split, undecodable};
 use crate::registration::Destination;
 use crate::sync::{Desired, DestinationSync};
 
@@ -42,11 +42,22 @@ fn locate<'a>(cache: &'a ArgoCdCache, project: &str, spec: &ArgoCdSpec) -> Optio
     Some((&tenant.uid, Some(tenant)))
 }
 
+/// Returns true if the cluster in which Argo CD runs exists, but cannot be decoded.
+fn is_unreadable(cache: &ArgoCdCache, project: &str, spec: &ArgoCdSpec) -> bool {
+    match spec.virtual_cluster_instance.as_str() {
+        "" => cache.clusters.is_unreadable(&ObjectRef::cluster_scoped(&spec.cluster)),
+        tenant => cache.unreadable(project).contains(tenant),
+    }
+}
+
 fn desired(cache: &ArgoCdCache, project: &Project, spec: ArgoCdSpec) -> Result<Desired, Problem> {
     let name = &project.metadata.name;
     let message = format!("it is not recorded who enabled the integration; {ENABLE_AGAIN}");
     let status = project.status.argo_cd.as_ref();
     let status = status.ok_or_else(|| problem("Forbidden", message))?;
+    if is_unreadable(cache, name, &spec) {
+        return Err(undecodable("the cluster that spec.argoCD names"));
+    }
     let message = "the cluster that spec.argoCD names does not exist; create it, or correct the name";
     let (uid, tenant) = locate(cache, name, &spec).ok_or_else(|| problem("DestinationNotFound", message))?;
     Ok(Desired {
@@ -60,7 +71,45 @@ fn desired(cache: &ArgoCdCache, project: &Project, spec: ArgoCdSpec) -> Result<D
         is_ready: tenant.is_none_or(|tenant| tenant.is_ready),
         readers: tenant.map(|tenant| tenant.subjects.clone()).unwrap_or_default(),
         tenants: cache.imported(name),
+        unreadable: cache.unreadable(name),
     })
+}
+
+fn plan(cache: &ArgoCdCache, name: &str, now: Timestamp) -> Plan<SyncProject> {
+    if cache.projects.is_unreadable(&ObjectRef::cluster_scoped(name)) {
+        return Plan::converged();
+    }
+    let project = cache.projects.get_by_name(name);
+    let project = project.filter(|project| project.object.metadata.deletion_timestamp.is_none());
+    let spec = project.and_then(|project| project.object.spec.argo_cd.if_enabled());
+    let desired = project
+        .zip(spec)
+        .map(|(project, spec)| desired(cache, &project.object, spec.clone()));
+    let current = desired.iter().flatten().next().map(|desired| desired.destination.id());
+    let mut former = Vec::new();
+    for (id, registration) in cache.registrations.iter() {
+        let destination = &registration.object.spec.destination;
+        if destination.project == name && Some(&id.name) != current.as_ref() {
+            let cluster = locate(cache, name, &destination.spec);
+            let exists = cluster.is_some_and(|(uid, _)| uid == destination.cluster_uid);
+            let is_unreadable = is_unreadable(cache, name, &destination.spec);
+            if !is_unreadable || spec != Some(&destination.spec) {
+                former.push((destination.clone(), exists || is_unreadable));
+            }
+        }
+    }
+    let condition = project.and_then(|project| project.object.status.conditions.find(CONDITION_SYNCED));
+    if desired.is_none() && former.is_empty() && condition.is_none() {
+        return Plan::converged();
+    }
+    let step = SyncProject {
+        name: name.to_owned(),
+        project: project.cloned(),
+        desired,
+        former,
+    };
+    let is_failing = condition.is_some_and(|condition| !condition.is_true());
+    Plan::one("the state of the integration changed", step).with_requeue(is_failing.then(|| now.plus(RETRY_INTERVAL)))
 }
 
 /// Registers the controller.
@@ -88,35 +137,7 @@ impl Reconciler for ArgoCd {
     }
 
     fn plan(&self, cache: &ArgoCdCache, name: &String, now: Timestamp) -> Plan<SyncProject> {
-        let project = cache.projects.get_by_name(name);
-        let project = project.filter(|project| project.object.metadata.deletion_timestamp.is_none());
-        let desired = project.and_then(|project| {
-            let spec = project.object.spec.argo_cd.if_enabled()?.clone();
-            Some(desired(cache, &project.object, spec))
-        });
-        let current = desired.iter().flatten().next().map(|desired| desired.destination.id());
-        let mut former = Vec::new();
-        for (id, registration) in cache.registrations.iter() {
-            let destination = &registration.object.spec.destination;
-            if destination.project == *name && Some(&id.name) != current.as_ref() {
-                let cluster = locate(cache, name, &destination.spec);
-                let exists = cluster.is_some_and(|(uid, _)| uid == destination.cluster_uid);
-                former.push((destination.clone(), exists));
-            }
-        }
-        let condition = project.and_then(|project| project.object.status.conditions.find(CONDITION_SYNCED));
-        if desired.is_none() && former.is_empty() && condition.is_none() {
-            return Plan::converged();
-        }
-        let step = SyncProject {
-            name: name.clone(),
-            project: project.cloned(),
-            desired,
-            former,
-        };
-        let is_failing = condition.is_some_and(|condition| !condition.is_true());
-        Plan::one("the state of the integration changed", step)
-            .with_requeue(is_failing.then(|| now.plus(RETRY_INTERVAL)))
+        plan(cache, name, now)
     }
 
     async fn step(&self, ctx: &StepCtx, step: &SyncProject) -> Result<StepOutcome, StepError> {
@@ -178,4 +199,42 @@ async fn report(
     let mut changed = Project::clone(&project.object);
     changed.status.conditions = conditions;
     ctx.update(key_of(&changed), &changed, project.revision).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::kinds::{ARGOCD_REGISTRATIONS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+    use hanse_controller::{Cache, Delta};
+    use serde_json::{Value, json};
+
+    #[test]
+    fn undecodable_tenant_destination_or_project_is_not_unregistered() {
+        let mut cache = ArgoCdCache::default();
+        let mut put = |kind, namespace: &str, name: &str, object: Value| {
+            cache.apply(&Delta::put(
+                kind,
+                ObjectRef::new(namespace, name),
+                object.to_string(),
+                1,
+            ));
+            let mut steps = plan(&cache, "a", Timestamp::default()).steps;
+            steps.pop().map(|planned| planned.step)
+        };
+        let spec = json!({ "argoCD": { "enabled": true, "virtualClusterInstance": "argo" } });
+        put(PROJECTS, "", "a", json!({ "spec": spec, "status": { "argoCD": {} } }));
+        put(VIRTUAL_CLUSTER_INSTANCES, "p-a", "argo", json!({}));
+        let step = put(VIRTUAL_CLUSTER_INSTANCES, "p-a", "demo", json!(1)).unwrap();
+        let desired = step.desired.unwrap().unwrap();
+        assert!(desired.unreadable.contains("demo"));
+
+        let registration = json!({ "spec": { "destination": desired.destination } });
+        put(ARGOCD_REGISTRATIONS, "", &desired.destination.id(), registration);
+        let step = put(VIRTUAL_CLUSTER_INSTANCES, "p-a", "argo", json!(1)).unwrap();
+        assert!(step.former.is_empty());
+        assert_eq!(step.desired.unwrap().unwrap_err().reason, "Undecodable");
+        assert!(put(PROJECTS, "", "a", json!(1)).is_none());
+        let disabled = put(PROJECTS, "", "a", json!({})).unwrap();
+        assert_eq!(disabled.former, [(desired.destination, true)]);
+    }
 }

@@ -33,6 +33,11 @@ pub(crate) fn problem(reason: &'static str, message: impl Into<String>) -> Probl
     Problem { reason, message }
 }
 
+pub(crate) fn undecodable(what: &str) -> Problem {
+    let message = format!("{what} cannot be decoded; ask an administrator to replace or delete it");
+    problem("Undecodable", message)
+}
+
 /// Separates the errors that the controller retries from those that it reports.
 pub(crate) fn split<T>(result: Result<T, SyncError>) -> Result<Result<T, Problem>, StepError> {
     match result {

@@ -14,7 +14,7 @@ use hanse_state::objects::{ObjectKey, Op, Stored};
 use crate::access::Access;
 use crate::cache::Tenants;
 use crate::client::{Client, unavailable};
-use crate::error::{Problem, SyncError, problem, split};
+use crate::error::{Problem, SyncError, problem, split, undecodable};
 use crate::keys::{self, Rotation};
 use crate::registration::{Destination, Registration, RegistrationSpec};
 use crate::secret::{self, Secret};
@@ -35,6 +35,8 @@ pub(crate) struct Desired {
     pub(crate) readers: Vec<Subject>,
     /// The tenant clusters to register.
     pub(crate) tenants: Tenants,
+    /// The tenant clusters that cannot be decoded.
+    pub(crate) unreadable: BTreeSet<String>,
 }
 
 /// The keys that should exist, by the name of their tenant cluster.
@@ -48,6 +50,8 @@ pub(crate) struct DestinationSync<'a> {
     revision: Option<i64>,
     /// The tenant clusters that are not registered.
     failures: BTreeMap<String, Problem>,
+    /// The registered tenant clusters that cannot be decoded. Their keys and Secrets stay as they are.
+    untouched: BTreeSet<String>,
 }
 
 impl<'a> DestinationSync<'a> {
@@ -66,6 +70,7 @@ impl<'a> DestinationSync<'a> {
             access,
             revision,
             failures: BTreeMap::new(),
+            untouched: BTreeSet::new(),
         })
     }
 
@@ -79,7 +84,7 @@ impl<'a> DestinationSync<'a> {
         }
         let allowed = split(self.access.check(&self.record.spec, &desired.readers).await)?;
         let wanted = match allowed {
-            Ok(()) => self.wanted_keys(&desired.tenants).await?,
+            Ok(()) => self.wanted_keys(desired).await?,
             Err(_) => WantedKeys::new(),
         };
         self.revoke_except(&wanted).await?;
@@ -88,7 +93,7 @@ impl<'a> DestinationSync<'a> {
             false => Err(unavailable()),
         };
         allowed.and(written)?;
-        let total = desired.tenants.len();
+        let total = desired.tenants.len() + self.untouched.len();
         let summary = format!(
             "{} of {total} tenant clusters are registered",
             total - self.failures.len()
@@ -122,12 +127,18 @@ impl<'a> DestinationSync<'a> {
         Ok(())
     }
 
-    async fn wanted_keys(&mut self, tenants: &Tenants) -> Result<WantedKeys, StepError> {
-        let (mut wanted, mut ordered) = (WantedKeys::new(), Vec::from_iter(tenants));
+    async fn wanted_keys(&mut self, desired: &Desired) -> Result<WantedKeys, StepError> {
+        for name in &desired.unreadable {
+            if self.record.spec.keys.contains_key(name) {
+                self.untouched.insert(name.clone());
+                self.failures.insert(name.clone(), undecodable("it"));
+            }
+        }
+        let (mut wanted, mut ordered) = (WantedKeys::new(), Vec::from_iter(&desired.tenants));
         // New tenant clusters must not displace registered ones at the limit.
         ordered.sort_by_key(|(name, _)| !self.record.spec.keys.contains_key(*name));
         for (name, tenant) in ordered {
-            let key = match wanted.len() < MAX_TENANTS {
+            let key = match wanted.len() + self.untouched.len() < MAX_TENANTS {
                 true => split(self.access.key_for(&self.record.spec, name, tenant).await)?,
                 false => Err(problem(
                     "LimitExceeded",
@@ -153,6 +164,9 @@ impl<'a> DestinationSync<'a> {
 
     async fn revoke_except(&mut self, wanted: &WantedKeys) -> Result<(), StepError> {
         for tenant in self.record.spec.keys.clone().into_keys() {
+            if self.untouched.contains(&tenant) {
+                continue;
+            }
             let stored = self.stored_key(&tenant).await?;
             let both = stored.as_ref().zip(wanted.get(&tenant));
             if !both.is_some_and(|(stored, wanted)| keys::is_same_binding(&stored.spec, wanted)) {
@@ -166,6 +180,7 @@ impl<'a> DestinationSync<'a> {
     async fn write_secrets(&mut self, wanted: &WantedKeys) -> Result<(), SyncError> {
         let client = Client::new(self.access, &self.record.spec).await?;
         let (listed, mut kept) = (client.list().await?, BTreeSet::new());
+        kept.extend(self.untouched.iter().map(|one| secret::name(self.access.project, one)));
         for (tenant, key) in wanted {
             let name = secret::name(self.access.project, tenant);
             if let Err(problem) = split(self.write_secret(&client, tenant, key, listed.get(&name)).await)? {
