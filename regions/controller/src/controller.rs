@@ -237,7 +237,8 @@ impl<R: Reconciler> Controller<R> {
             tracing::warn!(controller = R::NAME, %key, failures, error = text, "step failed");
         }
         self.stats.lock().last_error = Some(format!("{key}: {text}"));
-        if failures == if permanent { 1 } else { GIVE_UP_AFTER } {
+        // A permanent failure may follow a conflict, and its first report may fail.
+        if failures == GIVE_UP_AFTER || (permanent && failures == 1) {
             tracing::error!(controller = R::NAME, %key, error = text, "giving up; retrying with backoff");
             runs.push(self.give_up(key.clone(), text));
         }

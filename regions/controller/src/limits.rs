@@ -20,13 +20,21 @@ struct LimitSource {
     data: StringMap,
 }
 
-/// Reads the metadata and the limits of the project with this namespace. The metadata is empty if there is none.
-/// A deleted project counts as terminating until it is purged.
+/// A project and its limits.
+pub struct ProjectLimits {
+    /// Metadata of the project, empty if there is none. A deleted project counts as terminating until it is purged.
+    pub project: ObjectMeta,
+    /// The limits in effect.
+    pub limits: LimitValues,
+}
+
+/// Reads the limits of the project with this namespace. Undecodable limits are not replaced with the built-in ones,
+/// which could purge data too early.
 ///
 /// # Errors
 ///
 /// Returns an error if the store fails, or the project or the defaults cannot be decoded.
-pub async fn project_limits(ctx: &StepCtx, namespace: &str) -> Result<(ObjectMeta, LimitValues), StepError> {
+pub async fn project_limits(ctx: &StepCtx, namespace: &str) -> Result<ProjectLimits, StepError> {
     let sources = |kind| ctx.objects.api_of::<LimitSource>(kind).local();
     let defaults = sources(&CONFIG_MAPS).within(PLATFORM_NAMESPACE);
     let defaults = defaults.get_opt(DEFAULTS_NAME).await?.map(|found| found.object.data);
@@ -43,5 +51,5 @@ pub async fn project_limits(ctx: &StepCtx, namespace: &str) -> Result<(ObjectMet
         }
     }
     let limits = LimitValues::resolve(LimitScope::Project, &defaults.unwrap_or_default(), &project.annotations);
-    Ok((project, limits))
+    Ok(ProjectLimits { project, limits })
 }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
+use hanse_api::event::Notice;
 use hanse_api::kinds::{EVENTS, KindName};
 use hanse_api::ownership::{DeletionState, ServedKind};
 use hanse_controller::{Manager, Plan, Reconciler, StepCtx, StepError, StepOutcome};
@@ -117,13 +118,26 @@ impl Reconciler for GarbageCollector {
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
         steps::execute(ctx, self.api_server.as_ref(), &self.kinds, step).await
     }
+
+    fn on_give_up(&self, graph: &Graph, key: &ObjectKey, _now: Timestamp, failure: &str) -> Plan<Step> {
+        let Some(info) = graph.node_info(key).filter(|info| info.awaits_contents) else {
+            return Plan::converged();
+        };
+        let step = Step {
+            key: key.clone(),
+            uid: info.uid,
+            state: info.state,
+            action: Action::Report(Notice::warning("DeletionBlocked", failure)),
+        };
+        Plan::one("the project cannot be emptied", step)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::{NoApiServer, START};
-    use hanse_api::kinds::TEAMS;
+    use hanse_api::kinds::{FINALIZER_CONTENTS, PROJECTS, TEAMS};
     use hanse_controller::{Cache, Delta, ObjectRef};
     use serde_json::json;
 
@@ -141,5 +155,15 @@ mod tests {
         graph.on_synced(7);
         let plan = collector.plan(&graph, &key, START);
         assert!(matches!(plan.steps[0].step.action, Action::FinishForeground));
+    }
+
+    #[test]
+    fn project_that_cannot_be_emptied_gets_an_event_with_the_cause() {
+        let mut graph = Graph::new(vec![PROJECTS]);
+        let metadata = json!({ "uid": "u", "deletionTimestamp": "now", "finalizers": [FINALIZER_CONTENTS] });
+        let (name, value) = (ObjectRef::cluster_scoped("a"), json!({ "metadata": metadata }));
+        let key = graph.apply(&Delta::put(PROJECTS, name, value.to_string(), 7)).remove(0);
+        let plan = GarbageCollector::new(Arc::new(NoApiServer)).on_give_up(&graph, &key, START, "cause");
+        assert!(matches!(&plan.steps[0].step.action, Action::Report(notice) if notice.message == "cause"));
     }
 }

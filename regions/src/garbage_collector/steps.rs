@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use hanse_api::access::limits::UNDELETE_SECONDS;
-use hanse_api::json;
+use hanse_api::event::Notice;
 use hanse_api::kinds::{DELETED_PROJECTS, FINALIZER_CONTENTS, InProject, PROJECTS};
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::ownership::{
@@ -15,6 +15,7 @@ use hanse_api::ownership::{
 };
 use hanse_api::status::Reason;
 use hanse_api::tenants::deletion::project;
+use hanse_api::{ObjectMeta, json};
 use hanse_controller::limits::project_limits;
 use hanse_controller::{StepCtx, StepError, StepOutcome};
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
@@ -44,6 +45,8 @@ pub(super) enum Action {
     FinishForeground,
     /// Deletes the contents of a project, and removes its contents finalizer if none remain.
     DeleteContents,
+    /// Records an event about a project.
+    Report(Notice),
 }
 
 /// Executes `step`. `kinds` are the kinds that `api_server` serves.
@@ -90,6 +93,16 @@ pub(super) async fn execute(
         }
         Action::FinishForeground => object.update(ctx, |o| remove_finalizer(o, FINALIZER_FOREGROUND)).await,
         Action::DeleteContents => empty_project(ctx, api_server, kinds, step).await,
+        Action::Report(notice) => {
+            let about = ObjectMeta {
+                name: step.key.name.clone(),
+                uid: step.uid.clone(),
+                ..ObjectMeta::default()
+            };
+            let notices = std::slice::from_ref(notice);
+            let ops = ctx.events().record(step.key.kind, &about, notices).await?;
+            ctx.commit(ops).await
+        }
     }
 }
 
@@ -105,7 +118,7 @@ async fn empty_project(
     // A purge reads no limits, so that it also works for a record that cannot be decoded.
     let period = match step.key.kind == DELETED_PROJECTS {
         true => Duration::ZERO,
-        false => Duration::from_secs(project_limits(ctx, &namespace).await?.1.get(&UNDELETE_SECONDS)),
+        false => Duration::from_secs(project_limits(ctx, &namespace).await?.limits.get(&UNDELETE_SECONDS)),
     };
     let is_purge = period.is_zero();
     let (kept, deleted): (Vec<&ServedKind>, Vec<&ServedKind>) = kinds

@@ -20,7 +20,7 @@ use hanse_api::kinds::{DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, FINALIZER_CON
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::tenants::deletion::retention::{Owners, excess};
 use hanse_api::tenants::{DeletedProject, DeletedVirtualCluster};
-use hanse_controller::limits::project_limits;
+use hanse_controller::limits::{ProjectLimits, project_limits};
 use hanse_controller::{Cache, Handlers, KindCache, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_runtime::metrics::{self, IntCounter, IntCounterVec, MetricFamily, Registry};
 use hanse_state::objects::Op;
@@ -204,7 +204,13 @@ impl Reconciler for Retention {
         match step {
             Step::DropSpace(object_ref, revision) => self.drop_space(ctx, object_ref, *revision).await,
             Step::Expire(namespace, record) => {
-                if record.with_project && project_limits(ctx, namespace).await?.0.deletion_timestamp.is_some() {
+                if record.with_project
+                    && project_limits(ctx, namespace)
+                        .await?
+                        .project
+                        .deletion_timestamp
+                        .is_some()
+                {
                     return Ok(StepOutcome::Converged);
                 }
                 self.purge(
@@ -247,7 +253,7 @@ impl Retention {
     }
 
     async fn trim(&self, ctx: &StepCtx, namespace: &str, records: &[Record]) -> Result<StepOutcome, StepError> {
-        let (project, limits) = project_limits(ctx, namespace).await?;
+        let ProjectLimits { project, limits } = project_limits(ctx, namespace).await?;
         // The defaults may be lower than the limits of a project that cannot be read.
         if project.name.is_empty() {
             return Ok(StepOutcome::Converged);

@@ -19,6 +19,9 @@ pub enum SnapshotError {
     /// The secret of a project's bucket cannot be read.
     #[error("cannot read the credentials of the bucket: {0}")]
     SecretUnreadable(String),
+    /// An object that sets the project's limits cannot be decoded.
+    #[error("the project's limits are unknown: {0}")]
+    LimitsUnreadable(String),
     /// The snapshot has not completed.
     #[error("the snapshot has no file; use one that has completed")]
     NoFile,
@@ -50,6 +53,7 @@ impl SnapshotError {
             Self::Store(error) => error.retryable(),
             Self::SecretUnreadable(_) => true,
             Self::SecretMissing(_)
+            | Self::LimitsUnreadable(_)
             | Self::NoFile
             | Self::TenantDeleted
             | Self::Interrupted(_)

@@ -104,7 +104,7 @@ impl Reconciler for SnapshotRetention {
             Step::Update(snapshot, revision) => ctx.update(key_of(snapshot), &**snapshot, *revision).await,
             Step::SetExpiry(cached) => {
                 let (mut snapshot, key) = (cached.object.as_ref().clone(), key_of(&cached.object));
-                let (_, limits) = project_limits(ctx, &key.namespace).await?;
+                let limits = project_limits(ctx, &key.namespace).await?.limits;
                 let seconds = limits
                     .get(&ORPHANED_SNAPSHOT_SECONDS)
                     .max(limits.get(&UNDELETE_SECONDS));

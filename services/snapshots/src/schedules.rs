@@ -17,7 +17,9 @@ use hanse_api::services::snapshot_rules::{blocker, is_restorable, request, unsup
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::{Conditions, Timestamp};
 use hanse_controller::limits::project_limits;
-use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
+use hanse_controller::{
+    CachedObject, ObjectRef, Plan, PlannedStep, Reconciler, StepCtx, StepError, StepOutcome, key_of,
+};
 use hanse_state::objects::Op;
 
 /// Reconciler of snapshot schedules. Its keys are tenant keys.
@@ -106,7 +108,10 @@ impl Reconciler for Schedules {
         let (mut tenant, now, mut ops) = (step.tenant.clone(), ctx.clock.wall(), Vec::new());
         let namespace = step.tenant.metadata.namespace.as_deref().unwrap_or_default();
         if step.is_due {
-            let max = project_limits(ctx, namespace).await?.1.get(&PROJECT_SNAPSHOTS.count);
+            let max = project_limits(ctx, namespace)
+                .await?
+                .limits
+                .get(&PROJECT_SNAPSHOTS.count);
             if step.snapshots_in_project < max {
                 let snapshot = request(
                     &tenant,
@@ -127,6 +132,21 @@ impl Reconciler for Schedules {
         }
         ops.push(Op::put(key_of(&tenant), &tenant, Some(step.revision))?);
         ctx.commit(ops).await
+    }
+
+    /// Reports the failure but keeps the time, so that the snapshot is taken as soon as the cause is removed.
+    fn on_give_up(&self, cache: &SnapshotCache, key: &ObjectRef, now: Timestamp, failure: &str) -> Plan<Step> {
+        let due = self.plan(cache, key, now).steps.pop().filter(|one| one.step.is_due);
+        let Some((PlannedStep { mut step, .. }, (cached, _))) = due.zip(cache.tenant(key)) else {
+            return Plan::converged();
+        };
+        (step.tenant, step.is_due) = (cached.object.as_ref().clone(), false);
+        let message = format!("a snapshot is overdue: {failure}");
+        report(&mut step.tenant, now, false, "SnapshotOverdue", &message);
+        match step.tenant.status == cached.object.status {
+            true => Plan::converged(),
+            false => Plan::one("a snapshot cannot be requested", step),
+        }
     }
 }
 

@@ -142,6 +142,19 @@ fn schedule_catches_up_once_and_reports_each_result() {
 }
 
 #[test]
+fn snapshot_that_cannot_be_requested_is_reported_and_stays_due() {
+    let mut fixture = Fixture::new();
+    fixture.schedule(0);
+    let key = fixture.store_tenant();
+    let mut plan = Schedules.on_give_up(&fixture.cache, &key, day(1), "repair the limits");
+    let step = plan.steps.remove(0).step;
+    assert!(!step.is_due && condition(&step.tenant).unwrap().message.contains("repair the limits"));
+    fixture.tenant = json!(step.tenant);
+    assert_eq!(fixture.schedule(1), Some((true, "SnapshotOverdue".into())));
+    assert_eq!(fixture.cache.failing_schedules(false), 1);
+}
+
+#[test]
 fn schedule_fails_if_the_state_is_not_in_the_store() {
     let mut fixture = Fixture::new();
     fixture.tenant["status"]["helm"] = json!({ "backingStore": "Cluster" });

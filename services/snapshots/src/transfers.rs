@@ -198,11 +198,11 @@ impl Transfers {
         let result = match &tenant {
             None => Err(SnapshotError::TenantDeleted),
             Some(_) if attempt > MAX_ATTEMPTS => Err(SnapshotError::Interrupted(MAX_ATTEMPTS)),
-            Some(_) => {
-                let (used, max) = self.quota(ctx, namespace, snapshot).await?;
-                let upload = Box::pin(self.upload(ctx, snapshot, used, max));
-                within(ctx, UPLOAD_MINUTES, upload).await
-            }
+            Some(_) => match self.quota(ctx, namespace, snapshot).await {
+                Ok((used, max)) => within(ctx, UPLOAD_MINUTES, Box::pin(self.upload(ctx, snapshot, used, max))).await,
+                Err(StepError::Unreadable(error)) => Err(SnapshotError::LimitsUnreadable(error.to_string())),
+                Err(error) => return Err(error),
+            },
         };
         let result = match result {
             // The storage client has already retried its own failures.
@@ -249,7 +249,7 @@ impl Transfers {
         if snapshot.status.bucket.is_some() {
             return Ok((0, UNLIMITED));
         }
-        let (_, limits) = project_limits(ctx, namespace).await?;
+        let limits = project_limits(ctx, namespace).await?.limits;
         let used = self.cache.read(|cache| cache.stored_bytes(namespace));
         Ok((used, limits.get(&SNAPSHOT_STORAGE_BYTES)))
     }

@@ -17,7 +17,7 @@ use hanse_api::tenants::deletion::retention;
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::{DeletedVirtualCluster, VirtualClusterInstance};
 use hanse_api::{Condition, Timestamp};
-use hanse_controller::limits::project_limits;
+use hanse_controller::limits::{ProjectLimits, project_limits};
 use hanse_controller::{CachedObject, ObjectRef, Plan, StepCtx, StepError, StepOutcome, update_or_remove};
 use hanse_state::StoreError;
 use hanse_state::objects::Op;
@@ -262,7 +262,7 @@ async fn record(
         return Ok(None);
     }
     let (project, limits) = match project_limits(ctx, namespace).await {
-        Ok((project, limits)) if !project.name.is_empty() => (project, limits),
+        Ok(ProjectLimits { project, limits }) if !project.name.is_empty() => (project, limits),
         // The undelete period is unknown, so the deletion goes ahead and the data is kept.
         Ok(_) | Err(StepError::Unreadable(_)) => return Ok(Some(orphan_record(ctx, tenant, written))),
         Err(error) => return Err(error),
