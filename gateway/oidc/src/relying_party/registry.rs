@@ -4,6 +4,7 @@
 use super::provider::Provider;
 use super::settings::OidcIssuer;
 use crate::error::ProviderConfigError;
+use futures::StreamExt as _;
 use hanse_api::access::IdentityProvider;
 use hanse_api::kinds::IDENTITY_PROVIDERS;
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -11,7 +12,7 @@ use hanse_apiserver::backend::Backend;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::supervisor::error_chain;
-use hanse_state::objects::{ObjectEvent, ObjectKey, Page, StoredObject};
+use hanse_state::objects::{ObjectKey, Page, StoredObject};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -139,7 +140,7 @@ pub(crate) async fn watch_objects(registry: &ProviderRegistry, backend: &Backend
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
     let mut current = LoadedProviders::new();
     loop {
-        match backend.objects.watch(&IDENTITY_PROVIDERS, None, 0).await {
+        match backend.objects.api::<IdentityProvider>().watch(0).await {
             Ok(mut changes) => loop {
                 // Load first, to cover objects that existed before the watch or changed between two watches.
                 match registry.load(backend, &current).await {
@@ -153,14 +154,7 @@ pub(crate) async fn watch_objects(registry: &ProviderRegistry, backend: &Backend
                         break;
                     }
                 }
-                let changed = loop {
-                    match changes.next().await {
-                        Some(Ok(ObjectEvent::Put { .. } | ObjectEvent::Deleted { .. })) => break true,
-                        Some(Ok(ObjectEvent::Progress { .. })) => {}
-                        Some(Ok(ObjectEvent::Expired { .. }) | Err(_)) | None => break false,
-                    }
-                };
-                if !changed {
+                if changes.next().await.is_none() {
                     break;
                 }
             },
