@@ -65,11 +65,16 @@ const fn computed(group: &'static str, kind: &'static str, plural: &'static str,
 }
 
 macro_rules! constants {
-    ($($(#[$doc:meta])* $name:ident: $writer:ident $type:tt = $kind:expr;)*) => {
-        $($(#[$doc])* pub const $name: KindName = $kind;)*
+    ($($(#[$doc:meta])* $name:ident: $writer:ident $type:tt = $class:ident $arguments:tt;)*) => {
+        $($(#[$doc])* pub const $name: KindName = $class $arguments;)*
 
         /// All kinds, in the order of the registry.
         pub static ALL: &[KindName] = &[$($name,)* AUDIT_EVENTS, AUDIT_CHAINS];
+
+        /// Returns the kinds that are declared as stored and served.
+        pub fn declared_as_served() -> Vec<KindName> {
+            [$((stringify!($class) == "served").then_some($name)),*].into_iter().flatten().collect()
+        }
     };
 }
 crate::registry::with_kinds!(constants);

@@ -245,3 +245,11 @@ fn undecodable_object_can_be_replaced_but_not_written() {
     let error = kind.prepare(Some(&repaired), &mut damaged, &caller).unwrap_err();
     assert_eq!(error.reason, Reason::Invalid);
 }
+
+#[test]
+fn every_kind_that_is_declared_as_served_is_served() {
+    for declared in hanse_api::kinds::declared_as_served() {
+        let is_served = super::KINDS.iter().any(|kind| *kind.stored_as() == declared);
+        assert!(is_served, "add {} to KINDS in kinds/mod.rs", declared.kind);
+    }
+}
