@@ -169,7 +169,7 @@ mod tests {
     #[tokio::test]
     async fn process_ignoring_sigterm_is_killed_and_zombie_is_not_alive() {
         let mut child = Command::new("sh")
-            .args(["-c", "trap '' TERM; echo ready; while :; do sleep 1; done"])
+            .args(["-c", "trap '' TERM; echo ready; exec sleep 600"])
             .stdout(Stdio::piped())
             .process_group(0)
             .spawn()
