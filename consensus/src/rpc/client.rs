@@ -168,10 +168,7 @@ fn unreachable<E: std::error::Error + 'static>(error: &E) -> RaftRpcError {
 
 impl NetBackoff<TypeConfig> for PeerNetwork {
     fn backoff(&self) -> Option<Backoff> {
-        let (first, longest) = RECONNECT_BACKOFF;
-        Some(Backoff::new(std::iter::successors(Some(first), move |wait| {
-            Some((*wait * 2).min(longest))
-        })))
+        Some(Backoff::new((0..).map(|attempt| RECONNECT_BACKOFF.delay(attempt))))
     }
 }
 

@@ -90,7 +90,7 @@ impl SnapshotSender {
     /// Requests the receiver's progress, retrying until it responds. The caller enforces the deadline.
     async fn fetch_progress(&mut self) -> Result<pb::SnapshotProgressReply, Status> {
         let clock = Arc::clone(self.peers.clock());
-        let (mut backoff, max_backoff) = RECONNECT_BACKOFF;
+        let mut attempt = 0;
         loop {
             let request = pb::SnapshotProgressRequest {
                 group: self.target.0.0,
@@ -100,9 +100,9 @@ impl SnapshotSender {
             match timeout(clock.as_ref(), limit, self.client.snapshot_progress(request)).await {
                 Ok(Ok(reply)) => return Ok(reply.into_inner()),
                 Ok(Err(status)) if !is_resumable(&status) => return Err(status),
-                Ok(Err(_)) | Err(_) => clock.sleep(backoff).await,
+                Ok(Err(_)) | Err(_) => clock.sleep(RECONNECT_BACKOFF.delay(attempt)).await,
             }
-            backoff = (backoff * 2).min(max_backoff);
+            attempt += 1;
         }
     }
 }

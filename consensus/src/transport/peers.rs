@@ -13,6 +13,7 @@ use crate::transport::round_trips::RoundTrips;
 use crate::transport::tls::Tls;
 use crate::types::{Member, MemberInfo, NodeId};
 use hanse_runtime::BoxError;
+use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
 use hyper_util::client::legacy::connect::HttpConnector;
 use parking_lot::Mutex;
@@ -38,7 +39,7 @@ pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Time without a ping response after which the connection is closed.
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Initial and maximum backoff between attempts to reach a peer that is down.
-pub(crate) const RECONNECT_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+pub(crate) const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 
 /// Kind of traffic, which selects the connection to use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -4,6 +4,7 @@ use super::facts::{Certificate, DiskSpace, Health};
 use crate::config::ServerConfig;
 use hanse_api::Timestamp;
 use hanse_api::fleet::server_list::authority;
+use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{MetricFamily, Registry};
 use serde_json::json;
@@ -13,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Interval between samples. It doubles from the first value to the second after a start.
-const INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+const INTERVAL: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 /// Number of samples over which the latency of the disk is computed: five minutes.
 const WINDOW: usize = 20;
 
@@ -67,8 +68,8 @@ pub(crate) fn sampler(
 ) -> (watch::Receiver<Health>, impl Future<Output = ()> + Send + use<>) {
     let ((sender, receiver), data_dir) = (watch::channel(from_config(config)), config.data_dir.clone());
     let task = async move {
-        let (mut history, mut interval) = (VecDeque::new(), INTERVAL.0);
-        loop {
+        let mut history = VecDeque::new();
+        for sample in 0.. {
             let (families, disk) = (registry.gather(), disk_space(&data_dir));
             let buckets = sync_buckets(&families);
             let oldest = (history.len() >= WINDOW).then(|| history.pop_front()).flatten();
@@ -78,8 +79,7 @@ pub(crate) fn sampler(
             sender.send_modify(|health| {
                 (health.disk, health.fsync_p99_ms, health.certificates) = (disk, fsync, certificates)
             });
-            clock.sleep(interval).await;
-            interval = (interval * 2).min(INTERVAL.1);
+            clock.sleep(INTERVAL.delay(sample)).await;
         }
     };
     (receiver, task)
