@@ -26,7 +26,7 @@ const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Runs a command to its end.
 pub(crate) async fn run_command(program: &str, args: &[&str], clock: &dyn Clock) -> Result<(), NodeError> {
     let mut command = Command::new(program);
-    let ended = process::output(command.args(args), Command::spawn);
+    let ended = process::output(command.args(args), &[], Command::spawn);
     let reason = match timeout(clock, COMMAND_TIMEOUT, ended).await {
         Ok(Ok(output)) if output.status.success() => return Ok(()),
         Ok(Ok(output)) => format!("{} ({})", output.stderr.trim(), output.status),

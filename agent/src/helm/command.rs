@@ -136,7 +136,7 @@ impl Invocation {
             .env("HOME", dir)
             .env("TMPDIR", dir);
         let _group = start_group(&mut command)?;
-        let finished = process::output(&mut command, |command| helm.sandbox.spawn(command, &access));
+        let finished = process::output(&mut command, &[], |command| helm.sandbox.spawn(command, &access));
         let finished = tokio::select! {
             finished = timeout(&*helm.clock, self.timeout, finished) => finished,
             error = watch_files(helm, dir) => return Err(error),

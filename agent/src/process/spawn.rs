@@ -156,7 +156,9 @@ pub fn spawn(
 pub async fn version_output(program: &Path, user: Option<u32>, read_only: bool) -> io::Result<String> {
     let mut command = Command::new(program);
     command.arg("--version").env_clear().current_dir("/");
-    let ended = output(&mut command, |command| spawn_restricted(command, user, read_only, &[]));
+    let ended = output(&mut command, &[], |command| {
+        spawn_restricted(command, user, read_only, &[])
+    });
     Ok(ended.await?.stdout)
 }
 

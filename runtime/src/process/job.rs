@@ -1,11 +1,12 @@
 //! Processes that cannot outlive their caller.
 
 use crate::clock::{Clock, timeout};
+use futures::future::{join, try_join3};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::io;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
 /// Bytes of standard output that are kept.
@@ -25,22 +26,42 @@ pub struct Output {
     pub stderr: String,
 }
 
-/// Runs `command` to its end, without input. `spawn` is [`Command::spawn`], or starts it in a sandbox.
+/// Runs `command` to its end, with `input` as its standard input. `spawn` is [`Command::spawn`], or starts it in a
+/// sandbox.
 ///
 /// Dropping the future kills the process, so [`timeout`] bounds its time.
 ///
 /// # Errors
 ///
-/// Returns an error if the program cannot be started, or its output cannot be read.
+/// Returns an error if the program cannot be started, its output cannot be read, or it succeeds although `input` could
+/// not be written.
 pub async fn output(
     command: &mut Command,
+    input: &[u8],
     spawn: impl FnOnce(&mut Command) -> io::Result<Child>,
 ) -> io::Result<Output> {
-    command.stdin(Stdio::null()).kill_on_drop(true);
+    let stdin = if input.is_empty() {
+        Stdio::null()
+    } else {
+        Stdio::piped()
+    };
+    command.stdin(stdin).kill_on_drop(true);
     let mut child = spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()))?;
     let stdout = read_bounded(child.stdout.take(), MAX_STDOUT_BYTES);
     let stderr = read_bounded(child.stderr.take(), MAX_STDERR_BYTES);
-    let (status, (stdout, is_cut), (stderr, _)) = futures::future::try_join3(child.wait(), stdout, stderr).await?;
+    let stdin = child.stdin.take();
+    let write = async move {
+        match stdin {
+            Some(mut stdin) => stdin.write_all(input).await,
+            None => Ok(()),
+        }
+    };
+    let (written, ended) = join(write, try_join3(child.wait(), stdout, stderr)).await;
+    let (status, (stdout, is_cut), (stderr, _)) = ended?;
+    // A program that fails may not read its input, and its own message says more than a broken pipe.
+    if status.success() {
+        written?;
+    }
     Ok(Output {
         status,
         stdout,
@@ -121,9 +142,18 @@ mod tests {
         let mut command = Command::new("/bin/sh");
         let mut group = Group::start(command.args(["-c", "sleep 600 & sleep 600"])).unwrap();
         // The output ends only when the background process has ended too.
-        let ended = output(&mut command, |command| {
+        let ended = output(&mut command, &[], |command| {
             command.spawn().inspect(|_| group.leader.stdin = None)
         });
         assert!(!ended.await.unwrap().status.success());
+    }
+
+    #[tokio::test]
+    async fn input_larger_than_a_pipe_neither_blocks_nor_hides_a_failure() {
+        let input = "x".repeat(1 << 20);
+        let run = async |program: &str| output(&mut Command::new(program), input.as_bytes(), Command::spawn).await;
+        assert_eq!(run("cat").await.unwrap().stdout, input);
+        assert!(!run("false").await.unwrap().status.success());
+        assert!(run("true").await.is_err());
     }
 }

@@ -3,12 +3,11 @@
 use super::kubernetes::{Kubernetes, Release};
 use hanse_local::error::{Error, Result};
 use hanse_local::files;
+use hanse_runtime::process;
 use serde_json::{Value, json};
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
-use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 macro_rules! chart_files {
@@ -122,7 +121,7 @@ impl<'a> Helm<'a> {
             Error::failed(format!("cannot run helm: {error}")).with_hint("put Helm 3.13 or later on PATH")
         };
         let mut command = Command::new(hanse_agent::helm::find_program());
-        command.args(args).env("HELM_DRIVER", "secret").kill_on_drop(true);
+        command.args(args).env("HELM_DRIVER", "secret");
         command.args([
             "--kube-context",
             &self.kubernetes.context,
@@ -132,25 +131,19 @@ impl<'a> Helm<'a> {
         if let Some(file) = &self.kubernetes.kubeconfig {
             command.arg("--kubeconfig").arg(file);
         }
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        let mut child = command.spawn().map_err(failed)?;
-        let written = match child.stdin.take() {
-            Some(mut stdin) => stdin.write_all(input.as_bytes()).await,
-            None => Ok(()),
-        };
-        let output = child.wait_with_output().await.map_err(failed)?;
+        let output = process::output(&mut command, input.as_bytes(), Command::spawn)
+            .await
+            .map_err(failed)?;
         if !output.status.success() {
-            let message = String::from_utf8_lossy(&output.stderr);
             return Err(Error::failed(format!(
                 "helm failed: {}",
-                message.trim().trim_start_matches("Error: ")
+                output.stderr.trim().trim_start_matches("Error: ")
             )));
         }
-        written.map_err(failed)?;
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        if output.is_cut {
+            return Err(Error::failed("the output of helm is too large"));
+        }
+        Ok(output.stdout)
     }
 }
 
