@@ -89,22 +89,22 @@ pub struct IntentSpec {
     /// Version that the agent is asked to upgrade itself to, if any.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent_version: String,
-    /// In the store, the records that replace `tenants`, `spaces` and `roles`. Earlier versions stored those inline.
+    /// In the store, the records that replace `tenants`, `spaces` and `roles`.
     #[serde(skip_serializing_if = "crate::meta::is_default")]
     pub records: IntentIndex,
 }
 
 impl IntentSpec {
-    /// Iterates over the IDs of the tenants, whether they are inline or in records.
+    /// Iterates over the IDs of the tenants, both of a stored index and of an assembled intent.
     pub fn tenant_ids(&self) -> impl Iterator<Item = &String> {
-        let inline = self.tenants.iter().map(|tenant| &tenant.tenant);
-        inline.chain(self.records.tenants.iter().map(|(id, _)| id))
+        let assembled = self.tenants.iter().map(|tenant| &tenant.tenant);
+        assembled.chain(self.records.tenants.iter().map(|(id, _)| id))
     }
 
-    /// Iterates over the UIDs of the spaces, whether they are inline or in records.
+    /// Iterates over the UIDs of the spaces, both of a stored index and of an assembled intent.
     pub fn space_ids(&self) -> impl Iterator<Item = &String> {
-        let inline = self.spaces.iter().map(|space| &space.space);
-        inline.chain(self.records.spaces.iter().map(|(id, _)| id))
+        let assembled = self.spaces.iter().map(|space| &space.space);
+        assembled.chain(self.records.spaces.iter().map(|(id, _)| id))
     }
 }
 

@@ -31,9 +31,6 @@ pub struct NodesReport {
     /// Revision of the intent that the agent has applied.
     #[serde(skip_serializing_if = "is_default")]
     pub intent_revision: i64,
-    /// False for an agent of an earlier version, which reports neither cordons nor what cannot move.
-    #[serde(skip_serializing_if = "is_default")]
-    pub checks_removals: bool,
     /// The shapes that the other fields refer to, by a digest of their content.
     #[serde(skip_serializing_if = "is_default")]
     pub shapes: BTreeMap<String, PodShape>,

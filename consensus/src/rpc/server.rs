@@ -323,11 +323,6 @@ impl Consensus for Service {
         Ok(Response::new(failures.boxed()))
     }
 
-    async fn read_index(&self, request: Request<pb::ReadIndexRequest>) -> Result<Response<pb::ReadIndexReply>, Status> {
-        authorized_caller(&request)?;
-        Ok(Response::new(self.serve_read_index(request.into_inner()).await?))
-    }
-
     async fn read_indexes(
         &self,
         request: Request<Streaming<pb::ReadIndexRequest>>,

@@ -20,8 +20,6 @@ use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op, StoredObject};
 use serde::{Deserialize, Serialize};
 
-/// Feature level from which all servers read records. An earlier server would take an index for an empty intent.
-const RECORDS_LEVEL: u32 = 5;
 /// Maximum number of operations in one commit.
 const MAX_BATCH_OPS: usize = 100;
 /// Maximum size of the values of one commit, in bytes, unless it has only one.
@@ -200,17 +198,15 @@ pub(crate) async fn write(
         return Ok(StepOutcome::Converged);
     }
     let mut ops = Vec::new();
-    if ctx.objects.store().machine().level() >= RECORDS_LEVEL {
-        for (name, value) in split(&mut intent)? {
-            let old = stored.remove(&name);
-            if old.as_ref().is_none_or(|old| old.value != value) {
-                let key = ObjectKey::new(&INTENT_RECORDS, cluster, name);
-                // The name is the digest of exactly these bytes.
-                ops.push(match old.map(|old| old.revision) {
-                    Some(expected) => Op::Update { key, value, expected },
-                    None => Op::Create { key, value },
-                });
-            }
+    for (name, value) in split(&mut intent)? {
+        let old = stored.remove(&name);
+        if old.as_ref().is_none_or(|old| old.value != value) {
+            let key = ObjectKey::new(&INTENT_RECORDS, cluster, name);
+            // The name is the digest of exactly these bytes.
+            ops.push(match old.map(|old| old.revision) {
+                Some(expected) => Op::Update { key, value, expected },
+                None => Op::Create { key, value },
+            });
         }
     }
     let index = ObjectKey::new(&INTENTS, "", cluster);
@@ -237,7 +233,6 @@ pub(crate) async fn remove_tenant(ctx: &StepCtx, tenant: &str) -> Result<Vec<Op>
     let mut ops = Vec::new();
     // An intent that cannot be decoded is never sent, and must not block the purges on other clusters.
     for mut intent in ctx.objects.api().select(lists_it).await? {
-        intent.spec.tenants.retain(|listed| listed.tenant != tenant);
         intent.spec.records.tenants.retain(|(id, _)| id != tenant);
         ops.push(intent.update()?);
     }

@@ -7,7 +7,6 @@ use hanse_controller::{Cache, Delta, Fence, ObjectRef, Reconciler, Scope, StepCt
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
-use hanse_state::mvcc::feature_level::MAX_LEVEL;
 use hanse_state::objects::{ObjectKey, Objects, Op, Page, StoredObject};
 use serde_json::json;
 
@@ -25,9 +24,6 @@ impl Host {
     async fn new() -> Self {
         let (clock, rng) = (SystemClock::shared(), SystemRng::shared());
         let (management, tenants) = stores(&clock, &rng);
-        while management.machine().level() < MAX_LEVEL {
-            tokio::task::yield_now().await;
-        }
         let ctx = StepCtx {
             objects: Objects::new(management),
             tenants,
@@ -139,13 +135,10 @@ async fn large_tenants_do_not_hold_up_the_others() {
 }
 
 #[tokio::test]
-async fn intent_of_an_earlier_version_stays_in_effect_until_all_records_are_cached() {
+async fn previous_intent_stays_in_effect_until_all_records_are_cached() {
     let mut host = Host::new().await;
     host.add(&vci("a"));
-    let inline = json!({ "spec": { "epoch": 7, "tenants": [{ "tenant": "uid-a", "name": "a" }] } });
-    let (key, value) = (ObjectKey::new(&INTENTS, "", "eu"), inline.to_string().into());
-    host.ctx.commit(vec![Op::Create { key, value }]).await.unwrap();
-    host.load(INTENTS).await;
+    host.settle().await;
     host.add(&vci("b"));
     host.step().await.unwrap().unwrap();
     assert!(matches!(host.step().await, Some(Err(StepError::Conflict(_)))));

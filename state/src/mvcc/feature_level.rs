@@ -10,8 +10,7 @@
 //! - Level 3: restore of a single key space (the `RestoreSpace` command and key space records of format 3).
 //! - Level 4: transactions and leases that exceed their [budget](super::budget) are rejected, and the first command
 //!   after a full restore raises the revision.
-//! - Level 5: the intent of a connected cluster is stored as one record per tenant, and tenants
-//!   have keys for their Secrets.
+//! - Level 5: tenants have keys for their Secrets.
 
 use crate::engine::Cf;
 use crate::engine::Reader;

@@ -314,10 +314,7 @@ fn assemble(mut nodes: Vec<NodeReport>, usages: Usages<'_>) -> NodesReport {
         let since = usage.pending.as_ref().map(|pending| pending.since);
         (usage.daemon_sets == 0, !is_bound_gang, since.is_none(), since)
     });
-    let mut report = NodesReport {
-        checks_removals: true,
-        ..NodesReport::default()
-    };
+    let mut report = NodesReport::default();
     for usage in usages {
         let references = 2 + usage.daemon_sets + usage.nodes;
         let bytes = usage.shape.bytes + references * REFERENCE_BYTES + json_bytes(&usage.pending);

@@ -83,10 +83,6 @@ impl Consensus for OldServer {
         unavailable()
     }
 
-    async fn read_index(&self, _: Request<pb::ReadIndexRequest>) -> Result<Response<pb::ReadIndexReply>, Status> {
-        unavailable()
-    }
-
     async fn read_indexes(
         &self,
         _: Request<Streaming<pb::ReadIndexRequest>>,

@@ -1,6 +1,7 @@
 //! Tests of the messages that a linearizable read needs.
 
 use super::TENANTS;
+use super::authentication::read_index;
 use super::harness::{Cluster, leaf, others, patient, wait_until_idle};
 use hanse_consensus::codec::pb::{self, consensus_client::ConsensusClient};
 use hanse_consensus::transport::tls::Tls;
@@ -74,7 +75,7 @@ async fn read_index_request_counts_toward_the_quorum() {
                 member,
                 term,
             };
-            client.read_index(request).await.unwrap().into_inner().is_leader
+            read_index(&mut client, request).await.unwrap().is_leader
         }
     };
     let responses = tokio::join!(

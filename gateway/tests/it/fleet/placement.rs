@@ -234,8 +234,7 @@ async fn move_to_an_unfit_cluster_is_rejected_without_revealing_others() {
         cluster["metadata"]["annotations"]["limits.hanse.dev/tenants"] = "1".into();
     })
     .await;
-    let running = [hanse_api::fleet::intent::TenantIntent::default()];
-    let intent = json!({ "epoch": 1, "tenants": running });
+    let intent = json!({ "epoch": 1, "records": { "tenants": [["uid", "record"]], "spaces": [], "roles": [] } });
     fixture.put(&hanse_api::kinds::INTENTS, "", "us", intent).await;
     assert_rejected(&move_to(&bob, "us").await, 422, "it is full");
     edit(&fixture, &CLUSTERS, "us", |cluster| cluster["status"] = json!({})).await;

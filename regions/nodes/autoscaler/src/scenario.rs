@@ -57,10 +57,7 @@ impl Scenario {
             project: named(PROJECT),
             pools: vec![pool("auto")],
             claims: Vec::new(),
-            report: NodesReport {
-                checks_removals: true,
-                ..NodesReport::default()
-            },
+            report: NodesReport::default(),
             is_reporting: true,
             status: NodePoolSetStatus::default(),
             types,

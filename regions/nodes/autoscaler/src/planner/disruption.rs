@@ -176,8 +176,7 @@ impl<'a> Planner<'a> {
         let node = self.members[member].node?;
         let pods = self.shapes.pods_of(node);
         let mut specs = pods.iter().map(|(shape, _)| self.shapes.all[*shape].spec);
-        let is_movable =
-            specs.all(|spec| self.report.checks_removals && spec.gang.is_none() && spec.unsupported.is_empty());
+        let is_movable = specs.all(|spec| spec.gang.is_none() && spec.unsupported.is_empty());
         let are_all_known = pods.len() == node.pods.values().filter(|count| **count > 0).count();
         (is_movable && are_all_known && effort.spend(self.steps_to_move(&pods))).then_some(pods)
     }

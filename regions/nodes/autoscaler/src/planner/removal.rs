@@ -25,7 +25,7 @@ impl Planner<'_> {
         let now = Timestamp::from_millis(self.input.now.as_millis() / 1000 * 1000);
         let since = member.removal.and_then(|removal| removal.since);
         let is_cordoned = since.is_some() && node.cordon == since;
-        let is_evicting = (is_cordoned && !member.is_empty()) || !self.report.checks_removals;
+        let is_evicting = is_cordoned && !member.is_empty();
         // With a grace period, the pool permits deleting the pods that cannot be evicted.
         if is_cordoned && (node.drained || grace.is_some()) {
             self.release(index, reason, message.clone(), grace.unwrap_or(DEFAULT_DRAIN_TIMEOUT));
