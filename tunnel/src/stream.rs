@@ -8,6 +8,9 @@ use std::fmt;
 use std::io;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+/// The two halves of a bidirectional stream, as a connection opens or accepts them.
+pub(crate) type BiStream<S, R> = (S, R);
+
 /// The half of a stream that this end writes.
 ///
 /// `poll_shutdown` finishes it cleanly. Dropping it before that resets it with [`Code::Cancelled`], so that a truncated

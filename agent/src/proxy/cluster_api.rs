@@ -1,7 +1,7 @@
 //! Access to the connected cluster's own Kubernetes API, if it has one. Connects to that API and reconciles the roles
 //! that ClusterAccess objects grant.
 
-use super::api_proxy::{ApiEndpoint, ApiTarget, DeferredTarget, Token, client_tls};
+use super::api_proxy::{ApiEndpoint, ApiTarget, ClientIdentity, DeferredTarget, Token, client_tls};
 use crate::config::KubernetesConfig;
 use crate::error::AgentError;
 use crate::files;
@@ -31,9 +31,6 @@ const DEFAULT_HTTPS_PORT: u16 = 443;
 /// Bounds of the backoff between attempts to load an unusable kubeconfig.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
-
-/// The client certificate and its key.
-type ClientIdentity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// Spawns a task that connects to the cluster's API and then reconciles its roles.
 ///

@@ -184,17 +184,18 @@ impl AgentKeySpec {
 }
 
 /// Returns the object to store when the agent of `cluster` enrols with a new key, or is revoked if `key_sha256` is
-/// `None`. `existing` is the stored object and the revision of its last change.
+/// `None`. `existing` is the stored object, and `revision` is that of its last change, or 0 without one.
 pub fn agent_key(
-    existing: Option<(AgentKey, i64)>,
+    existing: Option<AgentKey>,
+    revision: i64,
     cluster: &str,
     key_sha256: Option<String>,
     now: Timestamp,
 ) -> AgentKey {
     let revoked_at = existing
         .as_ref()
-        .map_or(0, |(existing, revision)| existing.spec.last_revocation(*revision));
-    let mut object = existing.map(|(existing, _)| existing).unwrap_or_else(|| Object {
+        .map_or(0, |existing| existing.spec.last_revocation(revision));
+    let mut object = existing.unwrap_or_else(|| Object {
         api_version: AGENT_KEYS.api_version(),
         kind: AGENT_KEYS.kind.to_owned(),
         metadata: ObjectMeta {
@@ -282,24 +283,25 @@ mod tests {
     #[test]
     fn only_revoked_keys_are_recorded() {
         let now = Timestamp::from_millis(7);
-        let key = |existing, key: Option<&str>| agent_key(existing, "eu", key.map(str::to_owned), now);
-        let first = key(None, Some("a"));
+        let key =
+            |existing, revision, key: Option<&str>| agent_key(existing, revision, "eu", key.map(str::to_owned), now);
+        let first = key(None, 0, Some("a"));
         assert_eq!((first.metadata.name.as_str(), first.spec.is_revoked()), ("eu", false));
-        let second = key(Some((first, 3)), Some("b"));
+        let second = key(Some(first), 3, Some("b"));
         assert!(second.spec.revoked.is_empty());
         assert_eq!(second.spec.last_revocation(4), 0, "never revoked");
-        let mut revoked = key(Some((second, 4)), None);
+        let mut revoked = key(Some(second), 4, None);
         assert!(revoked.spec.is_revoked() && revoked.spec.revoked == ["b"]);
         assert_eq!(revoked.spec.last_revocation(5), 5);
-        let third = key(Some((revoked.clone(), 5)), Some("c"));
+        let third = key(Some(revoked.clone()), 5, Some("c"));
         assert_eq!(third.spec.last_revocation(6), 5, "earlier tokens stay invalid");
         assert_eq!(
-            key(Some((revoked.clone(), 5)), None).spec.revoked,
+            key(Some(revoked.clone()), 5, None).spec.revoked,
             ["b"],
             "a key is recorded only once"
         );
         for n in 0..2 * MAX_REVOKED_KEYS {
-            revoked = key(Some((key(Some((revoked, 1)), Some(&n.to_string())), 1)), None);
+            revoked = key(Some(key(Some(revoked), 1, Some(&n.to_string()))), 1, None);
         }
         assert_eq!(revoked.spec.revoked.len(), MAX_REVOKED_KEYS);
         assert_eq!(revoked.spec.revoked.last().map(String::as_str), Some("199"));

@@ -185,12 +185,9 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
         bytes: usize,
         max_wait: Duration,
     ) -> Option<Result<Duration, RateLimited>> {
-        let (cost, bounds) = (
-            bytes.saturating_add(ENTRY_OVERHEAD),
-            (max_wait, self.limits.max_queue_bytes),
-        );
+        let (cost, max_backlog) = (bytes.saturating_add(ENTRY_OVERHEAD), self.limits.max_queue_bytes);
         self.is_contended(now, key)
-            .then(|| self.rate_limiter.charge(now, key, cost, bounds))
+            .then(|| self.rate_limiter.charge(now, key, cost, max_wait, max_backlog))
     }
 
     /// Refunds a write that was charged but not proposed.

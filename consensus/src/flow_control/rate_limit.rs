@@ -123,7 +123,8 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
         now: Duration,
         key: &K,
         cost: usize,
-        (max_wait, max_backlog): (Duration, usize),
+        max_wait: Duration,
+        max_backlog: usize,
     ) -> Result<Duration, RateLimited> {
         self.drain(now);
         let (cost, per_space) = (cost as f64, self.rate_per_space());
@@ -193,7 +194,8 @@ mod tests {
 
     const MIB: usize = 1 << 20;
     const MIN_RATE: u64 = 1 << 20;
-    const BOUNDS: (Duration, usize) = (Duration::from_secs(5), 16 * MIB);
+    const MAX_WAIT: Duration = Duration::from_secs(5);
+    const MAX_BACKLOG: usize = 16 * MIB;
     const BASELINE: Duration = Duration::from_millis(2);
     /// Time step of a [`Simulation`].
     const STEP: Duration = Duration::from_millis(1);
@@ -223,7 +225,7 @@ mod tests {
                 self.now += STEP;
                 for (key, (size, next)) in self.writers.iter_mut().enumerate() {
                     if *next <= self.now
-                        && let Ok(wait) = self.limiter.charge(self.now, &key, *size, BOUNDS)
+                        && let Ok(wait) = self.limiter.charge(self.now, &key, *size, MAX_WAIT, MAX_BACKLOG)
                     {
                         *next = self.now + wait;
                         written[key] += *size;
@@ -263,10 +265,15 @@ mod tests {
         for _ in 0..3000 {
             simulation.now += Duration::from_millis(10);
             for key in 0..100 {
-                simulation.limiter.charge(simulation.now, &key, 8192, BOUNDS).ok();
+                simulation
+                    .limiter
+                    .charge(simulation.now, &key, 8192, MAX_WAIT, MAX_BACKLOG)
+                    .ok();
             }
             assert_eq!(
-                simulation.limiter.charge(simulation.now, &100, 500, BOUNDS),
+                simulation
+                    .limiter
+                    .charge(simulation.now, &100, 500, MAX_WAIT, MAX_BACKLOG),
                 Ok(Duration::ZERO)
             );
             assert!(!simulation.limiter.is_throttled(&100));
@@ -277,7 +284,9 @@ mod tests {
         let largest = hanse_state::mvcc::MAX_REQUEST_BYTES;
         for size in [largest, 4096] {
             assert_eq!(
-                simulation.limiter.charge(simulation.now, &100, size, BOUNDS),
+                simulation
+                    .limiter
+                    .charge(simulation.now, &100, size, MAX_WAIT, MAX_BACKLOG),
                 Ok(Duration::ZERO)
             );
         }
@@ -339,11 +348,11 @@ mod tests {
         for _ in 0..100 {
             now += DRAIN_INTERVAL;
             let taken = (0..100)
-                .take_while(|_| limiter.charge(now, &0, MIB, BOUNDS).is_ok())
+                .take_while(|_| limiter.charge(now, &0, MIB, MAX_WAIT, MAX_BACKLOG).is_ok())
                 .count();
             assert!(taken < 10, "{taken}");
-            assert_eq!(limiter.charge(now, &0, 700, BOUNDS), Ok(Duration::ZERO));
-            assert_ne!(limiter.charge(now, &0, 700, BOUNDS), Ok(Duration::ZERO));
+            assert_eq!(limiter.charge(now, &0, 700, MAX_WAIT, MAX_BACKLOG), Ok(Duration::ZERO));
+            assert_ne!(limiter.charge(now, &0, 700, MAX_WAIT, MAX_BACKLOG), Ok(Duration::ZERO));
         }
     }
 
@@ -372,9 +381,9 @@ mod tests {
             let (mut limiter, mut now) = (RateLimiter::new(min_rate), Duration::ZERO);
             for (key, cost, later, latency) in steps {
                 now += Duration::from_millis(later);
-                prop_assert!(limiter.charge(now, &key, cost, BOUNDS).unwrap_or_default() <= BOUNDS.0);
+                prop_assert!(limiter.charge(now, &key, cost, MAX_WAIT, MAX_BACKLOG).unwrap_or_default() <= MAX_WAIT);
                 limiter.record_latency(now, Duration::from_millis(latency), BASELINE);
-                prop_assert!(limiter.debts[&key].bytes <= BURST_BYTES + (BOUNDS.1 + 2 * MIB) as f64);
+                prop_assert!(limiter.debts[&key].bytes <= BURST_BYTES + (MAX_BACKLOG + 2 * MIB) as f64);
             }
             prop_assert_eq!(limiter.stats(now + Duration::from_secs(3600)).0, 0);
             prop_assert!(limiter.debts.is_empty());

@@ -98,7 +98,7 @@ impl StartupContext<'_> {
         listener: &TcpListener,
     ) -> Result<(), ConsensusError> {
         tokio::select! {
-            checked = verify_logs_with_peers(self.peers, self.config, (self.writer.engine(), logs)) => checked,
+            checked = verify_logs_with_peers(self.peers, self.config, self.writer.engine(), logs) => checked,
             () = reject_connections(listener, self.peers.clock()) => Ok(()),
         }
     }

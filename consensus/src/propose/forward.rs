@@ -202,7 +202,8 @@ impl Forwarder {
     /// Queues a write for the leader of `term`.
     pub(crate) fn send(
         &self,
-        (id, member): (NodeId, &Member),
+        id: NodeId,
+        member: &Member,
         term: u64,
         proposal: &Proposal,
     ) -> Result<ForwardHandle, EnqueueError> {

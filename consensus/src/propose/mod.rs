@@ -175,7 +175,7 @@ impl Proposer {
     async fn attempt(&self, waiter: &mut Waiter, target: &ProposalTarget, proposal: &Proposal) -> AttemptResult {
         match &target.server {
             TargetServer::Local => self.attempt_locally(waiter, target.term, proposal).await,
-            TargetServer::Remote(id, member) => match self.forwarder.send((*id, member), target.term, proposal) {
+            TargetServer::Remote(id, member) => match self.forwarder.send(*id, member, target.term, proposal) {
                 Ok(handle) => self.await_forwarded(waiter, target, handle).await,
                 Err(EnqueueError::QueueFull) => AttemptResult::Overloaded,
                 Err(EnqueueError::Rejected(reason)) => AttemptResult::Rejected(reason),

@@ -147,7 +147,8 @@ impl StartupGate {
 pub(crate) async fn verify_logs_with_peers(
     peers: &Peers,
     config: &NodeConfig,
-    (engine, logs): (&SharedEngine, &BTreeMap<GroupId, LogStore>),
+    engine: &SharedEngine,
+    logs: &BTreeMap<GroupId, LogStore>,
 ) -> Result<(), ConsensusError> {
     let applied = |id| {
         Ok::<_, ConsensusError>(AppliedState::decode(

@@ -55,7 +55,8 @@ pub fn read_log_end(engine: &SharedEngine, data_dir: &Path, group: GroupId) -> R
 pub fn force_single_voter(
     engine: &SharedEngine,
     group: GroupId,
-    (id, member): (NodeId, Member),
+    id: NodeId,
+    member: Member,
 ) -> Result<(), ConsensusError> {
     let machine = Machine::open(group, Arc::clone(engine))?;
     let end = visit_unapplied(engine, group, |entry, applied| {
@@ -140,7 +141,7 @@ mod tests {
         assert_eq!(voters(), [1, 2, 3].into());
         assert_eq!(machine().revision(), before);
         for _ in 0..2 {
-            force_single_voter(&engine, group, (2, Member::default())).unwrap();
+            force_single_voter(&engine, group, 2, Member::default()).unwrap();
             assert_eq!((voters(), machine().revision()), ([2].into(), before + 1));
             assert_eq!(
                 AppliedState::decode(machine().marker().unwrap()).unwrap().removed,

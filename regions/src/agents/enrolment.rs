@@ -259,8 +259,14 @@ async fn register_key_op(
         }
     }
     let expected = existing.as_ref().map(|old| old.revision);
-    let existing = existing.map(|old| (old.object, old.revision));
-    let new = agent_key(existing, cluster, Some(key_sha256.to_owned()), now);
+    let existing = existing.map(|old| old.object);
+    let new = agent_key(
+        existing,
+        expected.unwrap_or(0),
+        cluster,
+        Some(key_sha256.to_owned()),
+        now,
+    );
     Ok(Op::put(keys.key(cluster), &new, expected)?)
 }
 
@@ -369,7 +375,7 @@ mod tests {
         let (key, expected, existing) = read_agent_key().await;
         let put = Op::put(
             key,
-            &agent_key(Some((existing, expected)), "eu", None, START),
+            &agent_key(Some(existing), expected, "eu", None, START),
             Some(expected),
         )
         .unwrap();

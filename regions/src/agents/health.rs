@@ -446,7 +446,7 @@ mod tests {
     fn revoked_agent_is_offline_immediately_with_a_remedy() {
         let mut fixture = Fixture::new();
         let set_agent_key = |fixture: &mut Fixture, key: Option<&str>| {
-            let object = agent_key(None, "eu", key.map(str::to_owned), START);
+            let object = agent_key(None, 0, "eu", key.map(str::to_owned), START);
             fixture.put(AGENT_KEYS, &ObjectRef::cluster_scoped("eu"), &object);
         };
         // The session may outlast the revocation briefly.
@@ -537,13 +537,13 @@ mod tests {
             matches!(&plan.steps[..], [planned] if matches!(planned.step, Step::DeleteObservation(..)))
         };
         let (mut fixture, name) = (Fixture::new(), ObjectRef::cluster_scoped("eu"));
-        let first = agent_key(None, "eu", Some("a".into()), START);
+        let first = agent_key(None, 0, "eu", Some("a".into()), START);
         let revision = fixture.put(AGENT_KEYS, &name, &first);
         assert!(!clears(fixture.observed("eu", 1, &[])));
-        let revoked = agent_key(Some((first, revision)), "eu", None, START);
+        let revoked = agent_key(Some(first), revision, "eu", None, START);
         let revision = fixture.put(AGENT_KEYS, &name, &revoked);
         assert!(clears(&fixture));
-        let second = agent_key(Some((revoked, revision)), "eu", Some("b".into()), START);
+        let second = agent_key(Some(revoked), revision, "eu", Some("b".into()), START);
         fixture.put(AGENT_KEYS, &name, &second);
         assert!(clears(&fixture), "the observation is from before the revocation");
         assert!(!clears(fixture.observed("eu", 1, &[])));

@@ -178,12 +178,12 @@ impl Survivor {
     }
 
     async fn rewrite(&self, clock: &SharedClock, rng: &SharedRng) -> Result<Vec<String>, BoxError> {
-        let own = self.config.initial_members().remove_entry(&self.config.id);
+        let own = self.config.initial_members().remove(&self.config.id);
         let own = own.ok_or("the configuration has no [[member]] section for this server")?;
         let marker = self.config.data_dir.join(RECOVERY_MARKER);
         write_atomic(&marker, b"", FileMode::Umask)?;
         for group in GROUPS {
-            force_single_voter(&self.engine, group, own.clone())?;
+            force_single_voter(&self.engine, group, self.config.id, own.clone())?;
         }
         // The management group comes first, so that the changes below get unused revisions. The tenant group comes
         // last, because a fence may create a key space, whose clients have to list again too.

@@ -6,7 +6,7 @@ use crate::exchange::reader::{FrameReader, IncomingBody, RawReader};
 use crate::exchange::writer::{FrameWriter, SendOutcome};
 use crate::frame::Grammar;
 use crate::interface::{Body, TunnelIo, UpgradeOutcome, empty_body};
-use crate::stream::{RecvHalf, SendHalf};
+use crate::stream::{BiStream, RecvHalf, SendHalf};
 use bytes::BytesMut;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use http_body_util::BodyExt;
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 /// The response head may arrive before the body has been sent. A task then continues the upload until the response is
 /// dropped.
 pub(crate) async fn call<S: SendHalf, R: RecvHalf>(
-    (send, recv): (S, R),
+    (send, recv): BiStream<S, R>,
     peer: &str,
     head: BytesMut,
     body: Body,
@@ -68,7 +68,7 @@ async fn after_upload<R: RecvHalf>(
 
 /// Requests a protocol upgrade. Only the head is sent before the response arrives.
 pub(crate) async fn upgrade<S: SendHalf, R: RecvHalf>(
-    (send, recv): (S, R),
+    (send, recv): BiStream<S, R>,
     peer: &str,
     head: BytesMut,
 ) -> Result<UpgradeOutcome, TunnelError> {

@@ -7,7 +7,7 @@ use crate::exchange::splice::splice;
 use crate::exchange::writer::FrameWriter;
 use crate::frame::{Grammar, Kind};
 use crate::interface::{Body, TunnelIo, UpgradeOutcome, take_refusal};
-use crate::stream::{RecvHalf, SendHalf};
+use crate::stream::{BiStream, RecvHalf, SendHalf};
 use crate::wire::{self, DialHead, RequestHead, StoreHead};
 use hanse_runtime::clock::Clock;
 use http_body_util::BodyExt;
@@ -31,7 +31,7 @@ pub(crate) struct Exchange<S: SendHalf, R: RecvHalf> {
 
 /// Reads the head of an exchange. On failure, aborts both halves with the matching code.
 pub(crate) async fn accept<S: SendHalf, R: RecvHalf>(
-    (send, recv): (S, R),
+    (send, recv): BiStream<S, R>,
     peer: &str,
 ) -> Result<(Head, Exchange<S, R>), TunnelError> {
     // Once the response has been sent, the rest of the request body is not needed.
@@ -61,7 +61,7 @@ pub(crate) async fn read_head<S: SendHalf, R: RecvHalf>(
 }
 
 /// Rejects a stream without reading it.
-pub(crate) fn reject<S: SendHalf, R: RecvHalf>((mut send, mut recv): (S, R), code: Code) {
+pub(crate) fn reject<S: SendHalf, R: RecvHalf>((mut send, mut recv): BiStream<S, R>, code: Code) {
     send.reset(code);
     recv.stop(code);
 }

@@ -183,6 +183,9 @@ impl DeferredTarget {
     }
 }
 
+/// A client's certificate chain and its key.
+pub type ClientIdentity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+
 /// Builds a TLS client configuration from the trusted CAs and an optional client certificate and key.
 ///
 /// # Errors
@@ -191,7 +194,7 @@ impl DeferredTarget {
 pub fn client_tls(
     display_name: &str,
     authorities: Vec<CertificateDer<'static>>,
-    identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+    identity: Option<ClientIdentity>,
 ) -> Result<rustls::ClientConfig, AgentError> {
     let tls_error = |error: rustls::Error| AgentError::Tls {
         owner: display_name.to_owned(),

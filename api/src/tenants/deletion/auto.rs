@@ -125,19 +125,24 @@ pub fn stage(vci: &VirtualClusterInstance, config: &TenantConfig, now: Timestamp
 }
 
 /// Returns true if a change of a tenant cluster can make it be deleted sooner.
-pub fn hastens_deletion(old: (&ObjectMeta, &TenantConfig), new: (&ObjectMeta, &TenantConfig)) -> bool {
+pub fn hastens_deletion(
+    old: &ObjectMeta,
+    old_config: &TenantConfig,
+    new: &ObjectMeta,
+    new_config: &TenantConfig,
+) -> bool {
     let is_blocked =
-        |(meta, config): (&ObjectMeta, &TenantConfig)| protection(meta, config).is_some() || !config.errors.is_empty();
+        |meta: &ObjectMeta, config: &TenantConfig| protection(meta, config).is_some() || !config.errors.is_empty();
     // A limit counts even under protection, because it takes effect when another user lifts that.
-    let Some(after) = limit(new.0, new.1) else {
+    let Some(after) = limit(new, new_config) else {
         return false;
     };
     let is_new_filter = |(key, value): (&String, &String)| {
-        ACTIVITY_FILTERS.iter().any(|prefix| key.starts_with(prefix)) && old.0.annotations.get(key) != Some(value)
+        ACTIVITY_FILTERS.iter().any(|prefix| key.starts_with(prefix)) && old.annotations.get(key) != Some(value)
     };
-    limit(old.0, old.1).is_none_or(|before| after < before)
-        || (is_blocked(old) && !is_blocked(new))
-        || new.0.annotations.iter().any(is_new_filter)
+    limit(old, old_config).is_none_or(|before| after < before)
+        || (is_blocked(old, old_config) && !is_blocked(new, new_config))
+        || new.annotations.iter().any(is_new_filter)
 }
 
 /// Rounds up to a whole second, because that is what is stored.
@@ -253,7 +258,7 @@ mod tests {
         let shorter = (ANNOTATION_DELETE_AFTER, "60");
         let hastens = |old: &[(&str, &str)], new: &[(&str, &str)]| {
             let config = TenantConfig::default();
-            hastens_deletion((&tenant(old).metadata, &config), (&tenant(new).metadata, &config))
+            hastens_deletion(&tenant(old).metadata, &config, &tenant(new).metadata, &config)
         };
         assert!(hastens(&[], &[TWO_DAYS]));
         assert!(hastens(&[TWO_DAYS], &[shorter]));

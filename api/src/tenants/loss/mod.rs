@@ -251,7 +251,8 @@ impl Loss {
         &self,
         instance: &VirtualClusterInstance,
         operation: Operation<'_>,
-        (place, code): (&str, &str),
+        place: &str,
+        code: &str,
     ) -> ApiResult<()> {
         if self.is_empty() {
             return Ok(());

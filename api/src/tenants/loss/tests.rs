@@ -87,17 +87,17 @@ fn update_loses_the_machines_of_a_pool_that_is_removed_shrunk_or_changed() {
 fn code_confirms_one_operation_in_one_state() {
     let vci = VirtualClusterInstance::default();
     let loss = assess(&vci, Sleep, &claims(), &Workloads::default());
-    let refusal = Refusal::from_status(&loss.require_confirmation(&vci, Sleep, ("", "true")).unwrap_err()).unwrap();
+    let refusal = Refusal::from_status(&loss.require_confirmation(&vci, Sleep, "", "true").unwrap_err()).unwrap();
     assert_eq!(refusal.losses, ["1 machine: m1"]);
-    let code = ("", refusal.code.as_str());
-    loss.require_confirmation(&vci, Sleep, code).unwrap();
-    loss.require_confirmation(&vci, Update(&vci), code).unwrap_err();
+    let code = refusal.code.as_str();
+    loss.require_confirmation(&vci, Sleep, "", code).unwrap();
+    loss.require_confirmation(&vci, Update(&vci), "", code).unwrap_err();
 
     let (mut woken, mut larger) = (vci.clone(), loss.clone());
     woken.status.sleep.last_wake = Some(Box::default());
-    loss.require_confirmation(&woken, Sleep, code).unwrap_err();
+    loss.require_confirmation(&woken, Sleep, "", code).unwrap_err();
     larger.machines.push("m2".into());
-    larger.require_confirmation(&vci, Sleep, code).unwrap_err();
+    larger.require_confirmation(&vci, Sleep, "", code).unwrap_err();
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn code_of_an_idle_tenant_does_not_confirm_later_work() {
             jobs: jobs.iter().map(|job| (*job).to_owned()).collect(),
             ..Workloads::default()
         };
-        let refused = assess(&vci, Sleep, &claims(), &workloads).require_confirmation(&vci, Sleep, ("", ""));
+        let refused = assess(&vci, Sleep, &claims(), &workloads).require_confirmation(&vci, Sleep, "", "");
         Refusal::from_status(&refused.unwrap_err()).unwrap().code
     };
     let idle = code(&[], "web-1");

@@ -34,7 +34,7 @@ pub(super) async fn require(
     code: &str,
 ) -> ApiResult<bool> {
     let loss = Box::pin(context.inspector.loss(instance, operation)).await?;
-    loss.require_confirmation(instance, operation, (place, code))?;
+    loss.require_confirmation(instance, operation, place, code)?;
     Ok(!loss.is_empty())
 }
 

@@ -161,7 +161,8 @@ impl EtcdListener {
             (Some(acceptor), access_policy) => accept_tls(
                 plain,
                 acceptor,
-                (self.tls.and_then(|tls| tls.revoked), access_policy),
+                self.tls.and_then(|tls| tls.revoked),
+                access_policy,
                 clock,
             ),
         };

@@ -107,7 +107,8 @@ pub(super) fn accept_connections(listener: ListenSocket, clock: SharedClock) -> 
 pub(super) fn accept_tls(
     plain: BoxStream<'static, BoxedConnection>,
     acceptor: TlsAcceptor,
-    (revoked, policy): (Option<RevocationList>, AccessPolicy),
+    revoked: Option<RevocationList>,
+    policy: AccessPolicy,
     clock: SharedClock,
 ) -> BoxStream<'static, AcceptedClient> {
     let handshake = move |conn: BoxedConnection| {

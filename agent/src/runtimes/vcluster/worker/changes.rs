@@ -17,13 +17,19 @@ const PREPARE_INTERVAL: Duration = Duration::from_secs(12 * 3600);
 /// Time that helm has to apply the chart. It does not wait for pods.
 const HELM_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A tenant that should run, and the release that it needs.
+pub(super) struct Wanted<'a> {
+    pub(super) intent: &'a TenantIntent,
+    pub(super) target: &'a Rendered,
+}
+
 impl Worker<'_> {
     /// Makes `change`, unless the worker is backing off. `wanted` is set for a tenant that should run.
     pub(super) async fn try_change(
         &mut self,
         cluster: &Cluster<'_>,
         change: Change,
-        wanted: Option<(&TenantIntent, &Rendered)>,
+        wanted: Option<Wanted<'_>>,
     ) -> Next {
         if self
             .attempt
@@ -55,11 +61,11 @@ impl Worker<'_> {
         &mut self,
         cluster: &Cluster<'_>,
         change: &Change,
-        wanted: Option<(&TenantIntent, &Rendered)>,
+        wanted: Option<Wanted<'_>>,
     ) -> Result<(), Error> {
         match (change, wanted) {
-            (Change::Prepare, Some((intent, _))) => self.prepare(cluster, intent).await,
-            (Change::Apply, Some((intent, target))) => self.apply(cluster, intent, target).await,
+            (Change::Prepare, Some(Wanted { intent, .. })) => self.prepare(cluster, intent).await,
+            (Change::Apply, Some(Wanted { intent, target })) => self.apply(cluster, intent, target).await,
             // Only the plan of a tenant that should run contains these changes.
             (Change::Prepare | Change::Apply, None) => Ok(()),
             (Change::Hold(workload, is_held), _) => cluster.hold(workload, *is_held).await,

@@ -19,6 +19,7 @@ use crate::store::service::StoreGrant;
 use crate::store::vcluster_state::StateValues;
 use crate::tenant::Host;
 use crate::tenant::health::Origin;
+use changes::Wanted;
 use futures::future::OptionFuture;
 use futures::stream::{BoxStream, StreamExt};
 use hanse_api::fleet::intent::{ApplyResult, BackingStore, HelmIntent, TenantIntent};
@@ -378,7 +379,7 @@ impl<'a> Worker<'a> {
             Step::Change(change) => {
                 self.error = None;
                 self.report(Some(intent));
-                return Ok(self.try_change(cluster, change, Some((intent, target))).await);
+                return Ok(self.try_change(cluster, change, Some(Wanted { intent, target })).await);
             }
             Step::Serve(pod, address) => {
                 self.traffic.probe(intent, pod, address, Origin::Started)?;

@@ -35,7 +35,7 @@ pub(crate) async fn admit_auto_deletion(
         return Ok(());
     };
     let (before, after) = (TenantConfig::of(old), TenantConfig::of(new));
-    if !auto::hastens_deletion((&old.metadata, &before), (&new.metadata, &after)) {
+    if !auto::hastens_deletion(&old.metadata, &before, &new.metadata, &after) {
         return Ok(());
     }
     status

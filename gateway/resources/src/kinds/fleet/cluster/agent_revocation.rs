@@ -15,9 +15,12 @@ use serde_json::{Value, json};
 /// Returns the operation that invalidates the current agent key of `cluster` and all enrolment tokens issued so far.
 pub(crate) async fn revocation_op(backend: &Backend, cluster: &str) -> ApiResult<Op> {
     let keys = backend.objects.api::<AgentKey>();
-    let current = keys.get_opt(cluster).await?.map(|key| (key.object, key.revision));
-    let expected = current.as_ref().map(|(_, revision)| *revision);
-    let revoked = agent_key(current, cluster, None, backend.clock.wall());
+    let (current, expected) = keys
+        .get_opt(cluster)
+        .await?
+        .map(|key| (key.object, key.revision))
+        .unzip();
+    let revoked = agent_key(current, expected.unwrap_or(0), cluster, None, backend.clock.wall());
     Ok(Op::put(keys.key(cluster), &revoked, expected)?)
 }
 
