@@ -199,7 +199,7 @@ impl Runner {
     }
 
     fn release(&self, job: &AppJob) -> Result<Release, AppResult> {
-        check_policy(&job.identity).map_err(|reason| AppResult::failure("Forbidden", reason))?;
+        check_policy(&job.identity).map_err(|status| AppResult::failure("Forbidden", status.message))?;
         let target = match &job.tenant {
             Some(tenant) => self.host.targets.get(tenant).filter(|target| target.is_open()),
             None if self.has_cluster_api => self.host.cluster_access.get().map(|(_, target)| Arc::clone(target)),

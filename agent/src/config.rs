@@ -262,7 +262,7 @@ const PORTS_PER_TENANT: u16 = 3;
 impl Validate for AgentConfig {
     fn validate(&self, errors: &mut ConfigErrors) {
         if let Err(error) = check_subdomain(&self.cluster) {
-            errors.add("cluster", error);
+            errors.add("cluster", error.to_string());
         }
         errors.require(self.data_dir.is_absolute(), "data_dir", "must be an absolute path");
         let longest = Layout::new(&self.data_dir).socket("any").as_os_str().len();
@@ -279,7 +279,7 @@ impl Validate for AgentConfig {
         if !self.region.is_empty()
             && let Err(error) = check_label(&self.region)
         {
-            errors.add("region", error);
+            errors.add("region", error.to_string());
         }
         if let Some(kubernetes) = &self.kubernetes {
             kubernetes.validate(errors);
@@ -340,7 +340,7 @@ impl AgentConfig {
         for (n, server) in self.servers.iter().enumerate().take(MAX_SERVERS) {
             for (key, value) in [("name", &server.name), ("region", &server.region)] {
                 if let Err(error) = check_label(value) {
-                    errors.add(format!("server[{n}].{key}"), error);
+                    errors.add(format!("server[{n}].{key}"), error.to_string());
                 }
             }
             if !names.insert(&server.name) {

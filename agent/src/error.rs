@@ -1,5 +1,7 @@
 //! The agent's error types.
 
+use hanse_api::name::NameError;
+use hanse_api::tenants::kubernetes_version::VersionError;
 use hanse_runtime::pki::PkiError;
 use hanse_tunnel::TunnelError;
 use std::io;
@@ -50,7 +52,7 @@ pub enum AgentError {
         /// The version in the intent.
         requested: String,
         /// Reason why it is rejected.
-        reason: String,
+        reason: VersionError,
     },
     /// The agent has neither a certificate nor an enrolment token.
     #[error("this agent has no certificate at {cert} and enrolment_token_file is not set; create a token and set it")]
@@ -104,7 +106,7 @@ pub enum AgentError {
         /// The invalid ID.
         tenant: String,
         /// Reason why it is invalid.
-        reason: String,
+        reason: NameError,
     },
     /// All ports in the range are in use.
     #[error("no free port between {first} and {last}; widen `ports` in agent.toml")]

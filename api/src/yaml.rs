@@ -14,19 +14,24 @@ const MAX_MERGE_COPIES: u32 = 500_000;
 /// Maximum length of a parser's message, in characters.
 const MAX_MESSAGE_CHARS: usize = 200;
 
+/// Reason why the YAML of a user is rejected: its syntax, its size or its content.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidYaml(pub String);
+
 /// Parses the documents of `text`, without the empty ones. `max_bytes` limits both the text and, after aliases are
 /// expanded, the total size of its scalars. Scalars follow YAML 1.1, as they do in Kubernetes and Helm.
-pub(crate) fn parse(text: &str, max_bytes: usize) -> Result<Vec<Value>, String> {
+pub(crate) fn parse(text: &str, max_bytes: usize) -> Result<Vec<Value>, InvalidYaml> {
     parse_within(text, max_bytes, &mut { MAX_NODES })
 }
 
 /// Parses `text` like [`parse`], and takes its nodes from the budget `nodes`. A syntax error spends the whole budget.
-pub(crate) fn parse_within(text: &str, max_bytes: usize, nodes: &mut usize) -> Result<Vec<Value>, String> {
+pub(crate) fn parse_within(text: &str, max_bytes: usize, nodes: &mut usize) -> Result<Vec<Value>, InvalidYaml> {
     if text.is_empty() {
         return Ok(Vec::new());
     }
     if text.len() > max_bytes {
-        return Err(format!("must have at most {max_bytes} bytes"));
+        return Err(InvalidYaml(format!("must have at most {max_bytes} bytes")));
     }
     let available = std::mem::take(nodes);
     check_merges(text)?;
@@ -44,11 +49,13 @@ pub(crate) fn parse_within(text: &str, max_bytes: usize, nodes: &mut usize) -> R
     };
     let documents: Vec<Verbatim> = serde_saphyr::from_multiple_with_options(text, options).map_err(|error| {
         let message: String = error.to_string().chars().take(MAX_MESSAGE_CHARS).collect();
-        format!("not valid YAML, or too large once its aliases are expanded: {message}")
+        InvalidYaml(format!(
+            "not valid YAML, or too large once its aliases are expanded: {message}"
+        ))
     })?;
     *nodes = available.saturating_sub(documents.iter().map(|document| count_nodes(&document.0)).sum());
     let checked = documents.into_iter().map(|Verbatim(document)| {
-        check_shape(&document, MAX_DEPTH).map_err(|error| error.message)?;
+        check_shape(&document, MAX_DEPTH).map_err(|error| InvalidYaml(error.message))?;
         Ok(document)
     });
     checked.collect()
@@ -98,7 +105,7 @@ impl Cost {
 /// # Errors
 ///
 /// Returns a message for the user if merges are too large or nested too deeply.
-pub fn check_merges(text: &str) -> Result<(), String> {
+pub fn check_merges(text: &str) -> Result<(), InvalidYaml> {
     // With a tag, a merge key can be written with escapes.
     if !text.contains("<<") && !text.contains('!') {
         return Ok(());
@@ -128,7 +135,9 @@ pub fn check_merges(text: &str) -> Result<(), String> {
         anchors.insert(anchor, child);
         current.push(child);
         if current.copies > MAX_MERGE_COPIES {
-            return Err("its merge keys (<<) are too large or nested too deeply; write the mappings out".to_owned());
+            return Err(InvalidYaml(
+                "its merge keys (<<) are too large or nested too deeply; write the mappings out".to_owned(),
+            ));
         }
     }
     Ok(())
@@ -145,7 +154,7 @@ mod tests {
         for key in ["<<", "*k "] {
             let (list, open) = ("1,".repeat(1000), format!("{{{key}: ").repeat(50));
             let text = format!("k: &k <<\na: &a {{x: [{list}]}}\nb: {open}*a{}", "}".repeat(50));
-            assert!(parse(&text, 1 << 20).unwrap_err().contains("merge keys"), "{key}");
+            assert!(parse(&text, 1 << 20).unwrap_err().0.contains("merge keys"), "{key}");
         }
     }
 }

@@ -8,6 +8,7 @@ use crate::transport::peers::{Peers, TrafficClass};
 use crate::transport::tls::Tls;
 use crate::types::{ClusterMembership, GroupId, Member, NodeId};
 use hanse_meta::Timestamp;
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_state::Role;
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,7 +82,7 @@ impl ProbeResponse {
 }
 
 /// The response of each server, or the reason why there was none.
-pub type Probes = BTreeMap<NodeId, Result<ProbeResponse, String>>;
+pub type Probes = BTreeMap<NodeId, Result<ProbeResponse, BoxError>>;
 
 /// Sends probes with a server's credentials.
 #[derive(Debug)]
@@ -113,14 +114,12 @@ impl Prober {
         futures::future::join_all(calls).await.into_iter().collect()
     }
 
-    async fn request(&self, id: NodeId, member: &Member) -> Result<ProbeResponse, String> {
+    async fn request(&self, id: NodeId, member: &Member) -> Result<ProbeResponse, BoxError> {
         let (peers, clock) = (&self.0, self.0.clock());
-        let client = peers.client(id, member, TrafficClass::Control);
-        let mut client = client.map_err(|error| error.to_string())?;
+        let mut client = peers.client(id, member, TrafficClass::Control)?;
         let (sent_at, start) = (clock.wall(), clock.mono());
         let call = client.status(pb::StatusRequest {});
-        let reply = timeout(clock.as_ref(), peers.settings().status_timeout, call).await;
-        let reply = reply.map_err(|elapsed| elapsed.to_string())?;
+        let reply = timeout(clock.as_ref(), peers.settings().status_timeout, call).await?;
         let reply = reply.map_err(|status| root_cause(&status))?.into_inner();
         peers.learn_keys(&member.name, &reply);
         Ok(ProbeResponse::new(reply, sent_at, clock.mono().saturating_sub(start)))

@@ -173,11 +173,11 @@ async fn serve_connection(
         let serving = http2(lane_connection).serve_connection(TokioIo::new(stream), service);
         tokio::pin!(serving);
         tokio::select! {
-            result = cork.drive(serving.as_mut()) => return result,
+            result = cork.drive(serving.as_mut()) => return result.map_err(|e| e.to_string()),
             () = shutdown.cancelled() => serving.as_mut().graceful_shutdown(),
         }
         tokio::select! {
-            result = cork.drive(serving.as_mut()) => result,
+            result = cork.drive(serving.as_mut()) => result.map_err(|e| e.to_string()),
             () = &mut force_close => Ok(()),
         }
     } else {

@@ -116,7 +116,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Cork<S> {
     /// # Errors
     ///
     /// Returns the error message of the connection or of the underlying stream.
-    pub async fn drive<C, E>(&self, mut connection: Pin<&mut C>) -> Result<(), String>
+    pub async fn drive<C, E>(&self, mut connection: Pin<&mut C>) -> io::Result<()>
     where
         C: Future<Output = Result<(), E>>,
         E: std::fmt::Display,
@@ -124,7 +124,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Cork<S> {
         poll_fn(|context| {
             self.0.lock().written_since_yield = 0;
             if let Poll::Ready(result) = connection.as_mut().poll(context) {
-                return Poll::Ready(result.map_err(|error| error.to_string()));
+                return Poll::Ready(result.map_err(|error| io::Error::other(error.to_string())));
             }
             let mut state = self.0.lock();
             let buffered = state.buffer.len() - state.flushed;
@@ -136,7 +136,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Cork<S> {
                 return Poll::Pending;
             }
             match state.poll_drain(context) {
-                Poll::Ready(Err(error)) => Poll::Ready(Err(error.to_string())),
+                Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
                 Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
             }
         })

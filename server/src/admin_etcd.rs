@@ -17,6 +17,7 @@ use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::intent::KeyPair;
 use hanse_api::name::project_namespace;
 use hanse_etcd::{AccessPolicy, ClientAuthorizer, EtcdListener, ListenerSettings, ListenerTls};
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::pki::{self, Ca, LeafSpec, PkiError};
 use hanse_runtime::supervisor::{Supervisor, error_chain};
@@ -105,12 +106,12 @@ fn issue_endorsed(ca: &Ca, server_key: &str, identity: &Identity, now: Timestamp
 
 #[async_trait]
 impl ClientAuthorizer for TenantCertAuthorizer {
-    async fn authorize(&self, certificate: &CertificateDer<'_>) -> Result<Access, String> {
-        let identity = Identity::from_cert(certificate).map_err(|error| error.to_string())?;
+    async fn authorize(&self, certificate: &CertificateDer<'_>) -> Result<Access, BoxError> {
+        let identity = Identity::from_cert(certificate)?;
         let Identity::Operator { project, tenant } = &identity else {
-            return Err(format!("{identity} is not an operator certificate"));
+            return Err(format!("{identity} is not an operator certificate").into());
         };
-        if !is_endorsed(&self.server_key, &identity, certificate).map_err(|error| error.to_string())? {
+        if !is_endorsed(&self.server_key, &identity, certificate)? {
             return Err(
                 "the certificate was not issued for this server: run `hanse server etcd-cert` on its host".into(),
             );
@@ -126,9 +127,9 @@ impl ClientAuthorizer for TenantCertAuthorizer {
         let found = found.map_err(|error| error_chain(&error))?;
         let store = found.ok_or_else(|| format!("tenant cluster {project}/{tenant} has no store"))?;
         if predates(certificate, store.metadata.creation_timestamp)? {
-            return Err(format!(
-                "the certificate is older than tenant cluster {project}/{tenant}; issue a new one"
-            ));
+            return Err(
+                format!("the certificate is older than tenant cluster {project}/{tenant}; issue a new one").into(),
+            );
         }
         tracing::info!(project, tenant, "an administrator connected to a tenant's store");
         Ok(Access::tenant(store.object.spec.tenant))
@@ -236,10 +237,10 @@ mod tests {
         let authorizer = TenantCertAuthorizer { objects, server_key };
         for cert in forged {
             let error = authorizer.authorize(&der(&cert)).await.unwrap_err();
-            assert!(error.contains("not issued for this server"), "{error}");
+            assert!(error.to_string().contains("not issued for this server"), "{error}");
         }
         let error = authorizer.authorize(&der(&real.cert)).await.unwrap_err();
-        assert!(error.contains("has no store"), "{error}");
+        assert!(error.to_string().contains("has no store"), "{error}");
     }
 
     #[test]

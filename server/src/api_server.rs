@@ -26,8 +26,7 @@ impl ApiServer for LocalApiServer {
 
 #[async_trait]
 impl SharedSecrets for LocalApiServer {
-    async fn read(&self, name: &str) -> Result<Option<BTreeMap<String, String>>, String> {
-        let secret = self.0.read_secret(&SHARED_SECRETS, PLATFORM_NAMESPACE, name).await;
-        secret.map_err(|status| status.message)
+    async fn read(&self, name: &str) -> ApiResult<Option<BTreeMap<String, String>>> {
+        self.0.read_secret(&SHARED_SECRETS, PLATFORM_NAMESPACE, name).await
     }
 }

@@ -505,7 +505,7 @@ impl ServerConfig {
         if let Some(cluster) = &self.bootstrap.cluster {
             for (key, value) in [("name", &cluster.name), ("token_id", &cluster.token_id)] {
                 if let Err(reason) = hanse_api::name::check_label(value) {
-                    errors.add(format!("bootstrap.cluster.{key}"), reason);
+                    errors.add(format!("bootstrap.cluster.{key}"), reason.to_string());
                 }
             }
             let key = "bootstrap.cluster.token_sha256";

@@ -4,6 +4,7 @@ use crate::backup::online::LiveBackups;
 use crate::backup::storage::ServerStorage;
 use async_trait::async_trait;
 use hanse_api::kinds::PROJECT_SECRETS;
+use hanse_api::status::ApiResult;
 use hanse_gateway::{BackupScope, Gateway};
 use hanse_snapshots::{Files, MAX_CONCURRENT_SNAPSHOTS, Sources};
 use hanse_state::StoreError;
@@ -41,8 +42,7 @@ impl Sources for LocalSources {
             .await
     }
 
-    async fn project_secret(&self, namespace: &str, name: &str) -> Result<Option<BTreeMap<String, String>>, String> {
-        let secret = self.gateway.read_secret(&PROJECT_SECRETS, namespace, name).await;
-        secret.map_err(|status| status.message)
+    async fn project_secret(&self, namespace: &str, name: &str) -> ApiResult<Option<BTreeMap<String, String>>> {
+        self.gateway.read_secret(&PROJECT_SECRETS, namespace, name).await
     }
 }

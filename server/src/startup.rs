@@ -685,10 +685,8 @@ fn register_webhooks(manager: &mut Manager, context: &ProcessContext, gateway: G
     let unseal: Unseal = Box::new(move |stored| {
         let gateway = gateway.clone();
         Box::pin(async move {
-            let allowed = gateway.authorizer().authorize_webhook(&stored).await;
-            allowed
-                .and_then(|()| gateway.unseal(&WEBHOOKS, &stored))
-                .map_err(|status| status.message)
+            gateway.authorizer().authorize_webhook(&stored).await?;
+            gateway.unseal(&WEBHOOKS, &stored)
         })
     });
     let (guard, clock) = (context.outbound.clone(), Arc::clone(&context.clock));

@@ -16,7 +16,7 @@ use crate::settings::Settings;
 use crate::wire::{self, EnrolRequest, EnrolResponse};
 use bytes::Bytes;
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::pki;
+use hanse_runtime::{BoxError, pki};
 use std::fmt;
 use std::time::Duration;
 
@@ -329,9 +329,9 @@ pub(crate) async fn serve(
     let response = match decide(&request, events, nodes).await {
         Ok(response) => response,
         Err(rejection) => {
-            tracing::warn!(peer, reason = rejection, "an enrolment was refused");
+            tracing::warn!(peer, reason = %rejection, "an enrolment was refused");
             EnrolResponse {
-                refusal: rejection,
+                refusal: rejection.to_string(),
                 ..Default::default()
             }
         }
@@ -373,8 +373,8 @@ async fn decide(
     request: &EnrolRequest,
     events: &dyn ServerEvents,
     nodes: Option<&dyn NodeEnrolments>,
-) -> Result<EnrolResponse, String> {
-    let token = EnrolmentToken::parse(&request.token).map_err(|error| error.to_string())?;
+) -> Result<EnrolResponse, BoxError> {
+    let token = EnrolmentToken::parse(&request.token)?;
     if request.is_node {
         return Ok(decide_node(&token, &request.csr_pem, nodes).await);
     }

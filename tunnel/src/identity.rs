@@ -66,12 +66,12 @@ impl Identity {
         if role == "operator" {
             let (project, tenant) = name.split_once('/').ok_or_else(|| invalid("names no tenant cluster"))?;
             for part in [project, tenant] {
-                check_label(part).map_err(|reason| invalid(&reason))?;
+                check_label(part).map_err(|reason| invalid(&reason.to_string()))?;
             }
             let (project, tenant) = (project.to_owned(), tenant.to_owned());
             return Ok(Self::Operator { project, tenant });
         }
-        check_subdomain(name).map_err(|reason| invalid(&reason))?;
+        check_subdomain(name).map_err(|reason| invalid(&reason.to_string()))?;
         match role {
             "server" => Ok(Self::Server(name.to_owned())),
             "agent" => Ok(Self::Agent(name.to_owned())),

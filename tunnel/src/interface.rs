@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hanse_api::Timestamp;
+use hanse_runtime::BoxError;
 use hanse_runtime::pki::Ca;
 use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
@@ -318,15 +319,15 @@ pub trait ServerEvents: Send + Sync + 'static {
     /// # Errors
     ///
     /// Returns a message for the agent's operator if the enrolment is rejected.
-    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<EnrolledAgent, String>;
+    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<EnrolledAgent, BoxError>;
     /// Exchanges a new server's token and certificate signing request for a certificate. `newcomer` is the server's
     /// description of itself, which is opaque to the tunnel.
     ///
     /// # Errors
     ///
     /// Returns a message for the new server's operator if the enrolment is rejected.
-    async fn admit(&self, _token: &str, _csr_pem: &str, _newcomer: Bytes) -> Result<EnrolledServer, String> {
-        Err("this server does not accept joining servers".to_owned())
+    async fn admit(&self, _token: &str, _csr_pem: &str, _newcomer: Bytes) -> Result<EnrolledServer, BoxError> {
+        Err("this server does not accept joining servers".into())
     }
 }
 

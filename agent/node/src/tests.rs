@@ -5,6 +5,7 @@ use crate::{JoinOptions, NodeError, RunOptions, join, run};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::nodes::join::NodeBootstrap;
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::pki::{Ca, LeafSpec, sha256_hex};
@@ -57,7 +58,7 @@ impl ServerEvents for Server {
         panic!("unexpected store call")
     }
 
-    async fn enrol(&self, _token: &str, _csr_pem: &str) -> Result<EnrolledAgent, String> {
+    async fn enrol(&self, _token: &str, _csr_pem: &str) -> Result<EnrolledAgent, BoxError> {
         Err("not an agent's token".into())
     }
 }
@@ -97,7 +98,7 @@ impl NodeEnrolments for Server {
 
 #[async_trait]
 impl NodeEvents for Server {
-    async fn authorize(&self, _claim: &str, _key_sha256: &str) -> Result<Option<NodeGrant>, String> {
+    async fn authorize(&self, _claim: &str, _key_sha256: &str) -> Result<Option<NodeGrant>, BoxError> {
         Ok((!self.revoked.load(Ordering::SeqCst)).then(grant))
     }
 

@@ -48,7 +48,7 @@ impl HelmConfig {
             "must be an https://, http:// or oci:// URL, or the absolute path of a directory",
         );
         if let Err(error) = check_subdomain(&self.chart_name) {
-            errors.add("helm.chart_name", error);
+            errors.add("helm.chart_name", error.to_string());
         }
         errors.require(
             Version::parse(&self.chart_version).is_some(),

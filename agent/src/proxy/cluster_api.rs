@@ -19,7 +19,7 @@ use hanse_runtime::supervisor::{TaskKind, error_chain};
 use http::Uri;
 use kube::config::{AuthInfo, KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,13 +61,13 @@ async fn connect_and_reconcile(
     let client = loop {
         match connect(config, &owner, host).await {
             Ok((target, client)) => {
-                deferred.set(Ok(target));
+                deferred.set(target);
                 break client;
             }
             Err(error) => {
                 let reason = error_chain(&error);
                 tracing::warn!(error = reason, "the API of the connected cluster is not usable yet");
-                deferred.set(Err(reason));
+                deferred.set_unavailable(reason);
                 host.clock.sleep(backoff.next(host.rng.as_ref())).await;
             }
         }

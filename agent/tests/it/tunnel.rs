@@ -3,6 +3,7 @@
 use hanse_agent::{Agent, AgentConfig, AgentError, Deps};
 use hanse_api::fleet::intent::{AgentReport, Intent};
 use hanse_api::fleet::server_list::{ServerEndpoint, ServerList};
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::config::load;
 use hanse_runtime::cpu_isolation::CpuIsolation;
@@ -47,7 +48,7 @@ impl ServerEvents for FakeServer {
         http::Response::new(empty_body())
     }
 
-    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<EnrolledAgent, String> {
+    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<EnrolledAgent, BoxError> {
         self.recorded.lock().unwrap().enrolments.push(token.to_owned());
         if token.contains("used") {
             return Err("the token was used before; create another".into());

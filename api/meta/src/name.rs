@@ -5,24 +5,41 @@ pub const LABEL_MAX: usize = 63;
 /// Maximum length of a DNS subdomain (RFC 1123).
 pub const SUBDOMAIN_MAX: usize = 253;
 
+/// Reason why a name is invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NameError {
+    /// It has more than this number of bytes.
+    #[error("must be no more than {0} bytes")]
+    TooLong(usize),
+    /// It is not a DNS label.
+    #[error(
+        "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start \
+         and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is \
+         '[a-z0-9]([-a-z0-9]*[a-z0-9])?')"
+    )]
+    NotLabel,
+    /// It is not a DNS subdomain.
+    #[error(
+        "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must \
+         start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is \
+         '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')"
+    )]
+    NotSubdomain,
+}
+
 /// Checks that `name` is a DNS label.
 ///
 /// # Errors
 ///
 /// Returns the same message as Kubernetes, so that clients that match on it keep working.
-pub fn check_label(name: &str) -> Result<(), String> {
+pub fn check_label(name: &str) -> Result<(), NameError> {
     if name.len() > LABEL_MAX {
-        return Err(format!("must be no more than {LABEL_MAX} bytes"));
+        return Err(NameError::TooLong(LABEL_MAX));
     }
     if is_label(name) {
         return Ok(());
     }
-    Err(
-        "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start \
-         and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is \
-         '[a-z0-9]([-a-z0-9]*[a-z0-9])?')"
-            .to_owned(),
-    )
+    Err(NameError::NotLabel)
 }
 
 /// Checks that `name` is a DNS subdomain: labels joined by dots.
@@ -30,19 +47,14 @@ pub fn check_label(name: &str) -> Result<(), String> {
 /// # Errors
 ///
 /// Returns the same message as Kubernetes.
-pub fn check_subdomain(name: &str) -> Result<(), String> {
+pub fn check_subdomain(name: &str) -> Result<(), NameError> {
     if name.len() > SUBDOMAIN_MAX {
-        return Err(format!("must be no more than {SUBDOMAIN_MAX} bytes"));
+        return Err(NameError::TooLong(SUBDOMAIN_MAX));
     }
     if !name.is_empty() && name.split('.').all(is_label) {
         return Ok(());
     }
-    Err(
-        "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must \
-         start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is \
-         '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')"
-            .to_owned(),
-    )
+    Err(NameError::NotSubdomain)
 }
 
 fn is_label(text: &str) -> bool {

@@ -331,6 +331,11 @@ fn qualify(group: &str, resource: &str) -> String {
     }
 }
 
+/// Returns the error for a malformed request.
+pub fn bad_request(message: impl Into<String>) -> Box<Status> {
+    Box::new(Status::new(Reason::BadRequest, message))
+}
+
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)

@@ -153,7 +153,7 @@ fn mapping(text: &str, field: &str, check: &mut Checker<'_>, nodes: &mut usize) 
         Ok([]) => {}
         Ok([Value::Object(mapping)]) => return mapping.clone(),
         Ok(_) => check.require(false, field, "must be a single YAML mapping"),
-        Err(reason) => check.require(false, field, reason),
+        Err(reason) => check.require(false, field, &reason.0),
     }
     Map::new()
 }

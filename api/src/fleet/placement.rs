@@ -65,6 +65,11 @@ impl Rules {
     }
 }
 
+/// Reason why a tenant cluster cannot be placed, for the user.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct PlacementError(pub String);
+
 /// Returns the rules that the annotations of a project and a tenant cluster select. `lookup` finds a policy by name.
 ///
 /// The tenant's policy can only narrow the project's allowed regions, and cannot override its backing store. Each other
@@ -77,7 +82,7 @@ pub fn rules(
     project: &ObjectMeta,
     tenant: &ObjectMeta,
     lookup: impl Fn(&str) -> Option<PlacementPolicySpec>,
-) -> Result<Rules, String> {
+) -> Result<Rules, PlacementError> {
     let mut rules = Rules::default();
     let (mut is_enabled, mut seconds) = (true, DEFAULT_FAILOVER_AFTER_SECONDS);
     for (owner, meta) in [("project", project), ("tenant cluster", tenant)] {
@@ -85,18 +90,18 @@ pub fn rules(
             continue;
         };
         let policy = lookup(name).ok_or_else(|| {
-            format!(
+            PlacementError(format!(
                 "the PlacementPolicy {name:?} does not exist; create it, or change the {owner}'s annotation {}",
                 placement_policy::ANNOTATION_PLACEMENT_POLICY
-            )
+            ))
         })?;
         if !policy.allowed_regions.is_empty() {
             let mut allowed = policy.allowed_regions;
             allowed.retain(|region| rules.allows_region(region));
             if allowed.is_empty() {
-                return Err(format!(
+                return Err(PlacementError(format!(
                     "the PlacementPolicy {name:?} allows no region that the project's policy allows; choose another"
-                ));
+                )));
             }
             rules.allowed_regions = Some(allowed);
         }
@@ -260,12 +265,12 @@ pub struct PlacementRequest {
 /// # Errors
 ///
 /// Returns an explanation for the user if no cluster is eligible.
-pub fn choose<'a>(request: &PlacementRequest, candidates: &'a [Candidate]) -> Result<&'a Candidate, String> {
+pub fn choose<'a>(request: &PlacementRequest, candidates: &'a [Candidate]) -> Result<&'a Candidate, PlacementError> {
     matching(request, candidates)
         .into_iter()
         .filter(|c| c.problem().is_none())
         .min_by(|a, b| (a.preference, a.tenants, &a.cluster).cmp(&(b.preference, b.tenants, &b.cluster)))
-        .ok_or_else(|| explain(request, candidates))
+        .ok_or_else(|| PlacementError(explain(request, candidates)))
 }
 
 /// Returns the candidate named `cluster` if it can take the tenant.
@@ -273,17 +278,17 @@ pub fn choose<'a>(request: &PlacementRequest, candidates: &'a [Candidate]) -> Re
 /// # Errors
 ///
 /// Returns the reason why it cannot, with the remedy.
-pub fn check_target<'a>(cluster: &str, candidates: &'a [Candidate]) -> Result<&'a Candidate, String> {
+pub fn check_target<'a>(cluster: &str, candidates: &'a [Candidate]) -> Result<&'a Candidate, PlacementError> {
     let Some(target) = candidates.iter().find(|c| c.cluster == cluster) else {
-        return Err(format!(
+        return Err(PlacementError(format!(
             "no connected cluster is named {cluster:?}; choose one that `hanse status` lists"
-        ));
+        )));
     };
     match target.problem() {
         None => Ok(target),
-        Some((reason, remedy)) => Err(format!(
+        Some((reason, remedy)) => Err(PlacementError(format!(
             "cluster {cluster} does not fit: {reason}; {remedy}, or choose another cluster"
-        )),
+        ))),
     }
 }
 
@@ -351,7 +356,7 @@ mod tests {
         }
     }
 
-    fn rules_of(project: &str, tenant: &str) -> Result<Rules, String> {
+    fn rules_of(project: &str, tenant: &str) -> Result<Rules, PlacementError> {
         let meta = |name: &str| {
             let mut meta = ObjectMeta::default();
             let key = placement_policy::ANNOTATION_PLACEMENT_POLICY;
@@ -384,8 +389,8 @@ mod tests {
         let manual = rules_of("west", "manual").unwrap();
         assert!(manual.failover_after.is_none() && !manual.allows_region("ap"));
         assert_eq!(rules_of("manual", "east").unwrap().failover_after, None);
-        assert!(rules_of("west", "asia").unwrap_err().contains("allows no region"));
-        assert!(rules_of("gone", "west").unwrap_err().contains("does not exist"));
+        assert!(rules_of("west", "asia").unwrap_err().0.contains("allows no region"));
+        assert!(rules_of("gone", "west").unwrap_err().0.contains("does not exist"));
     }
 
     #[test]
@@ -395,10 +400,10 @@ mod tests {
         assert_eq!(choose(&PlacementRequest::default(), &all).unwrap().cluster, "us");
         all[1].draining = true;
         assert_eq!(choose(&PlacementRequest::default(), &all).unwrap().cluster, "eu");
-        assert!(check_target("us", &all).unwrap_err().contains("undrain"));
+        assert!(check_target("us", &all).unwrap_err().0.contains("undrain"));
         all[0].region_allowed = false;
-        assert!(check_target("eu", &all).unwrap_err().contains("allowedRegions"));
-        assert!(check_target("xx", &all).unwrap_err().contains("is named"));
+        assert!(check_target("eu", &all).unwrap_err().0.contains("allowedRegions"));
+        assert!(check_target("xx", &all).unwrap_err().0.contains("is named"));
     }
 
     #[test]
@@ -417,7 +422,7 @@ mod tests {
         let mut all = [candidate("eu", 0), candidate("us", 9)];
         all[0].has_version = false;
         assert_eq!(choose(&PlacementRequest::default(), &all).unwrap().cluster, "us");
-        let reason = choose(&PlacementRequest::default(), &all[..1]).unwrap_err();
+        let reason = choose(&PlacementRequest::default(), &all[..1]).unwrap_err().0;
         assert!(reason.contains("eu: it does not have the requested"), "{reason}");
     }
 
@@ -425,7 +430,7 @@ mod tests {
     fn agent_without_kubernetes_programs_gets_no_tenant() {
         let mut pod = candidate("eu", 0);
         pod.runs_tenants = false;
-        let reason = choose(&PlacementRequest::default(), &[pod]).unwrap_err();
+        let reason = choose(&PlacementRequest::default(), &[pod]).unwrap_err().0;
         assert!(reason.contains("no Kubernetes programs"), "{reason}");
     }
 
@@ -437,7 +442,7 @@ mod tests {
         us.unusable = true;
         let mut ap = candidate("ap", 0);
         ap.allowed = false;
-        let reason = choose(&PlacementRequest::default(), &[eu, us, ap]).unwrap_err();
+        let reason = choose(&PlacementRequest::default(), &[eu, us, ap]).unwrap_err().0;
         for part in ["eu: its agent is not connected", "us: closed", "ap: not allowed"] {
             assert!(reason.contains(part), "{reason}");
         }
@@ -450,12 +455,12 @@ mod tests {
                 && !only_revoked(&PlacementRequest::default(), &both)
         );
         assert!(!only_revoked(&PlacementRequest::default(), &[]));
-        let reason = choose(&PlacementRequest::default(), &both[..1]).unwrap_err();
+        let reason = choose(&PlacementRequest::default(), &both[..1]).unwrap_err().0;
         assert!(reason.contains("eu: its agent was revoked"), "{reason}");
         let unknown = PlacementRequest {
             region: Some("xx".into()),
             cluster: None,
         };
-        assert!(choose(&unknown, &[]).unwrap_err().contains("region \"xx\""));
+        assert!(choose(&unknown, &[]).unwrap_err().0.contains("region \"xx\""));
     }
 }

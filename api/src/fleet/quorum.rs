@@ -2,6 +2,11 @@
 
 use super::{MemberRole, Server};
 
+/// Reason why the loss of a region would end the quorum, with the remedies.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct QuorumAtRisk(pub String);
+
 /// Checks that a majority of the voters is online outside `region` and the regions in `also_lost`.
 ///
 /// `servers` must have their live status. `also_lost` lists the regions that are drained or under a drill, whose
@@ -10,7 +15,7 @@ use super::{MemberRole, Server};
 /// # Errors
 ///
 /// Returns the reason and the remedy if the remaining voters are not a majority.
-pub fn check_region_loss(region: &str, servers: &[Server], also_lost: &[String]) -> Result<(), String> {
+pub fn check_region_loss(region: &str, servers: &[Server], also_lost: &[String]) -> Result<(), QuorumAtRisk> {
     let voters = || servers.iter().filter(|server| server.status.role == MemberRole::Voter);
     let total = voters().count();
     let needed = total / 2 + 1;
@@ -32,10 +37,10 @@ pub fn check_region_loss(region: &str, servers: &[Server], also_lost: &[String])
         return Ok(());
     }
     remedies.push("add voting servers in other regions with `hanse server join`".to_owned());
-    Err(format!(
+    Err(QuorumAtRisk(format!(
         "without region {region}, {remaining} of {total} voters would be available, and a quorum needs {needed}: {}",
         remedies.join(", or ")
-    ))
+    )))
 }
 
 #[cfg(test)]
@@ -79,7 +84,7 @@ mod tests {
             let also_lost: Vec<String> = also_lost.iter().map(|name| (*name).to_owned()).collect();
             match (check_region_loss("us", &parsed, &also_lost), expected) {
                 (Ok(()), None) => {}
-                (Err(reason), Some(expected)) => assert!(reason.contains(expected), "{servers}: {reason}"),
+                (Err(reason), Some(expected)) => assert!(reason.0.contains(expected), "{servers}: {reason}"),
                 (result, _) => panic!("{servers}: {result:?}"),
             }
         }

@@ -53,14 +53,14 @@ impl Findings {
 
     pub(crate) fn dns_label(&mut self, field: &str, name: &str) {
         if let Err(problem) = check_label(name) {
-            self.invalid(field, name, &problem);
+            self.invalid(field, name, &problem.to_string());
         }
     }
 
     /// Checks the name of an object, unless it is empty.
     pub(crate) fn reference(&mut self, field: &str, name: &str) {
         if let Some(problem) = check_subdomain(name).err().filter(|_| !name.is_empty()) {
-            self.invalid(field, name, &problem);
+            self.invalid(field, name, &problem.to_string());
         }
     }
 

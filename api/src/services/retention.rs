@@ -7,23 +7,7 @@ use std::cmp::Reverse;
 use std::fmt;
 use std::time::Duration;
 
-/// Reason why a schedule is invalid.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ScheduleError {
-    /// The cron expression is invalid or never fires.
-    Expression(String),
-    /// The time zone is unknown.
-    Zone(String),
-}
-
-impl fmt::Display for ScheduleError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::Expression(message) | Self::Zone(message)) = self;
-        f.write_str(message)
-    }
-}
-
-impl std::error::Error for ScheduleError {}
+pub use cron::ScheduleError;
 
 /// A valid cron expression with its time zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,8 +23,8 @@ impl Schedule {
     ///
     /// Returns an error if either is invalid.
     pub fn parse(expression: &str, zone: Option<&str>) -> Result<Self, ScheduleError> {
-        let zone = cron::parse_zone(zone).map_err(ScheduleError::Zone)?;
-        cron::validate(expression, &zone).map_err(ScheduleError::Expression)?;
+        let zone = cron::parse_zone(zone)?;
+        cron::validate(expression, &zone)?;
         let expression = expression.to_owned();
         Ok(Self { expression, zone })
     }

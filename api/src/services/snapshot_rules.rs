@@ -10,7 +10,7 @@ use crate::kinds::SNAPSHOTS;
 use crate::meta::ObjectMeta;
 use crate::name::{SUBDOMAIN_MAX, check_label};
 use crate::status::Cause;
-use crate::tenants::kubernetes_version::Version;
+use crate::tenants::kubernetes_version::{Version, VersionError};
 use crate::tenants::virtual_cluster_instance::definition;
 use crate::tenants::{VciSpec, VirtualClusterInstance};
 use crate::time::Timestamp;
@@ -152,22 +152,24 @@ pub fn is_restorable(snapshot: &Snapshot) -> bool {
 /// # Errors
 ///
 /// Returns the problem and its remedy.
-pub fn check_version(written: &str, running: &str) -> Result<(), String> {
+pub fn check_version(written: &str, running: &str) -> Result<(), VersionError> {
     let parse = |text: &str| Version::parse(text).or_else(|| Version::parse(&format!("{text}.0")));
     let (Some(old), Some(new)) = (parse(written), parse(running)) else {
-        return Err("the Kubernetes version is not known yet; wait until the tenant cluster has started".to_owned());
+        return Err(VersionError(
+            "the Kubernetes version is not known yet; wait until the tenant cluster has started".to_owned(),
+        ));
     };
     if (old.major, old.minor) > (new.major, new.minor) {
-        return Err(format!(
+        return Err(VersionError(format!(
             "the snapshot is from Kubernetes {written}, which is newer than the tenant cluster's {running}; upgrade \
              the tenant cluster first"
-        ));
+        )));
     }
     if old.major != new.major || new.minor - old.minor > 1 {
-        return Err(format!(
+        return Err(VersionError(format!(
             "the snapshot is from Kubernetes {written}, more than one minor version before the tenant cluster's \
              {running}; use a later snapshot, or clone this one with --into"
-        ));
+        )));
     }
     Ok(())
 }

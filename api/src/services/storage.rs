@@ -36,6 +36,11 @@ pub enum Service {
     Azure,
 }
 
+/// The rule that a bucket URL violates. It never repeats the URL, which may contain credentials.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidUrl(pub String);
+
 /// A location in object storage. It never contains credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketUrl {
@@ -59,9 +64,9 @@ impl BucketUrl {
     /// # Errors
     ///
     /// Returns what is wrong. The message never repeats the URL, in which a user may have put a secret.
-    pub fn parse(url: &str) -> Result<Self, String> {
+    pub fn parse(url: &str) -> Result<Self, InvalidUrl> {
         if url.len() > MAX_LENGTH {
-            return Err(format!("must have at most {MAX_LENGTH} characters"));
+            return Err(InvalidUrl(format!("must have at most {MAX_LENGTH} characters")));
         }
         let (base, query) = url.split_once('?').unwrap_or((url, ""));
         let (service, account, path) = match base.split_once("://") {
@@ -69,13 +74,15 @@ impl BucketUrl {
             Some(("gs", path)) => (Service::Gcs, "", path),
             Some(("https", rest)) => match rest.split_once(".blob.core.windows.net/") {
                 Some((account, path)) if consists_of(account, "") => (Service::Azure, account, path),
-                _ => return Err(FORMS.into()),
+                _ => return Err(InvalidUrl(FORMS.into())),
             },
-            _ => return Err(FORMS.into()),
+            _ => return Err(InvalidUrl(FORMS.into())),
         };
         let path = path.trim_end_matches('/');
         if !is_valid_path(path) {
-            return Err("must name a bucket and an optional prefix of letters, digits, '.', '_', '-' and '/'".into());
+            return Err(InvalidUrl(
+                "must name a bucket and an optional prefix of letters, digits, '.', '_', '-' and '/'".into(),
+            ));
         }
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
         let mut parsed = Self {
@@ -88,7 +95,8 @@ impl BucketUrl {
         };
         query
             .split_terminator('&')
-            .try_for_each(|parameter| parsed.set(parameter))?;
+            .try_for_each(|parameter| parsed.set(parameter))
+            .map_err(|rule| InvalidUrl(rule.into()))?;
         Ok(parsed)
     }
 
@@ -157,7 +165,7 @@ mod tests {
             "https://example.com/a.blob.core.windows.net/c",
             "https://a.blob.core.windows.net/c?sig=hunter2",
         ] {
-            assert!(!BucketUrl::parse(invalid).expect_err(invalid).contains("hunter2"));
+            assert!(!BucketUrl::parse(invalid).expect_err(invalid).0.contains("hunter2"));
         }
     }
 }

@@ -191,7 +191,7 @@ impl TenantConfig {
 }
 
 fn parse_values(definition: &Definition) -> Result<Value, String> {
-    let mut documents = yaml::parse(&definition.helm_release.values, MAX_VALUES_BYTES)?;
+    let mut documents = yaml::parse(&definition.helm_release.values, MAX_VALUES_BYTES).map_err(|error| error.0)?;
     match documents.pop() {
         None => Ok(Value::Null),
         Some(values) if values.is_object() && documents.is_empty() => Ok(values),

@@ -80,6 +80,11 @@ impl Selector {
     }
 }
 
+/// Reason why a tenant cluster cannot use a Kubernetes version, or data that it wrote.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct VersionError(pub String);
+
 /// Returns the version that a tenant cluster should run if `requested` is asked for.
 ///
 /// That is `running` if it satisfies the request, and otherwise the newest of the `available` versions that does. An
@@ -89,10 +94,10 @@ impl Selector {
 ///
 /// Returns the reason, with the available versions, if the request is malformed, unavailable, a downgrade, or skips a
 /// minor version.
-pub fn choose(requested: &str, running: Option<Version>, available: &[Version]) -> Result<Version, String> {
+pub fn choose(requested: &str, running: Option<Version>, available: &[Version]) -> Result<Version, VersionError> {
     let reject = |problem: String| match available {
-        [] => problem,
-        _ => format!("{problem} (available versions: {})", join(available)),
+        [] => VersionError(problem),
+        _ => VersionError(format!("{problem} (available versions: {})", join(available))),
     };
     let selector = Selector::parse(requested).ok_or_else(|| reject(MALFORMED.to_owned()))?;
     if let Some(running) = running.filter(|running| selector.matches(*running)) {
@@ -213,7 +218,7 @@ mod tests {
         ] {
             match (choose(requested, Version::parse(running), &available), expected) {
                 (Ok(chosen), Ok(expected)) => assert_eq!(chosen, version(expected), "{running} to {requested}"),
-                (Err(reason), Err(expected)) => {
+                (Err(VersionError(reason)), Err(expected)) => {
                     assert!(reason.contains(expected), "{reason}");
                     assert!(reason.ends_with("1.35.0, 1.34.5, 1.34.3, 1.33.4)"), "{reason}");
                 }

@@ -238,7 +238,7 @@ fn check_metadata(definition: &Definition) -> Result<(), String> {
 }
 
 fn check_objects(objects: &str, namespace: &str) -> Result<(), String> {
-    for Manifest { id, body } in parse_manifests(objects)? {
+    for Manifest { id, body } in parse_manifests(objects).map_err(|error| error.0)? {
         let named = body["metadata"]["namespace"].as_str().unwrap_or_default();
         if !named.is_empty() && named != namespace {
             return Err(format!("{id} is in another namespace; remove its metadata.namespace"));

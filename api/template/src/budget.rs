@@ -1,7 +1,18 @@
 //! The limits of a render, and the budget that bounds its time and memory.
 
-/// The result of a step of a render. The error is a message for the user. Only `fail` and `required` put values in it.
-pub(crate) type Result<T> = std::result::Result<T, String>;
+/// The result of a step of a render.
+pub(crate) type Result<T> = std::result::Result<T, RenderError>;
+
+/// The failure of a step of a render, as a message for the user. Only `fail` and `required` put values in it.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct RenderError(pub(crate) String);
+
+impl<T: Into<String>> From<T> for RenderError {
+    fn from(message: T) -> Self {
+        Self(message.into())
+    }
+}
 
 /// Maximum size in bytes of any string, and of all rendered texts of a definition together.
 pub(crate) const MAX_TEXT_BYTES: usize = 512 * 1024;
@@ -37,7 +48,7 @@ impl Budget {
 /// Fails if a string of `bytes` bytes would be too long.
 pub(crate) fn check_size(bytes: usize) -> Result<()> {
     if bytes > MAX_TEXT_BYTES {
-        return Err(format!("the text is longer than {} KiB", MAX_TEXT_BYTES / 1024));
+        return Err(format!("the text is longer than {} KiB", MAX_TEXT_BYTES / 1024).into());
     }
     Ok(())
 }
@@ -52,7 +63,7 @@ pub(crate) fn push(out: &mut String, more: &str) -> Result<()> {
 /// Returns the depth of the children of a value at `depth`.
 pub(crate) fn descend(depth: usize) -> Result<usize> {
     if depth >= MAX_VALUE_DEPTH {
-        return Err(format!("a value is nested more than {MAX_VALUE_DEPTH} levels deep"));
+        return Err(format!("a value is nested more than {MAX_VALUE_DEPTH} levels deep").into());
     }
     Ok(depth + 1)
 }

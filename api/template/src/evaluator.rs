@@ -22,7 +22,7 @@ pub(crate) fn run(cx: &mut Context, program: &Program, data: &Value) -> Result<T
     };
     match evaluator.list(&program.root, data) {
         Ok(_) => Ok(evaluator.output.into_text()),
-        Err(error) => Err(format!("line {}: {error}", evaluator.line)),
+        Err(error) => Err(format!("line {}: {error}", evaluator.line).into()),
     }
 }
 
@@ -64,9 +64,7 @@ impl<'a> Evaluator<'a, '_> {
     fn enter(&mut self) -> Result<()> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
-            return Err(format!(
-                "blocks and template calls are nested more than {MAX_DEPTH} levels deep"
-            ));
+            return Err(format!("blocks and template calls are nested more than {MAX_DEPTH} levels deep").into());
         }
         self.cx.budget.charge(STEP)
     }
@@ -175,7 +173,7 @@ impl<'a> Evaluator<'a, '_> {
         self.cx.budget.charge(4 * self.variables.len())?;
         match self.variables.iter_mut().rev().find(|entry| entry.0 == name.as_str()) {
             Some(entry) => Ok(&mut entry.1),
-            None => Err(format!("variable {name} is not defined")),
+            None => Err(format!("variable {name} is not defined").into()),
         }
     }
 
@@ -216,7 +214,7 @@ impl<'a> Evaluator<'a, '_> {
         match (name, values.as_slice()) {
             ("and" | "or", [.., last]) => Ok(last.clone()),
             ("include", [template, data]) => self.include(template, data),
-            ("and" | "or" | "include", _) => Err(format!("{name}: wrong number of arguments: {}", values.len())),
+            ("and" | "or" | "include", _) => Err(format!("{name}: wrong number of arguments: {}", values.len()).into()),
             _ => functions::call(self.cx, name, &values),
         }
     }

@@ -38,7 +38,7 @@ pub(crate) fn is_below(variable: &str, path: &str) -> bool {
 /// Parses the values into a dictionary of untrusted strings.
 pub(crate) fn parse(cx: &mut Context, text: &str, scalars: Scalars) -> Result<Value> {
     if text.len() > MAX_PARAMETERS_BYTES {
-        return Err(format!("must have at most {} KiB", MAX_PARAMETERS_BYTES / 1024));
+        return Err(format!("must have at most {} KiB", MAX_PARAMETERS_BYTES / 1024).into());
     }
     cx.saw_untrusted = true;
     let map = match yaml::parse(cx, text, scalars)? {
@@ -47,7 +47,7 @@ pub(crate) fn parse(cx: &mut Context, text: &str, scalars: Scalars) -> Result<Va
         _ => return Err("must be a YAML mapping from parameter names to values".into()),
     };
     if cx.get(&map, BUILT_INS)?.is_some() {
-        return Err(format!("must not set {BUILT_INS}, which holds the built-in values"));
+        return Err(format!("must not set {BUILT_INS}, which holds the built-in values").into());
     }
     Ok(map)
 }
@@ -64,7 +64,7 @@ pub(crate) fn resolve<'a>(
         causes: Vec::new(),
     };
     let collected = parse(cx, text, Scalars::Verbatim).and_then(|map| given.collect(cx, "", &map));
-    collected.map_err(|message| vec![Cause::invalid(FIELD, message)])?;
+    collected.map_err(|error| vec![Cause::invalid(FIELD, error.0)])?;
     let mut arguments = Vec::new();
     for parameter in parameters {
         let field = field_of(&parameter.variable);
@@ -88,7 +88,7 @@ pub(crate) fn resolve<'a>(
                 value,
                 is_set: !text.is_empty(),
             }),
-            Err(message) => given.causes.push(Cause::invalid(field, message)),
+            Err(error) => given.causes.push(Cause::invalid(field, error.0)),
         }
     }
     if given.causes.is_empty() {
@@ -154,8 +154,8 @@ pub(crate) fn convert(cx: &mut Context, parameter: &Parameter, text: &str) -> Re
         "number" if text.is_empty() => Ok(Value::Nil),
         "number" => match (text.parse::<i64>(), parameter.min, parameter.max) {
             (Err(_), _, _) => Err("must be a whole number".into()),
-            (Ok(number), Some(min), _) if number < min => Err(format!("must be at least {min}")),
-            (Ok(number), _, Some(max)) if number > max => Err(format!("must be at most {max}")),
+            (Ok(number), Some(min), _) if number < min => Err(format!("must be at least {min}").into()),
+            (Ok(number), _, Some(max)) if number > max => Err(format!("must be at most {max}").into()),
             (Ok(number), _, _) => Ok(Value::Int(number)),
         },
         // The template's author wrote its options and defaults.
@@ -173,18 +173,15 @@ fn check_rules(cx: &mut Context, parameter: &Parameter, text: &str) -> Result<()
     };
     if parameter.validation.is_empty() && !parameter.options.is_empty() {
         return Err(match parameter.kind.as_str() {
-            "password" => "must be one of the options".to_owned(),
-            _ => format!("must be one of {}", parameter.options.join(", ")),
+            "password" => "must be one of the options".into(),
+            _ => format!("must be one of {}", parameter.options.join(", ")).into(),
         });
     }
     if !parameter.validation.is_empty() && !is_match(&parameter.validation)? {
-        return Err(format!("must match the regular expression {}", parameter.validation));
+        return Err(format!("must match the regular expression {}", parameter.validation).into());
     }
     if !parameter.invalidation.is_empty() && is_match(&parameter.invalidation)? {
-        return Err(format!(
-            "must not match the regular expression {}",
-            parameter.invalidation
-        ));
+        return Err(format!("must not match the regular expression {}", parameter.invalidation).into());
     }
     Ok(())
 }

@@ -48,9 +48,7 @@ impl Patterns {
 
 fn compile(budget: &mut Budget, source: &str) -> Result<Pattern> {
     if source.len() > MAX_PATTERN_BYTES {
-        return Err(format!(
-            "the regular expression is longer than {MAX_PATTERN_BYTES} bytes"
-        ));
+        return Err(format!("the regular expression is longer than {MAX_PATTERN_BYTES} bytes").into());
     }
     let source = with_ascii_classes(source);
     let sets_flag_i = |group: &str| group.chars().take_while(char::is_ascii_alphabetic).any(|c| c == 'i');
@@ -71,7 +69,7 @@ fn compile(budget: &mut Budget, source: &str) -> Result<Pattern> {
                 // The other lines repeat the expression, which may contain a password.
                 let message = error.to_string();
                 let reason = message.lines().last().unwrap_or_default().trim_start_matches("error: ");
-                return Err(format!("invalid regular expression: {reason}"));
+                return Err(format!("invalid regular expression: {reason}").into());
             }
         }
     }

@@ -28,14 +28,11 @@ pub(crate) fn has_actions(source: &str) -> bool {
 impl Program {
     pub(crate) fn parse(source: &str) -> Result<Self> {
         if source.len() > MAX_SOURCE_BYTES {
-            return Err(format!(
-                "a text with actions may have at most {} KiB",
-                MAX_SOURCE_BYTES / 1024
-            ));
+            return Err(format!("a text with actions may have at most {} KiB", MAX_SOURCE_BYTES / 1024).into());
         }
         let continues = |after: &&str| after.trim_start().starts_with("if") || after.trim_start().starts_with("with");
         if source.split("else").skip(1).filter(continues).count() > MAX_ELSE_CHAINS {
-            return Err(format!("a text may have at most {MAX_ELSE_CHAINS} `else if` branches"));
+            return Err(format!("a text may have at most {MAX_ELSE_CHAINS} `else if` branches").into());
         }
         let source = keep_space_after_comments(source);
         // The parser accepts a missing `end`, and stops silently at a surplus one. In both cases an action that is
@@ -70,7 +67,7 @@ impl Program {
         let mut templates = BTreeMap::new();
         for definition in definitions {
             if templates.insert(definition.name.to_string(), definition.body).is_some() {
-                return Err(format!("line {}: the template is already defined", definition.pos.line));
+                return Err(format!("line {}: the template is already defined", definition.pos.line).into());
             }
         }
         Ok(Self { root, templates })
@@ -112,7 +109,7 @@ impl<'a> Checker<'a> {
                 Node::Template(call) => {
                     self.line = call.pos.line;
                     if !self.program.templates.contains_key(short(&call.name)?) {
-                        return Err(format!("template {:?} is not defined", call.name.as_str()));
+                        return Err(format!("template {:?} is not defined", call.name.as_str()).into());
                     }
                     call.pipe.iter().try_for_each(|pipe| self.pipeline(pipe))?;
                 }
@@ -152,7 +149,7 @@ impl<'a> Checker<'a> {
             }
         }
         if self.variables.len() > MAX_VARIABLES {
-            return Err(format!("there are more than {MAX_VARIABLES} variables"));
+            return Err(format!("there are more than {MAX_VARIABLES} variables").into());
         }
         Ok(())
     }
@@ -169,7 +166,7 @@ impl<'a> Checker<'a> {
 
     fn variable(&self, name: &'a SmolStr) -> Result<()> {
         if !self.variables.contains(&short(name)?) {
-            return Err(format!("variable {name} is not defined"));
+            return Err(format!("variable {name} is not defined").into());
         }
         Ok(())
     }
@@ -177,7 +174,7 @@ impl<'a> Checker<'a> {
 
 fn short(name: &SmolStr) -> Result<&str> {
     if name.len() > MAX_NAME_BYTES {
-        return Err(format!("a name is longer than {MAX_NAME_BYTES} bytes"));
+        return Err(format!("a name is longer than {MAX_NAME_BYTES} bytes").into());
     }
     Ok(name.as_str())
 }

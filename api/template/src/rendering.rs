@@ -1,6 +1,6 @@
 //! Renders a definition for a tenant cluster, or one text for a preview.
 
-use crate::budget::{Result, check_size};
+use crate::budget::{RenderError, Result, check_size};
 use crate::definition::{Source, for_each_source};
 use crate::error::{MAX_CAUSES, PARAMETER_ERROR, RENDER_ERROR, TemplateError};
 use crate::evaluator;
@@ -127,7 +127,7 @@ fn injection(field: String, path: &str) -> TemplateError {
 }
 
 fn check_yaml(cx: &mut Context, text: &Text) -> Result<bool> {
-    yaml::keeps_structure(&mut cx.budget, text).map_err(|error| format!("in the rendered text: {error}"))
+    yaml::keeps_structure(&mut cx.budget, text).map_err(|error| format!("in the rendered text: {error}").into())
 }
 
 /// Returns true if `text` means nothing to YAML or to Helm's `tpl`, and is neither a wildcard nor a parent directory.
@@ -186,7 +186,7 @@ impl Renderer<'_> {
         match self.try_render(source.text, source.is_yaml) {
             Ok(None) => Ok(()),
             Ok(Some(field)) => Err(injection(field, source.path)),
-            Err(message) => Err(self.error([(source.path, message.as_str())])),
+            Err(RenderError(message)) => Err(self.error([(source.path, message.as_str())])),
         }
     }
 
@@ -364,9 +364,10 @@ pub(crate) fn render_values(
 /// of the result, and for `spec.values` if rendering fails, exceeds a limit or does not give YAML.
 pub fn preview(source: &str, parameters: &str, built_ins: BuiltIns<'_>) -> std::result::Result<String, TemplateError> {
     let mut cx = Context::new();
-    let values = parameters::parse(&mut cx, parameters, Scalars::Typed)
-        .map_err(|message| TemplateError::new(PARAMETER_ERROR, vec![Cause::invalid(parameters::FIELD, message)]))?;
-    let failed = |message: String| TemplateError::new(RENDER_ERROR, vec![Cause::invalid("spec.values", message)]);
+    let values = parameters::parse(&mut cx, parameters, Scalars::Typed).map_err(|RenderError(message)| {
+        TemplateError::new(PARAMETER_ERROR, vec![Cause::invalid(parameters::FIELD, message)])
+    })?;
+    let failed = |RenderError(message)| TemplateError::new(RENDER_ERROR, vec![Cause::invalid("spec.values", message)]);
     let program = Program::parse(source).map_err(failed)?;
     let data = built_ins.data(&mut cx, values).map_err(failed)?;
     let output = evaluator::run(&mut cx, &program, &data).map_err(failed)?;

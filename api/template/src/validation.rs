@@ -1,6 +1,6 @@
 //! Validates a template when it is written.
 
-use crate::budget::{Budget, RENDER_BUDGET};
+use crate::budget::{Budget, RENDER_BUDGET, RenderError};
 use crate::definition::{Source, for_each_source};
 use crate::error::{MAX_CAUSES, bounded};
 use crate::parameters::{BUILT_INS, convert, is_below};
@@ -70,7 +70,7 @@ fn check_version(cx: &mut Context, path: &str, definition: &Definition, paramete
             ))
         }
         Ok(_) => Ok(()),
-        Err(message) => Err(Cause::invalid(format!("{path}.template.{}", source.path), message)),
+        Err(RenderError(message)) => Err(Cause::invalid(format!("{path}.template.{}", source.path), message)),
     };
     causes.extend(for_each_source(&mut definition.to_value(), &mut parse).err());
     causes
@@ -119,7 +119,7 @@ fn check_rules(cx: &mut Context, parameter: &Parameter) -> Result<(), FieldError
         if kind == "boolean" {
             return Err((name, "is not allowed for the type boolean".into()));
         }
-        cx.pattern(source).map_err(|message| (name, message))?;
+        cx.pattern(source).map_err(|error| (name, error.0))?;
     }
     if parameter.options.len() > MAX_OPTIONS {
         return Err(("options", format!("must have at most {MAX_OPTIONS} items")));
@@ -127,6 +127,6 @@ fn check_rules(cx: &mut Context, parameter: &Parameter) -> Result<(), FieldError
     for option in &parameter.options {
         convert(cx, parameter, option).map_err(|message| ("options", format!("each option {message}")))?;
     }
-    convert(cx, parameter, &parameter.default_value).map_err(|message| ("defaultValue", message))?;
+    convert(cx, parameter, &parameter.default_value).map_err(|error| ("defaultValue", error.0))?;
     Ok(())
 }

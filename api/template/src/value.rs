@@ -1,6 +1,6 @@
 //! The values of a template, and the context that owns them.
 
-use crate::budget::{Budget, RENDER_BUDGET, Result, STEP, check_size, descend};
+use crate::budget::{Budget, RENDER_BUDGET, RenderError, Result, STEP, check_size, descend};
 use crate::pattern::{Pattern, Patterns};
 use crate::text::Text;
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ impl Value {
     }
 
     /// Returns the error for a value that is not of the `expected` type.
-    pub(crate) fn mismatch(&self, expected: &str) -> String {
+    pub(crate) fn mismatch(&self, expected: &str) -> RenderError {
         let actual = match self {
             Self::Nil => "no value",
             Self::Bool(_) => "a boolean",
@@ -47,7 +47,7 @@ impl Value {
             Self::List(_) => "a list",
             Self::Map(_) => "a dictionary",
         };
-        format!("expected {expected}, got {actual}")
+        format!("expected {expected}, got {actual}").into()
     }
 
     pub(crate) fn int(&self) -> Result<i64> {
@@ -59,7 +59,7 @@ impl Value {
 
     /// Returns an integer that is not negative.
     pub(crate) fn size(&self) -> Result<usize> {
-        usize::try_from(self.int()?).map_err(|_| "the number must not be negative".to_owned())
+        usize::try_from(self.int()?).map_err(|_| "the number must not be negative".into())
     }
 }
 

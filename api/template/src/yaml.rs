@@ -84,7 +84,7 @@ fn scan(budget: &mut Budget, text: &str) -> Result<Vec<Item>> {
             return Err("the YAML is too large when its aliases are expanded".into());
         }
         if open.len() > MAX_VALUE_DEPTH {
-            return Err(format!("the YAML is nested more than {MAX_VALUE_DEPTH} levels deep"));
+            return Err(format!("the YAML is nested more than {MAX_VALUE_DEPTH} levels deep").into());
         }
         items.push(item);
     }

@@ -4,6 +4,7 @@
 use anyhow::{Result, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::rng::SystemRng;
@@ -63,7 +64,7 @@ impl ServerEvents for Echo {
         echo(body).await
     }
 
-    async fn enrol(&self, _token: &str, _csr_pem: &str) -> Result<EnrolledAgent, String> {
+    async fn enrol(&self, _token: &str, _csr_pem: &str) -> Result<EnrolledAgent, BoxError> {
         Err("not here".into())
     }
 }

@@ -121,7 +121,7 @@ pub(crate) fn decode_as(media: &str, body: &[u8]) -> ApiResult<Value> {
         "application/json" => json::parse(body).map_err(|e| body_error(PREFIX, e))?,
         _ => {
             let text = std::str::from_utf8(body).map_err(|e| bad_request(e.to_string()))?;
-            hanse_api::yaml::check_merges(text).map_err(bad_request)?;
+            hanse_api::yaml::check_merges(text).map_err(|error| bad_request(error.0))?;
             let options = serde_saphyr::options! { budget: serde_saphyr::budget! { max_depth: MAX_DEPTH } };
             let parse_error = |error: serde_saphyr::Error| match error.without_snippet() {
                 serde_saphyr::Error::Budget {
@@ -153,23 +153,27 @@ pub(crate) fn unsupported(media: &str, supported: &str) -> Box<Status> {
     Box::new(Status::new(Reason::UnsupportedMediaType, message))
 }
 
+/// Reason why a body is left out of an audit event.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Omitted(pub String);
+
 /// Decodes a request body for the audit log, or returns the reason why it cannot be recorded.
 ///
 /// # Errors
 ///
 /// Returns the reason if the body is too large, or neither valid JSON nor valid YAML.
-pub fn decode_for_audit(headers: &HeaderMap, body: &[u8], max_bytes: usize) -> Result<Value, String> {
+pub fn decode_for_audit(headers: &HeaderMap, body: &[u8], max_bytes: usize) -> Result<Value, Omitted> {
     let media = content_type(headers);
     if body.len() > max_bytes {
-        return Err(format!("more than {max_bytes} bytes"));
+        return Err(Omitted(format!("more than {max_bytes} bytes")));
     }
     if media.contains("json") {
-        return json::parse(body).map_err(|_| "invalid JSON".to_owned());
+        return json::parse(body).map_err(|_| Omitted("invalid JSON".to_owned()));
     }
     if media.contains("yaml") {
-        return decode_as("invalid YAML", body).map_err(|_| "it is no YAML".to_owned());
+        return decode_as("invalid YAML", body).map_err(|_| Omitted("it is no YAML".to_owned()));
     }
-    Err("neither JSON nor YAML".to_owned())
+    Err(Omitted("neither JSON nor YAML".to_owned()))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use crate::query::Query;
 use crate::selector::Selector;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use hanse_api::status::{ApiResult, Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Status, bad_request};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::time::Duration;
@@ -96,8 +96,7 @@ impl ListOptions {
             query.non_empty("labelSelector"),
             query.non_empty("fieldSelector"),
             selectable,
-        )
-        .map_err(bad_request)?;
+        )?;
         let continue_token = match query.non_empty("continue").filter(|_| !watch) {
             Some(text) => Some(ContinueToken::decode(text).ok_or_else(|| bad_request("continue key is not valid"))?),
             None => None,
@@ -210,10 +209,6 @@ pub(crate) fn validate_dry_run(given: &[&str]) -> Option<Cause> {
     let message = format!(r#"Unsupported value: {}: supported values: "All""#, json!(given));
     let is_invalid = given.iter().any(|value| *value != "All");
     is_invalid.then(|| Cause::not_supported("dryRun", message))
-}
-
-fn bad_request(message: impl Into<String>) -> Box<Status> {
-    Box::new(Status::new(Reason::BadRequest, message))
 }
 
 /// Returns the 422 error for a forbidden list parameter.

@@ -6,7 +6,7 @@ use crate::errors::body_error;
 use crate::kind::schema::SchemaNode;
 use crate::negotiation::unsupported;
 use hanse_api::json;
-use hanse_api::status::{ApiResult, Details, Reason, Status};
+use hanse_api::status::{ApiResult, Details, Reason, Status, bad_request};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -101,10 +101,9 @@ impl Patch {
     /// Returns the result of applying the patch to `target`.
     pub(crate) fn apply(&self, target: &Value) -> ApiResult<Value> {
         let mut out = target.clone();
-        let bad_request = |e| Box::new(Status::new(Reason::BadRequest, e));
         match self {
             Self::Merge(patch) => merge(&mut out, patch, 0).map_err(bad_request)?,
-            Self::Strategic(patch, node) => strategic::merge(&mut out, patch, node, 0).map_err(bad_request)?,
+            Self::Strategic(patch, node) => strategic::merge(&mut out, patch, node, 0)?,
             Self::Json(operations) => {
                 let mut cost = PatchCost::default();
                 for operation in operations {

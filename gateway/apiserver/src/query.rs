@@ -1,5 +1,7 @@
 //! Query string parsing with Kubernetes semantics: the first value of a key wins, and booleans are lenient.
 
+use hanse_api::status::{ApiResult, bad_request};
+
 /// Maximum number of parameters per request.
 const MAX_PARAMETERS: usize = 256;
 
@@ -13,11 +15,11 @@ impl Query {
     /// # Errors
     ///
     /// Returns the reason if an escape is malformed.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> ApiResult<Self> {
         let mut parameters = Vec::new();
         for pair in text.split('&').filter(|p| !p.is_empty()) {
             if parameters.len() == MAX_PARAMETERS {
-                return Err(format!("more than {MAX_PARAMETERS} query parameters"));
+                return Err(bad_request(format!("more than {MAX_PARAMETERS} query parameters")));
             }
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
             parameters.push((decode(key, true)?, decode(value, true)?));
@@ -61,7 +63,7 @@ impl Query {
 /// # Errors
 ///
 /// Returns the reason if an escape is malformed or the result is not UTF-8.
-pub fn decode(text: &str, plus_is_space: bool) -> Result<String, String> {
+pub fn decode(text: &str, plus_is_space: bool) -> ApiResult<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
     while let Some(byte) = rest.next() {
@@ -69,7 +71,7 @@ pub fn decode(text: &str, plus_is_space: bool) -> Result<String, String> {
             b'%' => {
                 let digit = |b: Option<u8>| b.and_then(|b| char::from(b).to_digit(16));
                 let (Some(high), Some(low)) = (digit(rest.next()), digit(rest.next())) else {
-                    return Err(format!("invalid percent encoding in {text:?}"));
+                    return Err(bad_request(format!("invalid percent encoding in {text:?}")));
                 };
                 bytes.push(u8::try_from(high * 16 + low).unwrap_or(0));
             }
@@ -77,7 +79,7 @@ pub fn decode(text: &str, plus_is_space: bool) -> Result<String, String> {
             other => bytes.push(other),
         }
     }
-    String::from_utf8(bytes).map_err(|_| format!("{text:?} is not UTF-8 when decoded"))
+    String::from_utf8(bytes).map_err(|_| bad_request(format!("{text:?} is not UTF-8 when decoded")))
 }
 
 #[cfg(test)]

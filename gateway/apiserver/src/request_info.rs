@@ -186,7 +186,7 @@ fn canonicalize(raw: &str) -> Result<(Vec<String>, String), InvalidPath> {
     let (mut segments, mut path) = (Vec::new(), String::with_capacity(raw.len()));
     while !rest.is_empty() {
         let (segment, after) = rest.split_once('/').map_or((rest, None), |(s, a)| (s, Some(a)));
-        let decoded = decode(segment, false).map_err(InvalidPath)?;
+        let decoded = decode(segment, false).map_err(|status| InvalidPath(status.message))?;
         check_segment(&decoded).map_err(|reason| InvalidPath(format!("path segment {segment:?} {reason}")))?;
         path.push('/');
         encode_segment(&decoded, &mut path);

@@ -4,7 +4,7 @@ use crate::encoding::raw;
 use crate::kind::Kind;
 use crate::object;
 use hanse_api::name;
-use hanse_api::status::ApiResult;
+use hanse_api::status::{ApiResult, bad_request};
 use hanse_state::objects::StoredObject;
 use serde_json::Value;
 
@@ -62,25 +62,24 @@ fn unsupported(kind: &dyn Kind, name: &str) -> String {
 }
 
 /// Rejects a field selector with fields that `kind` does not support.
-pub(crate) fn check_fields(kind: &dyn Kind, text: &str) -> Result<(), String> {
+pub(crate) fn check_fields(kind: &dyn Kind, text: &str) -> ApiResult<()> {
     let selectable = selectable_fields(kind);
     let names = text.split(',').filter_map(|term| term.split_once('='));
     let mut names = names.map(|(name, _)| name.trim_end_matches('!'));
     match names.find(|name| !COMMON_FIELDS.contains(name) && !selectable.contains(name)) {
-        Some(name) => Err(unsupported(kind, name)),
+        Some(name) => Err(bad_request(unsupported(kind, name))),
         None => Ok(()),
     }
 }
 
 impl Selector {
     /// Parses `labelSelector` and `fieldSelector`. `selectable` lists the fields besides the name and namespace.
-    pub(crate) fn parse(labels: Option<&str>, fields: Option<&str>, selectable: &[&str]) -> Result<Self, String> {
+    pub(crate) fn parse(labels: Option<&str>, fields: Option<&str>, selectable: &[&str]) -> ApiResult<Self> {
+        let labels = labels.map(parse_labels).transpose();
+        let fields = fields.map(|text| parse_fields(text, selectable)).transpose();
         Ok(Self {
-            labels: labels.map(parse_labels).transpose()?.unwrap_or_default(),
-            fields: fields
-                .map(|text| parse_fields(text, selectable))
-                .transpose()?
-                .unwrap_or_default(),
+            labels: labels.map_err(bad_request)?.unwrap_or_default(),
+            fields: fields.map_err(bad_request)?.unwrap_or_default(),
         })
     }
 
@@ -353,7 +352,7 @@ mod tests {
         );
         assert!(!check("metadata.name=b") && !check("metadata.namespace!=p-x"));
         assert_eq!(
-            Selector::parse(None, Some("spec.x=1"), &[]).unwrap_err(),
+            Selector::parse(None, Some("spec.x=1"), &[]).unwrap_err().message,
             "field label not supported: spec.x"
         );
         assert!(!check("metadata.name= a"));

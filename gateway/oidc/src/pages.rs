@@ -228,16 +228,24 @@ pub(crate) fn login_complete_page(user: Option<&str>) -> Response {
     page(StatusCode::OK, Outcome::Success, "You are logged in", &content)
 }
 
+/// The result of a test login.
+pub(crate) enum TestResult {
+    /// The user who would be logged in.
+    User(String),
+    /// The reason why the login would be rejected.
+    Rejected(String),
+}
+
 /// Renders the result of a test login: the user that it would log in as, or the reason for rejection, and the claims
 /// that were received.
-pub(crate) fn test_result_page(provider: &str, user: &Result<String, String>, details: &[(&str, String)]) -> Response {
+pub(crate) fn test_result_page(provider: &str, result: &TestResult, details: &[(&str, String)]) -> Response {
     let provider = escape(provider);
-    let (tone, title, outcome) = match user {
-        Ok(user) => {
+    let (tone, title, outcome) = match result {
+        TestResult::User(user) => {
             let text = format!("With {provider} you would log in as <b>{}</b>.", escape(user));
             (Outcome::Success, "The login works", text)
         }
-        Err(reason) => (Outcome::Failure, "The login would be rejected", escape(reason)),
+        TestResult::Rejected(reason) => (Outcome::Failure, "The login would be rejected", escape(reason)),
     };
     let mut content = format!("<p class=\"why\">{outcome}</p><dl>");
     for (name, value) in details {

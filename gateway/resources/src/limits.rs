@@ -102,7 +102,7 @@ pub(crate) async fn admit_change(authz: AuthzContext<'_>, kind: &KindName, writt
     }
     if *kind == VIRTUAL_CLUSTER_INSTANCES {
         let project = load_project_of(&authz.backend.objects, meta_str(new, "namespace")).await?;
-        if let Err(action) = tenant::check(&project, before.as_ref(), &after) {
+        if let Err(tenant::RestrictedAction(action)) = tenant::check(&project, before.as_ref(), &after) {
             require_permission(authz, &action).await?;
         }
     }
@@ -120,7 +120,7 @@ pub(crate) async fn admit_template_annotations(authz: AuthzContext<'_>, annotati
     let defaults = load(&authz.backend.objects, &PROJECTS, "").await;
     match tenant::check(&defaults?, None, annotations) {
         Ok(()) => Ok(()),
-        Err(action) => require_permission(authz, &action).await,
+        Err(tenant::RestrictedAction(action)) => require_permission(authz, &action).await,
     }
 }
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod proxy_protocol;
 
+use hanse_runtime::address::InvalidEntry;
 use http::HeaderMap;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -26,14 +27,16 @@ pub struct TrustedProxies {
 pub struct Network(IpNet);
 
 impl TryFrom<String> for Network {
-    type Error = String;
+    type Error = InvalidEntry;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, InvalidEntry> {
         let network = text.parse::<IpNet>();
         let network = network.or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
-        network
-            .map(Self)
-            .map_err(|_| format!("{text:?} is not an IP address or a network such as 10.0.0.0/24"))
+        network.map(Self).map_err(|_| {
+            InvalidEntry(format!(
+                "{text:?} is not an IP address or a network such as 10.0.0.0/24"
+            ))
+        })
     }
 }
 

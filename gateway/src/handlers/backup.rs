@@ -57,8 +57,7 @@ async fn backup(state: Arc<GatewayState>, caller: Authenticated, request: &Parts
     if request.method != Method::GET {
         return Err(method_not_allowed());
     }
-    let query = Query::parse(request.uri.query().unwrap_or_default());
-    let query = query.map_err(|error| Box::new(Status::new(Reason::BadRequest, error)))?;
+    let query = Query::parse(request.uri.query().unwrap_or_default())?;
     let scope = requested_scope(&state, &query).await?;
     let permit = state.acquire_stream_permit(&account)?;
     state.audit_request_start(&audit_context).await?;

@@ -5,7 +5,7 @@ use crate::flow_control;
 use crate::limits::{Account, QuotaHook};
 use crate::middleware::{ApiError, Authenticated, request_body};
 use crate::partition;
-use crate::proxy::{self, Upstream, bad_request};
+use crate::proxy::{self, Upstream};
 use crate::route::Route;
 use crate::state::GatewayState;
 use axum::extract::State;
@@ -13,7 +13,7 @@ use futures::FutureExt;
 use hanse_api::access::{Principal, Target};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_of_namespace;
-use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status, bad_request};
 use hanse_apiserver::authorization::EndReason;
 use hanse_apiserver::body::{self, Body, Response};
 use hanse_apiserver::errors::{method_not_allowed, unknown_path};
@@ -72,7 +72,7 @@ async fn serve_api(
     if proxy::wants_upgrade(&head.headers, head.version)? {
         return Err(bad_request("the management API does not support protocol upgrades"));
     }
-    let query = Query::parse(head.uri.query().unwrap_or_default()).map_err(bad_request)?;
+    let query = Query::parse(head.uri.query().unwrap_or_default())?;
     let info = request_info::parse(path, &head.method, &query).map_err(|error| bad_request(error.0))?;
     let query = adapt_to_partition(&state, may_be_stale, &info, query, head.uri.query())?;
     let terminator = watch_terminator(&state, &info, &identity, &principal, &account)?;

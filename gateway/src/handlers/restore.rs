@@ -65,8 +65,7 @@ async fn restore(state: Arc<GatewayState>, caller: Authenticated, request: Reque
     if !is_admin(&principal) {
         return Err(forbidden(&principal, "create", &Target::Path(PATH)));
     }
-    let query = Query::parse(request.uri().query().unwrap_or_default());
-    let query = query.map_err(|error| Box::new(Status::new(Reason::BadRequest, error)))?;
+    let query = Query::parse(request.uri().query().unwrap_or_default())?;
     let (project, name) = match (query.non_empty("project"), query.non_empty("name")) {
         (Some(project), Some(name)) if check_label(project).is_ok() && check_label(name).is_ok() => (project, name),
         _ => {

@@ -33,7 +33,7 @@ use hanse_api::access::grantors::Tokens;
 use hanse_api::fleet::TenantStore;
 use hanse_api::kinds::{CLUSTERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
-use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status, bad_request};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::body::{Body, Response};
 use hanse_apiserver::errors::unknown_path;
@@ -128,10 +128,6 @@ struct UpstreamRequest {
     /// Seat in the concurrency limit for short requests.
     permit: Option<Seat>,
     tracked: Option<TrackedRequest>,
-}
-
-pub(crate) fn bad_request(message: impl Into<String>) -> Box<Status> {
-    Box::new(Status::new(Reason::BadRequest, message))
 }
 
 /// Returns true if the request is a protocol upgrade. Returns 400 if its upgrade headers are ambiguous.
@@ -391,7 +387,7 @@ fn parse_request(path: &str, request: &Request<Body>) -> ApiResult<RequestInfo> 
         // An application behind the API server may use its own query syntax.
         Err(reason) => match parse(&Query::default()) {
             Ok(info) if info.is_app_proxy() => Ok(info),
-            Ok(_) => Err(bad_request(reason)),
+            Ok(_) => Err(reason),
             Err(other) => Err(other),
         },
     }

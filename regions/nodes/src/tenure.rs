@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use hanse_api::kinds::NODE_PROVIDERS;
+use hanse_api::status::ApiResult;
 use hanse_controller::{SharedCache, StepCtx};
 use hanse_k8s::ClusterApi;
 use hanse_providers::{NodeProvider, ProviderDeps, ProviderError, Tofu};
@@ -33,7 +34,7 @@ pub trait SharedSecrets: Send + Sync {
     /// # Errors
     ///
     /// Returns a message without any of the data if the secret cannot be read.
-    async fn read(&self, name: &str) -> Result<Option<BTreeMap<String, String>>, String>;
+    async fn read(&self, name: &str) -> ApiResult<Option<BTreeMap<String, String>>>;
 }
 
 /// A function with the signature of [`hanse_providers::build`].
@@ -139,7 +140,8 @@ impl Tenure {
         let secret = object.spec.terraform.as_ref().map_or("", |t| &t.credentials_secret);
         let mut credentials = BTreeMap::new();
         if !secret.is_empty() {
-            let data = deps.secrets.read(secret).await.map_err(ProviderError::Failed)?;
+            let data = deps.secrets.read(secret).await;
+            let data = data.map_err(|status| ProviderError::Failed(status.message))?;
             let missing = "the SharedSecret in spec.terraform.credentialsSecret does not exist; create it";
             credentials = data.ok_or_else(|| ProviderError::Invalid(missing.to_owned()))?;
         }

@@ -234,9 +234,9 @@ fn find_host<'a>(
             .filter(|r| !r.is_empty())
             .cloned(),
     };
-    let rules = status::rules(cache, &project.object, tenant).map_err(|message| Unschedulable {
+    let rules = status::rules(cache, &project.object, tenant).map_err(|error| Unschedulable {
         reason: status::INVALID_POLICY,
-        message,
+        message: error.0,
     })?;
     let candidates = status::candidates(cache, object_ref, tenant, &project.object, &rules);
     let chosen = choose_host(cache, tenant, &request, &candidates)?;
@@ -278,7 +278,7 @@ fn choose_host<'a>(
                 message: format!("{error}. It waits for cluster {host}, which keeps its volumes{alternative}"),
             })
         }
-        Err(_) => choose(request, candidates).map_err(|error| explain(request, candidates, &error)),
+        Err(_) => choose(request, candidates).map_err(|error| explain(request, candidates, &error.0)),
     }
 }
 

@@ -4,7 +4,7 @@
 use hanse_api::Timestamp;
 use hanse_api::access::Project;
 use hanse_api::fleet::TenantStoreSpec;
-use hanse_api::fleet::placement::{self, Candidate, HostFacts, Rules};
+use hanse_api::fleet::placement::{self, Candidate, HostFacts, PlacementError, Rules};
 use hanse_api::tenants::{Phase, VciStatus, VirtualClusterInstance};
 use hanse_controller::ObjectRef;
 
@@ -18,7 +18,7 @@ pub(crate) fn rules(
     cache: &ManagementCache,
     project: &Project,
     tenant: &VirtualClusterInstance,
-) -> Result<Rules, String> {
+) -> Result<Rules, PlacementError> {
     placement::rules(&project.metadata, &tenant.metadata, |name| {
         cache
             .policies

@@ -65,7 +65,7 @@ fn choose_host(cache: &ManagementCache, space: &VirtualClusterInstance) -> Resul
     let project = &project
         .ok_or_else(|| ("ProjectNotFound", "its project does not exist".to_owned()))?
         .object;
-    let rules = status::rules(cache, project, space).map_err(|problem| (INVALID_POLICY, problem))?;
+    let rules = status::rules(cache, project, space).map_err(|problem| (INVALID_POLICY, problem.0))?;
     let (requested, mut fitting, mut obstacles) = (&space.spec.cluster_ref.cluster, Vec::new(), Vec::new());
     for (ObjectRef { name, .. }, cluster) in cache.clusters.iter() {
         if !project.spec.allows_cluster(name) || !(requested.is_empty() || requested == name) {

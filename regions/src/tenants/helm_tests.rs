@@ -148,7 +148,7 @@ fn check_move(fixture: &Fixture, to: &str) -> Result<(), String> {
     let tenant = (&tenant_ref("demo"), &demo(fixture));
     let candidates =
         crate::placement::status::candidates(cache, tenant.0, tenant.1, &project.object, &Rules::default());
-    check_target(to, &candidates).map(drop)
+    check_target(to, &candidates).map(drop).map_err(|error| error.0)
 }
 
 #[test]

@@ -60,7 +60,7 @@ pub(crate) fn desired_version(
         Err(reason) => {
             // A new tenant must not start with another version, from which the requested one may be unreachable.
             let unavailable = Selector::parse(requested).map_or("", |_| requested);
-            let error = rules::cause("", requested, &reason).message;
+            let error = rules::cause("", requested, &reason.0).message;
             (kept(unavailable), Some(error))
         }
     };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use hanse_api::status::ApiResult;
 use hanse_nodes::credentials::Issuer;
 use hanse_nodes::{NodesDeps, SharedSecrets};
 use hanse_providers::{
@@ -156,7 +157,7 @@ struct Nothing;
 
 #[async_trait]
 impl SharedSecrets for Nothing {
-    async fn read(&self, _name: &str) -> Result<Option<BTreeMap<String, String>>, String> {
+    async fn read(&self, _name: &str) -> ApiResult<Option<BTreeMap<String, String>>> {
         Ok(None)
     }
 }

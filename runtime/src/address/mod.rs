@@ -2,7 +2,7 @@
 
 mod rule;
 
-pub use rule::{Hosts, Network, Rule};
+pub use rule::{Hosts, InvalidEntry, Network, Rule};
 
 use hanse_meta::name::check_subdomain;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};

@@ -7,6 +7,11 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+/// Reason why an entry of a list of addresses is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidEntry(pub String);
+
 /// An IP network in CIDR notation, or a single address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -20,15 +25,15 @@ impl Network {
 }
 
 impl TryFrom<String> for Network {
-    type Error = String;
+    type Error = InvalidEntry;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, InvalidEntry> {
         match (text.parse::<IpNet>(), text.parse::<IpAddr>()) {
             (Ok(network), _) => Ok(Self(network.trunc())),
             (_, Ok(ip)) => Ok(Self(ip.to_canonical().into())),
-            (Err(_), Err(_)) => Err(format!(
+            (Err(_), Err(_)) => Err(InvalidEntry(format!(
                 "{text:?} must be an address or a CIDR, such as \"203.0.113.0/24\""
-            )),
+            ))),
         }
     }
 }
@@ -59,14 +64,14 @@ pub enum Hosts {
 }
 
 impl FromStr for Rule {
-    type Err = String;
+    type Err = InvalidEntry;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidEntry> {
         let malformed = || {
-            format!(
+            InvalidEntry(format!(
                 "{text:?} must be a name, address or CIDR with a port, such as \"hooks.example.com:443\", \
                  \"10.1.0.0/16:8443\" or \"[fd12::/64]:443\""
-            )
+            ))
         };
         let (hosts, port) = split_port(text).ok_or_else(malformed)?;
         let hosts = match (hosts.parse::<IpNet>(), Host::parse(hosts)) {
@@ -81,12 +86,14 @@ impl FromStr for Rule {
         {
             match (Scope::of(network.network()), Scope::of(network.broadcast())) {
                 (Scope::Reserved, Scope::Reserved) => {
-                    return Err(format!(
+                    return Err(InvalidEntry(format!(
                         "{text:?} is a link-local, metadata or other reserved address, which cannot be allowed"
-                    ));
+                    )));
                 }
                 (Scope::Loopback, _) if network.prefix_len() != network.max_prefix_len() => {
-                    return Err(format!("{text:?} is a loopback network; list single addresses instead"));
+                    return Err(InvalidEntry(format!(
+                        "{text:?} is a loopback network; list single addresses instead"
+                    )));
                 }
                 _ => {}
             }
@@ -106,9 +113,9 @@ impl fmt::Display for Rule {
 }
 
 impl TryFrom<String> for Rule {
-    type Error = String;
+    type Error = InvalidEntry;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, InvalidEntry> {
         text.parse()
     }
 }
@@ -153,7 +160,7 @@ mod tests {
             ("[fe80::/64]:443", "reserved"),
             ("127.0.0.0/8:443", "single addresses"),
         ] {
-            let error = text.parse::<Rule>().unwrap_err();
+            let error = text.parse::<Rule>().unwrap_err().0;
             assert!(error.contains(reason), "{text}: {error}");
         }
     }

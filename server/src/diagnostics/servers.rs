@@ -72,7 +72,7 @@ fn from_probes(members: &BTreeMap<NodeId, Member>, probes: &Probes) -> Vec<Serve
             voter: membership.is_none_or(|membership| membership.voters.contains(id)),
             raft: Port {
                 address: member.address.clone(),
-                error: probe.as_ref().err().cloned(),
+                error: probe.as_ref().err().map(ToString::to_string),
             },
             ..ServerFacts::default()
         };

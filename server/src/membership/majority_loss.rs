@@ -155,7 +155,7 @@ impl Survivor {
         members.retain(|_, member| member.name != self.config.name);
         let (mut states, mut responses) = (BTreeMap::new(), BTreeMap::new());
         for (member, outcome) in members.values().zip(prober.probe(&members).await.into_values()) {
-            let state = outcome.as_ref().err().map_or("running", String::as_str);
+            let state = outcome.as_ref().err().map_or("running".to_owned(), ToString::to_string);
             states.insert(member.name.clone(), format!("{}: {state}", member.address));
             responses.extend(outcome.map(|response| (member.name.clone(), response)));
         }

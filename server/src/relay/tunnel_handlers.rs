@@ -282,8 +282,8 @@ impl ServerEvents for TunnelHandlers {
         }
     }
 
-    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<EnrolledAgent, String> {
-        let token = EnrolmentToken::parse(token).map_err(|error| error.to_string())?;
+    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<EnrolledAgent, BoxError> {
+        let token = EnrolmentToken::parse(token)?;
         let secret = format!("{}.{}", token.id(), token.secret());
         let now = self.clock.wall();
         match hanse_regions::enrol(&self.objects, &self.authority.ca, &secret, csr_pem, now).await {
@@ -298,17 +298,20 @@ impl ServerEvents for TunnelHandlers {
                     error = error_chain(&error),
                     "rejected an enrolment"
                 );
-                Err(error.to_string())
+                Err(error.into())
             }
         }
     }
 
-    async fn admit(&self, token: &str, csr_pem: &str, newcomer: Bytes) -> Result<EnrolledServer, String> {
-        let token = EnrolmentToken::parse(token).map_err(|error| error.to_string())?;
+    async fn admit(&self, token: &str, csr_pem: &str, newcomer: Bytes) -> Result<EnrolledServer, BoxError> {
+        let token = EnrolmentToken::parse(token)?;
         let gateway = self.gateway.get().ok_or("the server is starting; try again")?;
         let (handler, ca) = (&self.join_handler, &self.authority.ca);
         let admitted = handler.admit(ca, gateway, &token, csr_pem, &newcomer).await;
-        let admitted = admitted.map_err(|error| error_chain(&*error));
-        admitted.inspect_err(|reason| tracing::warn!(token_id = token.id(), reason, "rejected a server's join request"))
+        admitted.map_err(|error| {
+            let reason = error_chain(&*error);
+            tracing::warn!(token_id = token.id(), reason, "rejected a server's join request");
+            reason.into()
+        })
     }
 }

@@ -5,6 +5,7 @@ use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::services::webhook::{Webhook, WebhookAttempt};
+use hanse_api::status::ApiResult;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::http_client::{Client, ConfigError, Guard, Trust, Url};
@@ -24,8 +25,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_MESSAGE_CHARS: usize = 512;
 
 /// Returns a stored webhook with its secret, or the reason why nothing may be sent to it.
-pub type Unseal =
-    Box<dyn Fn(StoredObject) -> Pin<Box<dyn Future<Output = Result<Value, String>> + Send>> + Send + Sync>;
+pub type Unseal = Box<dyn Fn(StoredObject) -> Pin<Box<dyn Future<Output = ApiResult<Value>> + Send>> + Send + Sync>;
 
 /// Everything that is needed to send requests to one webhook.
 pub(crate) struct Receiver {
@@ -53,7 +53,8 @@ impl Sender {
     }
 
     pub(crate) async fn receiver(&self, webhook: &StoredObject) -> Result<Receiver, BoxError> {
-        let Webhook { spec, .. } = hanse_api::json::decode(&(self.unseal)(webhook.clone()).await?)?;
+        let unsealed = (self.unseal)(webhook.clone()).await.map_err(|status| status.message)?;
+        let Webhook { spec, .. } = hanse_api::json::decode(&unsealed)?;
         Ok(Receiver {
             client: self.client(&spec.ca_certificates)?,
             url: Url::parse(&spec.url)?,

@@ -3,6 +3,7 @@
 use crate::error::SnapshotError;
 use async_trait::async_trait;
 use hanse_api::services::Snapshot;
+use hanse_api::status::ApiResult;
 use hanse_state::StoreError;
 use hanse_storage::{ByteStream, Storage, Storages};
 use std::collections::BTreeMap;
@@ -23,7 +24,7 @@ pub trait Sources: Send + Sync + 'static {
     /// # Errors
     ///
     /// Returns a message if the secret cannot be read.
-    async fn project_secret(&self, namespace: &str, name: &str) -> Result<Option<BTreeMap<String, String>>, String>;
+    async fn project_secret(&self, namespace: &str, name: &str) -> ApiResult<Option<BTreeMap<String, String>>>;
 }
 
 /// Access to the files of snapshots.
@@ -49,7 +50,7 @@ impl Files {
         };
         let namespace = snapshot.metadata.namespace.as_deref().unwrap_or_default();
         let secret = self.sources.project_secret(namespace, &bucket.secret_name).await;
-        let secret = secret.map_err(SnapshotError::SecretUnreadable)?;
+        let secret = secret.map_err(|status| SnapshotError::SecretUnreadable(status.message))?;
         let secret = secret.ok_or_else(|| SnapshotError::SecretMissing(bucket.secret_name.clone()))?;
         Ok(self.storages.for_project(&bucket.url, &secret)?)
     }

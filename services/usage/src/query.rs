@@ -1,8 +1,9 @@
 //! The parameters of a cost report.
 
 use crate::calendar::{Resolution, timestamp};
+use hanse_api::ApiResult;
 use hanse_api::services::cost::{CostAccount, CostGrouping};
-use hanse_api::{ApiResult, Reason, Status};
+use hanse_api::status::bad_request;
 use std::ops::Range;
 
 /// The start of the year 3000, which no period may exceed.
@@ -21,10 +22,6 @@ pub struct ReportQuery {
     pub(crate) step: Option<Resolution>,
     pub(crate) currency: Option<String>,
     pub(crate) limit: Option<usize>,
-}
-
-pub(crate) fn bad_request(message: String) -> Box<Status> {
-    Box::new(Status::new(Reason::BadRequest, message))
 }
 
 impl ReportQuery {

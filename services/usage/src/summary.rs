@@ -1,12 +1,13 @@
 //! Adds up records for a report. No I/O.
 
 use crate::calendar::{HOUR, timestamp};
-use crate::query::{ReportQuery, bad_request};
+use crate::query::ReportQuery;
 use crate::record::{Amount, Record};
 use hanse_api::ApiResult;
 use hanse_api::services::cost::{
     CostAccount, CostGrouping, CostItem, CostPoint, CostReport, CostRow, MeteredResource, Usage,
 };
+use hanse_api::status::bad_request;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -16,6 +16,7 @@ use crate::quic::{Conn, QuicRecv, QuicSend};
 use crate::relay;
 use crate::wire::{self, DialHead, Drain, Welcome};
 use async_trait::async_trait;
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::TaskKind;
 use parking_lot::RwLock;
@@ -37,7 +38,7 @@ pub trait NodeEvents: NodeEnrolments + 'static {
     /// # Errors
     ///
     /// Returns a message for the node's operator if this server cannot decide now.
-    async fn authorize(&self, claim: &str, key_sha256: &str) -> Result<Option<NodeGrant>, String>;
+    async fn authorize(&self, claim: &str, key_sha256: &str) -> Result<Option<NodeGrant>, BoxError>;
     /// Connects a node to the API server of its tenant cluster.
     ///
     /// # Errors
@@ -245,7 +246,10 @@ async fn authorize(inner: &Inner, events: &dyn NodeEvents, conn: &Conn, claim: &
     match decided.map_err(TunnelError::deadline("the node's credential"))? {
         Ok(Some(grant)) => Ok(grant),
         Ok(None) => Err(TunnelError::Revoked { peer }),
-        Err(reason) => Err(TunnelError::NotDialed { peer, reason }),
+        Err(error) => Err(TunnelError::NotDialed {
+            peer,
+            reason: error.to_string(),
+        }),
     }
 }
 

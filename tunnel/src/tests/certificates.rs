@@ -4,6 +4,7 @@ use super::*;
 use crate::identity::Identity;
 use crate::interface::AgentAuthority;
 use hanse_api::Timestamp;
+use hanse_runtime::BoxError;
 use hanse_runtime::pki::{Ca, cert_expiry, cert_key_sha256, load_certs};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -23,7 +24,7 @@ impl ServerEvents for Authority {
         Response::new(empty_body())
     }
 
-    async fn enrol(&self, _token: &str, _csr_pem: &str) -> Result<EnrolledAgent, String> {
+    async fn enrol(&self, _token: &str, _csr_pem: &str) -> Result<EnrolledAgent, BoxError> {
         Err("not here".into())
     }
 }

@@ -45,6 +45,7 @@ use crate::wire::{RequestHead, StoreHead, Target};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::rng::SystemRng;
@@ -124,11 +125,11 @@ impl ServerEvents for TestServer {
         (self.handler)(head, body).await
     }
 
-    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<EnrolledAgent, String> {
-        (self.enrol)(token, csr_pem)
+    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<EnrolledAgent, BoxError> {
+        Ok((self.enrol)(token, csr_pem)?)
     }
 
-    async fn admit(&self, token: &str, csr_pem: &str, newcomer: Bytes) -> Result<EnrolledServer, String> {
+    async fn admit(&self, token: &str, csr_pem: &str, newcomer: Bytes) -> Result<EnrolledServer, BoxError> {
         let EnrolledAgent { cert_pem, ca_pem, .. } = (self.enrol)(token, csr_pem)?;
         Ok(EnrolledServer {
             cert_pem,

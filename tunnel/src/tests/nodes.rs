@@ -12,6 +12,7 @@ use crate::interface::{EnrolledNode, NodeEnrolments, NodeGrant, NodeRejection, U
 use crate::quic::{Conn, Connector, QuicRecv, QuicSend};
 use crate::relay::dial;
 use crate::wire::{self, DialHead, Hello};
+use hanse_runtime::BoxError;
 use hanse_runtime::pki::cert_key_sha256;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -54,7 +55,7 @@ impl NodeEnrolments for Nodes {
 
 #[async_trait]
 impl NodeEvents for Nodes {
-    async fn authorize(&self, claim: &str, key_sha256: &str) -> Result<Option<NodeGrant>, String> {
+    async fn authorize(&self, claim: &str, key_sha256: &str) -> Result<Option<NodeGrant>, BoxError> {
         let is_registered = self.keys.lock().get(claim).is_some_and(|key| key == key_sha256);
         Ok(is_registered.then(|| grant(claim)))
     }

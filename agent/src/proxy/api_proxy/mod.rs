@@ -178,7 +178,8 @@ impl ApiProxy {
                 tracing::warn!(request_id = head.request_id, %error, "rejected a request with an invalid assertion");
                 forbidden(error.to_string())
             })?;
-        check_policy(&verified.claims.principal).map_err(|reason| {
+        check_policy(&verified.claims.principal).map_err(|status| {
+            let reason = status.message;
             tracing::warn!(
                 request_id = head.request_id,
                 server = verified.server,
@@ -308,7 +309,7 @@ pub(crate) async fn forward_as(
     principal: &Principal,
     request: Request<Body>,
 ) -> ApiResult<Response<Body>> {
-    check_policy(principal).map_err(|reason| Box::new(Status::new(Reason::Forbidden, reason)))?;
+    check_policy(principal)?;
     let (head, body) = request.into_parts();
     let mut request = Request::new(body);
     *request.method_mut() = head.method;

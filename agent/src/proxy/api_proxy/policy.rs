@@ -1,6 +1,7 @@
 //! Impersonation policy. The agent never impersonates privileged system identities, even if a server asserts one.
 
 use hanse_api::access::Principal;
+use hanse_api::status::{ApiResult, Reason, Status};
 
 /// Groups that are denied.
 const DENIED_GROUPS: [&str; 3] = ["system:masters", "system:nodes", "system:node-proxier"];
@@ -16,24 +17,25 @@ const MAX_GROUPS: usize = 1000;
 /// # Errors
 ///
 /// Returns the reason if the user or a group is empty or reserved, or if there are too many groups.
-pub fn check(principal: &Principal) -> Result<(), String> {
+pub fn check(principal: &Principal) -> ApiResult<()> {
+    let forbidden = |message: String| Box::new(Status::new(Reason::Forbidden, message));
     // The API server ignores spaces around a header's value.
     let user = principal.user.trim();
     if user.is_empty() {
-        return Err("the user name is empty".into());
+        return Err(forbidden("the user name is empty".into()));
     }
     if DENIED_USERS.contains(&user) || has_denied_prefix(user) {
-        return Err(format!("user {user:?} is reserved"));
+        return Err(forbidden(format!("user {user:?} is reserved")));
     }
     if principal.groups.len() > MAX_GROUPS {
-        return Err(format!("user {user:?} has more than {MAX_GROUPS} groups"));
+        return Err(forbidden(format!("user {user:?} has more than {MAX_GROUPS} groups")));
     }
     for group in principal.groups.iter().map(|group| group.trim()) {
         if group.is_empty() {
-            return Err(format!("user {user:?} has a group without a name"));
+            return Err(forbidden(format!("user {user:?} has a group without a name")));
         }
         if DENIED_GROUPS.contains(&group) || has_denied_prefix(group) {
-            return Err(format!("group {group:?} of user {user:?} is reserved"));
+            return Err(forbidden(format!("group {group:?} of user {user:?} is reserved")));
         }
     }
     Ok(())

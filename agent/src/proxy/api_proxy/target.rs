@@ -172,9 +172,14 @@ impl DeferredTarget {
         }
     }
 
-    /// Sets the resolved target, or the reason why it is unavailable.
-    pub fn set(&self, target: Result<Arc<ApiTarget>, String>) {
-        self.target.send_modify(|current| *current = target);
+    /// Sets the resolved target.
+    pub fn set(&self, target: Arc<ApiTarget>) {
+        self.target.send_modify(|current| *current = Ok(target));
+    }
+
+    /// Sets the reason why the target is unavailable.
+    pub fn set_unavailable(&self, reason: String) {
+        self.target.send_modify(|current| *current = Err(reason));
     }
 
     pub(super) fn get(&self) -> ApiResult<Arc<ApiTarget>> {

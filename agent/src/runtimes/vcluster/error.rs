@@ -4,6 +4,7 @@ use crate::error::AgentError;
 use crate::helm::HelmError;
 use crate::host_limits::LimitsError;
 use crate::host_namespace::NamespaceError;
+use hanse_api::tenants::kubernetes_version::VersionError;
 use hanse_runtime::supervisor::error_chain;
 use std::time::Duration;
 
@@ -43,7 +44,7 @@ pub(super) enum Error {
     #[error(
         "cannot run Kubernetes {0}: {1}; request another version, or add it to the agent's helm.kubernetes_versions"
     )]
-    Version(String, String),
+    Version(String, VersionError),
     #[error("the chart did not create a vCluster control plane; check the chart's name and source")]
     NotVcluster,
     #[error(

@@ -10,6 +10,7 @@ use hanse_api::tenants::config::objects::{
     INVENTORY_NAME, MAX_CLAIMS, Manifest, ObjectBundle, ObjectId, parse_manifests,
 };
 use hanse_k8s::{ApiClient, ApiError, Change, Object, Resource, Selection, optional};
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -164,7 +165,7 @@ impl Applier {
 
     /// Applies the objects that are not known to be in sync, and prunes those that are no longer desired. The error
     /// describes the first failure. An object that fails does not hold up the others.
-    pub(super) async fn pass(&mut self, desired: &DesiredObjects, inventory: &mut Inventory) -> Result<(), String> {
+    pub(super) async fn pass(&mut self, desired: &DesiredObjects, inventory: &mut Inventory) -> Result<(), BoxError> {
         self.has_drifted = false;
         self.resources.retain(|_, resource| matches!(resource, Ok(Some(_))));
         self.watches.retain(|_, has_started| *has_started);
@@ -200,8 +201,8 @@ impl Applier {
         errors.extend(self.record(inventory).await.err());
         match errors.as_slice() {
             [] => Ok(()),
-            [only] => Err(only.clone()),
-            [first, ..] => Err(format!("{} objects failed, the first with: {first}", errors.len())),
+            [only] => Err(only.as_str().into()),
+            [first, ..] => Err(format!("{} objects failed, the first with: {first}", errors.len()).into()),
         }
     }
 

@@ -112,9 +112,10 @@ impl ObjectSyncer {
         while self.health.wait_for(|health| health.ready).await.is_ok() {
             let passed = timeout(&*clock, PASS_TIMEOUT, applier.pass(&objects, inventory)).await;
             let result =
-                passed.unwrap_or_else(|_elapsed| Err("the API server is too slow to apply all objects".to_owned()));
+                passed.unwrap_or_else(|_elapsed| Err("the API server is too slow to apply all objects".into()));
             let is_settled = result.is_ok() && applier.is_watching_all();
-            let outcome = (result.err().unwrap_or_default(), applier.retained());
+            let error = result.err().map(|error| error.to_string());
+            let outcome = (error.unwrap_or_default(), applier.retained());
             let has_changed = last_outcome
                 .replace(outcome.clone())
                 .is_some_and(|last| last != outcome);

@@ -100,17 +100,17 @@ impl Setting {
         }
     }
 
-    fn check(&self, project: &LimitValues, old: Option<&StringMap>, new: &StringMap) -> Result<(), String> {
+    fn check(&self, project: &LimitValues, old: Option<&StringMap>, new: &StringMap) -> Result<(), RestrictedAction> {
         let (key, value, ceiling) = (self.annotation, self.value(new), self.ceiling(project));
         match old {
             Some(old) if old.get(key) == new.get(key) => Ok(()),
-            Some(_) if self.is_limit => Err(format!("change or remove the annotation {key}")),
+            Some(_) if self.is_limit => Err(RestrictedAction(format!("change or remove the annotation {key}"))),
             Some(old) if value <= self.value(old) => Ok(()),
             _ if value <= ceiling => Ok(()),
-            _ => Err(format!(
+            _ => Err(RestrictedAction(format!(
                 "set the annotation {key} beyond {ceiling}, which is the project's {}",
                 self.ceiling.annotation()
-            )),
+            ))),
         }
     }
 }
@@ -126,12 +126,16 @@ pub fn defaults(project: &LimitValues, annotations: &StringMap) -> Vec<(&'static
     missing.filter_map(default).collect()
 }
 
+/// An action that needs the permission to change limits, as a phrase that can follow "cannot".
+#[derive(Debug, PartialEq, Eq)]
+pub struct RestrictedAction(pub String);
+
 /// Checks the annotations of a new or updated tenant cluster, for a caller who may not change limits.
 ///
 /// # Errors
 ///
-/// Returns the action that needs the permission, as a phrase that can follow "cannot".
-pub fn check(project: &LimitValues, old: Option<&StringMap>, new: &StringMap) -> Result<(), String> {
+/// Returns the action that needs the permission.
+pub fn check(project: &LimitValues, old: Option<&StringMap>, new: &StringMap) -> Result<(), RestrictedAction> {
     SETTINGS.iter().try_for_each(|s| s.check(project, old, new))?;
     let is_protected = |key: &&str| {
         key.starts_with(RESERVED_PREFIX)
@@ -140,7 +144,9 @@ pub fn check(project: &LimitValues, old: Option<&StringMap>, new: &StringMap) ->
     };
     let none = StringMap::new();
     let changed = changed_keys(old.unwrap_or(&none), new).find(is_protected);
-    changed.map_or(Ok(()), |key| Err(format!("set or remove the annotation {key}")))
+    changed.map_or(Ok(()), |key| {
+        Err(RestrictedAction(format!("set or remove the annotation {key}")))
+    })
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 
 use super::reader::printable;
 use crate::name::{SUBDOMAIN_MAX, check_label, check_subdomain};
-use crate::yaml;
+use crate::yaml::{self, InvalidYaml};
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -216,7 +216,7 @@ impl Manifest {
 /// # Errors
 ///
 /// Returns a description if the text is malformed or exceeds a limit, or if an object is invalid or appears twice.
-pub fn parse_manifests(text: &str) -> Result<Vec<Manifest>, String> {
+pub fn parse_manifests(text: &str) -> Result<Vec<Manifest>, InvalidYaml> {
     let mut bodies = Vec::new();
     for mut document in yaml::parse(text, MAX_MANIFEST_BYTES)? {
         let is_list = document["kind"] == "List";
@@ -226,26 +226,26 @@ pub fn parse_manifests(text: &str) -> Result<Vec<Manifest>, String> {
         }
     }
     if bodies.len() > MAX_OBJECTS {
-        return Err(format!("must have at most {MAX_OBJECTS} objects"));
+        return Err(InvalidYaml(format!("must have at most {MAX_OBJECTS} objects")));
     }
     let (mut manifests, mut names, mut kinds) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     for (index, body) in bodies.into_iter().enumerate() {
-        let manifest = Manifest::new(body).map_err(|reason| format!("object {}: {reason}", index + 1))?;
+        let manifest = Manifest::new(body).map_err(|reason| InvalidYaml(format!("object {}: {reason}", index + 1)))?;
         let id = &manifest.id;
         if matches!(
             (id.kind.as_str(), id.name.as_str()),
             ("ConfigMap", INVENTORY_NAME) | ("LimitRange", LIMIT_RANGE_NAME)
         ) {
-            return Err(format!("{id} has a name that is reserved for Hanse"));
+            return Err(InvalidYaml(format!("{id} has a name that is reserved for Hanse")));
         }
         if !names.insert([id.group(), id.kind.as_str(), id.namespace.as_str(), id.name.as_str()].join("/")) {
-            return Err(format!("{id} appears twice"));
+            return Err(InvalidYaml(format!("{id} appears twice")));
         }
         kinds.insert((id.api_version.clone(), id.kind.clone()));
         manifests.push(manifest);
     }
     if kinds.len() > MAX_KINDS {
-        return Err(format!("must have at most {MAX_KINDS} different kinds"));
+        return Err(InvalidYaml(format!("must have at most {MAX_KINDS} different kinds")));
     }
     manifests.sort_by_key(|manifest| manifest.id.rank());
     Ok(manifests)

@@ -87,7 +87,7 @@ fn bucket(section: &mut Reader) -> Option<ProjectBucket> {
     match BucketUrl::parse(&url) {
         Ok(parsed) if parsed.service == service => {}
         Ok(_) => return section.reject(&url_path, &format!("must be a URL for the storage type {kind}")),
-        Err(reason) => return section.reject(&url_path, &reason),
+        Err(reason) => return section.reject(&url_path, &reason.0),
     }
     if section.take(&namespace_path).is_some() {
         let reason = "the secret is always a ProjectSecret of the tenant cluster's project; remove this field";

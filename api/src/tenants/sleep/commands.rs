@@ -74,8 +74,10 @@ fn validate_value(key: &str, value: &str, zone: &TimeZone) -> Result<(), String>
         ),
         LAST_ACTIVITY => require(value.parse::<i64>().is_ok(), "must be a Unix time in seconds"),
         SLEEP_SCHEDULE | WAKEUP_SCHEDULE if value.is_empty() => Ok(()),
-        SLEEP_SCHEDULE | WAKEUP_SCHEDULE => schedule::validate(value, zone),
-        TIMEZONE => schedule::parse_zone(Some(value)).map(drop),
+        SLEEP_SCHEDULE | WAKEUP_SCHEDULE => schedule::validate(value, zone).map_err(|error| error.to_string()),
+        TIMEZONE => schedule::parse_zone(Some(value))
+            .map(drop)
+            .map_err(|error| error.to_string()),
         IGNORE_GROUPS | IGNORE_VERBS | IGNORE_RESOURCES | IGNORE_USER_AGENTS => {
             require(is_short, &format!("must have at most {MAX_LIST_BYTES} bytes"))
         }

@@ -17,6 +17,16 @@ const SEARCHED_YEARS: i16 = 8;
 const VALIDATION_START: Timestamp = from_unix_seconds(1_767_225_600);
 const NEVER_FIRES: &str = "the schedule never fires";
 
+/// Reason why a schedule is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub enum ScheduleError {
+    /// The cron expression is invalid or never fires.
+    Expression(String),
+    /// The time zone is unknown.
+    Zone(String),
+}
+
 /// A cron expression with its time zone.
 pub(crate) struct Schedule<'a> {
     pub(crate) expression: &'a str,
@@ -25,10 +35,10 @@ pub(crate) struct Schedule<'a> {
 
 impl Schedule<'_> {
     /// Returns the first time after `time`, or the reason why there is none.
-    pub(crate) fn next_after(&self, time: Timestamp) -> Result<Timestamp, String> {
-        let (cron, start) = self.parse(time)?;
+    pub(crate) fn next_after(&self, time: Timestamp) -> Result<Timestamp, ScheduleError> {
+        let (cron, start) = self.parse(time).map_err(ScheduleError::Expression)?;
         let next = cron.find_next_occurrence(&start, false);
-        let next = next.map_err(|_| NEVER_FIRES.to_owned())?;
+        let next = next.map_err(|_| ScheduleError::Expression(NEVER_FIRES.to_owned()))?;
         Ok(from_unix_seconds(next.timestamp().as_second()))
     }
 
@@ -88,12 +98,12 @@ pub fn last_occurrence(expression: &str, time: Timestamp) -> Option<Timestamp> {
 }
 
 /// Returns an error unless `expression` is a cron expression that fires in `zone`.
-pub(crate) fn validate(expression: &str, zone: &TimeZone) -> Result<(), String> {
+pub(crate) fn validate(expression: &str, zone: &TimeZone) -> Result<(), ScheduleError> {
     Schedule { expression, zone }.next_after(VALIDATION_START).map(drop)
 }
 
 /// Parses an IANA name, or `NAME#SECONDS` with the offset from UTC, which the `vcluster` CLI sends. The default is UTC.
-pub(crate) fn parse_zone(text: Option<&str>) -> Result<TimeZone, String> {
+pub(crate) fn parse_zone(text: Option<&str>) -> Result<TimeZone, ScheduleError> {
     let named = |name: &str| TimeZone::get(name).ok().filter(|zone| !zone.is_unknown());
     let zone = match text.map(|text| (text, text.split_once('#'))) {
         None | Some(("" | "UTC", _)) => Some(TimeZone::UTC),
@@ -105,7 +115,7 @@ pub(crate) fn parse_zone(text: Option<&str>) -> Result<TimeZone, String> {
             offset.map(|offset| full_name.unwrap_or_else(|| TimeZone::fixed(offset)))
         }
     };
-    zone.ok_or_else(|| "unknown time zone; use an IANA name such as Europe/Berlin".to_owned())
+    zone.ok_or_else(|| ScheduleError::Zone("unknown time zone; use an IANA name such as Europe/Berlin".to_owned()))
 }
 
 #[cfg(test)]
@@ -160,7 +170,10 @@ mod tests {
             assert!(validate(bad, &TimeZone::UTC).is_err(), "{bad}");
         }
         for never in ["0 0 30 2 *", "0 0 31 4,6 *"] {
-            assert_eq!(validate(never, &TimeZone::UTC).unwrap_err(), "the schedule never fires");
+            assert_eq!(
+                validate(never, &TimeZone::UTC).unwrap_err().to_string(),
+                "the schedule never fires"
+            );
         }
         for bad in [
             "Mars/Olympus",

@@ -3,7 +3,7 @@
 //! The status stores the next time of each schedule. The write that acts on a time also replaces it, so a time that was
 //! missed is caught up exactly once, by any coordinator.
 
-use super::schedule::{Schedule, parse_zone};
+use super::schedule::{Schedule, ScheduleError, parse_zone};
 use super::settings::AutoSleep;
 use super::state::{AUTO_SLEEP_BLOCKED, Client, end_postponement, fall_asleep, wake};
 use super::{annotations, last_activity};
@@ -86,7 +86,7 @@ pub fn run_timers(
         return TimerOutcome::Woken;
     }
     let kind = match fired {
-        Err(reason) => return TimerOutcome::InvalidSchedule(reason),
+        Err(reason) => return TimerOutcome::InvalidSchedule(reason.to_string()),
         Ok(_) if !is_asleep && should_sleep => SleepType::Scheduled,
         Ok(_) if inactivity_deadline(vci, settings).is_some_and(|end| end <= now) => SleepType::Inactivity,
         Ok(_) => return TimerOutcome::Unchanged,
@@ -120,7 +120,7 @@ fn advance_schedules(
     sleep: &mut SleepStatus,
     settings: &AutoSleep,
     now: Timestamp,
-) -> Result<(Option<Timestamp>, Option<Timestamp>), String> {
+) -> Result<(Option<Timestamp>, Option<Timestamp>), ScheduleError> {
     let digest = settings.schedule_digest();
     let stored = (sleep.scheduled_sleep.take(), sleep.scheduled_wakeup.take());
     // The times of other schedules do not count.
@@ -132,7 +132,7 @@ fn advance_schedules(
     sleep.schedule_digest = digest;
     let advance = |expression: Option<&str>, stored: Option<Timestamp>, next: &mut Option<Timestamp>| {
         let Some(expression) = expression else {
-            return Ok::<_, String>(None);
+            return Ok::<_, ScheduleError>(None);
         };
         let zone = &parse_zone(settings.timezone.as_deref())?;
         let schedule = Schedule { expression, zone };

@@ -1,7 +1,7 @@
 //! Comparisons, defaults, type tests and failures.
 
 use super::{Function, MANY, function};
-use crate::budget::Result;
+use crate::budget::{RenderError, Result};
 use crate::value::{Context, Value};
 use std::cmp::Ordering;
 
@@ -33,16 +33,16 @@ pub(super) const FUNCTIONS: &[Function] = &[
     }),
     function("kindOf", 1, 1, |cx, a| cx.new_string(a[0].kind())),
     function("kindIs", 2, 2, |cx, a| Ok(Value::Bool(&*cx.str(&a[0])? == a[1].kind()))),
-    function("fail", 1, 1, |cx, a| Err(cx.str(&a[0])?.to_string())),
+    function("fail", 1, 1, |cx, a| Err(cx.str(&a[0])?.to_string().into())),
     function("required", 2, 2, |cx, a| match &a[1] {
-        Value::Nil => Err(cx.str(&a[0])?.to_string()),
-        Value::Text(text) if text.real().is_empty() => Err(cx.str(&a[0])?.to_string()),
+        Value::Nil => Err(cx.str(&a[0])?.to_string().into()),
+        Value::Text(text) if text.real().is_empty() => Err(cx.str(&a[0])?.to_string().into()),
         value => Ok(value.clone()),
     }),
 ];
 
-fn incomparable(left: &Value, right: &Value) -> String {
-    format!("cannot compare the types {} and {}", left.kind(), right.kind())
+fn incomparable(left: &Value, right: &Value) -> RenderError {
+    format!("cannot compare the types {} and {}", left.kind(), right.kind()).into()
 }
 
 fn equals_any(cx: &mut Context, arguments: &[Value]) -> Result<bool> {
@@ -62,7 +62,7 @@ fn equals_any(cx: &mut Context, arguments: &[Value]) -> Result<bool> {
 fn order(cx: &mut Context, arguments: &[Value]) -> Result<Ordering> {
     match (&arguments[0], &arguments[1]) {
         (Value::Int(a), Value::Int(b)) => Ok(a.cmp(b)),
-        (Value::Float(a), Value::Float(b)) => a.partial_cmp(b).ok_or_else(|| "cannot compare NaN".to_owned()),
+        (Value::Float(a), Value::Float(b)) => a.partial_cmp(b).ok_or_else(|| "cannot compare NaN".into()),
         (Value::Text(a), Value::Text(b)) => Ok(cx.read(a)?.cmp(&cx.read(b)?)),
         (left, right) => Err(incomparable(left, right)),
     }

@@ -9,7 +9,7 @@ mod regexes;
 mod semver;
 mod strings;
 
-use crate::budget::{Result, STEP};
+use crate::budget::{RenderError, Result, STEP};
 use crate::text::{Text, matches_mask};
 use crate::value::{Context, Value};
 use std::collections::BTreeMap;
@@ -84,7 +84,7 @@ fn find(name: &str) -> Result<&'static Function> {
         return Ok(*entry);
     }
     let is_random = name.starts_with("rand") || name.starts_with("gen");
-    Err(
+    Err(RenderError(
         if is_random || NOT_DETERMINISTIC.split(' ').any(|other| other == name) {
             format!(
                 "function {name:?} is not available, because every render must give the same result; use a parameter"
@@ -94,7 +94,7 @@ fn find(name: &str) -> Result<&'static Function> {
         } else {
             format!("function {name:?} is not defined")
         },
-    )
+    ))
 }
 
 /// Fails if there is no function of this name.
@@ -115,7 +115,7 @@ pub(crate) fn names() -> Vec<&'static str> {
 pub(crate) fn call(cx: &mut Context, name: &str, arguments: &[Value]) -> Result<Value> {
     let entry = find(name)?;
     if !(entry.min_arguments..=entry.max_arguments).contains(&arguments.len()) {
-        return Err(format!("{name}: wrong number of arguments: {}", arguments.len()));
+        return Err(format!("{name}: wrong number of arguments: {}", arguments.len()).into());
     }
     cx.budget.charge(STEP)?;
     cx.saw_untrusted = false;

@@ -228,10 +228,7 @@ fn apply_verb(cx: &mut Context, directive: &Directive<'_>, value: &Value) -> Res
         ('o', Value::Int(n), None) => format!("{}{:o}", sign(*n), n.unsigned_abs()),
         ('b', Value::Int(n), None) => format!("{}{:b}", sign(*n), n.unsigned_abs()),
         (verb, _, _) => {
-            return Err(format!(
-                "this use of %{verb} is not supported for the type {}",
-                value.kind()
-            ));
+            return Err(format!("this use of %{verb} is not supported for the type {}", value.kind()).into());
         }
     })
 }

@@ -58,7 +58,7 @@ fn identifiers(prerelease: &str) -> impl Iterator<Item = (u64, &str)> {
 
 fn satisfies(constraint: &str, version: &str) -> Result<bool> {
     if constraint.len().max(version.len()) > MAX_BYTES {
-        return Err(format!("a constraint or version is longer than {MAX_BYTES} bytes"));
+        return Err(format!("a constraint or version is longer than {MAX_BYTES} bytes").into());
     }
     let version = Version::parse(version).filter(|version| version.given > 0);
     let version = version.ok_or("invalid semantic version")?;

@@ -15,7 +15,7 @@ const CASES: &str = include_str!("oracle.txt");
 const VALUES: &str = r#"{"s": "Hello, big World", "e": "", "i": 3, "f": 1.5, "t": true, "lines": "a\nb: c\n",
     "l": ["b", "a", "", "b"], "m": {"x": 1, "z": {"k": "v", "list": [1, {"p": "q", "r": []}]}}}"#;
 
-fn ours(source: &str) -> Result<String, String> {
+fn ours(source: &str) -> crate::budget::Result<String> {
     let mut cx = Context::new();
     let values = parameters::parse(&mut cx, VALUES, Scalars::Typed)?;
     let data = cx.new_map([(Text::trusted("Values"), values)])?;

@@ -11,7 +11,7 @@ use crate::client::{Api, ManagementClient, Served};
 use crate::flags::{OutputArgs, ProjectArgs};
 use clap::{Args, Subcommand};
 use hanse_api::apps::AppInstance;
-use hanse_api::name::check_subdomain;
+use hanse_api::name::{NameError, check_subdomain};
 use hanse_local::error::{Error, Result};
 
 /// The subcommands of `app`.
@@ -53,7 +53,7 @@ pub(crate) struct InstanceArgs {
     project: ProjectArgs,
 }
 
-fn parse_name(text: &str) -> std::result::Result<String, String> {
+fn parse_name(text: &str) -> std::result::Result<String, NameError> {
     check_subdomain(text).map(|()| text.to_owned())
 }
 

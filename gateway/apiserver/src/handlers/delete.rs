@@ -16,7 +16,7 @@ use crate::server::ApiServer;
 use crate::{object, protobuf, response, undecodable};
 use hanse_api::access::Principal;
 use hanse_api::ownership::{Propagation, finalizers_for};
-use hanse_api::status::{ApiResult, Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status, bad_request};
 use hanse_state::objects::{ObjectKey, Op, StoredObject, retry_on_conflict};
 use http::StatusCode;
 use serde::Deserialize;
@@ -239,7 +239,6 @@ struct Preconditions {
 
 /// Reads the delete options from the body or, if it is empty, from the query.
 fn parse_options(call: &ResourceRequest<'_>, body: &[u8]) -> ApiResult<DeleteOptions> {
-    let bad_request = |reason: String| Box::new(Status::new(Reason::BadRequest, reason));
     let raw = if body.iter().all(u8::is_ascii_whitespace) {
         RawDeleteOptions {
             propagation_policy: call.query.non_empty("propagationPolicy").map(str::to_owned),

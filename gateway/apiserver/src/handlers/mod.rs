@@ -183,7 +183,7 @@ async fn serve_resource(
         return Err(method_not_allowed());
     }
     if let Some(text) = request.query.non_empty("fieldSelector") {
-        selector::check_fields(kind, text).map_err(|reason| Box::new(Status::new(Reason::BadRequest, reason)))?;
+        selector::check_fields(kind, text)?;
     }
     let is_apply = negotiation::content_type(request.headers) == apply::MEDIA_TYPE;
     let options = WriteOptions::read(request.query, &info.verb, is_apply)?;

@@ -3,6 +3,7 @@
 
 use super::MAX_DEPTH;
 use crate::kind::schema::{ListType, SchemaNode};
+use hanse_api::status::{ApiResult, bad_request};
 use serde_json::{Map, Value};
 use std::collections::{HashMap, HashSet};
 
@@ -19,9 +20,11 @@ const SET_ELEMENT_ORDER: &str = "$setElementOrder/";
 const MAX_ITEMS: usize = 1000;
 
 /// Applies `patch` to `target`.
-pub(super) fn merge(target: &mut Value, patch: &Value, node: &SchemaNode, depth: usize) -> Result<(), String> {
+pub(super) fn merge(target: &mut Value, patch: &Value, node: &SchemaNode, depth: usize) -> ApiResult<()> {
     if depth > MAX_DEPTH {
-        return Err(format!("the patch is nested deeper than {MAX_DEPTH} levels"));
+        return Err(bad_request(format!(
+            "the patch is nested deeper than {MAX_DEPTH} levels"
+        )));
     }
     let Value::Object(changes) = patch else {
         *target = patch.clone();
@@ -51,7 +54,7 @@ pub(super) fn merge(target: &mut Value, patch: &Value, node: &SchemaNode, depth:
             let slot = map.entry(name.clone()).or_insert(Value::Null);
             match (change, child_schema(node, name)) {
                 (Value::Array(items), SchemaNode::List(item_schema, order)) => {
-                    merge_list(slot, items, (item_schema, order), depth + 1)?
+                    merge_list(slot, items, item_schema, order, depth + 1)?
                 }
                 (change, node) => merge(slot, change, node, depth + 1)?,
             }
@@ -69,20 +72,20 @@ pub(super) fn merge(target: &mut Value, patch: &Value, node: &SchemaNode, depth:
     Ok(())
 }
 
-fn check_item_count(items: usize) -> Result<(), String> {
+fn check_item_count(items: usize) -> ApiResult<()> {
     if items > MAX_ITEMS {
-        return Err(format!(
+        return Err(bad_request(format!(
             "a list of more than {MAX_ITEMS} items can be replaced only as a whole"
-        ));
+        )));
     }
     Ok(())
 }
 
-fn directive(patch: &Value) -> Result<Option<&str>, String> {
+fn directive(patch: &Value) -> ApiResult<Option<&str>> {
     match patch.get(DIRECTIVE) {
         None => Ok(None),
         Some(Value::String(text)) if matches!(text.as_str(), "replace" | "delete" | "merge") => Ok(Some(text)),
-        Some(other) => Err(format!("unknown patch type: {other}")),
+        Some(other) => Err(bad_request(format!("unknown patch type: {other}"))),
     }
 }
 
@@ -106,9 +109,10 @@ fn merge_key(node: &SchemaNode) -> Option<&str> {
 fn merge_list(
     target: &mut Value,
     changes: &[Value],
-    (node, order): (&SchemaNode, &ListType),
+    node: &SchemaNode,
+    order: &ListType,
     depth: usize,
-) -> Result<(), String> {
+) -> ApiResult<()> {
     if !target.is_array() {
         *target = Value::Array(Vec::new());
     }
@@ -138,7 +142,7 @@ fn merge_list(
         }
         let id = change
             .get(key)
-            .ok_or_else(|| format!("map: {change} does not contain declared merge key: {key}"))?;
+            .ok_or_else(|| bad_request(format!("map: {change} does not contain declared merge key: {key}")))?;
         let found = items.iter().position(|item| item.get(key) == Some(id));
         match (directive, found) {
             (Some("delete"), Some(at)) => {

@@ -8,6 +8,7 @@ use hanse_api::Timestamp;
 use hanse_api::access::Principal;
 use hanse_api::audit_event::{AuditEvent, AuditStage, AuditUser, DECISION, ObjectReference, ResponseStatus, TARGET};
 use hanse_api::status::{Details, Reason, Status};
+use hanse_apiserver::negotiation::Omitted;
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_state::mvcc::MAX_EVENT_BYTES;
 use hanse_state::objects::ObjectKey;
@@ -58,7 +59,7 @@ const UNREDACTED_PARAMS: &[&str] = &[
 ];
 
 /// A request or response body, or the reason why it is omitted.
-pub type RecordedBody = Result<Value, String>;
+pub type RecordedBody = Result<Value, Omitted>;
 
 /// Maximum nesting depth of a recorded body. JSON parsers accept 128 levels, and the body is nested in other objects.
 const MAX_DEPTH: usize = 64;
@@ -67,18 +68,18 @@ const MAX_DEPTH: usize = 64;
 /// valid.
 pub(crate) fn check_body(object: Value, max_bytes: usize) -> RecordedBody {
     if depth(&object) > MAX_DEPTH {
-        return Err(format!("nested deeper than {MAX_DEPTH} levels"));
+        return Err(Omitted(format!("nested deeper than {MAX_DEPTH} levels")));
     }
     let text = object.to_string();
     if text.len() > max_bytes {
-        return Err(format!("more than {max_bytes} bytes"));
+        return Err(Omitted(format!("more than {max_bytes} bytes")));
     }
     // Numbers with many digits change in a round trip.
     let reparsed = serde_json::from_str(&text).map(|reparsed: Value| reparsed.to_string());
     if reparsed.is_ok_and(|reparsed| reparsed == text) {
         Ok(object)
     } else {
-        Err("contains numbers that cannot be stored exactly".to_owned())
+        Err(Omitted("contains numbers that cannot be stored exactly".to_owned()))
     }
 }
 
@@ -105,7 +106,7 @@ impl Body {
             Self::Response => (&mut event.response_object, "hanse.dev/responseObject-omitted"),
         };
         *field = body
-            .map_err(|reason| event.annotations.insert(omitted.to_owned(), reason))
+            .map_err(|Omitted(reason)| event.annotations.insert(omitted.to_owned(), reason))
             .ok();
     }
 }
@@ -121,7 +122,7 @@ pub(crate) fn serialize_bounded(mut event: AuditEvent) -> String {
             (None, Some(_)) => Body::Request,
             (None, None) => break,
         };
-        body.set(&mut event, Err("the event would be too long".to_owned()));
+        body.set(&mut event, Err(Omitted("the event would be too long".to_owned())));
     }
     for user in event.impersonated_user.iter_mut().chain([&mut event.user]) {
         user.groups = Some(Vec::new());
@@ -318,9 +319,9 @@ mod tests {
     fn bodies_are_recorded_only_if_small_and_stable() {
         let object = json!({ "spec": { "n": 1, "x": 0.5 } });
         assert_eq!(check_body(object.clone(), 100), Ok(object.clone()));
-        assert!(check_body(object.clone(), 10).unwrap_err().contains("10 bytes"));
+        assert!(check_body(object.clone(), 10).unwrap_err().0.contains("10 bytes"));
         let deep = (0..70).fold(json!(1), |inner, _| json!([inner]));
-        assert!(check_body(deep, 1000).unwrap_err().contains("64 levels"));
+        assert!(check_body(deep, 1000).unwrap_err().0.contains("64 levels"));
         // A chain that contained these numbers might not verify.
         for number in [
             "0.1234567890123456789",

@@ -10,6 +10,7 @@ use hanse_api::json;
 use hanse_api::kinds::{ACCESS_KEYS, Audit, InProject, KindName, LOGIN_SESSIONS, OIDC_GRANTS, PASSWORDS};
 use hanse_api::meta::Object;
 use hanse_api::status::Details;
+use hanse_apiserver::negotiation::Omitted;
 use hanse_runtime::clock::SharedClock;
 use hanse_state::objects::{AuditAuthor, Op};
 use serde::de::IgnoredAny;
@@ -77,7 +78,7 @@ impl AuditWriter {
         if event.level >= AuditLevel::RequestResponse
             && let Op::Create { value, .. } | Op::Update { value, .. } = op
         {
-            let stored = json::parse_stored(value).map_err(|_| "not valid JSON".to_owned());
+            let stored = json::parse_stored(value).map_err(|_| Omitted("not valid JSON".to_owned()));
             let stored = stored.and_then(|object| event::check_body(object, self.policy.max_body));
             Body::Response.set(event, stored);
         }

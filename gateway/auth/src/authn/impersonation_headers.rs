@@ -1,7 +1,7 @@
 //! Parses a caller's `Impersonate-*` headers. They are read once here and never forwarded.
 
 use hanse_api::access::Principal;
-use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::status::{ApiResult, bad_request};
 use http::HeaderMap;
 use std::collections::BTreeMap;
 
@@ -21,10 +21,6 @@ impl ImpersonationRequest {
     pub const fn requested(&self) -> &Principal {
         &self.0
     }
-}
-
-fn bad_request(message: impl Into<String>) -> Box<Status> {
-    Box::new(Status::new(Reason::BadRequest, message))
 }
 
 /// Parses the impersonation headers. Returns `None` if there are none.
@@ -55,9 +51,7 @@ pub fn parse_headers(headers: &HeaderMap) -> ApiResult<Option<ImpersonationReque
             "impersonate-uid" => requested.uid = text,
             other => match other.strip_prefix(EXTRA_HEADER_PREFIX) {
                 Some(key) if !key.is_empty() => {
-                    let key = hanse_apiserver::query::decode(key, false)
-                        .map_err(bad_request)?
-                        .to_ascii_lowercase();
+                    let key = hanse_apiserver::query::decode(key, false)?.to_ascii_lowercase();
                     extra.entry(key).or_default().push(text);
                 }
                 Some(_) | None => return Err(bad_request(format!("unknown impersonation header {name}"))),

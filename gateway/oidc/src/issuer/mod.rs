@@ -160,7 +160,7 @@ fn no_store_json(code: StatusCode, value: &serde_json::Value) -> Response {
 
 /// Parses request parameters, and rejects repetitions of the known ones (RFC 6749, sections 3.1 and 3.2).
 fn parse_parameters(text: &str, known: &[&str]) -> Result<Query, String> {
-    let query = Query::parse(text)?;
+    let query = Query::parse(text).map_err(|status| status.message)?;
     let repeated = known.iter().find(|name| query.all(name).count() > 1);
     repeated.map_or(Ok(query), |name| Err(format!("{name} is given more than once")))
 }

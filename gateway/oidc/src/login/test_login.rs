@@ -325,9 +325,9 @@ impl LoginHandler<'_> {
         external_user: &ExternalUser,
     ) -> Result<Response, LoginError> {
         let preview = preview_user(self.backend, &provider.settings, external_user).await;
-        let user = match preview {
-            Ok(user) => Ok(user),
-            Err(LoginError::Refused(ProviderError::Refused(reason))) => Err(reason),
+        let result = match preview {
+            Ok(user) => pages::TestResult::User(user),
+            Err(LoginError::Refused(ProviderError::Refused(reason))) => pages::TestResult::Rejected(reason),
             Err(error) => return Err(error),
         };
         let or_default = |text: &str, other: &str| {
@@ -349,6 +349,6 @@ impl LoginHandler<'_> {
             ("Imported groups", or_default(&external_user.groups.join(", "), "none")),
             ("Sessions", sessions.to_owned()),
         ];
-        Ok(pages::test_result_page(provider.settings.title(), &user, &details))
+        Ok(pages::test_result_page(provider.settings.title(), &result, &details))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::settings::{OidcIssuer, matches_any_pattern};
 use hanse_api::Timestamp;
-use hanse_auth::authn::id_token::ExternalUser;
+use hanse_auth::authn::id_token::{ExternalUser, ProviderError};
 use hanse_runtime::pki::sha256_hex;
 use serde_json::{Map, Value};
 
@@ -12,16 +12,18 @@ const MAX_GROUPS: usize = 500;
 const MAX_NAME_LEN: usize = 63;
 
 /// Maps verified claims to a user. The error message is shown to the user.
-pub(crate) fn map_claims(settings: &OidcIssuer, claims: &Map<String, Value>) -> Result<ExternalUser, String> {
+pub(crate) fn map_claims(settings: &OidcIssuer, claims: &Map<String, Value>) -> Result<ExternalUser, ProviderError> {
     let text = |name: &str| claims.get(name).and_then(Value::as_str).unwrap_or_default();
     let subject = text("sub");
     if subject.is_empty() || subject.contains('\0') {
-        return Err("the identity provider did not identify you: its response has no sub claim".into());
+        return Err(ProviderError::Refused(
+            "the identity provider did not identify you: its response has no sub claim".into(),
+        ));
     }
     let verified = claims.get("email_verified").is_some_and(|v| *v == true || v == "true");
     let email = if verified { text("email") } else { "" };
-    let provider_groups = groups_claim(settings, claims)?;
-    check_allowed(settings, email, &provider_groups)?;
+    let provider_groups = groups_claim(settings, claims).map_err(ProviderError::Refused)?;
+    check_allowed(settings, email, &provider_groups).map_err(ProviderError::Refused)?;
     let prefix = settings.groups_prefix();
     let mut groups: Vec<String> = provider_groups
         .iter()
@@ -31,11 +33,11 @@ pub(crate) fn map_claims(settings: &OidcIssuer, claims: &Map<String, Value>) -> 
     groups.sort();
     groups.dedup();
     if groups.len() > MAX_GROUPS {
-        return Err(format!(
+        return Err(ProviderError::Refused(format!(
             "you are in {} groups at the identity provider, but at most {MAX_GROUPS} can be imported: an \
              administrator must narrow them with `groups` of [[oidc]]",
             groups.len()
-        ));
+        )));
     }
     let preferred = [text(&settings.username_claim), text("email"), subject];
     let preferred = preferred.into_iter().find(|w| !w.is_empty()).unwrap_or(subject);
@@ -135,7 +137,7 @@ mod tests {
         serde_json::from_value(all).unwrap()
     }
 
-    fn map_test_claims(overrides: &Value, claims: &Value) -> Result<ExternalUser, String> {
+    fn map_test_claims(overrides: &Value, claims: &Value) -> Result<ExternalUser, ProviderError> {
         map_claims(&settings(overrides), claims.as_object().unwrap())
     }
 

@@ -196,7 +196,7 @@ impl Provider {
             auth_time: signed
                 .auth_time()
                 .map(|at| Timestamp::from_millis(at.timestamp_millis())),
-            ..map_claims(&self.settings, claims).map_err(ProviderError::Refused)?
+            ..map_claims(&self.settings, claims)?
         })
     }
 

@@ -3,6 +3,7 @@
 use crate::fixture::{Fixture, plain};
 use async_trait::async_trait;
 use bytes::Bytes;
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::metrics::{Registry, encode};
 use hanse_runtime::rng::SystemRng;
@@ -28,8 +29,8 @@ impl ServerEvents for NoStore {
         plain(503, "no store")
     }
 
-    async fn enrol(&self, _token: &str, _csr_pem: &str) -> Result<EnrolledAgent, String> {
-        Err("no enrolment".to_owned())
+    async fn enrol(&self, _token: &str, _csr_pem: &str) -> Result<EnrolledAgent, BoxError> {
+        Err("no enrolment".into())
     }
 }
 

@@ -24,4 +24,4 @@ pub use ledger::{Ledger, Reclaim};
 pub use machine::{allocation, node_labels, node_taints};
 pub use model::{Input, NewClaim, Plan, ReleasedClaim, TenantState};
 pub use planner::plan;
-pub use reservation::{RESERVATION_LEAD, check_reservation};
+pub use reservation::{Overbooked, RESERVATION_LEAD, check_reservation};

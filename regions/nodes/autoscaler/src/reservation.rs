@@ -72,6 +72,11 @@ impl Supply {
     }
 }
 
+/// Reason why there are too few GPUs for a reservation, with the remedy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Overbooked(pub String);
+
 /// Checks that a new or changed reservation fits beside `others` at every time of its window. An entry of `others` with
 /// the same name is ignored. Claims do not matter, because they are reclaimed.
 ///
@@ -83,13 +88,13 @@ pub fn check_reservation(
     others: &[&GpuReservation],
     types: &[&NodeType],
     now: Timestamp,
-) -> Result<(), String> {
+) -> Result<(), Overbooked> {
     let (model, window) = (&new.spec.model, Window::of(new, now));
     let Some(supply) = Supply::by_model(types).remove(model) else {
-        return Err(format!(
+        return Err(Overbooked(format!(
             "no on-demand node type with a maxCapacity has GPUs of the model {model:?}; choose another model, or set \
              maxCapacity in the NodeProvider"
-        ));
+        )));
     };
     let competes = |other: &&GpuReservation| other.spec.model == *model && other.metadata.name != new.metadata.name;
     let all = others.iter().copied().filter(competes).chain([new]);
@@ -106,11 +111,11 @@ pub fn check_reservation(
         }
         let needed: u64 = by_project.values().map(|gpus| supply.round_up(*gpus)).sum();
         if needed > supply.total() {
-            return Err(format!(
+            return Err(Overbooked(format!(
                 "reservations would need {needed} {model} GPUs in whole machines at {time}, but only {} can be \
                  reserved; reserve fewer, or choose another window",
                 supply.total()
-            ));
+            )));
         }
     }
     Ok(())

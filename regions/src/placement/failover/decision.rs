@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hanse_api::access::Project;
-use hanse_api::fleet::placement::{Candidate, PlacementRequest, Rules, check_target, choose};
+use hanse_api::fleet::placement::{Candidate, PlacementError, PlacementRequest, Rules, check_target, choose};
 use hanse_api::fleet::{HostChangeReason, TenantStore};
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::external::is_external;
@@ -87,10 +87,10 @@ impl<'a> Subject<'a> {
         &self.tenant.object.status
     }
 
-    fn rules(&self, cache: &ManagementCache) -> Result<(&'a Project, Rules), String> {
+    fn rules(&self, cache: &ManagementCache) -> Result<(&'a Project, Rules), PlacementError> {
         let project = self
             .project
-            .ok_or_else(|| "its project does not exist; create it again".to_owned())?;
+            .ok_or_else(|| PlacementError("its project does not exist; create it again".to_owned()))?;
         Ok((project, status::rules(cache, project, &self.tenant.object)?))
     }
 }
@@ -129,7 +129,7 @@ pub(super) fn decide(cache: &ManagementCache, subject: &Subject<'_>, now: Timest
     };
     let (project, rules) = match subject.rules(cache) {
         Ok(found) => found,
-        Err(message) => return blocked(INVALID_POLICY, message),
+        Err(PlacementError(message)) => return blocked(INVALID_POLICY, message),
     };
     // A planned move whose host is already fenced is an outage, and so it does not wait.
     let may_wait = reason == HostChangeReason::Failover || !subject.is_fenced();
@@ -240,7 +240,7 @@ fn target<'c>(
     candidates: &'c [Candidate],
 ) -> Result<&'c Candidate, String> {
     if reason == HostChangeReason::Move {
-        return check_target(&subject.status().placement.requested_cluster, candidates);
+        return check_target(&subject.status().placement.requested_cluster, candidates).map_err(|error| error.0);
     }
     let remedy = "connect another cluster, or make one fit; the move is retried automatically";
     if candidates.is_empty() {

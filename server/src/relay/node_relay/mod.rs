@@ -16,6 +16,7 @@ use hanse_api::nodes::NodeClaim;
 use hanse_api::nodes::join::{NodeBootstrap, cluster_dns};
 use hanse_nodes::credentials::{self, CredentialError};
 use hanse_regions::{Regions, tenant_pki};
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{self, GaugeGuard, IntCounterVec, IntGaugeVec, Registry};
 use hanse_runtime::pki::Ca;
@@ -295,9 +296,8 @@ impl NodeEnrolments for NodeRelay {
 
 #[async_trait]
 impl NodeEvents for NodeRelay {
-    async fn authorize(&self, claim: &str, key_sha256: &str) -> Result<Option<NodeGrant>, String> {
-        let decided = credentials::authorize(&self.objects, claim, key_sha256).await;
-        decided.map_err(|error| error.to_string())
+    async fn authorize(&self, claim: &str, key_sha256: &str) -> Result<Option<NodeGrant>, BoxError> {
+        Ok(credentials::authorize(&self.objects, claim, key_sha256).await?)
     }
 
     async fn node_dial(&self, hub: &Hub, node: &NodeGrant) -> Result<Upstream, DialError> {

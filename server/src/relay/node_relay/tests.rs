@@ -3,6 +3,7 @@
 use super::*;
 use bytes::Bytes;
 use hanse_nodes::credentials::{Issuer, MANUAL_TOKEN_LIFETIME};
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::pki::{generate_key_pair, sha256_hex};
@@ -80,8 +81,8 @@ impl ServerEvents for NoStore {
         panic!("unexpected store call")
     }
 
-    async fn enrol(&self, _token: &str, _csr_pem: &str) -> Result<EnrolledAgent, String> {
-        Err("not an agent's token".to_owned())
+    async fn enrol(&self, _token: &str, _csr_pem: &str) -> Result<EnrolledAgent, BoxError> {
+        Err("not an agent's token".into())
     }
 }
 

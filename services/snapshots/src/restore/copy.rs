@@ -4,7 +4,7 @@ use super::Failure;
 use super::external::detach;
 use super::rules::{MACHINE_PREFIXES, Treatment, treatment};
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _};
+use futures::StreamExt as _;
 use hanse_api::fleet::TenantStoreSpec;
 use hanse_controller::secret_cipher::SecretCipher;
 use hanse_controller::{StepCtx, StepError};
@@ -15,6 +15,7 @@ use hanse_state::pb::command::restore_space::Action;
 use hanse_state::pb::command::{RestoreBegin, RestoreEnd, RestoreRows};
 use hanse_state::pb::{self, KeyValue, request_op::Request};
 use hanse_state::{Access, StoreError, keys};
+use hanse_storage::ByteStream;
 use prost::Message as _;
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -110,7 +111,7 @@ pub(super) struct Origin<'a> {
 /// Secrets are converted from the keys that the tenant with the UID `origin` had to the active one in `store`.
 pub(super) async fn stage(
     ctx: &StepCtx,
-    file: impl Stream<Item = Result<Bytes, String>> + Send + Unpin + 'static,
+    file: ByteStream,
     staging: &Access,
     tenant: &Access,
     store: &TenantStoreSpec,

@@ -3,7 +3,6 @@
 use super::copy::{self, Progress};
 use super::{Failure, Restores};
 use bytes::Bytes;
-use futures::TryStreamExt as _;
 use hanse_api::Reason;
 use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::internal::StagingSpace;
@@ -145,7 +144,7 @@ impl Job<'_> {
         let staging = self.staging.clone().with_epoch(attempt.cast_unsigned());
         let file = self.restores.files.read(&snapshot).await;
         let file = file.map_err(|error| Failure::Fatal(crate::transfers::message(&error)))?;
-        let (file, progress) = (file.map_err(|error| error.to_string()), Progress::default());
+        let progress = Progress::default();
         let (tenant, is_clone) = (&snapshot.spec.tenant_uid, restore.is_clone());
         let origin = copy::Origin { tenant, is_clone };
         let work = copy::stage(ctx, file, &staging, &self.target, &store.spec, origin, &progress);
@@ -257,7 +256,7 @@ impl Job<'_> {
             "" => config.requested_version(&tenant.metadata).unwrap_or_default(),
             running => running,
         };
-        check_version(&self.restore.kubernetes_version, version).map_err(Failure::Fatal)?;
+        check_version(&self.restore.kubernetes_version, version).map_err(|error| Failure::Fatal(error.0))?;
         // This read fails unless the staging key space is complete.
         copy::get(ctx, &self.staging, RESTORED_KEY.as_bytes()).await?;
         let usage = ctx.tenants.machine().usage(&self.staging)?;

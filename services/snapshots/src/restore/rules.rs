@@ -119,7 +119,10 @@ mod tests {
             ("v1.32.9", "v1.34.0", "more than one minor"),
             ("v1.34.0", "", "not known"),
         ] {
-            let error = check_version(written, running).err().unwrap_or_default();
+            let error = check_version(written, running)
+                .err()
+                .map(|error| error.0)
+                .unwrap_or_default();
             assert!(
                 error.contains(problem) && error.is_empty() == problem.is_empty(),
                 "{written}: {error}"

@@ -78,7 +78,7 @@ pub(super) async fn serve(
             let _open = open;
             if let Err(error) = served.await {
                 // Clients may disconnect at any time, so this is not a server error.
-                tracing::debug!(error, "client connection ended");
+                tracing::debug!(%error, "client connection ended");
             }
             Ok(())
         });
@@ -91,16 +91,16 @@ pub(super) async fn serve(
 /// Serves one connection. If the client is not authorized, every request fails with the reason.
 async fn serve_client(
     conn: BoxedConnection,
-    router: Result<EtcdRouter, String>,
+    router: Result<EtcdRouter, Status>,
     closing: CancellationToken,
-) -> Result<(), String> {
+) -> std::io::Result<()> {
     let (stream, cork) = Cork::pair(conn);
     let service = service_fn(move |request: http::Request<Incoming>| {
         let router = router.clone();
         async move {
             match router {
                 Ok(mut router) => router.call(request.map(Body::new)).await,
-                Err(reason) => Ok(Status::permission_denied(format!("hanse: {reason}")).into_http()),
+                Err(denied) => Ok(denied.into_http()),
             }
         }
     });

@@ -16,6 +16,7 @@ use crate::admin::ClusterAdmin;
 use crate::rpc::{ListenerSettings, Service};
 use async_trait::async_trait;
 use futures::StreamExt;
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{PkiError, load_certs, load_key};
 use hanse_runtime::renewal::RenewingCertificate;
@@ -112,7 +113,7 @@ pub trait ClientAuthorizer: fmt::Debug + Send + Sync {
     /// # Errors
     ///
     /// Returns a human-readable reason if the certificate grants no access.
-    async fn authorize(&self, certificate: &CertificateDer<'_>) -> Result<Access, String>;
+    async fn authorize(&self, certificate: &CertificateDer<'_>) -> Result<Access, BoxError>;
 }
 
 /// Determines which key space a client may access.

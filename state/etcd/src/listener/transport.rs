@@ -17,6 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, UnixListener};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
+use tonic::Status;
 
 /// Timeout of a client's TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,7 +57,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 pub(super) type BoxedConnection = Box<dyn Connection>;
 
 /// A connection with its access, or with the reason for denying access, which is returned to the client.
-pub(super) type AcceptedClient = (BoxedConnection, Result<Access, String>);
+pub(super) type AcceptedClient = (BoxedConnection, Result<Access, Status>);
 
 impl ListenSocket {
     /// Returns the local address for display.
@@ -145,16 +146,19 @@ pub(super) fn accept_tls(
 async fn authorize_client(
     policy: AccessPolicy,
     certificate: Option<CertificateDer<'static>>,
-) -> Result<Access, String> {
+) -> Result<Access, Status> {
     let authorizer = match policy {
         AccessPolicy::Fixed(access) => return Ok(access),
         AccessPolicy::ByCertificate(authorizer) => authorizer,
     };
     let result = match certificate {
         Some(certificate) => authorizer.authorize(&certificate).await,
-        None => Err("a client certificate is required".to_owned()),
+        None => Err("a client certificate is required".into()),
     };
-    result.inspect_err(|error| tracing::warn!(error, "rejected client"))
+    result.map_err(|error| {
+        tracing::warn!(%error, "rejected client");
+        Status::permission_denied(format!("hanse: {error}"))
+    })
 }
 
 fn enforce_revocation(stream: TlsStream<BoxedConnection>, revoked: Option<&RevocationList>) -> Option<BoxedConnection> {

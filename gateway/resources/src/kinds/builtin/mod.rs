@@ -94,7 +94,7 @@ fn validate(info: &KindInfo, rules: Validate, old: Option<&Value>, new: &Value) 
     let name_check = if is_event {
         check_segment(name(new))
     } else {
-        check_subdomain(name(new))
+        check_subdomain(name(new)).map_err(|error| error.to_string())
     };
     if let Err(reason) = name_check {
         errors.push(invalid("metadata.name", name(new), &reason));

@@ -91,7 +91,7 @@ impl TypedKind for GpuReservations {
         let types = declared_types(backend).await?;
         let others = Vec::from_iter(others.iter().map(|other| &other.object));
         check_reservation(new, &others, &Vec::from_iter(&types), backend.clock.wall())
-            .map_err(|problem| errors::invalid_field(KIND, new.name(), "spec.gpus", &problem))?;
+            .map_err(|problem| errors::invalid_field(KIND, new.name(), "spec.gpus", &problem.0))?;
         Ok(vec![project.require(), guard])
     }
 }

@@ -65,8 +65,7 @@ pub(crate) async fn report(context: &Context, request: &SpecialRequest<'_>) -> A
         let message = format!("there is no cost report {name:?}; the reports are tenant, project and owner");
         Status::new(Reason::NotFound, message)
     })?;
-    let parameters = Query::parse(request.uri.query().unwrap_or_default())
-        .map_err(|message| Status::new(Reason::BadRequest, message))?;
+    let parameters = Query::parse(request.uri.query().unwrap_or_default())?;
     let query = ReportQuery::parse(group_by, parameters.pairs())?;
     let visibility = visibility(context, request.principal, query.project.as_deref()).await?;
     let mut report = hanse_usage::report(&backend.objects, &query, &visibility, backend.clock.wall()).await?;

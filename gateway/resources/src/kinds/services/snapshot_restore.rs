@@ -192,7 +192,7 @@ impl Call<'_> {
     /// Returns a restore of `snapshot` into a tenant cluster with this Kubernetes `version`.
     fn new_restore(&self, snapshot: &Snapshot, version: &str) -> ApiResult<RestoreStatus> {
         let (backend, written) = (&self.context.backend, &snapshot.status.kubernetes_version);
-        check_version(written, version).map_err(|problem| self.invalid("snapshot", &problem))?;
+        check_version(written, version).map_err(|problem| self.invalid("snapshot", &problem.0))?;
         let mut restore = RestoreStatus {
             id: backend.rng.uuid(),
             snapshot: snapshot.metadata.name.clone(),

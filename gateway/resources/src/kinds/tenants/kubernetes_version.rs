@@ -48,7 +48,7 @@ pub(crate) async fn admit_version(
     let running = Version::parse(&old.status.kubernetes_version);
     match rules::choose(requested, running, &available(backend, new).await?) {
         Ok(_version) => Ok(()),
-        Err(reason) => Err(reject(rules::cause(&field, requested, &reason))),
+        Err(reason) => Err(reject(rules::cause(&field, requested, &reason.0))),
     }
 }
 

@@ -63,7 +63,9 @@ async fn refusal(backend: &Backend, region: &str, servers: &[Server]) -> ApiResu
     let is_running = |drill: &Drill| !drill.status.phase.is_finished();
     let running = backend.objects.api().select(is_running).await?;
     also_lost.extend(running.into_iter().map(|drill| drill.object.spec.region));
-    Ok(check_region_loss(region, servers, &also_lost).err())
+    Ok(check_region_loss(region, servers, &also_lost)
+        .err()
+        .map(|risk| risk.to_string()))
 }
 
 /// Handles an authorized request for the subresource. It names the tenant clusters of all projects.
@@ -168,7 +170,7 @@ fn destination(
     {
         return Err(refusal.message.clone());
     }
-    let mut candidates = inventory.candidates(project, tenant)?;
+    let mut candidates = inventory.candidates(project, tenant).map_err(|error| error.0)?;
     candidates.retain(|candidate| candidate.region != region);
     match choose(&PlacementRequest::default(), &candidates) {
         Ok(chosen) => Ok(chosen.cluster.clone()),

@@ -4,7 +4,7 @@ use crate::admission::find;
 use hanse_api::ObjectMeta;
 use hanse_api::access::Project;
 use hanse_api::access::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
-use hanse_api::fleet::placement::{self, Candidate, HostFacts, Rules, required_version};
+use hanse_api::fleet::placement::{self, Candidate, HostFacts, PlacementError, Rules, required_version};
 use hanse_api::fleet::{AgentKey, Cluster, IntentObject, PlacementPolicy, Region};
 use hanse_api::kinds::ANNOTATION_REGION;
 use hanse_api::status::ApiResult;
@@ -30,7 +30,7 @@ pub(super) fn rules(
     policies: &[Stored<PlacementPolicy>],
     project: &ObjectMeta,
     tenant: &ObjectMeta,
-) -> Result<Rules, String> {
+) -> Result<Rules, PlacementError> {
     placement::rules(project, tenant, |name| {
         let policy = policies.iter().find(|policy| policy.metadata.name == name);
         policy.map(|policy| policy.spec.clone())
@@ -89,7 +89,7 @@ impl Inventory {
         &self,
         project: &Project,
         tenant: &VirtualClusterInstance,
-    ) -> Result<Vec<Candidate>, String> {
+    ) -> Result<Vec<Candidate>, PlacementError> {
         let rules = rules(&self.policies, &project.metadata, &tenant.metadata)?;
         let config = TenantConfig::of(tenant);
         let version = required_version(tenant, config.requested_version(&tenant.metadata));

@@ -134,7 +134,8 @@ async fn target_problem(
     }
     let inventory = Inventory::read_for_target(&backend.objects, cluster).await?;
     let candidates = inventory.candidates(&project, tenant);
-    Ok(candidates.and_then(|all| check_target(cluster, &all).map(drop)).err())
+    let checked = candidates.and_then(|all| check_target(cluster, &all).map(drop));
+    Ok(checked.err().map(|error| error.0))
 }
 
 #[cfg(test)]

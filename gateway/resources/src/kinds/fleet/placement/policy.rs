@@ -6,7 +6,7 @@ use crate::columns::{Column, column};
 use async_trait::async_trait;
 use hanse_api::ObjectMeta;
 use hanse_api::access::Project;
-use hanse_api::fleet::placement::Rules;
+use hanse_api::fleet::placement::{PlacementError, Rules};
 use hanse_api::fleet::placement_policy::{self, ANNOTATION_PLACEMENT_POLICY, DEFAULT_FAILOVER_AFTER_SECONDS, selected};
 use hanse_api::fleet::{Cluster, PlacementPolicy, Region};
 use hanse_api::kinds::{
@@ -161,7 +161,7 @@ pub(in crate::kinds) async fn admit_project(authz: AuthzContext<'_>, change: &Ch
     let clusters = authz.backend.objects.api::<Cluster>().select(|_| true).await?;
     rules(&policies, &new.metadata, &ObjectMeta::default())
         .and_then(|rules| check_satisfiable(&rules, new, &clusters))
-        .map_err(|reason| rejected_selection(&PROJECTS, &new.metadata, &reason))
+        .map_err(|reason| rejected_selection(&PROJECTS, &new.metadata, &reason.0))
 }
 
 /// Admits a change of a tenant cluster's policy, and the host or region that a new tenant cluster asks for.
@@ -188,7 +188,7 @@ pub(in crate::kinds) async fn admit_tenant(
     let kind = &VIRTUAL_CLUSTER_INSTANCES;
     let rules = rules(&policies, &project.metadata, &new.metadata)
         .and_then(|rules| check_satisfiable(&rules, &project, &clusters).map(|()| rules))
-        .map_err(|reason| rejected_selection(kind, &new.metadata, &reason))?;
+        .map_err(|reason| rejected_selection(kind, &new.metadata, &reason.0))?;
     match conflicting_request(&rules, new, &clusters).filter(|_| !written.is_update()) {
         Some((field, problem)) => Err(errors::invalid_field(kind, new.name(), &field, &problem)),
         None => Ok(()),
@@ -206,7 +206,7 @@ fn rejected_selection(kind: &KindName, meta: &ObjectMeta, reason: &str) -> Box<S
 }
 
 /// Fails if `rules` exclude every connected cluster that the project allows.
-fn check_satisfiable(rules: &Rules, project: &Project, clusters: &[Stored<Cluster>]) -> Result<(), String> {
+fn check_satisfiable(rules: &Rules, project: &Project, clusters: &[Stored<Cluster>]) -> Result<(), PlacementError> {
     let Some(regions) = &rules.allowed_regions else {
         return Ok(());
     };
@@ -214,11 +214,11 @@ fn check_satisfiable(rules: &Rules, project: &Project, clusters: &[Stored<Cluste
     if project.spec.allowed_clusters.is_empty() || clusters.iter().any(fits) {
         return Ok(());
     }
-    Err(format!(
+    Err(PlacementError(format!(
         "the project allows no connected cluster in the policy's regions ({}); choose another policy, or ask an \
          administrator to change the project's spec.allowedClusters",
         regions.join(", ")
-    ))
+    )))
 }
 
 /// Returns the field and the problem if `tenant` asks for a host or a region that `rules` exclude.
