@@ -386,16 +386,6 @@ impl Objects {
         }
     }
 
-    /// Returns a handle for which an object that cannot be unsealed is merely undecodable. It may become readable
-    /// without a change, when this server receives its key.
-    #[must_use]
-    pub fn lenient(&self) -> Self {
-        Self {
-            store: self.store.lenient().unwrap_or_else(|| Arc::clone(&self.store)),
-            ..self.clone()
-        }
-    }
-
     /// Returns true if this handle is for dry runs.
     pub fn is_dry_run(&self) -> bool {
         self.dry_run

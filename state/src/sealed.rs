@@ -46,19 +46,27 @@ pub fn replacement(row: pb::KeyValue) -> pb::TxnRequest {
     }
 }
 
-/// Returns true if a value from [`Store::lenient`] could not be unsealed.
-pub fn is_sealed(value: &[u8]) -> bool {
-    value.starts_with(MAGIC)
+fn open<'a>(sealer: &Sealer, rows: impl IntoIterator<Item = &'a mut pb::KeyValue>) -> Result<(), StoreError> {
+    for row in rows {
+        if let Some(sealed) = row.value.strip_prefix(MAGIC) {
+            let mut plain = sealer.open(sealed, &row.key).map_err(|_| {
+                let key = row.key.escape_ascii();
+                StoreError::Corrupt(format!(
+                    "cannot unseal {key}; check that all servers have the same keyring"
+                ))
+            })?;
+            row.value = std::mem::take(&mut *plain).into();
+        }
+    }
+    Ok(())
 }
 
 /// The view. Transactions must not compare the values of sealed kinds.
-#[derive(Clone)]
 pub struct SealedStore {
     inner: Arc<dyn Store>,
-    prefixes: Arc<[String]>,
+    prefixes: Vec<String>,
     sealer: Sealer,
     rng: SharedRng,
-    is_lenient: bool,
 }
 
 impl SealedStore {
@@ -69,27 +77,7 @@ impl SealedStore {
             prefixes: kinds.iter().map(keys::kind_prefix).collect(),
             sealer,
             rng,
-            is_lenient: false,
         }
-    }
-
-    fn open<'a>(&self, rows: impl IntoIterator<Item = &'a mut pb::KeyValue>) -> Result<(), StoreError> {
-        for row in rows {
-            let Some(sealed) = row.value.strip_prefix(MAGIC) else {
-                continue;
-            };
-            if let Ok(mut plain) = self.sealer.open(sealed, &row.key) {
-                row.value = std::mem::take(&mut *plain).into();
-                continue;
-            }
-            let key = row.key.escape_ascii();
-            let error = format!("cannot unseal {key}; check that all servers have the same keyring");
-            if !self.is_lenient {
-                return Err(StoreError::Corrupt(error));
-            }
-            tracing::error!(error, "treating an object as undecodable");
-        }
-        Ok(())
     }
 
     fn seal_request(&self, txn: &mut pb::TxnRequest) -> Result<(), StoreError> {
@@ -111,9 +99,9 @@ impl SealedStore {
     fn open_response(&self, txn: &mut pb::TxnResponse) -> Result<(), StoreError> {
         for response in txn.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
             match response {
-                Response::ResponseRange(range) => self.open(&mut range.kvs)?,
-                Response::ResponsePut(put) => self.open(&mut put.prev_kv)?,
-                Response::ResponseDeleteRange(delete) => self.open(&mut delete.prev_kvs)?,
+                Response::ResponseRange(range) => open(&self.sealer, &mut range.kvs)?,
+                Response::ResponsePut(put) => open(&self.sealer, &mut put.prev_kv)?,
+                Response::ResponseDeleteRange(delete) => open(&self.sealer, &mut delete.prev_kvs)?,
                 Response::ResponseTxn(nested) => self.open_response(nested)?,
             }
         }
@@ -124,7 +112,7 @@ impl SealedStore {
 struct OpeningWatch {
     /// `None` after an event that could not be opened.
     inner: Option<Watch>,
-    store: SealedStore,
+    sealer: Sealer,
 }
 
 impl Stream for OpeningWatch {
@@ -139,7 +127,7 @@ impl Stream for OpeningWatch {
             let rows = events
                 .iter_mut()
                 .flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv));
-            if let Err(error) = self.store.open(rows) {
+            if let Err(error) = open(&self.sealer, rows) {
                 tracing::error!(%error, "cancelling a watch");
                 self.inner = None;
                 return Poll::Ready(Some(WatchItem::Lagged));
@@ -159,7 +147,7 @@ impl WatchSource for OpeningWatch {
 impl Store for SealedStore {
     async fn range(&self, access: &Access, req: pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
         let mut response = self.inner.range(access, req).await?;
-        self.open(&mut response.kvs)?;
+        open(&self.sealer, &mut response.kvs)?;
         Ok(response)
     }
 
@@ -179,15 +167,8 @@ impl Store for SealedStore {
 
     async fn watch(&self, access: &Access, req: WatchRequest) -> Result<Watch, StoreError> {
         let watch = self.inner.watch(access, req).await?;
-        let (created, inner, store) = (watch.created(), Some(watch), self.clone());
-        Ok(Watch::new(created, Box::new(OpeningWatch { inner, store })))
-    }
-
-    fn lenient(&self) -> Option<Arc<dyn Store>> {
-        Some(Arc::new(Self {
-            is_lenient: true,
-            ..self.clone()
-        }))
+        let (created, inner, sealer) = (watch.created(), Some(watch), self.sealer.clone());
+        Ok(Watch::new(created, Box::new(OpeningWatch { inner, sealer })))
     }
 
     async fn compact(&self, access: &Access, revision: i64) -> Result<i64, StoreError> {

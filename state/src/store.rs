@@ -168,12 +168,6 @@ pub trait Store: Send + Sync + 'static {
     async fn set_alarm(&self, access: &Access, member: u64, kind: i32, raised: bool) -> Result<(), StoreError>;
     /// Returns this member's state machine, for read-only use.
     fn machine(&self) -> &Arc<Machine>;
-
-    /// If this store seals values, returns a view in which one that cannot be unsealed stays sealed, and does not fail
-    /// the read or end the watch.
-    fn lenient(&self) -> Option<Arc<dyn Store>> {
-        None
-    }
     /// Computes a hash of the key space's contents, to check that members are consistent.
     ///
     /// # Errors

@@ -7,7 +7,7 @@
 //! **Failures.** If some caches do not keep up, or one of their kinds cannot be listed, the reflector splits in two, so
 //! that the other caches do not wait for them. All kinds of a cache still come from one reflector, and from one
 //! revision. The two share no objects, which costs memory until the server restarts. An object that cannot be unsealed
-//! is cached as unreadable.
+//! fails the list of its kind, because a server that lacks a key must leave the work to one that has it.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -28,8 +28,7 @@ use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::StoreError;
-use hanse_state::objects::{ObjectError, ObjectEvent, ObjectKey, ObjectWatch, Objects, Page, StoredObject};
-use hanse_state::sealed::is_sealed;
+use hanse_state::objects::{ObjectError, ObjectEvent, ObjectWatch, Objects, Page, StoredObject};
 use tokio::sync::mpsc;
 
 use crate::cache::{Cache, SharedCache};
@@ -40,8 +39,6 @@ use crate::object_ref::ObjectRef;
 const QUEUE_SIZE: usize = 256;
 /// Time in which a cache must work off half of a full queue, or be split off.
 const LAG_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval at which the objects that could not be unsealed are tried again.
-const UNSEAL_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of objects per list page.
 const PAGE_SIZE: i64 = 500;
 /// Minimum and maximum backoff after a list or watch fails.
@@ -101,8 +98,6 @@ enum Restart {
     WatchEnded(&'static str),
     #[error("a cache does not keep up")]
     Lagging,
-    #[error("an object that could not be unsealed is now readable or gone")]
-    Unsealed,
 }
 
 impl Restart {
@@ -115,7 +110,7 @@ impl Restart {
         match self {
             Self::Kind { kind, .. } => subscriber.kinds.contains(kind),
             Self::Lagging => subscriber.is_lagging(),
-            Self::Store(_) | Self::WatchEnded(_) | Self::Unsealed => true,
+            Self::Store(_) | Self::WatchEnded(_) => true,
         }
     }
 }
@@ -133,8 +128,6 @@ struct Reflector {
     subscribers: Vec<Subscriber>,
     objects: Objects,
     clock: SharedClock,
-    /// The objects that could not be unsealed since the latest list began.
-    sealed: BTreeSet<ObjectKey>,
 }
 
 /// The caches of a server before its reflector starts.
@@ -219,7 +212,6 @@ impl Reflector {
             subscribers,
             objects: objects.clone(),
             clock: Arc::clone(clock),
-            sealed: BTreeSet::new(),
         }
     }
 
@@ -289,12 +281,6 @@ impl Reflector {
         Ok(())
     }
 
-    fn put(&mut self, kind: KindName, stored: StoredObject) -> Message {
-        let key = ObjectRef::new(stored.namespace, stored.name);
-        self.sealed.extend(is_sealed(&stored.value).then(|| key.key(kind)));
-        Message::Delta(Arc::new(Delta::put(kind, key, stored.value, stored.revision)))
-    }
-
     async fn read<T>(&self, read: impl Future<Output = Result<T, ObjectError>>) -> Result<T, ObjectError> {
         let result = timeout(self.clock.as_ref(), PAGE_TIMEOUT, read).await;
         result.map_err(|_| StoreError::Timeout)?
@@ -302,8 +288,7 @@ impl Reflector {
 
     /// Sends a list of all kinds at one revision, and returns watches that continue from it.
     async fn list_and_open_watches(&mut self) -> Result<Vec<KindWatch>, Restart> {
-        let objects = self.objects.lenient();
-        self.sealed.clear();
+        let objects = self.objects.clone();
         // Kinds are listed in the order in which the caches name them.
         let mut kinds = Vec::from_iter(self.subscribers.iter().flat_map(|subscriber| subscriber.kinds.clone()));
         let mut seen = BTreeSet::new();
@@ -321,8 +306,7 @@ impl Reflector {
                 let list = list.map_err(|error| Restart::of(kind, error))?;
                 (revision, next) = (list.revision, list.next_page(page));
                 for stored in list.items {
-                    let message = self.put(kind, stored);
-                    self.publish(kind, revision, message).await?;
+                    self.publish(kind, revision, put(kind, stored)).await?;
                 }
             }
         }
@@ -342,17 +326,7 @@ impl Reflector {
     /// Sends events until a new list is needed.
     async fn follow(&mut self, mut watches: Vec<KindWatch>) -> Result<Infallible, Restart> {
         let clock = Arc::clone(&self.clock);
-        let mut unseal_at = clock.mono() + UNSEAL_INTERVAL;
         loop {
-            // The arrival of a key causes no event.
-            if clock.mono() >= unseal_at {
-                for key in &self.sealed {
-                    if self.objects.get_local(key).await.is_ok() {
-                        return Err(Restart::Unsealed);
-                    }
-                }
-                unseal_at = clock.mono() + UNSEAL_INTERVAL;
-            }
             for index in 0..self.subscribers.len() {
                 let subscriber = &mut self.subscribers[index];
                 if subscriber.awaited.is_some() {
@@ -365,11 +339,10 @@ impl Reflector {
             let (index, event) = tokio::select! {
                 next = next_event(&mut watches) => next,
                 () = async { clock.sleep(PROGRESS_POLL_INTERVAL).await }, if awaits_sync => continue,
-                () = async { clock.sleep(UNSEAL_INTERVAL).await }, if !self.sealed.is_empty() => continue,
             };
             let kind = watches[index].kind;
             let (revision, message) = match event.ok_or(Restart::WatchEnded(kind.plural))? {
-                Ok(ObjectEvent::Put { new, .. }) => (new.revision, self.put(kind, new)),
+                Ok(ObjectEvent::Put { new, .. }) => (new.revision, put(kind, new)),
                 Ok(ObjectEvent::Deleted { old, revision }) => {
                     let delta = Delta::delete(kind, ObjectRef::new(old.namespace, old.name), old.value, revision);
                     (revision, Message::Delta(Arc::new(delta)))
@@ -408,18 +381,23 @@ async fn next_event(watches: &mut [KindWatch]) -> (usize, Option<Result<ObjectEv
     .await
 }
 
+fn put(kind: KindName, stored: StoredObject) -> Message {
+    let key = ObjectRef::new(stored.namespace, stored.name);
+    Message::Delta(Arc::new(Delta::put(kind, key, stored.value, stored.revision)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cache::Handlers;
     use crate::kind_cache::KindCache;
     use hanse_api::access::Project;
-    use hanse_api::kinds::{PROJECTS, SECRETS};
+    use hanse_api::kinds::{PROJECTS, USERS};
     use hanse_runtime::clock::SystemClock;
     use hanse_runtime::rng::SystemRng;
     use hanse_runtime::seal::Sealer;
     use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
-    use hanse_state::objects::Op;
+    use hanse_state::objects::{ObjectKey, Op};
     use hanse_state::sealed::SealedStore;
     use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
 
@@ -521,40 +499,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn kind_that_cannot_be_listed_stops_only_its_caches() {
+    async fn missing_seal_key_stops_only_the_caches_that_need_it_until_it_arrives() {
         let (supervisor, mut caches) = (Supervisor::default(), Caches::default());
         let (failing, healthy) = (caches.add(Projects::default()), caches.add(Projects::default()));
-        caches.subscribers[0].kinds.push(SECRETS);
-        let (objects, mut without_namespace) = (open_store(&supervisor), SECRETS);
-        without_namespace.namespaced = false;
-        create(&objects, without_namespace, "invalid-key").await;
-        create(&objects, PROJECTS, "a").await;
-        caches.start(&objects, &SystemClock::shared(), &SystemRng::shared(), &supervisor);
-        wait_for(&healthy, "a").await;
-        assert!(!failing.is_live());
-    }
-
-    #[tokio::test]
-    async fn object_that_cannot_be_unsealed_is_unreadable_until_its_key_arrives() {
-        let (supervisor, mut caches) = (Supervisor::default(), Caches::default());
-        let (raw, cache) = (open_store(&supervisor), caches.add(Projects::default()));
-        let keys = [[1; 32], [2; 32]];
+        caches.subscribers[0].kinds.push(USERS);
+        let (raw, keys) = (open_store(&supervisor), [[1; 32], [2; 32]]);
         let sealers = keys.map(|key| Sealer::from_key(&key).unwrap());
         let [ours, theirs] = sealers.clone().map(|sealer| {
-            let store = SealedStore::new(Arc::clone(raw.store()), &[PROJECTS], sealer, SystemRng::shared());
+            let store = SealedStore::new(Arc::clone(raw.store()), &[USERS], sealer, SystemRng::shared());
             Objects::new(Arc::new(store))
         });
-        create(&theirs, PROJECTS, "listed").await;
+        create(&theirs, USERS, "ann").await;
         create(&ours, PROJECTS, "a").await;
         caches.start(&ours, &SystemClock::shared(), &SystemRng::shared(), &supervisor);
-        wait_for(&cache, "a").await;
-        create(&theirs, PROJECTS, "watched").await;
-        create(&ours, PROJECTS, "b").await;
-        wait_for(&cache, "b").await;
-        for name in ["listed", "watched"] {
-            assert!(cache.read(|cache| cache.0.is_unreadable(&ObjectRef::cluster_scoped(name))));
-        }
+        wait_for(&healthy, "a").await;
+        assert!(!failing.is_live());
         sealers[0].set_keys(&keys[0], &keys).unwrap();
-        wait_for(&cache, "listed").await;
+        wait_for(&failing, "a").await;
     }
 }
