@@ -293,6 +293,11 @@ impl NodesCache {
         claims.filter(|claim| claim.status.tenant_uid == tenant.uid).collect()
     }
 
+    /// Returns true if a tenant cluster's pool status, or a claim that may be one of its own, cannot be decoded.
+    pub(crate) fn has_unreadable_nodes(&self, key: &ObjectRef) -> bool {
+        self.pool_sets.is_unreadable(key) || self.claims.unreadable_in(&key.namespace).next().is_some()
+    }
+
     /// Returns the environment for a claim's machine. Its controller deletes one of an earlier tenant cluster.
     pub(crate) fn environment_of(&self, claim: &NodeClaim) -> Option<&CachedObject<NodeEnvironment>> {
         let mut environments = self.environments.iter().map(|(_, cached)| cached);
@@ -394,6 +399,14 @@ impl Cache for NodesCache {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn unreadable_claim_affects_only_its_project() {
+        let mut cache = NodesCache::default();
+        cache.apply(&Delta::put(NODE_CLAIMS, ObjectRef::new("p-a", "node"), "sealed", 1));
+        assert!(cache.has_unreadable_nodes(&ObjectRef::new("p-a", "shop")));
+        assert!(!cache.has_unreadable_nodes(&ObjectRef::new("p-b", "shop")));
+    }
 
     #[test]
     fn missing_definition_is_not_taken_for_one_without_pools() {

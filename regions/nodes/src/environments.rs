@@ -29,7 +29,7 @@ struct Inputs<'a> {
     owner: Owner<'a>,
     /// False if its provider is being deleted, or is gone.
     has_provider: bool,
-    /// Number of the claims whose machines are in it.
+    /// Number of the claims whose machines are in it, or may be because they cannot be decoded.
     machines: usize,
     finished: Option<(Call, Outcome)>,
 }
@@ -201,13 +201,12 @@ impl Environments {
         let before = cached.object.as_ref();
         let provider = cache.providers.get_by_name(&before.spec.provider_ref);
         let users = cache.claims.iter().map(|(_, claim)| &claim.object.status);
+        let users = users.filter(|claim| claim.environment_uid == before.metadata.uid);
         let inputs = Inputs {
             now,
             owner: cache.owner(&key.namespace, &before.spec.v_cluster_ref, &before.status.tenant_uid),
             has_provider: provider.is_some_and(|provider| provider.object.metadata.deletion_timestamp.is_none()),
-            machines: users
-                .filter(|claim| claim.environment_uid == before.metadata.uid)
-                .count(),
+            machines: users.count() + cache.claims.unreadable_in(&key.namespace).count(),
             finished: self.operations.finished(key),
         };
         let mut after = before.clone();

@@ -19,9 +19,10 @@ use crate::cache::NodesCache;
 use crate::credentials;
 use crate::release::{drain_deadline, is_releasing};
 
-/// Returns the intent of a tenant cluster, without its revision. Returns `None` if it has no private nodes.
+/// Returns the intent of a tenant cluster, without its revision. Returns `None` if it has no private nodes, or if
+/// some may be unknown, because the agent removes the nodes that an intent does not list.
 pub(crate) fn derive(cache: &NodesCache, key: &ObjectRef, sealer: &Sealer) -> Option<NodesIntent> {
-    let tenant = cache.tenant(key)?;
+    let tenant = cache.tenant(key).filter(|_| !cache.has_unreadable_nodes(key))?;
     let settings = tenant.private_nodes.as_ref()?;
     let claims = cache.claims_of(key, tenant).into_iter();
     let status = cache.pool_sets.get(key).map(|set| &set.object.status);

@@ -102,6 +102,7 @@ impl Reconciler for Pools {
             }
             match cache.is_tenant_gone(key) {
                 true => plan_removal(cache, key),
+                false if cache.has_unreadable_nodes(key) => Plan::converged(),
                 false => self.plan_paced(cache, key, now),
             }
         })
