@@ -2,7 +2,7 @@
 
 use clap::Args;
 use hanse_local::error::{Error, Result};
-use hanse_runtime::cpu_isolation::EVENT_INTERVAL;
+use hanse_runtime::cpu_shares::EVENT_INTERVAL;
 use std::path::PathBuf;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};

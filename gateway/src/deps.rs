@@ -15,7 +15,6 @@ use hanse_resources::cluster_status::ClusterStatus;
 use hanse_resources::context::PublicNames;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
-use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::http_client::Guard;
 use hanse_runtime::metrics::Registry;
 use hanse_runtime::rng::SharedRng;
@@ -157,8 +156,6 @@ pub struct GatewayDeps {
     pub metrics: Registry,
     /// Runs connections and background tasks.
     pub supervisor: Supervisor,
-    /// Lower-priority threads for heavy clients.
-    pub cpu_isolation: CpuIsolation,
     /// SHA-256 (hex) of the installation's CA certificate. Enrolment tokens pin it.
     pub ca_sha256: String,
     /// The installation's CA certificates in PEM, for kubeconfigs.

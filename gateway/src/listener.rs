@@ -11,15 +11,13 @@ use axum::Router;
 use futures::FutureExt;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::cork::Cork;
-use hanse_runtime::cpu_isolation::ConnectionAccount;
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
 use hanse_tunnel::TCP_ALPN;
 use hyper::body::Incoming;
-use hyper::rt::Executor;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::ServerConfig;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::net::IpAddr;
@@ -113,22 +111,17 @@ pub(crate) async fn serve(
             .spawn(TaskKind::Request, "gateway connection", async move {
                 let _permit = permit;
                 let _gauge_guard = GaugeGuard::new(&task_state.metrics.connections);
-                let lane_connection = task_state.deps.cpu_isolation.connection();
                 let serving = serve_connection(
                     Arc::clone(&task_state),
                     router,
                     tls,
                     stream,
                     peer.ip(),
-                    lane_connection.clone(),
                     Arc::clone(&slot.connection),
                 );
-                let close = slot.close.clone();
-                let serving = async move {
-                    let result = close.run_until_cancelled(Box::pin(serving)).await;
-                    result.unwrap_or_else(|| Err("the server has reached its connection limit".to_owned()))
-                };
-                if let Err(error) = lane_connection.run(serving).await {
+                let result = slot.close.run_until_cancelled(Box::pin(serving)).await;
+                let result = result.unwrap_or_else(|| Err("the server has reached its connection limit".to_owned()));
+                if let Err(error) = result {
                     // Peers may disconnect at any time, so this is not a server error.
                     tracing::debug!(%peer, error, "connection closed with an error");
                 }
@@ -144,17 +137,15 @@ async fn serve_connection(
     tls: Arc<ServerConfig>,
     stream: TcpStream,
     peer: IpAddr,
-    lane_connection: ConnectionAccount,
     connection: Arc<Connection>,
 ) -> Result<(), String> {
     let accepted = Box::pin(accept_tls(&state, tls, stream, peer)).await;
     let Some((stream, peer)) = accepted.map_err(|e| e.to_string())? else {
         return Ok(());
     };
-    let (account, trusted) = (lane_connection.clone(), state.deps.trusted_proxies.clone());
+    let trusted = state.deps.trusted_proxies.clone();
     let service = service_fn(move |mut request: http::Request<Incoming>| {
         let client = trusted.request_client(peer, request.headers());
-        request.extensions_mut().insert(account.clone());
         request.extensions_mut().insert(Arc::clone(&connection));
         request.extensions_mut().insert(ClientAddress(client));
         router.clone().oneshot(request)
@@ -170,7 +161,7 @@ async fn serve_connection(
     let shutdown = state.shutdown.clone();
     if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
         let (stream, cork) = Cork::pair(stream);
-        let serving = http2(lane_connection).serve_connection(TokioIo::new(stream), service);
+        let serving = http2().serve_connection(TokioIo::new(stream), service);
         tokio::pin!(serving);
         tokio::select! {
             result = cork.drive(serving.as_mut()) => return result.map_err(|e| e.to_string()),
@@ -254,22 +245,8 @@ fn http1(state: &GatewayState) -> hyper::server::conn::http1::Builder {
     builder
 }
 
-/// Executor that runs each request of an HTTP/2 connection as its own task.
-#[derive(Clone)]
-struct RequestExecutor(ConnectionAccount);
-
-impl<F> Executor<F> for RequestExecutor
-where
-    F: Future + Send + 'static,
-    F::Output: Send,
-{
-    fn execute(&self, request: F) {
-        self.0.spawn(request);
-    }
-}
-
-fn http2(lane_connection: ConnectionAccount) -> hyper::server::conn::http2::Builder<RequestExecutor> {
-    let mut builder = hyper::server::conn::http2::Builder::new(RequestExecutor(lane_connection));
+fn http2() -> hyper::server::conn::http2::Builder<TokioExecutor> {
+    let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
         .max_header_list_size(MAX_HEADER_LIST)

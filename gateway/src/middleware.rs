@@ -35,7 +35,6 @@ use hanse_oidc::endpoints;
 use hanse_oidc::handler::LoginHandler;
 use hanse_oidc::route::LoginRoute;
 use hanse_runtime::clock::timeout;
-use hanse_runtime::cpu_isolation::ConnectionAccount;
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::traces::Span;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, CONNECTION, COOKIE, HeaderValue, LINK, WWW_AUTHENTICATE};
@@ -276,9 +275,6 @@ pub(crate) async fn authenticate(
         }
         Err(status) => return Err(failed_login(&state, request.headers(), &audit, status).into()),
     };
-    if let Some(connection) = request.extensions().get::<ConnectionAccount>() {
-        connection.set_caller(&identity.principal.user);
-    }
     let principal = impersonate(&state, &mut identity, request.headers(), &route).await;
     let audited_as = principal.as_ref().unwrap_or(&identity.principal);
     audit.set_user(&identity.principal, &identity.key, audited_as);

@@ -20,6 +20,9 @@ use tracing::Instrument;
 
 /// Stack size of the threads of servers and agents, in bytes. The fuzz suite runs the parsers in a quarter of it.
 pub const STACK_BYTES: usize = 8 << 20;
+/// Tokio's `event_interval` for a server: the number of tasks between two polls for I/O. See
+/// `docs/design/0020-flow-control.md`.
+pub const EVENT_INTERVAL: u32 = 8;
 /// CPU time of one poll that is not charged. Ordinary input needs less.
 const FREE_TIME: Duration = Duration::from_millis(20);
 /// CPU time that a customer may use at once. Unoptimized code needs more for the same input.
@@ -166,7 +169,7 @@ impl Shares {
 }
 
 /// Returns the CPU time that the calling thread has used.
-pub(crate) fn thread_cpu_time() -> Duration {
+fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 

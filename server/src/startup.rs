@@ -42,7 +42,6 @@ use hanse_regions::audit::server_author;
 use hanse_regions::servers::bootstrap::{AdminSeed, ClusterSeed, Seed, TokenSeed, bootstrap};
 use hanse_regions::{Regions, RegionsDeps};
 use hanse_runtime::clock::{SharedClock, SystemClock};
-use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::http_client::Guard;
 use hanse_runtime::metrics::{self, Registry};
 use hanse_runtime::pki::{cert_expiry, cert_key_sha256, load_certs, load_key};
@@ -78,8 +77,6 @@ struct ProcessContext {
     rng: SharedRng,
     supervisor: Supervisor,
     metrics: Registry,
-    /// Lower-priority threads for CPU-heavy clients and tenants.
-    cpu_isolation: CpuIsolation,
     web_files: WebFiles,
     outbound: Guard,
 }
@@ -97,8 +94,6 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
     hanse_runtime::traces::init("hanse-server", &file_config.name, Arc::clone(&clock))
         .map_err(|error| ServerError::component("tracing", error))?;
     let context = ProcessContext {
-        cpu_isolation: CpuIsolation::start(Arc::clone(&clock))
-            .map_err(|error| ServerError::component("threads", error))?,
         outbound: Guard::new(file_config.outbound.clone(), Arc::clone(&clock)),
         clock,
         rng: SystemRng::shared(),
@@ -300,7 +295,6 @@ impl Startup<'_> {
             backups: Arc::clone(&backups) as _,
             metrics: self.metrics.clone(),
             supervisor: self.supervisor.clone(),
-            cpu_isolation: self.context.cpu_isolation.clone(),
             ca_sha256: fingerprint(&self.secrets.ca_pem)?,
             ca_pem: self.secrets.ca_pem.clone(),
             keyring: Some(self.report_status(&hub, &storage)?),
@@ -538,7 +532,6 @@ impl Startup<'_> {
             credentials: credentials.clone(),
             version: hanse_runtime::version().to_owned(),
             settings: hanse_tunnel::Settings::default(),
-            cpu_isolation: self.context.cpu_isolation.clone(),
         };
         let deps = TunnelDeps {
             clock: Arc::clone(self.clock),

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use hanse_api::nodes::join::NodeBootstrap;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SystemClock;
-use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::pki::{Ca, LeafSpec, sha256_hex};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
@@ -140,7 +139,6 @@ impl Fixture {
             credentials: pki.server("s1").unwrap(),
             version: "test".into(),
             settings: Settings::default(),
-            cpu_isolation: CpuIsolation::start(deps.clock.clone()).unwrap(),
         };
         let server = Arc::new(Server {
             ca: Arc::new(Ca::load(&ca.cert, &ca.key).unwrap()),

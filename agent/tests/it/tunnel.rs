@@ -6,7 +6,6 @@ use hanse_api::fleet::server_list::{ServerEndpoint, ServerList};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::config::load;
-use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::pki::{LeafSpec, cert_key_sha256, load_certs, sha256_hex};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::{Supervisor, error_chain};
@@ -87,7 +86,6 @@ impl Fixture {
             credentials: pki.server("eu-1").unwrap(),
             version: "test".into(),
             settings: Settings::default(),
-            cpu_isolation: CpuIsolation::start(SystemClock::shared()).unwrap(),
         };
         let deps = TunnelDeps {
             clock: SystemClock::shared(),

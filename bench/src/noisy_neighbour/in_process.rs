@@ -7,7 +7,6 @@ use hanse_api::Timestamp;
 use hanse_consensus::{GroupId, Member, Node, NodeConfig, NodeDeps, NodeId, Settings, TlsPem, flow_control};
 use hanse_e2e::latency_proxy::{Links, relay};
 use hanse_runtime::clock::{Clock, SystemClock};
-use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
@@ -118,14 +117,9 @@ pub(crate) async fn run(options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Te
     let (dir, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::default());
     let mut nodes = start_servers(options, dir.path(), settings, &supervisor).await;
     nodes.sort_by_key(|node| !node.leadership(GroupId::TENANTS).unwrap().borrow().is_local);
-    let cpu_isolation = Vec::from_iter(
-        nodes
-            .iter()
-            .map(|_| CpuIsolation::start(SystemClock::shared()).unwrap()),
-    );
     let tenant = |name, index: usize| Tenant {
         name,
-        transport: Transport::InProcess(nodes[index].tenants(), cpu_isolation[index].clone()),
+        transport: Transport::InProcess(nodes[index].tenants()),
     };
     let noisy = (0..options.noisy).map(|n| tenant(format!("noisy-{n}"), options.server_index(n, nodes.len())));
     work(tenant("quiet".to_owned(), 0), noisy.collect()).await;

@@ -19,7 +19,7 @@ mod tenant;
 
 use crate::measure::pauses::PauseDetector;
 use bytes::Bytes;
-use hanse_runtime::cpu_isolation::EVENT_INTERVAL;
+use hanse_runtime::cpu_shares::EVENT_INTERVAL;
 use hanse_runtime::rng::SystemRng;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use hanse_consensus::ReplicatedStore;
-use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_state::pb::kv_client::KvClient;
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::{Access, Store, StoreError};
@@ -27,8 +26,8 @@ fn lease(name: &str, n: u64) -> String {
 
 #[derive(Clone)]
 pub(crate) enum Transport {
-    /// Direct calls, as from a tunnel. Each call is a task that is attributed to the tenant.
-    InProcess(Arc<ReplicatedStore>, CpuIsolation),
+    /// Direct calls, as from a tunnel. Each call is a task.
+    InProcess(Arc<ReplicatedStore>),
     /// gRPC calls, made on the given runtime.
     Grpc(KvClient<Channel>, Handle),
 }
@@ -55,10 +54,9 @@ impl Tenant {
             ..Default::default()
         };
         let rejection = match self.transport.clone() {
-            Transport::InProcess(store, cpu_isolation) => {
-                let (call, access) = (cpu_isolation.connection(), Access::tenant(&self.name));
-                call.set_caller(&self.name);
-                let work = call.run(async move { store.txn(&access, txn).await });
+            Transport::InProcess(store) => {
+                let access = Access::tenant(&self.name);
+                let work = async move { store.txn(&access, txn).await };
                 tokio::spawn(work).await.unwrap().err().map(|error| error.status())
             }
             Transport::Grpc(mut client, runtime) => {

@@ -6,7 +6,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SystemClock;
-use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_tunnel::testing::TestPki;
@@ -104,7 +103,6 @@ fn start() -> Result<(Hub, Dialer)> {
         credentials: pki.server("s1")?,
         version: "bench".into(),
         settings: settings.clone(),
-        cpu_isolation: CpuIsolation::start(clock)?,
     };
     let hub = Hub::start(config, deps.clone(), Arc::new(Echo))?;
     let servers = vec![ServerAddress {

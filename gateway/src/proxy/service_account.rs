@@ -18,7 +18,6 @@ use hanse_apiserver::body;
 use hanse_apiserver::errors::unknown_path;
 use hanse_auth::authn::impersonation_headers::{ImpersonationRequest, parse_headers};
 use hanse_auth::authn::service_account::ServiceAccountCaller;
-use hanse_runtime::cpu_isolation::ConnectionAccount;
 use hanse_tunnel::Target;
 use http::HeaderMap;
 use std::sync::Arc;
@@ -55,9 +54,6 @@ async fn serve(
         return Err(unknown_path().into());
     };
     let account = state.limiter.service_accounts(&project, request.version()).await?;
-    if let Some(connection) = request.extensions().get::<ConnectionAccount>() {
-        connection.set_caller(&account.name);
-    }
     if let Some(connection) = request.extensions().get::<Arc<Connection>>() {
         connection.set_holder(&account.name);
     }

@@ -11,7 +11,6 @@ use hanse_gateway::{
     MembershipError, PreparedRestore, access_key, tls_config,
 };
 use hanse_runtime::clock::{SharedClock, SystemClock};
-use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::metrics::Registry;
 use hanse_runtime::pki::{LeafSpec, load_certs, load_key, sha256_hex};
 use hanse_runtime::rng::SystemRng;
@@ -268,7 +267,6 @@ impl Fixture {
             objects: objects.clone(),
             hub: hub.clone(),
             outbound: hanse_runtime::http_client::Guard::new(Default::default(), clock.clone()),
-            cpu_isolation: CpuIsolation::start(clock.clone()).unwrap(),
             signer: Arc::new(Signer::new(&pki.server("eu-1").unwrap()).unwrap()),
             clock,
             rng,

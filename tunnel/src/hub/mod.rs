@@ -29,7 +29,6 @@ use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use hanse_api::Timestamp;
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
@@ -75,8 +74,6 @@ pub struct HubConfig {
     pub version: String,
     /// Transport settings.
     pub settings: Settings,
-    /// Lower-priority threads for the store calls of noisy tenants.
-    pub cpu_isolation: CpuIsolation,
 }
 
 /// Dependencies of the hub and the dialer.
@@ -123,7 +120,6 @@ struct Inner {
     settings: Settings,
     deps: TunnelDeps,
     listener: Listener,
-    cpu_isolation: CpuIsolation,
     events: Arc<dyn ServerEvents>,
     authority: Option<AgentAuthority>,
     sessions: RwLock<BTreeMap<String, AgentSessions>>,
@@ -186,7 +182,6 @@ impl Hub {
             version: config.version,
             deps,
             listener,
-            cpu_isolation: config.cpu_isolation,
             events,
             authority,
             sessions: RwLock::default(),

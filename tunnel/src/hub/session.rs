@@ -15,7 +15,6 @@ use crate::wire::{self, Drain, Hello, Welcome};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hanse_runtime::clock::timeout;
-use hanse_runtime::cpu_isolation::ConnectionAccount;
 use hanse_runtime::supervisor::TaskKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -364,11 +363,7 @@ async fn accept(hub: &Arc<Inner>, session: &Arc<Session>) -> Result<(), TunnelEr
         let supervisor = hub.deps.supervisor.clone();
         let task = async move {
             let outcome = match session.protocol {
-                Protocol::Store => {
-                    let caller = hub.cpu_isolation.connection();
-                    let called = store_call(Arc::clone(&hub), Arc::clone(&session), streams, guard, caller.clone());
-                    caller.run(called).await
-                }
+                Protocol::Store => Box::pin(store_call(&hub, &session, streams, guard)).await,
                 Protocol::Control | Protocol::Enrol | Protocol::Node => {
                     report_or_dial(&hub, &session, streams, guard).await
                 }
@@ -382,13 +377,12 @@ async fn accept(hub: &Arc<Inner>, session: &Arc<Session>) -> Result<(), TunnelEr
     }
 }
 
-/// Serves one store call, and attributes its CPU time to the tenant.
+/// Serves one store call.
 async fn store_call(
-    hub: Arc<Inner>,
-    session: Arc<Session>,
+    hub: &Inner,
+    session: &Session,
     streams: (QuicSend, QuicRecv),
     _guard: StreamGuard,
-    caller: ConnectionAccount,
 ) -> Result<(), TunnelError> {
     let accepting = server::accept(streams, session.conn.peer());
     let (head, exchange) = timeout(&*hub.deps.clock, hub.settings.handshake_timeout, accepting)
@@ -396,7 +390,6 @@ async fn store_call(
         .map_err(TunnelError::deadline("the head of a store call"))??;
     match head {
         Head::Store(head) => {
-            caller.set_caller(&format!("tenant {}", head.tenant));
             exchange
                 .serve(|body| hub.events.store_call(&session.info.cluster, head, body))
                 .await

@@ -47,7 +47,6 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{Clock, SystemClock};
-use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_testkit::{TIMEOUT, eventually, lease_port};
@@ -255,7 +254,6 @@ impl Fixture {
             credentials,
             version: "v-test".into(),
             settings,
-            cpu_isolation: CpuIsolation::start(SystemClock::shared()).unwrap(),
         };
         let hub = Hub::start(config, deps(&supervisor), events)?;
         let (scheme, address) = match gateway {

@@ -64,7 +64,6 @@ async fn accepted_agents_keep_their_address_and_do_not_count_against_the_connect
             credentials: pki.server("eu-1").unwrap(),
             version: "test".into(),
             settings: Settings::default(),
-            cpu_isolation: deps.cpu_isolation.clone(),
         };
         let hub = Hub::start(config, tunnel.clone(), Arc::new(NoStore)).unwrap();
         deps.hub = Arc::new(started.insert(hub).clone());

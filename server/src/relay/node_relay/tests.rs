@@ -5,7 +5,6 @@ use bytes::Bytes;
 use hanse_nodes::credentials::{Issuer, MANUAL_TOKEN_LIFETIME};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SystemClock;
-use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::pki::{generate_key_pair, sha256_hex};
 use hanse_runtime::rng::SystemRng;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
@@ -119,7 +118,6 @@ impl Fixture {
             credentials: pki.server("s1").unwrap(),
             version: "test".into(),
             settings: Settings::default(),
-            cpu_isolation: CpuIsolation::start(clock.clone()).unwrap(),
         };
         let deps = TunnelDeps { clock, rng, supervisor };
         let hub = Hub::start(config, deps.clone(), Arc::new(NoStore)).unwrap();
