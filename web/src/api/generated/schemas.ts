@@ -1902,7 +1902,67 @@ export interface components {
                     restores?: number;
                 };
                 /** @description Limits and usage of the quotas. Computed on get and list. */
-                quotas?: Record<string, unknown>;
+                quotas?: {
+                    /** @description The quota of the whole project. */
+                    project?: {
+                        /** @description Usage by connected cluster. */
+                        clusters?: {
+                            [key: string]: {
+                                /** @description Usage, including reservations. */
+                                used?: {
+                                    [key: string]: string;
+                                };
+                            };
+                        };
+                        /** @description Limits. */
+                        limit?: {
+                            [key: string]: string;
+                        };
+                        /** @description Usage, including reservations. */
+                        used?: {
+                            [key: string]: string;
+                        };
+                    };
+                    /** @description The quota of each owner. */
+                    user?: {
+                        /** @description Usage by connected cluster. */
+                        clusters?: {
+                            [key: string]: {
+                                /** @description Usage by team name. */
+                                teams?: {
+                                    [key: string]: {
+                                        [key: string]: string;
+                                    };
+                                };
+                                /** @description Usage by user name. */
+                                users?: {
+                                    [key: string]: {
+                                        [key: string]: string;
+                                    };
+                                };
+                            };
+                        };
+                        /** @description Limits. */
+                        limit?: {
+                            [key: string]: string;
+                        };
+                        /** @description Usage, including reservations. */
+                        used?: {
+                            /** @description Usage by team name. */
+                            teams?: {
+                                [key: string]: {
+                                    [key: string]: string;
+                                };
+                            };
+                            /** @description Usage by user name. */
+                            users?: {
+                                [key: string]: {
+                                    [key: string]: string;
+                                };
+                            };
+                        };
+                    };
+                };
             };
         };
         /** @description Named values of a project, stored sealed. */
@@ -2339,7 +2399,94 @@ export interface components {
                     watchers?: string[];
                 };
                 /** @description Sleep settings and statistics. Computed on request. */
-                sleepModeConfig?: Record<string, unknown>;
+                sleepModeConfig?: {
+                    /** @description Go clients send it. It has no effect. */
+                    metadata?: Record<string, unknown>;
+                    /** @description Settings that are in effect, from the definition or from annotations. */
+                    spec?: {
+                        /** @description Seconds without activity after which it is deleted. */
+                        deleteAfter?: number;
+                        /** @description True if a user put it to sleep. */
+                        forceSleep?: boolean;
+                        /** @description Seconds for which requests do not wake it. 0 means until an explicit wake. */
+                        forceSleepDuration?: number;
+                        /** @description True if open connections do not count as activity. */
+                        ignoreActiveConnections?: boolean;
+                        /** @description True if no request counts as activity. */
+                        ignoreAll?: boolean;
+                        /** @description Groups whose requests do not count as activity. */
+                        ignoreGroups?: string;
+                        /** @description Objects whose requests do not count as activity. */
+                        ignoreResourceNames?: string;
+                        /** @description Verbs on particular resources that do not count as activity. */
+                        ignoreResourceVerbs?: string;
+                        /** @description Resources whose requests do not count as activity. */
+                        ignoreResources?: string;
+                        /** @description User agents whose requests do not count as activity. */
+                        ignoreUserAgents?: string;
+                        /** @description Verbs that do not count as activity. */
+                        ignoreVerbs?: string;
+                        /** @description Seconds without activity after which it sleeps. */
+                        sleepAfter?: number;
+                        /** @description Cron schedule on which it sleeps. */
+                        sleepSchedule?: string;
+                        /** @description IANA time zone of the schedules. */
+                        timezone?: string;
+                        /** @description Cron schedule on which it wakes. */
+                        wakeupSchedule?: string;
+                    };
+                    /** @description State and statistics. Times are in seconds since the Unix epoch. */
+                    status?: {
+                        /**
+                         * Format: int64
+                         * @description Time of the last activity, or else of the creation.
+                         */
+                        lastActivity?: number;
+                        /** @description The last request that counts as activity. */
+                        lastActivityInfo?: {
+                            /** @description API group of the resource. */
+                            apiGroup?: string;
+                            /** @description Resource, or the path of a request that is not for a resource. */
+                            resource?: string;
+                            /** @description User who sent the request. */
+                            subject?: string;
+                            /** @description Subresource. */
+                            subresource?: string;
+                            /** @description Kubernetes verb. */
+                            verb?: string;
+                        };
+                        /**
+                         * Format: int64
+                         * @description Next time of the sleep schedule.
+                         */
+                        scheduledSleep?: number;
+                        /**
+                         * Format: int64
+                         * @description Next time of the wake schedule.
+                         */
+                        scheduledWakeup?: number;
+                        /**
+                         * @description Reason why it sleeps. Absent while it is awake.
+                         * @enum {string}
+                         */
+                        sleepType?: "inactivitySleep" | "scheduledSleep" | "forcedSleep" | "forcedDurationSleep";
+                        /**
+                         * Format: int64
+                         * @description Time at which it was put to sleep. Absent while it is awake.
+                         */
+                        sleepingSince?: number;
+                        /**
+                         * Format: double
+                         * @description Percentage of the last 7 days that it was asleep.
+                         */
+                        sleptLastSevenDays?: number;
+                        /**
+                         * Format: double
+                         * @description Percentage of the last 30 days that it was asleep.
+                         */
+                        sleptLastThirtyDays?: number;
+                    };
+                };
                 /** @description Definition that was rendered from the template. */
                 space?: {
                     /** @description Roles inside the space. */
@@ -3431,7 +3578,94 @@ export interface components {
                     watchers?: string[];
                 };
                 /** @description Sleep settings and statistics. Computed on request. */
-                sleepModeConfig?: Record<string, unknown>;
+                sleepModeConfig?: {
+                    /** @description Go clients send it. It has no effect. */
+                    metadata?: Record<string, unknown>;
+                    /** @description Settings that are in effect, from the definition or from annotations. */
+                    spec?: {
+                        /** @description Seconds without activity after which it is deleted. */
+                        deleteAfter?: number;
+                        /** @description True if a user put it to sleep. */
+                        forceSleep?: boolean;
+                        /** @description Seconds for which requests do not wake it. 0 means until an explicit wake. */
+                        forceSleepDuration?: number;
+                        /** @description True if open connections do not count as activity. */
+                        ignoreActiveConnections?: boolean;
+                        /** @description True if no request counts as activity. */
+                        ignoreAll?: boolean;
+                        /** @description Groups whose requests do not count as activity. */
+                        ignoreGroups?: string;
+                        /** @description Objects whose requests do not count as activity. */
+                        ignoreResourceNames?: string;
+                        /** @description Verbs on particular resources that do not count as activity. */
+                        ignoreResourceVerbs?: string;
+                        /** @description Resources whose requests do not count as activity. */
+                        ignoreResources?: string;
+                        /** @description User agents whose requests do not count as activity. */
+                        ignoreUserAgents?: string;
+                        /** @description Verbs that do not count as activity. */
+                        ignoreVerbs?: string;
+                        /** @description Seconds without activity after which it sleeps. */
+                        sleepAfter?: number;
+                        /** @description Cron schedule on which it sleeps. */
+                        sleepSchedule?: string;
+                        /** @description IANA time zone of the schedules. */
+                        timezone?: string;
+                        /** @description Cron schedule on which it wakes. */
+                        wakeupSchedule?: string;
+                    };
+                    /** @description State and statistics. Times are in seconds since the Unix epoch. */
+                    status?: {
+                        /**
+                         * Format: int64
+                         * @description Time of the last activity, or else of the creation.
+                         */
+                        lastActivity?: number;
+                        /** @description The last request that counts as activity. */
+                        lastActivityInfo?: {
+                            /** @description API group of the resource. */
+                            apiGroup?: string;
+                            /** @description Resource, or the path of a request that is not for a resource. */
+                            resource?: string;
+                            /** @description User who sent the request. */
+                            subject?: string;
+                            /** @description Subresource. */
+                            subresource?: string;
+                            /** @description Kubernetes verb. */
+                            verb?: string;
+                        };
+                        /**
+                         * Format: int64
+                         * @description Next time of the sleep schedule.
+                         */
+                        scheduledSleep?: number;
+                        /**
+                         * Format: int64
+                         * @description Next time of the wake schedule.
+                         */
+                        scheduledWakeup?: number;
+                        /**
+                         * @description Reason why it sleeps. Absent while it is awake.
+                         * @enum {string}
+                         */
+                        sleepType?: "inactivitySleep" | "scheduledSleep" | "forcedSleep" | "forcedDurationSleep";
+                        /**
+                         * Format: int64
+                         * @description Time at which it was put to sleep. Absent while it is awake.
+                         */
+                        sleepingSince?: number;
+                        /**
+                         * Format: double
+                         * @description Percentage of the last 7 days that it was asleep.
+                         */
+                        sleptLastSevenDays?: number;
+                        /**
+                         * Format: double
+                         * @description Percentage of the last 30 days that it was asleep.
+                         */
+                        sleptLastThirtyDays?: number;
+                    };
+                };
                 /** @description State of the schedule in `snapshots.auto`. */
                 snapshots?: {
                     /** @description Name of the scheduled snapshot that has not finished yet. */
