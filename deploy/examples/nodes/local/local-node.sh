@@ -133,13 +133,16 @@ isolate_files() {
   mount --make-rshared /
 }
 
+# Prints the address of this node, or of the one that the given command enters.
+node_address() { "$@" ip -4 -brief address show eth0 | awk -F '[ /]+' '{ print $3 }'; }
+
 configure() {
   local hierarchy
   echo local-node >/proc/sys/kernel/hostname
   echo 1 >/proc/sys/net/ipv4/ip_forward
-  # Nothing listens there, so lookups fail at once instead of timing out.
+  # Nothing listens there, so lookups fail at once. With a loopback address, CoreDNS would forward to itself.
   rm -f /etc/resolv.conf /etc/hosts
-  echo 'nameserver 127.0.0.1' >/etc/resolv.conf
+  echo "nameserver $(node_address)" >/etc/resolv.conf
   echo '127.0.0.1 localhost local-node' >/etc/hosts
   if [ -e /sys/fs/cgroup/cgroup.controllers ]; then
     mkdir -p "/sys/fs/cgroup/$cgroup_root"
