@@ -3,6 +3,7 @@
 # privileged pod is root on this machine, and the node reaches all of its loopback addresses.
 #
 #   local-node.sh start ID < user-data   Starts the node unless it runs, and returns when the user data has succeeded.
+#   local-node.sh link ID ID             Lets two nodes of one cluster, and their pods, reach each other.
 #   local-node.sh stop ID                Removes the node and everything that it has created.
 #
 # It needs root, and hanse on PATH. LOCAL_NODE_TOOLS names the directory that install.sh has filled, and
@@ -41,7 +42,8 @@ has_ended() { [ -e "$dir/log/joined" ] || is_stopped; }
 connect() {
   local pid=$1 n
   for n in {1..255}; do
-    if [ ! -e "/sys/class/net/hanse-node$n" ] && ip link add "hanse-node$n" type veth peer name eth0 netns "$pid"; then
+    if ! ip link show "hanse-node$n" &>/dev/null &&
+      ip link add "hanse-node$n" type veth peer name eth0 netns "$pid"; then
       # The servers of `hanse up` listen on loopback addresses.
       echo 1 >"/proc/sys/net/ipv4/conf/hanse-node$n/route_localnet"
       ip address add "198.18.$n.1/30" dev "hanse-node$n"
@@ -83,6 +85,41 @@ start() {
   wait_for has_ended
   cat "$dir/log/init.log"
   if is_stopped; then fail "the node did not start"; fi
+}
+
+# Runs a command on the node with the given ID.
+enter() {
+  local id=$1 dir=$state/$1 pid
+  pid=$(init_pid) || fail "the node $id is not running"
+  nsenter --target "$pid" --mount --net "${@:2}"
+}
+
+# Prints the range of a node's pods. It fails until the node has registered and got one.
+pod_range() { enter "$1" grep -rhoP '"subnet": "\K[^"]+' /etc/cni/net.d; }
+
+# Prints the name of the interface that leads from other nodes to a node.
+interface_to() { node_address enter "$1" | awk -F . '{ print "node" $3 }'; }
+
+# Routes the addresses of the second node and its pods from the first node.
+add_routes() {
+  local interface address range
+  interface=$(interface_to "$2")
+  address=$(node_address enter "$2")
+  range=$(wait_for pod_range "$2")
+  enter "$1" ip link set "$interface" up
+  enter "$1" ip route replace "$address" dev "$interface" src "$(node_address enter "$1")"
+  enter "$1" ip route replace "$range" via "$address" src "$(node_address enter "$1")"
+}
+
+# The link is direct, so this machine forwards nothing. It ends with either node.
+link() {
+  local peer=$1 near far
+  near=$(interface_to "$peer")
+  far=$(interface_to "$id")
+  enter "$id" ip link show "$near" &>/dev/null ||
+    enter "$id" ip link add "$near" type veth peer name "$far" netns "$(<"$state/$peer/pid")"
+  add_routes "$id" "$peer"
+  add_routes "$peer" "$id"
 }
 
 # Kills the node's first process. The kernel then ends all others, and removes their mounts and interfaces.
@@ -204,9 +241,10 @@ init() {
 }
 
 id=${2:-}
-[[ $# = 2 && $1 =~ ^(start|stop|init)$ && $id =~ ^[a-z0-9-]{1,63}$ ]] || fail "usage: $0 start|stop ID"
+[[ $#${1:-} =~ ^(2start|2stop|2init|3link)$ && $id =~ ^[a-z0-9-]{1,63}$ ]] ||
+  fail "usage: $0 start ID | link ID ID | stop ID"
 [ "$EUID" = 0 ] || fail "run this as root"
 state=$(realpath -m "${LOCAL_NODE_STATE:-/var/lib/hanse-local-nodes}")
 dir=$state/$id
 cgroup_root=hanse-node-$id
-"$1"
+"$1" "${@:3}"
