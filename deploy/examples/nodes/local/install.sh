@@ -14,11 +14,22 @@ mkdir -p "$out"/{bin,cni,images}
 . "$(dirname "$0")/oci.sh"
 
 unpack containerd runc containernetworking-plugins busybox-static nftables libnftables1 libnftnl11 libmnl0 libjansson4 \
-  libxtables12 libedit2 libgmp10 dnsmasq-base libdbus-1-3 libnetfilter-conntrack3 libnfnetlink0
+  libxtables12 libedit2 libgmp10 dnsmasq-base libdbus-1-3 libnetfilter-conntrack3 libnfnetlink0 iptables
 
 for name in containerd containerd-shim-runc-v2 ctr runc; do install "$(program "$name")" "$out/bin"; done
 install "$unpacked"/usr/lib/cni/{bridge,host-local,loopback} "$out/cni"
 ln -sf "$kubernetes/kubelet" "$out/bin/kubelet"
+
+# Only the plugin for host ports gets iptables. With it, the kubelet would block the machine's loopback addresses.
+add_program "$out/portmap" "$(program xtables-nft-multi)" /iptables
+cp -r "$unpacked"/usr/lib/{cni/portmap,*-linux-gnu/xtables} "$out/portmap"
+# The machine's loader runs it, and works only with the machine's current C library.
+rm "$out"/portmap/usr/lib/libc.so.*
+install /dev/stdin "$out/cni/portmap" <<'EOF'
+#!/bin/sh
+dir=$LOCAL_NODE_TOOLS/portmap
+PATH=$dir LD_LIBRARY_PATH=$dir/usr/lib XTABLES_LIBDIR=$dir/xtables exec "$dir/portmap"
+EOF
 
 for name in pause busybox kube-proxy; do add_busybox "$work/$name"; done
 image pause '["sleep","2147483647"]'

@@ -193,7 +193,7 @@ configure() {
 {"cniVersion": "1.0.0", "name": "local", "plugins": [{
   "type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "hairpinMode": true,
   "ipam": {"type": "host-local", "ranges": [[{"subnet": "{{.PodCIDR}}"}]]}
-}]}
+}, {"type": "portmap", "capabilities": {"portMappings": true}}]}
 EOF
   cat >/etc/containerd/config.toml <<EOF
 version = 2
