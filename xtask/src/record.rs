@@ -39,6 +39,11 @@ pub(crate) struct Run {
 }
 
 impl Record {
+    /// Returns whether the user has asked for a record.
+    pub(crate) fn is_requested(&self) -> bool {
+        self.record
+    }
+
     /// Notes the date and the commit, if the user has asked for a record. `name` identifies the row.
     pub(crate) fn begin(&self, name: &str, args: &[String], profile: &str) -> Result<Option<Run>> {
         if !self.record {

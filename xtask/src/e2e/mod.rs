@@ -3,7 +3,7 @@
 //! A Rust test belongs to a suite if it is in a module named `e2e_<suite>`. `cargo xtask test` compiles such tests but
 //! does not run them.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::ValueEnum;
 
 use crate::record::Record;
@@ -12,6 +12,7 @@ use crate::tools::{self, packages};
 use crate::web_runner::Set;
 use crate::{build, chaos, test, web};
 
+mod conformance;
 mod etcd;
 mod vcluster;
 
@@ -25,6 +26,8 @@ pub(crate) struct Options {
     name: Option<String>,
     #[command(flatten)]
     record: Record,
+    #[command(flatten)]
+    conformance: conformance::Options,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -37,6 +40,8 @@ enum Suite {
     Soak,
     /// Real kubelets in local namespaces, from OpenTofu and joined by hand. Needs root
     Nodes,
+    /// Kubernetes' conformance tests, through the gateway on two real nodes. Needs root
+    Conformance,
     /// A short chaos run passes and writes its reports, and an interrupted one cleans up. Needs root
     Chaos,
     /// Each checker of the chaos runs catches a bug that is planted in the real processes. Needs root
@@ -73,13 +78,19 @@ impl Suite {
     fn needs_root(self) -> bool {
         matches!(
             self,
-            Self::Vcluster | Self::Nodes | Self::Chaos | Self::Checkers | Self::Install
+            Self::Vcluster | Self::Nodes | Self::Conformance | Self::Chaos | Self::Checkers | Self::Install
         )
     }
 }
 
 /// Runs the selected suite, or all suites. Without root, all suites means those that do not need it.
 pub(crate) fn run(options: &Options) -> Result<()> {
+    let flags = &options.conformance.flags();
+    ensure!(
+        flags.is_empty() || matches!(options.suite, Some(Suite::Conformance)),
+        "only the suite conformance accepts {}",
+        flags.join(" ")
+    );
     if options.suite.is_some_and(Suite::needs_root) {
         chaos::require_root()?;
     }
@@ -95,15 +106,17 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             continue;
         }
         all.push(Stage::new(&title.clone(), move || {
-            options
-                .record
-                .run(&title, &[], "dev", || run_suite(suite, options.name.as_deref()))
+            options.record.run(&title, flags, "dev", || run_suite(suite, options))
         }));
     }
     stages::run(all)
 }
 
-fn run_suite(suite: Suite, name: Option<&str>) -> Result<()> {
+fn run_suite(suite: Suite, options: &Options) -> Result<()> {
+    let name = options.name.as_deref();
+    if matches!(suite, Suite::Conformance) {
+        return conformance::run(&options.conformance, name, options.record.is_requested());
+    }
     tools::ensure_build_dependencies()?;
     tools::ensure_test_tools()?;
     web::build()?;

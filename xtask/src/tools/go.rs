@@ -49,19 +49,30 @@ pub(super) fn build(
     linker_flags: &str,
     out: &Path,
 ) -> Result<Command> {
+    compile(&["build", "-v"], module, package, optimization, linker_flags, out)
+}
+
+/// Returns a command like [`build`] that builds the tests of `package`, without optimization.
+pub(super) fn build_tests(module: &str, package: &str, linker_flags: &str, out: &Path) -> Result<Command> {
+    let subcommand = ["test", "-c", "-vet=off"];
+    compile(&subcommand, module, package, Optimization::Off, linker_flags, out)
+}
+
+fn compile(
+    subcommand: &[&str],
+    module: &str,
+    package: &str,
+    optimization: Optimization,
+    linker_flags: &str,
+    out: &Path,
+) -> Result<Command> {
     let compiler_flags = match optimization {
         Optimization::On => "-gcflags=all=-dwarf=false",
         Optimization::Off => "-gcflags=all=-dwarf=false -N -l",
     };
     let mut go = command(module)?;
-    go.args([
-        "build",
-        "-v",
-        compiler_flags,
-        "-ldflags",
-        &format!("-s -w {linker_flags}"),
-        "-o",
-    ]);
+    go.args(subcommand);
+    go.args([compiler_flags, "-ldflags", &format!("-s -w {linker_flags}"), "-o"]);
     go.arg(out).arg(package);
     Ok(go)
 }

@@ -162,7 +162,7 @@ fn build_kubernetes(step: &Step, version: &str, bin: &Path) -> Result<()> {
 }
 
 /// Returns the linker flags that set the version. Without them, the programs report v0.0.0-master.
-fn version_flags(version: &str) -> Result<String> {
+pub(super) fn version_flags(version: &str) -> Result<String> {
     let [major, minor, _patch] = Vec::from_iter(version.split('.'))[..] else {
         bail!("versions.toml: go.kubernetes must have the form 1.2.3, not {version}");
     };

@@ -7,6 +7,7 @@ use anyhow::Result;
 
 pub(crate) mod cache;
 mod conda;
+pub(crate) mod conformance_images;
 pub(crate) mod go;
 pub(crate) mod kubernetes;
 pub(crate) mod local_node;

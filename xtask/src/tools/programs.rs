@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 
 use super::go::Optimization;
 use super::versions::Versions;
-use super::{cache, conda, go, packages};
+use super::{cache, conda, go, kubernetes, packages};
 use crate::cargo;
 use crate::step::Step;
 
@@ -50,6 +50,30 @@ pub(crate) fn etcd_suite() -> Result<PathBuf> {
             .arg(out.join("bin/etcd-suite"));
         step.run(build.arg("go.etcd.io/etcd/tests/v3/common"))
     })
+}
+
+/// Installs the test binary of Kubernetes' end-to-end suite, which includes the conformance tests.
+pub(crate) fn kubernetes_suite() -> Result<PathBuf> {
+    let version = Versions::read()?.go.conformance;
+    ensure("kubernetes-suite", &version, |step, out| {
+        step.report("building (about 10 minutes on two cores)");
+        let (flags, out) = (kubernetes::version_flags(&version)?, out.join("bin/kubernetes-suite"));
+        step.run(&mut go::build_tests(
+            "conformance",
+            "k8s.io/kubernetes/test/e2e",
+            &flags,
+            &out,
+        )?)
+    })
+}
+
+/// Installs a program that the conformance tests run in pods.
+pub(super) fn conformance_workload(name: &'static str, package: &str) -> Result<PathBuf> {
+    from_go(name, &Versions::read()?.go.conformance, "conformance", package, "")
+}
+
+pub(super) fn coredns() -> Result<PathBuf> {
+    from_go("coredns", &Versions::read()?.go.coredns, "coredns", ".", "")
 }
 
 /// Installs a small program that runs a client-go informer and prints its events.

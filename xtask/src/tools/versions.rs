@@ -41,6 +41,8 @@ pub(super) struct GoVersions {
     pub(super) etcd_benchmark: String,
     pub(super) helm: String,
     pub(super) vcluster: String,
+    pub(super) coredns: String,
+    pub(super) conformance: String,
     pub(super) kubevirt: String,
     /// Version of the build flags and of the Go sources in this repository. It is part of every cache key.
     pub(super) recipe: u32,
@@ -94,6 +96,8 @@ mod tests {
             ("etcd-benchmark", "go.etcd.io/etcd/v3", &go.etcd_benchmark),
             ("helm", "helm.sh/helm/v4", &go.helm),
             ("vcluster", "github.com/loft-sh/vcluster", &go.vcluster),
+            ("coredns", "github.com/coredns/coredns", &go.coredns),
+            ("conformance", "k8s.io/kubernetes", &go.conformance),
         ] {
             let text = go_mod(dir);
             let words = Vec::from_iter(text.split_whitespace());

@@ -47,15 +47,16 @@ blob() {
 # image NAME COMMAND [REFERENCE...]
 #
 # Writes an image whose only layer is the directory $work/NAME, and whose command is a JSON array. The default reference
-# is localhost/NAME:local.
+# is localhost/NAME:local. The variable `entrypoint` may hold another JSON array.
 image() {
-  local name=$1 command=$2 layer config manifest reference entries=
+  local name=$1 command=$2 process layer config manifest reference entries=
   shift 2
   rm -rf "$work/oci"
   mkdir -p "$work/oci/blobs/sha256"
   layer=$(tar -C "$work/$name" --owner=0 --group=0 -c . | blob layer.v1.tar)
+  process=$(printf '{"Env":["PATH=/bin"],"Entrypoint":%s,"Cmd":%s}' "${entrypoint:-null}" "$command")
   config=$(printf '{"architecture":"%s","os":"linux","config":%s,"rootfs":{"type":"layers","diff_ids":["%s"]}}' \
-    "$architecture" "{\"Env\":[\"PATH=/bin\"],\"Cmd\":$command}" "$(grep -o 'sha256:[0-9a-f]*' <<<"$layer")" |
+    "$architecture" "$process" "$(grep -o 'sha256:[0-9a-f]*' <<<"$layer")" |
     blob config.v1+json)
   manifest=$(printf '{"schemaVersion":2,"config":{%s},"layers":[{%s}]}' "$config" "$layer" | blob manifest.v1+json)
   for reference in "${@:-localhost/$name:local}"; do

@@ -1,0 +1,211 @@
+//! Runs Kubernetes' conformance tests through the gateway. See `docs/conformance/README.md`.
+//!
+//! Each test has a process of its own, so its result and its log are on disk as soon as it ends.
+
+use std::fs::{self, File};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, ensure};
+
+use crate::build::{self, Profile};
+use crate::cargo;
+use crate::step::{self, Step};
+use crate::tools::{cache, conformance_images, kubernetes, local_node, packages, programs};
+use results::Results;
+
+mod results;
+
+const SCRIPT: &str = "deploy/conformance/tenant.sh";
+const SHORT_SELECTION: &str = "deploy/conformance/short.txt";
+const RECORD: &str = "docs/conformance/results.md";
+/// Number of tests that run at once, unless they are marked `[Serial]`.
+const PARALLEL_TESTS: usize = 4;
+/// Time after which a test fails.
+const TEST_TIMEOUT: &str = "20m";
+
+/// Flags that only this suite accepts.
+#[derive(clap::Args)]
+#[group(id = "conformance")]
+#[command(next_help_heading = "Options of the conformance suite")]
+pub(super) struct Options {
+    /// Run all tests instead of the ten-minute selection
+    #[arg(long, conflicts_with = "name")]
+    all: bool,
+    /// Skip the tests that passed when they last ran on this machine
+    #[arg(long)]
+    resume: bool,
+    /// Start no further test after this time
+    #[arg(long)]
+    minutes: Option<u16>,
+}
+
+impl Options {
+    /// Returns the flags that the user has given.
+    pub(super) fn flags(&self) -> Vec<String> {
+        let flags = [
+            self.all.then(|| "--all".to_owned()),
+            self.resume.then(|| "--resume".to_owned()),
+            self.minutes.map(|minutes| format!("--minutes={minutes}")),
+        ];
+        flags.into_iter().flatten().collect()
+    }
+}
+
+/// Runs the selected tests on a new tenant cluster. With `record`, copies this machine's results to the documentation.
+pub(super) fn run(options: &Options, name: Option<&str>, record: bool) -> Result<()> {
+    // The directory is always the same, so that a run removes what an interrupted one has left.
+    let dir = cache::root()?.join("e2e-conformance");
+    for child in ["bin", "tests"] {
+        fs::create_dir_all(dir.join(child)).with_context(|| format!("create {}", dir.display()))?;
+    }
+    let lock = File::create(dir.join("lock")).context("create the lock file")?;
+    lock.try_lock().context("this suite is already running")?;
+    let suite = programs::kubernetes_suite()?;
+    let listing = step::stdout(Command::new(&suite).arg("--list-tests"))?;
+    let tests = listing.lines().filter_map(|line| Some(line.split_once(": ")?.1));
+    let tests = Vec::from_iter(tests.filter(|test| test.contains("[Conformance]")));
+    let results = Results::read(dir.join("results.md"), &tests)?;
+    let short = fs::read_to_string(cargo::root().join(SHORT_SELECTION)).context("read the short selection")?;
+    let mut selected = select(
+        &tests,
+        name.unwrap_or(if options.all { "[Conformance]" } else { &short }),
+    )?;
+    if options.resume {
+        selected.retain(|test| !results.has_passed(test));
+        selected.sort_by_key(|test| results.has_failed(test));
+    }
+    let runner = Runner {
+        build: link_hanse(&dir)?,
+        dir,
+        suite,
+        results: Mutex::new(results),
+    };
+    if !selected.is_empty() && options.minutes != Some(0) {
+        let outcome = runner.start().and_then(|()| runner.run_all(&selected, options.minutes));
+        outcome.and(step::stdout(&mut runner.script("stop")))?;
+    }
+    let results = runner.results.into_inner().unwrap_or_else(PoisonError::into_inner);
+    if record {
+        Results::read(cargo::root().join(RECORD), &tests)?.merge(&results)?;
+    }
+    eprintln!("{} Results and logs are in {}", results.summary(), runner.dir.display());
+    let failed = selected.iter().filter(|test| results.has_failed(test)).count();
+    ensure!(failed == 0, "{failed} of the selected tests failed");
+    Ok(())
+}
+
+/// Returns the tests whose names contain a line of `selection`. Each line that is not a comment must match a test.
+fn select<'a>(tests: &[&'a str], selection: &str) -> Result<Vec<&'a str>> {
+    let parts = Vec::from_iter(
+        selection
+            .lines()
+            .filter(|line| !line.is_empty() && !line.starts_with('#')),
+    );
+    for part in &parts {
+        ensure!(
+            tests.iter().any(|test| test.contains(part)),
+            "no conformance test has {part:?} in its name"
+        );
+    }
+    let is_selected = |test: &&str| parts.iter().any(|part| test.contains(part));
+    Ok(tests.iter().copied().filter(is_selected).collect())
+}
+
+/// Links the binary under test into `dir`, and returns the beginning of its SHA-256 digest.
+fn link_hanse(dir: &Path) -> Result<String> {
+    let hanse = match std::env::var_os("HANSE_BIN") {
+        Some(path) => fs::canonicalize(path).context("find HANSE_BIN")?,
+        None => build::hanse(Profile::Dev)?,
+    };
+    cache::relink(&dir.join("bin/hanse"), &hanse)?;
+    let digest = step::stdout(Command::new("sha256sum").arg(hanse))?;
+    Ok(digest.chars().take(8).collect())
+}
+
+struct Runner {
+    dir: PathBuf,
+    suite: PathBuf,
+    /// Identifies the `hanse` binary in the results.
+    build: String,
+    results: Mutex<Results>,
+}
+
+impl Runner {
+    fn script(&self, action: &str) -> Command {
+        let mut script = Command::new(cargo::root().join(SCRIPT));
+        script.arg(action).arg(&self.dir);
+        script
+    }
+
+    fn start(&self) -> Result<()> {
+        packages::install_chaos_packages()?;
+        let (node_tools, images) = (local_node::ensure()?, conformance_images::ensure()?);
+        let tools = kubernetes::ensure_default()?.context("HANSE_KUBE_TOOLS must name a directory")?;
+        cache::relink(&self.dir.join("bin/kubectl"), &tools.join("bin/kubectl"))?;
+        let dir = self.dir.display();
+        eprintln!("if you interrupt this suite, clean up with `{SCRIPT} stop {dir}`");
+        let step = Step::start("tenant cluster", "starting with two nodes");
+        step.run(self.script("start").arg(images).env("LOCAL_NODE_TOOLS", node_tools))?;
+        step.finish("ready");
+        Ok(())
+    }
+
+    fn run_all(&self, tests: &[&str], minutes: Option<u16>) -> Result<()> {
+        let limit = minutes.map_or(Duration::MAX, |minutes| Duration::from_mins(minutes.into()));
+        let started = Instant::now();
+        for (is_serial, threads) in [(false, PARALLEL_TESTS), (true, 1)] {
+            let queue = tests.iter().filter(|test| test.contains("[Serial]") == is_serial);
+            let queue = Mutex::new(queue.take_while(|_| started.elapsed() < limit));
+            let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+            let work = || std::iter::from_fn(next).try_for_each(|test| self.run_test(test));
+            std::thread::scope(|scope| {
+                let mut workers = Vec::from_iter((0..threads).map(|_| scope.spawn(work))).into_iter();
+                workers.try_for_each(|worker| worker.join().map_err(|_| anyhow!("a thread panicked"))?)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Runs one test and stores its result. An error means that there is no result.
+    fn run_test(&self, test: &str) -> Result<()> {
+        let mut hash = DefaultHasher::new();
+        test.hash(&mut hash);
+        let path = self.dir.join(format!("tests/{:016x}.log", hash.finish()));
+        let log = File::create(&path).with_context(|| format!("create {}", path.display()))?;
+        let mut command = self.script("run");
+        command.arg(&self.suite).stdout(log.try_clone()?).stderr(log);
+        command.args(["--provider=skeleton", "--ginkgo.no-color", "--ginkgo.silence-skips"]);
+        command.args(["--ginkgo.v", "--ginkgo.timeout", TEST_TIMEOUT]);
+        command.arg(format!(r"--ginkgo.focus=\Q{test}\E$"));
+        let started = Instant::now();
+        command.status().context("start the test binary")?;
+        let time = step::elapsed(started.elapsed());
+        let log = fs::read(&path).context("read the log of a test")?;
+        let failure = results::failure(&String::from_utf8_lossy(&log));
+        let failure = failure.with_context(|| format!("{test}: see {}", path.display()))?;
+        let failure = failure.map(|message| message.replace(&*self.dir.to_string_lossy(), "."));
+        match &failure {
+            None => println!("PASS [{time:>11}] {test}"),
+            Some(message) => println!("FAIL [{time:>11}] {test}\n    {message}\n    {}", path.display()),
+        }
+        let date = step::stdout(Command::new("date").args(["-u", "+%F"]))?;
+        let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+        results.set(test, [date.trim(), &self.build, &time], failure.as_deref())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_line_of_a_selection_must_match() {
+        let tests = ["DNS for pods", "DNS for services", "Jobs"];
+        assert_eq!(select(&tests, "# Jobs\n\nDNS\npods").unwrap(), tests[..2]);
+        assert!(select(&tests, "DNS\nrenamed").is_err());
+    }
+}
