@@ -76,11 +76,11 @@ impl Tenant {
             }
             let age = now - *self.nodes.entry(node.name.clone()).or_insert(now);
             let (is_ready, has_gpu) = (age >= self.delays.0, age >= self.delays.1);
-            let has_pod = has_gpu && node.drain.is_none() && self.running < self.pods;
+            let has_pod = has_gpu && !node.is_cordoned() && self.running < self.pods;
             self.running += usize::from(has_pod);
             let gpus = u8::from(has_gpu).to_string();
             let mut report = json!({
-                "name": node.name, "ready": is_ready, "drained": node.drain.is_some(),
+                "name": node.name, "ready": is_ready, "drained": node.is_cordoned(), "cordon": node.cordon,
                 "allocatable": { "cpu": "8", "memory": "32Gi", "pods": "110", "nvidia.com/gpu": gpus },
                 "podsChangedAt": crate::testing::START,
             });
