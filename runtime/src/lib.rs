@@ -5,7 +5,7 @@
 //! Other crates take those as arguments, so they can be tested deterministically.
 //!
 //! - [`clock`], [`rng`]: injectable time and randomness.
-//! - [`supervisor`], [`shutdown`], [`cpu_shares`]: tasks, graceful shutdown, and threads for noisy neighbours.
+//! - [`supervisor`], [`shutdown`]: tasks and graceful shutdown.
 //! - [`cpu_shares`]: threads and budgets for parsing and rendering customers' input.
 //! - [`config`], [`telemetry`], [`metrics`], [`traces`]: configuration files, logging, Prometheus metrics and tracing.
 //! - [`metrics_endpoint`]: the listener that Prometheus scrapes.
