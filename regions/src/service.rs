@@ -34,6 +34,8 @@ use crate::{ApiServer, Apps, Expiry, GarbageCollector, Spaces};
 pub struct RegionsDeps {
     /// Name of this server, as in its `Server` object.
     pub server: String,
+    /// URL at which clients reach the installation.
+    pub external_url: String,
     /// Object store of the management group.
     pub objects: Objects,
     /// Store of the tenant group.
@@ -212,8 +214,11 @@ fn register_fleet_controllers(deps: &RegionsDeps, manager: &mut Manager, cache: 
     let (cache, server, inspector) = (Arc::clone(cache), deps.server.clone(), deps.inspector.clone());
     let metrics = FailoverMetrics::default();
     metrics.register(&deps.metrics, &cache);
+    let placement = Placement {
+        external_url: deps.external_url.clone(),
+    };
     manager.on_fleet_lease(move |tenure| {
-        tenure.run(&cache, Placement);
+        tenure.run(&cache, placement.clone());
         let failover = Failover {
             inspector: inspector.clone(),
             server: server.clone(),

@@ -314,6 +314,7 @@ impl Startup<'_> {
         let files = crate::snapshots::files(&backups, &storage, &gateway);
         let mut manager = register_services(self.context, &gateway, argocd, files);
         let deps = RegionsDeps {
+            external_url: self.config.gateway.external_url.clone(),
             server: self.config.name.clone(),
             objects: self.objects.clone(),
             tenants: self.node.tenants(),

@@ -89,6 +89,9 @@ pub struct TenantIntent {
     /// True if it has private nodes. The agent then watches their [intent](crate::nodes::intent), and reports them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub private_nodes: bool,
+    /// Its [public service account issuer](crate::tenants::issuer), under the `process` runtime.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub issuer: String,
     /// Roles that its access rules refer to, in addition to those that every tenant cluster binds.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub roles: BTreeSet<String>,
@@ -188,6 +191,12 @@ pub struct ControlPlaneConfig {
     /// Pod Security Standard that namespaces enforce by default: `baseline`, `restricted`, or empty for none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub pod_security: String,
+    /// Level of the API server's audit log: `Metadata`, `Request`, `RequestResponse`, or empty for none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub audit_level: String,
+    /// Whether new service account tokens name the public issuer, if the definition states it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub public_issuer: Option<bool>,
 }
 
 impl ControlPlaneConfig {

@@ -21,6 +21,9 @@ pub struct TenantStoreSpec {
     pub cluster: String,
     /// Host epoch. It increases with each change of host, and the store rejects writes with an older epoch.
     pub epoch: u64,
+    /// Public service account issuer. It is chosen at the first placement, and never changes. Empty for a vCluster.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub issuer: String,
     /// Limits that were last applied to the key space.
     #[serde(skip_serializing_if = "StoreLimits::is_none")]
     pub limits: StoreLimits,

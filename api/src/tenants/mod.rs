@@ -9,6 +9,7 @@ pub mod external;
 pub mod helm_status;
 pub(crate) mod instance_kind;
 pub mod instance_metadata;
+pub mod issuer;
 pub mod kubernetes_version;
 pub mod loss;
 mod parameter;

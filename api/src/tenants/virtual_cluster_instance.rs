@@ -174,6 +174,9 @@ pub struct VciStatus {
     /// Address range of Services. It is recorded when the control plane is first deployed, and never changes.
     #[serde(rename = "serviceCIDR", skip_serializing_if = "String::is_empty")]
     pub service_cidr: String,
+    /// Issuer of its service account tokens, for OpenID Connect discovery. Empty for a vCluster.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub service_account_issuer: String,
     /// True if the cluster's API is reachable through its agent.
     pub online: bool,
     /// Definition that was rendered from the template.

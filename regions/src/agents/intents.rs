@@ -343,6 +343,7 @@ pub(crate) fn tenant_intent(
             .to_owned(),
         name: object_ref.name.clone(),
         epoch: store.spec.epoch,
+        issuer: store.spec.issuer.clone(),
         key_generation: store.spec.key_generation(),
         simulated_nodes: fixed_nodes(&tenant.metadata, config.private_nodes.is_some()),
         simulated_gpus: simulated_gpus(&tenant.metadata).unwrap_or(0),

@@ -25,8 +25,8 @@ use hanse_api::fleet::placement::{Candidate, PlacementRequest, choose, full_clus
 use hanse_api::fleet::{Cluster, StoreLimits, TenantStore, TenantStoreSpec};
 use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, CLUSTERS, FINALIZER_TENANT, PROJECTS, TENANT_STORES};
 use hanse_api::name::project_of_namespace;
-use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::external::{ExternalRelease, is_external};
+use hanse_api::tenants::{VirtualClusterInstance, issuer};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::Op;
@@ -44,8 +44,11 @@ use crate::tenants::external;
 const FIRST_EPOCH: u64 = 1;
 
 /// Reconciler that chooses hosts for tenant clusters.
-#[derive(Debug, Default)]
-pub struct Placement;
+#[derive(Clone, Debug, Default)]
+pub struct Placement {
+    /// URL of the installation, for the service account issuers of new tenant clusters.
+    pub external_url: String,
+}
 
 /// A step of the `placement` controller.
 #[derive(Debug)]
@@ -153,7 +156,7 @@ impl Reconciler for Placement {
                 project,
             } => {
                 let extra_ops = vec![
-                    assign_store(ctx, object_ref, tenant, &cluster.0).await?,
+                    assign_store(ctx, object_ref, tenant, &cluster.0, &self.external_url).await?,
                     Op::Require {
                         key: ObjectRef::cluster_scoped(&cluster.0).key(CLUSTERS),
                         revision: cluster.1,
@@ -405,6 +408,7 @@ async fn assign_store(
     object_ref: &ObjectRef,
     tenant: &VirtualClusterInstance,
     cluster: &str,
+    external_url: &str,
 ) -> Result<Op, StepError> {
     let (id, key) = (&tenant.metadata.uid, object_ref.key(TENANT_STORES));
     if tenant.status.deletion.restores == 0 {
@@ -415,6 +419,9 @@ async fn assign_store(
         let version = read_key_version(ctx).await?;
         let mut store = tenant_store(ctx, object_ref, id, cluster)?;
         set_key_version(&mut store.metadata, version);
+        if tenant.status.helm.is_none() && !is_external(tenant) {
+            store.spec.issuer = issuer::public_url(external_url, id);
+        }
         if tenant.status.encryption.is_some() {
             Box::pin(crate::tenants::encryption::first_key(
                 ctx,
@@ -441,6 +448,7 @@ fn tenant_store(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, cluster: &str) 
         limits: StoreLimits::default(),
         force_deletion: false,
         staging: None,
+        issuer: String::new(),
         ca_expires: Some(tenant_pki::ca_expiry(&pki)?),
         encryption: None,
         tenant: id.to_owned(),
@@ -459,7 +467,7 @@ mod tests {
     use hanse_api::tenants::Phase;
 
     fn plan(fixture: &Fixture, name: &str) -> Vec<Step> {
-        Placement
+        Placement::default()
             .plan(&fixture.cache, &tenant_ref(name), START)
             .steps
             .into_iter()
@@ -581,7 +589,10 @@ mod tests {
         assert_eq!(reason, "ClustersFull");
         assert!(message.contains("limits.hanse.dev/tenants"), "{message}");
         let deleted = Change::Store(tenant_ref("gone"), vec!["us".into()]);
-        assert_eq!(Placement.affected_keys(&fixture.cache, &deleted), [tenant_ref("new")]);
+        assert_eq!(
+            Placement::default().affected_keys(&fixture.cache, &deleted),
+            [tenant_ref("new")]
+        );
     }
 
     #[test]
@@ -591,7 +602,7 @@ mod tests {
         lost.metadata.namespace = Some("p-nowhere".into());
         let object_ref = ObjectRef::new("p-nowhere", "lost");
         fixture.put(VIRTUAL_CLUSTER_INSTANCES, &object_ref, &lost);
-        let steps: Vec<Step> = Placement
+        let steps: Vec<Step> = Placement::default()
             .plan(&fixture.cache, &object_ref, START)
             .steps
             .into_iter()

@@ -53,7 +53,7 @@ fn place(fixture: &mut Fixture, change: impl FnOnce(&mut VirtualClusterInstance)
     let mut tenant = vci("demo");
     change(&mut tenant);
     fixture.tenant(&tenant);
-    let mut plan = scheduler::Placement.plan(&fixture.cache, &tenant_ref("demo"), START);
+    let mut plan = scheduler::Placement::default().plan(&fixture.cache, &tenant_ref("demo"), START);
     match plan.steps.remove(0).step {
         scheduler::Step::AssignHost { tenant, cluster, .. } => {
             fixture.tenant(&tenant).store("demo", &cluster.0);

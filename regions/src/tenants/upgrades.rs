@@ -10,7 +10,7 @@ use hanse_api::event::Notice;
 use hanse_api::fleet::intent::{PreviousConfig, TenantIntent, TenantReport, TenantState, UpgradeStage};
 use hanse_api::fleet::{ClusterStatus, TenantStore};
 use hanse_api::tenants::kubernetes_version::{self as rules, Selector, Version};
-use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
+use hanse_api::tenants::{VciStatus, VirtualClusterInstance, issuer};
 use hanse_api::{Condition, Conditions};
 use hanse_controller::{ObjectRef, SharedCache};
 use hanse_runtime::metrics::{self, MetricFamily, Registry};
@@ -132,6 +132,9 @@ pub(crate) fn observe(
         ..TenantIntent::default()
     };
     let status = &mut tenant.status;
+    let has_private_nodes = cache.config(object_ref).private_nodes.is_some();
+    issuer::signing(&store.spec.issuer, &desired.control_plane, has_private_nodes)
+        .clone_into(&mut status.service_account_issuer);
     let condition = condition(status, &desired, report);
     if condition.as_ref().is_some_and(Condition::is_true) {
         status.control_plane.clone_from(&desired.control_plane);

@@ -262,6 +262,7 @@ impl Simulation {
         hanse_quota::register(&mut manager);
         let audited = objects.with_author(crate::audit::server_author(&server, &self.shared, &self.rng));
         let deps = RegionsDeps {
+            external_url: "https://hanse.example".into(),
             inspector: hanse_nodes::Inspector {
                 objects: objects.clone(),
                 tenants: Arc::clone(&tenants) as Arc<dyn Store>,

@@ -15,6 +15,8 @@ pub(super) const SERVICE_CIDR: &str = "networking.serviceCIDR";
 const VERSION: &str = "controlPlane.distro.k8s.version";
 pub(super) const IMAGE_TAG: &str = "controlPlane.distro.k8s.image.tag";
 pub(super) const POD_SECURITY: &str = "policies.podSecurityStandard";
+pub(super) const AUDIT_LEVEL: &str = "controlPlane.audit.level";
+pub(super) const PUBLIC_ISSUER: &str = "controlPlane.publicIssuer.enabled";
 
 /// An IPv4 network: its first address and the length of its prefix.
 type Network = (Ipv4Addr, u32);
@@ -58,7 +60,7 @@ fn read_version(values: &mut Reader, path: &str) -> Option<String> {
     }
 }
 
-/// Reads the extra arguments, the address range of Services and the Pod Security Standard.
+/// Reads the settings of the processes.
 pub(super) fn settings(values: &mut Reader) -> ControlPlaneConfig {
     ControlPlaneConfig {
         api_server_args: arguments::read(values, &API_SERVER),
@@ -66,6 +68,17 @@ pub(super) fn settings(values: &mut Reader) -> ControlPlaneConfig {
         scheduler_args: arguments::read(values, &SCHEDULER),
         service_cidr: service_cidr(values).unwrap_or_default(),
         pod_security: pod_security(values).unwrap_or_default(),
+        audit_level: audit_level(values).unwrap_or_default(),
+        public_issuer: values.boolean(PUBLIC_ISSUER),
+    }
+}
+
+fn audit_level(values: &mut Reader) -> Option<String> {
+    let level = values.string(AUDIT_LEVEL)?;
+    match level.as_str() {
+        "None" => None,
+        "Metadata" | "Request" | "RequestResponse" => Some(level),
+        _ => values.reject(AUDIT_LEVEL, "must be None, Metadata, Request or RequestResponse"),
     }
 }
 

@@ -70,6 +70,8 @@ impl HelmSettings {
         let has_scheduler = rest.peek("controlPlane.distro.k8s.scheduler.enabled").as_bool() == Some(true);
         for (is_ignored, path) in [
             (config.private_nodes.is_some(), "privateNodes"),
+            (!settings.audit_level.is_empty(), control_plane::AUDIT_LEVEL),
+            (settings.public_issuer == Some(true), control_plane::PUBLIC_ISSUER),
             (!settings.service_cidr.is_empty(), control_plane::SERVICE_CIDR),
             (
                 !settings.scheduler_args.is_empty() && !has_scheduler,

@@ -369,3 +369,22 @@ fn apps_share_one_budget_of_nodes() {
         ["apps[1].parameters"]
     );
 }
+
+#[test]
+fn audit_and_issuer_are_set_only_by_their_own_fields() {
+    let parse = |section: &str| TenantConfig::parse(&Definition::with_values(format!("controlPlane: {section}")));
+    let config = parse("{audit: {level: Request}, publicIssuer: {enabled: false}}");
+    assert_eq!(config.control_plane.audit_level, "Request");
+    assert_eq!(config.control_plane.public_issuer, Some(false));
+    assert!(config.errors.is_empty() && config.unsupported.is_empty());
+    assert_eq!(parse("{audit: {level: All}}").errors.len(), 1);
+    for flag in [
+        "service-account-issuer",
+        "service-account-key-file",
+        "api-audiences",
+        "audit-policy-file",
+    ] {
+        let section = "{distro: {k8s: {apiServer: {extraArgs: [--FLAG=x]}}}}".replace("FLAG", flag);
+        assert_eq!(parse(&section).errors.len(), 1, "{flag}");
+    }
+}
