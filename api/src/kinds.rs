@@ -101,7 +101,7 @@ pub const PLATFORM_NAMESPACE: &str = "vcluster-platform";
 
 /// Cluster annotation: the cluster's region. It is an annotation because shared kinds get no new fields.
 pub const ANNOTATION_REGION: &str = "hanse.dev/region";
-/// VirtualClusterInstance annotation: number of simulated nodes (0 to 1000, default 3).
+/// VirtualClusterInstance annotation: number of simulated nodes (0 to 1000).
 pub const ANNOTATION_SIMULATED_NODES: &str = "hanse.dev/simulated-nodes";
 /// VirtualClusterInstance annotation: number of GPUs (`nvidia.com/gpu`) per simulated node.
 pub const ANNOTATION_SIMULATED_GPUS: &str = "hanse.dev/simulated-gpus-per-node";

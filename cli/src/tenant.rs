@@ -205,6 +205,11 @@ impl<'a> Instance<'a> {
                     let hint = "see `hanse agent list`; it is placed automatically once an agent is available";
                     failure(ErrorClass::Conflict, &format!("cannot be placed: {status}"), hint)
                 }
+                _ if vci.status.reason == hanse_api::fleet::placement::NO_NODES => {
+                    let hint =
+                        format!("it stays pending; to start over, run `hanse delete {name} --project {project}`");
+                    failure(ErrorClass::Conflict, &format!("cannot be placed: {status}"), &hint)
+                }
                 _ => Ok(Progress::Waiting(status)),
             }
         })

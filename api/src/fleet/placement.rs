@@ -4,7 +4,7 @@
 
 mod runtime;
 
-pub use runtime::runtime_problem;
+pub use runtime::{lacks_nodes, runtime_problem};
 
 use super::Cluster;
 use super::intent::{BackingStore, Runtime};
@@ -18,6 +18,9 @@ use std::time::Duration;
 
 /// Reason of the `Relocated` condition if a failover or a drain leaves a vCluster where its volumes are.
 pub const HAS_VOLUMES: &str = "HasVolumes";
+
+/// Reason of the `Scheduled` condition if no host has nodes for the pods of a tenant cluster.
+pub const NO_NODES: &str = "NoNodes";
 
 /// The combined placement policies of a tenant cluster and its project.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -138,6 +141,8 @@ pub struct HostFacts<'a> {
     pub version: Option<&'a str>,
     /// Reason and remedy from [`runtime_problem`].
     pub runtime_problem: Option<(&'static str, &'static str)>,
+    /// Result of [`lacks_nodes`].
+    pub lacks_nodes: bool,
     /// Number of tenant clusters that count against the capacity.
     pub tenants: usize,
     /// Maximum number of tenant clusters. It is `usize::MAX` for a sleeping tenant, which needs no capacity.
@@ -171,6 +176,8 @@ pub struct Candidate {
     pub has_version: bool,
     /// Reason why its runtime cannot take the tenant, and the remedy.
     pub runtime_problem: Option<(&'static str, &'static str)>,
+    /// True if the tenant expects nodes from its host, and would at best get simulated ones here.
+    pub lacks_nodes: bool,
     /// Number of tenant clusters that it hosts.
     pub tenants: usize,
     /// Maximum number of tenant clusters that it may host.
@@ -199,6 +206,7 @@ impl Candidate {
             runs_tenants: !cluster.status.kubernetes_versions.is_empty(),
             has_version: facts.version.is_none_or(has_version),
             runtime_problem: facts.runtime_problem,
+            lacks_nodes: facts.lacks_nodes,
             tenants: facts.tenants,
             capacity: facts.capacity,
             region,
@@ -293,11 +301,17 @@ pub fn check_target<'a>(cluster: &str, candidates: &'a [Candidate]) -> Result<&'
 }
 
 fn matching<'a>(request: &PlacementRequest, candidates: &'a [Candidate]) -> Vec<&'a Candidate> {
-    candidates
+    let mut matching: Vec<&Candidate> = candidates
         .iter()
         .filter(|c| request.cluster.as_deref().is_none_or(|name| name == c.cluster))
         .filter(|c| request.region.as_deref().is_none_or(|region| region == c.region))
-        .collect()
+        .collect();
+    // A tenant waits for a host with real nodes that is full, drained or offline, instead of getting simulated ones.
+    let has_nodes = |c: &&Candidate| c.runs_tenants && !c.lacks_nodes && c.runtime_problem.is_none();
+    if matching.iter().any(|c| c.allowed && c.region_allowed && has_nodes(c)) {
+        matching.retain(|c| !c.lacks_nodes);
+    }
+    matching
 }
 
 /// Returns true if every otherwise usable cluster has a revoked agent, so that retrying cannot help.
@@ -307,6 +321,14 @@ pub fn only_revoked(request: &PlacementRequest, candidates: &[Candidate]) -> boo
         .filter(|c| c.is_open())
         .peekable();
     usable.peek().is_some() && usable.all(|c| c.revoked)
+}
+
+/// Returns the remedy if a cluster was rejected because it has no nodes, and none of the others has any either.
+pub fn remedy_for_no_nodes(request: &PlacementRequest, candidates: &[Candidate]) -> Option<&'static str> {
+    let mut problems = matching(request, candidates).into_iter().filter_map(Candidate::problem);
+    problems
+        .find(|problem| *problem == runtime::NO_NODES)
+        .map(|(_, remedy)| remedy)
 }
 
 /// Returns the clusters that would be eligible if they were not full.
@@ -351,6 +373,7 @@ mod tests {
             runs_tenants: true,
             has_version: true,
             runtime_problem: None,
+            lacks_nodes: false,
             tenants,
             capacity: 100,
         }
@@ -404,6 +427,60 @@ mod tests {
         all[0].region_allowed = false;
         assert!(check_target("eu", &all).unwrap_err().0.contains("allowedRegions"));
         assert!(check_target("xx", &all).unwrap_err().0.contains("is named"));
+    }
+
+    #[test]
+    fn real_and_simulated_nodes_never_replace_each_other() {
+        use crate::tenants::config::TenantConfig;
+        use serde_json::json;
+        let private = "privateNodes: {enabled: true}";
+        // The host with the helm runtime is absent, online or offline.
+        for (default, annotation, values, expected) in [
+            (0, None, "", ["no nodes", "on helm", "not connected"]),
+            (3, None, "", ["on process", "on helm", "not connected"]),
+            (0, Some("2"), "", ["on process"; 3]),
+            (0, Some("0"), "", ["on process", "on helm", "on process"]),
+            (0, None, private, ["on process"; 3]),
+        ] {
+            let mut tenant: VirtualClusterInstance = serde_json::from_value(json!({
+                "metadata": { "name": "dev", "namespace": "p-default" },
+                "spec": { "template": { "helmRelease": { "values": values } } },
+                "status": { "defaultSimulatedNodes": default },
+            }))
+            .unwrap();
+            let entry = annotation.map(|n| (crate::kinds::ANNOTATION_SIMULATED_NODES.to_owned(), n.to_owned()));
+            tenant.metadata.annotations.extend(entry);
+            let config = TenantConfig::of(&tenant);
+            let host = |runtime: Runtime, online| {
+                let mut cluster = Cluster::default();
+                cluster.status.runtime = Some(runtime);
+                cluster.status.default_chart_version = "0.36.1".into();
+                Candidate {
+                    online,
+                    runtime_problem: runtime_problem(
+                        &cluster,
+                        &tenant,
+                        &config,
+                        &Project::default(),
+                        &Rules::default(),
+                    ),
+                    lacks_nodes: lacks_nodes(&cluster, &tenant, &config),
+                    ..candidate(&runtime.to_string(), 0)
+                }
+            };
+            for (helm, expected) in [None, Some(true), Some(false)].into_iter().zip(expected) {
+                let mut all = vec![host(Runtime::Process, true)];
+                all.extend(helm.map(|online| host(Runtime::Helm, online)));
+                let chosen = choose(&PlacementRequest::default(), &all);
+                let remedy = remedy_for_no_nodes(&PlacementRequest::default(), &all);
+                assert_eq!(remedy.is_some(), expected == "no nodes");
+                let text = chosen.map_or_else(|error| error.0, |host| format!("on {}", host.cluster));
+                assert!(
+                    text.contains(expected),
+                    "{default} {annotation:?} {values} {helm:?}: {text}"
+                );
+            }
+        }
     }
 
     #[test]

@@ -53,6 +53,10 @@ pub fn node_type(provider: &NodeProvider, declared: &ProviderNodeType) -> NodeTy
         0 => properties.remove(labels::GPU_MODEL),
         count => properties.insert(labels::GPU_COUNT.into(), count.to_string()),
     };
+    match provider.spec.simulated {
+        None => properties.remove(labels::SIMULATED),
+        Some(_) => properties.insert(labels::SIMULATED.into(), "true".into()),
+    };
     NodeType {
         api_version: format!("{}/{}", NODE_TYPES.group, NODE_TYPES.version),
         kind: NODE_TYPES.kind.to_owned(),
@@ -116,7 +120,7 @@ mod tests {
         let expected = json!({
             "rack": "b", labels::GPU_MODEL: "h100", labels::ZONE: "z1", labels::NODE_TYPE: "dc.gpu",
             labels::INSTANCE_TYPE: "gpu", labels::CAPACITY_TYPE: "on-demand", "kubernetes.io/os": "linux",
-            "kubernetes.io/arch": "amd64", labels::GPU_COUNT: "2",
+            "kubernetes.io/arch": "amd64", labels::GPU_COUNT: "2", labels::SIMULATED: "true",
         });
         assert_eq!(json!(types[0].spec.properties), expected);
         assert_eq!(types[0].spec.resources["pods"], "110");

@@ -162,6 +162,16 @@ pub struct Allocation {
     pub gpus: u32,
 }
 
+impl Allocation {
+    /// Returns the name of the node type for display. It always shows whether the node is simulated.
+    pub fn type_label(&self) -> String {
+        match self.properties.contains_key(super::labels::SIMULATED) && !self.node_type.starts_with("simulated.") {
+            true => format!("{} (simulated)", self.node_type),
+            false => self.node_type.clone(),
+        }
+    }
+}
+
 /// The reason for the deletion of a claim.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]

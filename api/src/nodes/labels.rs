@@ -10,6 +10,10 @@ pub const NODE_PROFILE: &str = "vcluster.com/node-profile";
 pub const NODE_POOL: &str = "karpenter.sh/nodepool";
 /// Node label: UID of the NodeClaim. The agent sets it, and deletes the node when that claim is gone.
 pub const CLAIM_UID: &str = "hanse.dev/node-claim-uid";
+/// Label of nodes and property of node types: `true` if kwok runs the node, so that no container runs on it.
+pub const SIMULATED: &str = "hanse.dev/simulated";
+/// Label of simulated nodes, which `kubectl get nodes` shows as their role.
+pub const SIMULATED_ROLE: &str = "node-role.kubernetes.io/simulated";
 /// Node label: [`ON_DEMAND`] (the default) or [`SPOT`].
 pub const CAPACITY_TYPE: &str = "karpenter.sh/capacity-type";
 /// Capacity type of machines that the provider does not take back.

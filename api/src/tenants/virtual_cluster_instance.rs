@@ -152,6 +152,13 @@ pub struct VciStatus {
     /// Runtime of the control plane. It is that of the first host, and never changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runtime: Option<Runtime>,
+    /// Kind of nodes that its pods run on. Absent until it has a host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<super::NodeKind>,
+    /// Its project's `default-simulated-nodes` when it was created. It applies under the `process` runtime, unless the
+    /// tenant cluster has private nodes or the annotation `hanse.dev/simulated-nodes`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub default_simulated_nodes: u32,
     /// Release of the vCluster chart, under the `helm` runtime.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub helm: Option<Box<super::helm_status::HelmStatus>>,
@@ -304,21 +311,25 @@ pub fn replace_rendered(instance: &mut VirtualClusterInstance, definition: Defin
 pub const MAX_SIMULATED_NODES: u32 = 1000;
 /// Maximum number of GPUs per simulated node.
 pub const MAX_SIMULATED_GPUS: u32 = 64;
-/// Number of simulated nodes if the annotation is absent.
-pub const DEFAULT_SIMULATED_NODES: u32 = 3;
 
-/// Returns the number of simulated nodes that the annotations request.
+/// Returns the number of simulated nodes that the annotations request, if they do.
 ///
 /// # Errors
 ///
 /// Returns a field error if the annotation is not a number in the allowed range.
-pub fn simulated_nodes(meta: &ObjectMeta) -> Result<u32, Cause> {
-    parse_count_annotation(
-        meta,
-        ANNOTATION_SIMULATED_NODES,
-        DEFAULT_SIMULATED_NODES,
-        MAX_SIMULATED_NODES,
-    )
+pub fn simulated_nodes(meta: &ObjectMeta) -> Result<Option<u32>, Cause> {
+    parse_count_annotation(meta, ANNOTATION_SIMULATED_NODES, MAX_SIMULATED_NODES)
+}
+
+/// Returns the number of simulated nodes that a tenant cluster has under the `process` runtime, without those of node
+/// claims. An invalid annotation counts as absent.
+pub fn fixed_simulated_nodes(vci: &VirtualClusterInstance, has_private_nodes: bool) -> u32 {
+    let default = if has_private_nodes {
+        0
+    } else {
+        vci.status.default_simulated_nodes
+    };
+    simulated_nodes(&vci.metadata).ok().flatten().unwrap_or(default)
 }
 
 /// Returns the number of GPUs per simulated node that the annotations request.
@@ -327,15 +338,15 @@ pub fn simulated_nodes(meta: &ObjectMeta) -> Result<u32, Cause> {
 ///
 /// Returns a field error if the annotation is not a number in the allowed range.
 pub fn simulated_gpus(meta: &ObjectMeta) -> Result<u32, Cause> {
-    parse_count_annotation(meta, ANNOTATION_SIMULATED_GPUS, 0, MAX_SIMULATED_GPUS)
+    parse_count_annotation(meta, ANNOTATION_SIMULATED_GPUS, MAX_SIMULATED_GPUS).map(Option::unwrap_or_default)
 }
 
-fn parse_count_annotation(meta: &ObjectMeta, key: &str, default: u32, max: u32) -> Result<u32, Cause> {
+fn parse_count_annotation(meta: &ObjectMeta, key: &str, max: u32) -> Result<Option<u32>, Cause> {
     let Some(text) = meta.annotations.get(key) else {
-        return Ok(default);
+        return Ok(None);
     };
     match text.parse() {
-        Ok(n) if n <= max => Ok(n),
+        Ok(n) if n <= max => Ok(Some(n)),
         Ok(_) | Err(_) => Err(Cause::invalid(
             format!("metadata.annotations[{key}]"),
             format!("Invalid value: {text:?}: must be a whole number from 0 to {max}"),
@@ -502,14 +513,34 @@ mod tests {
             annotations: [(ANNOTATION_SIMULATED_NODES.to_owned(), text.to_owned())].into(),
             ..Default::default()
         };
-        assert_eq!(simulated_nodes(&ObjectMeta::default()).unwrap(), 3);
-        assert_eq!(simulated_nodes(&with("0")).unwrap(), 0);
-        assert_eq!(simulated_nodes(&with("1000")).unwrap(), 1000);
+        assert_eq!(simulated_nodes(&ObjectMeta::default()).unwrap(), None);
+        assert_eq!(simulated_nodes(&with("0")).unwrap(), Some(0));
+        assert_eq!(simulated_nodes(&with("1000")).unwrap(), Some(1000));
         for bad in ["1001", "-1", "x", "", "1.5"] {
             let error = simulated_nodes(&with(bad)).unwrap_err();
             assert!(
                 error.field.contains("simulated-nodes") && error.message.contains("0 to 1000"),
                 "{bad}: {error:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn tenant_with_private_nodes_has_simulated_nodes_only_on_request() {
+        for (default, annotation, expected) in [
+            (0, None, [0, 0]),
+            (3, None, [3, 0]),
+            (3, Some("0"), [0, 0]),
+            (0, Some("2"), [2, 2]),
+            (3, Some("many"), [3, 0]),
+        ] {
+            let mut vci = VirtualClusterInstance::default();
+            vci.status.default_simulated_nodes = default;
+            let entry = annotation.map(|text| (ANNOTATION_SIMULATED_NODES.to_owned(), text.to_owned()));
+            vci.metadata.annotations.extend(entry);
+            assert_eq!(
+                [false, true].map(|is_private| fixed_simulated_nodes(&vci, is_private)),
+                expected
             );
         }
     }

@@ -26,7 +26,10 @@ pub(crate) struct ManagementClient {
 
 /// Returns the URL path of a collection, or of one object if `name` is given.
 pub(crate) fn path(kind: &KindName, namespace: Option<&str>, name: Option<&str>) -> String {
-    let mut path = format!("/kubernetes/management/apis/{}/{}", kind.group, kind.version);
+    let mut path = match kind.group {
+        "" => format!("/kubernetes/management/api/{}", kind.version),
+        group => format!("/kubernetes/management/apis/{group}/{}", kind.version),
+    };
     if let Some(namespace) = namespace {
         path.push_str(&format!("/namespaces/{namespace}"));
     }

@@ -11,6 +11,7 @@ use hanse_api::kinds::{
 use hanse_api::name::{check_subdomain, project_of_namespace};
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::config::TenantConfig;
 use hanse_apiserver::errors;
 use hanse_apiserver::object::{self, finalizers, meta_str};
 use hanse_state::objects::{Api, ObjectError, Objects};
@@ -59,6 +60,10 @@ pub(crate) async fn set_defaults(objects: &Objects, new: &mut VirtualClusterInst
     let project = load_project_of(objects, new.namespace()).await?;
     for (key, text) in tenant::defaults(&project, &new.metadata.annotations) {
         new.metadata.annotations.insert(key.to_owned(), text);
+    }
+    let nodes = tenant::default_simulated_nodes(&project);
+    if nodes > 0 && TenantConfig::of(new).private_nodes.is_none() {
+        new.status.default_simulated_nodes = nodes;
     }
     Ok(())
 }

@@ -28,11 +28,10 @@ use hanse_api::access::ClusterRoleTemplate;
 use hanse_api::fleet::intent::{TenantIntent, TenantRole};
 use hanse_api::fleet::internal::IntentSpec;
 use hanse_api::fleet::{IntentObject, TenantStore};
-use hanse_api::kinds::{ANNOTATION_SIMULATED_NODES, INTENTS};
-use hanse_api::meta::ObjectMeta;
+use hanse_api::kinds::INTENTS;
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_api::tenants::virtual_cluster_instance::{DEFAULT_SIMULATED_NODES, simulated_gpus, simulated_nodes};
+use hanse_api::tenants::virtual_cluster_instance::{fixed_simulated_nodes, simulated_gpus};
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -345,7 +344,7 @@ pub(crate) fn tenant_intent(
         epoch: store.spec.epoch,
         issuer: store.spec.issuer.clone(),
         key_generation: store.spec.key_generation(),
-        simulated_nodes: fixed_nodes(&tenant.metadata, config.private_nodes.is_some()),
+        simulated_nodes: fixed_simulated_nodes(tenant, config.private_nodes.is_some()),
         simulated_gpus: simulated_gpus(&tenant.metadata).unwrap_or(0),
         roles: hanse_api::tenants::virtual_cluster_instance::custom_roles(tenant),
         control_plane: config.control_plane_of(tenant),
@@ -353,14 +352,6 @@ pub(crate) fn tenant_intent(
         ..TenantIntent::default()
     };
     crate::tenants::upgrades::with_version(cache, object_ref, tenant, store, intent)
-}
-
-/// Returns the number of fixed simulated nodes. A tenant with private nodes has them only if its annotation asks.
-fn fixed_nodes(metadata: &ObjectMeta, has_private_nodes: bool) -> u32 {
-    let is_requested = metadata.annotations.contains_key(ANNOTATION_SIMULATED_NODES);
-    let default = if has_private_nodes { 0 } else { DEFAULT_SIMULATED_NODES };
-    let requested = simulated_nodes(metadata).ok().filter(|_| is_requested);
-    requested.unwrap_or(default)
 }
 
 /// Returns the desired state of `cluster`, with the epoch of its previous intent.
@@ -411,19 +402,6 @@ mod tests {
     }
 
     #[test]
-    fn tenant_with_private_nodes_has_fixed_nodes_only_on_request() {
-        for (annotation, expected) in [(None, [3, 0]), (Some("2"), [2, 2]), (Some("many"), [3, 0])] {
-            let mut metadata = ObjectMeta::default();
-            let entry = annotation.map(|text| (ANNOTATION_SIMULATED_NODES.to_owned(), text.to_owned()));
-            metadata.annotations.extend(entry);
-            assert_eq!(
-                [false, true].map(|is_private| fixed_nodes(&metadata, is_private)),
-                expected
-            );
-        }
-    }
-
-    #[test]
     fn intent_lists_the_clusters_tenants_and_converges() {
         let mut fixture = Fixture::new();
         assert_eq!(
@@ -446,7 +424,7 @@ mod tests {
         bigger
             .metadata
             .annotations
-            .insert(ANNOTATION_SIMULATED_NODES.into(), "9".into());
+            .insert(hanse_api::kinds::ANNOTATION_SIMULATED_NODES.into(), "9".into());
         fixture.tenant(&bigger);
         assert_eq!(written(&fixture, "eu"), Some((vec!["a".into(), "b".into()], revision)));
         let mut deleting = vci("b");

@@ -21,7 +21,9 @@ use async_trait::async_trait;
 use hanse_api::access::Project;
 use hanse_api::access::limits::CLUSTER_TENANTS;
 use hanse_api::fleet::intent::BackingStore;
-use hanse_api::fleet::placement::{Candidate, PlacementRequest, choose, full_clusters, only_revoked};
+use hanse_api::fleet::placement::{
+    Candidate, NO_NODES, PlacementRequest, choose, full_clusters, only_revoked, remedy_for_no_nodes,
+};
 use hanse_api::fleet::{Cluster, StoreLimits, TenantStore, TenantStoreSpec};
 use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, CLUSTERS, FINALIZER_TENANT, PROJECTS, TENANT_STORES};
 use hanse_api::name::project_of_namespace;
@@ -315,6 +317,12 @@ fn explain(request: &PlacementRequest, candidates: &[Candidate], error: &str) ->
             ("ClustersFull", remedy)
         }
         None => {
+            if let Some(remedy) = remedy_for_no_nodes(request, candidates) {
+                return Unschedulable {
+                    reason: NO_NODES,
+                    message: format!("{error}; {remedy}"),
+                };
+            }
             let is_revoked = only_revoked(request, candidates);
             let reason = if is_revoked { AGENT_REVOKED } else { "NoClusterFits" };
             (reason, "Start an agent or change the requested placement".to_owned())

@@ -52,6 +52,7 @@ pub(crate) fn candidates(
                 revoked: cache.is_revoked(name),
                 version,
                 runtime_problem: placement::runtime_problem(cluster, tenant, cache.config(key), project, rules),
+                lacks_nodes: placement::lacks_nodes(cluster, tenant, cache.config(key)),
                 tenants,
                 capacity,
             };

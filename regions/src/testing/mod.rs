@@ -100,6 +100,7 @@ pub(crate) fn object<Spec, Stat: Default>(kind: KindName, metadata: ObjectMeta, 
 pub(crate) fn vci(name: &str) -> VirtualClusterInstance {
     let mut vci: VirtualClusterInstance = object(VIRTUAL_CLUSTER_INSTANCES, meta(name), Default::default());
     vci.metadata.namespace = Some("p-default".into());
+    vci.status.default_simulated_nodes = 3;
     vci
 }
 

@@ -6,8 +6,8 @@ use crate::kinds::{
     ANNOTATION_STORE_KEYS, ANNOTATION_STORE_WRITES,
 };
 use crate::tenants::virtual_cluster_instance::{
-    DEFAULT_SIMULATED_NODES, DEFAULT_STORE_LIMITS, MAX_SIMULATED_GPUS, MAX_SIMULATED_NODES, STORE_BYTES_RANGE,
-    STORE_KEYS_RANGE, STORE_WRITES_RANGE,
+    DEFAULT_STORE_LIMITS, MAX_SIMULATED_GPUS, MAX_SIMULATED_NODES, STORE_BYTES_RANGE, STORE_KEYS_RANGE,
+    STORE_WRITES_RANGE,
 };
 
 /// Prefix of the annotations that Hanse interprets.
@@ -53,6 +53,12 @@ const fn size(annotation: &'static str, names: [&'static str; 2], [default, ceil
     }
 }
 
+const SIMULATED_NODES: Setting = size(
+    ANNOTATION_SIMULATED_NODES,
+    ["default-simulated-nodes", "max-simulated-nodes"],
+    [0, 50, MAX_SIMULATED_NODES],
+);
+
 pub(super) const SETTINGS: &[Setting] = &[
     limit(
         ANNOTATION_STORE_BYTES,
@@ -72,11 +78,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         DEFAULT_STORE_LIMITS.writes_per_second as u64,
         (STORE_WRITES_RANGE.0 as u64, STORE_WRITES_RANGE.1 as u64),
     ),
-    size(
-        ANNOTATION_SIMULATED_NODES,
-        ["default-simulated-nodes", "max-simulated-nodes"],
-        [DEFAULT_SIMULATED_NODES, 50, MAX_SIMULATED_NODES],
-    ),
+    SIMULATED_NODES,
     size(
         ANNOTATION_SIMULATED_GPUS,
         ["default-simulated-gpus-per-node", "max-simulated-gpus-per-node"],
@@ -89,6 +91,11 @@ impl Setting {
     fn ceiling(&self, project: &LimitValues) -> u64 {
         let built_in = self.ceiling.default.max(project.get(&self.default));
         project.configured(&self.ceiling).unwrap_or(built_in)
+    }
+
+    /// Returns the project's default, within its ceiling.
+    fn project_default(&self, project: &LimitValues) -> u64 {
+        project.get(&self.default).min(self.ceiling(project))
     }
 
     /// Returns the value that applies to a tenant cluster with these annotations.
@@ -118,12 +125,19 @@ impl Setting {
 /// Returns the annotations to add to a new tenant cluster, so that its project's defaults apply.
 pub fn defaults(project: &LimitValues, annotations: &StringMap) -> Vec<(&'static str, String)> {
     let missing = SETTINGS.iter().filter(|s| !annotations.contains_key(s.annotation));
+    let missing = missing.filter(|s| s.annotation != ANNOTATION_SIMULATED_NODES);
     let default = |setting: &Setting| {
-        let value = project.get(&setting.default).min(setting.ceiling(project));
+        let value = setting.project_default(project);
         let number = if value == UNLIMITED { 0 } else { value };
         (value != setting.default.default).then(|| (setting.annotation, number.to_string()))
     };
     missing.filter_map(default).collect()
+}
+
+/// Returns the project's default number of simulated nodes. It is not one of the [`defaults`], because the annotation
+/// would keep a tenant cluster from getting real nodes instead.
+pub fn default_simulated_nodes(project: &LimitValues) -> u32 {
+    u32::try_from(SIMULATED_NODES.project_default(project)).unwrap_or(0)
 }
 
 /// An action that needs the permission to change limits, as a phrase that can follow "cannot".
@@ -188,8 +202,6 @@ mod tests {
         let nodes = |text| map(&[(ANNOTATION_SIMULATED_NODES, text)]);
         assert!(check(&project, Some(&nodes("100")), &nodes("99")).is_ok());
         assert!(check(&project, Some(&nodes("100")), &nodes("101")).is_err());
-        // Without the annotation, a tenant cluster has three nodes.
-        assert!(check(&project, Some(&nodes("1")), &StringMap::new()).is_err());
     }
 
     #[test]

@@ -6,7 +6,21 @@ use crate::fleet::Cluster;
 use crate::fleet::intent::{BackingStore, Runtime};
 use crate::tenants::VirtualClusterInstance;
 use crate::tenants::config::{TenantConfig, helm};
-use crate::tenants::virtual_cluster_instance::simulated_gpus;
+use crate::tenants::virtual_cluster_instance::{simulated_gpus, simulated_nodes};
+
+/// The problem of a host that could run the control plane, but none of its pods.
+pub(super) const NO_NODES: (&str, &str) = (
+    "it has no nodes for pods",
+    "set privateNodes.enabled in vcluster.yaml to add machines, connect a Kubernetes cluster to use its nodes, or \
+     request simulated nodes with --simulated-nodes or the annotation hanse.dev/simulated-nodes (0 for no nodes)",
+);
+
+/// Returns true if a new `tenant` expects nodes from its host, and `cluster` has no real ones.
+pub fn lacks_nodes(cluster: &Cluster, tenant: &VirtualClusterInstance, config: &TenantConfig) -> bool {
+    (tenant.status.runtime, cluster.status.runtime) == (None, Some(Runtime::Process))
+        && config.private_nodes.is_none()
+        && matches!(simulated_nodes(&tenant.metadata), Ok(None))
+}
 
 /// Returns the reason why the runtime of `cluster` cannot take `tenant`, and the remedy.
 pub fn runtime_problem(
@@ -38,6 +52,15 @@ pub fn runtime_problem(
         (Some(Runtime::Process), Runtime::Helm) => {
             Some(("it does not have the tenant cluster's runtime, process", RECREATE))
         }
+        (None, Runtime::Process)
+            if lacks_nodes(cluster, tenant, config) && tenant.status.default_simulated_nodes == 0 =>
+        {
+            Some(NO_NODES)
+        }
+        (None, Runtime::Helm) if matches!(simulated_nodes(&tenant.metadata), Ok(Some(1..))) => Some((
+            "its helm runtime has real nodes, but simulated ones were requested",
+            "remove the annotation hanse.dev/simulated-nodes",
+        )),
         (None, Runtime::Helm) => {
             let has_quota =
                 !project.spec.quotas.compute_limits().names().is_empty() || !config.resource_quota.is_empty();

@@ -80,6 +80,7 @@ pub fn record(
             ..DeletionStatus::default()
         },
         runtime: status.runtime,
+        default_simulated_nodes: status.default_simulated_nodes,
         helm: status.helm.clone(),
         encryption: status.encryption.clone(),
         service_cidr: status.service_cidr.clone(),

@@ -38,7 +38,7 @@ pub(crate) struct CreateArgs {
     /// Kubernetes version, such as 1.34 (see `hanse kubernetes-versions`) [default: the host's]
     #[arg(long, value_name = "VERSION", value_parser = super::upgrade::parse_version)]
     pub(crate) kubernetes: Option<String>,
-    /// Number of simulated nodes [default: the project's, or 3, or none with private nodes]
+    /// Number of simulated nodes, which run no containers [default: the project's, unless it gets real nodes]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub(crate) simulated_nodes: Option<u32>,
     /// Number of GPUs per simulated node [default: 0]

@@ -21,7 +21,7 @@ fn project_user_creates_and_changes_a_tenant_from_built_in_templates() -> Result
         ("--values vcluster.yaml", 4, "requires a template"),
         ("--template standard", 4, "does not allow"),
         ("--set team=Not_Valid", 2, "spec.parameters[team]"),
-        ("--simulated-nodes 5", 4, "the template sets"),
+        ("--simulated-nodes 51", 4, "max-simulated-nodes"),
     ] {
         let error = ensure_fails(bob.hanse(&format!("create dev {flag}")), expected)?;
         ensure!(error.starts_with(&format!("exit status: {code}")), "{error}");

@@ -117,9 +117,10 @@ async fn only_administrators_set_defaults_and_ceilings() {
     let one_node = defaults("project.default-simulated-nodes");
     admin.post(PLATFORM_MAPS, &one_node).await.ok();
     set_limit(&fixture, "projects/default", "max-store-bytes", "32Mi").await;
-    let expected = json!({ "hanse.dev/store-bytes": "33554432", "hanse.dev/simulated-nodes": "1" });
+    let expected = json!({ "hanse.dev/store-bytes": "33554432" });
     let created = bob.post(TENANTS, &named("a")).await.ok();
     assert_eq!(created["metadata"]["annotations"], expected);
+    assert_eq!(created["status"]["defaultSimulatedNodes"], 1);
     let ceiling = "limits.hanse.dev/max-store-bytes";
     bob.merge(&project, &annotation(ceiling, "1Gi")).await.fails(403);
     bob.merge(&project, &annotation(ceiling, Value::Null)).await.fails(403);

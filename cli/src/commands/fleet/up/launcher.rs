@@ -15,7 +15,7 @@ use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
 use hanse_api::access::Project;
 use hanse_api::fleet::{Cluster, HostChangeReason, MemberRole, Server};
-use hanse_api::kinds::{APPS, NODE_PROVIDERS, VIRTUAL_CLUSTER_TEMPLATES};
+use hanse_api::kinds::{APPS, CONFIG_MAPS, NODE_PROVIDERS, VIRTUAL_CLUSTER_TEMPLATES};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -272,20 +272,25 @@ impl<'a> Launcher<'a> {
         files::write(&file, created.status.token.as_bytes(), files::PRIVATE)
     }
 
-    /// Installs the built-in node provider and templates, once. Later changes and deletions are left alone.
+    /// Installs the built-in defaults, node provider and templates, once. Later changes and deletions are left alone.
     pub(crate) async fn ensure_templates(&self) -> Result<()> {
         let marker = self.installation.layout.templates_marker();
         if marker.exists() {
             return Ok(());
         }
         for (kind, manifests) in [
+            (CONFIG_MAPS, vec![templates::limits()]),
             (NODE_PROVIDERS, vec![templates::node_provider()?]),
             (VIRTUAL_CLUSTER_TEMPLATES, templates::built_in()?),
             (APPS, vec![templates::sample_app()?]),
         ] {
             for manifest in manifests {
                 let object: AnyObject = hanse_api::json::decode(&manifest).map_err(|e| Error::failed(e.to_string()))?;
-                self.management.api_of(&kind).ensure(object.name(), &manifest).await?;
+                let api = self
+                    .management
+                    .api_of(&kind)
+                    .within(object.metadata.namespace.as_deref());
+                api.ensure(object.name(), &manifest).await?;
             }
         }
         files::write(&marker, b"", files::PRIVATE)

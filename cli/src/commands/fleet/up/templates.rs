@@ -1,7 +1,9 @@
-//! The templates, the node provider and the app that `hanse up` installs.
+//! The defaults, the templates, the node provider and the app that `hanse up` installs.
 
+use hanse_api::access::limits::DEFAULTS_NAME;
+use hanse_api::kinds::PLATFORM_NAMESPACE;
 use hanse_local::error::{Error, Result};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const MANIFESTS: [&str; 3] = [
     include_str!("templates/small.yaml"),
@@ -15,6 +17,16 @@ pub(super) fn built_in() -> Result<Vec<Value>> {
         serde_saphyr::from_str::<Value>(text).map_err(|e| Error::failed(format!("a built-in template is invalid: {e}")))
     };
     MANIFESTS.iter().map(parse).collect()
+}
+
+/// Returns the ConfigMap that gives simulated nodes to tenant clusters that cannot get real ones.
+pub(super) fn limits() -> Value {
+    json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": { "namespace": PLATFORM_NAMESPACE, "name": DEFAULTS_NAME },
+        "data": { "project.default-simulated-nodes": "3" },
+    })
 }
 
 /// Returns the provider of simulated nodes, which the template `gpu` uses.
@@ -36,7 +48,6 @@ mod tests {
     use hanse_api::nodes::validation::validate_provider;
     use hanse_api::tenants::config::TenantConfig;
     use hanse_api::tenants::{VirtualClusterInstance, VirtualClusterTemplate};
-    use serde_json::json;
 
     #[test]
     fn built_in_provider_is_valid_and_has_no_unknown_fields() {

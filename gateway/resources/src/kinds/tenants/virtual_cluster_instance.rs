@@ -255,6 +255,12 @@ fn validate_placement(old: &VirtualClusterInstance, new: &VirtualClusterInstance
             "Forbidden: only the server writes the runtime and the release",
         )];
     }
+    if old.status.default_simulated_nodes != new.status.default_simulated_nodes {
+        return vec![Cause::forbidden(
+            "status.defaultSimulatedNodes",
+            "Forbidden: only the server writes it; set the annotation hanse.dev/simulated-nodes",
+        )];
+    }
     if old.status.restore != new.status.restore {
         return vec![Cause::forbidden(
             "status.restore",

@@ -4,7 +4,7 @@ metadata:
   name: small
 spec:
   displayName: Small
-  description: One node, at most 20 pods, and sleep after an hour of inactivity
+  description: At most 20 pods, and sleep after an hour of inactivity
   parameters:
     - variable: team
       label: Team
@@ -13,10 +13,6 @@ spec:
       defaultValue: unassigned
       validation: "^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$"
   template:
-    instanceTemplate:
-      metadata:
-        annotations:
-          hanse.dev/simulated-nodes: "1"
     helmRelease:
       values: |
         sleep:

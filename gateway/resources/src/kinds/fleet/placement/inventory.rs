@@ -105,6 +105,7 @@ impl Inventory {
                 revoked: self.revoked_clusters.contains(&cluster.metadata.name),
                 version,
                 runtime_problem: placement::runtime_problem(cluster, tenant, &config, project, &rules),
+                lacks_nodes: placement::lacks_nodes(cluster, tenant, &config),
                 tenants,
                 capacity,
             };
