@@ -8,9 +8,10 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::build::{self, Profile};
 use crate::local_clusters::{self, LocalClusters};
+use crate::step::Step;
 use crate::tools::packages::on_path;
-use crate::tools::{cache, kubernetes, programs};
-use crate::{chaos, prerequisites, step, web};
+use crate::tools::{cache, kubernetes, local_node, packages, programs};
+use crate::{cargo, chaos, prerequisites, step, web};
 
 /// Options of `cargo xtask up`. Those of `hanse up` are repeated here so that mistakes are reported before the build.
 #[derive(clap::Args)]
@@ -34,6 +35,9 @@ pub(crate) struct Options {
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = local_clusters::parse_name)]
     #[arg(num_args = 0..=1, default_missing_value = "prod-us,prod-eu")]
     with_kubernetes: Vec<String>,
+    /// Add the template `production`, whose nodes are real kubelets on this machine. Needs root
+    #[arg(long)]
+    real_nodes: bool,
     /// Run an optimized binary. It is several times faster, but takes about 30 minutes to build
     #[arg(long)]
     release: bool,
@@ -59,7 +63,8 @@ impl Options {
 
 /// Installs dependencies, builds Hanse, and runs `hanse up`.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    if !options.with_kubernetes.is_empty() {
+    let needs_root = options.real_nodes || !options.with_kubernetes.is_empty();
+    if needs_root {
         chaos::require_root()?;
     }
     let profile = Profile::from_flag(options.release);
@@ -85,22 +90,53 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     let mut up = Command::new(&binary);
     up.arg("up").args(options.hanse_args());
-    let Some(first) = options.with_kubernetes.first() else {
+    if !needs_root {
         return Err(up.exec()).with_context(|| format!("start {}", binary.display()));
-    };
+    }
     link_if_missing("helm", &helm);
-    LocalClusters::of_user()?
-        .start(&binary, &options.layout_args(), &options.with_kubernetes)
-        .context("start the Kubernetes clusters (`cargo xtask down` removes them)")?;
+    let mut next_steps = String::new();
+    if options.real_nodes {
+        next_steps += add_real_nodes(options)?;
+    }
+    if let Some(first) = options.with_kubernetes.first() {
+        LocalClusters::of_user()?
+            .start(&binary, &options.layout_args(), &options.with_kubernetes)
+            .context("start the Kubernetes clusters (`cargo xtask down` removes them)")?;
+        next_steps += &format!(
+            "\nYour kubeconfig has a context for each Kubernetes cluster: {}. `cargo xtask down` removes them.\n\n  \
+             hanse cluster connect {first} --kube-context {first}\n  \
+             hanse create shop --cluster {first} --template small\n  \
+             hanse space create sandbox\n",
+            options.with_kubernetes.join(", ")
+        );
+    }
     ensure!(up.status().context("run hanse up")?.success(), "hanse up failed");
-    println!(
-        "\nYour kubeconfig has a context for each Kubernetes cluster: {}. `cargo xtask down` removes them.\n\n  \
-         hanse cluster connect {first} --kube-context {first}\n  \
-         hanse create shop --cluster {first} --template small\n  \
-         hanse space create sandbox",
-        options.with_kubernetes.join(", ")
-    );
+    print!("{next_steps}");
     Ok(())
+}
+
+/// Installs what real nodes need, and adds their provider and template. Returns the next steps for the user.
+fn add_real_nodes(options: &Options) -> Result<&'static str> {
+    packages::install_chaos_packages()?;
+    link_if_missing("tofu", &programs::tofu()?);
+    // The servers run them, also after a later `hanse up` or `hanse start`.
+    for name in ["hanse", "tofu"] {
+        on_path(name).with_context(|| format!("real nodes need {name} on PATH; add its directory, shown above"))?;
+    }
+    let tools = local_node::ensure_with_addons()?;
+    let mut setup = LocalClusters::of_user()?.command(cargo::root().join("deploy/examples/nodes/local/setup.sh"));
+    let step = Step::start(
+        "real nodes",
+        "adding the provider `local` and the template `production`",
+    );
+    step.run(setup.arg(tools).args(options.layout_args()))?;
+    step.finish("added");
+    Ok(
+        "\nThe template `production` has real nodes. Their pods can become root on this machine.\n\n  \
+        hanse create shop --template production\n  \
+        hanse connect shop\n  \
+        helm install shop deploy/examples/shop --wait\n",
+    )
 }
 
 /// Links a third-party program into `PATH`. One that the user installed takes precedence.

@@ -8,6 +8,7 @@ use crate::files;
 use hanse_runtime::clock::Clock;
 use hanse_runtime::supervisor::error_chain;
 use std::io::ErrorKind;
+use std::path::Path;
 use std::time::Duration;
 
 /// Time for kube-apiserver to finish its requests. It is short, because its store is already unreachable and it has no
@@ -40,15 +41,19 @@ fn stop_error(region: &str, error: &(dyn std::error::Error + 'static)) -> Error 
 ///
 /// Returns an error if the file system reports one.
 pub fn regions_on_disk(layout: &Layout) -> Result<Vec<String>> {
-    let path = layout.regions();
-    let entries = match std::fs::read_dir(&path) {
+    names_in(&layout.regions())
+}
+
+/// Returns the entries of a directory whose names are DNS labels, or none if it does not exist.
+pub(crate) fn names_in(path: &Path) -> Result<Vec<String>> {
+    let entries = match std::fs::read_dir(path) {
         Ok(entries) => entries,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(Error::io("list", &path, &error)),
+        Err(error) => return Err(Error::io("list", path, &error)),
     };
     let mut names = Vec::new();
     for entry in entries {
-        let entry = entry.map_err(|e| Error::io("list", &path, &e))?;
+        let entry = entry.map_err(|e| Error::io("list", path, &e))?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if hanse_api::name::check_label(&name).is_ok() {
             names.push(name);
@@ -65,7 +70,7 @@ pub fn regions_on_disk(layout: &Layout) -> Result<Vec<String>> {
 /// Returns an error if the file system reports one.
 pub fn remove_all(layout: &Layout) -> Result<()> {
     // Remove the plan last, so that an interrupted removal can be resumed.
-    for dir in ["regions", "storage", "log", "pki"] {
+    for dir in ["nodes", "regions", "storage", "log", "pki"] {
         files::remove_dir(&layout.home().join(dir))?;
     }
     files::remove_with_leftovers(&layout.load_balancer_config())?;
@@ -83,7 +88,6 @@ pub fn remove_all(layout: &Layout) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::path::Path;
 
     #[test]
     fn only_installation_files_are_removed() {

@@ -6,6 +6,7 @@
 //! - [`preflight`], [`ports`], [`tools`]: checks of the machine before anything starts.
 //! - [`service`]: starting, identifying and stopping one process.
 //! - [`cleanup`]: stopping tenant processes and removing files.
+//! - [`real_nodes`]: starting and stopping the nodes that run on this machine.
 //! - [`allow_outbound`], [`exec_on_host`]: options of `hanse up` that change the configuration files.
 //! - [`load_balancer`]: the TCP load balancer in front of the gateways.
 //! - [`error`], [`files`], [`url`]: errors with hints, and the helpers that return them. All commands use these.
@@ -21,6 +22,7 @@ pub mod layout;
 pub mod load_balancer;
 pub mod ports;
 pub mod preflight;
+pub mod real_nodes;
 pub mod service;
 pub mod tools;
 pub mod url;

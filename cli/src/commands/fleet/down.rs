@@ -13,6 +13,7 @@ use hanse_local::cleanup;
 use hanse_local::error::Result;
 use hanse_local::installation::{Installation, InstallationLock};
 use hanse_local::layout::Layout;
+use hanse_local::real_nodes::{self, Action};
 use hanse_local::service::{Role, Service};
 use std::io::IsTerminal as _;
 
@@ -84,6 +85,10 @@ async fn stop_all(app: &App, layout: &Layout) -> Result<()> {
     let step = Step::start(app.output, &app.clock, "load balancer");
     let was_running = Service::load_balancer(layout).stop(&*app.clock).await?;
     step.done(if was_running { "stopped" } else { "not running" });
+    // A server that is still running could create another node.
+    if let count @ 1.. = real_nodes::apply(layout, Action::Halt).await? {
+        app.output.note(&stopped_summary(count, "real node", "real nodes"));
+    }
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use hanse_local::files;
 use hanse_local::generate::{self, GenerateDeps};
 use hanse_local::installation::{Installation, InstallationLock};
 use hanse_local::layout::{Layout, Plan};
-use hanse_local::{allow_outbound, cleanup, exec_on_host, preflight};
+use hanse_local::{allow_outbound, cleanup, exec_on_host, preflight, real_nodes};
 use hanse_runtime::address::Rule;
 use launcher::{DEMO_TENANT, Launcher};
 
@@ -63,6 +63,9 @@ pub(crate) async fn up(app: &App, args: &UpArgs) -> Result<()> {
     let launcher = Launcher::new(app, &installation, &lock)?;
     launcher.start_servers(&regions).await?;
     launcher.start_agents(&regions).await?;
+    if let Err(error) = real_nodes::apply(&layout, real_nodes::Action::Boot).await {
+        note(&format!("{error}; to replace it, run `hanse node release`"));
+    }
     let login = log_in(&installation)?;
     launcher.ensure_templates().await?;
     let suggested = launcher.ensure_tenants(!args.no_tenant).await?;
