@@ -1,0 +1,4 @@
+#!/bin/sh
+date >>/data/visits
+printf 'Content-Type: text/plain\r\n\r\n'
+wc -l </data/visits
