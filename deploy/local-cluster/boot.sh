@@ -11,9 +11,9 @@ dir=$1
 pki=/etc/kubernetes/pki
 export KUBECONFIG=/etc/kubernetes/super-admin.conf HOME=/run
 read -r _ _ gateway _ < <(ip route show default)
-address=${gateway%.1}.2
+read -r _ _ _ _ address _ < <(ip route get "$gateway")
 # Clusters that run at the same time get different ranges, so nothing can rely on a Service keeping its address.
-services=10.96.$(cut -d. -f3 <<<"$address").0/24
+services=10.96.${address##*.}.0/24
 
 # Repeats a command until it succeeds, for at least two minutes.
 wait_for() {
@@ -30,6 +30,8 @@ spawn() { "$@" >"/var/log/$1.log" 2>&1 & }
 close_network() {
   ip link add nowhere up type bridge
   ip route replace default dev nowhere src "$address"
+  ip route flush dev eth0
+  ip route add "$gateway" dev eth0
   ip route add 127.0.0.0/8 via "$gateway"
 }
 

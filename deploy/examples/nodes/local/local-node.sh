@@ -3,13 +3,17 @@
 # privileged pod is root on this machine, and the node reaches all of its loopback addresses.
 #
 #   local-node.sh start ID < user-data   Starts the node unless it runs, and returns when the user data has succeeded.
-#   local-node.sh link ID ID             Lets two nodes of one cluster, and their pods, reach each other.
+#   local-node.sh halt ID                Kills the node, and keeps its files and volumes.
+#   local-node.sh boot ID                Starts a halted node of a tenant cluster again.
 #   local-node.sh stop ID                Removes the node and everything that it has created.
 #
-# It needs root, and hanse on PATH. LOCAL_NODE_TOOLS names the directory that install.sh has filled, and
+# It needs root, and hanse on PATH. LOCAL_NODE_TOOLS names the directory that install.sh or addons.sh has filled, and
 # LOCAL_NODE_STATE the directory for the files of all nodes.
+#
+# All nodes share the network 198.18.0.0/24 with this machine. The addresses from 198.18.0.200 are for load balancers.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
+bridge=hanse-nodes
 
 fail() {
   echo "local-node: $*" >&2
@@ -38,98 +42,102 @@ init_pid() {
 
 has_ended() { [ -e "$dir/log/joined" ] || is_stopped; }
 
-# Gives the node a link to this machine. Its settings belong to the two interfaces, and end with them.
+# Runs a function while no other node is connected or disconnected.
+with_network_lock() { (flock 8 && "$@") 8</proc/self/ns/net; }
+
+has_interface() { ip link show "$1" &>/dev/null; }
+
+# Prints a MAC address that is fixed for each IP address, so that no ARP cache is stale after a node is replaced.
+mac_address() { printf '02:00:c6:12:00:%02x' "$1"; }
+
+# Connects the node to the bridge. All settings belong to the interfaces, and end with them.
 connect() {
   local pid=$1 n
-  for n in {1..255}; do
-    if ! ip link show "hanse-node$n" &>/dev/null &&
-      ip link add "hanse-node$n" type veth peer name eth0 netns "$pid"; then
-      # The servers of `hanse up` listen on loopback addresses.
-      echo 1 >"/proc/sys/net/ipv4/conf/hanse-node$n/route_localnet"
-      ip address add "198.18.$n.1/30" dev "hanse-node$n"
-      ip link set "hanse-node$n" up
-      nsenter --target "$pid" --net sh -ec "
-        echo 1 >/proc/sys/net/ipv4/conf/eth0/route_localnet
-        ip link set lo up
-        ip address delete 127.0.0.1/8 dev lo
-        ip address add 127.0.0.1/32 dev lo
-        ip address add 198.18.$n.2/30 dev eth0
-        ip link set eth0 up
-        ip route add default via 198.18.$n.1"
-      return
-    fi
+  has_interface $bridge || ip link add $bridge address "$(mac_address 1)" up type bridge
+  ip address replace 198.18.0.1/24 dev $bridge
+  # The servers of `hanse up` listen on loopback addresses.
+  echo 1 >/proc/sys/net/ipv4/conf/$bridge/route_localnet
+  # A halted node gets its address back if that is free.
+  for n in $(cat "$dir/address" 2>/dev/null) {2..199}; do
+    if has_interface "hanse-node$n"; then continue; fi
+    echo "$n" >"$dir/address"
+    ip link add "hanse-node$n" type veth peer name eth0 address "$(mac_address "$n")" netns "$pid"
+    ip link set "hanse-node$n" alias "$id" master $bridge up
+    nsenter --target "$pid" --net sh -ec "
+      echo 1 >/proc/sys/net/ipv4/conf/eth0/route_localnet
+      ip link set lo up
+      ip address delete 127.0.0.1/8 dev lo
+      ip address add 127.0.0.1/32 dev lo
+      ip address add 198.18.0.$n/24 dev eth0
+      ip link set eth0 up
+      ip route add default via 198.18.0.1"
+    return
   done
-  fail "cannot create a network interface"
+  fail "all addresses are in use; stop another node"
+}
+
+# Removes the node's interface, and the bridge with the last one.
+disconnect() {
+  local interface
+  has_interface $bridge || return 0
+  for interface in $(ip -oneline link show master $bridge | awk -F '[ @]' "/ alias $id\$/ { print \$2 }"); do
+    # The kernel removes it too, within some seconds of the node's end.
+    ip link delete "$interface" 2>/dev/null || true
+  done
+  [ -n "$(ip link show master $bridge)" ] || ip link delete $bridge
+}
+
+# Starts the first process, which runs the given script.
+launch() {
+  local tools
+  tools=$(realpath "$dir/tools")
+  command -v hanse >/dev/null || fail "hanse is not on PATH"
+  rm -f "$dir/pid" "$dir/log/joined"
+  printf '%s\n' "$1" >"$dir/user-data"
+  # The node gets a session and an environment of its own, so it outlives OpenTofu and sees none of its secrets.
+  (
+    flock 9
+    exec env -i PATH="$tools/bin:$PATH" LOCAL_NODE_TOOLS="$tools" LOCAL_NODE_STATE="$state" \
+      setsid --fork unshare --mount --net --pid --uts --ipc --fork --kill-child bash "$(realpath "$0")" init "$id"
+  ) 9>"$dir/lock" </dev/null >"$dir/log/init.log" 2>&1
+  wait_for has_pid
+  with_network_lock connect "$(<"$dir/pid")"
+}
+
+wait_for_user_data() {
+  wait_for has_ended
+  cat "$dir/log/init.log"
+  if is_stopped; then fail "the node did not start"; fi
 }
 
 start() {
   local user_data
   user_data=$(cat)
   [ -x "${LOCAL_NODE_TOOLS:-}/bin/kubelet" ] || fail "set LOCAL_NODE_TOOLS to the directory that install.sh has filled"
-  command -v hanse >/dev/null || fail "hanse is not on PATH"
   if [ ! -d "$dir" ] || is_stopped; then
     stop
     mkdir -p "$state"
     mkdir -m 700 "$dir" "$dir/log"
-    mkdir -m 755 "$dir/lib"
-    printf '%s\n' "$user_data" >"$dir/user-data"
-    # The node gets a session and an environment of its own, so it outlives OpenTofu and sees none of its secrets.
-    (
-      flock 9
-      exec env -i PATH="$LOCAL_NODE_TOOLS/bin:$PATH" LOCAL_NODE_TOOLS="$LOCAL_NODE_TOOLS" LOCAL_NODE_STATE="$state" \
-        setsid --fork unshare --mount --net --pid --uts --ipc --fork --kill-child bash "$(realpath "$0")" init "$id"
-    ) 9>"$dir/lock" </dev/null >"$dir/log/init.log" 2>&1
-    wait_for has_pid
-    connect "$(<"$dir/pid")"
+    mkdir -m 755 "$dir/lib" "$dir/volumes"
+    ln -s "$(realpath "$LOCAL_NODE_TOOLS")" "$dir/tools"
+    launch "$user_data"
   fi
-  wait_for has_ended
-  cat "$dir/log/init.log"
-  if is_stopped; then fail "the node did not start"; fi
+  wait_for_user_data
 }
 
-# Runs a command on the node with the given ID.
-enter() {
-  local id=$1 dir=$state/$1 pid
-  pid=$(init_pid) || fail "the node $id is not running"
-  nsenter --target "$pid" --mount --net "${@:2}"
-}
-
-# Prints the range of a node's pods. It fails until the node has registered and got one.
-pod_range() { enter "$1" grep -rhoP '"subnet": "\K[^"]+' /etc/cni/net.d; }
-
-# Prints the name of the interface that leads from other nodes to a node.
-interface_to() { node_address enter "$1" | awk -F . '{ print "node" $3 }'; }
-
-# Routes the addresses of the second node and its pods from the first node.
-add_routes() {
-  local interface address range
-  interface=$(interface_to "$2")
-  address=$(node_address enter "$2")
-  range=$(wait_for pod_range "$2")
-  enter "$1" ip link set "$interface" up
-  enter "$1" ip route replace "$address" dev "$interface" src "$(node_address enter "$1")"
-  enter "$1" ip route replace "$range" via "$address" src "$(node_address enter "$1")"
-}
-
-# The link is direct, so this machine forwards nothing. It ends with either node.
-link() {
-  local peer=$1 near far
-  near=$(interface_to "$peer")
-  far=$(interface_to "$id")
-  enter "$id" ip link show "$near" &>/dev/null ||
-    enter "$id" ip link add "$near" type veth peer name "$far" netns "$(<"$state/$peer/pid")"
-  add_routes "$id" "$peer"
-  add_routes "$peer" "$id"
+boot() {
+  [ -d "$dir" ] || fail "there is no node $id in $state"
+  if is_stopped; then
+    halt
+    launch 'hanse node run >>/var/lib/hanse-node/node.log 2>&1 &'
+  fi
+  wait_for_user_data
 }
 
 # Kills the node's first process. The kernel then ends all others, and removes their mounts and interfaces.
 kill_node() {
   local pid
-  if pid=$(init_pid); then
-    # The kernel would remove the link only some seconds later. It is missing if the node never got one.
-    nsenter --target "$pid" --net ip link delete eth0 2>/dev/null || true
-    kill -KILL "$pid"
-  fi
+  if pid=$(init_pid); then kill -KILL "$pid"; fi
   is_stopped
 }
 
@@ -141,9 +149,14 @@ remove_cgroups() {
   done
 }
 
-stop() {
+halt() {
+  with_network_lock disconnect
   if [ -d "$dir" ]; then wait_for kill_node; fi
   wait_for remove_cgroups
+}
+
+stop() {
+  halt
   rm -rf --one-file-system "$dir"
 }
 
@@ -158,6 +171,8 @@ isolate_files() {
       none "/$path"
   done
   mv "$dir/user-data" /run/user-data
+  mkdir -p /opt/local-path-provisioner
+  mount --bind "$dir/volumes" /opt/local-path-provisioner
   mount --bind "$dir/log" /var/log
   mount --bind "$dir/lib" /var/lib
   # The kubelet would change these settings of the whole machine unless it reads the values that it wants.
@@ -170,11 +185,10 @@ isolate_files() {
   mount --make-rshared /
 }
 
-# Prints the address of this node, or of the one that the given command enters.
-node_address() { "$@" ip -4 -brief address show eth0 | awk -F '[ /]+' '{ print $3 }'; }
+node_address() { ip -4 -brief address show eth0 | awk -F '[ /]+' '{ print $3 }'; }
 
 configure() {
-  local hierarchy
+  local hierarchy template=
   echo local-node >/proc/sys/kernel/hostname
   echo 1 >/proc/sys/net/ipv4/ip_forward
   # Nothing listens there, so lookups fail at once. With a loopback address, CoreDNS would forward to itself.
@@ -188,7 +202,8 @@ configure() {
   fi
   rm -rf /etc/cni /etc/containerd
   mkdir -p /etc/cni/net.d /etc/containerd /var/lib/hanse-node/kubelet.conf.d
-  # containerd fills in the range that the controller manager has allocated to the node.
+  # Without Flannel, pods reach only those of the same node. containerd fills in the range of the node.
+  [ -e "$LOCAL_NODE_TOOLS/images/flannel.tar" ] || template=/etc/cni/template
   cat >/etc/cni/template <<'EOF'
 {"cniVersion": "1.0.0", "name": "local", "plugins": [{
   "type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "hairpinMode": true,
@@ -205,7 +220,7 @@ netns_mounts_under_state_dir = true
 [plugins."io.containerd.grpc.v1.cri".cni]
 bin_dir = "$LOCAL_NODE_TOOLS/cni"
 conf_dir = "/etc/cni/net.d"
-conf_template = "/etc/cni/template"
+conf_template = "$template"
 EOF
   cat >/var/lib/hanse-node/kubelet.conf.d/local.conf <<EOF
 apiVersion: kubelet.config.k8s.io/v1beta1
@@ -233,7 +248,8 @@ init() {
   configure
   containerd >/var/log/containerd.log 2>&1 &
   wait_for test -S /run/containerd/containerd.sock
-  for image in "$LOCAL_NODE_TOOLS"/images/*.tar; do ctr --namespace k8s.io images import "$image"; done
+  # containerd unpacks an image when a pod first needs it.
+  for image in "$LOCAL_NODE_TOOLS"/images/*.tar; do ctr --namespace k8s.io images import --no-unpack "$image"; done
   sh /run/user-data
   rm /run/user-data
   touch /var/log/joined
@@ -241,10 +257,10 @@ init() {
 }
 
 id=${2:-}
-[[ $#${1:-} =~ ^(2start|2stop|2init|3link)$ && $id =~ ^[a-z0-9-]{1,63}$ ]] ||
-  fail "usage: $0 start ID | link ID ID | stop ID"
+[[ $# = 2 && $1 =~ ^(start|halt|boot|stop|init)$ && $id =~ ^[a-z0-9-]{1,63}$ ]] ||
+  fail "usage: $0 start|halt|boot|stop ID"
 [ "$EUID" = 0 ] || fail "run this as root"
 state=$(realpath -m "${LOCAL_NODE_STATE:-/var/lib/hanse-local-nodes}")
 dir=$state/$id
 cgroup_root=hanse-node-$id
-"$1" "${@:3}"
+"$1"
