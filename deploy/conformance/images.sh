@@ -1,13 +1,13 @@
 #!/bin/bash
-# Builds the images of CoreDNS and of Kubernetes' conformance tests into DIRECTORY/images, without a registry.
+# Builds the images of Kubernetes' conformance tests into DIRECTORY/images, without a registry.
 #
-#   images.sh DIRECTORY SOURCE SUITE AGNHOST NONEWPRIVS SAMPLE_APISERVER ETCD COREDNS
+#   images.sh DIRECTORY SOURCE SUITE AGNHOST NONEWPRIVS SAMPLE_APISERVER ETCD
 #
 # SOURCE is the Go module of Kubernetes, and SUITE its test binary. The others are programs.
 # docs/conformance/README.md says how the images differ from upstream's.
 set -euo pipefail
-[ $# = 8 ] || { echo "usage: $0 DIRECTORY SOURCE SUITE AGNHOST NONEWPRIVS SAMPLE_APISERVER ETCD COREDNS" >&2; exit 1; }
-out=$(realpath -m "$1") source=$2 suite=$3 agnhost=$4 nonewprivs=$5 apiserver=$6 etcd=$7 coredns=$8
+[ $# = 7 ] || { echo "usage: $0 DIRECTORY SOURCE SUITE AGNHOST NONEWPRIVS SAMPLE_APISERVER ETCD" >&2; exit 1; }
+out=$(realpath -m "$1") source=$2 suite=$3 agnhost=$4 nonewprivs=$5 apiserver=$6 etcd=$7
 umask 022
 mkdir -p "$out/images"
 . "$(dirname "$0")/../examples/nodes/local/oci.sh"
@@ -20,7 +20,7 @@ references() { grep -E "/($1):" "$work/references" | grep -v authenticated | sor
 begin() {
   root=$work/$1
   add_busybox "$root"
-  # The shell of Debian's BusyBox prefers its own nc, and its env omits variables with names such as `data-1`.
+  # The shell of Debian's BusyBox prefers its own nc.
   add_program "$root" "$(program bash)" /bin/bash
   ln -sf bash "$root/bin/sh"
   install -d -m 1777 "$root/tmp"
@@ -36,6 +36,15 @@ missing=$(apt-get install --simulate --no-install-recommends "${packages[@]}" | 
 unpack "${packages[@]}" $(grep -vx libc6 <<<"$missing")
 
 begin busybox
+# A test expects a message of BusyBox's shell. Others need variables with names such as `data-1`, which it drops in
+# Debian's builds.
+install /dev/stdin "$root/bin/sh" <<'EOF'
+#!/bin/bash
+while IFS== read -r -d '' _name _; do
+  if [[ ! $_name =~ ^[A-Za-z_][A-Za-z0-9_]*$ ]]; then exec -a "$0" /bin/bash "$@"; fi
+done </proc/self/environ
+exec -a "$0" /bin/busybox "$@"
+EOF
 image busybox '["sh"]' $(references busybox)
 
 mkdir "$work/pause"
@@ -77,6 +86,3 @@ entrypoint='["/sample-apiserver"]' image apiserver null $(references sample-apis
 
 add_program "$work/etcd" "$etcd" /usr/local/bin/etcd
 image etcd '["/usr/local/bin/etcd"]' $(references etcd)
-
-add_program "$work/coredns" "$coredns" /coredns
-entrypoint='["/coredns"]' image coredns null

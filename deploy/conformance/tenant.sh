@@ -5,7 +5,7 @@
 #   tenant.sh run DIRECTORY COMMAND...   Runs a command in the namespace, with the tenant's kubeconfig.
 #   tenant.sh stop DIRECTORY             Removes them, and keeps their logs in DIRECTORY/logs.tar.
 #
-# It needs root, and hanse and kubectl in DIRECTORY/bin. `start` needs LOCAL_NODE_TOOLS, as local-node.sh does.
+# It needs root, and hanse and kubectl in DIRECTORY/bin. `start` needs LOCAL_NODE_TOOLS, as filled by addons.sh.
 set -euo pipefail
 
 run() { nsenter --net="$dir/net" "$@"; }
@@ -16,11 +16,7 @@ start() {
   touch "$dir/net"
   unshare --net="$dir/net" ip link set lo up
   run hanse up --regions eu --no-tenant
-  cat >"$dir/vcluster.yaml" <<'EOF'
-privateNodes: {enabled: true}
-deploy: {kubeProxy: {image: "localhost/kube-proxy:local"}, cni: {flannel: {enabled: false}}}
-controlPlane: {coredns: {deployment: {image: "localhost/coredns:local"}}}
-EOF
+  echo 'privateNodes: {enabled: true}' >"$dir/vcluster.yaml"
   run hanse create conformance --simulated-nodes 0 -f "$dir/vcluster.yaml"
   run hanse connect conformance
   for name in a b; do
@@ -31,9 +27,9 @@ for image in ${images@Q}/*.tar; do ctr --namespace k8s.io images import "\$image
 $join
 EOF
   done
-  "$node" link "$id"-{a,b}
   run kubectl wait --for condition=Ready --timeout 5m node/node-{a,b}
   run kubectl wait --for 'jsonpath={.status.numberReady}=2' --timeout 5m -n kube-system daemonset/{kube-proxy,coredns}
+  run kubectl wait --for condition=Ready --timeout 5m --all-namespaces --all pods
 }
 
 stop() {

@@ -1,4 +1,4 @@
-//! Builds the images with which nodes that reach no registry run CoreDNS and Kubernetes' conformance tests.
+//! Builds the images with which nodes that reach no registry run Kubernetes' conformance tests.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -18,7 +18,6 @@ pub(crate) fn ensure() -> Result<PathBuf> {
         programs::conformance_workload("nonewprivs", "k8s.io/kubernetes/test/images/nonewprivs")?,
         programs::conformance_workload("sample-apiserver", "k8s.io/sample-apiserver")?,
         programs::etcd()?,
-        programs::coredns()?,
     ];
     let (parent, key) = (
         cache::root()?.join("conformance"),

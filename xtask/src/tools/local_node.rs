@@ -11,6 +11,7 @@ use super::{cache, kubernetes, programs};
 use crate::cargo;
 
 const INSTALLER: &str = "deploy/examples/nodes/local/install.sh";
+const ADDONS: &str = "deploy/examples/nodes/local/addons.sh";
 /// Functions that the scripts which build images share.
 const LIBRARY: &str = "deploy/examples/nodes/local/oci.sh";
 const FILES: [&str; 3] = ["bin/kubelet", "bin/containerd", "images/kube-proxy.tar"];
@@ -34,6 +35,24 @@ pub(crate) fn ensure() -> Result<PathBuf> {
         installed.context("install the programs of a node; this needs apt-get, after `apt-get update`")
     })?;
     cache::relink(&parent.join("current"), &dir)?;
+    Ok(dir)
+}
+
+/// Returns a directory like that of [`ensure`], which also has the default images of all add-ons. Points
+/// `local-node/addons` in the cache at it.
+pub(crate) fn ensure_with_addons() -> Result<PathBuf> {
+    let (tools, addons) = (ensure()?, programs::addons()?);
+    let parent = cache::root()?.join("local-node");
+    let key = cache_key(ADDONS, &(&tools, &addons))?;
+    let dir = cache::ensure("add-on images", &parent, &key, &FILES, |step, out| {
+        let mut build = Command::new(cargo::root().join(ADDONS));
+        build.arg(out).arg(&tools);
+        for (program, version) in &addons {
+            build.arg(program).arg(version);
+        }
+        step.run(&mut build)
+    })?;
+    cache::relink(&parent.join("addons"), &dir)?;
     Ok(dir)
 }
 

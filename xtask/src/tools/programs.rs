@@ -72,8 +72,52 @@ pub(super) fn conformance_workload(name: &'static str, package: &str) -> Result<
     from_go(name, &Versions::read()?.go.conformance, "conformance", package, "")
 }
 
-pub(super) fn coredns() -> Result<PathBuf> {
-    from_go("coredns", &Versions::read()?.go.coredns, "coredns", ".", "")
+/// Installs the programs of a tenant cluster's add-ons, and returns each with its version.
+pub(super) fn addons() -> Result<Vec<(PathBuf, String)>> {
+    let go = Versions::read()?.go;
+    let mut programs = vec![
+        (from_go("coredns", &go.coredns, "coredns", ".", "")?, go.coredns),
+        (flanneld(&format!("{}-r{}", go.flannel, go.recipe))?, go.flannel),
+    ];
+    for (name, version, package) in [
+        (
+            "kube-router",
+            go.kube_router,
+            "github.com/cloudnativelabs/kube-router/v2/cmd/kube-router",
+        ),
+        (
+            "local-path-provisioner",
+            go.local_path_provisioner,
+            "github.com/rancher/local-path-provisioner",
+        ),
+        (
+            "metallb-controller",
+            go.metallb.clone(),
+            "go.universe.tf/metallb/controller",
+        ),
+        ("metallb-speaker", go.metallb, "go.universe.tf/metallb/speaker"),
+        (
+            "metrics-server",
+            go.metrics_server,
+            "sigs.k8s.io/metrics-server/cmd/metrics-server",
+        ),
+    ] {
+        programs.push((from_go(name, &version, "addons", package, "")?, version));
+    }
+    Ok(programs)
+}
+
+/// Installs Flannel without two backends that Hanse does not use. One needs a cloud's SDK, and the other cgo.
+fn flanneld(version: &str) -> Result<PathBuf> {
+    ensure("flanneld", version, |step, out| {
+        let source = go::module_dir("addons", "github.com/flannel-io/flannel")?.join("main.go");
+        let source = fs::read_to_string(source).context("read Flannel's main.go")?;
+        let is_used = |line: &&str| !line.contains("/backend/tencentvpc") && !line.contains("/backend/udp");
+        let (main, program) = (out.join("main.go"), out.join("bin/flanneld"));
+        fs::write(&main, Vec::from_iter(source.lines().filter(is_used)).join("\n")).context("write main.go")?;
+        let main = main.to_string_lossy();
+        step.run(&mut go::build("addons", &main, Optimization::Off, "", &program)?)
+    })
 }
 
 /// Installs a small program that runs a client-go informer and prints its events.

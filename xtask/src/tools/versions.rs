@@ -42,6 +42,11 @@ pub(super) struct GoVersions {
     pub(super) helm: String,
     pub(super) vcluster: String,
     pub(super) coredns: String,
+    pub(super) flannel: String,
+    pub(super) kube_router: String,
+    pub(super) local_path_provisioner: String,
+    pub(super) metallb: String,
+    pub(super) metrics_server: String,
     pub(super) conformance: String,
     pub(super) kubevirt: String,
     /// Version of the build flags and of the Go sources in this repository. It is part of every cache key.
@@ -97,6 +102,15 @@ mod tests {
             ("helm", "helm.sh/helm/v4", &go.helm),
             ("vcluster", "github.com/loft-sh/vcluster", &go.vcluster),
             ("coredns", "github.com/coredns/coredns", &go.coredns),
+            ("addons", "github.com/flannel-io/flannel", &go.flannel),
+            ("addons", "github.com/cloudnativelabs/kube-router/v2", &go.kube_router),
+            (
+                "addons",
+                "github.com/rancher/local-path-provisioner",
+                &go.local_path_provisioner,
+            ),
+            ("addons", "go.universe.tf/metallb", &go.metallb),
+            ("addons", "sigs.k8s.io/metrics-server", &go.metrics_server),
             ("conformance", "k8s.io/kubernetes", &go.conformance),
         ] {
             let text = go_mod(dir);

@@ -44,7 +44,8 @@ install -D /dev/stdin "$root/etc/protocols" <<<$'icmp 1\ntcp 6\nudp 17\nsctp 132
 # The size of the connection tracking table belongs to the whole machine.
 install -D /dev/stdin "$root/usr/local/bin/kube-proxy" \
   <<<$'#!/bin/sh\nexec /bin/kube-proxy "$@" --conntrack-max-per-core=0'
-image kube-proxy '["/usr/local/bin/kube-proxy"]'
+image kube-proxy '["/usr/local/bin/kube-proxy"]' localhost/kube-proxy:local \
+  "registry.k8s.io/kube-proxy:$("$kubernetes/kube-proxy" --version | cut -d' ' -f2)"
 
 add_program "$work/dnsmasq" "$(program dnsmasq)" /bin/dnsmasq
 install -D /dev/stdin "$work/dnsmasq/etc/passwd" <<<'nobody:x:65534:65534::/:'

@@ -143,7 +143,7 @@ impl Runner {
 
     fn start(&self) -> Result<()> {
         packages::install_chaos_packages()?;
-        let (node_tools, images) = (local_node::ensure()?, conformance_images::ensure()?);
+        let (node_tools, images) = (local_node::ensure_with_addons()?, conformance_images::ensure()?);
         let tools = kubernetes::ensure_default()?.context("HANSE_KUBE_TOOLS must name a directory")?;
         cache::relink(&self.dir.join("bin/kubectl"), &tools.join("bin/kubectl"))?;
         let dir = self.dir.display();
