@@ -41,7 +41,7 @@ use hanse_runtime::supervisor::TaskKind;
 use hanse_state::objects::{ObjectKey, Op, Stored, StoredObject};
 use parking_lot::Mutex;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
@@ -80,6 +80,7 @@ impl Gateway {
                 &deps.metrics,
             )),
             context,
+            tenant_names: OnceLock::new(),
             hosts: LookupCache::default(),
             sleep: SleepTracker::start(&deps),
             requests: Arc::new(Semaphore::new(deps.limits.requests)),
@@ -108,6 +109,12 @@ impl Gateway {
     /// Returns an error if accepting connections fails persistently.
     pub async fn serve(&self, listener: TcpListener, tls: Arc<rustls::ServerConfig>) -> Result<(), GatewayError> {
         listener::serve(Arc::clone(&self.state), listener, tls).await
+    }
+
+    /// Starts to serve service account issuers. `find_name` returns the namespace and name of the tenant cluster with a
+    /// UID. It must be cheap, because anonymous clients choose the UID.
+    pub fn serve_issuers(&self, find_name: impl Fn(&str) -> Option<(String, String)> + Send + Sync + 'static) {
+        self.state.tenant_names.get_or_init(|| Box::new(find_name));
     }
 
     /// Returns the authorizer, for controllers that act with a user's permissions.

@@ -18,6 +18,8 @@ pub(crate) enum Route {
     Version,
     /// A file of the web UI. Needs no credentials.
     Ui,
+    /// A document of a tenant cluster's service account issuer. Needs no credentials.
+    Issuer,
     /// Login endpoint. Needs no credentials if login is enabled, and is treated as unknown otherwise.
     Login(LoginRoute),
     /// The start or end of a browser session. The handler checks the credentials.
@@ -59,9 +61,9 @@ pub(crate) enum Route {
 }
 
 impl Route {
-    /// Returns true if the route never needs credentials and must work even when the store does not.
+    /// Returns true if the route never needs credentials and is neither audited nor traced.
     pub(crate) const fn is_public(&self) -> bool {
-        matches!(self, Self::Health | Self::Version | Self::Ui)
+        matches!(self, Self::Health | Self::Version | Self::Ui | Self::Issuer)
     }
 
     /// Parses `/kubernetes/management[/...]`.
@@ -129,9 +131,14 @@ impl Route {
             Self::SessionLink | Self::Heartbeat | Self::Keyring | Self::Diagnostics | Self::AgentValues => {
                 Destination::Server
             }
-            Self::Health | Self::Version | Self::Ui | Self::Metrics | Self::Backup | Self::Restore | Self::Unknown => {
-                Destination::Server
-            }
+            Self::Health
+            | Self::Version
+            | Self::Ui
+            | Self::Issuer
+            | Self::Metrics
+            | Self::Backup
+            | Self::Restore
+            | Self::Unknown => Destination::Server,
         }
     }
 
@@ -141,6 +148,7 @@ impl Route {
             Self::Health => "health",
             Self::Version => "version",
             Self::Ui => "ui",
+            Self::Issuer => "issuer",
             Self::Login(_) | Self::Session | Self::SessionLink => "login",
             Self::Heartbeat => "heartbeat",
             Self::Metrics => "metrics",

@@ -3,7 +3,9 @@
 //! Every endpoint states who may call it, which selects its [`crate::middleware`]. Paths that are not listed require
 //! credentials too, so an anonymous client cannot tell which ones exist.
 
-use crate::handlers::{agent_values, backup, diagnostics, heartbeat, keyring, management, ops, restore, session, ui};
+use crate::handlers::{
+    agent_values, backup, diagnostics, heartbeat, issuer, keyring, management, ops, restore, session, ui,
+};
 use crate::middleware::{self, ApiError};
 use crate::proxy;
 use crate::route::{Resolver, Route};
@@ -23,6 +25,8 @@ type Handler = MethodRouter<Arc<GatewayState>>;
 enum Access {
     /// Anyone, without any limit or lookup.
     Public,
+    /// Anyone, within the limit on requests in flight.
+    Anonymous,
     /// Anyone, if login is enabled. Otherwise the endpoint is treated as unknown.
     Login,
     /// Anyone, within the limits of login requests. The handler checks the credentials that the request contains.
@@ -55,6 +59,8 @@ fn endpoints() -> Vec<Endpoint> {
         public("/ui", Route::Ui, get(ui::redirect)),
         public("/ui/", Route::Ui, get(ui::serve)),
         public("/ui/{*rest}", Route::Ui, get(ui::serve)),
+        tenant_issuer("/issuers/{uid}/.well-known/openid-configuration"),
+        tenant_issuer("/issuers/{uid}/openid/v1/jwks"),
         Endpoint {
             access: Access::Session,
             ..authenticated("/auth/session", Fixed(Route::Session), any(session::serve))
@@ -137,6 +143,13 @@ fn public(pattern: &'static str, route: Route, handler: Handler) -> Endpoint {
     }
 }
 
+fn tenant_issuer(pattern: &'static str) -> Endpoint {
+    Endpoint {
+        access: Access::Anonymous,
+        ..public(pattern, Route::Issuer, get(issuer::serve))
+    }
+}
+
 /// [`middleware::login`] serves these endpoints, so the handler runs only if login is disabled.
 fn login(pattern: &'static str, route: LoginRoute) -> Endpoint {
     Endpoint {
@@ -189,7 +202,7 @@ pub(crate) fn router(state: &Arc<GatewayState>) -> Router {
 /// Wraps a handler in the middleware for its kind of access. The layer that is added last runs first.
 fn with_middleware(state: &Arc<GatewayState>, access: Access, resolve: Resolver, mut handler: Handler) -> MethodRouter {
     if access != Access::Public {
-        if access != Access::Session {
+        if !matches!(access, Access::Session | Access::Anonymous) {
             handler = handler.layer(from_fn_with_state(Arc::clone(state), middleware::authenticate));
         }
         if access == Access::Login {
@@ -331,6 +344,8 @@ mod tests {
         for unknown in [
             "*",
             "/uix",
+            "/issuers/",
+            "/issuers/uid/api",
             "/kubernetes",
             "/kubernetes/",
             "/kubernetes/cluster",

@@ -22,8 +22,11 @@ use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::shutdown::{Phase, Shutdown};
 use http::request::Parts;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Finds the namespace and name of the tenant cluster with a UID.
+type TenantNames = Box<dyn Fn(&str) -> Option<(String, String)> + Send + Sync>;
 
 /// State shared by all requests.
 pub(crate) struct GatewayState {
@@ -31,6 +34,7 @@ pub(crate) struct GatewayState {
     /// Dependencies of the management API, including the authenticator and the authorizer.
     pub(crate) context: Context,
     pub(crate) service_accounts: ServiceAccountVerifier,
+    pub(crate) tenant_names: OnceLock<TenantNames>,
     /// Cache from a tenant cluster's project and name to its host cluster and its ID.
     pub(crate) hosts: LookupCache<(String, String)>,
     /// Sleep state and activity of the tenant clusters that are in use.

@@ -690,6 +690,8 @@ fn register_webhooks(manager: &mut Manager, context: &ProcessContext, gateway: G
 
 /// Exports the metrics of the regions, and lets the tunnel's handlers serve agents.
 fn install(handlers: &TunnelHandlers, regions: Regions, gateway: Gateway) {
+    let hosts = regions.hosts().clone();
+    gateway.serve_issuers(move |uid| hosts.namespaced_name(uid));
     let first = handlers.regions.set(regions).is_ok() && handlers.gateway.set(gateway).is_ok();
     debug_assert!(first, "both are started once");
 }

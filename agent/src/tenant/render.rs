@@ -20,8 +20,6 @@ use std::path::{Path, PathBuf};
 pub const KUBERNETES_SERVICE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 1));
 /// Address ranges that exist only inside a tenant.
 pub const CLUSTER_NETWORKS: [IpNet; 2] = [settings::DEFAULT_SERVICE_CIDR, POD_CIDR];
-/// Issuer of service account tokens. It is the same on every host, so that tokens stay valid when the tenant moves.
-const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 /// Nodes with this label are simulated; others, such as private nodes, are left alone.
 pub const SIMULATED_LABEL: &str = "hanse.dev/simulated";
 /// Pod annotation: time for which a Job's pod runs on a simulated node, such as `90s` or `2h`.
@@ -357,9 +355,6 @@ impl RenderContext<'_> {
             format!("--tls-cert-file={}", self.pki_path("apiserver.crt")),
             format!("--tls-private-key-file={}", self.pki_path("apiserver.key")),
             format!("--client-ca-file={}", self.pki_path("ca.crt")),
-            format!("--service-account-issuer={ISSUER}"),
-            // The default is the port on the host, which pods cannot reach.
-            format!("--service-account-jwks-uri={ISSUER}/openid/v1/jwks"),
             format!("--service-account-key-file={}", self.pki_path("sa.pub")),
             format!("--service-account-signing-key-file={}", self.pki_path("sa.key")),
             format!("--service-cluster-ip-range={}", settings::service_cidr(config)),

@@ -4,6 +4,7 @@ use crate::paths::TenantDir;
 use crate::proxy::egress::ClusterRanges;
 use hanse_api::fleet::intent::{ControlPlaneConfig, TenantIntent};
 use hanse_api::tenants::encryption::PROVIDER_CONFIG_FLAG;
+use hanse_api::tenants::issuer::{self, IN_CLUSTER, KEYS_PATH};
 use hanse_runtime::pki::sha256_hex;
 use ipnet::{IpNet, Ipv4Net};
 use serde_json::json;
@@ -65,6 +66,21 @@ pub(super) fn encryption_file(intent: &TenantIntent, dir: &TenantDir) -> Option<
     ))
 }
 
+/// Returns the arguments for service account tokens. The first issuer signs, and the other one is still accepted.
+fn issuer_args(intent: &TenantIntent) -> Vec<String> {
+    let signing = issuer::signing(&intent.issuer, &intent.control_plane, intent.private_nodes);
+    let mut issuers = vec![IN_CLUSTER, intent.issuer.as_str()];
+    issuers.retain(|url| !url.is_empty());
+    issuers.sort_by_key(|url| *url != signing);
+    let args = issuers.iter().map(|url| format!("--service-account-issuer={url}"));
+    args.chain([
+        format!("--api-audiences={IN_CLUSTER}"),
+        // The default is the port on the host, which pods cannot reach.
+        format!("--service-account-jwks-uri={IN_CLUSTER}{KEYS_PATH}"),
+    ])
+    .collect()
+}
+
 /// Returns the arguments that follow the agent's own. Kubernetes merges repeated lists, such as `--feature-gates`.
 pub(super) fn api_server_args(intent: &TenantIntent, dir: &TenantDir) -> Vec<String> {
     let config = &intent.control_plane;
@@ -73,6 +89,7 @@ pub(super) fn api_server_args(intent: &TenantIntent, dir: &TenantDir) -> Vec<Str
     let admission = admission.map(|(path, _)| format!("--admission-control-config-file={}", path.display()));
     admission
         .into_iter()
+        .chain(issuer_args(intent))
         .chain(config.api_server_args.clone())
         .chain(encryption)
         .collect()

@@ -6,6 +6,7 @@
 //! - `agent_values`: default values for the agent chart.
 //! - `diagnostics`: the facts for `hanse doctor`.
 //! - `keyring`: rotation of the CA and the encryption key, for administrators.
+//! - `issuer`: the service account issuers of tenant clusters.
 //! - `ui`: the web UI.
 //! - `session`, `heartbeat`: browser sessions, and the stream that tells the web UI whether its data is current.
 
@@ -13,6 +14,7 @@ pub(crate) mod agent_values;
 pub(crate) mod backup;
 pub(crate) mod diagnostics;
 pub(crate) mod heartbeat;
+pub(crate) mod issuer;
 pub(crate) mod keyring;
 pub(crate) mod management;
 pub(crate) mod ops;

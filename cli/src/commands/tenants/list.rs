@@ -126,6 +126,7 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     line("Namespace", host_namespace(vci));
     line("Store", &objects::variant(helm.map(|helm| helm.backing_store)));
     line("Template", &template(vci));
+    line("Issuer", &vci.status.service_account_issuer);
     line("Age", &objects::age(&vci.metadata, now));
     if tenant::phase(vci) != "Ready" && tenant::phase(vci) != "Sleeping" {
         line("Waiting for", &tenant::waiting_for(vci));

@@ -3,6 +3,7 @@
 mod config;
 mod forced_deletion;
 mod isolation;
+mod issuer;
 pub(crate) mod rollouts;
 pub(crate) mod sleep;
 pub(crate) mod templates;

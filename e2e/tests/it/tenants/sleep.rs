@@ -1,6 +1,6 @@
 //! Puts real tenant clusters to sleep and wakes them, with `hanse`, kubectl and the unmodified `vcluster` CLI.
 
-use super::{control_plane, status, uid};
+use super::{control_plane, issuer, status, uid};
 use anyhow::{Result, ensure};
 use hanse_e2e::{Installation, ensure_fails};
 use hanse_testkit::blocking::eventually;
@@ -45,6 +45,7 @@ fn tenant_sleeps_without_processes_and_a_request_wakes_it() -> Result<()> {
         "service account tokens never wake it",
     )?;
     ensure_fails(installation.hanse("logs dev"), "is asleep")?;
+    issuer::verify(&installation, &issuer::of(&installation, "dev")?, &token)?;
     installation.hanse("connect dev")?;
     ensure!(installation.hanse("list")?.contains("Sleeping"));
     ensure_stopped(&installation, "forcedSleep")?;

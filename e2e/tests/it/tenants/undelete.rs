@@ -1,8 +1,9 @@
 //! Deletes a tenant cluster, restores it under another name and with its project, and purges it.
 
-use super::{control_plane, uid};
+use super::{control_plane, issuer, uid};
 use anyhow::{Result, ensure};
 use hanse_e2e::{Installation, ensure_fails};
+use hanse_testkit::blocking::eventually;
 use serde_json::{Value, json};
 
 #[test]
@@ -12,6 +13,7 @@ fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged(
     installation.kubectl(&context, "create configmap kept --from-literal=answer=42")?;
     installation.kubectl(&context, "create serviceaccount robot")?;
     let token = installation.kubectl(&context, "create token robot")?;
+    let url = issuer::of(&installation, "work")?;
 
     let work = uid(&installation, "work")?;
     let notes = installation.run("hanse delete work -p undelete --wait --yes 2>&1 >/dev/null")?;
@@ -22,6 +24,9 @@ fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged(
     ensure!(control_plane(&work).is_empty());
     ensure!(installation.hanse("undelete --list")?.contains("work-"));
     ensure!(installation.management("get dvc -A")?.contains("work-"));
+    eventually("the issuer to end", || {
+        ensure_fails(issuer::verify(&installation, &url, &token), "404")
+    })?;
 
     installation.hanse("undelete work --as again")?;
     installation.hanse("connect again")?;
@@ -35,6 +40,8 @@ fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged(
     let result = installation.kubectl(context, &["create", "-o=json", "-f", &review])?;
     let status = &serde_json::from_str::<Value>(&result)?["status"];
     ensure!(status["authenticated"] == true, "{status}");
+    ensure!(issuer::of(&installation, "again")? == url);
+    issuer::verify(&installation, &url, &token)?;
 
     installation.hanse("snapshot create again")?;
     installation.run("hanse project delete undelete --yes; hanse project undelete --list | grep undelete")?;

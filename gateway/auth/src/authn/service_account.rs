@@ -20,6 +20,7 @@ use hanse_apiserver::backend::Backend;
 use http::HeaderMap;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Seconds for which kube-apiserver still accepts an expired token.
@@ -50,6 +51,8 @@ struct TenantKey {
     public_key: Vec<u8>,
     /// The `kid` of its tokens, as Kubernetes derives it from the key.
     id: String,
+    /// Empty if the tenant cluster has no public issuer.
+    issuer: String,
     tenant: String,
     cluster: String,
 }
@@ -110,6 +113,17 @@ impl ServiceAccountVerifier {
         })
     }
 
+    /// Returns the public issuer of a tenant cluster and its JSON Web Key (RFC 7517), if its UID is `uid`.
+    pub async fn issuer(&self, project: &str, name: &str, uid: &str) -> Option<(String, Value)> {
+        let key = self.key(project, name).await;
+        let key = key.filter(|key| key.tenant == uid && !key.issuer.is_empty())?;
+        // The encoding ends with the two coordinates of the point.
+        let (x, y) = key.public_key.last_chunk::<64>()?.split_at(32);
+        let [x, y] = [x, y].map(|coordinate| URL_SAFE_NO_PAD.encode(coordinate));
+        let jwk = json!({ "kty": "EC", "crv": "P-256", "use": "sig", "alg": "ES256", "kid": key.id, "x": x, "y": y });
+        Some((key.issuer.clone(), jwk))
+    }
+
     async fn key(&self, project: &str, name: &str) -> Option<Arc<TenantKey>> {
         let (cache_key, version) = (format!("{project}/{name}").into_bytes(), self.rbac.version());
         if let Some(key) = self.keys.get(&cache_key, version) {
@@ -132,6 +146,7 @@ impl ServiceAccountVerifier {
         let key = Arc::new(TenantKey {
             id: URL_SAFE_NO_PAD.encode(digest(&SHA256, &public_key)),
             public_key,
+            issuer: spec.issuer,
             tenant: spec.tenant,
             cluster: spec.cluster,
         });

@@ -102,6 +102,7 @@ function details(tenant: Tenant & Space): Fact[] {
     ['Simulated nodes', !usesHostNodes(tenant) && annotations['hanse.dev/simulated-nodes']],
     ['GPUs per node', !usesHostNodes(tenant) && annotations['hanse.dev/simulated-gpus-per-node']],
     ['Service range', tenant.status?.serviceCIDR],
+    ['Service account issuer', tenant.status?.serviceAccountIssuer],
     [
       'Labels',
       badges.length > 0 && (

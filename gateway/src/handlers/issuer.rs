@@ -1,0 +1,56 @@
+//! The discovery document and the public key of each tenant cluster's service account issuer (KEP-1393).
+//!
+//! Anyone may read them. They come from this server's caches, so a request reaches neither the leader nor the tenant.
+
+use crate::middleware::{ApiError, take};
+use crate::state::{GatewayState, InFlightPermit};
+use axum::extract::{Path, Request, State};
+use hanse_api::name::project_of_namespace;
+use hanse_api::status::{Reason, Status};
+use hanse_api::tenants::issuer::KEYS_PATH;
+use hanse_apiserver::body::Response;
+use hanse_apiserver::errors::unknown_path;
+use hanse_apiserver::response;
+use http::StatusCode;
+use http::header::{CACHE_CONTROL, HeaderValue};
+use serde_json::json;
+use std::sync::Arc;
+
+/// Lets a cache keep a replaced key for five minutes.
+const CACHE_POLICY: HeaderValue = HeaderValue::from_static("public, max-age=300");
+
+/// Handles a request below `/issuers/UID`.
+pub(crate) async fn serve(
+    State(state): State<Arc<GatewayState>>,
+    Path(uid): Path<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let (mut head, _) = request.into_parts();
+    let _in_flight = take::<InFlightPermit>(&mut head.extensions)?.outside_reserve(&state.limiter)?;
+    // Without a quorum, this server cannot tell whether the key has been replaced.
+    let is_current = !state.context.authenticator.freshness().is_expired();
+    let find_name = state.tenant_names.get().filter(|_| is_current).ok_or_else(|| {
+        let message = "this server is starting or has no quorum; try again";
+        Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1))
+    })?;
+    let (namespace, name) = find_name(&uid).ok_or_else(unknown_path)?;
+    let project = project_of_namespace(&namespace).ok_or_else(unknown_path)?;
+    let published = state.service_accounts.issuer(project, &name, &uid).await;
+    let (issuer, key) = published.ok_or_else(unknown_path)?;
+    let document = match head.uri.path().ends_with(KEYS_PATH) {
+        true => json!({ "keys": [key] }),
+        false => json!({
+            "issuer": issuer,
+            "jwks_uri": format!("{issuer}{KEYS_PATH}"),
+            // OpenID Connect requires this field. The value is that of Amazon EKS.
+            "authorization_endpoint": "urn:kubernetes:programmatic_authorization",
+            "response_types_supported": ["id_token"],
+            "subject_types_supported": ["public"],
+            "claims_supported": ["sub", "iss"],
+            "id_token_signing_alg_values_supported": [key["alg"]],
+        }),
+    };
+    let mut response = response::json(StatusCode::OK, &document);
+    response.headers_mut().insert(CACHE_CONTROL, CACHE_POLICY);
+    Ok(response)
+}
