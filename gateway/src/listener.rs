@@ -5,6 +5,7 @@ use crate::client_address::proxy_protocol;
 use crate::error::GatewayError;
 use crate::limits::{Connection, Connections};
 use crate::middleware::ClientAddress;
+use crate::proxy::unprefixed::add_prefix;
 use crate::router::router;
 use crate::state::GatewayState;
 use axum::Router;
@@ -144,11 +145,16 @@ async fn serve_connection(
         return Ok(());
     };
     let trusted = state.deps.trusted_proxies.clone();
+    let request_state = Arc::clone(&state);
     let service = service_fn(move |mut request: http::Request<Incoming>| {
         let client = trusted.request_client(peer, request.headers());
         request.extensions_mut().insert(Arc::clone(&connection));
         request.extensions_mut().insert(ClientAddress(client));
-        router.clone().oneshot(request)
+        let (state, router) = (Arc::clone(&request_state), router.clone());
+        async move {
+            add_prefix(&state, &mut request).await;
+            router.oneshot(request).await
+        }
     });
     let drain = state.shutdown.phase(Phase::Drain);
     // Draining has two steps: stop accepting requests, then close the connection after twice the grace period for

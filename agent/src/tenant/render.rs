@@ -346,6 +346,8 @@ impl RenderContext<'_> {
             "--etcd-count-metric-poll-period=0".to_owned(),
             format!("--bind-address={address}"),
             format!("--advertise-address={address}"),
+            // Otherwise `/api` shows the address on the host.
+            "--external-hostname=kubernetes.default.svc:443".to_owned(),
             format!("--secure-port={}", self.ports.api),
             // Nodes cannot reach a loopback address, and the default reconciler's lease costs a write every 10 s.
             "--endpoint-reconciler-type=none".to_owned(),

@@ -15,6 +15,7 @@ mod space;
 mod stream;
 mod switch;
 mod token_grants;
+pub(crate) mod unprefixed;
 mod upgrade;
 mod wake;
 

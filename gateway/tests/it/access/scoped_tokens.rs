@@ -101,3 +101,19 @@ async fn token_cannot_be_forged_from_the_seal_key_and_the_store() {
         assert_eq!(bearer.get(&format!("{DEMO}/api/v1/pods")).await.code, code, "{key}");
     }
 }
+
+#[tokio::test]
+async fn path_without_a_cluster_goes_to_the_only_cluster_of_the_token() {
+    let fixture = Fixture::start().await;
+    let path = "/api/v1/pods?limit=1";
+    for (name, proxy_only, code) in [("demo", true, 200), ("demo", false, 404), ("*", true, 404)] {
+        let tenant = json!({ "project": "default", "virtualCluster": name });
+        let request = json!({ "spec": { "scope": { "virtualClusters": [tenant], "proxyOnly": proxy_only } } });
+        let created = fixture.admin().post(TOKENS, &request).await.ok();
+        let bearer = fixture.client(created["status"]["token"].as_str().map(str::to_owned));
+        assert_eq!(bearer.get(path).await.code, code, "{request}");
+    }
+    assert_eq!(fixture.agent.last().head.path_and_query, path);
+    fixture.admin().get(path).await.fails(404);
+    fixture.client(None).get(path).await.fails(401);
+}
