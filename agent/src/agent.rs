@@ -475,8 +475,8 @@ impl Agent {
                         () = shutdown.cancelled() => return Ok(()),
                         () = host.clock.sleep(LOG_ROTATION_INTERVAL) => {}
                     }
-                    let layout = host.info.layout.clone();
-                    tokio::task::spawn_blocking(move || rotate_all(&layout)).await??;
+                    let (layout, now) = (host.info.layout.clone(), host.clock.wall());
+                    tokio::task::spawn_blocking(move || rotate_all(&layout, now)).await??;
                 }
             });
     }
@@ -518,6 +518,7 @@ async fn open_host(
         uplink,
         targets: Arc::new(Targets::default()),
         store_metrics: StoreServiceMetrics::new(registry),
+        lost_audit_events: crate::metrics::lost_audit_events(registry),
         status_cache: StatusCache::default(),
         certificate_lifetime: Duration::from_secs(config.tenant_certificate_lifetime_seconds),
         role_definitions: watch::Sender::default(),
@@ -580,7 +581,10 @@ async fn load_releases(
     Ok((releases.default_info().clone(), Some(releases)))
 }
 
-fn rotate_all(layout: &Layout) -> Result<(), AgentError> {
+fn rotate_all(layout: &Layout, now: hanse_api::Timestamp) -> Result<(), AgentError> {
+    if let Err(error) = crate::tenant::audit::prune(layout, now) {
+        tracing::warn!(%error, "failed to remove old audit logs");
+    }
     for tenant in files::list_names(&layout.tenants())? {
         let dir = layout.tenant(&tenant).log();
         for name in files::list_names(&dir)?.iter().filter(|name| name.ends_with(".log")) {

@@ -49,6 +49,12 @@ pub(crate) fn limit_failures(registry: &Registry) -> IntCounter {
     register(registry, metrics::counter("hanse_agent_limit_failures_total", help))
 }
 
+/// Registers the counter of lost audit events.
+pub(crate) fn lost_audit_events(registry: &Registry) -> IntCounter {
+    let help = "Audit events of tenants' API servers that could not be written to disk.";
+    register(registry, metrics::counter("hanse_agent_lost_audit_events_total", help))
+}
+
 /// Returns the value of the label `target`.
 pub(crate) const fn target_label(target: &Target) -> &'static str {
     match target {

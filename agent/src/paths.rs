@@ -7,6 +7,7 @@
 //! intent.json               latest intent, including tenant keys
 //! forgotten-<hash>          marks a vCluster that a restore has lost, until it is stopped
 //! ports.json                allocated ports
+//! audit/<id>.log            the audit log of a tenant's API server
 //! s/<hash>.sock             a tenant's store socket (the path is limited to 107 bytes)
 //! tenants/<id>/pki          keys and certificates
 //! tenants/<id>/conf         kubeconfigs and kwok configuration
@@ -162,6 +163,16 @@ impl Layout {
     /// The allocated ports.
     pub fn ports(&self) -> PathBuf {
         self.root.join("ports.json")
+    }
+
+    /// Directory of the audit logs.
+    pub fn audit_logs(&self) -> PathBuf {
+        self.root.join("audit")
+    }
+
+    /// The audit log of `tenant`. The caller must have validated the ID.
+    pub fn audit_log(&self, tenant: &str) -> PathBuf {
+        self.audit_logs().join(format!("{tenant}.log"))
     }
 
     /// Directory of the sockets.

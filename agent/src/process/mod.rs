@@ -16,7 +16,7 @@ mod stop;
 pub use crate::error::ProcessError;
 pub use owner::{real_uid, real_uids};
 pub use record::{ProcessRecord, load_alive, load_all};
-pub use spawn::{Process, ProcessExit, adopt, set_expendable, spawn, version_output};
+pub use spawn::{Process, ProcessExit, adopt, open_output, set_expendable, spawn, version_output};
 pub use stop::{stop, stop_records};
 
 use hanse_runtime::pki::sha256_hex;
@@ -53,6 +53,8 @@ pub struct ProcessSpec {
     pub read_only: bool,
     /// The only TCP ports that a `read_only` process may connect to, if the kernel can enforce that.
     pub connect_ports: Vec<u16>,
+    /// True if its standard output goes to [`open_output`] instead of its log.
+    pub pipes_output: bool,
 }
 
 impl ProcessSpec {

@@ -4,15 +4,18 @@ use super::{MARKER_ENV_VAR, ProcessError, ProcessRecord, ProcessSpec};
 use hanse_runtime::process::{append_output, output};
 use hanse_runtime::procfs;
 use hanse_runtime::sandbox::run_restricted;
+use rustix::fs::{CWD, Mode, mkfifoat};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::fmt;
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 
 /// Exit status of a process.
@@ -122,7 +125,8 @@ pub fn spawn(
         .process_group(0)
         .stdin(Stdio::null());
     let path = log.join(format!("{}.log", spec.name));
-    append_output(command.as_std_mut(), &path).map_err(|error| ProcessError::File {
+    let redirected = append_output(command.as_std_mut(), &path).and_then(|()| pipe_output(&mut command, spec, run));
+    redirected.map_err(|error| ProcessError::File {
         what: "open",
         path,
         source: error.into(),
@@ -146,6 +150,36 @@ pub fn spawn(
         record,
         waiter: ExitWaiter::Child(Box::new(child)),
     })
+}
+
+fn pipe_path(run: &Path, name: &str) -> PathBuf {
+    run.join(format!("{name}.pipe"))
+}
+
+/// Replaces the named pipe of an earlier process with a new one, if `spec` asks for one.
+fn pipe_output(command: &mut Command, spec: &ProcessSpec, run: &Path) -> io::Result<()> {
+    let path = pipe_path(run, &spec.name);
+    if path.exists() {
+        fs::remove_file(&path)?;
+    }
+    if spec.pipes_output {
+        mkfifoat(CWD, &path, Mode::RUSR | Mode::WUSR)?;
+        // The process also holds the reading end, so it gets no SIGPIPE while the agent restarts (fifo(7)).
+        command.stdout(File::options().read(true).write(true).open(path)?);
+    }
+    Ok(())
+}
+
+/// Opens the standard output of the process `name`, if it was started with [`ProcessSpec::pipes_output`].
+///
+/// # Errors
+///
+/// Returns an error if its named pipe cannot be opened.
+pub fn open_output(run: &Path, name: &str) -> io::Result<Option<pipe::Receiver>> {
+    let path = pipe_path(run, name);
+    path.exists()
+        .then(|| pipe::OpenOptions::new().open_receiver(&path))
+        .transpose()
 }
 
 /// Runs `program --version` with the restrictions of [`spawn`], and returns its standard output.

@@ -30,7 +30,8 @@ pub(super) fn acquire_reader_permit(tenant: &str) -> Option<OwnedSemaphorePermit
 /// Options parsed from the query string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LogOptions {
-    pub(super) component: Component,
+    /// `None` for the audit log of the API server.
+    pub(super) component: Option<Component>,
     /// Number of lines to return from the end of the log.
     pub(super) lines: Option<u64>,
     pub(super) follow: bool,
@@ -39,7 +40,7 @@ pub(super) struct LogOptions {
 impl LogOptions {
     fn from_query(query: &str) -> Result<Self, String> {
         let mut options = Self {
-            component: Component::ApiServer,
+            component: Some(Component::ApiServer),
             lines: None,
             follow: false,
         };
@@ -47,10 +48,13 @@ impl LogOptions {
             let (name, value) = option.split_once('=').unwrap_or((option, ""));
             let invalid = |allowed: &str| format!("{name}: Invalid value: {value:?}: {allowed}");
             match name {
+                "container" if value == "audit" => options.component = None,
                 "container" => {
                     let names = Component::ALL.map(Component::name).join(", ");
-                    options.component =
-                        Component::from_name(value).ok_or_else(|| invalid(&format!("supported values: {names}")))?;
+                    options.component = Some(
+                        Component::from_name(value)
+                            .ok_or_else(|| invalid(&format!("supported values: {names}, audit")))?,
+                    );
                 }
                 "tailLines" => {
                     options.lines = Some(value.parse().map_err(|_| invalid("must be a non-negative integer"))?)
@@ -108,7 +112,7 @@ mod tests {
     fn pod_log_options_are_parsed_and_others_are_rejected_by_name() {
         let options = |component, lines, follow| {
             Ok(LogOptions {
-                component,
+                component: Some(component),
                 lines,
                 follow,
             })
@@ -131,7 +135,7 @@ mod tests {
             (
                 "container=etcd",
                 Err(
-                    "container: Invalid value: \"etcd\": supported values: kube-apiserver, kube-controller-manager, kube-scheduler, kwok",
+                    "container: Invalid value: \"etcd\": supported values: kube-apiserver, kube-controller-manager, kube-scheduler, kwok, audit",
                 ),
             ),
             (

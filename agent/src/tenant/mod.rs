@@ -1,6 +1,7 @@
 //! Tenant control planes on this host: shared state, and what runtimes need to run and observe a tenant.
 
 pub(crate) mod api_tasks;
+pub(crate) mod audit;
 mod bootstrap;
 pub(crate) mod certificates;
 pub mod health;
@@ -60,6 +61,8 @@ pub struct Host {
     pub targets: Arc<Targets>,
     /// Metrics of the store Service.
     pub store_metrics: StoreServiceMetrics,
+    /// Number of audit events that could not be written.
+    pub(crate) lost_audit_events: hanse_runtime::metrics::IntCounter,
     /// Latest status of each tenant.
     pub status_cache: StatusCache,
     /// Lifetime of the certificates of tenant control planes.

@@ -195,6 +195,7 @@ impl RenderContext<'_> {
         let store_socket = self.host_info.layout.socket(&self.intent.tenant);
         files.insert(self.egress_config_path(), egress::selector_config(&store_socket));
         files.extend(settings::admission_file(&self.intent.control_plane, &self.dir));
+        files.extend(settings::audit_policy_file(&self.intent.control_plane, &self.dir));
         files.extend(settings::encryption_file(self.intent, &self.dir));
         if self.host_info.tools.kwok.is_some() {
             files.insert(self.kwok_config_path(), self.kwok_config());
@@ -326,6 +327,7 @@ impl RenderContext<'_> {
             dir: self.dir.home(),
             inputs: String::new(),
             ports,
+            pipes_output: component == Component::ApiServer && !self.intent.control_plane.audit_level.is_empty(),
             stop_rank: component.stop_rank(),
             // Commands that kwok runs on the host need terminals and files.
             read_only: self.host_info.read_only && !(component == Component::Kwok && self.host_info.exec_on_host),

@@ -37,8 +37,7 @@ pub(crate) fn kubernetes_service_ip(config: &ControlPlaneConfig) -> IpAddr {
     range.hosts().next().unwrap_or(range.addr())
 }
 
-/// Returns the path and content of the API server's admission configuration, if the tenant needs one. The name contains
-/// the digest of the content, so that API servers with different configurations can run side by side.
+/// Returns the path and content of the API server's admission configuration, if the tenant needs one.
 pub(super) fn admission_file(config: &ControlPlaneConfig, dir: &TenantDir) -> Option<(PathBuf, String)> {
     let level = Some(&config.pod_security).filter(|level| !level.is_empty())?;
     let pod_security = json!({
@@ -52,10 +51,21 @@ pub(super) fn admission_file(config: &ControlPlaneConfig, dir: &TenantDir) -> Op
         "kind": "AdmissionConfiguration",
         "plugins": [{ "name": "PodSecurity", "configuration": pod_security }],
     });
-    let content = format!("{admission:#}\n");
+    Some(config_file(dir, "admission", &admission))
+}
+
+/// Returns the path and content of the API server's audit policy, if the tenant has an audit log.
+pub(super) fn audit_policy_file(config: &ControlPlaneConfig, dir: &TenantDir) -> Option<(PathBuf, String)> {
+    let level = Some(&config.audit_level).filter(|level| !level.is_empty())?;
+    Some(config_file(dir, "audit", &super::audit::policy(level)))
+}
+
+/// The name contains the digest of the content, so that API servers with different configurations can run side by side.
+fn config_file(dir: &TenantDir, name: &str, config: &serde_json::Value) -> (PathBuf, String) {
+    let content = format!("{config:#}\n");
     let mut digest = sha256_hex(content.as_bytes());
     digest.truncate(NAME_DIGEST_LENGTH);
-    Some((dir.conf().join(format!("admission-{digest}.json")), content))
+    (dir.conf().join(format!("{name}-{digest}.json")), content)
 }
 
 /// Returns the path and content of the API server's encryption configuration, if the tenant has keys.
@@ -87,8 +97,15 @@ pub(super) fn api_server_args(intent: &TenantIntent, dir: &TenantDir) -> Vec<Str
     let encryption = encryption_file(intent, dir).map(|(path, _)| format!("{PROVIDER_CONFIG_FLAG}={}", path.display()));
     let admission = admission_file(config, dir);
     let admission = admission.map(|(path, _)| format!("--admission-control-config-file={}", path.display()));
+    let audit = audit_policy_file(config, dir).map(|(path, _)| {
+        [
+            format!("--audit-policy-file={}", path.display()),
+            "--audit-log-path=-".to_owned(),
+        ]
+    });
     admission
         .into_iter()
+        .chain(audit.into_iter().flatten())
         .chain(issuer_args(intent))
         .chain(config.api_server_args.clone())
         .chain(encryption)

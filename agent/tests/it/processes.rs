@@ -45,6 +45,7 @@ impl Fixture {
             stop_rank: 0,
             read_only: false,
             connect_ports: Vec::new(),
+            pipes_output: false,
         }
     }
 

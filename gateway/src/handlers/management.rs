@@ -47,7 +47,23 @@ pub(crate) async fn serve(
     let request = request.map(request_body);
     Ok(match logs_target(request.method(), &path) {
         Some((project, name)) => {
-            proxy::forward(state, caller, Upstream::Logs { project, name }, &path, request).await?
+            // The agent does not decode the query either.
+            let is_audit = request
+                .uri()
+                .query()
+                .is_some_and(|query| query.contains("container=audit"));
+            proxy::forward(
+                state,
+                caller,
+                Upstream::Logs {
+                    project,
+                    name,
+                    is_audit,
+                },
+                &path,
+                request,
+            )
+            .await?
         }
         None => serve_api(state, caller, &path, request).await?,
     })

@@ -75,6 +75,8 @@ pub(crate) enum Upstream {
     Logs {
         project: String,
         name: String,
+        /// True for the audit log of its API server.
+        is_audit: bool,
     },
 }
 
@@ -187,7 +189,7 @@ pub(crate) async fn forward(
     let info = parse_request(path, &request)?;
     let authorizer = &state.context.authorizer;
     let mut authorized = authorizer
-        .authorize_proxied(identity, &info.verbs(), authz_target(&upstream))
+        .authorize_proxied(identity, &verbs(&info, &upstream), authz_target(&upstream))
         .await?;
     let (mut cluster, mut target) = locate(&state, &upstream, &info, &mut authorized.upstream_identity).await?;
     let (identity, headers) = (authorized.grant.identity(), request.headers());
@@ -236,7 +238,7 @@ async fn authorize_again(
 ) -> ApiResult<ProxyAuthorization> {
     let mut identity = state.context.authenticator.authenticate(headers).await?;
     identity.impersonation = parse_headers(headers)?;
-    let (authorizer, verbs) = (&state.context.authorizer, info.verbs());
+    let (authorizer, verbs) = (&state.context.authorizer, verbs(info, upstream));
     authorizer
         .authorize_proxied(identity, &verbs, authz_target(upstream))
         .await
@@ -400,6 +402,14 @@ fn path_and_query(info: &RequestInfo, query: Option<&str>) -> ApiResult<PathAndQ
         .map_err(|e| bad_request(format!("the path cannot be forwarded: {e}")))
 }
 
+/// Returns the verbs that the caller needs. An audit log shows what is inside the tenant cluster, so a role that may
+/// only read management objects must not be enough.
+fn verbs<'a>(info: &'a RequestInfo, upstream: &Upstream) -> Vec<&'a str> {
+    let mut verbs = info.verbs();
+    verbs.extend(matches!(upstream, Upstream::Logs { is_audit: true, .. }).then_some("audit"));
+    verbs
+}
+
 fn authz_target(upstream: &Upstream) -> OwnedTarget {
     match upstream {
         Upstream::Tenant { project, name } => OwnedTarget::Tenant {
@@ -411,7 +421,7 @@ fn authz_target(upstream: &Upstream) -> OwnedTarget {
             name: name.clone(),
         },
         Upstream::Cluster { name } => OwnedTarget::Cluster { name: name.clone() },
-        Upstream::Logs { project, name } => OwnedTarget::Resource {
+        Upstream::Logs { project, name, .. } => OwnedTarget::Resource {
             group: VIRTUAL_CLUSTER_INSTANCES.group.to_owned(),
             resource: VIRTUAL_CLUSTER_INSTANCES.plural.to_owned(),
             subresource: "log".to_owned(),
@@ -435,7 +445,7 @@ fn describe(upstream: &Upstream) -> String {
         Upstream::Tenant { project, name } => format!("tenant cluster {name:?} of project {project:?}"),
         Upstream::Space { project, name } => format!("space {name:?} of project {project:?}"),
         Upstream::Cluster { name } => format!("connected cluster {name:?}"),
-        Upstream::Logs { project, name } => format!("the host of tenant cluster {name:?} of project {project:?}"),
+        Upstream::Logs { project, name, .. } => format!("the host of tenant cluster {name:?} of project {project:?}"),
     }
 }
 
@@ -464,7 +474,7 @@ async fn locate(
             let (cluster, id) = find_host(state, project, name).await?;
             Ok((cluster, Target::Tenant { id }))
         }
-        Upstream::Logs { project, name } => {
+        Upstream::Logs { project, name, .. } => {
             let (cluster, id) = find_host(state, project, name).await?;
             Ok((cluster, Target::Logs { id }))
         }

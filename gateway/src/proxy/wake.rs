@@ -81,14 +81,16 @@ pub(super) async fn check(
     headers: &HeaderMap,
 ) -> ApiResult<(Option<TrackedRequest>, Option<Hold>)> {
     let (kind, project, name) = match upstream {
-        Upstream::Tenant { project, name } | Upstream::Logs { project, name } => (InstanceKind::Tenant, project, name),
+        Upstream::Tenant { project, name } | Upstream::Logs { project, name, .. } => {
+            (InstanceKind::Tenant, project, name)
+        }
         Upstream::Space { project, name } => (InstanceKind::Space, project, name),
         Upstream::Cluster { .. } => return Ok((None, None)),
     };
     let tenant = state.sleep.tenant_on(kind, project, name, host).await?;
     let current = tenant.state();
-    if matches!(upstream, Upstream::Logs { .. }) {
-        if !current.sleep.is_stopped() {
+    if let Upstream::Logs { is_audit, .. } = upstream {
+        if *is_audit || !current.sleep.is_stopped() {
             return Ok((None, None));
         }
         let message = &current.message;

@@ -5,7 +5,7 @@ use super::configs::Configs;
 use crate::plan::Component;
 use crate::proxy::api_proxy::{self, unavailable};
 use crate::runtimes::log_request;
-use crate::tenant::Host;
+use crate::tenant::{Host, audit};
 use bytes::Bytes;
 use futures::stream;
 use hanse_api::{ApiResult, Reason, Status};
@@ -16,8 +16,8 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::os::unix::fs::{FileExt, MetadataExt as _};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_blocking;
@@ -31,8 +31,13 @@ pub(super) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> ApiRe
     let reject = |reason, message: String| Box::new(Status::new(reason, message));
     let (options, permit) = log_request::admit(tenant, head)?;
     let dir = host.info.layout.tenant(tenant);
+    let audit_log = host.info.layout.audit_log(tenant);
+    let successor = options.component.is_none().then(|| audit_log.clone());
     let opened = spawn_blocking(move || {
-        let name = match (options.component, Configs::load(&dir).map_err(io::Error::other)?) {
+        let Some(component) = options.component else {
+            return open_audit_log(&audit_log, options.lines);
+        };
+        let name = match (component, Configs::load(&dir).map_err(io::Error::other)?) {
             (Component::ApiServer, Some(configs)) => configs.slot.api_server_name(),
             (component, _) => component.name(),
         };
@@ -41,6 +46,11 @@ pub(super) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> ApiRe
     let opened = opened.await;
     let (file, offset) = match opened {
         Ok(Ok(opened)) => opened,
+        Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound && successor.is_some() => {
+            let message = "the tenant cluster has no audit log on its current host; to turn it on, set \
+                controlPlane.audit.level in its vcluster.yaml or its template";
+            return Err(reject(Reason::BadRequest, message.to_owned()));
+        }
         Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {
             return Err(unavailable(
                 &api_proxy::tenant_display_name(tenant),
@@ -58,6 +68,7 @@ pub(super) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> ApiRe
     let reader = LogReader {
         file,
         offset,
+        successor,
         follow: options.follow.then(|| host.clock.clone()),
         _permit: permit,
     };
@@ -68,17 +79,36 @@ pub(super) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> ApiRe
 fn open(path: &Path, lines: Option<u64>) -> io::Result<(File, u64)> {
     let file = File::open(path)?;
     let offset = match lines {
-        Some(lines) => tail_offset(&file, lines)?,
+        Some(lines) => tail_offset(&file, lines)?.0,
         None => 0,
     };
     Ok((file, offset))
 }
 
-/// Returns the offset at which the last `lines` lines start.
-fn tail_offset(file: &File, lines: u64) -> io::Result<u64> {
+/// Opens the file of an audit log in which its last `lines` lines start.
+fn open_audit_log(path: &Path, lines: Option<u64>) -> io::Result<(File, u64)> {
+    let file = File::open(path)?;
+    let missing = match lines.map(|lines| tail_offset(&file, lines)).transpose()? {
+        Some((offset, 0)) => return Ok((file, offset)),
+        tail => tail.map(|(_, missing)| missing),
+    };
+    match open(&audit::previous(path), missing) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok((file, 0)),
+        previous => previous,
+    }
+}
+
+/// Opens `path` if it is another file than `current`.
+fn open_if_replaced(path: &Path, current: &File) -> Option<File> {
+    let file = File::open(path).ok()?;
+    (file.metadata().ok()?.ino() != current.metadata().ok()?.ino()).then_some(file)
+}
+
+/// Returns the offset at which the last `lines` lines start, and how many of them the file lacks.
+fn tail_offset(file: &File, lines: u64) -> io::Result<(u64, u64)> {
     let end = file.metadata()?.len();
     if lines == 0 {
-        return Ok(end);
+        return Ok((end, 0));
     }
     let (mut chunk, mut from, mut seen) = (vec![0; CHUNK_BYTES], end, 0);
     while from > 0 {
@@ -95,16 +125,18 @@ fn tail_offset(file: &File, lines: u64) -> io::Result<u64> {
             // The newline that terminates the last line does not start another one.
             seen += u64::from(next < end);
             if seen == lines {
-                return Ok(next);
+                return Ok((next, 0));
             }
         }
     }
-    Ok(0)
+    Ok((0, lines - seen - u64::from(end > 0)))
 }
 
 struct LogReader {
     file: File,
     offset: u64,
+    /// Path at which the log continues, if it is rotated by renaming.
+    successor: Option<PathBuf>,
     /// Set in follow mode, where the reader waits for more data at the end of the file.
     follow: Option<SharedClock>,
     _permit: OwnedSemaphorePermit,
@@ -113,16 +145,20 @@ struct LogReader {
 impl LogReader {
     async fn next(mut self) -> Result<Option<(Frame<Bytes>, Self)>, TunnelError> {
         loop {
-            let (file, offset) = (self.file, self.offset);
+            let (file, offset, successor) = (self.file, self.offset, self.successor.clone());
             let read = spawn_blocking(move || {
+                let replacement = successor.and_then(|path| open_if_replaced(&path, &file));
                 let mut chunk = vec![0; CHUNK_BYTES];
                 let size = file.read_at(&mut chunk, offset)?;
                 chunk.truncate(size);
+                if let Some(replacement) = replacement.filter(|_| size == 0) {
+                    return Ok((replacement, chunk, true));
+                }
                 // The file was truncated by rotation, so continue from its start.
                 let truncated = size == 0 && file.metadata()?.len() < offset;
                 Ok::<_, io::Error>((file, chunk, truncated))
             });
-            let (file, chunk, truncated) = read
+            let (file, chunk, rotated) = read
                 .await
                 .map_err(io::Error::other)
                 .flatten()
@@ -133,7 +169,7 @@ impl LogReader {
                 return Ok(Some((Frame::data(chunk.into()), self)));
             }
             match &self.follow {
-                Some(_) if truncated => self.offset = 0,
+                _ if rotated => self.offset = 0,
                 Some(clock) => clock.sleep(FOLLOW_POLL_INTERVAL).await,
                 None => return Ok(None),
             }
@@ -160,13 +196,33 @@ mod tests {
         ] {
             let mut file = tempfile::tempfile().unwrap();
             write!(file, "{long}\n{text}").unwrap();
-            let start = usize::try_from(tail_offset(&file, lines).unwrap()).unwrap();
+            let start = usize::try_from(tail_offset(&file, lines).unwrap().0).unwrap();
             let whole = format!("{long}\n{text}");
             if text.lines().count() as u64 >= lines {
                 assert_eq!(&whole[start..], expected, "{text:?} {lines}");
             } else {
                 assert_eq!(start, 0, "{text:?} {lines}");
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn audit_log_is_read_across_its_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.log");
+        std::fs::write(audit::previous(&path), "1\n2\n").unwrap();
+        std::fs::write(&path, "3\n").unwrap();
+        for (lines, expected) in [(Some(1), "3\n"), (Some(2), "2\n3\n"), (None, "1\n2\n3\n")] {
+            let (file, offset) = open_audit_log(&path, lines).unwrap();
+            let reader = LogReader {
+                file,
+                offset,
+                successor: Some(path.clone()),
+                follow: None,
+                _permit: log_request::acquire_reader_permit("audit").unwrap(),
+            };
+            let body = StreamBody::new(stream::try_unfold(reader, LogReader::next));
+            assert_eq!(body.collect().await.unwrap().to_bytes(), expected);
         }
     }
 
@@ -178,6 +234,7 @@ mod tests {
         let reader = LogReader {
             file: File::open(&path).unwrap(),
             offset: 0,
+            successor: None,
             follow: Some(SystemClock::shared()),
             _permit: log_request::acquire_reader_permit("follower").unwrap(),
         };

@@ -80,8 +80,8 @@ impl TenantRuntime for HelmRuntime {
 
     async fn logs(&self, tenant: &str, head: &RequestHead) -> ApiResult<Response<Body>> {
         let (options, permit) = log_request::admit(tenant, head)?;
-        if options.component == Component::Kwok {
-            let message = "container: Invalid value: \"kwok\": a vCluster has no simulated nodes";
+        if matches!(options.component, None | Some(Component::Kwok)) {
+            let message = "container: Invalid value: a vCluster has no simulated nodes and no audit log";
             return Err(Box::new(Status::new(Reason::BadRequest, message)));
         }
         let open = async {

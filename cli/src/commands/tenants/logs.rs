@@ -15,9 +15,9 @@ pub(crate) struct LogsArgs {
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) project: ProjectArgs,
-    /// Control plane component to show logs for
+    /// Control plane component to show logs for, or the API server's audit log
     #[arg(long, value_name = "NAME", default_value = "kube-apiserver")]
-    #[arg(value_parser = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kwok"])]
+    #[arg(value_parser = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kwok", "audit"])]
     pub(crate) component: String,
     /// Number of recent lines to show
     #[arg(long, value_name = "N", default_value_t = 100)]

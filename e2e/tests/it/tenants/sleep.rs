@@ -4,7 +4,9 @@ use super::{control_plane, issuer, status, uid};
 use anyhow::{Result, ensure};
 use hanse_e2e::{Installation, ensure_fails};
 use hanse_testkit::blocking::eventually;
-use serde_json::json;
+use serde_json::{Value, json};
+
+const ENCODED_PASSWORD: &str = "aHVudGVyMg";
 
 fn ensure_stopped(installation: &Installation, sleep_type: &str) -> Result<()> {
     let status = status(installation, "dev")?;
@@ -30,10 +32,38 @@ fn create_undeletable_pod(installation: &Installation, context: &str) -> Result<
     eventually("a pod", || installation.kubectl(context, "run web --image=nginx")).map(drop)
 }
 
+/// Checks that the audit log names the user, contains no secret, and needs more than permission to read.
+fn check_audit_log(installation: &Installation, token: &str) -> Result<()> {
+    let read = "logs dev -p sleep --component audit --tail 100000";
+    let log = installation.hanse(read)?;
+    ensure!(!log.contains(ENCODED_PASSWORD) && !log.contains(token.trim()));
+    let mut events: Vec<Value> = log.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+    events.retain(|event| event["impersonatedUser"]["username"] == "admin");
+    ensure!(events.iter().any(|event| event["requestObject"]["kind"] == "Pod"));
+    ensure!(events.iter().any(|event| event["responseStatus"]["code"] == 422));
+
+    let auditor = installation.add_user("sleep-auditor", "viewer")?;
+    let grant = |verbs: &[&str]| {
+        let entry = json!({ "users": ["sleep-auditor"], "verbs": verbs, "subresources": ["*"] });
+        let patch = json!({ "spec": { "access": [entry] } }).to_string();
+        installation.management(&["patch", "vci/dev", "--type=merge", "-p", &patch])
+    };
+    grant(&["get"])?;
+    eventually("a denial", || ensure_fails(auditor.hanse(read), "cannot audit"))?;
+    grant(&["get", "audit"])?;
+    eventually("access", || auditor.hanse(read)).map(drop)
+}
+
 #[test]
 fn tenant_sleeps_without_processes_and_a_request_wakes_it() -> Result<()> {
     let installation = Installation::shared("sleep")?;
-    let context = &installation.create_tenant("dev", "eu")?;
+    installation.write("audit.yaml", "controlPlane: {audit: {level: RequestResponse}}")?;
+    installation.hanse("create dev --region eu --simulated-nodes 1 -f audit.yaml")?;
+    installation.hanse("connect dev")?;
+    let context = "hanse_dev_sleep";
+    installation.kubectl(context, "create secret generic db --from-literal=password=hunter2")?;
+    let invalid_patch = r#"patch secret db --type=merge -p {"type":1}"#;
+    ensure_fails(installation.kubectl(context, invalid_patch), ENCODED_PASSWORD)?;
     create_undeletable_pod(&installation, context)?;
     let token = installation.kubectl(context, "create token default")?;
 
@@ -45,6 +75,7 @@ fn tenant_sleeps_without_processes_and_a_request_wakes_it() -> Result<()> {
         "service account tokens never wake it",
     )?;
     ensure_fails(installation.hanse("logs dev"), "is asleep")?;
+    check_audit_log(&installation, &token)?;
     issuer::verify(&installation, &issuer::of(&installation, "dev")?, &token)?;
     installation.hanse("connect dev")?;
     ensure!(installation.hanse("list")?.contains("Sleeping"));

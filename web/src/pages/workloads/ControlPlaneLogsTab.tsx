@@ -13,6 +13,7 @@ const COMPONENTS = [
   { value: 'kube-controller-manager', label: 'Controller manager' },
   { value: 'kube-scheduler', label: 'Scheduler' },
   { value: 'kwok', label: 'Simulated nodes' },
+  { value: 'audit', label: 'Audit log' },
 ];
 
 /** The logs of a tenant cluster's control plane. */

@@ -16,7 +16,8 @@ use crate::tenant::api_tasks::ApiTasks;
 use crate::tenant::health::{Health, Origin};
 use crate::tenant::network::Network;
 use crate::tenant::render::RenderedTenant;
-use crate::tenant::{Host, certificates, renewal, settings};
+use crate::tenant::{Host, audit, certificates, renewal, settings};
+use futures::FutureExt as _;
 use futures::future::OptionFuture;
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::{KeyPair, TenantIntent};
@@ -49,6 +50,8 @@ const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// Interval between periodic checks of files and certificates.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(12 * 3600);
+/// Maximum time for which the audit events of an API server that has exited are still collected.
+const AUDIT_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Capacity of the channel for process exit events.
 const EXIT_CHANNEL_CAPACITY: usize = 16;
 
@@ -323,7 +326,7 @@ impl Worker {
         self.running.insert(component, running);
     }
 
-    /// Spawns a task that waits for a process to exit.
+    /// Spawns a task that collects the audit events of a process, and waits for it to exit.
     fn watch_exit(&self, mut process: Process) -> RunningProcess {
         let record = process.record().clone();
         let mark = record.mark.clone();
@@ -334,7 +337,14 @@ impl Worker {
             .shutdown_token()
             .phase(TaskKind::BestEffort.phase());
         let name = format!("{} of {}", record.name, self.tenant);
+        let (collect, clock) = (self.collect_audit_events(&record.name), self.host.clock.clone());
         self.host.supervisor.spawn(TaskKind::BestEffort, name, async move {
+            // A pipe reports no end if its writer exited before it was opened.
+            tokio::select! {
+                () = shutdown.cancelled() => return Ok(()),
+                () = collect => {}
+                () = process.wait().then(|_| clock.sleep(AUDIT_DRAIN_TIMEOUT)) => {}
+            }
             let status = tokio::select! {
                 () = shutdown.cancelled() => return Ok(()),
                 exit = process.wait() => exit.map_or_else(|error| error_chain(&error), |exit| exit.to_string()),
@@ -346,6 +356,23 @@ impl Worker {
         RunningProcess {
             record,
             since: self.host.clock.mono(),
+        }
+    }
+
+    /// Returns a future that writes the audit log until the process `name` exits. It ends at once if there is none.
+    fn collect_audit_events(&self, name: &str) -> impl Future<Output = ()> + use<> {
+        let (host, run, name) = (self.host.clone(), self.dir.run(), name.to_owned());
+        let log = host.info.layout.audit_log(&self.tenant);
+        async move {
+            loop {
+                let collected = match process::open_output(&run, &name) {
+                    Ok(Some(output)) => audit::collect(output, &log, &host.lost_audit_events).await,
+                    other => other.map(drop),
+                };
+                let Err(error) = collected else { return };
+                tracing::warn!(path = %log.display(), %error, "failed to read audit events");
+                host.clock.sleep(RETRY_MAX).await;
+            }
         }
     }
 
@@ -391,6 +418,7 @@ impl Worker {
         let written = tokio::task::spawn_blocking(move || {
             let sandbox = host.isolation.prepare(&tenant, &running)?;
             files::private_dir(&conf)?;
+            files::private_dir(&host.info.layout.audit_logs())?;
             for (path, content) in &files {
                 files::write_if_changed(path, content.as_bytes())?;
             }

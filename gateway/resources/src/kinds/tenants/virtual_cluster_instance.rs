@@ -71,7 +71,8 @@ impl TypedKind for VirtualClusterInstances {
                 kind: "VirtualClusterInstanceLog",
                 verbs: &["get"],
                 description: "The logs of the control plane, as text. `container` is kube-apiserver (the default), \
-                    kube-controller-manager, kube-scheduler or kwok. `tailLines` and `follow` work as for pod logs.",
+                    kube-controller-manager, kube-scheduler, kwok, or audit for the API server's audit log, which also \
+                    requires the verb `audit`. `tailLines` and `follow` work as for pod logs.",
             },
             crate::kinds::fleet::placement::moves::MOVE,
             crate::kinds::nodes::token::NODE_TOKEN,

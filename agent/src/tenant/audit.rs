@@ -1,0 +1,187 @@
+//! The audit log of a tenant's API server.
+//!
+//! The API server cannot write files, so it writes its events to a named pipe, and waits if that is full. The agent
+//! redacts them and appends them to a file that outlives the control plane. Otherwise sleep would erase the log.
+
+use crate::error::AgentError;
+use crate::files;
+use crate::paths::Layout;
+use hanse_api::Timestamp;
+use hanse_runtime::metrics::IntCounter;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
+
+/// Size at which a log replaces its [`previous`] file.
+const MAX_FILE_BYTES: u64 = 32 << 20;
+/// Size above which an event is cut. The fields up to the user's name always fit, as a request head has at most 1 MiB.
+const MAX_EVENT_BYTES: u64 = 8 << 20;
+/// Time for which the log of a tenant that does not run here is kept after its last event.
+const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Maximum total size of such logs. The oldest are removed first.
+const MAX_RETAINED_BYTES: u64 = 2 << 30;
+/// Resources whose contents are never logged, by API group.
+const CONFIDENTIAL: [(&str, &[&str]); 2] = [
+    ("", &["secrets", "configmaps", "serviceaccounts/token"]),
+    ("authentication.k8s.io", &["tokenreviews"]),
+];
+/// Keeps the two API servers of an upgrade from both rotating their log.
+static ROTATION: Mutex<()> = Mutex::new(());
+
+/// Returns the audit policy that records changes at `level`, and everything else at `Metadata`.
+pub(super) fn policy(level: &str) -> Value {
+    let confidential = CONFIDENTIAL.map(|(group, resources)| json!({ "group": group, "resources": resources }));
+    let leases = json!([{ "group": "coordination.k8s.io", "resources": ["leases"] }]);
+    json!({
+        "apiVersion": "audit.k8s.io/v1",
+        "kind": "Policy",
+        // The impersonated user is not known at this stage.
+        "omitStages": ["RequestReceived"],
+        "omitManagedFields": true,
+        // No rule names a user, because a tenant's administrator can get a certificate for any name.
+        "rules": [
+            { "level": "None", "nonResourceURLs": ["/healthz*", "/livez*", "/readyz*", "/version", "/api*", "/openapi/*"] },
+            { "level": "None", "verbs": ["get", "update"], "resources": leases },
+            { "level": "Metadata", "resources": confidential },
+            { "level": level, "verbs": ["create", "update", "patch", "delete"] },
+            { "level": "Metadata" },
+        ],
+    })
+}
+
+/// Returns the path of the events that precede those in `log`.
+pub(crate) fn previous(log: &Path) -> PathBuf {
+    log.with_extension("log.1")
+}
+
+/// Appends the events in `output` to `log`, until the API server exits. `lost` counts those that cannot be written.
+pub(crate) async fn collect(output: impl AsyncRead + Unpin, log: &Path, lost: &IntCounter) -> io::Result<()> {
+    let (mut output, mut is_line_start, mut is_failing) = (BufReader::new(output), true, false);
+    loop {
+        let mut line = Vec::new();
+        if (&mut output).take(MAX_EVENT_BYTES).read_until(b'\n', &mut line).await? == 0 {
+            return Ok(());
+        }
+        if !std::mem::replace(&mut is_line_start, line.ends_with(b"\n")) {
+            continue;
+        }
+        let path = log.to_owned();
+        let write = move || redact(&String::from_utf8_lossy(&line)).map_or(Ok(()), |event| append(&path, &event));
+        let result = tokio::task::spawn_blocking(write).await?;
+        if let (Err(error), false) = (&result, is_failing) {
+            tracing::error!(path = %log.display(), %error, "cannot write an audit log, so its events are lost");
+        }
+        is_failing = result.is_err();
+        lost.inc_by(is_failing.into());
+    }
+}
+
+/// Returns the line to log for a line of the API server, which lacks its newline if it was cut.
+fn redact(line: &str) -> Option<String> {
+    // An earlier agent may have read the start of the line.
+    line.strip_prefix(r#"{"kind":"Event","#)?;
+    if !line.ends_with('\n') {
+        let (start, _) = line
+            .split_once(r#","responseStatus":{"#)
+            .or_else(|| line.split_once(r#","objectRef":{"#))?;
+        return Some([start, r#","annotations":{"audit.k8s.io/truncated":"true"}}"#, "\n"].concat());
+    }
+    // At every level, the error of an invalid patch repeats the whole object.
+    let level = line.split_once(r#""level":"#)?.1;
+    if !(level.starts_with(r#""Metadata""#) && line.contains(r#""status":"Failure""#)) {
+        return Some(line.to_owned());
+    }
+    let mut event: Value = serde_json::from_str(line).ok()?;
+    let status = event.get_mut("responseStatus")?.as_object_mut()?;
+    status.retain(|field, _| field != "message" && field != "details");
+    Some(format!("{event}\n"))
+}
+
+fn append(log: &Path, event: &str) -> io::Result<()> {
+    let is_full = || fs::metadata(log).is_ok_and(|file| file.len() + event.len() as u64 > MAX_FILE_BYTES);
+    if is_full() {
+        let _rotation = ROTATION.lock();
+        if is_full() {
+            fs::rename(log, previous(log))?;
+        }
+    }
+    let mut file = OpenOptions::new().create(true).append(true).mode(0o600).open(log)?;
+    file.write_all(event.as_bytes())
+}
+
+/// Removes the expired logs of tenants that do not run on this host.
+pub(crate) fn prune(layout: &Layout, now: Timestamp) -> Result<(), AgentError> {
+    let mut retained = Vec::new();
+    for name in files::list_names(&layout.audit_logs())? {
+        let path = layout.audit_logs().join(&name);
+        if let (Some((tenant, _)), Ok(file)) = (name.rsplit_once(".log"), fs::metadata(&path))
+            && !layout.tenant(tenant).root().exists()
+        {
+            retained.push((now.since(Timestamp::from_millis(file.mtime() * 1000)), file.len(), path));
+        }
+    }
+    retained.sort();
+    let mut total = 0;
+    for (age, bytes, path) in retained {
+        total += bytes;
+        if age > RETENTION || total > MAX_RETAINED_BYTES {
+            files::remove_file(&path)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_runtime::clock::SystemClock;
+
+    #[tokio::test]
+    async fn events_are_redacted_cut_and_rotated() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("t.log");
+        fs::File::create(&log).unwrap().set_len(MAX_FILE_BYTES).unwrap();
+        let event = r#"{"kind":"Event","level":"Metadata","responseStatus":{"status":"Failure","message":"SECRET"}}"#;
+        let huge = event.replace("SECRET", &"SECRET".repeat(2 << 20));
+        let output = format!("SECRET\"}}\n{huge}\n{event}\n");
+        let lost = hanse_runtime::metrics::counter("lost", "Lost events.");
+        collect(output.as_bytes(), &log, &lost).await.unwrap();
+        let text = fs::read_to_string(&log).unwrap();
+        let events: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        assert!(events.len() == 2 && !text.contains("SECRET") && previous(&log).exists());
+        assert_eq!(events[0]["annotations"]["audit.k8s.io/truncated"], "true");
+        collect(output.as_bytes(), &log.join("unwritable"), &lost)
+            .await
+            .unwrap();
+        assert_eq!(lost.get(), 2);
+    }
+
+    #[test]
+    fn only_logs_of_absent_tenants_expire() {
+        let dir = tempfile::tempdir().unwrap();
+        let (layout, now) = (Layout::new(dir.path()), SystemClock::shared().wall());
+        fs::create_dir_all(layout.tenant("running").root()).unwrap();
+        fs::create_dir(layout.audit_logs()).unwrap();
+        for (tenant, bytes) in [("running", 1), ("asleep", 1), ("large", MAX_RETAINED_BYTES + 1)]
+            .into_iter()
+            .rev()
+        {
+            fs::File::create(layout.audit_log(tenant))
+                .unwrap()
+                .set_len(bytes)
+                .unwrap();
+        }
+        for (time, kept) in [
+            (now, "asleep.log running.log"),
+            (now.plus(RETENTION * 2), "running.log"),
+        ] {
+            prune(&layout, time).unwrap();
+            assert_eq!(files::list_names(&layout.audit_logs()).unwrap().join(" "), kept);
+        }
+    }
+}
