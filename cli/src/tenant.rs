@@ -224,6 +224,7 @@ impl<'a> Instance<'a> {
             let conditions = &vci.status.conditions;
             let unmet = ["SpecSupported", OBJECTS_SYNCED].map(|kind| conditions.unmet(kind));
             warnings = Vec::from_iter(unmet.iter().flatten().map(|c| format!("warning: {}", c.message)));
+            warnings.extend(nodes_warning(vci));
             Ok(match conditions.find(OBJECTS_SYNCED).map(|c| c.status) {
                 Some(ConditionStatus::Unknown) => Progress::Waiting("applying the objects of its definition".into()),
                 _ => Progress::Done(()),
@@ -234,6 +235,11 @@ impl<'a> Instance<'a> {
             Ok(()) | Err(_) => Ok(warnings),
         }
     }
+}
+
+/// Returns the warning for a tenant cluster whose pods run no containers.
+pub(crate) fn nodes_warning(vci: &VirtualClusterInstance) -> Option<String> {
+    Some(format!("warning: {}", vci.status.nodes?.warning()?))
 }
 
 /// Returns true if `/readyz` of `target` succeeds through the gateway.

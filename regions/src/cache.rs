@@ -14,8 +14,9 @@ use hanse_api::access::{ClusterAccess, ClusterRoleTemplate, Project};
 use hanse_api::fleet::{AgentKey, Cluster, PlacementPolicy, Region, RegionLease, RevokedKey, Server, TenantStore};
 use hanse_api::kinds::{
     AGENT_KEYS, ANNOTATION_REGION, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS,
-    INTENT_RECORDS, INTENTS, OBSERVATIONS, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS,
-    SPACE_INSTANCES, SPACE_TEMPLATES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    INTENT_RECORDS, INTENTS, NODE_CLAIMS, NODE_PROVIDERS, OBSERVATIONS, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES,
+    REGIONS, REVOKED_KEYS, SERVERS, SPACE_INSTANCES, SPACE_TEMPLATES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+    VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::{SharedConfig, TenantConfig};
@@ -25,6 +26,7 @@ use crate::agents::intent_records::IntentCache;
 use crate::agents::observation::{MAX_TENANTS, Observation};
 use crate::app_cache::{AppCache, AppChange};
 use crate::space_cache::SpaceCache;
+use crate::tenants::node_kinds::NodeKinds;
 use crate::tenants::template_cache::TemplateCache;
 
 /// Session state of an agent on this server.
@@ -120,6 +122,7 @@ pub struct ManagementCache {
     pub revoked_keys: KindCache<RevokedKey>,
     /// Placement policies.
     pub policies: KindCache<PlacementPolicy>,
+    pub(crate) node_kinds: NodeKinds,
     /// Parsed definitions of the tenant clusters, so that no plan has to parse YAML.
     configs: BTreeMap<ObjectRef, SharedConfig>,
     by_tenant: Index<String>,
@@ -152,6 +155,17 @@ impl ManagementCache {
         };
         self.index_activity(key);
         [Change::Tenant(key.clone())]
+    }
+
+    fn apply_provider(&mut self, delta: &Delta) -> Vec<Change> {
+        if !self.node_kinds.apply_provider(delta) {
+            return Vec::new();
+        }
+        let private = self
+            .configs
+            .keys()
+            .filter(|key| self.config(key).private_nodes.is_some());
+        private.cloned().map(Change::Tenant).collect()
     }
 
     fn apply_store(&mut self, delta: &Delta) -> [Change; 1] {
@@ -393,6 +407,10 @@ impl Cache for ManagementCache {
             )
             .on(APP_INSTANCES, |c, delta| [Change::App(c.apps.apply(delta))])
             .on(VIRTUAL_CLUSTER_INSTANCES, Self::apply_tenant)
+            .on(NODE_PROVIDERS, Self::apply_provider)
+            .on(NODE_CLAIMS, |c, delta| {
+                c.node_kinds.apply_claim(delta).into_iter().map(Change::Tenant)
+            })
             .on(TENANT_STORES, Self::apply_store)
             .on(VIRTUAL_CLUSTER_TEMPLATES, |c, delta| {
                 let (name, all) = (delta.key.name.clone(), c.templates.apply(delta));

@@ -21,7 +21,7 @@ pub const KUBERNETES_SERVICE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 1)
 /// Address ranges that exist only inside a tenant.
 pub const CLUSTER_NETWORKS: [IpNet; 2] = [settings::DEFAULT_SERVICE_CIDR, POD_CIDR];
 /// Nodes with this label are simulated; others, such as private nodes, are left alone.
-pub const SIMULATED_LABEL: &str = "hanse.dev/simulated";
+pub const SIMULATED_LABEL: &str = hanse_api::nodes::labels::SIMULATED;
 /// Pod annotation: time for which a Job's pod runs on a simulated node, such as `90s` or `2h`.
 const DURATION_ANNOTATION: &str = "hanse.dev/simulated-duration";
 /// The same time for a pod without the annotation.

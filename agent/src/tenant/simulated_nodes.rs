@@ -3,7 +3,7 @@
 use super::bootstrap::create_if_absent;
 use super::render::SIMULATED_LABEL;
 use futures::stream::{self, TryStreamExt};
-use hanse_api::nodes::labels::CLAIM_UID;
+use hanse_api::nodes::labels::{CLAIM_UID, SIMULATED_ROLE};
 use hanse_k8s::{ApiClient, Metadata, Selection};
 use hanse_runtime::clock::SharedClock;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
@@ -137,6 +137,7 @@ fn node(name: &str, gpus: u32) -> Node {
     }
     let mut labels: BTreeMap<String, String> = [
         (SIMULATED_LABEL, "true"),
+        (SIMULATED_ROLE, ""),
         ("kubernetes.io/hostname", name),
         ("kubernetes.io/os", "linux"),
         ("kubernetes.io/arch", "amd64"),

@@ -48,7 +48,7 @@ use hanse_runtime::traces::Span;
 use hanse_state::objects::{ObjectKey, Stored, StoredObject};
 use hanse_tunnel::assertion::Claims;
 use hanse_tunnel::{RequestHead, Target};
-use http::header::{ACCEPT_ENCODING, HeaderValue, WARNING};
+use http::header::{ACCEPT, ACCEPT_ENCODING, HeaderValue, WARNING};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Request, StatusCode, Version};
 use std::sync::Arc;
@@ -253,10 +253,27 @@ fn is_write(info: &RequestInfo) -> bool {
     changes && info.is_resource && !info.resource.ends_with("reviews") && !info.may_upgrade() && !info.is_app_proxy()
 }
 
+/// Returns the warning for a table of workloads that run no containers. Only people read tables, so the logs of
+/// controllers stay free of it.
+fn nodes_warning(admitted: &AdmittedRequest, headers: &HeaderMap) -> Option<HeaderValue> {
+    const WORKLOADS: [&str; 5] = ["pods", "jobs", "deployments", "statefulsets", "daemonsets"];
+    if !WORKLOADS.contains(&admitted.info.resource.as_str())
+        || !headers.get(ACCEPT)?.to_str().ok()?.contains("as=Table")
+    {
+        return None;
+    }
+    let text = admitted.tracked.as_ref()?.tenant.state().nodes_warning?;
+    HeaderValue::from_str(&format!("299 - \"{text}\"")).ok()
+}
+
 /// Forwards an admitted request. A response that may contain tokens is held back until their grantor is recorded.
 async fn dispatch(state: Arc<GatewayState>, admitted: AdmittedRequest, request: Request<Body>) -> ApiResult<Response> {
     let token_request = token_grants::TokenRequest::of(&state, &admitted);
+    let warning = nodes_warning(&admitted, request.headers());
     let mut response = send_audited(state, admitted, request).await?;
+    if let Some(warning) = warning.filter(|_| response.status().is_success()) {
+        response.headers_mut().append(WARNING, warning);
+    }
     if let Some(token_request) = token_request {
         response = token_request.record(response).boxed().await?;
     }

@@ -39,6 +39,8 @@ pub(crate) struct SleepState {
     host: String,
     /// True if its host has changed, and its API server is not online on the new one yet.
     pub(crate) is_moving: bool,
+    /// What users who look at its workloads must know about its nodes.
+    pub(crate) nodes_warning: Option<&'static str>,
     pub(crate) filter: ActivityFilter,
     watchers_ignored_until: Option<Timestamp>,
     recording_interval: Duration,
@@ -70,6 +72,7 @@ impl SleepState {
             is_stuck: vci.status.phase == Phase::Failed || vci.status.reason == "AgentOffline",
             host: vci.status.placement.cluster.clone(),
             is_moving: is_moving(&vci),
+            nodes_warning: vci.status.nodes.and_then(hanse_api::tenants::NodeKind::warning),
             filter: ActivityFilter::new(annotations),
             watchers_ignored_until: sleep::watchers_ignored_until(&vci),
             recording_interval: sleep::recording_interval(limits.into_iter().flatten()),

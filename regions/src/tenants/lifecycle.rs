@@ -343,6 +343,7 @@ fn compute_status(
         Some(condition) => observed.push(condition),
         None => tenant.status.conditions.unset(upgrades::CONFIGURATION_APPLIED),
     }
+    tenant.status.nodes = Some(cache.node_kinds.of(object_ref, tenant, cache.config(object_ref)));
     tenant.status.online = observed.is_true(ONLINE);
     let failed = has_no_data || !host.exists || host.online && report.is_some_and(|r| r.state == TenantState::Failed);
     tenant.status.conditions.unset(RECONCILED);

@@ -7,6 +7,7 @@
 //! - `sleep_status`, `restore`, [`upgrades`]: the progress of a sleep or wake, a restore and an upgrade.
 //! - `helm`, `external`: what differs under the `helm` runtime, and for external tenant clusters.
 //! - [`template_cache`]: the cached templates.
+//! - `node_kinds`: whether the nodes of a tenant cluster are simulated.
 
 pub mod auto_deletion;
 pub mod conditions;
@@ -19,6 +20,7 @@ pub(crate) mod helm;
 #[cfg(test)]
 mod helm_tests;
 pub mod lifecycle;
+pub(crate) mod node_kinds;
 #[cfg(test)]
 mod node_tests;
 pub(crate) mod observed_conditions;

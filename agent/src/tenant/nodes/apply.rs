@@ -147,6 +147,7 @@ impl Desired {
         labels.insert(labels::CLAIM_UID.to_owned(), claim.claim_uid.clone());
         if claim.simulated.is_some() {
             labels.insert(SIMULATED_LABEL.to_owned(), "true".to_owned());
+            labels.insert(labels::SIMULATED_ROLE.to_owned(), String::new());
             labels.insert(HOSTNAME.to_owned(), claim.name.clone());
         }
         taints.extend(claim.is_cordoned().then(|| Taint {

@@ -55,7 +55,7 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
     let login = app.login()?;
     let management = ManagementClient::new(app.http(&login)?);
     if let ContextTarget::Tenant { project, name } = target {
-        let vci = Instance::tenant(&management, project, name).require().await?;
+        let mut vci = Instance::tenant(&management, project, name).require().await?;
         if vci.status.is_asleep() {
             tenant::require_not_terminating(&vci)?;
             let message = vci.status.message.as_str();
@@ -66,6 +66,10 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
                 .wait_ready(&mut step, args.timeout.timeout)
                 .await?;
             step.done("ready");
+            vci = Instance::tenant(&management, project, name).require().await?;
+        }
+        if let Some(warning) = tenant::nodes_warning(&vci) {
+            app.output.note(&warning);
         }
     }
     if let ContextTarget::Cluster { name } = target {

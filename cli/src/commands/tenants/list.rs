@@ -14,7 +14,7 @@ use hanse_api::Timestamp;
 use hanse_api::fleet::HostChange;
 use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
 use hanse_api::tenants::virtual_cluster_instance::host;
-use hanse_api::tenants::{InstanceKind, VirtualClusterInstance};
+use hanse_api::tenants::{InstanceKind, NodeKind, VirtualClusterInstance};
 use hanse_local::error::Result;
 
 /// Options of `list`.
@@ -49,7 +49,7 @@ pub(crate) async fn list(app: &App, args: &ListArgs) -> Result<()> {
 
 /// Builds the table of tenant clusters.
 pub(crate) fn table(tenants: &[Served<VirtualClusterInstance>], now: Timestamp, wide: bool) -> Table {
-    let mut headers = vec!["NAME", "PROJECT", "CLUSTER", "PHASE", "VERSION", "AGE"];
+    let mut headers = vec!["NAME", "PROJECT", "CLUSTER", "PHASE", "VERSION", "NODES", "AGE"];
     if wide {
         headers.extend(["RUNTIME", "TEMPLATE", "MESSAGE"]);
     }
@@ -61,6 +61,7 @@ pub(crate) fn table(tenants: &[Served<VirtualClusterInstance>], now: Timestamp, 
             host(vci).to_owned(),
             tenant::phase(vci).to_owned(),
             vci.status.kubernetes_version.clone(),
+            objects::variant(vci.status.nodes),
             objects::age(&vci.metadata, now),
         ];
         if wide {
@@ -121,6 +122,11 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     line("Phase", tenant::phase(vci));
     line("Version", &vci.status.kubernetes_version);
     line("Runtime", &objects::variant(vci.status.runtime));
+    line("Nodes", &objects::variant(vci.status.nodes));
+    line(
+        "Warning",
+        vci.status.nodes.and_then(NodeKind::warning).unwrap_or_default(),
+    );
     let helm = vci.status.helm.as_deref();
     line("Chart", helm.map_or("", |helm| &helm.chart_version));
     line("Namespace", host_namespace(vci));
@@ -184,8 +190,8 @@ mod tests {
     fn table_shows_pending_message() {
         let now = Timestamp::from_millis(1_700_000_060_000);
         let text = table(&[decoded(demo())], now, true).render(Painter::new(false));
-        let expected = "NAME   PROJECT   CLUSTER   PHASE     VERSION   AGE   RUNTIME   TEMPLATE      MESSAGE\n\
-                        demo   default   us        Pending   -         60s   -         small@1.x.x   API server starts\n";
+        let expected = "NAME   PROJECT   CLUSTER   PHASE     VERSION   NODES   AGE   RUNTIME   TEMPLATE      MESSAGE\n\
+                        demo   default   us        Pending   -         -       60s   -         small@1.x.x   API server starts\n";
         assert_eq!(text, expected);
     }
 

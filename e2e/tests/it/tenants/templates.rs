@@ -27,8 +27,20 @@ fn project_user_creates_and_changes_a_tenant_from_built_in_templates() -> Result
         ensure!(error.starts_with(&format!("exit status: {code}")), "{error}");
     }
 
-    bob.hanse("create dev")?;
-    bob.hanse("connect dev")?;
+    for (command, expected) in [
+        ("hanse create dev -p templates", "are simulated"),
+        ("hanse connect dev -p templates", "are simulated"),
+        ("hanse get dev -p templates", "are simulated"),
+        ("hanse list", "Simulated"),
+        (
+            "kubectl get pods",
+            "Warning: the nodes of this tenant cluster are simulated",
+        ),
+        ("kubectl get nodes", " simulated "),
+    ] {
+        let output = bob.run(&format!("{command} 2>&1"))?;
+        ensure!(output.contains(expected), "{command}: {output}");
+    }
     let team = "get configmap tenant-info -o jsonpath={.data.team}";
     wait_for_output("unassigned", || bob.kubectl(DEV, team))?;
     bob.hanse("update dev --set team=blue")?;
@@ -44,5 +56,12 @@ fn project_user_creates_and_changes_a_tenant_from_built_in_templates() -> Result
     ensure!(bob.hanse("node types -p templates")?.contains("simulated.h100x1") && bob.hanse("gpus")?.contains("h100"));
     ensure_fails(bob.hanse("node providers"), "exit status: 4")?;
     ensure!(bob.run("hanse list -o wide")?.contains("gpu"));
+    ensure!(bob.hanse("get dev")?.contains("are simulated"));
+
+    // This is the default outside `hanse up`.
+    installation.hanse("connect --management --no-switch")?;
+    let opt_out = "annotate project templates limits.hanse.dev/default-simulated-nodes=0";
+    installation.kubectl(hanse_e2e::MANAGEMENT, opt_out)?;
+    ensure_fails(bob.hanse("create real"), "set privateNodes.enabled")?;
     installation.finish()
 }

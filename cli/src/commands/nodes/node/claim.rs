@@ -155,7 +155,7 @@ pub(super) fn describe(claim: &NodeClaim, now: Timestamp, paint: Painter) -> Str
     line("Phase", tables::phase(claim));
     line("Message", &tables::message(claim));
     line("Provider", &spec.provider_ref);
-    line("Type", tables::node_type(claim));
+    line("Type", &tables::node_type(claim));
     line("Profile", &spec.profile_ref);
     if let Some(machine) = &status.allocation {
         line("Resources", &tables::pairs(&machine.resources));

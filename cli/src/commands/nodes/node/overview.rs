@@ -143,7 +143,7 @@ fn claim_detail(claim: &NodeClaim) -> String {
             gpus => format!("Ready, {gpus} GPUs in use"),
         };
     }
-    tables::join(&[tables::node_type(claim), &detail], ": ")
+    tables::join(&[&tables::node_type(claim), &detail], ": ")
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ pub(super) fn claim_table(claims: &[Served<NodeClaim>], now: Timestamp, with_own
         }
         row.extend([
             claim.status.pool.clone(),
-            node_type(claim).to_owned(),
+            node_type(claim),
             phase(claim).to_owned(),
             gpu_use(claim),
             objects::age(&claim.metadata, now),
@@ -85,10 +85,10 @@ pub(super) fn phase(claim: &NodeClaim) -> &str {
 }
 
 /// Returns the node type that a claim has, or else the one that it asks for.
-pub(super) fn node_type(claim: &NodeClaim) -> &str {
+pub(super) fn node_type(claim: &NodeClaim) -> String {
     match &claim.status.allocation {
-        Some(machine) => &machine.node_type,
-        None => &claim.spec.type_ref,
+        Some(machine) => machine.type_label(),
+        None => claim.spec.type_ref.clone(),
     }
 }
 

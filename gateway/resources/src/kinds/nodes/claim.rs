@@ -60,9 +60,10 @@ impl TypedKind for NodeClaims {
         }),
         column("Pool", "Pool that created the claim", |claim| cell(&claim.status.pool)),
         column("Type", "Node type", |claim| {
-            let allocated = claim.status.allocation.as_ref().map(|machine| &machine.node_type);
+            let allocated = claim.status.allocation.as_ref().map(|machine| machine.type_label());
             cell(
                 allocated
+                    .as_ref()
                     .filter(|name| !name.is_empty())
                     .unwrap_or(&claim.spec.type_ref),
             )

@@ -92,6 +92,9 @@ impl TypedKind for VirtualClusterInstances {
         column("Version", "Kubernetes version", |tenant| {
             cell(&tenant.status.kubernetes_version)
         }),
+        column("Nodes", "Kind of nodes that its pods run on", |tenant| {
+            cell(tenant.status.nodes)
+        }),
         wide_column("Template", "Template that it is created from", |tenant| {
             cell(tenant.spec.template_ref.as_ref().map(|reference| &reference.name))
         }),
