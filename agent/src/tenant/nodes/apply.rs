@@ -17,6 +17,7 @@ use hanse_k8s::{ApiClient, ApiError, Resource};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use tokio::sync::mpsc;
 
 /// Pause after a pass, and its increase per request, so that a controller that reverts the changes cannot keep the
 /// agent busy.
@@ -35,8 +36,9 @@ enum Change {
 /// The host epoch and the revision of an intent.
 type Version = (u64, i64);
 
-/// Applies each intent until the future is dropped. Nothing is changed before the first one.
-pub(super) async fn run(session: &Session) {
+/// Applies each intent until the future is dropped. Nothing is changed before the first one. `deleted` gets the
+/// names of the nodes whose deletion was requested, unless it is full.
+pub(super) async fn run(session: &Session, deleted: mpsc::Sender<String>) {
     let (mut intents, mut nodes) = (session.intent.subscribe(), session.nodes.subscribe());
     let mut backoff = session::backoff();
     loop {
@@ -51,6 +53,10 @@ pub(super) async fn run(session: &Session) {
         let mut wake_at = intent.as_deref().and_then(|intent| next_resources_at(intent, now));
         if let Some((revision, changes)) = planned {
             let requests = u32::try_from(changes.len()).unwrap_or(u32::MAX);
+            let deletions = changes
+                .iter()
+                .filter(|(_, change)| matches!(change, Change::Delete { .. }));
+            let names = Vec::from_iter(deletions.map(|(name, _)| name.clone()));
             if let Some((node, error)) = send_all(&session.api, changes).await {
                 tracing::warn!(tenant = session.tenant, node, %error, "failed to update a private node");
                 let retry_at = session.clock.wall().plus(backoff.next(&*session.rng));
@@ -58,6 +64,9 @@ pub(super) async fn run(session: &Session) {
             } else {
                 backoff.reset();
                 publish(&session.applied_revision, revision);
+            }
+            for name in names {
+                deleted.try_send(name).ok();
             }
             session
                 .clock

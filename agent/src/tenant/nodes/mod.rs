@@ -9,7 +9,7 @@
 //! - `table`, `reflector`: the summaries of one resource, and the list and watch that maintain them.
 //! - `session`: the state that the tasks share.
 //! - `calls`, `report`: the two store calls, and the content of the report.
-//! - `apply`, `drain`, `events`: the changes inside the tenant cluster.
+//! - `apply`, `drain`, `orphans`, `events`: the changes inside the tenant cluster.
 //! - `real`: TLS bootstrap, add-ons and heartbeats of nodes that have a machine.
 
 mod apply;
@@ -19,6 +19,7 @@ mod events;
 #[cfg(test)]
 mod fixtures;
 mod mobility;
+mod orphans;
 mod real;
 mod reflector;
 mod report;
@@ -37,7 +38,7 @@ use crate::tenant::health::Health;
 use hanse_api::fleet::intent::TenantIntent;
 use kube::Client;
 use std::sync::Arc;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 /// Returns the host epoch if the tenant has private nodes.
 fn epoch_of(intent: Option<&TenantIntent>) -> Option<u64> {
@@ -95,6 +96,7 @@ impl NodeSyncer {
             return;
         }
         let session = &Session::new(&self.host, &self.tenant, epoch, client.clone());
+        let (deleted, to_clear) = mpsc::channel(hanse_api::nodes::pool::MAX_NODES);
         tokio::join!(
             Box::pin(reflector::run(session, &session.pods)),
             Box::pin(reflector::run(session, &session.nodes)),
@@ -103,7 +105,8 @@ impl NodeSyncer {
             Box::pin(reflector::run(session, &session.volumes)),
             Box::pin(calls::watch_intent(session)),
             Box::pin(calls::send_reports(session)),
-            Box::pin(apply::run(session)),
+            Box::pin(apply::run(session, deleted)),
+            Box::pin(orphans::run(session, to_clear)),
             Box::pin(drain::run(session)),
             Box::pin(events::run(session)),
             Box::pin(real::run(session, &self.host, &self.desired)),

@@ -130,7 +130,16 @@ async fn nodes_follow_the_intent_from_pending_pod_to_release() {
     drain_gang(&server, &kubectl).await;
     fixture.log_step("the nodes are drained");
 
+    // The finalizer keeps the pod, so that its condition shows that it did not wait for the garbage collector.
+    let left = json!({ "metadata": { "finalizers": ["example.com/keep"] }, "spec": { "nodeName": "a" } });
+    let protected = "--annotations=karpenter.sh/do-not-disrupt=true";
+    kubectl
+        .ok(&format!("run left --image=none {protected} --overrides={left}"))
+        .await;
+    wait_for_output(&kubectl, "get pod left -o jsonpath={.status.phase}", "Running").await;
     server.set_nodes(9, json!([]));
+    let reason = r#"get pod left -o jsonpath={.status.conditions[?(@.type=="DisruptionTarget")].reason}"#;
+    wait_for_output(&kubectl, reason, "NodeReleased").await;
     wait_for_output(&kubectl, "get nodes -o jsonpath={.items[*].metadata.name}", "sim-1").await;
     let is_final = |report: &NodesReport| report.intent_revision == 9 && report.nodes.is_empty();
     server.expect("the nodes are gone", is_final).await;
