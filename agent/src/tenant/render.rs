@@ -29,19 +29,21 @@ const DEFAULT_JOB_MILLIS: u32 = 10_000;
 /// Time after which a node is considered lost. It exceeds two status heartbeats of a simulated node, which are ten
 /// minutes apart because each one writes to the replicated store.
 const NODE_GRACE_PERIOD: &str = "1500s";
-/// Disables the controllers that are idle without volumes or a cloud provider. The attach-detach controller alone wakes
-/// ten times a second.
-const CONTROLLERS: &str = "--controllers=*,-persistentvolume-attach-detach-controller,\
-     -persistentvolume-expander-controller,-selinux-warning-controller,-node-route-controller,\
+/// Disables the controllers that are idle without SELinux or a cloud provider.
+const CONTROLLERS: &str = "--controllers=*,-selinux-warning-controller,-node-route-controller,\
      -service-lb-controller,-cloud-node-lifecycle-controller,-bootstrap-signer-controller,\
      -token-cleaner-controller";
-/// Disables the allocation of pod ranges, which only real nodes need.
-const NO_NODE_IPAM: &str = ",-node-ipam-controller";
+/// Disables the controllers that only real nodes need. The attach-detach controller alone wakes ten times a second.
+const NO_REAL_NODES: &str =
+    ",-node-ipam-controller,-persistentvolume-attach-detach-controller,-persistentvolume-expander-controller";
+/// Names a directory that cannot be created, which turns FlexVolume off. The attach-detach controller would otherwise
+/// run the host's drivers, with arguments from the tenant.
+const NO_FLEX_VOLUME: &str = "--flex-volume-plugin-dir=/proc/flexvolume-is-disabled";
 /// Disables the volume binder. When it reclaims a `hostPath` volume, it deletes the path that the tenant named from the
 /// host on which it runs, so it may run only where it cannot change the file system.
 const NO_VOLUME_BINDER: &str = ",-persistentvolume-binder-controller";
-/// Disables the Portworx volume plugin. To reclaim a volume, it sends HTTP requests to the host and to an address that
-/// the tenant chooses, and follows redirects.
+/// Disables the Portworx volume plugin. To reclaim or expand a volume, it sends HTTP requests to the host and to an
+/// address that the tenant chooses, and follows redirects.
 const NO_PORTWORX: &str = "--feature-gates=InTreePluginPortworxUnregister=true";
 /// Makes Go collect garbage at 1.5 times the live heap instead of twice. This reduced kube-apiserver from 295 MB to 250
 /// MB, without slowing a tenant's startup.
@@ -409,9 +411,10 @@ impl RenderContext<'_> {
             "--kube-api-burst=200".to_owned(),
             format!("--node-monitor-grace-period={NODE_GRACE_PERIOD}"),
             "--node-monitor-period=30s".to_owned(),
+            NO_FLEX_VOLUME.to_owned(),
             [
                 CONTROLLERS,
-                if self.intent.private_nodes { "" } else { NO_NODE_IPAM },
+                if self.intent.private_nodes { "" } else { NO_REAL_NODES },
                 if self.host_info.read_only { "" } else { NO_VOLUME_BINDER },
             ]
             .concat(),

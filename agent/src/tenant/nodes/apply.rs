@@ -96,7 +96,12 @@ async fn send(api: ApiClient, name: String, change: Change) -> Option<(String, A
         Change::Create(node) => api.create(&resource.collection(None), &node).await,
         Change::Patch(patch) => api.merge(&path, &patch).await,
         Change::PatchStatus(patch) => api.merge(&format!("{path}/status"), &patch).await,
-        Change::Delete { uid } => api.delete(&path, &uid).await,
+        Change::Delete { uid } => {
+            // No kubelet will report that the volumes are unmounted, so they would stay attached for six more minutes.
+            let unused = json!({ "metadata": { "uid": uid }, "status": { "volumesInUse": null } });
+            let cleared = api.merge(&format!("{path}/status"), &unused).await;
+            api.delete(&path, &uid).await.and(cleared)
+        }
     };
     ignore_race(result).err().map(|error| (name, error))
 }

@@ -115,7 +115,7 @@ fn build(session: &Session, reporter: &mut Reporter) -> Option<(NodesReport, boo
     let intent = session.intent.borrow().clone()?;
     let (pods, nodes, refusals) = (session.pods.borrow(), session.nodes.borrow(), session.refusals.borrow());
     let (daemon_sets, budgets) = (session.daemon_sets.borrow(), session.budgets.borrow());
-    let volumes = session.volumes.borrow();
+    let (volumes, attachments) = (session.volumes.borrow(), session.attachments.borrow());
     if !(pods.is_synced && nodes.is_synced && daemon_sets.is_synced && budgets.is_synced && volumes.is_synced) {
         return None;
     }
@@ -126,6 +126,7 @@ fn build(session: &Session, reporter: &mut Reporter) -> Option<(NodesReport, boo
         daemon_sets: &daemon_sets,
         budgets: &budgets,
         volumes: &volumes,
+        attachments: &attachments,
         refusals: &refusals,
         now: session.clock.wall(),
     };

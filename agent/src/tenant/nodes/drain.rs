@@ -23,6 +23,9 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 const STUCK_AFTER: Duration = Duration::from_secs(60);
 /// Grace period of the pods that are deleted after the deadline.
 const FINAL_GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// Time for which a node without pods waits for its volumes to be detached. A DaemonSet may still use one, and the
+/// controller of its CSI driver may not run.
+pub(super) const DETACH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns true if a drain that has started at `since` must wait for `pod`.
 pub(super) fn delays_drain(pod: &Pod, since: Timestamp, now: Timestamp) -> bool {

@@ -103,6 +103,7 @@ impl NodeSyncer {
             Box::pin(reflector::run(session, &session.daemon_sets)),
             Box::pin(reflector::run(session, &session.budgets)),
             Box::pin(reflector::run(session, &session.volumes)),
+            Box::pin(reflector::run(session, &session.attachments)),
             Box::pin(calls::watch_intent(session)),
             Box::pin(calls::send_reports(session)),
             Box::pin(apply::run(session, deleted)),

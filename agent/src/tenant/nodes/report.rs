@@ -1,10 +1,10 @@
 //! Computes the report from the tables. It always fits the server's limits, and what is left out never makes a node
 //! appear empty or drained.
 
-use super::drain::{delays_drain, has_settled};
+use super::drain::{DETACH_TIMEOUT, delays_drain, has_settled};
 use super::mobility::{Mobility, Volume};
 use super::shape::{Amounts, ID_DIGITS, Shape, add_amounts, format_amounts, json_bytes, limit_resources};
-use super::summary::{BlockingBudget, DaemonSet, Node, Owner, Pod, hash};
+use super::summary::{Attachment, BlockingBudget, DaemonSet, Node, Owner, Pod, hash};
 use super::table::Table;
 use hanse_api::Timestamp;
 use hanse_api::nodes::intent::{NodeIntent, NodesIntent};
@@ -37,6 +37,7 @@ pub(super) struct Observed<'a> {
     pub(super) daemon_sets: &'a Table<DaemonSet>,
     pub(super) budgets: &'a Table<BlockingBudget>,
     pub(super) volumes: &'a Table<Volume>,
+    pub(super) attachments: &'a Table<Attachment>,
     pub(super) refusals: &'a BTreeMap<String, String>,
     pub(super) now: Timestamp,
 }
@@ -100,6 +101,8 @@ pub(super) struct Reporter {
     changes: BTreeMap<String, (u64, Timestamp)>,
     /// Time at which its cordon was first seen, by the UID of the node. Admission can delay the request for it.
     cordons: BTreeMap<String, Timestamp>,
+    /// Time since which a cordoned node has no pod left to evict, by its UID.
+    emptied: BTreeMap<String, Timestamp>,
 }
 
 impl Reporter {
@@ -129,6 +132,7 @@ impl Reporter {
             Mobility::new(observed.pods, observed.volumes),
             std::mem::take(&mut self.cordons),
         );
+        let emptied = std::mem::take(&mut self.emptied);
         for (claim, node, pods) in claimed.into_values() {
             let mut report = node_report(claim, node, &pods, &label_keys);
             let workload = pods.iter().filter(|(_, pod)| is_workload(pod));
@@ -149,7 +153,14 @@ impl Reporter {
                 let seen_at = cordons.get(&node.uid).copied().unwrap_or(whole_seconds(observed.now));
                 self.cordons.insert(node.uid.clone(), seen_at);
                 report.cordon = claim.cordon.filter(|_| has_settled(seen_at, observed.now));
-                report.drained = is_drained(observed, node, &pods);
+                if is_emptied(observed, node, &pods) {
+                    let since = emptied.get(&node.uid).copied().unwrap_or(observed.now);
+                    self.emptied.insert(node.uid.clone(), since);
+                    let attachment = awaited_attachment(observed, &claim.name, node, since);
+                    report.drained = attachment.is_none();
+                    // Before the drain has begun, an obstacle would cancel the removal.
+                    report.blocked = attachment.filter(|_| claim.drain.is_some()).unwrap_or(report.blocked);
+                }
             }
             for id in report.pods.keys() {
                 if let Some(usage) = usages.0.get_mut(id.as_str()) {
@@ -205,7 +216,21 @@ fn is_forced(claim: &NodeIntent) -> bool {
     claim.drain.as_ref().is_some_and(|drain| drain.deadline.is_some())
 }
 
-fn is_drained(observed: &Observed<'_>, node: &Node, pods: &[Named<'_>]) -> bool {
+/// Returns the reason if a node that is empty since `since` must wait until its disks are detached. Without a kubelet,
+/// they would never be unmounted.
+fn awaited_attachment(observed: &Observed<'_>, name: &str, node: &Node, since: Timestamp) -> Option<String> {
+    let attachments = observed.attachments;
+    if !node.is_ready || since.plus(DETACH_TIMEOUT) <= observed.now {
+        return None;
+    }
+    if !(attachments.is_synced && attachments.is_complete) {
+        return Some("not all VolumeAttachments are known".to_owned());
+    }
+    let (key, _) = attachments.entries().iter().find(|(_, found)| found.node == name)?;
+    Some(format!("VolumeAttachment {key} is not detached yet"))
+}
+
+fn is_emptied(observed: &Observed<'_>, node: &Node, pods: &[Named<'_>]) -> bool {
     let is_empty = |since| !pods.iter().any(|(_, pod)| delays_drain(pod, since, observed.now));
     let since = node.draining_since().filter(|since| has_settled(*since, observed.now));
     observed.pods.is_complete && since.is_some_and(is_empty)
@@ -362,6 +387,7 @@ mod tests {
         nodes: Table<Node>,
         daemon_sets: Table<DaemonSet>,
         budgets: Table<BlockingBudget>,
+        attachments: Table<Attachment>,
         reporter: Reporter,
     }
 
@@ -374,6 +400,7 @@ mod tests {
                 nodes: table([node]),
                 daemon_sets: Table::new(),
                 budgets: Table::new(),
+                attachments: table([]),
                 reporter: Reporter::default(),
             }
         }
@@ -386,9 +413,35 @@ mod tests {
                 daemon_sets: &self.daemon_sets,
                 budgets: &self.budgets,
                 volumes: &Table::new(),
+                attachments: &self.attachments,
                 refusals: &BTreeMap::new(),
                 now: at(now),
             })
+        }
+    }
+
+    #[test]
+    fn empty_node_waits_a_limited_time_for_its_volumes_to_be_detached() {
+        let lost = with(cordoned("n"), json!({ "status": { "conditions": [] } }));
+        let (drain, cordon) = (
+            json!({ "name": "n", "drain": {} }),
+            json!({ "name": "n", "cordon": at(100) }),
+        );
+        for (node, claim, attached_to, waits, is_blocked) in [
+            (cordoned("n"), &drain, "n", true, true),
+            (cordoned("n"), &cordon, "n", true, false),
+            (cordoned("n"), &drain, "other", false, false),
+            (lost, &drain, "n", false, false),
+        ] {
+            let mut cluster = Cluster::new(node, Vec::new());
+            cluster.intent = intent(json!([claim]));
+            cluster.attachments =
+                table([json!({ "metadata": { "name": "csi-1" }, "spec": { "nodeName": attached_to } })]);
+            assert_eq!(cluster.report(500).nodes[0].blocked.contains("csi-1"), is_blocked);
+            assert_eq!(
+                [619, 620].map(|now| cluster.report(now).nodes[0].drained),
+                [!waits, true]
+            );
         }
     }
 

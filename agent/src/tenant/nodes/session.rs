@@ -1,7 +1,7 @@
 //! The state that the tasks of one tenant share during one host epoch. Each channel has one task that writes to it.
 
 use super::mobility::Volume;
-use super::summary::{BlockingBudget, DaemonSet, Node, Pod};
+use super::summary::{Attachment, BlockingBudget, DaemonSet, Node, Pod};
 use super::table::Table;
 use crate::tenant::Host;
 use hanse_api::nodes::intent::NodesIntent;
@@ -45,6 +45,7 @@ pub(super) struct Session {
     pub(super) daemon_sets: watch::Sender<Table<DaemonSet>>,
     pub(super) budgets: watch::Sender<Table<BlockingBudget>>,
     pub(super) volumes: watch::Sender<Table<Volume>>,
+    pub(super) attachments: watch::Sender<Table<Attachment>>,
 }
 
 impl Session {
@@ -63,6 +64,7 @@ impl Session {
             pods: watch::Sender::new(Table::new()),
             nodes: watch::Sender::new(Table::new()),
             daemon_sets: watch::Sender::new(Table::new()),
+            attachments: watch::Sender::new(Table::new()),
             volumes: watch::Sender::new(Table::new()),
             budgets: watch::Sender::new(Table::new()),
         }

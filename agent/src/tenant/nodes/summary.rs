@@ -1,4 +1,4 @@
-//! What is kept of pods, nodes, DaemonSets and PodDisruptionBudgets.
+//! What is kept of pods, nodes, DaemonSets, VolumeAttachments and PodDisruptionBudgets.
 
 use super::mobility::{self, AntiAffinity};
 use super::shape::{self, Amounts, Shape};
@@ -355,6 +355,28 @@ impl Summary for DaemonSet {
 
     fn shape_mut(&mut self) -> Option<&mut Arc<Shape>> {
         Some(&mut self.shape)
+    }
+}
+
+/// A VolumeAttachment.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Attachment {
+    pub(super) node: String,
+}
+
+impl Summary for Attachment {
+    type Spec = wire::AttachmentSpec;
+    type Status = IgnoredAny;
+    const PATH: &'static str = "/apis/storage.k8s.io/v1/volumeattachments";
+    /// Enough for about 20,000 attachments.
+    const MAX_BYTES: usize = 4 << 20;
+
+    fn of(Object { spec, .. }: Object<Self::Spec, Self::Status>) -> Option<Self> {
+        Some(Self { node: spec.node_name })
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.node.len()
     }
 }
 

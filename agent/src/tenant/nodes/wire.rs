@@ -145,6 +145,12 @@ pub(super) struct VolumeAffinity {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
+pub(super) struct AttachmentSpec {
+    pub(super) node_name: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
 pub(super) struct PodStatus {
     pub(super) phase: String,
     pub(super) nominated_node_name: String,

@@ -134,7 +134,7 @@ fn only_private_nodes_enable_bootstrap_tokens_and_pod_ranges() {
         let has = |component, text: &str| rendered.specs[&component].args.join(" ").contains(text);
         assert_eq!(has(Component::ApiServer, "bootstrap-token-auth"), private_nodes);
         assert_eq!(has(Component::ControllerManager, "--cluster-cidr"), private_nodes);
-        assert_eq!(has(Component::ControllerManager, NO_NODE_IPAM), !private_nodes);
+        assert_eq!(has(Component::ControllerManager, NO_REAL_NODES), !private_nodes);
     }
 }
 
@@ -177,14 +177,12 @@ fn tenant_objects_cannot_direct_a_process_at_host_files() {
     assert!(!args(&confined, Component::Kwok).contains("--enable-crds"));
     let controllers = args(&confined, Component::ControllerManager);
     assert!(!controllers.contains(NO_VOLUME_BINDER));
-    // These controllers would run the host's FlexVolume drivers.
-    for name in [
-        "persistentvolume-attach-detach",
-        "persistentvolume-expander",
-        "selinux-warning",
-    ] {
-        assert!(controllers.contains(&format!(",-{name}-controller")), "{name}");
-    }
+    let private = args(
+        &rendered(|intent, _, _| intent.private_nodes = true),
+        Component::ControllerManager,
+    );
+    assert!(controllers.contains(NO_REAL_NODES) && !private.contains(",-persistentvolume-"));
+    assert!(private.contains(NO_FLEX_VOLUME) && private.contains(NO_PORTWORX));
     let unconfined = rendered(|_, host, _| host.read_only = false);
     assert!(args(&unconfined, Component::ControllerManager).contains(NO_VOLUME_BINDER));
 }
