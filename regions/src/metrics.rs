@@ -2,11 +2,12 @@
 //!
 //! Gauges are read at scrape time, so none outlives its object or its lease.
 
-use hanse_api::Timestamp;
 use hanse_api::name::project_of_namespace;
+use hanse_api::nodes::addons::ADDONS_READY;
 use hanse_api::tenants::VciStatus;
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::virtual_cluster_instance::Phase;
+use hanse_api::{Conditions, Timestamp};
 use hanse_controller::{ControllerStats, Scope};
 use hanse_runtime::metrics::{self, Histogram, MetricFamily, counter_value, gauge_value, with_label};
 
@@ -81,7 +82,23 @@ pub(crate) fn fleet_families(cache: &ManagementCache) -> Vec<MetricFamily> {
             .with_label_values(&[&format!("{phase:?}")])
             .set(matches.map(i64::from).sum());
     }
-    let mut families = metrics::collect(&[&tenants]);
+    let addons = metrics::gauge_vec(
+        "hanse_tenant_addons_failing",
+        "Number of tenant clusters whose condition AddonsReady is false, by its reason.",
+        &["reason"],
+    );
+    for (_, tenant) in cache.tenants.iter() {
+        if let Some(failed) = tenant
+            .object
+            .status
+            .conditions
+            .find(ADDONS_READY)
+            .filter(|c| c.is_false())
+        {
+            addons.with_label_values(&[failed.reason.as_str()]).inc();
+        }
+    }
+    let mut families = metrics::collect(&[&tenants, &addons]);
     families.extend(key_families(cache));
     for (key, cluster) in cache.clusters.iter() {
         let (name, status) = (&key.name, &cluster.object.status);

@@ -47,7 +47,7 @@ pub(crate) fn files(dir: &DataDir, node: &NodeBootstrap, machine: Machine) -> [(
         "authorization": { "mode": "Webhook" },
         "cgroupDriver": if machine.systemd { "systemd" } else { "cgroupfs" },
         "clusterDNS": [node.cluster_dns],
-        "clusterDomain": "cluster.local",
+        "clusterDomain": node.cluster_domain,
         "failSwapOn": false,
         "registerWithTaints": taints,
         "resolvConf": if machine.has_resolved { RESOLVED_CONF } else { "/etc/resolv.conf" },

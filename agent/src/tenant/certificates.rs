@@ -6,7 +6,7 @@ use crate::files;
 use crate::paths::TenantDir;
 use crate::proxy::egress::front_proxy;
 use hanse_api::Timestamp;
-use hanse_api::fleet::intent::TenantPki;
+use hanse_api::fleet::intent::{ControlPlaneConfig, TenantPki};
 use hanse_api::nodes::join::API_SERVER_ADDRESS;
 use hanse_runtime::pki::{Ca, LeafSpec, sha256_hex};
 use serde::{Deserialize, Serialize};
@@ -30,6 +30,7 @@ struct IssuanceRecord {
     authority: String,
     address: IpAddr,
     service_ip: IpAddr,
+    domain: String,
 }
 
 /// Issues the certificates of `tenant` unless those on disk are current. kube-apiserver reloads its certificate when it
@@ -39,9 +40,10 @@ pub(crate) fn ensure(
     dir: &TenantDir,
     pki: &TenantPki,
     address: IpAddr,
-    service_ip: IpAddr,
+    config: &ControlPlaneConfig,
     now: Timestamp,
 ) -> Result<(), AgentError> {
+    let (service_ip, domain) = (super::settings::kubernetes_service_ip(config), config.cluster_domain());
     let state = dir.conf().join(RECORD_FILE);
     let authority = sha256_hex(pki.ca.cert.as_bytes());
     let from_intent = [
@@ -53,6 +55,7 @@ pub(crate) fn ensure(
         && let Ok(issued) = serde_json::from_slice::<IssuanceRecord>(&bytes)
         && issued.authority == authority
         && (issued.address, issued.service_ip) == (address, service_ip)
+        && issued.domain == domain
         && dir.pki().join("front-proxy-client.crt").exists()
         && from_intent.iter().all(|(name, _)| dir.pki().join(name).exists())
     {
@@ -66,7 +69,7 @@ pub(crate) fn ensure(
         front_proxy_ca.cert_pem().as_bytes(),
     )?;
     for (name, ca, spec) in [
-        ("apiserver", &ca, apiserver(address, service_ip)),
+        ("apiserver", &ca, apiserver(address, service_ip, domain)),
         ("kubelet", &ca, kubelet(address)),
         ("kwok", &ca, kwok()),
         ("front-proxy-client", &front_proxy_ca, front_proxy_client()),
@@ -82,6 +85,7 @@ pub(crate) fn ensure(
         authority,
         address,
         service_ip,
+        domain: domain.to_owned(),
     };
     let text = serde_json::to_vec(&issued).map_err(|error| AgentError::Malformed {
         what: "certificate issuance record",
@@ -96,12 +100,13 @@ pub(super) fn invalidate(dir: &TenantDir) -> Result<(), AgentError> {
     files::remove_file(&dir.conf().join(RECORD_FILE))
 }
 
-fn apiserver(address: IpAddr, service_ip: IpAddr) -> LeafSpec {
+fn apiserver(address: IpAddr, service_ip: IpAddr, domain: &str) -> LeafSpec {
+    let qualified = format!("kubernetes.default.svc.{domain}");
     let names = [
         "kubernetes",
         "kubernetes.default",
         "kubernetes.default.svc",
-        "kubernetes.default.svc.cluster.local",
+        qualified.as_str(),
         "localhost",
     ];
     let mut ips = vec![address, IpAddr::V4(Ipv4Addr::LOCALHOST), service_ip, NODE_LOCAL_IP];
@@ -152,7 +157,6 @@ fn kwok() -> LeafSpec {
 mod tests {
     use super::*;
     use crate::paths::Layout;
-    use crate::tenant::render::KUBERNETES_SERVICE_IP;
     use std::time::Duration;
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
@@ -168,12 +172,12 @@ mod tests {
             let dir = Layout::new(&root.path().join(host)).tenant("t");
             dir.all().iter().for_each(|dir| files::private_dir(dir).unwrap());
             let address = IpAddr::from([127, 0, 0, 1]);
-            ensure("t", &dir, pki, address, KUBERNETES_SERVICE_IP, now).unwrap();
+            ensure("t", &dir, pki, address, &ControlPlaneConfig::default(), now).unwrap();
             // Lost files are issued again.
             for name in ["front-proxy-ca.crt", "front-proxy-client.crt", "front-proxy-client.key"] {
                 std::fs::remove_file(dir.pki().join(name)).unwrap();
             }
-            ensure("t", &dir, pki, address, KUBERNETES_SERVICE_IP, now).unwrap();
+            ensure("t", &dir, pki, address, &ControlPlaneConfig::default(), now).unwrap();
             std::fs::read_to_string(dir.pki().join("front-proxy-ca.crt")).unwrap()
         };
         let first = issue("a", &one, NOW);
@@ -193,21 +197,21 @@ mod tests {
         let cert = || std::fs::read_to_string(dir.pki().join("apiserver.crt")).unwrap();
         let one = pki("one");
         let (here, there) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([127, 0, 0, 2]));
-        ensure("t", &dir, &one, here, KUBERNETES_SERVICE_IP, NOW).unwrap();
+        ensure("t", &dir, &one, here, &ControlPlaneConfig::default(), NOW).unwrap();
         let first = cert();
         ensure(
             "t",
             &dir,
             &one,
             here,
-            KUBERNETES_SERVICE_IP,
+            &ControlPlaneConfig::default(),
             NOW.plus(Duration::from_secs(86_400)),
         )
         .unwrap();
         assert_eq!(cert(), first);
         let mut last = first;
         for (pki, address, at) in [(&one, there, NOW), (&pki("two"), there, NOW), (&one, here, NOW)] {
-            ensure("t", &dir, pki, address, KUBERNETES_SERVICE_IP, at).unwrap();
+            ensure("t", &dir, pki, address, &ControlPlaneConfig::default(), at).unwrap();
             assert_ne!(cert(), last);
             last = cert();
         }

@@ -25,6 +25,7 @@ use crate::proxy::egress;
 use crate::self_upgrade::SelfUpgrade;
 use futures::stream::BoxStream;
 use hanse_api::fleet::intent::{AppTask, ApplyResult, SpaceIntent, SpaceReport, TenantReport};
+use hanse_api::nodes::addons::AddonHealth;
 use hanse_k8s::{ApiClient, Event, Selection, Watcher};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
@@ -144,10 +145,11 @@ impl StatusCache {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Stores `report`, and notifies subscribers if it has changed. The result for the tenant's objects is kept.
+    /// Stores `report`, and notifies subscribers if it has changed. The results for objects and add-ons are kept.
     pub fn set(&self, mut report: TenantReport) {
         let mut reports = self.lock();
         report.objects = reports.get(&report.tenant).and_then(|old| old.objects.clone());
+        report.addons = reports.get(&report.tenant).and_then(|old| old.addons.clone());
         if reports.get(&report.tenant) != Some(&report) {
             reports.insert(report.tenant.clone(), report);
             self.changed.send_modify(|n| *n += 1);
@@ -165,6 +167,14 @@ impl StatusCache {
         let mut reports = self.lock();
         if let Some(report) = reports.get_mut(tenant).filter(|report| report.objects != result) {
             report.objects = result;
+            self.changed.send_modify(|n| *n += 1);
+        }
+    }
+
+    /// Stores the health of a tenant's add-ons, if it has a report.
+    fn set_addons(&self, tenant: &str, health: Option<AddonHealth>) {
+        if let Some(report) = self.lock().get_mut(tenant).filter(|report| report.addons != health) {
+            report.addons = health;
             self.changed.send_modify(|n| *n += 1);
         }
     }

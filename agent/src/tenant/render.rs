@@ -1,6 +1,6 @@
 //! Renders a tenant's files and process specs. These are pure functions of the intent and the host information.
 
-use super::settings::{self, POD_CIDR};
+use super::settings;
 use crate::error::AgentError;
 use crate::paths::{Layout, TenantDir};
 use crate::plan::{Component, DesiredState};
@@ -13,13 +13,11 @@ use hanse_runtime::pki::sha256_hex;
 use ipnet::IpNet;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-/// Address of the `kubernetes` Service, unless the tenant has its own range.
-pub const KUBERNETES_SERVICE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 1));
 /// Address ranges that exist only inside a tenant.
-pub const CLUSTER_NETWORKS: [IpNet; 2] = [settings::DEFAULT_SERVICE_CIDR, POD_CIDR];
+pub const CLUSTER_NETWORKS: [IpNet; 2] = [settings::DEFAULT_SERVICE_CIDR, settings::DEFAULT_POD_CIDR];
 /// Nodes with this label are simulated; others, such as private nodes, are left alone.
 pub const SIMULATED_LABEL: &str = hanse_api::nodes::labels::SIMULATED;
 /// Pod annotation: time for which a Job's pod runs on a simulated node, such as `90s` or `2h`.
@@ -422,7 +420,7 @@ impl RenderContext<'_> {
         if self.intent.private_nodes {
             args.extend([
                 "--allocate-node-cidrs=true".to_owned(),
-                format!("--cluster-cidr={POD_CIDR}"),
+                format!("--cluster-cidr={}", self.intent.control_plane.pod_cidr()),
             ]);
         }
         args.extend(self.host_info.portworx.then(|| NO_PORTWORX.to_owned()));
@@ -461,7 +459,7 @@ impl RenderContext<'_> {
             format!("--server-address={}", SocketAddr::new(address, self.ports.kubelet)),
             format!("--tls-cert-file={}", self.pki_path("kubelet.crt")),
             format!("--tls-private-key-file={}", self.pki_path("kubelet.key")),
-            format!("--cidr={POD_CIDR}"),
+            format!("--cidr={}", self.intent.control_plane.pod_cidr()),
             // kwok has a new identity after each start, and would run no pod until its previous leases had expired.
             "--node-lease-duration-seconds=0".to_owned(),
         ];

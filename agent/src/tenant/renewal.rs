@@ -111,7 +111,15 @@ mod tests {
         // The steps of the last rounds are those of an agent that was down.
         for downtime in [0, 0, 0, 0, 400, 400] {
             now = now.plus(DAY * downtime);
-            certificates::ensure("t", &dir, &pki, [127, 0, 0, 1].into(), [10, 96, 0, 1].into(), now).unwrap();
+            certificates::ensure(
+                "t",
+                &dir,
+                &pki,
+                [127, 0, 0, 1].into(),
+                &hanse_api::fleet::intent::ControlPlaneConfig::default(),
+                now,
+            )
+            .unwrap();
             let renewed = renew("t", &dir, &pki, DAY * 2, now).unwrap();
             now = now.plus(renewed.next);
             let paths = std::fs::read_dir(dir.pki()).unwrap().map(|entry| entry.unwrap().path());

@@ -13,8 +13,10 @@ use std::path::PathBuf;
 
 /// Address range of Services, unless the tenant has its own. It is not routed on a host with simulated nodes.
 pub(super) const DEFAULT_SERVICE_CIDR: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16));
-/// Address range of pods. Each node gets a /24 of it.
-pub(super) const POD_CIDR: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 244, 0, 0), 16));
+/// Address range of pods, unless the tenant has its own. Each node gets a /24 of it.
+pub(super) const DEFAULT_POD_CIDR: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 244, 0, 0), 16));
+/// Namespaces in which the add-ons of real nodes run.
+pub(super) const ADDON_NAMESPACES: [&str; 3] = ["kube-system", "local-path-storage", "metallb-system"];
 /// Number of hexadecimal digits of the digest in the name of a configuration file.
 const NAME_DIGEST_LENGTH: usize = 16;
 
@@ -26,13 +28,13 @@ pub(super) fn service_cidr(config: &ControlPlaneConfig) -> IpNet {
 /// Returns the address ranges of a tenant's pods and Services.
 pub(super) fn ranges(config: &ControlPlaneConfig) -> ClusterRanges {
     ClusterRanges {
-        pods: POD_CIDR,
+        pods: config.pod_cidr.parse().unwrap_or(DEFAULT_POD_CIDR),
         services: service_cidr(config),
     }
 }
 
 /// Returns the address of the `kubernetes` Service, which is the first one of the range.
-pub(crate) fn kubernetes_service_ip(config: &ControlPlaneConfig) -> IpAddr {
+pub(super) fn kubernetes_service_ip(config: &ControlPlaneConfig) -> IpAddr {
     let range = service_cidr(config);
     range.hosts().next().unwrap_or(range.addr())
 }

@@ -188,6 +188,12 @@ pub struct ControlPlaneConfig {
     /// IPv4 address range of Services. Empty for the default.
     #[serde(rename = "serviceCIDR", skip_serializing_if = "String::is_empty")]
     pub service_cidr: String,
+    /// IPv4 address range of pods. Empty for the default.
+    #[serde(rename = "podCIDR", skip_serializing_if = "String::is_empty")]
+    pub pod_cidr: String,
+    /// DNS domain of Services. Empty for the default.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cluster_domain: String,
     /// Pod Security Standard that namespaces enforce by default: `baseline`, `restricted`, or empty for none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub pod_security: String,
@@ -199,7 +205,30 @@ pub struct ControlPlaneConfig {
     pub public_issuer: Option<bool>,
 }
 
+pub(crate) const DEFAULT_SERVICE_CIDR: &str = "10.96.0.0/16";
+pub(crate) const DEFAULT_POD_CIDR: &str = "10.244.0.0/16";
+pub(crate) const DEFAULT_CLUSTER_DOMAIN: &str = "cluster.local";
+
+const fn or_default<'a>(setting: &'a str, default: &'a str) -> &'a str {
+    if setting.is_empty() { default } else { setting }
+}
+
 impl ControlPlaneConfig {
+    /// Returns the address range of Services.
+    pub fn service_cidr(&self) -> &str {
+        or_default(&self.service_cidr, DEFAULT_SERVICE_CIDR)
+    }
+
+    /// Returns the address range of pods.
+    pub fn pod_cidr(&self) -> &str {
+        or_default(&self.pod_cidr, DEFAULT_POD_CIDR)
+    }
+
+    /// Returns the DNS domain of Services.
+    pub fn cluster_domain(&self) -> &str {
+        or_default(&self.cluster_domain, DEFAULT_CLUSTER_DOMAIN)
+    }
+
     pub(crate) fn is_default(&self) -> bool {
         *self == Self::default()
     }
@@ -353,6 +382,9 @@ pub struct TenantReport {
     /// [`EncryptionKeys::version`] of the desired keys once every API server has them, or else the obstacle.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption: Option<ApplyResult>,
+    /// Health of the add-ons. `None` without a real node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub addons: Option<crate::nodes::addons::AddonHealth>,
     /// Result of the last attempt to apply the objects of [`TenantIntent::objects_digest`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<ApplyResult>,

@@ -1,6 +1,6 @@
 //! The desired nodes of one tenant cluster, which a server streams to its agent.
 
-use super::pool::Addons;
+use super::addons::Addons;
 use super::scheduling::Taint;
 use super::{Labels, ResourceList};
 use crate::meta::is_default;

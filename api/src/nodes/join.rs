@@ -28,6 +28,8 @@ pub struct NodeBootstrap {
     pub bootstrap_token: String,
     /// IP address of the tenant's DNS Service.
     pub cluster_dns: String,
+    /// DNS domain of the tenant's Services.
+    pub cluster_domain: String,
     /// The servers to connect to.
     pub servers: ServerList,
 }

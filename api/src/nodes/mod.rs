@@ -10,6 +10,7 @@
 //! - [`intent`], [`report`]: messages between servers and agents.
 //! - [`join`]: what a machine is told when it joins.
 
+pub mod addons;
 pub mod capacity;
 pub mod catalog;
 pub mod claim;

@@ -1,5 +1,6 @@
 //! The `privateNodes` section of `vcluster.yaml`, as parsed. Defaults are already applied.
 
+use super::addons::Addons;
 use super::scheduling::{Requirement, Taint};
 use super::{Labels, ResourceList};
 use crate::meta::is_default;
@@ -23,24 +24,6 @@ pub struct PrivateNodes {
     /// What is installed for real nodes.
     #[serde(skip_serializing_if = "is_default")]
     pub addons: Addons,
-}
-
-/// The add-ons that real nodes need. `None` disables one, and an empty image selects the default.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Addons {
-    /// Image of kube-proxy (`deploy.kubeProxy`).
-    #[serde(skip_serializing_if = "is_default")]
-    pub kube_proxy_image: Option<String>,
-    /// Image of Flannel (`deploy.cni.flannel`).
-    #[serde(skip_serializing_if = "is_default")]
-    pub cni_image: Option<String>,
-    /// Image that installs Flannel's CNI plugin (`deploy.cni.flannel.initImage`).
-    #[serde(skip_serializing_if = "is_default")]
-    pub cni_plugin_image: Option<String>,
-    /// Image of CoreDNS (`controlPlane.coredns`).
-    #[serde(skip_serializing_if = "is_default")]
-    pub dns_image: Option<String>,
 }
 
 /// A static or autoscaled set of nodes from one provider.

@@ -121,6 +121,12 @@ pub struct SnapshotStatus {
     /// Address range of the tenant cluster's Services.
     #[serde(rename = "serviceCIDR", skip_serializing_if = "is_default")]
     pub service_cidr: String,
+    /// Address range of the tenant cluster's pods, if it has private nodes.
+    #[serde(rename = "podCIDR", skip_serializing_if = "is_default")]
+    pub pod_cidr: String,
+    /// DNS domain of the tenant cluster's Services, if it has private nodes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cluster_domain: String,
     /// Template, parameters and annotations of the tenant cluster, for a clone after its deletion. Absent if they are
     /// larger than 16 KiB.
     #[serde(skip_serializing_if = "Value::is_null")]

@@ -121,6 +121,8 @@ pub fn record_source(status: &mut SnapshotStatus, tenant: &VirtualClusterInstanc
     };
     status.runtime = source.runtime;
     status.service_cidr.clone_from(&source.service_cidr);
+    status.pod_cidr.clone_from(&source.pod_cidr);
+    status.cluster_domain.clone_from(&source.cluster_domain);
     let mut annotations = tenant.metadata.annotations.clone();
     annotations.retain(|key, _| key.starts_with("hanse.dev/"));
     let mut kept = VciSpec {

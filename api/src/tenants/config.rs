@@ -5,16 +5,19 @@
 //!
 //! - `reader`: typed access to settings. `shared`: parses each definition once per process.
 //! - `control_plane`, `arguments`, `policies`, `lifecycle`, `private_nodes`, `snapshots`: one section each.
+//! - `network`, `addons`: the address ranges and the domain, and what is installed for real nodes.
 //! - [`objects`]: the manifests that are applied inside the tenant cluster, and the call that delivers them.
 //! - [`helm`], `helm_policy`: the chart and the values under the `helm` runtime, and who may set them.
 //! - `unsupported`, [`admission`]: what has no effect, and the errors and warnings of the API.
 
+mod addons;
 pub mod admission;
 mod arguments;
 mod control_plane;
 pub mod helm;
 mod helm_policy;
 mod lifecycle;
+mod network;
 pub mod objects;
 mod policies;
 mod private_nodes;
@@ -27,7 +30,6 @@ mod unsupported;
 mod tests;
 
 pub use crate::duration::parse_duration;
-pub use control_plane::DEFAULT_SERVICE_CIDR;
 pub use shared::SharedConfig;
 
 use self::objects::ObjectBundle;
@@ -103,6 +105,9 @@ impl TenantConfig {
             private_nodes: private_nodes::read(&mut values),
             ..Self::default()
         };
+        if let Some(nodes) = &mut config.private_nodes {
+            nodes.addons = addons::read(&mut values, &config.control_plane);
+        }
         (config.resource_quota, config.limit_range) = policies::quota_and_limit_range(&mut values);
         let mut bundle = config.bundle(definition);
         if let Err(reason) = objects::parse_manifests(&definition.objects) {
@@ -137,23 +142,14 @@ impl TenantConfig {
         }
     }
 
-    /// Returns the address range of Services that the definition requests.
-    pub fn service_cidr(&self) -> &str {
-        match self.control_plane.service_cidr.as_str() {
-            "" => DEFAULT_SERVICE_CIDR,
-            cidr => cidr,
-        }
-    }
-
-    /// Returns the settings that the control plane of `vci` runs with. It keeps the address range that it started with,
-    /// because its Services have addresses from that range.
+    /// Returns the settings that the control plane of `vci` runs with. It keeps the address ranges and the domain that
+    /// its Services and nodes use.
     pub fn control_plane_of(&self, vci: &VirtualClusterInstance) -> ControlPlaneConfig {
-        let mut config = self.control_plane.clone();
-        match vci.status.service_cidr.as_str() {
-            "" => {}
-            DEFAULT_SERVICE_CIDR => config.service_cidr.clear(),
-            cidr => cidr.clone_into(&mut config.service_cidr),
-        }
+        let (mut config, status) = (self.control_plane.clone(), &vci.status);
+        network::set(
+            &mut config,
+            [&status.service_cidr, &status.pod_cidr, &status.cluster_domain],
+        );
         config
     }
 
@@ -177,8 +173,8 @@ impl TenantConfig {
             paths.push(helm::annotation_field());
         }
         let prefix = admission::definition_path(vci);
-        if !vci.status.service_cidr.is_empty() && vci.status.service_cidr != self.service_cidr() {
-            paths.push(format!("{prefix}.{}", reader::field(control_plane::SERVICE_CIDR)));
+        for [path, ..] in network::changes(&vci.status, &self.control_plane) {
+            paths.push(format!("{prefix}.{}", reader::field(path)));
         }
         paths.extend(self.unsupported.iter().map(|path| format!("{prefix}.{path}")));
         paths

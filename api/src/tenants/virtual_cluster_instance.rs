@@ -181,6 +181,12 @@ pub struct VciStatus {
     /// Address range of Services. It is recorded when the control plane is first deployed, and never changes.
     #[serde(rename = "serviceCIDR", skip_serializing_if = "String::is_empty")]
     pub service_cidr: String,
+    /// Address range of pods. It is recorded once private nodes are enabled, and never changes.
+    #[serde(rename = "podCIDR", skip_serializing_if = "String::is_empty")]
+    pub pod_cidr: String,
+    /// DNS domain of Services. It is recorded once private nodes are enabled, and never changes.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cluster_domain: String,
     /// Issuer of its service account tokens, for OpenID Connect discovery. Empty for a vCluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub service_account_issuer: String,

@@ -296,7 +296,7 @@ pub fn render(
     if errors.is_empty() && InstanceKind::of(tenant) == InstanceKind::Space {
         errors = hanse_api::tenants::space::validate_definition(&definition, &tenant.spec.cluster_ref.namespace);
     } else if errors.is_empty() {
-        errors.extend(admission::check_service_cidr(tenant, &config));
+        errors.extend(admission::check_network(tenant, &config));
     }
     let runtime = tenant.status.runtime.or_else(|| cluster?.status.runtime);
     if errors.is_empty() && runtime == Some(Runtime::Helm) {

@@ -16,6 +16,7 @@ use std::process::Stdio;
 
 const TENANT: &str = "hanse_real_default";
 const CLAIMS: &str = "get nodeclaims -n p-default -o=jsonpath={.items[*].metadata.name}";
+const ADDONS: &str = "get vci real -n p-default -o=jsonpath={.status.conditions[?(@.type=='AddonsReady')]}";
 const READY: &str = "-o=jsonpath={.status.conditions[?(@.type=='Ready')].status}";
 
 /// The node reaches no registry. It has a network plugin of its own, and an image of kube-proxy.
@@ -25,17 +26,30 @@ privateNodes:
   autoNodes:
   - provider: local
     dynamic: [{name: workers, limits: {nodes: 1}, disruption: {consolidateAfter: 5s}}]
-networking: {serviceCIDR: 10.128.0.0/20}
+networking: {serviceCIDR: 10.128.0.0/20, podCIDR: 10.32.0.0/20, advanced: {clusterDomain: real.test}}
+# The pod of the test uses the whole quota.
+policies: {resourceQuota: {quota: {requests.cpu: 100m}}, limitRange: {min: {cpu: 10m}}}
 deploy:
+  metricsServer: {enabled: true}
   kubeProxy: {image: 'localhost/kube-proxy:local'}
   cni: {flannel: {enabled: false}}
 controlPlane: {coredns: {enabled: false}}
 ";
-/// The pods of Flannel and CoreDNS are created, but get no images.
+/// The pods of the other add-ons are created, but get no images.
 const MANUAL_VALUES: &str = "
 privateNodes: {enabled: true}
 policies: {podSecurityStandard: baseline}
 deploy: {kubeProxy: {image: 'localhost/kube-proxy:local'}}
+";
+/// All add-ons but one are turned off, and its image lacks the program.
+const CRASHING_VALUES: &str = "
+privateNodes: {enabled: true}
+policies: {podSecurityStandard: baseline}
+deploy:
+  kubeProxy: {image: 'localhost/busybox:local'}
+  cni: {flannel: {enabled: false}}
+  localPathProvisioner: {enabled: false}
+controlPlane: {coredns: {enabled: false}}
 ";
 
 /// Returns `PATH` with `hanse` and `tofu` on it.
@@ -195,6 +209,12 @@ fn pool_scales_a_real_node_from_zero_and_leaves_nothing_behind() -> Result<()> {
     ensure!(journey.kubectl(MANAGEMENT, CLAIMS)? == node);
     machine.observe()?;
 
+    journey.wait_for(TENANT, "get pod web -o=jsonpath={.status.podIP}", "10.32.0.")?;
+    journey.wait_for(TENANT, "exec web -- cat /etc/resolv.conf", "svc.real.test")?;
+    journey.wait_for(MANAGEMENT, ADDONS, "cannot pull the image docker.io/rancher/")?;
+    journey.wait_for(MANAGEMENT, &format!("get vci real -n p-default {READY}"), "True")?;
+    ensure!(!journey.kubectl(TENANT, "get apiservices")?.contains("metrics"));
+
     let logs = journey.wait_for(TENANT, "logs web", "caBundle ")?;
     ensure!(journey.kubectl(TENANT, "exec web -- hostname")? == "web");
     let response = journey.forwarded_response()?;
@@ -236,6 +256,7 @@ fn pool_scales_a_real_node_from_zero_and_leaves_nothing_behind() -> Result<()> {
     journey.wait_for(MANAGEMENT, CLAIMS, "")?;
     machine.ensure_clean()?;
     journey.wait_for(TENANT, "get nodes -o=name", "")?;
+    journey.wait_for(MANAGEMENT, ADDONS, "")?;
     journey.0.finish()
 }
 
@@ -265,6 +286,12 @@ fn token_joins_one_machine_until_its_claim_is_deleted() -> Result<()> {
         let nodes = journey.wait_for(TENANT, &line, &node)?;
         ensure!(nodes == node, "{addon} also runs on a simulated node: {nodes}");
     }
+
+    let file = journey.0.write("vcluster.yaml", CRASHING_VALUES)?;
+    journey.0.hanse(&["update", "real", "-f", &file])?;
+    journey.wait_for(MANAGEMENT, ADDONS, "the container kube-proxy fails")?;
+    journey.wait_for(TENANT, "get deployments,storageclasses -A -o=name", "")?;
+    journey.wait_for(TENANT, "get namespace local-path-storage", "Active")?;
 
     ensure_fails(machine.run("start", &second, command), "used by another machine")?;
     machine.run("stop", &second, "")?;

@@ -2,6 +2,7 @@
 
 use hanse_api::event::Notice;
 use hanse_api::fleet::intent::{ApplyResult, TenantReport};
+use hanse_api::nodes::addons::{ADDONS_READY, AddonHealth, AddonState};
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::config::admission::definition_path;
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
@@ -16,7 +17,7 @@ pub(crate) const OBJECTS_PRUNED: &str = "ObjectsPruned";
 /// Maximum length of the list of fields in a message, in bytes.
 const MAX_LIST_BYTES: usize = 800;
 
-/// Records the range of Services once the host has the tenant cluster, removes the conditions that no longer apply, and
+/// Records the network settings once the host has the tenant cluster, removes the conditions that no longer apply, and
 /// returns the others.
 pub(crate) fn observe(
     config: &TenantConfig,
@@ -27,10 +28,20 @@ pub(crate) fn observe(
         return Vec::new();
     }
     // A vCluster uses the range of its host.
-    if report.is_some() && tenant.status.helm.is_none() && tenant.status.service_cidr.is_empty() {
-        config.service_cidr().clone_into(&mut tenant.status.service_cidr);
+    if report.is_some() && tenant.status.helm.is_none() {
+        let in_use = config.control_plane_of(tenant);
+        in_use.service_cidr().clone_into(&mut tenant.status.service_cidr);
+        if config.private_nodes.is_some() {
+            in_use.pod_cidr().clone_into(&mut tenant.status.pod_cidr);
+            in_use.cluster_domain().clone_into(&mut tenant.status.cluster_domain);
+        }
     }
-    let mut current = vec![(SPEC_SUPPORTED, spec_supported(config, tenant))];
+    let has_addons = config.private_nodes.is_some() && !tenant.status.is_asleep();
+    let addons = report.and_then(|report| report.addons.as_ref()).filter(|_| has_addons);
+    let mut current = vec![
+        (SPEC_SUPPORTED, spec_supported(config, tenant)),
+        (ADDONS_READY, addons.map(addons_ready)),
+    ];
     // A sleeping tenant cluster keeps its last result.
     if !tenant.status.is_asleep() {
         current.push((OBJECTS_SYNCED, objects_synced(config, report)));
@@ -69,6 +80,19 @@ fn spec_supported(config: &TenantConfig, tenant: &VirtualClusterInstance) -> Opt
     (!paths.is_empty()).then(|| Condition::no(SPEC_SUPPORTED, "UnsupportedFields", message))
 }
 
+fn addons_ready(health: &AddonHealth) -> Condition {
+    let reason = match health.state {
+        AddonState::Running => return Condition::yes(ADDONS_READY, "AddonsRunning", &health.message),
+        AddonState::Starting => return Condition::unknown(ADDONS_READY, "AddonStarting", &health.message),
+        AddonState::Unavailable => "AddonUnavailable",
+        AddonState::Crashing => "AddonCrashing",
+        AddonState::ImagePullFailed => "AddonImagePullFailed",
+        AddonState::ApplyFailed => "AddonApplyFailed",
+        AddonState::AddressConflict => "AddressConflict",
+    };
+    Condition::no(ADDONS_READY, reason, format!("{}; {}", health.message, health.remedy))
+}
+
 fn objects_synced(config: &TenantConfig, report: Option<&TenantReport>) -> Option<Condition> {
     let result = report.and_then(|report| report.objects.as_ref());
     Some(match result.filter(|result| result.digest == config.objects_digest) {
@@ -103,7 +127,7 @@ pub(crate) fn objects_pruned(result: Option<&ApplyResult>) -> Option<Condition> 
 pub(crate) fn events(before: &VciStatus, now: &VciStatus) -> Vec<Notice> {
     let mut events = Vec::new();
     // The `vcluster` CLI always sets unsupported fields, so those are no cause for a warning.
-    for kind in [SPEC_SUPPORTED, OBJECTS_SYNCED, OBJECTS_PRUNED] {
+    for kind in [SPEC_SUPPORTED, OBJECTS_SYNCED, OBJECTS_PRUNED, ADDONS_READY] {
         let was_false = before.conditions.find(kind).is_some_and(Condition::is_false);
         let failed = now.conditions.find(kind).filter(|c| c.is_false());
         let new = failed.filter(|_| !was_false);

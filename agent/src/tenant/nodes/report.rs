@@ -47,7 +47,7 @@ type Named<'a> = (&'a str, &'a Pod);
 
 /// Returns true if the planner must find another node for `pod` before it removes the current one.
 fn is_workload(pod: &Pod) -> bool {
-    pod.owner != Owner::Node && pod.deleted_at.is_none()
+    pod.owner.needs_node() && pod.deleted_at.is_none()
 }
 
 /// The uses of one shape.
@@ -231,7 +231,12 @@ fn awaited_attachment(observed: &Observed<'_>, name: &str, node: &Node, since: T
 }
 
 fn is_emptied(observed: &Observed<'_>, node: &Node, pods: &[Named<'_>]) -> bool {
-    let is_empty = |since| !pods.iter().any(|(_, pod)| delays_drain(pod, since, observed.now));
+    // The pods of add-ons are evicted so that they start elsewhere, but nothing is lost if they have not ended.
+    let is_empty = |since| {
+        !pods
+            .iter()
+            .any(|(_, pod)| pod.owner.needs_node() && delays_drain(pod, since, observed.now))
+    };
     let since = node.draining_since().filter(|since| has_settled(*since, observed.now));
     observed.pods.is_complete && since.is_some_and(is_empty)
 }

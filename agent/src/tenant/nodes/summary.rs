@@ -4,7 +4,9 @@ use super::mobility::{self, AntiAffinity};
 use super::shape::{self, Amounts, Shape};
 use super::table::{ENTRY_BYTES, Summary};
 use super::wire::{self, Condition, Metadata, NodeTaint, Object};
+use crate::tenant::settings::ADDON_NAMESPACES;
 use hanse_api::Timestamp;
+use hanse_api::name::check_label;
 use hanse_api::nodes::report::NodeProblem;
 use hanse_api::nodes::scheduling::{Operator, Taint, TaintEffect};
 use hanse_api::nodes::{Labels, labels};
@@ -17,6 +19,8 @@ use std::sync::Arc;
 
 /// Node annotation whose value is a [`Managed`] in JSON.
 pub(super) const MANAGED_ANNOTATION: &str = "hanse.dev/managed";
+/// Label of each object and pod of an add-on. Its value is the name of the add-on.
+pub(super) const ADDON_LABEL: &str = "hanse.dev/addon";
 /// Annotation of the API server's copy of a static pod.
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 /// Key of the taint of a cordoned node.
@@ -113,8 +117,42 @@ fn is_ready(conditions: &[Condition]) -> bool {
 pub(super) enum Owner {
     /// A DaemonSet or the kubelet. The pod ends with its node.
     Node,
+    /// Another controller of an add-on. The pod uses the nodes that exist: it neither adds one nor keeps one.
+    Addon,
     Controller,
     None,
+}
+
+impl Owner {
+    /// Returns true if the pod is a reason to have a node.
+    pub(super) const fn needs_node(self) -> bool {
+        matches!(self, Self::Controller | Self::None)
+    }
+}
+
+/// Why the pod of an add-on does not run.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// This image cannot be pulled.
+    Image(String),
+    /// This container has failed, or cannot be started.
+    Container(String),
+}
+
+fn fault(status: &wire::PodStatus) -> Option<Box<Fault>> {
+    let mut containers = status.init_container_statuses.iter().chain(&status.container_statuses);
+    containers.find_map(|container| {
+        let (waiting, ended) = (&container.state.waiting.reason, &container.state.terminated.reason);
+        if waiting.contains("Image") || waiting == "RegistryUnavailable" {
+            return Some(Box::new(Fault::Image(container.image.clone())));
+        }
+        let has_failed = waiting == "CrashLoopBackOff"
+            || waiting.ends_with("Error")
+            || ended.ends_with("Error")
+            || ended == "OOMKilled";
+        // A node writes the name, and users are told to run a command that contains it.
+        (has_failed && check_label(&container.name).is_ok()).then(|| Box::new(Fault::Container(container.name.clone())))
+    })
 }
 
 /// An unfinished pod that is bound or unschedulable.
@@ -124,7 +162,7 @@ pub(super) struct Pod {
     /// Name of its node. Empty if it is unschedulable.
     pub(super) node: String,
     pub(super) shape: Arc<Shape>,
-    labels: Fingerprints,
+    pub(super) labels: Fingerprints,
     pub(super) owner: Owner,
     pub(super) created_at: Timestamp,
     /// End of its grace period, if it is terminating.
@@ -138,6 +176,18 @@ pub(super) struct Pod {
     /// Why it may not run on another node that fits its shape.
     pub(super) immovable: Option<&'static str>,
     pub(super) anti_affinity: Box<[AntiAffinity]>,
+    pub(super) fault: Option<Box<Fault>>,
+}
+
+impl Pod {
+    /// Returns true if Services send requests to it.
+    pub(super) const fn is_serving(&self) -> bool {
+        self.is_ready && self.deleted_at.is_none()
+    }
+}
+
+fn is_addon(metadata: &Metadata) -> bool {
+    metadata.labels.contains_key(ADDON_LABEL) && ADDON_NAMESPACES.contains(&metadata.namespace.as_str())
 }
 
 fn owner(metadata: &Metadata) -> Owner {
@@ -145,6 +195,7 @@ fn owner(metadata: &Metadata) -> Owner {
     match controller.map(|owner| owner.kind.as_str()) {
         _ if metadata.annotations.contains_key(MIRROR_ANNOTATION) => Owner::Node,
         Some("DaemonSet" | "Node") => Owner::Node,
+        _ if is_addon(metadata) => Owner::Addon,
         Some(_) => Owner::Controller,
         None => Owner::None,
     }
@@ -165,7 +216,7 @@ impl Summary for Pod {
         let needs_node = scheduled.is_some_and(|scheduled| scheduled.reason == "Unschedulable")
             && status.nominated_node_name.is_empty()
             && metadata.deletion_timestamp.is_none()
-            && owner != Owner::Node;
+            && owner.needs_node();
         if spec.node_name.is_empty() && !needs_node {
             return None;
         }
@@ -179,7 +230,7 @@ impl Summary for Pod {
         });
         Some(Self {
             shape: Arc::new(match owner {
-                Owner::Node => Shape::of_requests(&spec),
+                Owner::Node | Owner::Addon => Shape::of_requests(&spec),
                 Owner::Controller | Owner::None => Shape::of(&metadata, &spec),
             }),
             labels: Fingerprints::of(&metadata.labels),
@@ -193,6 +244,7 @@ impl Summary for Pod {
             tolerates_drain,
             immovable: mobility::unmodelled(&metadata, &spec),
             anti_affinity: AntiAffinity::all_of(&metadata, &spec),
+            fault: fault(&status).filter(|_| is_addon(&metadata)),
             uid: metadata.uid,
             node: spec.node_name,
         })
@@ -200,7 +252,13 @@ impl Summary for Pod {
 
     fn heap_bytes(&self) -> usize {
         let terms: usize = self.anti_affinity.iter().map(AntiAffinity::bytes).sum();
-        terms + self.uid.len() + self.node.len() + size_of_val(&*self.labels.0)
+        let fault = self
+            .fault
+            .as_deref()
+            .map_or(0, |(Fault::Image(text) | Fault::Container(text))| {
+                ENTRY_BYTES + text.len()
+            });
+        terms + fault + self.uid.len() + self.node.len() + size_of_val(&*self.labels.0)
     }
 
     fn shape_mut(&mut self) -> Option<&mut Arc<Shape>> {
@@ -421,6 +479,7 @@ mod tests {
 
     #[test]
     fn unbound_pod_is_kept_only_if_it_needs_a_new_node() {
+        let addon = |name: &str| json!({ "metadata": { "namespace": name, "labels": { ADDON_LABEL: "a" } } });
         let gated = json!([{ "type": "PodScheduled", "status": "False", "reason": "SchedulingGated" }]);
         for (change, expected) in [
             (json!({}), true),
@@ -432,6 +491,8 @@ mod tests {
                 false,
             ),
             (daemon(), false),
+            (addon("kube-system"), false),
+            (addon("ml"), true),
         ] {
             let pod: Option<Pod> = summary(with(pending("p"), change.clone()));
             assert_eq!(pod.is_some(), expected, "{change}");

@@ -155,6 +155,29 @@ pub(super) struct PodStatus {
     pub(super) phase: String,
     pub(super) nominated_node_name: String,
     pub(super) conditions: Vec<Condition>,
+    pub(super) init_container_statuses: Vec<ContainerStatus>,
+    pub(super) container_statuses: Vec<ContainerStatus>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct ContainerStatus {
+    pub(super) name: String,
+    pub(super) image: String,
+    pub(super) state: ContainerState,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct ContainerState {
+    pub(super) waiting: Reason,
+    pub(super) terminated: Reason,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Reason {
+    pub(super) reason: String,
 }
 
 #[derive(Debug, Default, Deserialize)]

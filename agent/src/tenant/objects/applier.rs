@@ -4,6 +4,7 @@
 //! only if an event shows another resource version than the one that the last apply returned.
 
 use super::inventory::{self, Inventory, Removal, limit_range_id};
+use crate::tenant::settings::ADDON_NAMESPACES;
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll};
 use hanse_api::tenants::config::objects::{
@@ -12,7 +13,7 @@ use hanse_api::tenants::config::objects::{
 use hanse_k8s::{ApiClient, ApiError, Change, Object, Resource, Selection, optional};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -244,10 +245,16 @@ impl Applier {
         let mut first_error = too_many.then(|| format!("only {MAX_NAMESPACES} namespaces can get the LimitRange"));
         for namespace in namespaces.iter().take(MAX_NAMESPACES) {
             if namespace.deletion_timestamp.is_none() {
-                let manifest = Manifest {
+                let mut manifest = Manifest {
                     id: limit_range_id(&namespace.name),
                     body: limit_range.body.clone(),
                 };
+                // A minimum would reject the pods of add-ons, which request nothing.
+                if ADDON_NAMESPACES.contains(&namespace.name.as_str())
+                    && let Some(Value::Object(limits)) = manifest.body.pointer_mut("/spec/limits/0")
+                {
+                    limits.remove("min");
+                }
                 let error = self.apply(&manifest).await.err();
                 first_error = first_error.or(error);
             }

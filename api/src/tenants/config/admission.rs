@@ -1,8 +1,7 @@
 //! The errors and warnings with which the API answers a change of a tenant cluster's definition.
 
-use super::control_plane::SERVICE_CIDR;
 use super::helm::{self, CHART_VERSION};
-use super::{TenantConfig, reader, unsupported};
+use super::{TenantConfig, network, reader, unsupported};
 use crate::status::Cause;
 use crate::tenants::VirtualClusterInstance;
 use crate::tenants::virtual_cluster_instance::{definition, template_name};
@@ -31,10 +30,15 @@ pub fn validate(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstan
     let mut errors = config.errors.clone();
     if let Some(old) = old {
         let before = TenantConfig::of(old);
-        // An invalid definition has the default range, which its author did not ask for.
-        let is_readable = |error: &Cause| error.field != "helmRelease.values" && !error.field.contains(SERVICE_CIDR);
-        if errors.iter().all(is_readable) && before.service_cidr() != config.service_cidr() {
-            errors.extend(check_service_cidr(old, &config));
+        // An invalid definition has the default network, which its author did not ask for.
+        let is_readable = |error: &Cause| error.field != "helmRelease.values" && !error.field.contains("[networking.");
+        if errors.iter().all(is_readable) {
+            let known = check_network(old, &before);
+            errors.extend(
+                check_network(old, &config)
+                    .into_iter()
+                    .filter(|error| !known.contains(error)),
+            );
         }
         errors.retain(|error| !before.errors.contains(error));
     }
@@ -44,16 +48,19 @@ pub fn validate(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstan
     errors
 }
 
-/// Returns an error, relative to the definition, if `config` would change the Service range that `vci` runs with.
-pub fn check_service_cidr(vci: &VirtualClusterInstance, config: &TenantConfig) -> Option<Cause> {
-    let (current, requested) = (vci.status.service_cidr.as_str(), config.service_cidr());
-    (!current.is_empty() && current != requested).then(|| {
+/// Returns an error, relative to the definition, for each address range or domain in use that `config` would change.
+pub fn check_network(vci: &VirtualClusterInstance, config: &TenantConfig) -> Vec<Cause> {
+    let error = |[path, current, requested]: [&str; 3]| {
         let message = format!(
-            "Invalid value: {requested:?}: field is immutable, because Services have addresses in {current}; keep that \
-             range, or create a new tenant cluster"
+            "Invalid value: {requested:?}: field is immutable, because the tenant cluster uses {current}; keep that \
+             value, or create a new tenant cluster"
         );
-        Cause::invalid(reader::field(SERVICE_CIDR), message)
-    })
+        Cause::invalid(reader::field(path), message)
+    };
+    network::changes(&vci.status, &config.control_plane)
+        .into_iter()
+        .map(error)
+        .collect()
 }
 
 /// Returns a warning for each field without effect that `new` has and `old` does not have, and for a change of the

@@ -9,7 +9,7 @@ mod tests;
 use super::admission::definition_path;
 use super::helm_policy::privileged;
 use super::reader::{Reader, field, printable};
-use super::{MAX_FINDINGS, TenantConfig, arguments, control_plane, unsupported};
+use super::{MAX_FINDINGS, TenantConfig, arguments, control_plane, network, unsupported};
 use crate::fleet::intent::{ChartRef, HelmConfig};
 use crate::kinds::ANNOTATION_CHART_VERSION;
 use crate::name::check_label;
@@ -30,10 +30,9 @@ const CHART_NAME: &str = "helmRelease.chart.name";
 const CHART_REPO: &str = "helmRelease.chart.repo";
 pub(super) const CHART_VERSION: &str = "helmRelease.chart.version";
 /// Sections that never reach the chart, because Hanse implements them or the open-source vCluster cannot.
-const WITHHELD: [&str; 9] = [
+const WITHHELD: [&str; 8] = [
     "deletion",
     "external",
-    "networking.podCIDR",
     "policies.limitRange",
     "policies.resourceQuota",
     "privateNodes",
@@ -72,7 +71,8 @@ impl HelmSettings {
             (config.private_nodes.is_some(), "privateNodes"),
             (!settings.audit_level.is_empty(), control_plane::AUDIT_LEVEL),
             (settings.public_issuer == Some(true), control_plane::PUBLIC_ISSUER),
-            (!settings.service_cidr.is_empty(), control_plane::SERVICE_CIDR),
+            (!settings.service_cidr.is_empty(), network::SERVICE_CIDR),
+            (!settings.pod_cidr.is_empty(), network::POD_CIDR),
             (
                 !settings.scheduler_args.is_empty() && !has_scheduler,
                 arguments::SCHEDULER.path,

@@ -1,10 +1,10 @@
-//! The `privateNodes` section, and the settings of the add-ons that real nodes need.
+//! The `privateNodes` section.
 
 use super::reader::{Reader, printable};
 use super::unsupported::report_remaining;
 use crate::duration::parse_duration;
 use crate::nodes::findings::{Findings, MAX_ENTRIES};
-use crate::nodes::pool::{Addons, Budget, ConsolidationPolicy, Disruption, MAX_NODES, MAX_POOLS, Pool, PrivateNodes};
+use crate::nodes::pool::{Budget, ConsolidationPolicy, Disruption, MAX_NODES, MAX_POOLS, Pool, PrivateNodes};
 use crate::nodes::scheduling::{Operator, Requirement, Taint, TaintEffect};
 use crate::tenants::sleep::last_occurrence;
 use crate::time::Timestamp;
@@ -49,8 +49,10 @@ pub(super) fn read(values: &mut Reader) -> Option<PrivateNodes> {
         );
         pools.retain(|pool| pool.quantity.is_none());
     }
-    let addons = addons(values);
-    Some(PrivateNodes { pools, addons })
+    Some(PrivateNodes {
+        pools,
+        ..PrivateNodes::default()
+    })
 }
 
 /// Reads a list of mappings, each with a reader of its own.
@@ -263,36 +265,6 @@ fn budget(item: &mut Reader) -> Option<Budget> {
     })
 }
 
-fn addons(values: &mut Reader) -> Addons {
-    let has_cni = is_enabled(values, "deploy.cni.flannel");
-    Addons {
-        kube_proxy_image: is_enabled(values, "deploy.kubeProxy").then(|| image(values, "deploy.kubeProxy.image")),
-        cni_image: has_cni.then(|| image(values, "deploy.cni.flannel.image")),
-        cni_plugin_image: has_cni.then(|| image(values, "deploy.cni.flannel.initImage")),
-        dns_image: is_enabled(values, "controlPlane.coredns")
-            .then(|| image(values, "controlPlane.coredns.deployment.image")),
-    }
-}
-
-/// Returns true unless the add-on is disabled. Its other settings then ask for nothing.
-fn is_enabled(values: &mut Reader, section: &str) -> bool {
-    let is_enabled = values.boolean(&format!("{section}.enabled")).unwrap_or(true);
-    if !is_enabled {
-        values.take(section);
-    }
-    is_enabled
-}
-
-/// Reads the reference of an image. It is empty for the default.
-fn image(values: &mut Reader, path: &str) -> String {
-    let text = values.string(path).unwrap_or_default();
-    if text.chars().all(|c| c.is_ascii_alphanumeric() || "._-/:@".contains(c)) {
-        return text;
-    }
-    let reason = "must be an image, such as registry.example.com/name:tag";
-    values.reject(path, reason).unwrap_or_default()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -353,7 +325,12 @@ deploy:
                     },
                 },
             ],
-            "addons": { "cniImage": "mirror.example/flannel:v1", "cniPluginImage": "", "dnsImage": "" },
+            "addons": {
+                "enabled": [
+                    "controlPlane.coredns", "deploy.cni.flannel", "deploy.localPathProvisioner", "deploy.networkPolicy",
+                ],
+                "images": { "deploy.cni.flannel.image": "mirror.example/flannel:v1" },
+            },
         });
         assert_eq!(json!(config.private_nodes), expected);
     }

@@ -76,6 +76,9 @@ fn invalid_setting_is_named_and_has_its_default() {
         ("networking.serviceCIDR", json!("192.160.0.0/12")),
         ("networking.serviceCIDR", json!("10.1.0.0/99")),
         ("networking.serviceCIDR", json!("fd00::/108")),
+        ("networking.podCIDR", json!("10.0.0.0/8")),
+        ("networking.podCIDR", json!("10.1.0.0/24")),
+        ("networking.advanced.clusterDomain", json!("a {")),
         ("policies.podSecurityStandard", json!("strict")),
         ("policies.limitRange.enabled", json!("maybe")),
         ("policies.limitRange.default.gpu", json!(1)),
@@ -338,6 +341,17 @@ fn service_range_cannot_change_once_it_is_in_use() {
         assert_eq!(config.control_plane_of(&new).service_cidr, "10.128.0.0/20");
         assert_eq!(config.unsupported_fields(&new), [errors[0].field.as_str()]);
     }
+}
+
+#[test]
+fn pod_range_and_domain_cannot_change_once_they_are_in_use() {
+    let mut old = tenant(json!({}));
+    (old.status.pod_cidr, old.status.cluster_domain) = ("10.244.0.0/16".into(), "cluster.local".into());
+    let values = "networking: {podCIDR: 10.32.0.0/12, advanced: {clusterDomain: shop.internal}}";
+    let new = tenant(json!({ "helmRelease": { "values": values } }));
+    assert_eq!(admission::validate(None, &new), []);
+    assert_eq!(admission::validate(Some(&old), &new).len(), 2);
+    assert!(TenantConfig::of(&new).control_plane_of(&old).is_default());
 }
 
 #[test]

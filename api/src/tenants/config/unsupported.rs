@@ -23,14 +23,12 @@ const DEFINITION_FACTS: [(&str, &str); 3] = [
     ("helmRelease.chart.repo", "https://charts.loft.sh"),
 ];
 /// Settings, each with the value that describes what Hanse does anyway. Any other value is unsupported, even `false`.
-const VALUES_FACTS: [(&str, &str); 7] = [
+const VALUES_FACTS: [(&str, &str); 5] = [
     ("controlPlane.distro.k8s.apiServer.enabled", "true"),
     ("controlPlane.distro.k8s.controllerManager.enabled", "true"),
     ("controlPlane.distro.k8s.image.registry", "ghcr.io"),
     ("controlPlane.distro.k8s.image.repository", "loft-sh/kubernetes"),
     ("controlPlane.distro.k8s.scheduler.enabled", "true"),
-    ("networking.advanced.clusterDomain", "cluster.local"),
-    ("networking.podCIDR", "10.244.0.0/16"),
 ];
 /// Settings that ask for nothing. vCluster uses the `k8s` distribution even if it is not enabled, and the `vcluster`
 /// CLI adds identifiers for telemetry, which Hanse never sends.
@@ -81,6 +79,7 @@ pub(super) fn in_definition(definition: &Definition) -> Vec<String> {
 /// Returns the unsupported settings, once all sections have read theirs.
 pub(super) fn in_values(values: &mut Reader) -> Vec<String> {
     values.take(NETWORK_POLICY);
+    values.take(super::network::CLUSTER_DOMAIN);
     for path in WITHOUT_REQUEST {
         values.take(path);
     }

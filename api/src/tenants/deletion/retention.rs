@@ -84,6 +84,8 @@ pub fn record(
         helm: status.helm.clone(),
         encryption: status.encryption.clone(),
         service_cidr: status.service_cidr.clone(),
+        pod_cidr: status.pod_cidr.clone(),
+        cluster_domain: status.cluster_domain.clone(),
         virtual_cluster: status.virtual_cluster.clone(),
         applied_template: status.applied_template.clone(),
         ..VciStatus::default()

@@ -11,6 +11,7 @@ use super::agent_sync::{list_local, server_list};
 use super::tunnel_handlers::TunnelHandlers;
 use async_trait::async_trait;
 use budget::Budget;
+use hanse_api::fleet::intent::ControlPlaneConfig;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_CREDENTIALS, REVOKED_KEYS, SERVERS};
 use hanse_api::nodes::NodeClaim;
 use hanse_api::nodes::join::{NodeBootstrap, cluster_dns};
@@ -42,8 +43,8 @@ const MAX_ADDRESS_BYTES: usize = 260;
 trait Tenants: Send + Sync {
     /// Returns the host cluster and host epoch of `tenant`.
     fn host(&self, tenant: &str) -> Option<(String, u64)>;
-    /// Returns the sealed keys of `tenant`, and its range of Services.
-    fn settings(&self, tenant: &str) -> Option<(String, String)>;
+    /// Returns the sealed keys of `tenant`, and the settings of its control plane.
+    fn settings(&self, tenant: &str) -> Option<(String, ControlPlaneConfig)>;
 }
 
 impl Tenants for OnceLock<Regions> {
@@ -51,12 +52,12 @@ impl Tenants for OnceLock<Regions> {
         self.get()?.hosts().host(tenant)
     }
 
-    fn settings(&self, tenant: &str) -> Option<(String, String)> {
+    fn settings(&self, tenant: &str) -> Option<(String, ControlPlaneConfig)> {
         self.get()?.cache().read(|cache| {
             let object_ref = cache.tenant_ref(tenant)?;
             let (vci, store) = cache.placed(object_ref)?;
             let control_plane = cache.config(object_ref).control_plane_of(&vci.object);
-            Some((store.spec.sealed_pki.clone(), control_plane.service_cidr))
+            Some((store.spec.sealed_pki.clone(), control_plane))
         })
     }
 }
@@ -181,7 +182,7 @@ impl NodeRelay {
     async fn enrol_node(&self, token: &EnrolmentToken, csr_pem: &str) -> Result<EnrolledNode, CredentialError> {
         let (ca, sealer) = (&*self.ca, &self.sealer);
         let enrolment = credentials::enrol(&self.objects, ca, sealer, token, csr_pem, self.clock.wall()).await?;
-        let Some((sealed_pki, service_cidr)) = self.tenants.settings(&enrolment.tenant) else {
+        let Some((sealed_pki, control_plane)) = self.tenants.settings(&enrolment.tenant) else {
             return Err(CredentialError::NoTenant(enrolment.bootstrap.name));
         };
         let pki = tenant_pki::open(&self.sealer, &enrolment.tenant, &sealed_pki).map_err(|_| SealError::Open)?;
@@ -189,7 +190,8 @@ impl NodeRelay {
         let revoked = list_local(&self.objects, &REVOKED_KEYS).await?;
         let bootstrap = NodeBootstrap {
             ca_pem: pki.ca.cert.clone(),
-            cluster_dns: cluster_dns(&service_cidr).to_string(),
+            cluster_dns: cluster_dns(control_plane.service_cidr()).to_string(),
+            cluster_domain: control_plane.cluster_domain().to_owned(),
             servers: server_list(&servers, &revoked),
             ..enrolment.bootstrap
         };

@@ -37,8 +37,12 @@ impl Tenants for Placement {
         self.hosts.lock().unwrap().get(tenant).cloned()
     }
 
-    fn settings(&self, tenant: &str) -> Option<(String, String)> {
-        (tenant == "t1").then(|| (self.sealed_pki.clone(), "172.20.0.0/16".to_owned()))
+    fn settings(&self, tenant: &str) -> Option<(String, ControlPlaneConfig)> {
+        let config = ControlPlaneConfig {
+            service_cidr: "172.20.0.0/16".into(),
+            ..ControlPlaneConfig::default()
+        };
+        (tenant == "t1").then(|| (self.sealed_pki.clone(), config))
     }
 }
 

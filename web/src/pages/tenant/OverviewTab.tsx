@@ -102,6 +102,8 @@ function details(tenant: Tenant & Space): Fact[] {
     ['Simulated nodes', !usesHostNodes(tenant) && annotations['hanse.dev/simulated-nodes']],
     ['GPUs per node', !usesHostNodes(tenant) && annotations['hanse.dev/simulated-gpus-per-node']],
     ['Service range', tenant.status?.serviceCIDR],
+    ['Pod range', tenant.status?.podCIDR],
+    ['Cluster domain', tenant.status?.clusterDomain],
     ['Service account issuer', tenant.status?.serviceAccountIssuer],
     [
       'Labels',

@@ -16,7 +16,7 @@ use crate::tenant::api_tasks::ApiTasks;
 use crate::tenant::health::{Health, Origin};
 use crate::tenant::network::Network;
 use crate::tenant::render::RenderedTenant;
-use crate::tenant::{Host, audit, certificates, renewal, settings};
+use crate::tenant::{Host, audit, certificates, renewal};
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
 use hanse_api::Timestamp;
@@ -410,7 +410,7 @@ impl Worker {
         let (pki, address) = (intent.pki.clone().unwrap_or_default(), self.host.info.address);
         let (host, now) = (self.host.clone(), self.host.clock.wall());
         let running = Vec::from_iter(self.running.values().map(|running| running.record.clone()));
-        let service_ip = settings::kubernetes_service_ip(&intent.control_plane);
+        let config = intent.control_plane.clone();
         let conf = self.dir.clone().with_slot(self.slot()).conf();
         // Even a failed attempt may leave something to remove.
         self.observed.removed = false;
@@ -422,7 +422,7 @@ impl Worker {
             for (path, content) in &files {
                 files::write_if_changed(path, content.as_bytes())?;
             }
-            certificates::ensure(&tenant, &dir, &pki, address, service_ip, now)?;
+            certificates::ensure(&tenant, &dir, &pki, address, &config, now)?;
             renewal::renew(&tenant, &dir, &pki, host.certificate_lifetime, now).map(|renewed| (sandbox, renewed))
         });
         let (sandbox, renewed) = written.await.unwrap_or_else(|error| {

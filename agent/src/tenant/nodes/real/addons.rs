@@ -1,71 +1,263 @@
-//! Applies the manifests while the tenant has a claim with a machine. They stay when the last one is gone.
+//! Applies the manifests once the tenant has had a claim with a machine, and reports the health of the add-ons.
 
-use super::manifests::{self, ADDON_LABEL, Addon};
-use super::{Desired, RESYNC_INTERVAL, ranges, real_claims, wait_for_change};
-use crate::proxy::egress::ClusterRanges;
-use crate::tenant::nodes::session::{self, Session};
-use hanse_api::nodes::pool::Addons;
+use super::addon_health::{self, Installed, Observed, Settling, Workload};
+use super::manifests::{self, ADDONS, APP_LABEL, Addon, Cluster, Inputs};
+use super::{Desired, RESYNC_INTERVAL, ranges, real_claims};
+use crate::tenant::Host;
+use crate::tenant::nodes::session::{self, Session, ignore_race};
+use crate::tenant::nodes::summary::{ADDON_LABEL, Owner, hash};
+use crate::tenant::nodes::wire::Object;
+use hanse_api::nodes::addons::AddonHealth;
+use hanse_api::tenants::config::objects::Manifest;
 use hanse_api::tenants::kubernetes_version::Version;
-use hanse_k8s::{ApiClient, ApiError};
+use hanse_k8s::{ApiClient, ApiError, Selection};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::time::Duration;
+use tokio::sync::watch;
 
-/// Returns the settings of the add-ons, or `None` while no node needs them.
-fn needed(session: &Session) -> Option<Addons> {
-    let intent = session.intent.borrow().clone()?;
-    let has_machine = real_claims(&intent).next().is_some();
-    has_machine.then(|| intent.addons.clone())
-}
+/// Minimum pause between two looks at the tenant's pods.
+const PAUSE: Duration = Duration::from_millis(500);
+/// Pause after a change of the health, because the servers store each one.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Number of failed passes that are not reported. A new kind is served only after a moment.
+const QUIET_FAILURES: u32 = 4;
+const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 
 /// Maintains the add-ons until the future is dropped.
-pub(super) async fn run(session: &Session, desired: &Desired) {
-    let mut backoff = session::backoff();
+pub(super) async fn run(session: &Session, host: &Host, desired: &Desired) {
+    let installed = watch::Sender::new(Installed::default());
+    tokio::join!(
+        install(session, desired, &installed),
+        report(session, host, desired, &installed)
+    );
+}
+
+/// Returns a future that waits for `pause`, and then until the intent, a pod or a node has changed since this call.
+fn next_change(session: &Session, pause: Duration) -> impl Future<Output = ()> {
+    let (mut intent, mut pods, mut nodes) = (
+        session.intent.subscribe(),
+        session.pods.subscribe(),
+        session.nodes.subscribe(),
+    );
+    async move {
+        session.clock.sleep(pause).await;
+        tokio::select! {
+            _ = intent.changed() => {}
+            _ = pods.changed() => {}
+            _ = nodes.changed() => {}
+        }
+    }
+}
+
+/// Returns `None` while a part of the state is unknown.
+fn inputs(session: &Session, desired: &Desired) -> Option<Inputs> {
+    let intent = session.intent.borrow().clone()?;
+    let control_plane = desired.borrow().as_ref()?.control_plane.clone();
+    let (pods, nodes) = (session.pods.borrow(), session.nodes.borrow());
+    let is_ready = |name: &str| nodes.entries().get(name).is_some_and(|node| node.is_ready);
+    // Deployments use tainted nodes, such as those with GPUs, only if there is no other.
+    let mut tolerated = BTreeSet::new();
+    if !real_claims(&intent).any(|claim| claim.taints.is_empty() && !claim.is_cordoned() && is_ready(&claim.name)) {
+        tolerated.extend(
+            real_claims(&intent)
+                .flat_map(|claim| &claim.taints)
+                .map(|taint| taint.key.clone()),
+        );
+    }
+    let mut serving = pods
+        .entries()
+        .values()
+        .filter(|pod| pod.owner == Owner::Addon && pod.is_serving());
+    let inputs = Inputs {
+        addons: intent.addons.clone(),
+        control_plane,
+        has_machine: real_claims(&intent).next().is_some(),
+        tolerated,
+        serves_metrics: serving.any(|pod| pod.labels.has_pair(APP_LABEL, "metrics-server") && is_ready(&pod.node)),
+    };
+    (pods.is_synced && nodes.is_synced).then_some(inputs)
+}
+
+async fn install(session: &Session, desired: &Desired, installed: &watch::Sender<Installed>) {
+    let mut installer = Installer {
+        api: &session.api,
+        written: BTreeMap::new(),
+    };
+    let (mut backoff, mut applied, mut resync_at) = (session::backoff(), None, Duration::ZERO);
     loop {
-        let (addons, mut delay) = (needed(session), RESYNC_INTERVAL);
-        if let (Some(addons), Some(ranges)) = (&addons, ranges(desired)) {
-            match sync(&session.api, addons, ranges).await {
-                Ok(()) => backoff.reset(),
-                Err(error) => {
+        if resync_at <= session.clock.mono() {
+            installer.written.retain(|_, content| content.is_none());
+            (applied, resync_at) = (None, session.clock.mono() + RESYNC_INTERVAL);
+        }
+        let changed = next_change(session, PAUSE);
+        let (current, pause) = session.measure(|| inputs(session, desired));
+        if let Some(current) = current.filter(|current| applied.as_ref() != Some(current)) {
+            let outcome = installer.pass(&current).await.unwrap_or_else(|error| Installed {
+                failure: Some(format!("cannot install the add-ons: {error}")),
+                ..Installed::default()
+            });
+            if let Some(error) = &outcome.failure {
+                if backoff.attempts() >= QUIET_FAILURES {
                     tracing::warn!(tenant = session.tenant, %error, "failed to install the add-ons of real nodes");
-                    delay = backoff.next(&*session.rng);
+                    session::publish(installed, outcome);
+                }
+                applied = None;
+                session.clock.sleep(pause + PAUSE + backoff.next(&*session.rng)).await;
+                continue;
+            }
+            backoff.reset();
+            session::publish(installed, outcome);
+            applied = Some(current);
+        }
+        session.clock.sleep(pause).await;
+        tokio::select! {
+            () = changed => {}
+            () = session.clock.sleep(resync_at.saturating_sub(session.clock.mono())) => {}
+        }
+    }
+}
+
+struct Installer<'a> {
+    api: &'a ApiClient,
+    /// A hash of what was applied at each path, or `None` if the object was deleted.
+    written: BTreeMap<String, Option<u64>>,
+}
+
+impl Installer<'_> {
+    /// Writes the objects that have changed. One that is rejected does not hold up the others.
+    async fn pass(&mut self, inputs: &Inputs) -> Result<Installed, ApiError> {
+        let mut installed = Installed::default();
+        let earlier =
+            format!("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices?labelSelector={ADDON_LABEL}");
+        if !inputs.has_machine && self.api.list(&earlier, 1).await?.is_empty() {
+            return Ok(installed);
+        }
+        let cluster = read_cluster(self.api).await?;
+        for addon in &ADDONS {
+            let objects = addon.render(inputs, &cluster).unwrap_or_else(|error| {
+                installed.failure = Some(format!("{}: its manifest is invalid: {error}", addon.name));
+                Vec::new()
+            });
+            for object in &objects {
+                let is_wanted = addon.wants(object, inputs);
+                installed
+                    .workloads
+                    .extend(Workload::of(addon, object).filter(|_| is_wanted));
+                if let Err(error) = self.write(addon, object, is_wanted).await {
+                    let verb = if is_wanted { "apply" } else { "remove" };
+                    installed
+                        .failure
+                        .get_or_insert(format!("{}: cannot {verb} {}: {error}", addon.name, object.id));
                 }
             }
         }
-        wait_for_change(session, needed, &addons, delay).await;
+        Ok(installed)
     }
-}
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct ServerVersion {
-    git_version: String,
-}
-
-/// Applies every object, even after a failure, and returns the first error.
-async fn sync(api: &ApiClient, addons: &Addons, ranges: ClusterRanges) -> Result<(), ApiError> {
-    let server: ServerVersion = api.get("/version").await?;
-    let version = Version::parse(&server.git_version).ok_or(ApiError::Malformed)?;
-    // The add-ons are privileged, and `policies.podSecurityStandard` is the default of every namespace.
-    let labels = json!({ "metadata": { "labels": { "pod-security.kubernetes.io/enforce": "privileged" } } });
-    let mut result = api.merge("/api/v1/namespaces/kube-system", &labels).await;
-    for addon in manifests::all(addons, version, ranges) {
-        result = result.and(sync_addon(api, &addon).await);
-    }
-    result
-}
-
-async fn sync_addon(api: &ApiClient, addon: &Addon) -> Result<(), ApiError> {
-    let mut result = Ok(());
-    for object in &addon.objects {
-        let outcome = if addon.is_enabled {
-            api.apply(&object.path(), &object.body).await.map(drop)
-        } else {
-            // The selector spares an object of the same name that the tenant has installed in its place.
-            let path = format!("{}?labelSelector={ADDON_LABEL}%3D{}", object.collection, addon.name);
-            api.delete_with(&path, &json!({ "propagationPolicy": "Background" }))
+    async fn write(&mut self, addon: &Addon, object: &Manifest, is_wanted: bool) -> Result<(), ApiError> {
+        let (collection, name) = (manifests::collection(object), &object.id.name);
+        let (path, content) = (
+            format!("{collection}/{name}"),
+            is_wanted.then(|| hash(object.body.to_string())),
+        );
+        if self.written.get(&path) == Some(&content) {
+            return Ok(());
+        }
+        // A request that fails may still have had its effect.
+        self.written.remove(&path);
+        match (is_wanted, manifests::is_shared(object)) {
+            (true, false) => drop(self.api.apply(&path, &object.body).await?),
+            (true, true) => match self
+                .api
+                .merge(&path, &json!({ "metadata": object.body["metadata"] }))
                 .await
-        };
-        result = result.and(outcome);
+            {
+                Err(ApiError::Rejected { code: 404, .. }) => {
+                    ignore_race(self.api.create(&collection, &object.body).await)?
+                }
+                merged => merged?,
+            },
+            (false, false) => {
+                // The label spares an object of the same name that the tenant has installed in its place.
+                let query = format!(
+                    "fieldSelector=metadata.name%3D{name}&labelSelector={ADDON_LABEL}%3D{}",
+                    addon.name
+                );
+                let options = json!({ "propagationPolicy": "Background" });
+                self.api.delete_with(&format!("{collection}?{query}"), &options).await?;
+            }
+            (false, true) => {}
+        }
+        self.written.insert(path, content);
+        Ok(())
     }
-    result
+}
+
+async fn read_cluster(api: &ApiClient) -> Result<Cluster, ApiError> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct ServerVersion {
+        git_version: String,
+    }
+    let server: ServerVersion = api.get("/version").await?;
+    let mut has_default_class = false;
+    let visit = |Object { metadata, .. }: Object<IgnoredAny, IgnoredAny>| {
+        let is_default = metadata
+            .annotations
+            .get(DEFAULT_CLASS)
+            .is_some_and(|value| value == "true");
+        has_default_class |= is_default && !metadata.labels.contains_key(ADDON_LABEL);
+        ControlFlow::Continue(())
+    };
+    api.for_each(&Selection::at("/apis/storage.k8s.io/v1/storageclasses"), visit)
+        .await?;
+    Ok(Cluster {
+        version: Version::parse(&server.git_version).ok_or(ApiError::Malformed)?,
+        has_default_class,
+    })
+}
+
+/// Passes the current health to `settling`, unless a part of the state is unknown. Returns true if it did.
+fn observe(session: &Session, desired: &Desired, installed: &Installed, settling: &mut Settling) -> bool {
+    let (Some(intent), Some(ranges)) = (session.intent.borrow().clone(), ranges(desired)) else {
+        return false;
+    };
+    let (pods, nodes) = (session.pods.borrow(), session.nodes.borrow());
+    let is_known = pods.is_synced && nodes.is_synced;
+    if is_known {
+        let observed = Observed {
+            intent: &intent,
+            ranges,
+            pods: &pods,
+            nodes: &nodes,
+        };
+        settling.update(addon_health::assess(installed, &observed), session.clock.mono());
+    }
+    is_known
+}
+
+async fn report(session: &Session, host: &Host, desired: &Desired, installed: &watch::Sender<Installed>) {
+    let (mut installed, mut settling) = (installed.subscribe(), Settling::default());
+    loop {
+        let changed = next_change(session, PAUSE);
+        let before: Option<AddonHealth> = settling.reported.clone();
+        let (is_known, mut pause) =
+            session.measure(|| observe(session, desired, &installed.borrow_and_update(), &mut settling));
+        if is_known {
+            host.status_cache.set_addons(&session.tenant, settling.reported.clone());
+        }
+        if before != settling.reported {
+            pause += REPORT_INTERVAL;
+        }
+        session.clock.sleep(pause).await;
+        tokio::select! {
+            () = changed => {}
+            _ = installed.changed() => {}
+            () = session.clock.sleep(REPORT_INTERVAL), if settling.depends_on_time() => {}
+        }
+    }
 }

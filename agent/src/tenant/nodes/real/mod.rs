@@ -2,11 +2,12 @@
 //!
 //! - `tokens`: the bootstrap token of each kubelet that has not registered.
 //! - `request`, `approval`: the kubelets' certificate signing requests.
-//! - `manifests`, `addons`: the endpoint of the `kubernetes` Service, kube-proxy, Flannel and CoreDNS.
+//! - `manifests`, `addons`, `addon_health`: the endpoint of the `kubernetes` Service, and the add-ons.
 //! - `heartbeats`: detection of nodes that have stopped.
 //!
 //! This module also tells the egress proxy where the nodes are.
 
+mod addon_health;
 mod addons;
 mod approval;
 mod heartbeats;
@@ -41,7 +42,7 @@ pub(super) async fn run(session: &Session, host: &Host, desired: &Desired) {
         Box::pin(reflector::run(session, &requests)),
         Box::pin(approval::run(session, &requests, desired, is_confined)),
         Box::pin(tokens::run(session)),
-        Box::pin(addons::run(session, desired)),
+        Box::pin(addons::run(session, host, desired)),
         Box::pin(heartbeats::run(session)),
         Box::pin(publish_nodes(session, host)),
     );

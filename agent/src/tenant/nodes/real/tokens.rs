@@ -1,6 +1,6 @@
 //! Bootstrap token Secrets, and the permission of their holders to request a certificate.
 
-use super::{RESYNC_INTERVAL, manifests, real_claims, wait_for_change};
+use super::{RESYNC_INTERVAL, real_claims, wait_for_change};
 use crate::tenant::nodes::session::{self, Session, ignore_race};
 use hanse_api::nodes::labels::CLAIM_UID;
 use hanse_k8s::{ApiClient, ApiError, Resource};
@@ -90,8 +90,15 @@ async fn sync(api: &ApiClient, tokens: &BTreeMap<String, Token>) -> Result<(), A
         }
     }
     if !tokens.is_empty() {
-        let binding = manifests::bootstrap_binding(GROUP);
-        result = result.and(api.apply(&binding.path(), &binding.body).await.map(drop));
+        // The group may create certificate signing requests, and nothing else.
+        let (rbac, name) = ("rbac.authorization.k8s.io", "hanse:kubelet-bootstrap");
+        let binding = json!({
+            "apiVersion": format!("{rbac}/v1"), "kind": "ClusterRoleBinding", "metadata": { "name": name },
+            "roleRef": { "apiGroup": rbac, "kind": "ClusterRole", "name": "system:node-bootstrapper" },
+            "subjects": [{ "apiGroup": rbac, "kind": "Group", "name": GROUP }],
+        });
+        let path = format!("/apis/{rbac}/v1/clusterrolebindings/{name}");
+        result = result.and(api.apply(&path, &binding).await.map(drop));
     }
     for (name, token) in tokens {
         if !present.contains_key(name) {

@@ -236,6 +236,8 @@ impl Call<'_> {
             clone.status.restore = Some(Box::new(restore.clone()));
             clone.status.runtime = Some(source.runtime.unwrap_or_default());
             clone.status.service_cidr.clone_from(&source.service_cidr);
+            clone.status.pod_cidr.clone_from(&source.pod_cidr);
+            clone.status.cluster_domain.clone_from(&source.cluster_domain);
         })?;
         Hooks::admit_change(context, kind, principal, None, &tenant).await?;
         let guards = Hooks::admit_create(context, kind, &tenant).await?;

@@ -57,7 +57,6 @@ spec:
             - {name: KUBERNETES_SERVICE_HOST, value: "${API_HOST}"}
             - {name: KUBERNETES_SERVICE_PORT, value: "${API_PORT}"}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-          resources: {requests: {cpu: 50m, memory: 50Mi}}
           startupProbe:
             exec: {command: [ls, /run/flannel/subnet.env, /etc/cni/net.d/10-flannel.conflist]}
             periodSeconds: 2

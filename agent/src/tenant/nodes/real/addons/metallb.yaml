@@ -186,7 +186,6 @@ spec:
           env:
             - {name: KUBERNETES_SERVICE_HOST, value: "${API_HOST}"}
             - {name: KUBERNETES_SERVICE_PORT, value: "${API_PORT}"}
-          resources: {requests: {cpu: "0", memory: "0"}}
           readinessProbe: {httpGet: {path: /metrics, port: 7472}, periodSeconds: 5, timeoutSeconds: 5}
           securityContext:
             allowPrivilegeEscalation: false
@@ -216,7 +215,6 @@ spec:
             - {name: METALLB_POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: METALLB_HOST, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
             - {name: METALLB_ML_BIND_ADDR, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
-          resources: {requests: {cpu: 25m, memory: 50Mi}}
           readinessProbe: {httpGet: {path: /metrics, port: 7472}, periodSeconds: 5, timeoutSeconds: 5}
           securityContext:
             allowPrivilegeEscalation: false

@@ -41,7 +41,6 @@ spec:
             - {name: KUBERNETES_SERVICE_HOST, value: "${API_HOST}"}
             - {name: KUBERNETES_SERVICE_PORT, value: "${API_PORT}"}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-          resources: {requests: {cpu: 25m, memory: 50Mi}}
           readinessProbe: {httpGet: {path: /healthz, port: 20244}, periodSeconds: 5, timeoutSeconds: 5}
           securityContext: {capabilities: {add: [NET_ADMIN, NET_RAW]}}
           volumeMounts: [{name: lock, mountPath: /run/xtables.lock}]
