@@ -1,6 +1,7 @@
 //! Real kubelets in local namespaces: one from a node pool through OpenTofu, and one that is joined by hand.
 
 mod application;
+mod csi;
 mod machine;
 
 use anyhow::{Context as _, Result, ensure};

@@ -134,7 +134,10 @@ fn run_suite(suite: Suite, options: &Options) -> Result<()> {
         }
         Suite::Snapshots => drop(tools::programs::seaweedfs()?),
         Suite::Soak => drop(tools::programs::informer()?),
-        Suite::Nodes => drop(tools::local_node::ensure()?),
+        Suite::Nodes => {
+            tools::programs::csi_mock()?;
+            tools::local_node::ensure()?;
+        }
         Suite::Checkers => {
             tests.env("HANSE_BIN", build::hanse_with_planted_bugs()?);
         }

@@ -120,6 +120,11 @@ fn flanneld(version: &str) -> Result<PathBuf> {
     })
 }
 
+/// Installs the mock CSI driver for the tests of real nodes.
+pub(crate) fn csi_mock() -> Result<PathBuf> {
+    conformance_workload("csi-mock", "./csi-mock")
+}
+
 /// Installs a small program that runs a client-go informer and prints its events.
 pub(crate) fn informer() -> Result<PathBuf> {
     from_go("informer", &Versions::read()?.go.kubernetes, "kube", "./informer", "")
