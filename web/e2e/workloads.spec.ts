@@ -73,6 +73,8 @@ test('a pod has a log and a terminal, within the Content Security Policy', async
   })`);
   const response = await page.goto(`${DEMO}/workloads?namespace=default&q=cache`);
   expect(response?.headers()['content-security-policy']).toContain("default-src 'none'");
+  await expect(page.getByText('The nodes of this tenant cluster are simulated')).toBeVisible();
+  await expect(page.getByRole('img', { name: 'Simulated nodes' })).toBeVisible();
   await page.getByRole('button', { name: /^Actions for cache-/ }).click();
   await page.getByRole('menuitem', { name: 'Logs' }).click();
   await expect(page.getByRole('log')).toContainText('This pod is simulated');

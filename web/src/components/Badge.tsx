@@ -1,9 +1,9 @@
 import { Tooltip } from '@mantine/core';
-import { CircleCheck, CircleDashed, CircleX, Moon, Trash2, type LucideIcon } from 'lucide-react';
+import { CircleCheck, CircleDashed, CircleX, FlaskConical, Moon, Trash2, type LucideIcon } from 'lucide-react';
 import type { ReactNode } from 'react';
 import type { Tenant } from '@/api/resources';
 import { sentence } from '@/lib/format';
-import { tenantState, waitingFor, type TenantState } from '@/lib/tenant';
+import { isSimulated, tenantState, waitingFor, type TenantState } from '@/lib/tenant';
 import classes from './components.module.css';
 
 export type Tone = 'success' | 'warning' | 'danger' | 'info' | 'neutral';
@@ -40,6 +40,11 @@ export function TenantStatus({ tenant }: { tenant: Tenant }) {
   return (
     <Badge {...TENANT_STATE_STYLES[state]} hint={state === 'Running' ? undefined : waitingFor(tenant)}>
       {state}
+      {isSimulated(tenant) && (
+        <span role="img" title="Simulated nodes" style={{ display: 'flex' }}>
+          <FlaskConical size={12} aria-hidden />
+        </span>
+      )}
     </Badge>
   );
 }

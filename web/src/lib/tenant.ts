@@ -43,6 +43,11 @@ export function usesHostNodes(tenant: Tenant): boolean {
   return (runtimeOf(tenant) ?? 'process') !== 'process';
 }
 
+/** Returns true if some or all of the pods run on simulated nodes. */
+export function isSimulated({ status }: Tenant): boolean {
+  return status?.nodes === 'Simulated' || status?.nodes === 'PartlySimulated';
+}
+
 export function findCondition(tenant: Tenant, type: string) {
   return tenant.status?.conditions?.find((condition) => condition.type === type);
 }

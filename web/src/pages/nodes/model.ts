@@ -63,7 +63,10 @@ export function claimPhase({ metadata, status }: NodeClaim): string {
 
 /** Returns the node type of a claim, or what stands in for one. */
 export function claimType({ spec, status }: NodeClaim): string | undefined {
-  return spec?.providerRef ? (status?.allocation?.nodeType ?? spec.typeRef) : 'Own machine';
+  if (!spec?.providerRef) return 'Own machine';
+  const type = status?.allocation?.nodeType ?? spec.typeRef;
+  const isSimulated = status?.allocation?.properties?.['hanse.dev/simulated'];
+  return type && isSimulated && !type.startsWith('simulated.') ? `${type} (simulated)` : type;
 }
 
 /** Returns the permission that the server demands for a release, beyond that to delete claims. */

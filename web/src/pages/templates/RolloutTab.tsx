@@ -36,7 +36,7 @@ const TONES: Record<string, Tone> = { Verified: 'success', Updating: 'info', Fai
 const COLUMNS: Column<TenantProgress>[] = [
   { id: 'name', header: 'Name', width: 170, value: ({ tenant }) => tenant.metadata.name },
   { id: 'project', header: 'Project', width: 130, value: ({ tenant }) => projectOf(tenant) },
-  { id: 'status', header: 'Status', width: 120, cell: ({ tenant }) => <TenantStatus tenant={tenant} /> },
+  { id: 'status', header: 'Status', width: 134, cell: ({ tenant }) => <TenantStatus tenant={tenant} /> },
   {
     id: 'update',
     header: 'Update',

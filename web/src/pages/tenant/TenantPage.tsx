@@ -2,6 +2,7 @@ import { lazy } from 'react';
 import { useObject } from '@/api/live';
 import { TENANTS, type Tenant } from '@/api/resources';
 import { Badge, TenantStatus } from '@/components/Badge';
+import { NodesNotice } from '@/components/NodesNotice';
 import { ObjectPage, Page, PageTabs, type Fact, type Tab } from '@/components/Page';
 import { excerpt } from '@/lib/format';
 import { useRouteParams } from '@/lib/navigation';
@@ -41,6 +42,7 @@ export default function TenantPage() {
           facts={facts(tenant)}
         >
           {state.unwatched && <NotLive tenant={tenant} />}
+          <NodesNotice tenant={tenant} />
           <PageTabs base={tenantPath(tenant)} tabs={tabs(tenant)} />
         </Page>
       )}

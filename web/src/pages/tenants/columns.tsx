@@ -17,7 +17,7 @@ export function tenantColumns(clusters: Cluster[], isWide: boolean): Column<Tena
     {
       id: 'status',
       header: 'Status',
-      width: 118,
+      width: 134,
       facet: true,
       value: tenantState,
       cell: (tenant) => <TenantStatus tenant={tenant} />,

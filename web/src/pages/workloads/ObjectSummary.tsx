@@ -3,6 +3,7 @@ import { Box, CircleCheck, Info, TriangleAlert } from 'lucide-react';
 import { useList } from '@/api/live';
 import { Age } from '@/components/Age';
 import { Feed, FeedItem } from '@/components/Conditions';
+import { NodesNotice } from '@/components/NodesNotice';
 import { Card, Facts, type Fact } from '@/components/Page';
 import { EmptyState, ErrorState, Loading, Notice } from '@/components/states';
 import { plural } from '@/lib/format';
@@ -34,6 +35,7 @@ export function ObjectSummary({ subject }: { subject: Subject }) {
       {Boolean(at(object, 'metadata', 'deletionTimestamp')) && (
         <Notice tone="warning">This object is being deleted.</Notice>
       )}
+      {(kind === PODS || kind.id === 'nodes' || query) && <NodesNotice tenant={subject.tenant} />}
       <Facts facts={all.filter(([, value]) => value)} />
       {query && (
         <Card title="Pods" flush>
