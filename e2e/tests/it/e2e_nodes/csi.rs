@@ -25,7 +25,9 @@ fn volume_is_attached_expanded_and_detached_before_its_machine_is_released() -> 
     // The driver refuses to mount a volume that is not attached.
     journey.wait_for(TENANT, &format!("get pod db {READY}"), "True")?;
     let attachment = kubectl("get volumeattachments -o=name")?;
-    let log = journey.0.hanse("logs real --component kube-controller-manager --tail 2000")?;
+    let log = journey
+        .0
+        .hanse("logs real --component kube-controller-manager --tail 2000")?;
     ensure!(
         log.contains("mkdir /proc/flexvolume-is-disabled"),
         "FlexVolume is not off"
