@@ -13,6 +13,7 @@
 //! - [`seal`]: encryption of secrets.
 //! - [`process`], [`sandbox`]: child processes, and restrictions for those that handle customers' input.
 //! - [`http_client`], [`proxy`]: the HTTPS client for the CLI and for external services, and `HTTPS_PROXY`.
+//! - [`download`]: verified downloads of programs.
 //! - [`address`]: classification of network addresses, and allow-lists.
 //! - [`fs`], [`procfs`]: atomic file writes, and information about processes from `/proc`.
 //! - [`fault_injection`]: switches for the chaos tests, which release builds do not have.
@@ -26,6 +27,7 @@ pub mod clock;
 pub mod config;
 pub mod cork;
 pub mod cpu_shares;
+pub mod download;
 pub mod fault_injection;
 pub mod fs;
 pub mod http_client;

@@ -10,6 +10,7 @@
 //! - [`kinds`]: names of kinds and API groups.
 //! - [`audit`]: the hash chain of the audit log.
 
+mod artifact;
 pub mod audit;
 pub mod condition;
 pub mod json;
@@ -22,6 +23,7 @@ pub mod status;
 mod store;
 pub mod time;
 
+pub use artifact::Artifact;
 pub use condition::{Condition, ConditionStatus, Conditions};
 pub use key_pair::KeyPair;
 pub use object::ObjectMeta;

@@ -190,6 +190,12 @@ impl StreamingResponse {
         self.0.status()
     }
 
+    /// Returns the location that the response redirects to, if it is a redirect.
+    pub(crate) fn redirect(&self) -> Option<&str> {
+        let location = self.0.headers().get(http::header::LOCATION)?;
+        location.to_str().ok().filter(|_| self.status().is_redirection())
+    }
+
     /// Returns the next chunk of the body, or `None` at its end.
     ///
     /// # Errors
