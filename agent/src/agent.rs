@@ -444,6 +444,7 @@ impl Agent {
                     default_chart_version: chart_version.clone().unwrap_or_default(),
                     kubernetes_versions: available.clone(),
                     default_kubernetes_version: default.clone(),
+                    kubernetes_downloads: Vec::new(),
                     intent_epoch,
                     intent_revision,
                     observed_at: host.clock.wall(),

@@ -41,6 +41,6 @@ pub mod tenants;
 pub mod yaml;
 
 pub use hanse_meta::{
-    ApiResult, Cause, Condition, ConditionStatus, Conditions, ObjectMeta, Reason, Resource, Status, Timestamp, audit,
-    condition, json, name, status, time,
+    ApiResult, Artifact, Cause, Condition, ConditionStatus, Conditions, ObjectMeta, Reason, Resource, Status,
+    Timestamp, audit, condition, json, name, status, time,
 };

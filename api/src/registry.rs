@@ -287,6 +287,11 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     WEBHOOKS: user_written(services::webhook::Webhook) = served(HANSE_GROUP, "Webhook", "webhooks", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::Kept,
         shareable: false, sealed: true, secret: true });
+    /// The releases of Kubernetes that agents and nodes download.
+    KUBERNETES_VERSIONS: user_written(tenants::version_catalog::KubernetesVersion) =
+        served(HANSE_GROUP, "KubernetesVersion", "kubernetesversions", Traits {
+        audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
+        shareable: false, sealed: false, secret: false });
     /// The prices at which usage is recorded.
     PRICE_LISTS: user_written(services::price_list::PriceList) =
         served(HANSE_GROUP, "PriceList", "pricelists", Traits {

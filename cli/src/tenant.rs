@@ -10,6 +10,7 @@ use crate::wait::{Progress, Wait};
 use hanse_api::access::Project;
 use hanse_api::kinds::ANNOTATION_REGION;
 use hanse_api::name::{check_label, project_namespace};
+use hanse_api::tenants::version_catalog::VERSION_SUPPORTED;
 use hanse_api::tenants::{InstanceKind, Phase, VirtualClusterInstance};
 use hanse_api::{Condition, ConditionStatus, Conditions as _};
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -222,7 +223,7 @@ impl<'a> Instance<'a> {
         let (left, mut warnings) = (timeout.saturating_sub(step.elapsed()), Vec::new());
         let applied = self.wait_for(Wait::new(step, left, |_, _| String::new()), async |vci| {
             let conditions = &vci.status.conditions;
-            let unmet = ["SpecSupported", OBJECTS_SYNCED].map(|kind| conditions.unmet(kind));
+            let unmet = ["SpecSupported", VERSION_SUPPORTED, OBJECTS_SYNCED].map(|kind| conditions.unmet(kind));
             warnings = Vec::from_iter(unmet.iter().flatten().map(|c| format!("warning: {}", c.message)));
             warnings.extend(nodes_warning(vci));
             Ok(match conditions.find(OBJECTS_SYNCED).map(|c| c.status) {

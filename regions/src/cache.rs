@@ -14,12 +14,15 @@ use hanse_api::access::{ClusterAccess, ClusterRoleTemplate, Project};
 use hanse_api::fleet::{AgentKey, Cluster, PlacementPolicy, Region, RegionLease, RevokedKey, Server, TenantStore};
 use hanse_api::kinds::{
     AGENT_KEYS, ANNOTATION_REGION, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS,
-    INTENT_RECORDS, INTENTS, NODE_CLAIMS, NODE_PROVIDERS, OBSERVATIONS, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES,
-    REGIONS, REVOKED_KEYS, SERVERS, SPACE_INSTANCES, SPACE_TEMPLATES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
-    VIRTUAL_CLUSTER_TEMPLATES,
+    INTENT_RECORDS, INTENTS, KUBERNETES_VERSIONS, NODE_CLAIMS, NODE_PROVIDERS, OBSERVATIONS, PLACEMENT_POLICIES,
+    PROJECTS, REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS, SPACE_INSTANCES, SPACE_TEMPLATES, TENANT_STORES,
+    VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::{SharedConfig, TenantConfig};
+use hanse_api::tenants::kubernetes_version::Version;
+use hanse_api::tenants::version_catalog::KubernetesVersion;
+use hanse_api::tenants::virtual_cluster_instance::version_in_use;
 use hanse_controller::{Cache, CachedObject, Delta, Handlers, Index, KindCache, ObjectRef, Scope};
 
 use crate::agents::intent_records::IntentCache;
@@ -79,6 +82,8 @@ pub enum Change {
     Role(String),
     /// A placement policy.
     Policy(String),
+    /// The catalog of Kubernetes versions, or which of them are in use.
+    Versions,
     /// The observation of a cluster.
     Observation(String),
     /// The agent of a cluster connected to or disconnected from this server.
@@ -123,9 +128,12 @@ pub struct ManagementCache {
     /// Placement policies.
     pub policies: KindCache<PlacementPolicy>,
     pub(crate) node_kinds: NodeKinds,
+    /// The catalog of Kubernetes versions.
+    pub versions: KindCache<KubernetesVersion>,
     /// Parsed definitions of the tenant clusters, so that no plan has to parse YAML.
     configs: BTreeMap<ObjectRef, SharedConfig>,
     by_tenant: Index<String>,
+    by_version: Index<Version>,
     by_cluster: Index<String>,
     /// The part of `by_cluster` that is not fast asleep. A host may have many thousands of sleeping tenants.
     active_by_cluster: Index<String>,
@@ -145,7 +153,7 @@ impl ManagementCache {
         }
     }
 
-    fn apply_tenant(&mut self, delta: &Delta) -> [Change; 1] {
+    fn apply_tenant(&mut self, delta: &Delta) -> Vec<Change> {
         self.tenants.apply(delta);
         let (key, tenant) = (&delta.key, self.tenants.object(&delta.key));
         self.templates.index(key, tenant);
@@ -153,8 +161,20 @@ impl ManagementCache {
             Some(_) => self.configs.insert(key.clone(), delta.config()),
             None => self.configs.remove(key),
         };
+        let before = self.catalog_in_use();
+        self.by_version.set(key, tenant.and_then(version_in_use));
         self.index_activity(key);
-        [Change::Tenant(key.clone())]
+        let mut changes = vec![Change::Tenant(key.clone())];
+        changes.extend((before != self.catalog_in_use()).then_some(Change::Versions));
+        changes
+    }
+
+    /// Returns the versions of the catalog that any tenant cluster has, even a sleeping one.
+    pub fn catalog_in_use(&self) -> Vec<Version> {
+        let listed = self.versions.iter().filter_map(|(key, _)| Version::parse(&key.name));
+        listed
+            .filter(|version| !self.by_version.get(version).is_empty())
+            .collect()
     }
 
     fn apply_provider(&mut self, delta: &Delta) -> Vec<Change> {
@@ -399,6 +419,7 @@ impl Cache for ManagementCache {
             )
             .store(CLUSTER_ROLE_TEMPLATES, |c| &mut c.roles, |key| Change::Role(key.name))
             .store(CLUSTER_ACCESSES, |c| &mut c.accesses, |key| Change::Role(key.name))
+            .store(KUBERNETES_VERSIONS, |c| &mut c.versions, |_| Change::Versions)
             .store(PLACEMENT_POLICIES, |c| &mut c.policies, |key| Change::Policy(key.name))
             .store(
                 APPS,

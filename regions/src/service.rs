@@ -138,6 +138,7 @@ impl Regions {
         crate::tenants::sleep::export_metrics(registry, &self.cache);
         crate::agents::upgrades::export_metrics(registry, &self.cache);
         crate::tenants::upgrades::export_metrics(registry, &self.cache);
+        crate::tenants::versions::export_metrics(registry, &self.cache);
         let regions = self.clone();
         register_callback(registry, "regions", move || {
             let mut families = regions.cache.read(fleet_families);

@@ -59,7 +59,11 @@ impl DownloadError {
 
     /// Returns the reason for a condition.
     pub const fn reason(&self) -> &'static str {
-        if self.is_mismatch() { "ChecksumMismatch" } else { "DownloadFailed" }
+        if self.is_mismatch() {
+            "ChecksumMismatch"
+        } else {
+            "DownloadFailed"
+        }
     }
 
     /// Returns true if another attempt may succeed without an administrator's help.
@@ -137,7 +141,9 @@ fn find_checksum(text: &str, file: &str) -> Option<String> {
         let mut words = line.split_whitespace();
         let sum = words.next()?;
         let is_sum = sum.len() == 64 && sum.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let is_for_file = words.next().is_none_or(|name| file_name(name.trim_start_matches('*')) == file);
+        let is_for_file = words
+            .next()
+            .is_none_or(|name| file_name(name.trim_start_matches('*')) == file);
         (is_sum && is_for_file).then(|| sum.to_owned())
     })
 }
@@ -176,7 +182,13 @@ async fn save(
     progress: &(dyn Fn(u64) + Sync),
 ) -> Result<String, Problem> {
     let mut options = tokio::fs::OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(path).await?;
+    let mut file = options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path)
+        .await?;
     let (mut digest, mut size) = (Context::new(&SHA256), 0_u64);
     loop {
         let next = timeout(&**clock, STALL_TIMEOUT, response.chunk()).await;
@@ -210,11 +222,18 @@ mod tests {
         for (text, is_found) in [
             (sum.clone(), true),
             (format!("{sum} *dist/runc.amd64\r\n"), true),
-            (format!("Hash: SHA256\n\n{other}  runc.arm64\n{sum}  runc.amd64\n"), true),
+            (
+                format!("Hash: SHA256\n\n{other}  runc.arm64\n{sum}  runc.amd64\n"),
+                true,
+            ),
             (format!("{other}  runc.amd64.asc\n"), false),
             ("<html>".to_owned(), false),
         ] {
-            assert_eq!(find_checksum(&text, "runc.amd64"), is_found.then(|| sum.clone()), "{text}");
+            assert_eq!(
+                find_checksum(&text, "runc.amd64"),
+                is_found.then(|| sum.clone()),
+                "{text}"
+            );
         }
     }
 
@@ -234,7 +253,10 @@ mod tests {
                     "/loop" => "302 Found\r\nlocation: /loop\r\n\r\n",
                     _ => "404 Not Found\r\n\r\n",
                 };
-                stream.write_all(format!("HTTP/1.1 {response}").as_bytes()).await.unwrap();
+                stream
+                    .write_all(format!("HTTP/1.1 {response}").as_bytes())
+                    .await
+                    .unwrap();
             }
         });
         let (dir, clock, pin) = (tempfile::tempdir().unwrap(), SystemClock::shared(), sha256_hex(b"ok"));
@@ -253,10 +275,15 @@ mod tests {
             (artifact("file", ""), "only over HTTPS", false),
         ] {
             let error = download(&artifact, &target, &clock, |_| {}).await.unwrap_err();
-            assert!(error.to_string().contains(expected) && error.retryable() == retryable, "{error}");
+            assert!(
+                error.to_string().contains(expected) && error.retryable() == retryable,
+                "{error}"
+            );
             assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "{error}");
         }
-        download(&artifact("moved", &pin), &target, &clock, |_| {}).await.unwrap();
+        download(&artifact("moved", &pin), &target, &clock, |_| {})
+            .await
+            .unwrap();
         assert_eq!(std::fs::read(&target).unwrap(), b"ok");
     }
 }

@@ -324,6 +324,9 @@ pub struct BootstrapSection {
     /// SHA-256 of the key's secret, in lower-case hex.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin_key_sha256: Option<String>,
+    /// True if the catalog of Kubernetes versions is filled with the supported ones, once per installation.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub kubernetes_versions: bool,
     /// Connected cluster to register in this server's region.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<BootstrapCluster>,

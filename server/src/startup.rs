@@ -715,6 +715,7 @@ fn seed(config: &ServerConfig, cert_pem: &str) -> Seed {
             tunnel: own.map(|m| m.tunnel.clone()).unwrap_or_default(),
             key_sha256: key_sha256.unwrap_or_default(),
         },
+        kubernetes_versions: config.bootstrap.kubernetes_versions,
         admin: admin.map(|(id, hash)| AdminSeed {
             user: ADMIN_USER.to_owned(),
             key_id: id.clone(),

@@ -151,11 +151,13 @@ fn allowed_globally(principal: &Principal, verb: &str, target: &Target<'_>, role
         }
         Target::Resource {
             group: HANSE_GROUP,
-            resource: "placementpolicies",
+            resource: "placementpolicies" | "kubernetesversions",
             subresource: None,
             namespace: None,
             ..
-        } if matches!(verb, "get" | "list" | "watch") => Some("every user may read placement policies"),
+        } if matches!(verb, "get" | "list" | "watch") => {
+            Some("every user may read placement policies and Kubernetes versions")
+        }
         Target::Resource {
             group: LOFT_GROUP,
             resource: "apps",

@@ -6,7 +6,7 @@ use super::decision::Roles;
 use super::policy::PolicyRule;
 use super::principal::{GROUP_ADMINS, Principal};
 use super::target;
-use crate::kinds::{LOFT_GROUP, PLACEMENT_POLICIES};
+use crate::kinds::{KUBERNETES_VERSIONS, LOFT_GROUP, PLACEMENT_POLICIES};
 
 /// Returns the rules that apply to `principal` in `namespace` and to cluster-scoped resources. Per-object grants are
 /// not included. A scoped access key may allow less.
@@ -27,11 +27,10 @@ pub fn rules(principal: &Principal, namespace: &str, roles: &Roles) -> Vec<Polic
         .collect();
     let public = target::PUBLIC_RESOURCES.iter();
     rules.extend(public.map(|(group, resource)| PolicyRule::new(&["get", "list"], &[group], &[resource])));
-    let policies = [PLACEMENT_POLICIES.plural];
     rules.push(PolicyRule::new(
         &["get", "list", "watch"],
         &[PLACEMENT_POLICIES.group],
-        &policies,
+        &[PLACEMENT_POLICIES.plural, KUBERNETES_VERSIONS.plural],
     ));
     rules.push(PolicyRule::new(&["get", "list", "watch"], &[LOFT_GROUP], &["apps"]));
     let readable = ["users", "users/permissions", "users/accesskeys"];
@@ -107,6 +106,7 @@ mod tests {
                         "costreports",
                         "gpucapacities",
                         "placementpolicies",
+                        "kubernetesversions",
                         "apps",
                     ]
                     .contains(&resource)

@@ -5,6 +5,7 @@ use crate::kinds::ANNOTATION_REGION;
 use crate::meta::{Condition, Object, add_ignored_fields, is_default};
 use crate::name;
 use crate::status::Cause;
+use crate::tenants::version_catalog::Download;
 use crate::time::Timestamp;
 use hanse_meta::Conditions;
 use schemars::{JsonSchema, Schema};
@@ -88,6 +89,9 @@ pub struct ClusterStatus {
     /// Kubernetes version of new tenant clusters that request none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub default_kubernetes_version: String,
+    /// The offered Kubernetes versions that the agent has not downloaded.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kubernetes_downloads: Vec<Download>,
     /// Conditions that describe the current state.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]

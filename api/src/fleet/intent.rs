@@ -7,6 +7,7 @@ mod space;
 
 use crate::access::PolicyRule;
 use crate::tenants::encryption::EncryptionKeys;
+use crate::tenants::version_catalog::{CatalogEntry, Download};
 use crate::time::Timestamp;
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
@@ -45,6 +46,9 @@ pub struct Intent {
     /// Version that the agent is asked to upgrade itself to, if any.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub agent_version: String,
+    /// The Kubernetes versions that the agent can download.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub catalog: Vec<CatalogEntry>,
 }
 
 /// A reference to the `status.operation` of an `AppInstance`.
@@ -282,6 +286,9 @@ pub struct AgentReport {
     pub kubernetes_versions: Vec<String>,
     /// Kubernetes version of tenant clusters that request none.
     pub default_kubernetes_version: String,
+    /// The offered Kubernetes versions that the agent has not downloaded.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kubernetes_downloads: Vec<Download>,
     /// Epoch of the intent that the agent is applying.
     pub intent_epoch: i64,
     /// Revision of the intent that the agent is applying.

@@ -3,6 +3,7 @@
 use super::intent::{AppTask, SpaceIntent, TenantIntent, TenantRole};
 use crate::kinds::AGENT_KEYS;
 use crate::meta::{Object, ObjectMeta, is_zero};
+use crate::tenants::version_catalog::CatalogEntry;
 use crate::time::Timestamp;
 use hanse_meta::StoreLimits;
 use serde::{Deserialize, Serialize};
@@ -92,6 +93,9 @@ pub struct IntentSpec {
     /// Version that the agent is asked to upgrade itself to, if any.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent_version: String,
+    /// The Kubernetes versions that the agent can download.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub catalog: Vec<CatalogEntry>,
     /// In the store, the records that replace `tenants`, `spaces` and `roles`.
     #[serde(skip_serializing_if = "crate::meta::is_default")]
     pub records: IntentIndex,

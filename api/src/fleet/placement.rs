@@ -14,6 +14,7 @@ use crate::kinds::ANNOTATION_REGION;
 use crate::meta::ObjectMeta;
 use crate::tenants::VirtualClusterInstance;
 use crate::tenants::kubernetes_version::{self, Version};
+use crate::tenants::version_catalog::Download;
 use std::time::Duration;
 
 /// Reason of the `Relocated` condition if a failover or a drain leaves a vCluster where its volumes are.
@@ -139,6 +140,8 @@ pub struct HostFacts<'a> {
     pub revoked: bool,
     /// Kubernetes version that the tenant needs, from [`required_version`].
     pub version: Option<&'a str>,
+    /// Kubernetes version that the tenant has run with. No other patch can then replace `version`.
+    pub running: Option<Version>,
     /// Reason and remedy from [`runtime_problem`].
     pub runtime_problem: Option<(&'static str, &'static str)>,
     /// Result of [`lacks_nodes`].
@@ -174,6 +177,10 @@ pub struct Candidate {
     pub runs_tenants: bool,
     /// True if it has the requested Kubernetes version.
     pub has_version: bool,
+    /// True if it would replace the requested patch with another one.
+    pub replaces_patch: bool,
+    /// True if it has yet to download the version that the tenant has run with.
+    pub must_download: bool,
     /// Reason why its runtime cannot take the tenant, and the remedy.
     pub runtime_problem: Option<(&'static str, &'static str)>,
     /// True if the tenant expects nodes from its host, and would at best get simulated ones here.
@@ -190,10 +197,12 @@ impl Candidate {
         let meta = &cluster.metadata;
         let region = meta.annotations.get(ANNOTATION_REGION).cloned().unwrap_or_default();
         let preference = rules.preferred_regions.iter().position(|name| *name == region);
-        let has_version = |version: &str| {
-            let available = Version::parse_all(&cluster.status.kubernetes_versions);
-            !available.is_empty() && kubernetes_version::choose(version, None, &available).is_ok()
-        };
+        let available = Version::parse_all(&cluster.status.kubernetes_versions);
+        let downloads = &cluster.status.kubernetes_downloads;
+        let offered = facts.version.filter(|_| !available.is_empty());
+        let has_minor = offered.is_some_and(|version| kubernetes_version::resolve(version, None, &available).is_ok());
+        let is_exact = facts.version.is_none()
+            || offered.is_some_and(|version| kubernetes_version::choose(version, None, &available).is_ok());
         Self {
             cluster: meta.name.clone(),
             online: cluster.status.online,
@@ -204,7 +213,11 @@ impl Candidate {
             region_allowed: rules.allows_region(&region),
             preference: preference.unwrap_or(usize::MAX),
             runs_tenants: !cluster.status.kubernetes_versions.is_empty(),
-            has_version: facts.version.is_none_or(has_version),
+            has_version: is_exact || facts.running.is_none() && has_minor,
+            replaces_patch: !is_exact,
+            must_download: facts
+                .running
+                .is_some_and(|running| Download::find(downloads, running).is_some()),
             runtime_problem: facts.runtime_problem,
             lacks_nodes: facts.lacks_nodes,
             tenants: facts.tenants,
@@ -235,13 +248,13 @@ impl Candidate {
             (!self.online, "its agent is not connected", "start the agent"),
             (
                 !self.runs_tenants,
-                "its agent has reported no Kubernetes programs",
-                "add an agent on a machine that has them",
+                "its agent offers no Kubernetes version",
+                "create a KubernetesVersion, and run an agent on a machine",
             ),
             (
                 !self.has_version,
                 "it does not have the requested Kubernetes version",
-                "install that version there",
+                "offer it with a KubernetesVersion, or in the agent's configuration",
             ),
             (self.tenants >= self.capacity, "it is full", "raise its tenant limit"),
         ];
@@ -267,8 +280,8 @@ pub struct PlacementRequest {
     pub region: Option<String>,
 }
 
-/// Returns the eligible cluster with free capacity in the most preferred region. Ties are broken by the number of
-/// tenants, and then by name.
+/// Returns the eligible cluster with free capacity in the most preferred region. Ties are broken by the requested
+/// patch, the number of tenants, and the name. A cluster that would keep the tenant down for a download comes last.
 ///
 /// # Errors
 ///
@@ -277,7 +290,15 @@ pub fn choose<'a>(request: &PlacementRequest, candidates: &'a [Candidate]) -> Re
     matching(request, candidates)
         .into_iter()
         .filter(|c| c.problem().is_none())
-        .min_by(|a, b| (a.preference, a.tenants, &a.cluster).cmp(&(b.preference, b.tenants, &b.cluster)))
+        .min_by_key(|&c| {
+            (
+                c.must_download,
+                c.preference,
+                c.replaces_patch,
+                c.tenants,
+                c.cluster.as_str(),
+            )
+        })
         .ok_or_else(|| PlacementError(explain(request, candidates)))
 }
 
@@ -372,6 +393,8 @@ mod tests {
             preference: usize::MAX,
             runs_tenants: true,
             has_version: true,
+            replaces_patch: false,
+            must_download: false,
             runtime_problem: None,
             lacks_nodes: false,
             tenants,
@@ -497,6 +520,10 @@ mod tests {
     #[test]
     fn only_hosts_with_the_requested_version_are_chosen() {
         let mut all = [candidate("eu", 0), candidate("us", 9)];
+        all[0].replaces_patch = true;
+        assert_eq!(choose(&PlacementRequest::default(), &all).unwrap().cluster, "us");
+        (all[1].must_download, all[1].preference) = (true, 0);
+        assert_eq!(choose(&PlacementRequest::default(), &all).unwrap().cluster, "eu");
         all[0].has_version = false;
         assert_eq!(choose(&PlacementRequest::default(), &all).unwrap().cluster, "us");
         let reason = choose(&PlacementRequest::default(), &all[..1]).unwrap_err().0;
@@ -508,7 +535,7 @@ mod tests {
         let mut pod = candidate("eu", 0);
         pod.runs_tenants = false;
         let reason = choose(&PlacementRequest::default(), &[pod]).unwrap_err().0;
-        assert!(reason.contains("no Kubernetes programs"), "{reason}");
+        assert!(reason.contains("no Kubernetes version"), "{reason}");
     }
 
     #[test]

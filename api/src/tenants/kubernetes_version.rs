@@ -10,8 +10,10 @@ use crate::status::Cause;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Maximum number of Kubernetes versions that one connected cluster offers.
+/// Maximum number of Kubernetes versions that are installed locally or configured for one agent.
 pub const MAX_VERSIONS: usize = 16;
+/// Maximum number of Kubernetes versions that one connected cluster offers, including those of the catalog.
+pub const MAX_OFFERED_VERSIONS: usize = 64;
 /// Maximum number of characters of a malformed version that an error repeats.
 const MAX_QUOTED_CHARS: usize = 40;
 
@@ -28,6 +30,11 @@ impl Version {
     pub fn parse(text: &str) -> Option<Self> {
         let selector = Selector::parse(text.split(['-', '+']).next()?)?;
         selector.patch.map(|_| selector.oldest())
+    }
+
+    /// Returns true if the versions differ at most in their patch.
+    pub const fn has_minor_of(self, other: Self) -> bool {
+        self.major == other.major && self.minor == other.minor
     }
 
     /// Parses a list of versions. Returns the valid ones without duplicates, newest first.
@@ -113,6 +120,32 @@ pub fn choose(requested: &str, running: Option<Version>, available: &[Version]) 
     matching
         .max()
         .ok_or_else(|| reject("this Kubernetes version is not available".to_owned()))
+}
+
+/// Same as [`choose`], but a patch that is not offered resolves to the newest offered one of its minor version.
+///
+/// A tenant cluster that already runs that minor version keeps its patch, so that new offers do not upgrade it. The
+/// exception is one that is behind its request, which moves once a later patch than the requested one is offered.
+///
+/// # Errors
+///
+/// Returns the reason if the request is malformed, a downgrade, or skips a minor version, or if no patch is offered.
+pub fn resolve(requested: &str, running: Option<Version>, available: &[Version]) -> Result<Version, VersionError> {
+    choose(requested, running, available).or_else(|error| {
+        let wanted = Selector::parse(requested).and(Version::parse(requested));
+        let wanted = wanted.filter(|wanted| !available.contains(wanted)).ok_or(error)?;
+        let minor = format!("{}.{}", wanted.major, wanted.minor);
+        let kept = choose(&minor, running, available)?;
+        let newest = choose(&minor, None, available).ok();
+        Ok(newest
+            .filter(|newest| kept < wanted && wanted < *newest)
+            .unwrap_or(kept))
+    })
+}
+
+/// Returns the start of the warning that [`resolve`] has replaced `requested`.
+pub fn not_offered(requested: Version) -> String {
+    format!("Kubernetes {requested} is not offered")
 }
 
 const MALFORMED: &str = "must be a Kubernetes version such as 1.34 or 1.34.3";
@@ -223,6 +256,35 @@ mod tests {
                     assert!(reason.ends_with("1.35.0, 1.34.5, 1.34.3, 1.33.4)"), "{reason}");
                 }
                 (other, _) => panic!("{running} to {requested}: {other:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn patch_that_is_not_offered_resolves_to_an_offered_one() {
+        let available = ["1.35.0", "1.34.5", "1.34.3"].map(version);
+        for (running, requested, expected) in [
+            ("", "1.34.1", "1.34.5"),
+            ("", "v1.34.99", "1.34.5"),
+            ("", "1.34.3", "1.34.3"),
+            ("1.34.3", "1.34.1", "1.34.3"),
+            ("1.34.3", "1.34.4", "1.34.5"),
+            ("1.34.3", "1.34.99", "1.34.3"),
+            ("1.34.3", "1.35.7", "1.35.0"),
+            ("1.34.5", "1.34.3", ""),
+            ("1.35.0", "1.34.4", ""),
+            ("1.33.4", "1.35.7", ""),
+            ("", "1.30.1", ""),
+            ("", "1.34.1-rc.1", ""),
+        ] {
+            let resolved = resolve(requested, Version::parse(running), &available).ok();
+            assert_eq!(resolved, Version::parse(expected), "{running} to {requested}");
+            if resolved.is_some() {
+                assert_eq!(
+                    resolve(requested, resolved, &available).ok(),
+                    resolved,
+                    "{requested} again"
+                );
             }
         }
     }

@@ -21,6 +21,7 @@ pub mod sleep;
 pub mod sleep_status;
 pub mod space;
 pub mod template;
+pub mod version_catalog;
 pub mod virtual_cluster_instance;
 
 pub use definition::Definition;

@@ -3,6 +3,7 @@
 use super::InstanceKind;
 use super::definition::Definition;
 use super::deleted::{DeletionStatus, delete_after};
+use super::kubernetes_version::Version;
 pub use super::sleep_status::SleepStatus;
 use super::template::{AppliedTemplate, RenderInputs, TemplateRef};
 use crate::access::grantors::Grantors;
@@ -274,6 +275,12 @@ impl VciStatus {
     pub const fn is_asleep(&self) -> bool {
         self.sleep.sleeping_since.is_some()
     }
+}
+
+/// Returns the version whose programs a host needs to run `tenant` as it last ran. A vCluster has images instead.
+pub fn version_in_use(tenant: &VirtualClusterInstance) -> Option<Version> {
+    let has_programs = tenant.status.helm.is_none() && !tenant.spec.external;
+    Version::parse(&tenant.status.kubernetes_version).filter(|_| has_programs)
 }
 
 /// Returns the connected cluster that hosts a tenant cluster. Before placement it is the requested one, or empty.

@@ -115,6 +115,7 @@ impl Reconciler for AgentHealth {
             | Change::Intent(_)
             | Change::Lease(_)
             | Change::Role(_)
+            | Change::Versions
             | Change::Space { .. }
             | Change::SpaceTemplate(_)
             | Change::App(_)
@@ -295,6 +296,7 @@ fn plan_cluster(cache: &ManagementCache, cluster: &CachedObject<Cluster>, now: T
         status.runtime = reported.runtime;
         status.encrypts_secrets = reported.encrypts_secrets;
         status.default_chart_version.clone_from(&reported.default_chart_version);
+        status.kubernetes_downloads.clone_from(&reported.kubernetes_downloads);
         status.kubernetes_versions.clone_from(&reported.kubernetes_versions);
         status
             .default_kubernetes_version

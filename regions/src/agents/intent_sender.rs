@@ -170,6 +170,7 @@ impl IntentSender {
             spaces: sealed.intent.object.spec.spaces.clone(),
             roles: sealed.intent.object.spec.roles.clone(),
             cluster_roles: sealed.intent.object.spec.cluster_roles.clone(),
+            catalog: sealed.intent.object.spec.catalog.clone(),
             agent_version: sealed.intent.object.spec.agent_version.clone(),
         };
         let bytes = serde_json::to_vec(&intent).map_err(|source| StepError::Json {

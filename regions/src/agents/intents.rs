@@ -101,7 +101,7 @@ impl Reconciler for IntentCompiler {
                 .map(|store| store.object.spec.cluster.clone())
                 .into_iter()
                 .collect(),
-            Change::Region(_) | Change::Role(_) => return self.keys(cache),
+            Change::Region(_) | Change::Role(_) | Change::Versions => return self.keys(cache),
             Change::Lease(lease) if lease == self.scope.lease_name() => return self.keys(cache),
             Change::SpaceTemplate(_)
             | Change::Server(_)
@@ -368,6 +368,7 @@ fn compile(cache: &ManagementCache, cluster: &str, before: &IntentSpec) -> Inten
         tenants,
         cluster_roles,
         agent_version: upgrade.map(|upgrade| upgrade.version.clone()).unwrap_or_default(),
+        catalog: crate::tenants::versions::catalog(cache),
         records: Default::default(),
     }
 }

@@ -8,7 +8,8 @@ use hanse_api::Timestamp;
 use hanse_api::fleet::intent::{AgentReport, CONFIG_DIGEST_LENGTH, Runtime, SpaceReport, TenantReport};
 use hanse_api::meta::Object;
 use hanse_api::tenants::config::helm::parse_chart_version;
-use hanse_api::tenants::kubernetes_version::{MAX_VERSIONS, Version};
+use hanse_api::tenants::kubernetes_version::{MAX_OFFERED_VERSIONS, Version};
+use hanse_api::tenants::version_catalog::Download;
 use serde::{Deserialize, Serialize};
 
 /// Maximum stored length of one tenant's message, in bytes.
@@ -50,6 +51,9 @@ pub struct ObservationSpec {
     /// The default among those versions.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub default_kubernetes_version: String,
+    /// The offered Kubernetes versions that the agent has not downloaded.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kubernetes_downloads: Vec<Download>,
     /// Epoch of the intent that the agent is applying.
     pub intent_epoch: i64,
     /// Revision of the intent that the agent is applying.
@@ -73,8 +77,15 @@ impl ObservationSpec {
         let mut tenants: Vec<TenantReport> = report.tenants.iter().take(MAX_TENANTS).map(compact_tenant).collect();
         tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
         tenants.dedup_by(|a, b| a.tenant == b.tenant);
-        let versions = Version::parse_all(report.kubernetes_versions.iter().take(MAX_VERSIONS));
+        let versions = Version::parse_all(report.kubernetes_versions.iter().take(MAX_OFFERED_VERSIONS));
         let default = Version::parse(&report.default_kubernetes_version).filter(|default| versions.contains(default));
+        let downloads = versions.iter().filter_map(|version| {
+            Download::find(&report.kubernetes_downloads, *version).map(|download| Download {
+                version: version.to_string(),
+                state: download.state,
+                message: hanse_api::fleet::intent::printable_prefix(&download.message, MAX_MESSAGE_BYTES),
+            })
+        });
         let chart = Some(&report.default_chart_version).filter(|version| parse_chart_version(version).is_some());
         Self {
             version: truncate(&report.version, MAX_MESSAGE_BYTES),
@@ -85,6 +96,7 @@ impl ObservationSpec {
             default_chart_version: chart.cloned().unwrap_or_default(),
             kubernetes_versions: versions.iter().map(Version::to_string).collect(),
             default_kubernetes_version: default.map(|default| default.to_string()).unwrap_or_default(),
+            kubernetes_downloads: downloads.collect(),
             intent_epoch: report.intent_epoch,
             intent_revision: report.intent_revision,
             observed_at: report.observed_at,

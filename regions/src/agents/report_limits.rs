@@ -78,6 +78,8 @@ pub(crate) fn has_too_many_tenants(report: &[u8]) -> Result<bool, serde_json::Er
         spaces: Vec<IgnoredAny>,
         #[serde(default, rename = "kubernetesVersions")]
         versions: Vec<IgnoredAny>,
+        #[serde(default, rename = "kubernetesDownloads")]
+        downloads: Vec<IgnoredAny>,
         #[serde(default)]
         registrations: Vec<IgnoredAny>,
     }
@@ -85,7 +87,7 @@ pub(crate) fn has_too_many_tenants(report: &[u8]) -> Result<bool, serde_json::Er
         entries
             .tenants
             .len()
-            .max(entries.spaces.len())
+            .max(entries.spaces.len().max(entries.downloads.len()))
             .max(entries.versions.len().max(entries.registrations.len()))
             > MAX_REPORTED_TENANTS
     })
@@ -288,8 +290,8 @@ mod tests {
             ..AgentReport::default()
         };
         let spec = admit(report, &assignment(0)).unwrap();
-        assert_eq!(spec.kubernetes_versions.len(), 15);
-        assert_eq!(spec.kubernetes_versions[0], "1.14.0");
+        assert_eq!(spec.kubernetes_versions.len(), 63);
+        assert_eq!(spec.kubernetes_versions[0], "1.62.0");
         assert_eq!(spec.default_kubernetes_version, "");
     }
 

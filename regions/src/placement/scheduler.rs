@@ -109,6 +109,7 @@ impl Reconciler for Placement {
             | Change::Server(_)
             | Change::Lease(_)
             | Change::Role(_)
+            | Change::Versions
             | Change::Space { .. }
             | Change::SpaceTemplate(_)
             | Change::App(_)

@@ -5,6 +5,7 @@ use hanse_api::Timestamp;
 use hanse_api::access::Project;
 use hanse_api::fleet::TenantStoreSpec;
 use hanse_api::fleet::placement::{self, Candidate, HostFacts, PlacementError, Rules};
+use hanse_api::tenants::kubernetes_version::Version;
 use hanse_api::tenants::{Phase, VciStatus, VirtualClusterInstance};
 use hanse_controller::ObjectRef;
 
@@ -51,6 +52,7 @@ pub(crate) fn candidates(
                 draining: cache.is_draining(name),
                 revoked: cache.is_revoked(name),
                 version,
+                running: Version::parse(&tenant.status.kubernetes_version).filter(|_| is_placed),
                 runtime_problem: placement::runtime_problem(cluster, tenant, cache.config(key), project, rules),
                 lacks_nodes: placement::lacks_nodes(cluster, tenant, cache.config(key)),
                 tenants,

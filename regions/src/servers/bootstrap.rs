@@ -8,10 +8,11 @@ use hanse_api::fleet::{
     ClusterSpec, ClusterStatus, EnrolmentTokenSpec, RegionSpec, RegionStatus, ServerSpec, ServerStatus,
 };
 use hanse_api::kinds::{
-    ACCESS_KEYS, ANNOTATION_REGION, BOOTSTRAP_KEYS, CLUSTERS, DELETED_PROJECTS, ENROLMENT_TOKENS, KindName, PROJECTS,
-    REGIONS, SERVERS, USERS,
+    ACCESS_KEYS, ANNOTATION_REGION, BOOTSTRAP_KEYS, CLUSTERS, DELETED_PROJECTS, ENROLMENT_TOKENS, KUBERNETES_VERSIONS,
+    KindName, PROJECTS, REGIONS, SERVERS, USERS,
 };
 use hanse_api::meta::Object;
+use hanse_api::tenants::version_catalog::{INITIAL_VERSIONS, KubernetesVersionSpec};
 use hanse_controller::StepError;
 use hanse_runtime::clock::Clock;
 use hanse_runtime::pki::sha256_hex;
@@ -34,6 +35,8 @@ pub struct Seed {
     pub admin: Option<AdminSeed>,
     /// Connected clusters listed in the configuration.
     pub clusters: Vec<ClusterSeed>,
+    /// True if the catalog of Kubernetes versions starts with the supported ones.
+    pub kubernetes_versions: bool,
 }
 
 /// The initial administrator and its access key.
@@ -88,6 +91,9 @@ pub async fn bootstrap(objects: &Objects, clock: &dyn Clock, rng: &dyn Rng, seed
         })
         .await?;
     bootstrapper.ensure_default_project().await?;
+    if seed.kubernetes_versions {
+        bootstrapper.ensure_catalog().await?;
+    }
     if let Some(admin) = &seed.admin {
         bootstrapper.ensure_admin(admin).await?;
     }
@@ -128,6 +134,29 @@ impl Bootstrapper<'_> {
             }
         })
         .await?;
+        Ok(())
+    }
+
+    /// Fills the catalog of Kubernetes versions. A marker object prevents a restart from recreating a deleted version.
+    async fn ensure_catalog(&self) -> Result<(), StepError> {
+        let marker = KUBERNETES_VERSIONS.plural;
+        if self
+            .objects
+            .get(&ObjectKey::new(&BOOTSTRAP_KEYS, "", marker))
+            .await?
+            .is_some()
+        {
+            return Ok(());
+        }
+        for (name, end_of_life, default) in INITIAL_VERSIONS {
+            self.ensure::<KubernetesVersionSpec, ()>(KUBERNETES_VERSIONS, name, |entry, new| {
+                if new {
+                    (entry.spec.end_of_life, entry.spec.default) = (end_of_life.to_owned(), default);
+                }
+            })
+            .await?;
+        }
+        self.ensure::<(), ()>(BOOTSTRAP_KEYS, marker, |_, _| {}).await?;
         Ok(())
     }
 
@@ -251,6 +280,7 @@ mod tests {
                 key_id: "k1".into(),
                 secret_sha256: "aa".into(),
             }),
+            kubernetes_versions: true,
             clusters: vec![ClusterSeed {
                 name: "eu".into(),
                 region: "eu".into(),
@@ -325,8 +355,20 @@ mod tests {
         let mut project: Project = serde_json::from_slice(&stored.value).unwrap();
         project.spec.allowed_clusters = vec![AllowedCluster { name: "eu".into() }];
         let put = Op::put(key, &project, Some(stored.revision)).unwrap();
-        objects.commit(vec![put]).await.unwrap();
+        let key = ObjectKey::new(&KUBERNETES_VERSIONS, "", INITIAL_VERSIONS[0].0);
+        let expected = objects.get(&key).await.unwrap().unwrap().revision;
+        objects
+            .commit(vec![
+                put,
+                Op::Delete {
+                    key: key.clone(),
+                    expected,
+                },
+            ])
+            .await
+            .unwrap();
         bootstrap(&objects, &clock, &rng, &seed()).await.unwrap();
+        assert_eq!(objects.get(&key).await.unwrap(), None);
         let project: Project = read(&objects, PROJECTS, DEFAULT_PROJECT).await;
         assert!(!project.spec.allows_cluster("us"));
     }

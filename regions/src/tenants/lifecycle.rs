@@ -95,7 +95,7 @@ impl Reconciler for TenantLifecycle {
                 .hosted_by(cluster)
                 .map(|(object_ref, _)| object_ref.clone())
                 .collect(),
-            Change::Region(_) => return self.keys(cache),
+            Change::Region(_) | Change::Versions => return self.keys(cache),
             Change::Template { .. } | Change::Policy(_) => Vec::new(),
             Change::Project(_)
             | Change::Server(_)
@@ -344,6 +344,7 @@ fn compute_status(
         None => tenant.status.conditions.unset(upgrades::CONFIGURATION_APPLIED),
     }
     tenant.status.nodes = Some(cache.node_kinds.of(object_ref, tenant, cache.config(object_ref)));
+    observed.extend(super::versions::observe(cache, object_ref, tenant, &store.object, now));
     tenant.status.online = observed.is_true(ONLINE);
     let failed = has_no_data || !host.exists || host.online && report.is_some_and(|r| r.state == TenantState::Failed);
     tenant.status.conditions.unset(RECONCILED);

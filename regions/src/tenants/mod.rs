@@ -34,6 +34,7 @@ pub mod template_cache;
 pub mod template_conditions;
 pub mod templates;
 pub mod upgrades;
+pub(crate) mod versions;
 
 pub use auto_deletion::AutoDeletion;
 pub use encryption::Encryption;

@@ -5,6 +5,7 @@ use hanse_api::fleet::intent::{ApplyResult, TenantReport};
 use hanse_api::nodes::addons::{ADDONS_READY, AddonHealth, AddonState};
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::config::admission::definition_path;
+use hanse_api::tenants::version_catalog::VERSION_SUPPORTED;
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
 use hanse_api::{Condition, Conditions};
 
@@ -127,7 +128,13 @@ pub(crate) fn objects_pruned(result: Option<&ApplyResult>) -> Option<Condition> 
 pub(crate) fn events(before: &VciStatus, now: &VciStatus) -> Vec<Notice> {
     let mut events = Vec::new();
     // The `vcluster` CLI always sets unsupported fields, so those are no cause for a warning.
-    for kind in [SPEC_SUPPORTED, OBJECTS_SYNCED, OBJECTS_PRUNED, ADDONS_READY] {
+    for kind in [
+        SPEC_SUPPORTED,
+        VERSION_SUPPORTED,
+        OBJECTS_SYNCED,
+        OBJECTS_PRUNED,
+        ADDONS_READY,
+    ] {
         let was_false = before.conditions.find(kind).is_some_and(Condition::is_false);
         let failed = now.conditions.find(kind).filter(|c| c.is_false());
         let new = failed.filter(|_| !was_false);

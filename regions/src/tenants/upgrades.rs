@@ -10,6 +10,7 @@ use hanse_api::event::Notice;
 use hanse_api::fleet::intent::{PreviousConfig, TenantIntent, TenantReport, TenantState, UpgradeStage};
 use hanse_api::fleet::{ClusterStatus, TenantStore};
 use hanse_api::tenants::kubernetes_version::{self as rules, Selector, Version};
+use hanse_api::tenants::version_catalog::{Download, DownloadState};
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance, issuer};
 use hanse_api::{Condition, Conditions};
 use hanse_controller::{ObjectRef, SharedCache};
@@ -21,7 +22,7 @@ use crate::cache::ManagementCache;
 pub const CONFIGURATION_APPLIED: &str = "ConfigurationApplied";
 /// Reason of that condition while the agent replaces the control plane.
 pub const UPGRADING: &str = "Upgrading";
-/// Reason of that condition until a sleeping or starting control plane can be upgraded.
+/// Reason of that condition until a sleeping or starting control plane can be upgraded, and during a download.
 pub const PENDING: &str = "Pending";
 /// Reason of that condition once the configuration is in effect.
 pub const APPLIED: &str = "Applied";
@@ -54,7 +55,7 @@ pub(crate) fn desired_version(
         };
     };
     let available = Version::parse_all(&host.kubernetes_versions);
-    let (version, error) = match rules::choose(requested, running, &available) {
+    let (version, error) = match rules::resolve(requested, running, &available) {
         Ok(chosen) if available.is_empty() && Some(chosen) != running => (requested.to_owned(), None),
         Ok(chosen) => (chosen.to_string(), None),
         Err(reason) => {
@@ -140,12 +141,25 @@ pub(crate) fn observe(
         status.control_plane.clone_from(&desired.control_plane);
     }
     set_target_version(status, desired.kubernetes_version);
-    let Some(error) = error else { return condition };
+    let Some(error) = error else {
+        return awaited_download(cache, status, store).or(condition);
+    };
     let message = format!(
         "the requested Kubernetes version is not used: {error}; request another one in the template, in vcluster.yaml \
          or with `hanse upgrade`"
     );
     Some(Condition::no(CONFIGURATION_APPLIED, "InvalidVersion", message))
+}
+
+/// Returns the condition of an upgrade that cannot begin before the host has downloaded its target.
+fn awaited_download(cache: &ManagementCache, status: &VciStatus, store: &TenantStore) -> Option<Condition> {
+    let host = &cache.clusters.get_by_name(&store.spec.cluster)?.object.status;
+    let download = Download::find(
+        &host.kubernetes_downloads,
+        Version::parse(&status.target_kubernetes_version)?,
+    )?;
+    let is_awaited = download.state != DownloadState::NotNeeded && !status.is_asleep();
+    is_awaited.then(|| Condition::no(CONFIGURATION_APPLIED, PENDING, &download.message))
 }
 
 /// Records the `desired` Kubernetes version as the target, if the tenant cluster runs another one.
@@ -279,6 +293,7 @@ mod tests {
         for (running, requested, version, previous, reason) in [
             ("", "", "1.34.3", None, None),
             ("", "1.33", "1.33.4", None, None),
+            ("", "1.33.9", "1.33.4", None, None),
             ("", "1.30", "1.30", None, Some("InvalidVersion")),
             ("v1.33.4", "", "1.33.4", None, Some(APPLIED)),
             ("v1.34.1", "1.34", "1.34.1", None, Some(APPLIED)),

@@ -247,6 +247,7 @@ impl Simulation {
                 ..Default::default()
             },
             admin: None,
+            kubernetes_versions: false,
             clusters: vec![ClusterSeed {
                 name: region.into(),
                 region: region.into(),

@@ -92,6 +92,7 @@ static KINDS: &[&dyn KindHooks] = &[
     served::<access::audit::Sinks>(),
     served::<fleet::region::Regions>(),
     served::<fleet::placement::policy::PlacementPolicies>(),
+    served::<tenants::version_catalog::KubernetesVersions>(),
     served::<services::cost::PriceLists>(),
     served::<fleet::drill::Drills>(),
     served::<fleet::server::Servers>(),

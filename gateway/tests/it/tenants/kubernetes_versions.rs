@@ -43,7 +43,7 @@ async fn requested_version_is_judged_against_the_host_and_the_running_version() 
     let running = json!({ "status": { "kubernetesVersion": "v1.34.3" } });
     admin.merge(&format!("{tenant}/status"), &running).await.ok();
     for (version, rejection) in [
-        ("1.34.99", Some("not available")),
+        ("1.34.99", None),
         ("1.34.3", None),
         ("1.33", Some("cannot be downgraded")),
         ("newest", Some("such as 1.34")),

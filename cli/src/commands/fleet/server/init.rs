@@ -121,6 +121,7 @@ fn create_files(app: &App, dir: &ServerDir, founder: &Founder, mut config: Serve
         now: app.clock.wall(),
     };
     let (ca, admin_sha256) = write_installation_keys(dir.path(), &deps)?;
+    config.bootstrap.kubernetes_versions = true;
     config.bootstrap.admin_key_id = Some(ADMIN_KEY_ID.to_owned());
     config.bootstrap.admin_key_sha256 = Some(admin_sha256);
     let cert = founder.certificate(&ca, &dir.load_or_generate_key()?, deps.now);

@@ -46,7 +46,7 @@ pub(crate) async fn admit_version(
         return Ok(());
     }
     let running = Version::parse(&old.status.kubernetes_version);
-    match rules::choose(requested, running, &available(backend, new).await?) {
+    match rules::resolve(requested, running, &available(backend, new).await?) {
         Ok(_version) => Ok(()),
         Err(reason) => Err(reject(rules::cause(&field, requested, &reason.0))),
     }

@@ -11,4 +11,5 @@ pub(crate) mod space;
 pub(crate) mod template;
 pub(crate) mod template_admission;
 pub(crate) mod template_preview;
+pub(crate) mod version_catalog;
 pub(crate) mod virtual_cluster_instance;

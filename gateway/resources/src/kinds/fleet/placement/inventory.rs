@@ -10,6 +10,7 @@ use hanse_api::kinds::ANNOTATION_REGION;
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::kubernetes_version::Version;
 use hanse_state::objects::{Objects, Stored};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -104,6 +105,7 @@ impl Inventory {
                 draining: self.drained_regions.iter().any(|name| name == region_of(cluster)),
                 revoked: self.revoked_clusters.contains(&cluster.metadata.name),
                 version,
+                running: Version::parse(&tenant.status.kubernetes_version),
                 runtime_problem: placement::runtime_problem(cluster, tenant, &config, project, &rules),
                 lacks_nodes: placement::lacks_nodes(cluster, tenant, &config),
                 tenants,

@@ -1,0 +1,89 @@
+//! The catalog of Kubernetes versions.
+
+use crate::admission::{AuthzContext, TypedKind};
+use crate::columns::{Column, cell, cell_if_set, column};
+use async_trait::async_trait;
+use hanse_api::kinds::KUBERNETES_VERSIONS;
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::version_catalog::{self, KubernetesVersion, KubernetesVersionSpec, MAX_CATALOG_VERSIONS};
+use hanse_api::tenants::virtual_cluster_instance::version_in_use;
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors;
+use hanse_apiserver::hooks::DeletePlan;
+use hanse_apiserver::kind::{KindInfo, Listing};
+use hanse_state::objects::Op;
+use serde_json::{Value, json};
+
+pub(crate) struct KubernetesVersions;
+
+#[async_trait]
+impl TypedKind for KubernetesVersions {
+    type Object = KubernetesVersion;
+
+    const INFO: KindInfo = KindInfo {
+        description: "A release of Kubernetes that agents and nodes download when a tenant cluster needs it. Its name \
+            is the version. Every user can read it. It cannot be deleted while a tenant cluster has the version.",
+        example: || json!({ "metadata": { "name": "1.36.7" }, "spec": { "endOfLife": "2027-06-28" } }),
+        listing: Listing::Copied,
+        ..KindInfo::of::<Self::Object>(&KUBERNETES_VERSIONS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Default", "Whether new tenant clusters get this version", |entry| {
+            cell_if_set(entry.spec.default)
+        }),
+        column("End of Life", "Date on which its support ends", |entry| {
+            cell(&entry.spec.end_of_life)
+        }),
+        column("Mirror", "Source of the files, if it is not upstream", |entry| {
+            cell(&entry.spec.mirror)
+        }),
+    ];
+
+    /// The versions of a node's programs are stored, so that an upgrade of Hanse cannot invalidate their checksums.
+    fn defaults(_name: &str) -> Value {
+        json!({ "spec": KubernetesVersionSpec::default() })
+    }
+
+    fn validate(_old: Option<&KubernetesVersion>, new: &KubernetesVersion) -> Vec<Cause> {
+        version_catalog::validate(new)
+    }
+
+    async fn admit_create(backend: &Backend, new: &KubernetesVersion) -> ApiResult<Vec<Op>> {
+        let catalog = backend.objects.api::<KubernetesVersion>();
+        if catalog.select(|other| other.name() != new.name()).await?.len() >= MAX_CATALOG_VERSIONS {
+            let reason = format!("the catalog has {MAX_CATALOG_VERSIONS} versions; delete one that is not in use");
+            return Err(errors::forbidden(&KUBERNETES_VERSIONS, new.name(), &reason));
+        }
+        Ok(Vec::new())
+    }
+
+    async fn admit_delete(
+        backend: &Backend,
+        _authz: Option<AuthzContext<'_>>,
+        entry: &KubernetesVersion,
+    ) -> ApiResult<DeletePlan> {
+        let (name, mut count) = (entry.name(), 0_usize);
+        let is_first_user = |tenant: &VirtualClusterInstance| {
+            let is_target = tenant.status.target_kubernetes_version == name;
+            let uses = version_in_use(tenant).is_some_and(|version| is_target || version.to_string() == name);
+            count += usize::from(uses);
+            uses && count == 1
+        };
+        let found = backend
+            .objects
+            .api::<VirtualClusterInstance>()
+            .select(is_first_user)
+            .await?;
+        let Some(first) = found.first() else {
+            return Ok(DeletePlan::default());
+        };
+        let message = format!(
+            "tenant clusters need Kubernetes {name} to wake or to fail over ({count}, such as {}/{}); upgrade or \
+             delete them first",
+            first.namespace(),
+            first.name()
+        );
+        Err(Box::new(Status::new(Reason::Conflict, message)))
+    }
+}

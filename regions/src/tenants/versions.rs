@@ -1,0 +1,171 @@
+//! The catalog of Kubernetes versions: its part of the intents, and the conditions and metrics that follow from it.
+
+use hanse_api::fleet::TenantStore;
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::kubernetes_version::{Version, not_offered};
+use hanse_api::tenants::version_catalog::{
+    self, CatalogEntry, Download, DownloadState, KubernetesVersionSpec, VERSION_DOWNLOADED, VERSION_SUPPORTED,
+};
+use hanse_api::{Condition, Conditions, Timestamp};
+use hanse_controller::{ObjectRef, SharedCache};
+use hanse_runtime::metrics::{self, MetricFamily, Registry};
+use std::sync::Arc;
+
+use super::upgrades::desired_version;
+use crate::cache::ManagementCache;
+
+/// Returns the catalog as agents receive it.
+pub(crate) fn catalog(cache: &ManagementCache) -> Vec<CatalogEntry> {
+    let in_use = cache.catalog_in_use();
+    Vec::from_iter(cache.versions.iter().filter_map(|(key, entry)| {
+        let version = Version::parse(&key.name)?;
+        Some(CatalogEntry {
+            version,
+            spec: entry.object.spec.clone(),
+            in_use: in_use.contains(&version),
+        })
+    }))
+}
+
+/// Returns the conditions about the version of `tenant`, and removes those that no longer apply.
+pub(crate) fn observe(
+    cache: &ManagementCache,
+    key: &ObjectRef,
+    tenant: &mut VirtualClusterInstance,
+    store: &TenantStore,
+    now: Timestamp,
+) -> Vec<Condition> {
+    let desired = desired_version(cache, key, tenant, store);
+    let (running, target) = (
+        Version::parse(&tenant.status.kubernetes_version),
+        Version::parse(&desired.version),
+    );
+    let host = cache.clusters.get_by_name(&store.spec.cluster);
+    let host = host.filter(|_| !tenant.status.is_asleep() && !tenant.spec.external);
+    let download = running.into_iter().chain(target).find_map(|version| {
+        let download = Download::find(&host?.object.status.kubernetes_downloads, version)?;
+        let condition = Condition::no(VERSION_DOWNLOADED, download.state.as_str(), &download.message);
+        (download.state != DownloadState::NotNeeded).then_some(condition)
+    });
+    let requested = cache.config(key).requested_version(&tenant.metadata);
+    let requested = requested.and_then(Version::parse).filter(|_| desired.error.is_none());
+    let patch = requested
+        .zip(target)
+        .and_then(|(requested, target)| patch_warning(requested, target));
+    let expiry = running.and_then(|running| expiry_warning(cache, running, now));
+    let reason = if expiry.is_some() {
+        "EndOfLife"
+    } else {
+        "PatchNotOffered"
+    };
+    let warnings = Vec::from_iter(patch.into_iter().chain(expiry));
+    let support = (!warnings.is_empty()).then(|| Condition::no(VERSION_SUPPORTED, reason, warnings.join("; ")));
+    let mut observed = Vec::new();
+    for (kind, condition) in [(VERSION_DOWNLOADED, download), (VERSION_SUPPORTED, support)] {
+        match condition {
+            Some(condition) => observed.push(condition),
+            None => tenant.status.conditions.unset(kind),
+        }
+    }
+    observed
+}
+
+fn patch_warning(requested: Version, used: Version) -> Option<String> {
+    let until = if used < requested {
+        " until that patch or a later one is"
+    } else {
+        ""
+    };
+    let remedy = "request a version that `hanse kubernetes-versions` lists";
+    (requested != used).then(|| format!("{}, so {used} is used{until}; {remedy}", not_offered(requested)))
+}
+
+fn dated_entry(cache: &ManagementCache, version: Version) -> Option<&KubernetesVersionSpec> {
+    version_catalog::end_of_life(cache.versions.iter().map(|(_, entry)| entry.object.as_ref()), version)
+}
+
+fn expiry_warning(cache: &ManagementCache, version: Version, now: Timestamp) -> Option<String> {
+    let entry = dated_entry(cache, version)?;
+    let (date, remedy) = (
+        &entry.end_of_life,
+        "choose a newer version with `hanse upgrade --kubernetes`",
+    );
+    (entry.end_of_life_time()? <= now)
+        .then(|| format!("Kubernetes {version} reached its end of life on {date}; {remedy}"))
+}
+
+/// Exports the end of life of each version, and the downloads that hosts have not completed.
+pub(crate) fn export_metrics(registry: &Registry, cache: &Arc<SharedCache<ManagementCache>>) {
+    let cache = Arc::clone(cache);
+    metrics::register_callback(registry, "kubernetes_versions", move || cache.read(metric_families));
+}
+
+fn metric_families(cache: &ManagementCache) -> Vec<MetricFamily> {
+    let expiry = metrics::gauge_vec(
+        "hanse_kubernetes_version_end_of_life_timestamp_seconds",
+        "End of life of each Kubernetes version in the catalog, as a Unix time.",
+        &["version"],
+    );
+    for (key, entry) in cache.versions.iter() {
+        if let Some(time) = entry.object.spec.end_of_life_time() {
+            expiry
+                .with_label_values(&[key.name.as_str()])
+                .set(time.as_millis() / 1000);
+        }
+    }
+    let downloads = metrics::gauge_vec(
+        "hanse_kubernetes_downloads",
+        "Number of Kubernetes versions that a connected cluster offers but has not downloaded, by state.",
+        &["cluster", "state"],
+    );
+    for (key, cluster) in cache.clusters.iter() {
+        for download in &cluster.object.status.kubernetes_downloads {
+            downloads
+                .with_label_values(&[key.name.as_str(), download.state.as_str()])
+                .inc();
+        }
+    }
+    metrics::collect(&[&expiry, &downloads])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Fixture, START, tenant_ref, vci};
+    use hanse_api::kinds::{ANNOTATION_KUBERNETES_VERSION, KUBERNETES_VERSIONS};
+    use serde_json::json;
+
+    #[test]
+    fn conditions_follow_the_catalog_and_the_downloads_of_the_host() {
+        for (running, requested, reasons, in_use) in [
+            ("v1.34.3", "1.34", "", 1),
+            ("v1.34.3", "1.34.1", "PatchNotOffered", 1),
+            ("v1.33.1", "1.33", "EndOfLife", 0),
+            ("v1.34.3", "1.35", "ChecksumMismatch", 1),
+            ("", "1.35.9", "ChecksumMismatch PatchNotOffered", 0),
+        ] {
+            let (mut fixture, mut tenant) = (Fixture::new(), vci("a"));
+            for (name, date) in [("1.33.4", "2001-01-01"), ("1.34.3", "2999-01-01"), ("1.35.0", "")] {
+                let entry = json!({ "metadata": { "name": name }, "spec": { "endOfLife": date } });
+                fixture.put(KUBERNETES_VERSIONS, &ObjectRef::cluster_scoped(name), &entry);
+            }
+            fixture.cluster_with("eu", "eu", |_, status| {
+                status.kubernetes_versions = ["1.35.0", "1.34.3", "1.33.4"].map(String::from).to_vec();
+                status.kubernetes_downloads = vec![Download {
+                    version: "1.35.0".into(),
+                    state: DownloadState::ChecksumMismatch,
+                    ..Download::default()
+                }];
+            });
+            tenant.status.kubernetes_version = running.into();
+            let annotations = &mut tenant.metadata.annotations;
+            annotations.insert(ANNOTATION_KUBERNETES_VERSION.into(), requested.into());
+            fixture.tenant(&tenant).store("a", "eu");
+            let (cache, key) = (&fixture.cache, tenant_ref("a"));
+            let observed = observe(cache, &key, &mut tenant, cache.stores.object(&key).unwrap(), START);
+            let observed = Vec::from_iter(observed.into_iter().map(|condition| condition.reason));
+            assert_eq!(observed.join(" "), reasons, "{running} to {requested}");
+            assert_eq!(catalog(cache).iter().filter(|entry| entry.in_use).count(), in_use);
+        }
+    }
+}
