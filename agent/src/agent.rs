@@ -22,7 +22,7 @@ use crate::self_upgrade::SelfUpgrade;
 use crate::server_list::KnownServers;
 use crate::tenant::render::{CLUSTER_NETWORKS, HostInfo};
 use crate::tenant::{Host, StatusCache};
-use crate::tools::{KubeTools, ToolSearch, has_portworx_plugin};
+use crate::tools::{KubeTools, ToolSearch};
 use crate::{files, identity};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -234,7 +234,7 @@ impl Agent {
     ///
     /// # Errors
     ///
-    /// Returns an error if the Kubernetes binaries are missing, the data directory is unusable or locked, enrolment
+    /// Returns an error if configured binaries are missing, the data directory is unusable or locked, enrolment
     /// fails, or the tunnel cannot be started.
     pub async fn run(config: AgentConfig, deps: Deps) -> Result<(), AgentError> {
         raise_open_file_limit();
@@ -420,13 +420,7 @@ impl Agent {
     fn spawn_reports(&self, cluster: String, version: String, mut position: watch::Receiver<IntentPosition>) {
         let (host, uplink) = (self.host.clone(), self.uplink.clone());
         let external = self.external.clone();
-        let versions = self.runtime.versions();
-        let available: Vec<String> = versions
-            .iter()
-            .flat_map(|all| &all.available)
-            .map(Version::to_string)
-            .collect();
-        let default = versions.map(|all| all.default.to_string()).unwrap_or_default();
+        let runtime = self.runtime.clone();
         let chart_version = self.runtime.default_chart_version().map(str::to_owned);
         self.host.supervisor.spawn(TaskKind::BestEffort, "reports", async move {
             let shutdown = host.supervisor.shutdown_token();
@@ -434,6 +428,8 @@ impl Agent {
             loop {
                 let (intent_epoch, intent_revision) = *position.borrow_and_update();
                 changes.mark_unchanged();
+                let versions = runtime.versions();
+                let available = versions.iter().flat_map(|all| &all.available);
                 let mut report = AgentReport {
                     cluster: cluster.clone(),
                     version: version.clone(),
@@ -442,9 +438,9 @@ impl Agent {
                     upgrade_error: host.self_upgrade.error(),
                     runtime: chart_version.as_ref().map_or(Runtime::Process, |_| Runtime::Helm),
                     default_chart_version: chart_version.clone().unwrap_or_default(),
-                    kubernetes_versions: available.clone(),
-                    default_kubernetes_version: default.clone(),
-                    kubernetes_downloads: Vec::new(),
+                    kubernetes_versions: available.map(Version::to_string).collect(),
+                    default_kubernetes_version: versions.as_ref().map(|all| all.default.to_string()).unwrap_or_default(),
+                    kubernetes_downloads: versions.map(|all| all.downloads).unwrap_or_default(),
                     intent_epoch,
                     intent_revision,
                     observed_at: host.clock.wall(),
@@ -556,7 +552,7 @@ fn choose_runtime(
 }
 
 /// Makes the programs of each Kubernetes version available to tenants, and finds out their versions. Returns the host
-/// with the default programs, and no releases if there are no programs.
+/// with the local default programs, and no releases if tenants do not run as its processes.
 async fn load_releases(
     config: &AgentConfig,
     isolation: &Isolation,
@@ -564,22 +560,21 @@ async fn load_releases(
     clock: &dyn Clock,
 ) -> Result<(HostInfo, Option<Releases>), AgentError> {
     let status = isolation.status();
-    let host_info = |tools: KubeTools| HostInfo {
+    let host = HostInfo {
         layout: isolation.layout().clone(),
-        portworx: files::run_blocking(|| has_portworx_plugin(&tools.controller_manager)),
-        tools,
+        portworx: true,
+tools: KubeTools::default(),
         address: config.listen_address,
         exec_on_host: config.simulation.exec_on_host,
         root: rustix::process::geteuid().is_root() && !status.own_user,
         read_only: status.read_only,
         restricts_ports: status.read_only && hanse_runtime::sandbox::can_restrict_ports(),
     };
-    if tools.is_empty() {
-        return Ok((host_info(KubeTools::default()), None));
+    if config.is_in_cluster() || config.helm.is_some() {
+        return Ok((host, None));
     }
-    let installed: Vec<HostInfo> = isolation.share_tools(tools)?.into_iter().map(host_info).collect();
-    let releases = Releases::load(installed, status.own_user, clock).await?;
-    Ok((releases.default_info().clone(), Some(releases)))
+    let releases = Releases::load(&host, tools, isolation, clock).await?;
+    Ok((releases.local_default().cloned().unwrap_or(host), Some(releases)))
 }
 
 fn rotate_all(layout: &Layout, now: hanse_api::Timestamp) -> Result<(), AgentError> {

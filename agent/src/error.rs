@@ -1,7 +1,8 @@
 //! The agent's error types.
 
 use hanse_api::name::NameError;
-use hanse_api::tenants::kubernetes_version::VersionError;
+use hanse_api::tenants::kubernetes_version::{Version, VersionError};
+use hanse_runtime::download::DownloadError;
 use hanse_runtime::pki::PkiError;
 use hanse_tunnel::TunnelError;
 use std::io;
@@ -46,8 +47,17 @@ pub enum AgentError {
         /// The location that was searched.
         searched: String,
     },
+    /// The host has no local programs, and the catalog is empty.
+    #[error("its host offers no Kubernetes version; create a KubernetesVersion")]
+    NoVersions,
+    /// A program of a Kubernetes version cannot be downloaded.
+    #[error(transparent)]
+    Download(Box<DownloadError>),
+    /// The downloaded programs have another version than their entry in the catalog.
+    #[error("the downloaded kube-apiserver has version {0}; repair the mirror of the KubernetesVersion")]
+    WrongDownload(Version),
     /// A tenant cannot run the Kubernetes version of its intent.
-    #[error("cannot run Kubernetes {requested}: {reason}; request another version, or install this one on the host")]
+    #[error("cannot run Kubernetes {requested}: {reason}; request another version, or create a KubernetesVersion")]
     Version {
         /// The version in the intent.
         requested: String,
@@ -230,7 +240,8 @@ impl AgentError {
             Self::UidsExhausted { .. } | Self::ProcessesRemain { .. } => true,
             Self::UnsafeDirectory { .. } | Self::NoCgroups(_) | Self::IsolationRequired { .. } => false,
             Self::Process { source, .. } => source.retryable(),
-            Self::Metrics(_) => false,
+            Self::Download(source) => source.retryable(),
+            Self::Metrics(_) | Self::NoVersions | Self::WrongDownload(_) => false,
             Self::Enrolment(source) | Self::Tunnel(source) => source.retryable(),
             Self::Keys { source, .. } => source.retryable(),
             Self::Corrupt { .. }

@@ -72,6 +72,10 @@ impl Executor {
         intent_store: IntentStore,
         inbox: Arc<IntentInbox>,
     ) -> Self {
+        // The first report must already have the versions of the catalog.
+        if let Some(intent) = intent_store.last() {
+            runtime.prepare(intent);
+        }
         Self {
             host,
             runtime,
@@ -154,6 +158,7 @@ impl Executor {
     }
 
     fn apply(&mut self, intent: &Intent, exited_tx: &mpsc::Sender<String>) {
+        self.runtime.prepare(intent);
         self.host.role_definitions.send_if_modified(|current| {
             let changed = **current != intent.roles;
             if changed {

@@ -6,6 +6,7 @@
 //! servers.json              latest server list
 //! intent.json               latest intent, including tenant keys
 //! forgotten-<hash>          marks a vCluster that a restore has lost, until it is stopped
+//! kubernetes/<version>/     the downloaded programs of a Kubernetes version
 //! ports.json                allocated ports
 //! audit/<id>.log            the audit log of a tenant's API server
 //! s/<hash>.sock             a tenant's store socket (the path is limited to 107 bytes)
@@ -143,6 +144,11 @@ impl Layout {
     /// The new key with which a revoked agent re-enrols.
     pub fn next_key(&self) -> PathBuf {
         self.root.join("agent.key.new")
+    }
+
+    /// Directory of the downloaded Kubernetes versions.
+    pub fn downloads(&self) -> PathBuf {
+        self.root.join("kubernetes")
     }
 
     /// Directory of the records of the `helm` runtime, one for each tenant.

@@ -1,15 +1,14 @@
 //! Locates the Kubernetes binaries. The search order for the default version is the configuration, `HANSE_KUBE_TOOLS`,
-//! the user's cache, and `PATH`.
+//! the user's cache, and `PATH`. An agent that finds none runs only the versions that it downloads.
 
 use crate::error::AgentError;
 use hanse_api::tenants::kubernetes_version::MAX_VERSIONS;
+use hanse_api::tenants::version_catalog::CONTROL_PLANE_FILES;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
-/// Binaries that every tenant needs.
-const REQUIRED_BINARIES: [&str; 3] = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 /// Binary that simulates nodes.
 const KWOK: &str = "kwok";
 /// Stage files that kwok requires.
@@ -34,6 +33,19 @@ pub struct KubeTools {
     pub scheduler: PathBuf,
     /// kwok and its stages, if they are installed.
     pub kwok: Option<Kwok>,
+}
+
+impl KubeTools {
+    /// Returns the paths of the programs that are downloaded to `dir`.
+    pub(crate) fn downloaded(dir: &Path) -> Self {
+        let [apiserver, controller_manager, scheduler] = CONTROL_PLANE_FILES.map(|name| dir.join(name));
+        Self { apiserver, controller_manager, scheduler, kwok: None }
+    }
+
+    /// Returns the programs that every tenant needs.
+    pub(crate) fn programs(&self) -> [&Path; 3] {
+        [&self.apiserver, &self.controller_manager, &self.scheduler]
+    }
 }
 
 /// Paths of the kwok node simulator.
@@ -81,7 +93,7 @@ impl ToolSearch {
     /// # Errors
     ///
     /// Returns [`AgentError::ToolsNotFound`] if a required binary is missing.
-    pub fn find(&self) -> Result<KubeTools, AgentError> {
+    fn find(&self) -> Result<KubeTools, AgentError> {
         match self.configured.as_ref().or(self.env.as_ref()) {
             Some(explicit) if explicit.as_os_str() == OsStr::new(PATH_KEYWORD) => return self.find_on_path(),
             Some(explicit) => return find_in_dir(explicit),
@@ -100,9 +112,12 @@ impl ToolSearch {
     ///
     /// # Errors
     ///
-    /// Returns [`AgentError::ToolsNotFound`] if the default or an additional directory lacks a required binary.
+    /// Returns [`AgentError::ToolsNotFound`] if a location that is set explicitly lacks a required binary.
     pub fn find_all(&self, additional: &[PathBuf]) -> Result<Vec<KubeTools>, AgentError> {
-        let mut all = vec![self.find()?];
+        let mut all = match self.find() {
+            Err(_not_found) if self.configured.is_none() && self.env.is_none() => Vec::new(),
+            found => vec![found?],
+        };
         for dir in additional {
             all.push(find_in_dir(dir)?);
         }
@@ -159,11 +174,11 @@ fn collect(
     stages: impl Fn(&Path) -> Option<PathBuf>,
     searched: &str,
 ) -> Result<KubeTools, AgentError> {
-    let missing: Vec<&str> = REQUIRED_BINARIES
+    let missing: Vec<&str> = CONTROL_PLANE_FILES
         .into_iter()
         .filter(|name| find(name).is_none())
         .collect();
-    let [Some(apiserver), Some(controller_manager), Some(scheduler)] = REQUIRED_BINARIES.map(&find) else {
+    let [Some(apiserver), Some(controller_manager), Some(scheduler)] = CONTROL_PLANE_FILES.map(&find) else {
         return Err(AgentError::ToolsNotFound {
             missing: missing.join(", "),
             searched: searched.to_owned(),
@@ -193,7 +208,7 @@ mod tests {
     fn create_tools_dir(dir: &Path, bin: &str, with_kwok: bool) {
         let bin = dir.join(bin);
         fs::create_dir_all(&bin).unwrap();
-        for name in REQUIRED_BINARIES.into_iter().chain(with_kwok.then_some(KWOK)) {
+        for name in CONTROL_PLANE_FILES.into_iter().chain(with_kwok.then_some(KWOK)) {
             fs::write(bin.join(name), "").unwrap();
         }
         if with_kwok {
@@ -267,6 +282,7 @@ mod tests {
 
     #[test]
     fn explicit_location_must_be_complete() {
+        assert!(ToolSearch::default().find_all(&[]).unwrap().is_empty());
         let dir = tempfile::tempdir().unwrap();
         create_tools_dir(dir.path(), "bin", false);
         fs::remove_file(dir.path().join("bin/kube-scheduler")).unwrap();
@@ -274,7 +290,7 @@ mod tests {
             env: Some(dir.path().to_owned()),
             ..ToolSearch::default()
         };
-        let text = search.find().unwrap_err().to_string();
+        let text = search.find_all(&[]).unwrap_err().to_string();
         assert!(text.starts_with("kube-scheduler not found in"), "{text}");
     }
 

@@ -28,6 +28,7 @@ use hanse_runtime::process::signal_if;
 use hanse_runtime::sandbox::{JobAccess, JobSandbox, check_read_only};
 use hanse_runtime::supervisor::error_chain;
 use rustix::process::Signal;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
@@ -137,6 +138,19 @@ impl Isolation {
             Some(dir) => files::run_blocking(|| programs::install(tools, &dir)),
             None => Ok(tools),
         }
+    }
+
+    /// Same as [`Self::share_tools`] for one more version.
+    pub(crate) fn share_version(&self, tools: KubeTools) -> Result<KubeTools, AgentError> {
+        match self.layout.programs() {
+            Some(dir) => files::run_blocking(|| programs::install_version(tools, &dir, &mut BTreeSet::new())),
+            None => Ok(tools),
+        }
+    }
+
+    /// Undoes [`Self::share_version`].
+    pub(crate) fn unshare_version(&self, tools: &KubeTools) -> Result<(), AgentError> {
+        self.layout.programs().map_or(Ok(()), |dir| programs::remove_version(tools, &dir))
     }
 
     /// Gives `tenant` its user, directories and cgroup, unless it has them. Moves the `running` processes into the

@@ -32,7 +32,7 @@ pub(super) fn install(versions: Vec<KubeTools>, dir: &Path) -> Result<Vec<KubeTo
 }
 
 /// Installs the programs of one version, and adds the names of their directories to `current`.
-fn install_version(tools: KubeTools, dir: &Path, current: &mut BTreeSet<String>) -> Result<KubeTools, AgentError> {
+pub(super) fn install_version(tools: KubeTools, dir: &Path, current: &mut BTreeSet<String>) -> Result<KubeTools, AgentError> {
     let mut add = |source: &Path, access: u32| -> Result<PathBuf, AgentError> {
         // The new path changes with the original one, which restarts the processes.
         let name = short_hash(&source.to_string_lossy());
@@ -54,6 +54,12 @@ fn install_version(tools: KubeTools, dir: &Path, current: &mut BTreeSet<String>)
         scheduler: add(&tools.scheduler, EXECUTE)?,
         kwok: kwok.transpose()?,
     })
+}
+
+/// Removes the links or copies of the Kubernetes programs of `tools`.
+pub(super) fn remove_version(tools: &KubeTools, dir: &Path) -> Result<(), AgentError> {
+    let names = tools.programs().map(|source| short_hash(&source.to_string_lossy()));
+    names.iter().try_for_each(|name| files::remove_dir(&dir.join(name)))
 }
 
 /// Returns true if a file may be hard-linked. A link has the owner and mode of the original, which are never changed.

@@ -21,7 +21,7 @@ pub(crate) struct DisabledRuntime(pub(crate) Arc<Host>);
 
 #[async_trait]
 impl TenantRuntime for DisabledRuntime {
-    fn versions(&self) -> Option<&KubernetesVersions> {
+    fn versions(&self) -> Option<KubernetesVersions> {
         None
     }
 

@@ -15,8 +15,9 @@ pub mod vcluster;
 use crate::error::AgentError;
 use async_trait::async_trait;
 use hanse_api::ApiResult;
-use hanse_api::fleet::intent::TenantIntent;
+use hanse_api::fleet::intent::{Intent, TenantIntent};
 use hanse_api::tenants::kubernetes_version::Version;
+use hanse_api::tenants::version_catalog::Download;
 use hanse_tunnel::{Body, RequestHead};
 use http::Response;
 use tokio::sync::watch;
@@ -28,6 +29,8 @@ pub struct KubernetesVersions {
     pub available: Vec<Version>,
     /// Version of a new tenant that requests none.
     pub default: Version,
+    /// The available versions that are not on the host yet.
+    pub downloads: Vec<Download>,
 }
 
 /// A way to run tenant control planes.
@@ -43,7 +46,10 @@ pub struct KubernetesVersions {
 #[async_trait]
 pub trait TenantRuntime: std::fmt::Debug + Send + Sync + 'static {
     /// Returns the Kubernetes versions that tenants can run, or `None` if the runtime takes no tenants.
-    fn versions(&self) -> Option<&KubernetesVersions>;
+    fn versions(&self) -> Option<KubernetesVersions>;
+
+    /// Takes note of the Kubernetes versions that `intent` offers and needs, before its tenants receive it.
+    fn prepare(&self, _intent: &Intent) {}
 
     /// Returns the chart version of tenants that request none, if the runtime installs the vCluster chart.
     fn default_chart_version(&self) -> Option<&str> {

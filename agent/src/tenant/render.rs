@@ -519,4 +519,4 @@ fn pod_log() -> String {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -12,6 +12,7 @@ use hanse_api::Timestamp;
 use hanse_api::fleet::intent::{ControlPlaneConfig, TenantIntent};
 use hanse_api::tenants::encryption::EncryptionKeys;
 use hanse_api::tenants::kubernetes_version::{Version, choose};
+use hanse_api::tenants::version_catalog::Download;
 use serde::{Deserialize, Serialize};
 
 /// A configuration whose Kubernetes version is resolved to a release.
@@ -130,7 +131,7 @@ impl Configs {
                 (self.active.digest, self.failure) = (same.digest, None);
                 None
             }
-            Ok(other) => Some(other),
+            Ok(other) => Download::find(&versions.downloads, other.version).is_none().then_some(other),
             Err(error) => {
                 self.fail(&digest, error.to_string(), now);
                 None
@@ -191,7 +192,7 @@ mod tests {
         let available = ["1.35.0", "1.34.3", "1.33.4"].map(|text| Version::parse(text).unwrap());
         KubernetesVersions {
             default: available[1],
-            available: available.to_vec(),
+            available: available.to_vec(), downloads: vec![Download { version: "1.35.0".into(), ..Download::default() }],
         }
     }
 
@@ -227,6 +228,16 @@ mod tests {
             let is_applied = configs.active.digest == desired.config_digest();
             assert_eq!(is_applied, candidate.is_none() && !fails, "{case}");
         }
+    }
+
+    #[test]
+    fn upgrade_waits_for_its_download_without_holding_up_new_keys() {
+        let mut configs = Configs::initial(&intent("1.34"), &versions()).unwrap();
+        let mut desired = intent("1.35");
+        assert!(configs.candidate(&desired, &versions(), NOW).is_none() && configs.failure.is_none());
+        desired.pki.get_or_insert_default().encryption.add("a", &[1; 32]);
+        let candidate = configs.candidate(&desired, &versions(), NOW).unwrap();
+        assert_eq!(candidate.version, configs.active.version);
     }
 
     #[test]

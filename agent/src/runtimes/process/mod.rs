@@ -1,11 +1,13 @@
 //! The `process` runtime: each control plane is a set of processes on the agent's host.
 //!
-//! - `releases`: the installed Kubernetes versions.
+//! - `releases`: the Kubernetes versions of the host.
+//! - `downloads`: the task that downloads and removes them.
 //! - `configs`: which configuration of a tenant is active, and which one to try next.
 //! - `worker`: the task that executes the [plans](crate::plan) of one tenant.
 //! - `logs`: the logs of the processes.
 
 mod configs;
+mod downloads;
 mod logs;
 mod releases;
 mod worker;
@@ -18,7 +20,7 @@ use crate::files;
 use crate::tenant::Host;
 use async_trait::async_trait;
 use hanse_api::ApiResult;
-use hanse_api::fleet::intent::TenantIntent;
+use hanse_api::fleet::intent::{Intent, TenantIntent};
 use hanse_tunnel::{Body, RequestHead};
 use http::Response;
 use std::sync::Arc;
@@ -29,7 +31,7 @@ use worker::Worker;
 #[derive(Debug)]
 pub struct ProcessRuntime {
     host: Arc<Host>,
-    releases: Arc<Releases>,
+    releases: watch::Sender<Arc<Releases>>,
     /// Limit on the API servers that start for an upgrade. It is separate from the limit on other starts, so that
     /// upgrades cannot delay a tenant that wakes.
     upgrade_permits: Arc<Semaphore>,
@@ -39,9 +41,11 @@ impl ProcessRuntime {
     /// Creates the runtime of `host`.
     pub fn new(host: Arc<Host>, releases: Releases) -> Self {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let releases = watch::Sender::new(Arc::new(releases));
+        downloads::start(&host, releases.clone());
         Self {
             host,
-            releases: Arc::new(releases),
+            releases,
             upgrade_permits: Arc::new(Semaphore::new(cpus)),
         }
     }
@@ -49,8 +53,16 @@ impl ProcessRuntime {
 
 #[async_trait]
 impl TenantRuntime for ProcessRuntime {
-    fn versions(&self) -> Option<&KubernetesVersions> {
-        Some(self.releases.versions())
+    fn versions(&self) -> Option<KubernetesVersions> {
+        self.releases.borrow().versions()
+    }
+
+    fn prepare(&self, intent: &Intent) {
+        self.releases.send_if_modified(|releases| {
+            let Some(next) = releases.with_intent(intent) else { return false };
+            *releases = Arc::new(next);
+            true
+        });
     }
 
     async fn list(&self) -> Result<Vec<String>, AgentError> {

@@ -49,8 +49,8 @@ use worker::Worker;
 
 #[async_trait]
 impl TenantRuntime for HelmRuntime {
-    fn versions(&self) -> Option<&KubernetesVersions> {
-        Some(&self.defaults.versions)
+    fn versions(&self) -> Option<KubernetesVersions> {
+        Some(self.defaults.versions.clone())
     }
 
     fn default_chart_version(&self) -> Option<&str> {

@@ -123,6 +123,7 @@ impl Defaults {
             versions: KubernetesVersions {
                 available: Version::parse_all(&settings.kubernetes_versions),
                 default,
+downloads: Vec::new(),
             },
             values,
         })

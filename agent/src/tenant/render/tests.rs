@@ -4,7 +4,7 @@ use super::*;
 use crate::tools::Kwok;
 use hanse_api::fleet::intent::KeyPair;
 
-fn host_info() -> HostInfo {
+pub(crate) fn host_info() -> HostInfo {
     HostInfo {
         layout: Layout::new(Path::new("/d")),
         tools: KubeTools {

@@ -36,7 +36,7 @@ pub(crate) struct AgentJoinArgs {
     /// Region whose servers the agent prefers
     #[arg(long, value_name = "NAME")]
     pub(crate) region: Option<String>,
-    /// Directory with kube-apiserver, kube-controller-manager and kube-scheduler [default: search at each start]
+    /// Directory with kube-apiserver, kube-controller-manager and kube-scheduler [default: search, or download them]
     #[arg(long, value_name = "DIR")]
     pub(crate) kube_tools: Option<PathBuf>,
     /// Connect the Kubernetes cluster that this pod runs in, with the pod's service account
@@ -147,10 +147,10 @@ pub(crate) async fn join(app: &App, args: &AgentJoinArgs) -> Result<PathBuf> {
 async fn enrol(app: &App, args: &AgentJoinArgs, mut settings: Settings) -> Result<()> {
     if !args.in_cluster {
         ToolSearch::from_env(settings.kube_tools.clone())
-            .find()
+            .find_all(&[])
             .map_err(|error| {
                 Error::usage(error_chain(&error))
-                    .with_hint("pass the directory of the Kubernetes programs as --kube-tools")
+                    .with_hint("without --kube-tools and HANSE_KUBE_TOOLS, the agent downloads the programs")
             })?;
     }
     let token = secret::read(TOKEN_LABEL, args.token_file.as_deref())?;

@@ -68,7 +68,9 @@ struct RunningProcess {
 /// Reconciler of one tenant.
 pub(super) struct Worker {
     host: Arc<Host>,
+    /// The releases as of the last rendering. One plan must not see a version as both absent and installed.
     releases: Arc<Releases>,
+    latest_releases: watch::Receiver<Arc<Releases>>,
     upgrade_permits: Arc<Semaphore>,
     tenant: String,
     dir: TenantDir,
@@ -112,9 +114,11 @@ impl Worker {
     /// Creates the worker of `tenant`. A `desired` value of `None` means that the tenant should be removed.
     pub(super) fn new(runtime: &ProcessRuntime, tenant: &str, desired: watch::Receiver<Option<TenantIntent>>) -> Self {
         let host = runtime.host.clone();
+        let releases = runtime.releases.borrow().clone();
         let (exit_tx, exit_rx) = mpsc::channel(EXIT_CHANNEL_CAPACITY);
         Self {
-            releases: runtime.releases.clone(),
+            releases,
+latest_releases: runtime.releases.subscribe(),
             upgrade_permits: runtime.upgrade_permits.clone(),
             dir: host.info.layout.tenant(tenant),
             tenant: tenant.to_owned(),
@@ -638,6 +642,7 @@ impl Worker {
             .flatten()
             .min()
             .map(|at| self.host.clock.sleep(at.saturating_sub(now)));
+        let awaits_release = self.awaits_release();
         let health = self.api_tasks.as_mut().map(|api_tasks| &mut api_tasks.health);
         let exit = tokio::select! {
             () = shutdown.cancelled() => return false,
@@ -646,6 +651,7 @@ impl Worker {
                 return changed.is_ok();
             }
             exit = self.exit_rx.recv() => exit,
+            Ok(()) = self.latest_releases.changed(), if awaits_release => None,
             Some(Ok(())) = OptionFuture::from(health.map(watch::Receiver::changed)) => None,
             Some(()) = OptionFuture::from(wake) => None,
         };

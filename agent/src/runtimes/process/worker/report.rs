@@ -7,6 +7,7 @@ use crate::store::socket::StoreSocket;
 use crate::tenant::health::Health;
 use hanse_api::fleet::intent::{ApplyResult, TenantIntent, TenantReport, TenantState};
 use hanse_api::tenants::kubernetes_version::Version;
+use hanse_api::tenants::version_catalog::DownloadState;
 use hanse_runtime::backoff::Backoff;
 
 /// Number of consecutive exits after which an API server that never became ready is reported as failed.
@@ -96,7 +97,7 @@ impl Worker {
         Some(message)
     }
 
-    /// Returns the version of the active configuration, if it is no longer installed.
+    /// Returns the version of the active configuration, if it is not installed.
     pub(super) fn missing_version(&self) -> Option<Version> {
         let version = self.configs.as_ref()?.active.version;
         self.releases.get(version).is_none().then_some(version)
@@ -117,8 +118,12 @@ impl Worker {
         if let Some(version) = self.missing_version()
             && !self.running.contains_key(&Component::ApiServer)
         {
+            if let Some(download) = self.releases.download(version) {
+                let is_mismatch = download.state == DownloadState::ChecksumMismatch;
+                return (if is_mismatch { TenantState::Failed } else { TenantState::Starting }, download.message);
+            }
             let message = format!(
-                "Kubernetes {version} is no longer installed on its host; install it again, or upgrade the tenant cluster"
+                "Kubernetes {version} is no longer installed on its host; offer it again, or upgrade the tenant cluster"
             );
             return (TenantState::Failed, message);
         }

@@ -7,6 +7,7 @@ use crate::paths::Slot;
 use crate::plan::{Component, ComponentState, Standby};
 use crate::process::{self, Process};
 use crate::proxy::api_proxy::ApiTarget;
+use crate::runtimes::KubernetesVersions;
 use crate::runtimes::process::configs::{Config, Configs};
 use crate::tenant::api_tasks::{ApiTasks, keys};
 use crate::tenant::health::Origin;
@@ -79,21 +80,26 @@ impl Worker {
 
     /// Decides which configurations `intent` calls for, and renders them.
     pub(super) fn render(&mut self, intent: &TenantIntent) -> Result<Rendered, AgentError> {
+        self.releases = self.latest_releases.borrow_and_update().clone();
         // Missing keys must not be taken for a change of the keys.
         keys(intent)?;
         let (releases, now) = (self.releases.clone(), self.host.clock.wall());
+        let versions = self.versions()?;
         let mut configs = match self.configs.clone() {
             Some(configs) if configs.proven => configs,
             unproven => {
                 self.configs = None;
-                let initial = Configs::initial(intent, releases.versions())?;
+                let initial = Configs::initial(intent, &versions)?;
                 if unproven.is_some_and(|unproven| unproven.active != initial.active) {
                     self.forget_exits();
                 }
                 initial
             }
         };
-        let candidate = configs.candidate(intent, releases.versions(), now).and_then(|config| {
+        let candidate = configs.candidate(intent, &versions, now);
+        // New settings or keys for an absent version must not be tried with the programs of another one.
+        let candidate = candidate.filter(|config| releases.get(config.version).is_some());
+        let candidate = candidate.and_then(|config| {
             match self.render_in(&config.apply_to(intent), config.version, configs.slot.other()) {
                 Ok(rendered) => Some((config, rendered)),
                 Err(error) => {
@@ -111,7 +117,7 @@ impl Worker {
         self.api_spec = specs.and_then(|specs| specs.get(&Component::ApiServer)).cloned();
         let mut active = active?;
         if !is_installed {
-            // The programs are gone, so nothing can be started. What is still running must keep serving.
+            // The programs are absent, so nothing can be started. What is still running must keep serving.
             let running = self.running.iter();
             let running = running.map(|(component, running)| (*component, running.record.spec.clone()));
             active.desired.components = running.collect();
@@ -123,9 +129,25 @@ impl Worker {
         })
     }
 
+    /// Returns the offered versions. Without any, a tenant keeps the one that it has.
+    fn versions(&self) -> Result<KubernetesVersions, AgentError> {
+        let kept = self.configs.as_ref().map(|configs| KubernetesVersions {
+            available: vec![configs.active.version],
+            default: configs.active.version,
+            downloads: Vec::new(),
+        });
+        self.releases.versions().or(kept).ok_or(AgentError::NoVersions)
+    }
+
+    /// Returns true if a change of the host's releases may let the tenant start, or be upgraded.
+    pub(super) fn awaits_release(&self) -> bool {
+        let desired = self.desired.borrow().as_ref().map(TenantIntent::config_digest);
+        let active = self.configs.as_ref().map(|configs| &configs.active.digest);
+        self.missing_version().is_some() || desired.as_ref() != active
+    }
+
     fn render_in(&self, intent: &TenantIntent, version: Version, slot: Slot) -> Result<RenderedTenant, AgentError> {
-        let info = self.releases.get(version);
-        let info = info.unwrap_or_else(|| self.releases.default_info());
+        let info = self.releases.get(version).unwrap_or(&self.host.info);
         let info = HostInfo {
             layout: info.layout.clone().with_slot(slot),
             ..info.clone()
