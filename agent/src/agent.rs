@@ -439,7 +439,10 @@ impl Agent {
                     runtime: chart_version.as_ref().map_or(Runtime::Process, |_| Runtime::Helm),
                     default_chart_version: chart_version.clone().unwrap_or_default(),
                     kubernetes_versions: available.map(Version::to_string).collect(),
-                    default_kubernetes_version: versions.as_ref().map(|all| all.default.to_string()).unwrap_or_default(),
+                    default_kubernetes_version: versions
+                        .as_ref()
+                        .map(|all| all.default.to_string())
+                        .unwrap_or_default(),
                     kubernetes_downloads: versions.map(|all| all.downloads).unwrap_or_default(),
                     intent_epoch,
                     intent_revision,
@@ -563,7 +566,7 @@ async fn load_releases(
     let host = HostInfo {
         layout: isolation.layout().clone(),
         portworx: true,
-tools: KubeTools::default(),
+        tools: KubeTools::default(),
         address: config.listen_address,
         exec_on_host: config.simulation.exec_on_host,
         root: rustix::process::geteuid().is_root() && !status.own_user,

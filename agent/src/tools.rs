@@ -39,7 +39,12 @@ impl KubeTools {
     /// Returns the paths of the programs that are downloaded to `dir`.
     pub(crate) fn downloaded(dir: &Path) -> Self {
         let [apiserver, controller_manager, scheduler] = CONTROL_PLANE_FILES.map(|name| dir.join(name));
-        Self { apiserver, controller_manager, scheduler, kwok: None }
+        Self {
+            apiserver,
+            controller_manager,
+            scheduler,
+            kwok: None,
+        }
     }
 
     /// Returns the programs that every tenant needs.

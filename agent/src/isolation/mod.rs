@@ -150,7 +150,9 @@ impl Isolation {
 
     /// Undoes [`Self::share_version`].
     pub(crate) fn unshare_version(&self, tools: &KubeTools) -> Result<(), AgentError> {
-        self.layout.programs().map_or(Ok(()), |dir| programs::remove_version(tools, &dir))
+        self.layout
+            .programs()
+            .map_or(Ok(()), |dir| programs::remove_version(tools, &dir))
     }
 
     /// Gives `tenant` its user, directories and cgroup, unless it has them. Moves the `running` processes into the

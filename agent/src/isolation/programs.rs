@@ -32,7 +32,11 @@ pub(super) fn install(versions: Vec<KubeTools>, dir: &Path) -> Result<Vec<KubeTo
 }
 
 /// Installs the programs of one version, and adds the names of their directories to `current`.
-pub(super) fn install_version(tools: KubeTools, dir: &Path, current: &mut BTreeSet<String>) -> Result<KubeTools, AgentError> {
+pub(super) fn install_version(
+    tools: KubeTools,
+    dir: &Path,
+    current: &mut BTreeSet<String>,
+) -> Result<KubeTools, AgentError> {
     let mut add = |source: &Path, access: u32| -> Result<PathBuf, AgentError> {
         // The new path changes with the original one, which restarts the processes.
         let name = short_hash(&source.to_string_lossy());

@@ -266,7 +266,9 @@ impl Scope {
             }
             // The handler checks the scope for each project.
             (crate::kinds::HANSE_GROUP, "costreports", _) => verb == "get" && !self.projects.is_empty(),
-            (LOFT_GROUP, "apps", _) => matches!(verb, "get" | "list") && !self.projects.is_empty(),
+            (LOFT_GROUP, "apps", _) | (crate::kinds::HANSE_GROUP, "kubernetesversions", _) => {
+                matches!(verb, "get" | "list") && !self.projects.is_empty()
+            }
             (LOFT_GROUP, "clusters", Some(name)) => {
                 verb == "get" && subresource.is_none() && self.includes_cluster(name)
             }

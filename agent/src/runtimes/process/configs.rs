@@ -131,7 +131,9 @@ impl Configs {
                 (self.active.digest, self.failure) = (same.digest, None);
                 None
             }
-            Ok(other) => Download::find(&versions.downloads, other.version).is_none().then_some(other),
+            Ok(other) => Download::find(&versions.downloads, other.version)
+                .is_none()
+                .then_some(other),
             Err(error) => {
                 self.fail(&digest, error.to_string(), now);
                 None
@@ -192,7 +194,11 @@ mod tests {
         let available = ["1.35.0", "1.34.3", "1.33.4"].map(|text| Version::parse(text).unwrap());
         KubernetesVersions {
             default: available[1],
-            available: available.to_vec(), downloads: vec![Download { version: "1.35.0".into(), ..Download::default() }],
+            available: available.to_vec(),
+            downloads: vec![Download {
+                version: "1.35.0".into(),
+                ..Download::default()
+            }],
         }
     }
 

@@ -81,7 +81,8 @@ impl Downloader {
             let missing = releases.missing();
             // A corrected mirror or checksum takes effect at once.
             jobs.retain(|version, job| missing.get(version) == Some(&job.artifacts));
-            if let Err(error) = self.clean_up(|version| jobs.contains_key(&version) || releases.is_downloaded(version)) {
+            if let Err(error) = self.clean_up(|version| jobs.contains_key(&version) || releases.is_downloaded(version))
+            {
                 tracing::warn!(error = error_chain(&error), "failed to remove a Kubernetes version");
             }
             for (version, artifacts) in missing {
@@ -123,14 +124,23 @@ impl Downloader {
     }
 
     fn publish(&self, version: Version, state: DownloadState, message: String) {
-        let download = Download { version: version.to_string(), state, message };
-        self.releases.send_modify(|releases| Arc::make_mut(releases).set_progress(version, download));
+        let download = Download {
+            version: version.to_string(),
+            state,
+            message,
+        };
+        self.releases
+            .send_modify(|releases| Arc::make_mut(releases).set_progress(version, download));
     }
 
     /// Tries to install `version` until that succeeds.
     async fn install(&self, version: Version, artifacts: Vec<Artifact>) {
         let (mut transient, mut lasting, mut is_transient) = (TRANSIENT_BACKOFF, LASTING_BACKOFF, true);
-        self.publish(version, DownloadState::Downloading, format!("downloading Kubernetes {version}"));
+        self.publish(
+            version,
+            DownloadState::Downloading,
+            format!("downloading Kubernetes {version}"),
+        );
         // The progress of a retry must not hide a failure that needs an administrator.
         while let Err(error) = self.attempt(version, &artifacts, is_transient).await {
             let state = match &error {
@@ -167,18 +177,22 @@ impl Downloader {
             // An earlier attempt of this job may have verified the file.
             if !target.exists() {
                 let downloaded = download(artifact, &target, clock, progress).await;
-downloaded.map_err(|error| AgentError::Download(Box::new(error)))?;
+                downloaded.map_err(|error| AgentError::Download(Box::new(error)))?;
             }
         }
         self.remove_files(&name)?;
         files::rename(&partial, &self.dir(&name))?;
-        let tools = self.host.isolation.share_version(KubeTools::downloaded(&self.dir(&name)))?;
+        let tools = self
+            .host
+            .isolation
+            .share_version(KubeTools::downloaded(&self.dir(&name)))?;
         let info = with_programs(&self.host.info, tools);
         let actual = version_of(&info, &self.host.isolation, &**clock).await?;
         if actual != version {
             return Err(AgentError::WrongDownload(actual));
         }
-        self.releases.send_modify(|releases| Arc::make_mut(releases).insert(version, info));
+        self.releases
+            .send_modify(|releases| Arc::make_mut(releases).insert(version, info));
         Ok(())
     }
 }

@@ -59,7 +59,9 @@ impl TenantRuntime for ProcessRuntime {
 
     fn prepare(&self, intent: &Intent) {
         self.releases.send_if_modified(|releases| {
-            let Some(next) = releases.with_intent(intent) else { return false };
+            let Some(next) = releases.with_intent(intent) else {
+                return false;
+            };
             *releases = Arc::new(next);
             true
         });

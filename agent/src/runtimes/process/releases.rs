@@ -120,7 +120,11 @@ impl Releases {
             (true, None) => (DownloadState::Downloading, format!("downloading Kubernetes {version}")),
             (true, Some(progress)) => return Some(progress.clone()),
         };
-        Some(Download { version: version.to_string(), state, message })
+        Some(Download {
+            version: version.to_string(),
+            state,
+            message,
+        })
     }
 
     /// Returns the releases with the catalog and the needs of `intent`, or `None` if those are unchanged.
@@ -133,10 +137,11 @@ impl Releases {
             for tenant in intent.tenants.iter().filter(|tenant| tenant.external.is_none()) {
                 let previous = tenant.previous.iter().map(|previous| &previous.kubernetes_version);
                 let requests = previous.chain([&tenant.kubernetes_version]);
-                next.needed.extend(requests.filter_map(|requested| match requested.as_str() {
-                    "" => Some(versions.default),
-                    requested => choose(requested, None, &versions.available).ok(),
-                }));
+                next.needed
+                    .extend(requests.filter_map(|requested| match requested.as_str() {
+                        "" => Some(versions.default),
+                        requested => choose(requested, None, &versions.available).ok(),
+                    }));
             }
         }
         next.progress.retain(|version, _| next.needed.contains(version));
@@ -145,7 +150,10 @@ impl Releases {
 
     /// Returns the files of each version that is needed, but not installed.
     pub(super) fn missing(&self) -> BTreeMap<Version, Vec<Artifact>> {
-        let needed = self.entries().iter().filter(|entry| self.needed.contains(&entry.version));
+        let needed = self
+            .entries()
+            .iter()
+            .filter(|entry| self.needed.contains(&entry.version));
         let missing = needed.filter(|entry| !self.installed.contains_key(&entry.version));
         let files = |entry: &CatalogEntry| entry.spec.control_plane_artifacts(entry.version, local_architecture());
         missing.map(|entry| (entry.version, files(entry))).collect()
@@ -153,7 +161,9 @@ impl Releases {
 
     /// Returns the downloaded versions to remove at `now`, and records in `unused_since` which ones are not needed.
     pub(super) fn expired(&self, unused_since: &mut BTreeMap<Version, Duration>, now: Duration) -> Vec<Version> {
-        let Some(catalog) = &self.catalog else { return Vec::new() };
+        let Some(catalog) = &self.catalog else {
+            return Vec::new();
+        };
         let is_unused = |version: &Version| self.is_downloaded(*version) && !self.needed.contains(version);
         unused_since.retain(|version, _| is_unused(version));
         let unused = self.installed.keys().copied().filter(is_unused);
@@ -188,7 +198,11 @@ pub(super) fn with_programs(host: &HostInfo, mut tools: KubeTools) -> HostInfo {
 }
 
 /// Asks kube-apiserver for its version, without the agent's privileges if tenants have their own users.
-pub(super) async fn version_of(info: &HostInfo, isolation: &Isolation, clock: &dyn Clock) -> Result<Version, AgentError> {
+pub(super) async fn version_of(
+    info: &HostInfo,
+    isolation: &Isolation,
+    clock: &dyn Clock,
+) -> Result<Version, AgentError> {
     let user = isolation.status().own_user.then_some(NOBODY);
     let program = &info.tools.apiserver;
     let unknown = |reason: String| AgentError::Malformed {
@@ -220,12 +234,18 @@ mod tests {
     fn intent(requested: &str) -> Intent {
         let entry = |minor| CatalogEntry {
             version: version(minor),
-            spec: KubernetesVersionSpec { default: minor == 2, ..KubernetesVersionSpec::default() },
+            spec: KubernetesVersionSpec {
+                default: minor == 2,
+                ..KubernetesVersionSpec::default()
+            },
             in_use: minor == 3,
         };
         Intent {
             catalog: (1..=4).map(entry).collect(),
-            tenants: vec![TenantIntent { kubernetes_version: requested.into(), ..TenantIntent::default() }],
+            tenants: vec![TenantIntent {
+                kubernetes_version: requested.into(),
+                ..TenantIntent::default()
+            }],
             ..Intent::default()
         }
     }
@@ -241,9 +261,16 @@ mod tests {
         ] {
             let local = Vec::from_iter(local.map(version));
             let installed = local.iter().map(|version| (*version, host_info())).collect();
-            let releases = Releases { installed, local, ..Releases::default() };
+            let releases = Releases {
+                installed,
+                local,
+                ..Releases::default()
+            };
             let releases = releases.with_intent(&intent(requested)).unwrap();
-            assert!(releases.missing().into_keys().eq(expected.into_iter().map(version)), "{requested}");
+            assert!(
+                releases.missing().into_keys().eq(expected.into_iter().map(version)),
+                "{requested}"
+            );
             assert!(releases.with_intent(&intent(requested)).is_none());
         }
     }

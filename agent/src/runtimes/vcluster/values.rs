@@ -123,7 +123,7 @@ impl Defaults {
             versions: KubernetesVersions {
                 available: Version::parse_all(&settings.kubernetes_versions),
                 default,
-downloads: Vec::new(),
+                downloads: Vec::new(),
             },
             values,
         })

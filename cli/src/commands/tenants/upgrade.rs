@@ -15,8 +15,9 @@ use hanse_api::fleet::Cluster;
 use hanse_api::fleet::intent::Runtime;
 use hanse_api::kinds::{ANNOTATION_CHART_VERSION, ANNOTATION_KUBERNETES_VERSION, ANNOTATION_REGION, PROJECTS};
 use hanse_api::tenants::config::{TenantConfig, helm};
-use hanse_api::tenants::kubernetes_version::{Selector, Version};
+use hanse_api::tenants::kubernetes_version::{Selector, Version, not_offered};
 use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
+use hanse_api::tenants::version_catalog::{Download, KubernetesVersion, VERSION_SUPPORTED, end_of_life};
 use hanse_api::tenants::virtual_cluster_instance::template_name;
 use hanse_api::tenants::{Definition, InstanceKind, VirtualClusterInstance};
 use hanse_local::error::{Error, Result};
@@ -234,8 +235,14 @@ fn progress(vci: &VirtualClusterInstance, requested: Option<&str>) -> State {
         "" => vci.status.kubernetes_version.as_str(),
         target => target,
     };
+    let warning = vci
+        .status
+        .conditions
+        .find(VERSION_SUPPORTED)
+        .zip(requested.and_then(Version::parse));
+    let is_replaced = warning.is_some_and(|(warning, requested)| warning.message.contains(&not_offered(requested)));
     let is_for_version = requested.and_then(Selector::parse).is_none_or(|requested| {
-        target.is_empty() || Version::parse(target).is_some_and(|target| requested.matches(target))
+        is_replaced || target.is_empty() || Version::parse(target).is_some_and(|target| requested.matches(target))
     });
     let is_for_spec = condition.observed_generation >= vci.metadata.generation;
     // A rejected request has no target.
@@ -252,13 +259,17 @@ fn progress(vci: &VirtualClusterInstance, requested: Option<&str>) -> State {
     }
 }
 
-/// The Kubernetes versions of one connected cluster.
+/// A Kubernetes version that a connected cluster offers.
 #[derive(Serialize)]
-struct HostVersions {
+#[serde(rename_all = "camelCase")]
+struct Offer {
     cluster: String,
     region: String,
-    default: String,
-    versions: Vec<String>,
+    version: String,
+    default: bool,
+    end_of_life: String,
+    /// Absent if the connected cluster has the version.
+    download: Option<Download>,
 }
 
 /// Runs `hanse kubernetes-versions`.
@@ -271,28 +282,41 @@ pub(crate) async fn versions(app: &App, args: &VersionsArgs) -> Result<()> {
     tenant::require_project(&management, project).await?;
     let clusters = format!("{}/clusters", path(&PROJECTS, None, Some(project)));
     let allowed: ProjectClusters = management.fetch(&clusters).await?;
-    let hosts = Vec::from_iter(allowed.clusters.into_iter().map(|mut cluster| {
-        HostVersions {
-            region: cluster
-                .metadata
-                .annotations
-                .remove(ANNOTATION_REGION)
-                .unwrap_or_default(),
-            cluster: cluster.metadata.name,
-            default: cluster.status.default_kubernetes_version,
-            versions: cluster.status.kubernetes_versions,
+    let catalog = management.api::<KubernetesVersion>().list().await?;
+    let mut offers = Vec::new();
+    for Cluster { metadata, status, .. } in &allowed.clusters {
+        for version in Version::parse_all(&status.kubernetes_versions) {
+            let entry = end_of_life(catalog.iter().map(|entry| &**entry), version);
+            offers.push(Offer {
+                cluster: metadata.name.clone(),
+                region: metadata.annotations.get(ANNOTATION_REGION).cloned().unwrap_or_default(),
+                version: version.to_string(),
+                default: Version::parse(&status.default_kubernetes_version) == Some(version),
+                end_of_life: entry.map(|entry| entry.end_of_life.clone()).unwrap_or_default(),
+                download: Download::find(&status.kubernetes_downloads, version).cloned(),
+            });
         }
-    }));
-    let table = Table::of(&["CLUSTER", "REGION", "DEFAULT", "VERSIONS"], &hosts, |host| {
-        let versions = host.versions.join(", ");
-        vec![
-            host.cluster.clone(),
-            host.region.clone(),
-            host.default.clone(),
-            versions,
-        ]
-    });
-    app.output.list(args.output.output, &hosts, &table)
+    }
+    let table = Table::of(
+        &["CLUSTER", "REGION", "VERSION", "END OF LIFE", "STATUS"],
+        &offers,
+        |offer| {
+            let status = match offer.download.as_ref().map(|download| download.message.as_str()) {
+                None => "ready",
+                Some("") => "downloaded on demand",
+                Some(message) => message,
+            };
+            let version = offer.version.clone() + if offer.default { " (default)" } else { "" };
+            vec![
+                offer.cluster.clone(),
+                offer.region.clone(),
+                version,
+                offer.end_of_life.clone(),
+                status.to_owned(),
+            ]
+        },
+    );
+    app.output.list(args.output.output, &offers, &table)
 }
 
 #[cfg(test)]

@@ -118,7 +118,7 @@ impl Worker {
         let (exit_tx, exit_rx) = mpsc::channel(EXIT_CHANNEL_CAPACITY);
         Self {
             releases,
-latest_releases: runtime.releases.subscribe(),
+            latest_releases: runtime.releases.subscribe(),
             upgrade_permits: runtime.upgrade_permits.clone(),
             dir: host.info.layout.tenant(tenant),
             tenant: tenant.to_owned(),

@@ -120,7 +120,14 @@ impl Worker {
         {
             if let Some(download) = self.releases.download(version) {
                 let is_mismatch = download.state == DownloadState::ChecksumMismatch;
-                return (if is_mismatch { TenantState::Failed } else { TenantState::Starting }, download.message);
+                return (
+                    if is_mismatch {
+                        TenantState::Failed
+                    } else {
+                        TenantState::Starting
+                    },
+                    download.message,
+                );
             }
             let message = format!(
                 "Kubernetes {version} is no longer installed on its host; offer it again, or upgrade the tenant cluster"
