@@ -9,6 +9,10 @@ pub type NodeCredential = Object<NodeCredentialSpec, ()>;
 
 /// Condition of a claim: a second machine presented its join token, and was rejected.
 pub const TOKEN_REUSED: &str = "JoinTokenReused";
+/// Condition of a claim: its machine has reported that a step of the join script failed.
+pub const JOIN_FAILED: &str = "JoinFailed";
+/// The only reason of [`JOIN_FAILED`] with which the node joins nevertheless.
+pub const POST_JOIN_FAILED: &str = "PostJoinCommandFailed";
 
 /// Contents of a node credential.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +30,10 @@ pub struct NodeCredentialSpec {
     pub sealed_bootstrap_token: String,
     /// Tunnel addresses of the servers when the token was issued. They keep the user data the same in every call.
     pub servers: Vec<String>,
+    /// Those of `servers` that then had a public certificate.
+    pub public_servers: Vec<String>,
+    /// The installation's CA certificates at that time, in PEM.
+    pub ca_pem: String,
     /// Time after which the token registers no key.
     pub expires: Timestamp,
     /// Hex SHA-256 of the node's public key. Empty until the token has been used.

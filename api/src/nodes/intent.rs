@@ -38,6 +38,9 @@ pub struct NodeIntent {
     /// UID of the claim.
     #[serde(skip_serializing_if = "is_default")]
     pub claim_uid: String,
+    /// The provider ID that the node gets unless it has one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub provider_id: String,
     /// Labels that the node must have.
     #[serde(skip_serializing_if = "is_default")]
     pub labels: Labels,

@@ -1,9 +1,12 @@
 //! What a machine is told when it joins a tenant cluster.
 
-use super::Labels;
 use super::scheduling::Taint;
+use super::setup::NodeSetup;
+use super::{Labels, ResourceList};
+use crate::Artifact;
 use crate::fleet::server_list::ServerList;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 /// Node-local address of the tenant's API server. Its serving certificate must contain the IP address.
@@ -32,6 +35,35 @@ pub struct NodeBootstrap {
     pub cluster_domain: String,
     /// The servers to connect to.
     pub servers: ServerList,
+    /// Version of the tenant's API server, such as `1.36.3`.
+    pub kubernetes_version: String,
+    /// The programs of a node, by architecture. Empty if the catalog does not have the version.
+    pub artifacts: BTreeMap<String, Vec<Artifact>>,
+    /// The overhead of the node's type.
+    pub kube_reserved: ResourceList,
+    /// The settings from the tenant's `vcluster.yaml`.
+    pub setup: NodeSetup,
+}
+
+/// A build of `hanse` that machines download instead of the servers' own.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NodeBinary {
+    /// URL of the binary.
+    pub url: String,
+    /// Its SHA-256, in hex.
+    pub sha256: String,
+}
+
+impl NodeBinary {
+    /// Returns true if nodes can have `architecture`, and both fields are well-formed.
+    pub fn is_valid(&self, architecture: &str) -> bool {
+        crate::tenants::version_catalog::ARCHITECTURES.contains(&architecture)
+            && matches!(self.url.split_once("://"), Some(("https" | "http", _)))
+            && self.url.chars().all(|c| c.is_ascii_graphic() && c != '@')
+            && self.sha256.len() == 64
+            && self.sha256.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f'))
+    }
 }
 
 /// Returns the IP address of the DNS Service for a tenant's range of Services. As with kubeadm, it is the tenth of the

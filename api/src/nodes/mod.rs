@@ -8,7 +8,7 @@
 //! - [`pool`]: the pools in a tenant cluster's `vcluster.yaml`.
 //! - [`gpus`], [`capacity`]: what counts as a GPU, and the capacity report.
 //! - [`intent`], [`report`]: messages between servers and agents.
-//! - [`join`]: what a machine is told when it joins.
+//! - [`join`], [`setup`]: what a machine is told when it joins, and the part of it that `vcluster.yaml` sets.
 
 pub mod addons;
 pub mod capacity;
@@ -33,6 +33,7 @@ pub mod provider;
 pub mod report;
 mod resource_list;
 pub mod scheduling;
+pub mod setup;
 pub mod validation;
 
 pub use claim::NodeClaim;

@@ -2,6 +2,7 @@
 
 use super::addons::Addons;
 use super::scheduling::{Requirement, Taint};
+use super::setup::NodeSetup;
 use super::{Labels, ResourceList};
 use crate::meta::is_default;
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,9 @@ pub struct PrivateNodes {
     /// What is installed for real nodes.
     #[serde(skip_serializing_if = "is_default")]
     pub addons: Addons,
+    /// How their machines are set up.
+    #[serde(skip_serializing_if = "is_default")]
+    pub setup: NodeSetup,
 }
 
 /// A static or autoscaled set of nodes from one provider.

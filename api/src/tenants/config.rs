@@ -107,6 +107,7 @@ impl TenantConfig {
         };
         if let Some(nodes) = &mut config.private_nodes {
             nodes.addons = addons::read(&mut values, &config.control_plane);
+            nodes.setup = private_nodes::setup::read(&mut values, &nodes.addons.registry);
         }
         (config.resource_quota, config.limit_range) = policies::quota_and_limit_range(&mut values);
         let mut bundle = config.bundle(definition);

@@ -37,6 +37,14 @@ impl Version {
         self.major == other.major && self.minor == other.minor
     }
 
+    /// Returns the number of minor versions by which `other` is newer, or `None` if its minor version is older.
+    pub fn minors_behind(self, other: Self) -> Option<u16> {
+        other
+            .minor
+            .checked_sub(self.minor)
+            .filter(|_| self.major == other.major)
+    }
+
     /// Parses a list of versions. Returns the valid ones without duplicates, newest first.
     pub fn parse_all<'a>(texts: impl IntoIterator<Item = &'a String>) -> Vec<Self> {
         let mut versions: Vec<Self> = texts.into_iter().filter_map(|text| Self::parse(text)).collect();

@@ -60,6 +60,17 @@ pub(crate) fn startup_taints(cache: &NodesCache, claim: &NodeClaim) -> Vec<Taint
     of_claim.chain(of_profile).cloned().collect()
 }
 
+/// Returns the provider ID of a claim's node. It can be set only once, so an ID that Hanse has made up must not take
+/// the place of a cloud controller's.
+fn provider_id<'a>(claim: &'a NodeClaim, settings: &PrivateNodes) -> &'a str {
+    let id = &claim.status.provider_id;
+    match id.split_once("://") {
+        Some(("simulated", _)) => "",
+        Some(("terraform" | "kubevirt" | "metal3", _)) if settings.setup.has_cloud_controller() => "",
+        _ => id,
+    }
+}
+
 /// Returns the node of a claim. A real one is listed before it is launched, because its kubelet may be faster than its
 /// provider.
 fn node(
@@ -93,6 +104,7 @@ fn node(
     Some(NodeIntent {
         name: claim.metadata.name.clone(),
         claim_uid: claim.metadata.uid.clone(),
+        provider_id: provider_id(claim, settings).to_owned(),
         labels: node_labels(&claim.spec, &claim.status, profile),
         annotations: profile.map(|p| p.node_annotations.clone()).unwrap_or_default(),
         taints: node_taints(&claim.spec, profile),

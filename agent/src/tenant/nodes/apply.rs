@@ -283,7 +283,11 @@ fn patch(claim: &NodeIntent, node: &Node, version: Version, now: Timestamp) -> O
             .annotations
             .iter()
             .all(|(key, value)| node.annotations.has_pair(key, value));
-    if is_current {
+    let mut spec = json!({ "unschedulable": unschedulable, "taints": taints });
+    // The kubelet cannot be told the ID, because it may start before its provider has responded.
+    if !node.has_provider_id && !claim.provider_id.is_empty() {
+        spec["providerID"] = json!(claim.provider_id);
+    } else if is_current {
         return None;
     }
     let mut annotations = map_patch(&desired.annotations, &old.annotations);
@@ -295,7 +299,7 @@ fn patch(claim: &NodeIntent, node: &Node, version: Version, now: Timestamp) -> O
             "labels": map_patch(&desired.labels, &old.labels),
             "annotations": annotations,
         },
-        "spec": { "unschedulable": unschedulable, "taints": taints },
+        "spec": spec,
     })))
 }
 
@@ -377,6 +381,15 @@ mod tests {
         for field in ["labels", "annotations"] {
             let edited = with(second.clone(), json!({ "metadata": { field: { "b": "2" } } }));
             assert_eq!(converge(&claim("b"), Some(edited), at(0)), second);
+        }
+    }
+
+    #[test]
+    fn provider_id_is_set_only_if_the_node_has_none() {
+        let claim = json!({ "name": "n", "claimUid": "c", "providerId": "aws:///a" });
+        for (before, want) in [("", "aws:///a"), ("own://b", "own://b")] {
+            let object = with(node("n"), json!({ "spec": { "providerID": before } }));
+            assert_eq!(converge(&claim, Some(object), at(0))["spec"]["providerID"], want);
         }
     }
 

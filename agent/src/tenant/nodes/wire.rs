@@ -261,6 +261,8 @@ pub(super) struct Toleration {
 pub(super) struct NodeSpec {
     #[serde(rename = "podCIDR")]
     pub(super) pod_cidr: String,
+    #[serde(rename = "providerID")]
+    pub(super) provider_id: String,
     pub(super) unschedulable: bool,
     pub(super) taints: Vec<NodeTaint>,
 }

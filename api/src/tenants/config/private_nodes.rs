@@ -1,5 +1,7 @@
 //! The `privateNodes` section.
 
+pub(super) mod setup;
+
 use super::reader::{Reader, printable};
 use super::unsupported::report_remaining;
 use crate::duration::parse_duration;
