@@ -5,6 +5,7 @@ use crate::keyring::KeyringService;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use hanse_api::nodes::join::NodeBinary;
 use hanse_audit::policy::AuditPolicy;
 use hanse_audit::settings::AuditRetention;
 use hanse_audit::sinks::AuditSinks;
@@ -25,6 +26,7 @@ use hanse_state::backup::{BackupError, RestoredSpace};
 use hanse_state::objects::Objects;
 use hanse_tunnel::AgentHub;
 use hanse_tunnel::assertion::Signer;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -166,6 +168,8 @@ pub struct GatewayDeps {
     pub outbound: Guard,
     /// Default values for the agent chart.
     pub agent_values: serde_json::Map<String, serde_json::Value>,
+    /// The builds of `hanse` that machines download instead of this one, by architecture.
+    pub node_binaries: BTreeMap<String, NodeBinary>,
     /// Rotation of keys. Without it, `/keyring` is not served.
     pub keyring: Option<Arc<dyn KeyringService>>,
     /// Peers that may state a client's address.

@@ -26,6 +26,8 @@ pub(crate) enum Route {
     Session,
     /// Creation of a one-time sign-in link.
     SessionLink,
+    /// A request of the script that joins a machine. The handler checks its token.
+    NodeJoin,
     /// The stream that tells whether this server's data is current.
     Heartbeat,
     /// Metrics, for members of the admin group.
@@ -128,9 +130,12 @@ impl Route {
             Self::Login(login) => Destination::Login { verb: login.verb() },
             Self::Session if *method == http::Method::DELETE => Destination::Login { verb: "logout" },
             Self::Session => Destination::Login { verb: "login" },
-            Self::SessionLink | Self::Heartbeat | Self::Keyring | Self::Diagnostics | Self::AgentValues => {
-                Destination::Server
-            }
+            Self::SessionLink
+            | Self::Heartbeat
+            | Self::NodeJoin
+            | Self::Keyring
+            | Self::Diagnostics
+            | Self::AgentValues => Destination::Server,
             Self::Health
             | Self::Version
             | Self::Ui
@@ -151,6 +156,7 @@ impl Route {
             Self::Issuer => "issuer",
             Self::Login(_) | Self::Session | Self::SessionLink => "login",
             Self::Heartbeat => "heartbeat",
+            Self::NodeJoin => "node-join",
             Self::Metrics => "metrics",
             Self::Diagnostics => "diagnostics",
             Self::Backup => "backup",

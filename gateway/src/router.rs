@@ -4,7 +4,7 @@
 //! credentials too, so an anonymous client cannot tell which ones exist.
 
 use crate::handlers::{
-    agent_values, backup, diagnostics, heartbeat, issuer, keyring, management, ops, restore, session, ui,
+    agent_values, backup, diagnostics, heartbeat, issuer, keyring, management, node_join, ops, restore, session, ui,
 };
 use crate::middleware::{self, ApiError};
 use crate::proxy;
@@ -92,6 +92,10 @@ fn endpoints() -> Vec<Endpoint> {
         },
     ];
     all.extend(login_endpoints());
+    all.extend(["/node/hanse/{architecture}", "/node/failure"].map(|pattern| Endpoint {
+        access: Access::Session,
+        ..authenticated(pattern, Fixed(Route::NodeJoin), any(node_join::serve))
+    }));
     all
 }
 

@@ -168,6 +168,9 @@ pub struct GatewaySection {
     /// Default values of the agent chart for newly connected clusters. Every user can read them.
     #[serde(default, skip_serializing_if = "serde_json::Map::is_empty")]
     pub agent_values: serde_json::Map<String, serde_json::Value>,
+    /// The builds of `hanse` that machines download instead of this one, by architecture.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub node_binaries: BTreeMap<String, hanse_api::nodes::join::NodeBinary>,
     /// Lifetime in seconds of the access key issued by an identity provider login. The user's groups are refreshed when
     /// it expires.
     #[serde(default = "default_session_ttl_seconds")]
@@ -382,6 +385,10 @@ impl Validate for ServerConfig {
         );
         let https = self.gateway.external_url.starts_with("https://");
         errors.require(https, "gateway.external_url", "must begin with https://");
+        for (architecture, binary) in &self.gateway.node_binaries {
+            let rule = "must be named amd64 or arm64, and have an HTTP(S) url and a sha256 in lower-case hex";
+            errors.require(binary.is_valid(architecture), "gateway.node_binaries", rule);
+        }
         let valid_ttl = (60..=MAX_SESSION_TTL_SECONDS).contains(&self.gateway.session_ttl_seconds);
         errors.require(
             valid_ttl,

@@ -266,9 +266,7 @@ fn token_joins_one_machine_until_its_claim_is_deleted() -> Result<()> {
     let mut machine = Machine::new()?;
     let journey = Journey::start()?;
     journey.create_tenant(MANUAL_VALUES, "1")?;
-    let printed = journey.0.hanse("node token real")?;
-    let command = printed.lines().find(|line| line.contains("hanse node join"));
-    let command = command.context("no join command was printed")?;
+    let command = &journey.0.hanse("node token real")?;
     let node = journey.kubectl(MANAGEMENT, CLAIMS)?;
     let tokens = "get secrets -n kube-system --field-selector=type=bootstrap.kubernetes.io/token -o=name";
     journey.wait_for(TENANT, tokens, "bootstrap-token-")?;

@@ -126,7 +126,7 @@ fn reservation_keeps_gpus_from_a_standalone_machine(installation: &Installation)
 
 fn token_creates_a_claim_that_waits_for_its_machine(installation: &Installation) -> Result<()> {
     let command = installation.hanse("node token train -p pools --node-name mine --taint gpu:NoSchedule")?;
-    ensure!(command.lines().count() == 1 && command.contains("hanse node join"));
+    ensure!(command.starts_with("sh ") && command.contains("hanse node join"));
     wait_for_text("WaitingForNode", || installation.hanse("node get mine -p pools"))?;
     ensure!(installation.json("node get mine -p pools")?["spec"]["taints"][0]["key"] == "gpu");
     installation.hanse("node release mine -p pools --wait --yes").map(drop)

@@ -4,6 +4,7 @@
 //! - `management`: the mount point of the management API.
 //! - `backup`, `restore`: store backups and tenant restores, for administrators.
 //! - `agent_values`: default values for the agent chart.
+//! - `node_join`: the `hanse` binary for machines that join, and their reports of failures.
 //! - `diagnostics`: the facts for `hanse doctor`.
 //! - `keyring`: rotation of the CA and the encryption key, for administrators.
 //! - `issuer`: the service account issuers of tenant clusters.
@@ -17,6 +18,7 @@ pub(crate) mod heartbeat;
 pub(crate) mod issuer;
 pub(crate) mod keyring;
 pub(crate) mod management;
+pub(crate) mod node_join;
 pub(crate) mod ops;
 pub(crate) mod restore;
 pub(crate) mod session;

@@ -74,7 +74,7 @@ fn no_store(mut response: Response) -> Response {
 }
 
 /// Runs `work` within the timeout of a short request.
-async fn with_timeout<T>(state: &GatewayState, work: impl Future<Output = ApiResult<T>>) -> ApiResult<T> {
+pub(super) async fn with_timeout<T>(state: &GatewayState, work: impl Future<Output = ApiResult<T>>) -> ApiResult<T> {
     let limit = state.deps.limits.request;
     let result = timeout(state.deps.clock.as_ref(), limit, work).await;
     result.unwrap_or_else(|_| {

@@ -36,6 +36,8 @@ const SHARED_REQUEST_BYTES: u64 = 512 << 20;
 const LOGIN_SHARE_DIVISOR: usize = 4;
 /// Maximum number of such requests in flight from one address.
 const MAX_LOGINS_PER_ADDRESS: u64 = 50;
+/// Maximum number of machines of one project that download the server's binary at the same time.
+const MAX_DOWNLOADS_PER_PROJECT: u64 = 32;
 /// Maximum number of lists that a server builds for one account at once. Their size is known only afterwards.
 const MAX_CONCURRENT_LISTS: usize = 16;
 /// Audit events per minute that all unauthenticated clients together may cause in full detail.
@@ -303,6 +305,17 @@ impl Limiter {
             Box::new(Status::new(Reason::TooManyRequests, message).retry_after(1))
         })?;
         Ok([own, self.reserve_shared(&self.logins, 1)?])
+    }
+
+    /// Reserves a download by a machine of the project that has this namespace, or fails with 429.
+    pub(crate) fn reserve_download(&self, namespace: &str) -> ApiResult<[Reservation; 2]> {
+        let usage = self.usage(&format!("downloads/{namespace}"));
+        let own = usage.streams.reserve(1, MAX_DOWNLOADS_PER_PROJECT).map_err(|_| {
+            self.count_rejection("node-downloads");
+            let message = "too many machines of this project are downloading hanse; try again later";
+            Box::new(Status::new(Reason::TooManyRequests, message).retry_after(1))
+        })?;
+        Ok([own, self.reserve_shared(&self.streams, 1)?])
     }
 
     /// Reserves a long-running request, or fails with 429.

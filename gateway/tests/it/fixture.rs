@@ -277,6 +277,7 @@ impl Fixture {
             supervisor: supervisor.clone(),
             agent_values: serde_json::Map::from_iter([("autoUpgrade".to_owned(), false.into())]),
             public_names: Arc::new(|_| false),
+            node_binaries: std::collections::BTreeMap::new(),
             keyring: None,
             ca_sha256: "c".repeat(64),
             ca_pem: ca_pem.clone(),

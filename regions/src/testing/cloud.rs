@@ -53,6 +53,8 @@ impl Cloud {
                 sealer: sealer.clone(),
                 rng: Arc::clone(rng),
                 ca_sha256: "0".repeat(64),
+                ca_pem: String::new(),
+                public_names: Arc::new(|_| false),
             },
             secrets: Arc::new(Nothing),
             clusters: Arc::new(hanse_k8s::NoClusters),

@@ -46,7 +46,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "gateway",
-        "meta api runtime state tunnel k8s quota apiserver audit auth oidc resources",
+        "meta api runtime state tunnel k8s quota nodes apiserver audit auth oidc resources",
     ),
     (
         "regions",

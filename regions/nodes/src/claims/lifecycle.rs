@@ -11,6 +11,7 @@ use hanse_api::nodes::claim::{
     Allocation, DRAINED, FINALIZER, HEALTHY, INITIALIZED, LAUNCHED, NodeClaimStatus, REGISTERED, Release, SCHEDULED,
     TERMINATING,
 };
+use hanse_api::nodes::credential::{JOIN_FAILED, POST_JOIN_FAILED};
 use hanse_api::nodes::report::NodeReport;
 use hanse_api::nodes::scheduling::Taint;
 use hanse_api::nodes::{NodeClaim, NodeEnvironment, ResourceList, amount, gpus};
@@ -41,6 +42,8 @@ pub(super) const FAILURE_RETENTION: Duration = Duration::from_secs(30);
 const MAX_ADDRESSES: usize = 16;
 /// Reason of a release after which a claim gets another node type.
 const NO_CAPACITY: &str = "NoCapacity";
+/// The taint with which a kubelet registers if it has an external cloud provider.
+const UNINITIALIZED_TAINT: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 
 /// What the tenant cluster's report says about a claim's node.
 #[derive(Clone, Copy, Debug)]
@@ -268,17 +271,29 @@ impl<'a> Transition<'a> {
 
     /// Returns true once the node has appeared.
     fn register(&mut self) -> bool {
+        let failure = self.next.claim.status.conditions.met(JOIN_FAILED);
+        let failure = failure.filter(|failure| failure.reason != POST_JOIN_FAILED).cloned();
         match self.inputs.node {
             _ if self.is_true(REGISTERED) => true,
-            Node::Present(_) => self.reach(REGISTERED, "the node has joined its tenant cluster"),
+            Node::Present(_) => {
+                if failure.is_some() {
+                    self.status().conditions.unset(JOIN_FAILED);
+                }
+                self.reach(REGISTERED, "the node has joined its tenant cluster")
+            }
             _ if !self.has_provider() => {
                 if self.inputs.token_expires.is_some_and(|time| self.is_due(time)) {
                     let message = "its join token expired unused; delete the claim, and run `hanse node token` again";
                     return self.fail(REGISTERED, "NotJoined", message);
                 }
+                if let Some(failure) = failure {
+                    let message = format!("{}; then run the join command again", failure.message);
+                    return self.warn("Joining", REGISTERED, &failure.reason, &message);
+                }
                 let message = "it waits for a machine to run the join command that `hanse node token` printed";
                 self.wait("Joining", REGISTERED, "WaitingForNode", message)
             }
+            _ if failure.is_some() => self.fail(REGISTERED, "NotJoined", &failure.unwrap_or_default().message),
             // The timeout starts again with the next report, because no node can join in the meantime.
             Node::Unknown => {
                 let message = "its tenant cluster is not reporting its nodes; check that it is ready";
@@ -290,8 +305,8 @@ impl<'a> Transition<'a> {
                 self.wait("Joining", REGISTERED, "WaitingForNode", "it waits for the node to join");
                 if self.has_lasted(REGISTERED, JOIN_TIMEOUT) {
                     let message = format!(
-                        "the node did not join within {} minutes; check that the machine runs its user data, and that \
-                         it can reach the servers' tunnel or gateway port",
+                        "the node did not join within {} minutes; check that the machine runs its user data, has curl, \
+                         and can reach the servers' gateway port",
                         JOIN_TIMEOUT.as_secs() / 60
                     );
                     self.fail(REGISTERED, "NotJoined", &message);
@@ -641,6 +656,14 @@ fn obstacle(
         true => format!("it still waits for {awaited}; check {suspect}"),
         false => format!("it waits for {awaited}"),
     };
+    // Such a node has no address yet, which may also keep it from becoming ready.
+    if node.taints.iter().any(|taint| taint.key == UNINITIALIZED_TAINT) {
+        let awaited = "a cloud controller manager to initialize the node";
+        return Some((
+            "CloudProviderPending",
+            message(awaited, "that one runs in the tenant cluster"),
+        ));
+    }
     if !node.ready {
         return Some((
             "NodeNotReady",

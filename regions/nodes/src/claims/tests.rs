@@ -312,6 +312,41 @@ fn join_timeout_runs_only_while_the_tenant_reports() {
 }
 
 #[test]
+fn reported_failure_releases_only_a_machine_that_is_paid_for_and_cannot_join() {
+    let report = |case: &mut Case, reason: &str| {
+        let failure = hanse_api::Condition::yes("JoinFailed", reason, "it failed");
+        case.claim.status.conditions.push(failure);
+        case.settle().call.map(|call| call.verb)
+    };
+    assert_eq!(report(&mut Case::launched(), "UnsupportedOS"), Some(Verb::Delete));
+    assert_eq!(report(&mut Case::launched(), "PostJoinCommandFailed"), None);
+    assert_eq!(report(&mut Case::available(), "UnsupportedOS"), None);
+
+    let mut own = Case::new();
+    own.claim.spec.provider_ref.clear();
+    report(&mut own, "UnsupportedOS");
+    assert_eq!(own.claim.status.message, "it failed; then run the join command again");
+    own.node = node(json!({}));
+    own.settle();
+    assert!(
+        own.claim
+            .status
+            .conditions
+            .iter()
+            .all(|shown| shown.kind != "JoinFailed")
+    );
+}
+
+#[test]
+fn missing_cloud_controller_is_named_before_the_node_is_ready() {
+    let mut case = Case::launched();
+    case.node =
+        node(json!({ "ready": false, "taints": [{ "key": "node.cloudprovider.kubernetes.io/uninitialized" }] }));
+    case.settle();
+    assert_eq!(case.reason("Initialized"), "CloudProviderPending");
+}
+
+#[test]
 fn own_machine_fails_when_its_token_expires_unused() {
     let mut case = Case::new();
     case.claim.spec.provider_ref.clear();

@@ -4,20 +4,31 @@
 //! certificate comes only from the token.
 
 use super::CredentialError;
+use hanse_api::condition::quote;
 use hanse_api::meta::Condition;
 use hanse_api::name::check_subdomain;
-use hanse_api::nodes::credential::TOKEN_REUSED;
+use hanse_api::nodes::claim::REGISTERED;
+use hanse_api::nodes::credential::{JOIN_FAILED, POST_JOIN_FAILED, TOKEN_REUSED};
 use hanse_api::nodes::join::NodeBootstrap;
 use hanse_api::nodes::profile::NodeProfileSpec;
-use hanse_api::nodes::{NodeClaim, NodeCredential, NodeProfile};
+use hanse_api::nodes::{NodeClaim, NodeCredential, NodeProfile, NodeType};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::kubernetes_version::Version;
+use hanse_api::tenants::version_catalog::{ARCHITECTURES, KubernetesVersion};
 use hanse_api::{Conditions, Timestamp};
 use hanse_runtime::pki::{Ca, LeafSpec, csr_key_sha256, sha256_hex};
 use hanse_runtime::seal::Sealer;
 use hanse_state::objects::{Objects, Op, Stored, retry_on_conflict};
 use hanse_tunnel::{EnrolmentToken, Identity, NodeGrant};
+use std::time::Duration;
 
 /// Lifetime of a node's certificate, in days, unless the CA has a lower limit. Servers renew it.
 const CERTIFICATE_DAYS: u32 = 365;
+/// Minimum time between two failures that a claim records, which bounds the writes that a machine can cause.
+const MIN_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum length of the reason of a failure.
+const MAX_REASON_BYTES: usize = 32;
 
 /// The result of an enrolment. It has no `Debug`, because it contains a bootstrap token.
 pub struct Enrolment {
@@ -49,6 +60,16 @@ impl Records {
         let claim = claims.within(&spec.claim_namespace).get_opt(&spec.claim_name).await?;
         let claim = claim.filter(|claim| claim.metadata.uid == uid);
         Ok(claim.map(|claim| Self { credential, claim }))
+    }
+
+    /// Reads the records of `token`, and checks its secret.
+    async fn of(objects: &Objects, token: &EnrolmentToken) -> Result<Self, CredentialError> {
+        check_subdomain(token.id()).map_err(|_| CredentialError::InvalidToken)?;
+        let records = Self::read(objects, token.id(), false).await?;
+        // Comparing hashes means that timing reveals nothing about the secret.
+        records
+            .filter(|records| records.credential.spec.secret_sha256 == sha256_hex(token.secret().as_bytes()))
+            .ok_or(CredentialError::InvalidToken)
     }
 
     /// Returns the operations that register `key_sha256` for the claim's tenant.
@@ -98,13 +119,8 @@ pub async fn enrol(
     now: Timestamp,
 ) -> Result<Enrolment, CredentialError> {
     let uid = token.id();
-    check_subdomain(uid).map_err(|_| CredentialError::InvalidToken)?;
     retry_on_conflict(|| async {
-        let records = Records::read(objects, uid, false).await?;
-        // Comparing hashes means that timing reveals nothing about the secret.
-        let records = records
-            .filter(|records| records.credential.spec.secret_sha256 == sha256_hex(token.secret().as_bytes()))
-            .ok_or(CredentialError::InvalidToken)?;
+        let records = Records::of(objects, token).await?;
         let leaf = LeafSpec {
             common_name: uid.to_owned(),
             uris: vec![Identity::Node(uid.to_owned()).uri()],
@@ -132,7 +148,7 @@ pub async fn enrol(
         }
         let bootstrap = NodeBootstrap {
             bootstrap_token: super::bootstrap_token(sealer, &records.credential)?,
-            ..registration(&records.claim, profile(objects, &records.claim).await?)
+            ..Box::pin(settings(objects, &records.claim)).await?
         };
         Ok(Enrolment {
             cert_pem,
@@ -143,6 +159,86 @@ pub async fn enrol(
     .await
 }
 
+/// Returns the claim of `token`, whether or not the token has been used.
+///
+/// # Errors
+///
+/// Returns an error if the token is invalid or has expired, or if the store is unavailable.
+pub async fn claim_of(
+    objects: &Objects,
+    token: &EnrolmentToken,
+    now: Timestamp,
+) -> Result<Stored<NodeClaim>, CredentialError> {
+    let Records { credential, claim } = Records::of(objects, token).await?;
+    if now >= credential.spec.expires {
+        return Err(CredentialError::Expired(credential.spec.expires));
+    }
+    Ok(claim)
+}
+
+/// Shows on `claim` why its machine cannot join. `report` has the form `Reason: message`, and is not trusted.
+///
+/// # Errors
+///
+/// Returns an error if the claim has changed, the previous report is too recent, or the store is unavailable.
+pub async fn record_failure(
+    objects: &Objects,
+    mut claim: Stored<NodeClaim>,
+    report: &str,
+    now: Timestamp,
+) -> Result<(), CredentialError> {
+    let is_reason =
+        |text: &str| (1..=MAX_REASON_BYTES).contains(&text.len()) && text.chars().all(|c| c.is_ascii_alphabetic());
+    let parts = report.split_once(": ").filter(|(reason, _)| is_reason(reason));
+    let (reason, message) = parts.unwrap_or(("SetupFailed", report));
+    let generation = claim.metadata.generation;
+    let conditions = &mut claim.status.conditions;
+    let before = conditions.find(JOIN_FAILED);
+    // Pods may be able to read the token in the user data.
+    if conditions.is_true(REGISTERED) && (reason != POST_JOIN_FAILED || before.is_some()) {
+        return Ok(());
+    }
+    if before.is_some_and(|before| now < before.last_transition_time.plus(MIN_REPORT_INTERVAL)) {
+        return Err(CredentialError::Conflict);
+    }
+    let message = format!(
+        "the machine reports: {}",
+        quote(message.trim()).replace(char::is_control, " ")
+    );
+    conditions.unset(JOIN_FAILED);
+    conditions.set(Condition::yes(JOIN_FAILED, reason, message), generation, now);
+    objects.commit(vec![claim.update()?]).await?;
+    Ok(())
+}
+
+/// Returns what the claim, its type, its tenant cluster and the catalog of versions say about its node.
+async fn settings(objects: &Objects, claim: &Stored<NodeClaim>) -> Result<NodeBootstrap, CredentialError> {
+    let mut node = NodeBootstrap::default();
+    if let Some(allocation) = &claim.status.allocation
+        && let Some(node_type) = objects.api::<NodeType>().get_opt(&allocation.node_type).await?
+    {
+        node.kube_reserved = node_type.object.spec.overhead.kube_reserved;
+    }
+    let tenants = objects.api::<VirtualClusterInstance>().within(&claim.key.namespace);
+    let no_tenant = || CredentialError::NoTenant(claim.key.name.clone());
+    let tenant = tenants.get_opt(&claim.spec.v_cluster_ref).await?;
+    let tenant = tenant
+        .filter(|tenant| tenant.metadata.uid == claim.status.tenant_uid)
+        .ok_or_else(no_tenant)?;
+    let version = Version::parse(&tenant.status.kubernetes_version).ok_or_else(no_tenant)?;
+    node.kubernetes_version = version.to_string();
+    node.setup = TenantConfig::of(&tenant).private_nodes.unwrap_or_default().setup;
+    if let Some(release) = objects
+        .api::<KubernetesVersion>()
+        .get_opt(&node.kubernetes_version)
+        .await?
+    {
+        let artifacts = ARCHITECTURES.map(|name| (name.to_owned(), release.spec.node_artifacts(version, name)));
+        node.artifacts = artifacts.into();
+    }
+    Ok(registration(claim, profile(objects, claim).await?, node))
+}
+
 async fn profile(objects: &Objects, claim: &NodeClaim) -> Result<NodeProfileSpec, CredentialError> {
     if claim.spec.profile_ref.is_empty() {
         return Ok(NodeProfileSpec::default());
@@ -151,12 +247,12 @@ async fn profile(objects: &Objects, claim: &NodeClaim) -> Result<NodeProfileSpec
     Ok(profile.map(|profile| profile.object.spec).unwrap_or_default())
 }
 
-/// Returns the name, labels and taints that the node of `claim` registers with. The profile takes precedence.
-fn registration(claim: &NodeClaim, profile: NodeProfileSpec) -> NodeBootstrap {
+/// Adds the name, labels and taints that the node of `claim` registers with. The profile takes precedence.
+fn registration(claim: &NodeClaim, profile: NodeProfileSpec, node: NodeBootstrap) -> NodeBootstrap {
     let mut bootstrap = NodeBootstrap {
         name: claim.metadata.name.clone(),
         labels: claim.spec.node_labels.clone(),
-        ..NodeBootstrap::default()
+        ..node
     };
     bootstrap.labels.extend(profile.node_labels);
     let spec = &claim.spec;
@@ -165,6 +261,7 @@ fn registration(claim: &NodeClaim, profile: NodeProfileSpec) -> NodeBootstrap {
         &profile.startup_taints,
         &spec.taints,
         &spec.startup_taints,
+        &bootstrap.setup.taints,
     ];
     for taint in lists.into_iter().flatten() {
         // Kubernetes rejects a node that has two taints with the same key and effect.

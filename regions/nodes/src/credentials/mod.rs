@@ -2,6 +2,7 @@
 //!
 //! - [`Issuer`] creates a claim's credential or reads it back, and [`Join`] renders the token for a machine.
 //! - [`enrol`] exchanges the token for a certificate, and [`authorize`] checks that certificate's key.
+//! - [`claim_of`] checks a token without using it up, and [`record_failure`] stores what its machine reports.
 //! - [`bootstrap_token`] opens the kubelet's token, and [`delete_ops`] ends the credential with its claim.
 
 mod enrolment;
@@ -9,7 +10,7 @@ mod script;
 #[cfg(test)]
 mod tests;
 
-pub use enrolment::{Enrolment, authorize, enrol};
+pub use enrolment::{Enrolment, authorize, claim_of, enrol, record_failure};
 pub use script::Join;
 
 use base64::Engine as _;
@@ -20,11 +21,13 @@ use hanse_api::fleet::server_list::MAX_SERVERS;
 use hanse_api::kinds::NODE_CREDENTIALS;
 use hanse_api::nodes::credential::NodeCredentialSpec;
 use hanse_api::nodes::{NodeClaim, NodeCredential};
+use hanse_runtime::http_client::Url;
 use hanse_runtime::pki::{PkiError, sha256_hex};
 use hanse_runtime::rng::{Rng, SharedRng};
 use hanse_runtime::seal::{SealError, Sealer};
 use hanse_state::objects::{Conflict, ObjectError, ObjectKey, Objects, Op, Stored};
 use hanse_tunnel::{EnrolmentToken, TunnelError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Lifetime of the token of a machine that a provider creates. It covers slow provisioning and all of its retries.
@@ -52,7 +55,7 @@ pub enum CredentialError {
     )]
     Used(String),
     /// The claim has no tenant cluster that runs anywhere.
-    #[error("the tenant cluster of node {0} is not placed yet; try again")]
+    #[error("the tenant cluster of node {0} has not started yet; try again")]
     NoTenant(String),
     /// No server has a tunnel address.
     #[error("no server has registered its tunnel address yet; try again")]
@@ -119,6 +122,10 @@ pub struct Issuer {
     pub rng: SharedRng,
     /// Hex SHA-256 of the installation's CA certificate (DER), by which a machine recognizes the servers.
     pub ca_sha256: String,
+    /// The installation's CA certificates in PEM, with which the join script verifies the gateways.
+    pub ca_pem: String,
+    /// Returns true if the gateways serve a public certificate for a host name instead.
+    pub public_names: Arc<dyn Fn(&str) -> bool + Send + Sync>,
 }
 
 impl std::fmt::Debug for Issuer {
@@ -148,13 +155,17 @@ impl Issuer {
             return Ok((self.join(&stored)?, Vec::new()));
         }
         let secret = self.rng.token();
+        let servers = enrolment_addresses(objects).await?;
+        let is_public = |url: &&String| Url::parse(url).is_ok_and(|url| url.domain().is_some_and(&*self.public_names));
         let spec = NodeCredentialSpec {
             claim_namespace: claim.metadata.namespace.clone().unwrap_or_default(),
             claim_name: claim.metadata.name.clone(),
             secret_sha256: sha256_hex(secret.as_bytes()),
             sealed_secret: self.seal(JOIN_SECRET, uid, &secret)?,
             sealed_bootstrap_token: self.seal(BOOTSTRAP_TOKEN, uid, &new_bootstrap_token(&*self.rng))?,
-            servers: enrolment_addresses(objects).await?,
+            public_servers: servers.iter().filter(is_public).cloned().collect(),
+            servers,
+            ca_pem: self.ca_pem.clone(),
             expires: now.plus(lifetime),
             ..NodeCredentialSpec::default()
         };
@@ -169,6 +180,8 @@ impl Issuer {
         Ok(Join {
             token: EnrolmentToken::compose(uid, &secret, &self.ca_sha256).map_err(CredentialError::Token)?,
             servers: spec.servers.clone(),
+            public_servers: spec.public_servers.clone(),
+            ca_pem: spec.ca_pem.clone(),
             expires: spec.expires,
         })
     }

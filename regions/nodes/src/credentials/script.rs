@@ -1,26 +1,15 @@
-//! The command and the script that join a machine.
+//! The command and the script that join a machine. The script only fetches `hanse`, runs it, and reports a failure.
 
 use hanse_api::Timestamp;
 use hanse_tunnel::EnrolmentToken;
 
-/// The part of the user data before the join command.
-const PREAMBLE: &str = r#"#!/bin/sh
-# Joins this machine to a tenant cluster of Hanse. It runs as root, and installs nothing. The machine needs:
-#   - hanse, the binary, on PATH;
-#   - kubelet on PATH, no newer than the tenant cluster's Kubernetes version;
-#   - containerd, running, with runc and the CNI plugins;
-#   - ip, from iproute2, on PATH;
-#   - outbound UDP or TCP to the servers in the last line. It needs no inbound port.
+/// The part of the script before its variables.
+const PREAMBLE: &str = "#!/bin/sh
+# Joins this machine to a tenant cluster of Hanse. It runs as root, and needs systemd, curl and iptables.
 # This script contains a one-time token. Do not print it, and do not run it with `sh -x`.
-set -eu
-PATH="$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-for program in hanse kubelet containerd ip; do
-  if ! command -v "$program" >/dev/null; then
-    echo "cannot join: $program is not on PATH; use an image with hanse, kubelet, containerd and iproute2" >&2
-    exit 1
-  fi
-done
-"#;
+";
+/// The part after them. `printf` is built into shells, so the token appears in the arguments of no process.
+const BODY: &str = include_str!("join.sh");
 
 /// What a machine needs to join. Its `Debug` does not reveal the token.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,23 +18,25 @@ pub struct Join {
     pub token: EnrolmentToken,
     /// Addresses of the servers: the `host:port` of a tunnel, or the URL of a gateway.
     pub servers: Vec<String>,
+    /// Those of `servers` that have a public certificate.
+    pub public_servers: Vec<String>,
+    /// The CA certificates of the others, in PEM.
+    pub ca_pem: String,
     /// Time at which the token expires.
     pub expires: Timestamp,
 }
 
 impl Join {
     /// Returns the shell command that joins a machine when root runs it. It contains the token.
-    ///
-    /// `printf` is built into shells, so the token appears in the arguments of no process.
     pub fn command(&self) -> String {
-        let servers = Vec::from_iter(self.servers.iter().map(|server| quote(server)));
-        let token = quote(self.token.text());
-        format!("printf '%s\\n' {token} | hanse node join {}", servers.join(" "))
+        format!("sh -s -- <<'HANSE_JOIN'\n{}HANSE_JOIN", self.user_data())
     }
 
     /// Returns the cloud-init script that joins a machine. It contains the token.
     pub fn user_data(&self) -> String {
-        format!("{PREAMBLE}{}\n", self.command())
+        let [servers, public] = [&self.servers, &self.public_servers].map(|list| quote(&list.join(" ")));
+        let (token, ca) = (quote(self.token.text()), quote(self.ca_pem.trim()));
+        format!("{PREAMBLE}token={token}\nservers={servers}\npublic={public}\nca={ca}\n{BODY}")
     }
 }
 

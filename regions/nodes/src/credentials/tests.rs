@@ -1,7 +1,7 @@
 //! Tests of node credentials on an in-memory store.
 
 use super::*;
-use hanse_api::kinds::{NODE_CLAIMS, NODE_PROFILES, SERVERS};
+use hanse_api::kinds::{NODE_CLAIMS, NODE_PROFILES, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::nodes::credential::TOKEN_REUSED;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{Ca, csr_key_sha256, generate_csr, load_certs};
@@ -35,6 +35,7 @@ fn claim_json(uid: &str) -> Value {
     json!({
         "metadata": { "namespace": "p-ml", "name": "gpu-1", "uid": uid },
         "spec": {
+            "vClusterRef": "train",
             "profileRef": "gpu",
             "nodeLabels": { "team": "ml", "tier": "claim" },
             "taints": [{ "key": "gpu", "value": "claim" }],
@@ -74,10 +75,24 @@ impl Fixture {
         let server = json!({ "spec": { "tunnel": "eu.example.com:8445" } });
         put(&objects, ObjectKey::new(&SERVERS, "", "eu-1"), &server).await;
         put(&objects, claim_key(), &claim_json(UID)).await;
+        let values = "privateNodes: {enabled: true, joinNode: {nodeRegistration: {taints: [{key: gpu}, {key: all}]}}}";
+        let tenant = json!({
+            "metadata": { "uid": "t1" },
+            "spec": { "template": { "helmRelease": { "values": values } } },
+            "status": { "kubernetesVersion": "v1.34.3" },
+        });
+        put(
+            &objects,
+            ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, "p-ml", "train"),
+            &tenant,
+        )
+        .await;
         let issuer = Issuer {
             sealer: Sealer::from_key(&[7; 32]).unwrap(),
             rng: SystemRng::shared(),
             ca_sha256: "a".repeat(64),
+            ca_pem: String::new(),
+            public_names: Arc::new(|_| false),
         };
         let claim = serde_json::from_value(claim_json(UID)).unwrap();
         let (join, ops) = issuer
@@ -146,7 +161,7 @@ async fn enrolment_names_the_claim_and_merges_its_profile() {
     assert_eq!(json!(node.labels), json!({ "team": "ml", "tier": "profile" }));
     assert_eq!(
         json!(node.taints),
-        json!([{ "key": "gpu", "value": "profile" }, { "key": "driver" }])
+        json!([{ "key": "gpu", "value": "profile" }, { "key": "driver" }, { "key": "all" }])
     );
 }
 
@@ -214,22 +229,54 @@ async fn key_outlasts_the_drain_but_not_its_claim() {
     ));
 }
 
+#[tokio::test]
+async fn reports_of_a_machine_are_bounded_and_end_once_it_has_joined() {
+    let fixture = Fixture::new().await;
+    let (objects, token) = (&fixture.objects, &fixture.join.token);
+    let report = async |text: &str| {
+        let claim = claim_of(objects, token, NOW).await.unwrap();
+        record_failure(objects, claim, text, NOW).await
+    };
+    assert!(claim_of(objects, token, fixture.join.expires).await.is_err());
+    report("no reason: \x1b[2J").await.unwrap();
+    assert!(report("Other: too soon").await.unwrap_err().retryable());
+    let shown = fixture.claim().await.0.status.conditions.remove(0);
+    assert_eq!(
+        [shown.reason, shown.message],
+        ["SetupFailed", "the machine reports: no reason:  [2J"]
+    );
+
+    let mut joined = claim_json(UID);
+    joined["status"]["conditions"] = json!([{ "type": "Registered", "status": "True" }]);
+    put(objects, claim_key(), &joined).await;
+    for (text, conditions) in [("UnsupportedOS: a", 1), ("PostJoinCommandFailed: a", 2)] {
+        report(text).await.unwrap();
+        assert_eq!(fixture.claim().await.0.status.conditions.len(), conditions);
+    }
+}
+
 #[test]
 fn script_passes_values_as_data_and_the_token_on_standard_input() {
     let dir = tempfile::tempdir().unwrap();
-    for program in ["hanse", "kubelet", "containerd", "ip"] {
-        let path = dir.path().join(program);
-        std::fs::write(&path, "#!/bin/sh\nprintf '%s\\n' \"$@\" \"stdin: $(cat)\"\n").unwrap();
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
-    }
-    let hostile = "a'; echo $(id) `id` \"b:1";
+    let path = dir.path().join("hanse");
+    std::fs::write(&path, "#!/bin/sh\nprintf '%s\\n' \"$@\" \"stdin: $(cat)\"\n").unwrap();
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
+    std::os::unix::fs::symlink("/bin/sh", dir.path().join("sh")).unwrap();
+    let hostile = "a';$(id)`id`\"b:1";
     let join = Join {
         token: EnrolmentToken::compose(UID, "secret", &"a".repeat(64)).unwrap(),
-        servers: vec![hostile.into(), "[::1]:8445".into()],
+        servers: vec![hostile.into(), "/*".into(), "[::1]:8445".into()],
+        public_servers: Vec::new(),
+        ca_pem: String::new(),
         expires: NOW,
     };
-    let mut shell = Command::new("/bin/sh");
-    shell.arg("-c").arg(join.user_data()).env("PATH", dir.path());
-    let want = format!("node\njoin\n{hostile}\n[::1]:8445\nstdin: {}\n", join.token.text());
-    assert_eq!(shell.run().unwrap(), want);
+    let want = format!("\n--\n{hostile}\n/*\n[::1]:8445\nstdin: {}\n", join.token.text());
+    for script in [join.user_data(), join.command()] {
+        let mut shell = Command::new("/bin/sh");
+        let output = shell.arg("-c").arg(script).env("PATH", dir.path()).run().unwrap();
+        assert!(
+            output.starts_with("node\njoin\n") && output.ends_with(&want),
+            "{output}"
+        );
+    }
 }

@@ -139,11 +139,16 @@ impl Fixture {
         relay.serve(&hub, &deps.supervisor);
         let server = json!({ "spec": { "tunnel": hub.local_addr().unwrap().to_string() } });
         create(&objects, ObjectKey::new(&SERVERS, "", "s1"), &server).await;
+        let tenant = json!({ "metadata": { "uid": "t1" }, "spec": {}, "status": { "kubernetesVersion": "v1.34.3" } });
+        let key = ObjectKey::new(&hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES, "p", "t");
+        create(&objects, key, &tenant).await;
         Self {
             issuer: Issuer {
                 sealer,
                 rng: deps.rng.clone(),
                 ca_sha256: sha256_hex(&pki.ca().unwrap()),
+                ca_pem: String::new(),
+                public_names: Arc::new(|_| false),
             },
             tenant_ca: keys.ca.cert.clone(),
             deps,
@@ -157,7 +162,7 @@ impl Fixture {
     /// Creates the claim `name` of the tenant `t1`, with the UID `uid-<name>`.
     async fn claim(&self, name: &str) -> EnrolmentToken {
         let metadata = json!({ "namespace": "p", "name": name, "uid": format!("uid-{name}") });
-        let claim = json!({ "metadata": metadata, "spec": {}, "status": { "tenantUID": "t1" } });
+        let claim = json!({ "metadata": metadata, "spec": { "vClusterRef": "t" }, "status": { "tenantUID": "t1" } });
         create(&self.objects, ObjectKey::new(&NODE_CLAIMS, "p", name), &claim).await;
         let (claim, now) = (serde_json::from_value(claim).unwrap(), self.deps.clock.wall());
         let issued = self.issuer.issue(&self.objects, &claim, MANUAL_TOKEN_LIFETIME, now);

@@ -40,7 +40,7 @@ export function JoinDialog({ tenant, onClose }: { tenant: Tenant; onClose: () =>
           {data ? (
             <>
               <Text>Run this as root on the machine. It joins as the node {data.status.claim}.</Text>
-              <CodeBlock label="join command" code={data.status.command} />
+              <CodeBlock label="join command" code={data.status.command} maxHeight={160} />
               <Notice tone="warning">
                 The command contains a secret, and is shown only once. It joins one machine, and expires{' '}
                 <Age time={data.status.expires} relative />.

@@ -4,7 +4,7 @@ use crate::client::Served;
 use crate::objects;
 use crate::output::table::Table;
 use hanse_api::meta::Object;
-use hanse_api::nodes::credential::TOKEN_REUSED;
+use hanse_api::nodes::credential::{JOIN_FAILED, POST_JOIN_FAILED, TOKEN_REUSED};
 use hanse_api::nodes::labels::{CAPACITY_TYPE, ZONE};
 use hanse_api::nodes::pool_set::{NodePoolSetStatus, PoolStatus};
 use hanse_api::nodes::{Labels, NodeClaim, ResourceList, gpus};
@@ -99,14 +99,16 @@ pub(super) fn gpu_use(claim: &NodeClaim) -> String {
     machine.map_or_else(String::new, |m| format!("{used}/{} {}", m.gpus, m.gpu_model))
 }
 
-/// Returns why a claim is released, what it waits for, and whether its join token was used twice.
+/// Returns why a claim is released, what it waits for, and what went wrong when it joined.
 pub(super) fn message(claim: &NodeClaim) -> String {
     let status = &claim.status;
     let release = status.release.as_ref().map(|release| release.message.as_str());
     let release = release.filter(|message| *message != status.message);
     let reuse = status.conditions.met(TOKEN_REUSED);
     let reuse = reuse.map_or("", |condition| condition.message.as_str());
-    join(&[release.unwrap_or_default(), &status.message, reuse], "; ")
+    let failure = status.conditions.met(JOIN_FAILED).filter(|failure| failure.reason == POST_JOIN_FAILED);
+    let failure = failure.map_or("", |condition| condition.message.as_str());
+    join(&[release.unwrap_or_default(), &status.message, reuse, failure], "; ")
 }
 
 /// Returns the value of `key`, or an empty string.

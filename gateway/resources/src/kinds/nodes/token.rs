@@ -61,6 +61,8 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
         sealer: backend.sealer.clone(),
         rng: backend.rng.clone(),
         ca_sha256: context.ca_sha256.to_string(),
+        ca_pem: context.ca_pem.to_string(),
+        public_names: context.public_names.clone(),
     };
     let issued = issuer
         .issue(&backend.objects, &claim, lifetime, backend.clock.wall())
