@@ -1,17 +1,19 @@
-//! `hanse node join`: enrolment, and the files that follow from it.
+//! `hanse node join`: enrolment, and the setup that follows from it.
 //!
 //! The key is stored before the first request, and a server accepts a token again from the key that used it. The
 //! command can therefore be interrupted at any point and run again.
 
 use crate::error::NodeError;
+use crate::install::{Installer, find_program};
 use crate::kubelet::{self, Machine};
 use crate::state::{CA, CERT, DataDir, KEY, SERVERS, STATE, State};
+use crate::supervise::run_user_commands;
 use hanse_api::nodes::join::NodeBootstrap;
+use hanse_api::nodes::setup::Containerd;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::pki::generate_key_pair;
 use hanse_tunnel::address::gateway_address;
 use hanse_tunnel::{EnrolledNode, EnrolmentToken, Settings, TunnelDeps, TunnelError, enrol_node};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -25,44 +27,61 @@ pub struct JoinOptions {
     pub data_dir: PathBuf,
     /// Addresses of the servers: the `https://` URL of a gateway or a load balancer, or the `host:port` of a tunnel.
     pub servers: Vec<String>,
-    /// The kubelet: a path, or a name on `PATH`.
-    pub kubelet: PathBuf,
+    /// The kubelet: a path, or a name on `PATH`. By default, a suitable one is found or installed.
+    pub kubelet: Option<PathBuf>,
     /// Arguments of the kubelet, which follow the generated ones.
     pub kubelet_args: Vec<String>,
-    /// True if systemd is to run the kubelet.
+    /// True if systemd is to run the kubelet. Otherwise nothing is installed.
     pub systemd: bool,
     /// Time after which no new round of attempts begins. A new machine's network may take a while to come up.
     pub timeout: Duration,
 }
 
-/// Enrols the machine with `token`, writes the kubelet's files, and returns the name of the node. If the machine has
-/// already joined with this token, it only replaces the URL, the kubelet's path and its own arguments.
+/// Enrols the machine with `token`, sets it up, and returns the name of the node. If the machine has already joined
+/// with this token, it gets the current settings.
 ///
 /// # Errors
 ///
-/// Returns an error if there is no kubelet, the machine has joined with another token, no server accepts the token in
-/// time, or a file cannot be written.
+/// Returns an error if the machine is not supported or has joined with another token, if no server accepts the token in
+/// time, or if a step of the setup fails.
 pub async fn join(options: &JoinOptions, token: &str, deps: &TunnelDeps) -> Result<String, NodeError> {
     let token = EnrolmentToken::parse(token).map_err(NodeError::Enrolment)?;
-    // Check everything local before the token is used up.
-    let kubelet = find_program(&options.kubelet)?;
+    // These checks come before the token is used up.
+    let kubelet = match &options.kubelet {
+        Some(chosen) => Some(find_program(chosen)?),
+        None if options.systemd => None,
+        None => Some(find_program("kubelet").map_err(|_| NodeError::NoSystemd)?),
+    };
     let dir = DataDir::new(&options.data_dir)?;
     dir.create(kubelet::DROP_IN_DIR)?;
     let _lock = dir.lock("join.lock")?;
-    let state = match dir.state() {
-        Ok(state) if state.claim == token.id() => state,
-        Ok(state) => {
+    match dir.state() {
+        Ok(state) if state.claim != token.id() => {
             return Err(NodeError::AlreadyJoined {
                 name: state.name,
                 data_dir: dir.root().to_owned(),
             });
         }
-        Err(NodeError::NotJoined(_)) => {
-            let enrolled = enrol(options, &token, &load_or_generate_key(&dir)?, deps).await?;
-            install(&dir, token.id(), &enrolled, options.systemd)?
-        }
+        Ok(_) | Err(NodeError::NotJoined(_)) => {}
         Err(error) => return Err(error),
+    }
+    let enrolled = enrol(options, &token, &load_or_generate_key(&dir)?, deps).await?;
+    let node: NodeBootstrap = serde_json::from_slice(&enrolled.join_info)?;
+    let setup = &node.setup;
+    run_user_commands(&dir, "preInstallCommands", &setup.pre_install_commands, &*deps.clock).await?;
+    let kubelet = match kubelet {
+        Some(kubelet) if !options.systemd => {
+            if !setup.containerd.is_disabled && setup.containerd != Containerd::default() {
+                tracing::warn!("the pause image and the registry mirrors are applied only under systemd");
+            }
+            kubelet
+        }
+        chosen => {
+            let (dir, node) = (&dir, &node);
+            Box::pin(Installer { dir, node, deps }.run(chosen)).await?
+        }
     };
+    run_user_commands(&dir, "preJoinCommands", &setup.pre_join_commands, &*deps.clock).await?;
     let state = State {
         kubelet,
         url: options
@@ -71,15 +90,20 @@ pub async fn join(options: &JoinOptions, token: &str, deps: &TunnelDeps) -> Resu
             .find(|server| gateway_address(server).is_ok())
             .cloned(),
         extra_args: options.kubelet_args.clone(),
-        ..state
+        ..write_files(&dir, token.id(), &enrolled, node, options.systemd)?
     };
     dir.write(STATE, serde_json::to_vec_pretty(&state)?)?;
     Ok(state.name)
 }
 
-/// Writes the files of a new node, and returns its state.
-fn install(dir: &DataDir, claim: &str, enrolled: &EnrolledNode, systemd: bool) -> Result<State, NodeError> {
-    let node: NodeBootstrap = serde_json::from_slice(&enrolled.join_info)?;
+/// Writes the files of a node, and returns its state.
+fn write_files(
+    dir: &DataDir,
+    claim: &str,
+    enrolled: &EnrolledNode,
+    node: NodeBootstrap,
+    systemd: bool,
+) -> Result<State, NodeError> {
     let machine = Machine {
         systemd,
         has_resolved: Path::new(kubelet::RESOLVED_CONF).exists(),
@@ -94,26 +118,10 @@ fn install(dir: &DataDir, claim: &str, enrolled: &EnrolledNode, systemd: bool) -
         claim: claim.to_owned(),
         kubelet_args: kubelet::args(dir, &node, machine),
         name: node.name,
+        post_join_commands: node.setup.post_join_commands,
         systemd,
         ..State::default()
     })
-}
-
-/// Returns the absolute path of an executable. A bare name is looked up on `PATH`.
-fn find_program(program: &Path) -> Result<PathBuf, NodeError> {
-    let candidates = if program.components().count() > 1 {
-        vec![program.to_owned()]
-    } else {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        std::env::split_paths(&path).map(|dir| dir.join(program)).collect()
-    };
-    let is_executable = |path: &PathBuf| {
-        let metadata = path.metadata();
-        metadata.is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
-    };
-    let found = candidates.into_iter().find(is_executable);
-    let found = found.ok_or_else(|| NodeError::MissingProgram(program.display().to_string()))?;
-    std::path::absolute(&found).map_err(NodeError::file("resolve", &found))
 }
 
 fn load_or_generate_key(dir: &DataDir) -> Result<String, NodeError> {

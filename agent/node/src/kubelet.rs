@@ -7,6 +7,10 @@ use serde_json::{Value, json};
 
 /// Directory of the operator's own settings. Its `*.conf` files override the generated configuration.
 pub(crate) const DROP_IN_DIR: &str = "kubelet.conf.d";
+/// The kubelet's certificate, once it has one.
+pub(crate) const CLIENT_CERT: &str = "kubelet-pki/kubelet-client-current.pem";
+/// The resources that a kubelet can reserve. It exits on others.
+const RESERVABLE: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pid"];
 const CONFIG: &str = "kubelet.json";
 const BOOTSTRAP_KUBECONFIG: &str = "bootstrap.kubeconfig";
 const TENANT_CA: &str = "tenant-ca.crt";
@@ -36,7 +40,7 @@ pub(crate) fn files(dir: &DataDir, node: &NodeBootstrap, machine: Machine) -> [(
     let taints: Vec<Value> = taints
         .map(|taint| json!({ "key": taint.key, "value": taint.value, "effect": taint.effect }))
         .collect();
-    let config = json!({
+    let mut config = json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
         "authentication": {
@@ -48,6 +52,7 @@ pub(crate) fn files(dir: &DataDir, node: &NodeBootstrap, machine: Machine) -> [(
         "cgroupDriver": if machine.systemd { "systemd" } else { "cgroupfs" },
         "clusterDNS": [node.cluster_dns],
         "clusterDomain": node.cluster_domain,
+        // Swap stays on, and by default pods do not use it.
         "failSwapOn": false,
         "registerWithTaints": taints,
         "resolvConf": if machine.has_resolved { RESOLVED_CONF } else { "/etc/resolv.conf" },
@@ -55,6 +60,17 @@ pub(crate) fn files(dir: &DataDir, node: &NodeBootstrap, machine: Machine) -> [(
         // The API server verifies kubelets against the tenant's CA.
         "serverTLSBootstrap": true,
     });
+    for (field, value) in &node.setup.kubelet_config {
+        config[field] = value.clone();
+    }
+    // The autoscaler plans with the overhead of the node type, so that takes precedence.
+    for (name, amount) in &node.kube_reserved {
+        if RESERVABLE.contains(&name.as_str())
+            && let reserved @ (Value::Null | Value::Object(_)) = &mut config["kubeReserved"]
+        {
+            reserved[name] = json!(amount);
+        }
+    }
     [
         (TENANT_CA, node.ca_pem.clone()),
         (BOOTSTRAP_KUBECONFIG, format!("{kubeconfig:#}\n")),
@@ -85,6 +101,7 @@ pub(crate) fn args(dir: &DataDir, node: &NodeBootstrap, machine: Machine) -> Vec
             "--exit-on-lock-contention".to_owned(),
         ]);
     }
+    args.extend_from_slice(&node.setup.kubelet_args);
     args
 }
 

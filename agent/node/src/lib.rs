@@ -1,11 +1,15 @@
 //! `hanse node`: joins a machine to a tenant cluster, and connects its kubelet through the tunnel.
 //!
-//! - [`join()`] exchanges a token for a certificate, and writes the kubelet's files. [`start`] starts the services.
+//! - [`join()`] exchanges a token for a certificate, and sets the machine up. [`start`] starts the services, and
+//!   [`finish`] waits for the kubelet.
+//! - `install`, `containerd`: the programs, the kernel's settings and the configuration of containerd.
 //! - [`run()`] is the long-running process. It never sees the join token.
 //! - `kubelet`, `systemd`: render the kubelet's files and the units. `supervise` runs the kubelet without systemd.
 //! - `state`, `error`: the data directory and the error type.
 
+mod containerd;
 mod error;
+mod install;
 mod join;
 mod kubelet;
 mod run;
@@ -20,6 +24,6 @@ pub use error::NodeError;
 pub use hanse_tunnel::TunnelDeps;
 pub use join::{JoinOptions, join};
 pub use run::{RunOptions, run};
-pub use start::start;
+pub use start::{finish, start};
 pub use state::DEFAULT_DATA_DIR;
 pub use systemd::is_available as has_systemd;

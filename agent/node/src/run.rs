@@ -14,8 +14,10 @@ use hanse_tunnel::{
     AgentEvents, Body, Credentials, DialError, DialHead, Dialer, DialerConfig, RequestHead, Servers, Settings,
     TunnelDeps, TunnelError, TunnelIo, UpgradeOutcome, Uplink, Upstream, refuse, splice,
 };
+use rustix::net::{AddressFamily, SocketType};
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,7 +77,7 @@ pub async fn run(options: &RunOptions, deps: &TunnelDeps) -> Result<(), NodeErro
         servers: sender,
         clock: Arc::clone(&deps.clock),
     });
-    let listener = listen(options.listen, &*deps.clock).await?;
+    let listener = listen(options.listen).await?;
     let dialer = Dialer::start(config, deps.clone(), events)?;
     tracing::info!(node = state.name, address = %options.listen, "forwarding to the API server");
     let (shutdown, mut revoked) = (deps.supervisor.shutdown_token(), dialer.revoked());
@@ -106,15 +108,39 @@ fn servers(list: &ServerList, state: &State) -> Servers {
     }
 }
 
-async fn listen(address: SocketAddr, clock: &dyn Clock) -> Result<TcpListener, NodeError> {
-    if !address.ip().is_loopback() {
-        // With the scope `host`, neither the kernel nor the kubelet takes it for the machine's address.
-        let ip = address.ip().to_string();
-        let args = ["address", "replace", ip.as_str(), "dev", "lo", "scope", "host"];
-        supervise::run_command("ip", &args, clock).await?;
+async fn listen(address: SocketAddr) -> Result<TcpListener, NodeError> {
+    let failed = |source| NodeError::Listen { address, source };
+    if let IpAddr::V4(ip) = address.ip()
+        && !ip.is_loopback()
+    {
+        add_local_address(ip).map_err(failed)?;
     }
-    let bound = TcpListener::bind(address).await;
-    bound.map_err(|source| NodeError::Listen { address, source })
+    TcpListener::bind(address).await.map_err(failed)
+}
+
+/// Does what `ip address replace IP dev lo scope host` does, without iproute2 (rtnetlink(7)). With that scope, neither
+/// the kernel nor the kubelet takes it for the machine's address.
+fn add_local_address(ip: Ipv4Addr) -> io::Result<()> {
+    let request: [&[u8]; 9] = [
+        &32_u32.to_ne_bytes(),    // Length of the message
+        &20_u16.to_ne_bytes(),    // RTM_NEWADDR
+        &0x505_u16.to_ne_bytes(), // NLM_F_REQUEST | NLM_F_ACK | NLM_F_REPLACE | NLM_F_CREATE
+        &[0; 8],                  // Sequence number and port
+        &[2, 32, 0, 254],         // AF_INET, prefix length, flags, RT_SCOPE_HOST
+        &1_u32.to_ne_bytes(),     // Index of the loopback interface
+        &8_u16.to_ne_bytes(),     // Length of the attribute
+        &2_u16.to_ne_bytes(),     // IFA_LOCAL
+        &ip.octets(),
+    ];
+    let socket = rustix::net::socket(AddressFamily::NETLINK, SocketType::RAW, None)?;
+    rustix::io::write(&socket, &request.concat())?;
+    let mut response = [0_u8; 20];
+    rustix::io::read(&socket, &mut response)?;
+    let [.., a, b, c, d] = response;
+    match i32::from_ne_bytes([a, b, c, d]) {
+        0 => Ok(()),
+        code => Err(io::Error::from_raw_os_error(code.saturating_neg())),
+    }
 }
 
 /// Uses and stores each new list of servers, so that the node reconnects even if all of its first servers are gone.

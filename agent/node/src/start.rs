@@ -1,12 +1,14 @@
 //! Starts the services of a machine that has joined.
 
-use crate::error::NodeError;
+use crate::error::{NodeError, POST_JOIN};
+use crate::install::write_file;
+use crate::join::JoinOptions;
+use crate::kubelet::CLIENT_CERT;
 use crate::state::{DataDir, LOG, RUN_LOCK};
-use crate::supervise::run_command;
+use crate::supervise::{run_command, run_user_commands};
 use crate::systemd::{self, KUBELET_UNIT, NODE_UNIT, UNIT_DIR};
 use hanse_api::nodes::join::API_SERVER_ADDRESS;
 use hanse_runtime::clock::{Clock, timeout};
-use hanse_runtime::fs::{FileMode, write_atomic};
 use hanse_runtime::process::append_output;
 use std::path::Path;
 use std::process::Stdio;
@@ -18,9 +20,13 @@ use tokio::process::Command;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit of one attempt to connect to it, and delay before the next.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between checks of a kubelet that is starting.
+const KUBELET_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Number of restarts after which a new kubelet has failed.
+const MAX_RESTARTS: u32 = 4;
 
-/// Starts `hanse node run` and the kubelet in the background, unless they are running, and returns where their logs
-/// are. `hanse` is the absolute path of the binary. Only with systemd do they start again after a reboot.
+/// Starts `hanse node run` and the kubelet in the background, and returns where their logs are.
+/// `hanse` is the absolute path of the binary. Only with systemd do they start again after a reboot.
 ///
 /// # Errors
 ///
@@ -36,17 +42,67 @@ pub async fn start(data_dir: &Path, hanse: &Path, clock: &dyn Clock) -> Result<S
     let node = Vec::from_iter([text(hanse)].into_iter().chain(args));
     let kubelet = Vec::from_iter([text(&state.kubelet)].into_iter().chain(state.all_kubelet_args()));
     for (name, content) in systemd::units(&node, &kubelet) {
-        let path = Path::new(UNIT_DIR).join(name);
-        write_atomic(&path, content.as_bytes(), FileMode::Exact(0o644)).map_err(NodeError::file("write", &path))?;
+        write_file(Path::new(UNIT_DIR).join(name), &content)?;
     }
-    run_command("systemctl", &["daemon-reload"], clock).await?;
-    run_command("systemctl", &["enable", "--now", NODE_UNIT, KUBELET_UNIT], clock).await?;
+    // The first also reloads the units, and the second makes `finish` count restarts from zero.
+    for verb in ["enable", "reset-failed", "restart"] {
+        run_command("systemctl", &[verb, NODE_UNIT, KUBELET_UNIT], clock).await?;
+    }
     let logs = format!("`journalctl -u {NODE_UNIT} -u {KUBELET_UNIT}`");
     if is_listening(clock).await {
         Ok(logs)
     } else {
         Err(NodeError::NotStarted(logs))
     }
+}
+
+/// Waits until the kubelet has its certificate, for at most the timeout in `options`, and runs `postJoinCommands`.
+///
+/// # Errors
+///
+/// Returns an error if the kubelet keeps exiting under systemd, or if a command fails.
+pub async fn finish(options: &JoinOptions, clock: &dyn Clock) -> Result<(), NodeError> {
+    let dir = DataDir::new(&options.data_dir)?;
+    let (state, began) = (dir.state()?, clock.mono());
+    while (state.systemd || !state.post_join_commands.is_empty()) && !dir.path(CLIENT_CERT).exists() {
+        if clock.mono().saturating_sub(began) >= options.timeout {
+            tracing::warn!("the kubelet has no certificate yet, and keeps trying; see `kubectl describe csr`");
+            break;
+        }
+        clock.sleep(KUBELET_POLL_INTERVAL).await;
+        if state.systemd {
+            check_kubelet(clock).await?;
+        }
+    }
+    run_user_commands(&dir, POST_JOIN, &state.post_join_commands, clock).await
+}
+
+async fn check_kubelet(clock: &dyn Clock) -> Result<(), NodeError> {
+    let restarts = run_command(
+        "systemctl",
+        &["show", "--value", "--property=NRestarts", KUBELET_UNIT],
+        clock,
+    )
+    .await?;
+    if restarts.trim().parse().unwrap_or(0) < MAX_RESTARTS {
+        return Ok(());
+    }
+    let log = run_command(
+        "journalctl",
+        &["--output=cat", "--lines=1000", "--unit", KUBELET_UNIT],
+        clock,
+    )
+    .await;
+    let log = log.unwrap_or_default();
+    let line = log
+        .lines()
+        .rev()
+        .find_map(|line| line.split_once("\"command failed\" err="));
+    let cause = line.map_or("its journal has the cause", |(_, cause)| cause);
+    // The kubelet appends its whole configuration to the message that it is invalid.
+    Err(NodeError::Kubelet(
+        cause.split(", path: &").next().unwrap_or(cause).replace('"', ""),
+    ))
 }
 
 async fn detach(dir: &DataDir, hanse: &Path, args: &[String], clock: &dyn Clock) -> Result<String, NodeError> {

@@ -40,6 +40,8 @@ pub(crate) struct State {
     pub(crate) kubelet_args: Vec<String>,
     /// The operator's arguments of the kubelet.
     pub(crate) extra_args: Vec<String>,
+    /// Commands that run once the kubelet has its certificate.
+    pub(crate) post_join_commands: Vec<String>,
     /// True if systemd runs the kubelet. Otherwise `hanse node run` does.
     pub(crate) systemd: bool,
     /// The first URL that the machine joined with. It may be the only address that the machine can reach.

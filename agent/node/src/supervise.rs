@@ -14,6 +14,8 @@ use tokio::process::Command;
 
 /// Timeout for a short command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeout for one list of commands from `vcluster.yaml`.
+const USER_COMMANDS_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Minimum and maximum delay before the kubelet is restarted.
 const RESTART_BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
 /// Run time after which the backoff is reset.
@@ -23,12 +25,12 @@ const MAX_LOG_BYTES: u64 = 20 << 20;
 /// Interval between checks of the log's size.
 const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Runs a command to its end.
-pub(crate) async fn run_command(program: &str, args: &[&str], clock: &dyn Clock) -> Result<(), NodeError> {
+/// Runs a command to its end, and returns its output.
+pub(crate) async fn run_command(program: &str, args: &[&str], clock: &dyn Clock) -> Result<String, NodeError> {
     let mut command = Command::new(program);
     let ended = process::output(command.args(args), &[], Command::spawn);
     let reason = match timeout(clock, COMMAND_TIMEOUT, ended).await {
-        Ok(Ok(output)) if output.status.success() => return Ok(()),
+        Ok(Ok(output)) if output.status.success() => return Ok(output.stdout),
         Ok(Ok(output)) => format!("{} ({})", output.stderr.trim(), output.status),
         Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {
             return Err(NodeError::MissingProgram(program.to_owned()));
@@ -38,6 +40,35 @@ pub(crate) async fn run_command(program: &str, args: &[&str], clock: &dyn Clock)
     };
     let command = format!("{program} {}", args.join(" "));
     Err(NodeError::Command { command, reason })
+}
+
+/// Runs the commands in `field` of `vcluster.yaml` as one script, unless the same script has succeeded before.
+pub(crate) async fn run_user_commands(
+    dir: &DataDir,
+    field: &'static str,
+    commands: &[String],
+    clock: &dyn Clock,
+) -> Result<(), NodeError> {
+    let (script, pending, done) = (commands.join("\n"), format!("{field}.sh"), format!("{field}.done"));
+    if commands.is_empty() || dir.read_optional(&done)?.as_ref() == Some(&script) {
+        return Ok(());
+    }
+    // Unlike an argument, a file keeps their secrets out of the list of processes.
+    dir.write(&pending, &script)?;
+    let has_bash = std::path::Path::new("/bin/bash").exists();
+    let mut shell = Command::new(if has_bash { "/bin/bash" } else { "/bin/sh" });
+    shell
+        .arg("-e")
+        .arg(dir.path(&pending))
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    let reason = match timeout(clock, USER_COMMANDS_TIMEOUT, shell.status()).await {
+        Ok(Ok(status)) if status.success() => return dir.write(&done, &script),
+        Ok(Ok(status)) => status.to_string(),
+        Ok(Err(error)) => error.to_string(),
+        Err(elapsed) => elapsed.to_string(),
+    };
+    Err(NodeError::UserCommands(field, reason))
 }
 
 /// Keeps the kubelet running, unless systemd does. Dropping the future kills it, which leaves its pods running.

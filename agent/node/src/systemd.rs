@@ -9,6 +9,8 @@ pub(crate) const UNIT_DIR: &str = "/etc/systemd/system";
 pub(crate) const NODE_UNIT: &str = "hanse-node.service";
 /// The unit of the kubelet. It has its own name, because packages add drop-ins for kubeadm to `kubelet.service`.
 pub(crate) const KUBELET_UNIT: &str = "hanse-kubelet.service";
+/// The unit of containerd.
+pub(crate) const CONTAINERD_UNIT: &str = "containerd.service";
 
 /// Returns true if systemd manages this machine. A container may see the `/run` of its host, so process 1 counts too.
 pub fn is_available() -> bool {
@@ -28,6 +30,18 @@ pub(crate) fn units(node: &[String], kubelet: &[String]) -> [(&'static str, Stri
             unit("Kubelet of a Hanse node", &kubelet_order, kubelet, ""),
         ),
     ]
+}
+
+/// Returns the unit of a containerd that has none. Its containers outlive it.
+pub(crate) fn containerd_unit(program: &Path) -> String {
+    let settings = "Type=notify\nDelegate=yes\nKillMode=process\nLimitNOFILE=1048576\nTasksMax=infinity\n\
+                    OOMScoreAdjust=-999\n";
+    unit(
+        "Container runtime of a Hanse node",
+        "",
+        &[program.display().to_string()],
+        settings,
+    )
 }
 
 fn unit(description: &str, order: &str, command: &[String], settings: &str) -> String {

@@ -83,6 +83,11 @@ impl NodeEnrolments for Server {
             "labels": { "team": "ml", "node-role.kubernetes.io/gpu": "" },
             "taints": [{ "key": "gpu" }],
             "bootstrapToken": "abcdef.0123456789abcdef",
+            "kubeReserved": { "cpu": "1", "pods": "2" },
+            "setup": {
+                "preJoinCommands": ["umask 077", "echo ran >> $0.runs"],
+                "kubeletConfig": { "kubeReserved": { "cpu": "2", "memory": "1Gi" } },
+            },
             "clusterDns": "10.96.0.10",
             "servers": { "revision": 1, "servers": [{ "name": "s1", "tunnel": self.address.get() }] },
         });
@@ -159,7 +164,7 @@ impl Fixture {
         let options = JoinOptions {
             data_dir: temp.path().join("data"),
             servers: vec![address],
-            kubelet,
+            kubelet: Some(kubelet),
             kubelet_args: vec!["--v=2".into()],
             systemd: false,
             timeout: TIMEOUT,
@@ -191,12 +196,14 @@ async fn join_retries_an_unavailable_server_and_is_idempotent() {
         Err(NodeError::AlreadyJoined { .. })
     ));
     assert_eq!(fixture.dir.state().unwrap(), state);
-    assert_eq!(fixture.server.enrolments.load(Ordering::SeqCst), 2);
+    assert_eq!(fixture.server.enrolments.load(Ordering::SeqCst), 3);
 
     let read = |name: &str| serde_json::from_str::<Value>(&fixture.dir.read(name).unwrap()).unwrap();
     let (config, kubeconfig) = (read("kubelet.json"), read("bootstrap.kubeconfig"));
     let taint = json!({ "key": "gpu", "value": "", "effect": "NoSchedule" });
     assert_eq!(config["registerWithTaints"], json!([taint]));
+    assert_eq!(config["kubeReserved"], json!({ "cpu": "1", "memory": "1Gi" }));
+    assert_eq!(fixture.dir.read("preJoinCommands.sh.runs").unwrap(), "ran\n");
     assert_eq!(config["clusterDNS"], json!(["10.96.0.10"]));
     assert_eq!(
         kubeconfig["clusters"][0]["cluster"]["server"],
@@ -215,7 +222,7 @@ async fn join_retries_an_unavailable_server_and_is_idempotent() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn missing_kubelet_or_a_rejected_token_leaves_the_machine_free_to_join() {
     let mut fixture = Fixture::new();
-    let kubelet = std::mem::replace(&mut fixture.options.kubelet, "no-such-kubelet".into());
+    let kubelet = fixture.options.kubelet.replace("no-such-kubelet".into());
     assert!(matches!(fixture.join("uid-1").await, Err(NodeError::MissingProgram(_))));
     assert_eq!(fixture.server.enrolments.load(Ordering::SeqCst), 0);
     fixture.options.kubelet = kubelet;

@@ -23,9 +23,10 @@ const SHUTDOWN_PHASE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) enum NodeProcessCommand {
     /// Join this machine to a tenant cluster, and start its kubelet (as root)
     ///
-    /// The machine needs kubelet, a running containerd, ip (iproute2), and a route to the servers. The token is
-    /// read from standard input. With systemd, this installs hanse-node.service and hanse-kubelet.service. Without it,
-    /// this starts `hanse node run` in the background. It is safe to run the same command again.
+    /// The command that `hanse node token` prints fetches hanse and runs this. The token is read from standard input.
+    /// With systemd, this installs containerd, runc, the CNI plugins and the kubelet where they are missing, and starts
+    /// hanse-node.service and hanse-kubelet.service. Without it, this installs nothing, and starts `hanse node run` in
+    /// the background. It is safe to run the same command again.
     Join(JoinArgs),
     /// Connect a machine that has joined to its tenant cluster, and run its kubelet unless systemd does
     Run(DataDirArgs),
@@ -48,13 +49,16 @@ pub(crate) struct JoinArgs {
     token_file: Option<PathBuf>,
     #[command(flatten)]
     dir: DataDirArgs,
-    /// The kubelet to run
-    #[arg(long, value_name = "PATH", default_value = "kubelet")]
-    kubelet: PathBuf,
+    /// The kubelet to run, whatever its version
+    #[arg(long, value_name = "PATH")]
+    kubelet: Option<PathBuf>,
+    /// Write the cause of a failure to this file, from which the join script reports it
+    #[arg(long, value_name = "FILE", hide = true)]
+    failure_file: Option<PathBuf>,
     /// Additional argument of the kubelet (repeatable); settings go in kubelet.conf.d/*.conf in the data directory
     #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
     kubelet_arg: Vec<String>,
-    /// Keep running as `hanse node run` does, and install no systemd units
+    /// Keep running as `hanse node run` does, and install nothing
     #[arg(long)]
     foreground: bool,
     /// Time for which to keep trying while no server responds
@@ -73,7 +77,7 @@ pub(crate) fn run(app: &App, command: NodeProcessCommand) -> Result<()> {
             supervisor: Supervisor::default(),
         };
         match command {
-            NodeProcessCommand::Join(args) => join(app, args, &deps).await,
+            NodeProcessCommand::Join(args) => Box::pin(join(app, args, &deps)).await,
             NodeProcessCommand::Run(args) => run_node(args.data_dir, &deps).await,
         }
     })
@@ -89,18 +93,32 @@ async fn join(app: &App, args: JoinArgs, deps: &TunnelDeps) -> Result<()> {
         timeout: args.timeout,
     };
     let token = secret::read("the join token", args.token_file.as_deref())?;
-    let name = hanse_node::join(&options, &token, deps).await.map_err(to_error)?;
+    let failed = |error: NodeError| {
+        if let Some((path, report)) = args.failure_file.as_ref().zip(error.report())
+            && let Err(error) = std::fs::write(path, report)
+        {
+            app.output.note(&format!("cannot write {}: {error}", path.display()));
+        }
+        to_error(error)
+    };
+    let name = hanse_node::join(&options, &token, deps).await.map_err(failed)?;
     drop(token);
-    app.output.line(&format!("joined as node {name}"))?;
+    let finish = async {
+        hanse_node::finish(&options, &*deps.clock).await.map_err(failed)?;
+        app.output.line(&format!("joined as node {name}"))
+    };
     if args.foreground {
-        return run_node(options.data_dir, deps).await;
+        return tokio::select! {
+            ended = run_node(options.data_dir.clone(), deps) => ended,
+            Err(error) = finish => Err(error),
+        };
     }
     let hanse = std::env::current_exe().map_err(|e| Error::failed(format!("cannot find this program: {e}")))?;
     let started = hanse_node::start(&options.data_dir, &hanse, &*deps.clock).await;
-    let logs = started.map_err(to_error)?;
+    let logs = started.map_err(failed)?;
     app.output
         .note(&format!("the kubelet is starting; for its log, see {logs}"));
-    Ok(())
+    finish.await
 }
 
 async fn run_node(data_dir: PathBuf, deps: &TunnelDeps) -> Result<()> {

@@ -106,7 +106,10 @@ pub(super) fn message(claim: &NodeClaim) -> String {
     let release = release.filter(|message| *message != status.message);
     let reuse = status.conditions.met(TOKEN_REUSED);
     let reuse = reuse.map_or("", |condition| condition.message.as_str());
-    let failure = status.conditions.met(JOIN_FAILED).filter(|failure| failure.reason == POST_JOIN_FAILED);
+    let failure = status
+        .conditions
+        .met(JOIN_FAILED)
+        .filter(|failure| failure.reason == POST_JOIN_FAILED);
     let failure = failure.map_or("", |condition| condition.message.as_str());
     join(&[release.unwrap_or_default(), &status.message, reuse, failure], "; ")
 }

@@ -55,8 +55,8 @@ impl<'a> Planner<'a> {
             // A claim from before the end of the latest pause belongs to an attempt that is already counted.
             let is_new_attempt = meta.creation_timestamp >= self.backoffs.until(&key);
             if matches!(release.reason.as_str(), "LaunchFailed" | "NotJoined") && is_recent && is_new_attempt {
-                let (name, cause) = (member.name(), clip(&release.message));
-                let message = format!("claim {name} failed: {cause}; check the NodeProvider and the pool's properties");
+                // The claim is soon gone, so this keeps its cause and its remedy.
+                let message = format!("claim {} failed: {}", member.name(), release.message);
                 self.backoffs.fail(key, POOL_BACKOFF, message);
             }
         }
