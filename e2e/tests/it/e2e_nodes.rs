@@ -3,6 +3,8 @@
 mod application;
 mod csi;
 mod machine;
+mod mirror;
+mod stock_os;
 
 use anyhow::{Context as _, Result, ensure};
 use hanse_e2e::{Background, Installation, MANAGEMENT, ensure_fails};

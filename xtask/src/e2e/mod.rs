@@ -136,7 +136,8 @@ fn run_suite(suite: Suite, options: &Options) -> Result<()> {
         Suite::Soak => drop(tools::programs::informer()?),
         Suite::Nodes => {
             tools::programs::csi_mock()?;
-            tools::local_node::ensure()?;
+            tools::local_node::ensure_stock_os()?;
+            tools::local_node::ensure_with_addons()?;
         }
         Suite::Checkers => {
             tests.env("HANSE_BIN", build::hanse_with_planted_bugs()?);

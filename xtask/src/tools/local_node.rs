@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::{cache, kubernetes, programs};
+use super::{cache, kubernetes, packages, programs};
 use crate::cargo;
 
 const INSTALLER: &str = "deploy/examples/nodes/local/install.sh";
@@ -54,6 +54,26 @@ pub(crate) fn ensure_with_addons() -> Result<PathBuf> {
     })?;
     cache::relink(&parent.join("addons"), &dir)?;
     Ok(dir)
+}
+
+/// Installs a minimal Debian with only what the join script needs, and points `local-node/stock` in the cache at it.
+pub(crate) fn ensure_stock_os() -> Result<()> {
+    const RELEASE: &str = "bookworm";
+    const PACKAGES: &str = "systemd,curl,ca-certificates,iptables";
+    let (parent, key) = (cache::root()?.join("local-node"), format!("{RELEASE}-{PACKAGES}"));
+    packages::install_debootstrap()?;
+    let dir = cache::ensure("stock OS", &parent, &key, &["root/usr/bin/curl"], |step, out| {
+        // An interrupted debootstrap would leave its mounts behind.
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "/usr/sbin/debootstrap", "--variant=minbase"]);
+        step.run(
+            command
+                .arg(format!("--include={PACKAGES}"))
+                .arg(RELEASE)
+                .arg(out.join("root")),
+        )
+    })?;
+    cache::relink(&parent.join("stock"), &dir)
 }
 
 /// Returns a key that changes with a script that builds images, and with its arguments.

@@ -128,6 +128,16 @@ pub(crate) fn install_machine_packages() -> Result<()> {
     install_all("machine packages", MACHINE_PACKAGES)
 }
 
+/// Installs debootstrap if it is missing.
+pub(super) fn install_debootstrap() -> Result<()> {
+    let debootstrap = Requirement {
+        name: "debootstrap",
+        package: "debootstrap",
+        present: || Path::new("/usr/sbin/debootstrap").is_file(),
+    };
+    install_all("debootstrap", &[debootstrap])
+}
+
 /// Installs the system's Go if there is no recent one.
 pub(super) fn install_go() -> Result<()> {
     install_all("Go", &[GO]).context("install Go from https://go.dev/dl, or micromamba so that xtask can install it")
