@@ -70,6 +70,7 @@ export const PAGES: Record<string, string> = {
   'start-drill': '/failover?dialog=drill',
   'placement-policies': '/failover/policies',
   'placement-policy-create': '/failover/policies?create=true',
+  'kubernetes-versions': '/versions',
   'connected-clusters': '/clusters',
   'connect-cluster': '/clusters?create=true',
   cluster: '/clusters/eu',

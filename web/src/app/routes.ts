@@ -48,6 +48,7 @@ export const ROUTES: Record<string, Load> = {
   '/clusters': () => import('@/pages/clusters/ClustersPage'),
   '/clusters/$name/{-$tab}': () => import('@/pages/clusters/ClusterPage'),
   '/regions': () => import('@/pages/regions/RegionsPage'),
+  '/versions': () => import('@/pages/versions/VersionsPage'),
   '/failover/{-$tab}': () => import('@/pages/failover/FailoverPage'),
   '/nodes/{-$tab}': () => import('@/pages/nodes/NodesPage'),
   '/nodes/providers/$name/{-$tab}': () => import('@/pages/nodes/providers/ProviderPage'),

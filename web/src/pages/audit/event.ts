@@ -96,6 +96,7 @@ const NOUNS = new Map([
   ['virtualclusterinstances', 'tenant cluster'],
   ['virtualclustertemplates', 'template'],
   ['virtualclustersnapshots', 'snapshot'],
+  ['kubernetesversions', 'Kubernetes version'],
   ['pricelists', 'price list'],
   ['spaceinstances', 'space'],
   ['spacetemplates', 'space template'],

@@ -144,8 +144,10 @@ function Overview({ cluster }: { cluster: Cluster }) {
       ))}
     </Group>
   );
+  const downloads = status?.kubernetesDownloads?.filter(({ message }) => message) ?? [];
   const facts: Fact[] = [
     ['Kubernetes versions', versions],
+    ...downloads.map(({ version, message }): Fact => [`Download of ${version}`, message]),
     ['New tenant clusters', spec?.unusable ? 'Not accepted' : 'Accepted'],
     ['Owner', <Owner key="owner" owner={spec?.owner} />],
     ['Created', <Age key="created" time={metadata.creationTimestamp} relative />],

@@ -5,6 +5,7 @@ import { useList } from '@/api/live';
 import { CLUSTERS, objectKey, TENANTS, type Cluster } from '@/api/resources';
 import { ActionButton } from '@/components/actions';
 import { Age } from '@/components/Age';
+import { LinkButton } from '@/components/AppLink';
 import { Badge } from '@/components/Badge';
 import { FormDrawer } from '@/components/editor/ObjectForm';
 import { useEditor } from '@/components/editor/useEditor';
@@ -114,7 +115,14 @@ export default function ClustersPage() {
     <Page
       title="Connected clusters"
       description="The Kubernetes clusters and machines that host tenant clusters and spaces."
-      actions={connect()}
+      actions={
+        <>
+          <LinkButton to="/versions" variant="default">
+            Kubernetes versions
+          </LinkButton>
+          {connect()}
+        </>
+      }
     >
       <DataTable
         label="Connected clusters"

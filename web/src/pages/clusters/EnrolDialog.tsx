@@ -111,10 +111,7 @@ function TokenSteps({ cluster, withHelm }: { cluster: Cluster; withHelm: boolean
         </Step>
       ) : (
         <>
-          <Step
-            title="Join from the host"
-            description="The directory --kube-tools holds kube-apiserver, kube-controller-manager, kube-scheduler and kwok."
-          >
+          <Step title="Join from the host" description="The agent downloads the Kubernetes versions of the catalog.">
             <CodeBlock label="join command" code={joinCommand(cluster, window.location.origin)} />
           </Step>
           <Step title="Start the agent" description="It dials out to the servers, and needs no inbound port.">

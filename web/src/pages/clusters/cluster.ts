@@ -86,8 +86,6 @@ export function helmCommand(cluster: Cluster, url: string): string {
 /** Returns the command that enrols a cluster's agent with the installation at `url`. */
 export function joinCommand(cluster: Cluster, url: string): string {
   const region = regionOf(cluster);
-  return [
-    command('hanse', 'agent', 'join', url, '--token-file', `${cluster.metadata.name}.token`),
-    command(...(region ? ['--region', region] : []), '--kube-tools', '/opt/hanse/kube-tools'),
-  ].join(' \\\n  ');
+  const join = command('hanse', 'agent', 'join', url, '--token-file', `${cluster.metadata.name}.token`);
+  return region ? `${join} \\\n  ${command('--region', region)}` : join;
 }

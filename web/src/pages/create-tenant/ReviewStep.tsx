@@ -9,6 +9,7 @@ import { Facts, type Fact } from '@/components/Page';
 import { isEqual } from '@/lib/json';
 import { projectNamespace } from '@/lib/tenant';
 import { fromOwner, SubjectSelect, toOwner } from '../access/SubjectSelect';
+import { useEndOfLife } from '../versions/catalog';
 import { useProjectClusters } from './catalog';
 import classes from './create.module.css';
 import { FIELDS, kubernetesChoices, placementChoices, toTenant, type Draft } from './draft';
@@ -86,6 +87,8 @@ function Fields({ project, draft, onChange, error }: StepProps & { project: Proj
   const self = useSelf();
   const me = self.user ? { user: self.user.name } : { team: self.team?.name };
   const namespace = projectNamespace(draft.project);
+  const hasEnded = useEndOfLife();
+  const toOption = (value: string) => ({ value, label: hasEnded(value) ? `${value} (end of life)` : value });
   const mayAssign = useCan({ verb: 'create', resource: TENANTS, namespace, subresource: 'access' });
   return (
     <>
@@ -136,7 +139,7 @@ function Fields({ project, draft, onChange, error }: StepProps & { project: Proj
         <Select
           label="Kubernetes version"
           placeholder="Default"
-          data={[{ value: '', label: 'Default' }, ...kubernetesChoices(clusters, draft.placement)]}
+          data={[{ value: '', label: 'Default' }, ...kubernetesChoices(clusters, draft.placement).map(toOption)]}
           value={draft.kubernetes}
           error={errorAt(error, FIELDS.kubernetes)}
           onChange={(kubernetes) => onChange({ kubernetes: kubernetes ?? '' })}

@@ -19,7 +19,7 @@ import { describeSleep, exactDuration, sleepConfig } from './sleep';
 import { LastActivity } from './SleepTab';
 import { isSpace, NON_DELETABLE, nounOf, tenantAction, tenantCommand, tenantPath } from './tenant';
 import classes from './tenant.module.css';
-import { UpgradeProgress } from './UpgradeTab';
+import { UpgradeProgress, VersionNotices } from './UpgradeTab';
 
 /** Conditions that report a problem when they are true. */
 const NEGATIVE_CONDITIONS = ['AutoDeletionScheduled', 'AutoSleepBlocked', 'VirtualClusterAutoDeletionBlocked'];
@@ -53,6 +53,7 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
       )}
       {postponed && <Notice title="Automatic sleep is postponed">{sentence(postponed.message ?? '')}</Notice>}
       <UpgradeProgress tenant={tenant} />
+      <VersionNotices tenant={tenant} />
       {outdated && (
         <Notice icon={CircleArrowUp} action={review}>
           {sentence(outdated.split(';')[0] ?? '')}.

@@ -12,6 +12,7 @@ import { sentence } from '@/lib/format';
 import { getIn } from '@/lib/json';
 import { findCondition, hostOf, projectOf, runtimeOf, tenantState } from '@/lib/tenant';
 import { parametersOf, resolveVersion, versionChoices, versionsOf } from '../create-tenant/versions';
+import { useEndOfLife } from '../versions/catalog';
 import { ChartChange, ChartVersion } from './ChartVersion';
 import { DefinitionPreview, useDraftDefinition } from './DefinitionPreview';
 import { ValuesField } from './fields';
@@ -23,6 +24,19 @@ import { carryOver, changeCommands, KUBERNETES_VERSION, pinnedVersion, selectVer
 interface FieldsProps {
   tenant: Tenant;
   editor: Editor<Tenant>;
+}
+
+/** The download of the Kubernetes version, and the warnings about it. */
+export function VersionNotices({ tenant }: { tenant: Tenant }) {
+  return ['VersionDownloaded', 'VersionSupported'].map((type) => {
+    const { reason, message } = findCondition(tenant, type) ?? {};
+    if (!message) return null;
+    return (
+      <Notice key={type} tone={reason === 'Downloading' ? 'neutral' : 'warning'}>
+        {sentence(message)}
+      </Notice>
+    );
+  });
 }
 
 /** The progress or failure of an upgrade or a change of configuration. */
@@ -59,6 +73,7 @@ export function UpgradeTab({ tenant }: { tenant: Tenant }) {
   return (
     <>
       <UpgradeProgress tenant={tenant} />
+      <VersionNotices tenant={tenant} />
       <Card>
         <ObjectForm
           editor={editor}
@@ -95,7 +110,7 @@ function useKubernetesVersions({ tenant, editor }: FieldsProps) {
   const resolve = (pinned: string | undefined, annotated: unknown) => {
     const wanted = pinned ?? String(annotated ?? '');
     if (!wanted) return running ?? host?.status?.defaultKubernetesVersion;
-    return selectVersion(offered, wanted) ?? wanted;
+    return selectVersion(offered, wanted, running) ?? wanted;
   };
   const stored = definitionOf(tenant).helmRelease?.values;
   const rendered = useDraftDefinition({ tenant, editor });
@@ -112,9 +127,10 @@ function useKubernetesVersions({ tenant, editor }: FieldsProps) {
 
 function KubernetesVersion({ tenant, editor }: FieldsProps) {
   const { offered, running, pinned, before, after: value, error } = useKubernetesVersions({ tenant, editor });
+  const hasEnded = useEndOfLife();
   const data = [...new Set([...offered, value ?? ''])].filter(Boolean).map((version) => {
     const blocker = upgradeBlocker(running, version);
-    const note = version === running ? 'current' : blocker;
+    const note = version === running ? 'current' : (blocker ?? (hasEnded(version) && 'end of life'));
     return { value: version, label: note ? `${version} (${note})` : version, disabled: blocker !== undefined };
   });
   const cluster = hostOf(tenant);

@@ -69,6 +69,8 @@ test.each([
 ])('going from %s to %s: %s', (from, to, blocker) => expect(upgradeBlocker(from, to)).toBe(blocker));
 
 test('a minor version selects its newest release', () => {
+  expect(selectVersion(['1.33.4', '1.33.10'], '1.33.1')).toBe('1.33.10');
+  expect(selectVersion(['1.33.4', '1.33.10'], '1.33', '1.33.4')).toBe('1.33.4');
   expect(selectVersion(['1.34.3', '1.33.4', '1.33.10'], 'v1.33')).toBe('1.33.10');
 });
 

@@ -33,10 +33,15 @@ export function upgradeBlocker(running: string | undefined, target: string): str
   return nextMinor > minor + 1 ? 'skips a minor version' : undefined;
 }
 
-/** Returns the newest of a host's versions that a request such as `1.34` or `v1.34.3` selects. */
-export function selectVersion(offered: string[], request: string): string | undefined {
-  const matching = offered.filter((version) => numbers(request).every((part, i) => part === numbers(version)[i]));
-  return matching.sort((a, b) => b.localeCompare(a, 'en', { numeric: true }))[0];
+/** Returns the version that a request such as `1.34` or `v1.34.3` selects, by the rules of the server's `resolve`. */
+export function selectVersion(offered: string[], request: string, running?: string): string | undefined {
+  const [major, minor, patch] = numbers(request);
+  const patchOf = (version: string) => numbers(version)[2] ?? 0;
+  const hasMinor = (version: string) => version.startsWith(`${major}.${minor}.`);
+  const related = offered.filter(hasMinor).sort((a, b) => patchOf(b) - patchOf(a));
+  const [exact, newest] = [related.find((version) => patchOf(version) === patch), related[0]];
+  if (exact || !newest || !running || !hasMinor(running)) return exact ?? newest;
+  return patch !== undefined && patchOf(running) < patch && patch < patchOf(newest) ? newest : running;
 }
 
 /** Returns the Kubernetes version that `vcluster.yaml` sets. The annotation may not contradict it. */
