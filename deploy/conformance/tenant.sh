@@ -17,6 +17,7 @@ start() {
   unshare --net="$dir/net" ip link set lo up
   run hanse up --regions eu --no-tenant
   echo 'privateNodes: {enabled: true}' >"$dir/vcluster.yaml"
+  [ -z "${KUBE_PROXY_IMAGE:-}" ] || echo "deploy: {kubeProxy: {image: '$KUBE_PROXY_IMAGE'}}" >>"$dir/vcluster.yaml"
   run hanse create conformance --simulated-nodes 0 -f "$dir/vcluster.yaml"
   run hanse connect conformance
   for name in a b; do

@@ -80,6 +80,12 @@ pub(crate) fn ensure_version(requested: &str) -> Result<PathBuf> {
     )
 }
 
+/// Builds the newest minor version, and returns its directory. It is in a place where agents do not find it.
+pub(crate) fn ensure_newest() -> Result<PathBuf> {
+    let versions = Versions::read()?;
+    install(&versions, &versions.go.kubernetes_newest)
+}
+
 /// Returns the available version that equals `requested` or is a patch release of it.
 fn resolve<'a>(requested: &str, available: &[&'a str]) -> Result<&'a str> {
     let wanted = requested.trim_start_matches('v');
@@ -122,12 +128,16 @@ fn check_override(choice: &Path) -> Result<Option<PathBuf>> {
 
 fn install(versions: &Versions, version: &str) -> Result<PathBuf> {
     let key = format!("kubernetes-{version}-kwok-{}-r{}", versions.go.kwok, versions.go.recipe);
-    let parent = cache::root()?.join("kube-tools");
+    let is_newest = version == versions.go.kubernetes_newest;
+    let parent = cache::root()?.join(if is_newest { "tools" } else { "kube-tools" });
     cache::ensure("Kubernetes", &parent, &key, &required_files(), |step, out| {
         let optimization = if version == versions.go.kubernetes {
-            build_kubernetes(step, version, &out.join("bin"))?;
+            build_kubernetes(step, "kube", version, &out.join("bin"))?;
             // Most of kwok's packages have just been compiled that way.
             Optimization::On
+        } else if is_newest {
+            build_kubernetes(step, "kube-newest", version, &out.join("bin"))?;
+            Optimization::Off
         } else {
             let packages = ["server", "client"].map(|part| format!("kubernetes-{part}={version}"));
             conda::install(step, out, &packages, &KUBERNETES_PROGRAMS)?;
@@ -146,11 +156,11 @@ fn install(versions: &Versions, version: &str) -> Result<PathBuf> {
     })
 }
 
-fn build_kubernetes(step: &Step, version: &str, bin: &Path) -> Result<()> {
-    step.report("building from source (about 8 minutes on two cores; with micromamba on PATH it is downloaded)");
+fn build_kubernetes(step: &Step, module: &str, version: &str, bin: &Path) -> Result<()> {
+    step.report("building from source (about 8 minutes on two cores; micromamba on PATH provides the default)");
     step.run(&mut go::build(
-        "kube",
-        ".",
+        module,
+".",
         Optimization::On,
         &version_flags(version)?,
         &bin.join(MULTICALL_BINARY),

@@ -38,6 +38,9 @@ pub(super) struct Options {
     /// Skip the tests that passed when they last ran on this machine
     #[arg(long)]
     resume: bool,
+    /// Build the newest minor version of Kubernetes, and use it for the control plane
+    #[arg(long)]
+    newest: bool,
     /// Start no further test after this time
     #[arg(long)]
     minutes: Option<u16>,
@@ -49,6 +52,7 @@ impl Options {
         let flags = [
             self.all.then(|| "--all".to_owned()),
             self.resume.then(|| "--resume".to_owned()),
+self.newest.then(|| "--newest".to_owned()),
             self.minutes.map(|minutes| format!("--minutes={minutes}")),
         ];
         flags.into_iter().flatten().collect()
@@ -57,6 +61,7 @@ impl Options {
 
 /// Runs the selected tests on a new tenant cluster. With `record`, copies this machine's results to the documentation.
 pub(super) fn run(options: &Options, name: Option<&str>, record: bool) -> Result<()> {
+    ensure!(!(record && options.newest), "only the results of the default version can be recorded");
     // The directory is always the same, so that a run removes what an interrupted one has left.
     let dir = cache::root()?.join("e2e-conformance");
     for child in ["bin", "tests"] {
@@ -68,7 +73,8 @@ pub(super) fn run(options: &Options, name: Option<&str>, record: bool) -> Result
     let listing = step::stdout(Command::new(&suite).arg("--list-tests"))?;
     let tests = listing.lines().filter_map(|line| Some(line.split_once(": ")?.1));
     let tests = Vec::from_iter(tests.filter(|test| test.contains("[Conformance]")));
-    let results = Results::read(dir.join("results.md"), &tests)?;
+    let file = if options.newest { "results-newest.md" } else { "results.md" };
+    let results = Results::read(dir.join(file), &tests)?;
     let short = fs::read_to_string(cargo::root().join(SHORT_SELECTION)).context("read the short selection")?;
     let mut selected = select(
         &tests,
@@ -85,7 +91,7 @@ pub(super) fn run(options: &Options, name: Option<&str>, record: bool) -> Result
         results: Mutex::new(results),
     };
     if !selected.is_empty() && options.minutes != Some(0) {
-        let outcome = runner.start().and_then(|()| runner.run_all(&selected, options.minutes));
+        let outcome = runner.start(options.newest).and_then(|()| runner.run_all(&selected, options.minutes));
         outcome.and(step::stdout(&mut runner.script("stop")))?;
     }
     let results = runner.results.into_inner().unwrap_or_else(PoisonError::into_inner);
@@ -141,15 +147,21 @@ impl Runner {
         script
     }
 
-    fn start(&self) -> Result<()> {
+    fn start(&self, newest: bool) -> Result<()> {
         packages::install_chaos_packages()?;
         let (node_tools, images) = (local_node::ensure_with_addons()?, conformance_images::ensure()?);
         let tools = kubernetes::ensure_default()?.context("HANSE_KUBE_TOOLS must name a directory")?;
         cache::relink(&self.dir.join("bin/kubectl"), &tools.join("bin/kubectl"))?;
+        let mut script = self.script("start");
+        if newest {
+            script.env("HANSE_KUBE_TOOLS", kubernetes::ensure_newest()?);
+            // The nodes keep the default version, and have no image with the tag of the API server.
+            script.env("KUBE_PROXY_IMAGE", "localhost/kube-proxy:local");
+        }
         let dir = self.dir.display();
         eprintln!("if you interrupt this suite, clean up with `{SCRIPT} stop {dir}`");
         let step = Step::start("tenant cluster", "starting with two nodes");
-        step.run(self.script("start").arg(images).env("LOCAL_NODE_TOOLS", node_tools))?;
+        step.run(script.arg(images).env("LOCAL_NODE_TOOLS", node_tools))?;
         step.finish("ready");
         Ok(())
     }
