@@ -4,3 +4,4 @@ mod growth;
 mod kubernetes;
 mod machines;
 mod upgrades;
+mod versions;

@@ -24,7 +24,9 @@ const ZONE: [(&str, &str); 6] = [
     ("ap.hanse.example.com", "hanse-ap/hanse-0"),
 ];
 /// Starts the agent of `host-1` in place of systemd. Cgroups are hidden from it, because they would outlive the node.
+/// It has local programs, so that it downloads nothing.
 const START_AGENT: &str = "setsid --fork unshare --mount sh -c 'mount -t tmpfs -o ro none /sys/fs/cgroup &&
+    export HANSE_KUBE_TOOLS=/opt/hanse/kube-tools &&
     exec hanse agent --config /var/lib/hanse-agent/agent.toml' >/var/log/hanse-agent.log 2>&1";
 
 struct Operator(KubeCluster);

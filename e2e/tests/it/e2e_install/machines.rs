@@ -41,15 +41,9 @@ fn files() -> Result<Vec<(PathBuf, String)>> {
     for unit in ["hanse-server.service", "hanse-agent.service"] {
         files.push((repo_path("deploy/systemd").join(unit), format!("/root/{unit}")));
     }
-    for program in ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kwok"] {
-        files.push((tool(program), format!("/opt/hanse/kube-tools/bin/{program}")));
-    }
-    for stage in std::fs::read_dir(tool("kwok").with_file_name("../kwok-stages"))? {
-        let stage = stage?;
-        files.push((
-            stage.path(),
-            format!("/opt/hanse/kube-tools/kwok-stages/{}", stage.file_name().display()),
-        ));
+    // The machines have no route to the release site. The agent finds these programs, and downloads nothing.
+    for program in ["kube-apiserver", "kube-controller-manager", "kube-scheduler"] {
+        files.push((tool(program), format!("/usr/local/bin/{program}")));
     }
     Ok(files)
 }
