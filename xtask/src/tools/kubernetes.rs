@@ -160,7 +160,7 @@ fn build_kubernetes(step: &Step, module: &str, version: &str, bin: &Path) -> Res
     step.report("building from source (about 8 minutes on two cores; micromamba on PATH provides the default)");
     step.run(&mut go::build(
         module,
-".",
+        ".",
         Optimization::On,
         &version_flags(version)?,
         &bin.join(MULTICALL_BINARY),

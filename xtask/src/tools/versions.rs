@@ -93,7 +93,7 @@ mod tests {
         let go_mod = |dir: &str| fs::read_to_string(modules_dir().join(dir).join("go.mod")).unwrap();
         for (dir, module, version) in [
             ("kube", "k8s.io/kubernetes", &go.kubernetes),
-("kube-newest", "k8s.io/kubernetes", &go.kubernetes_newest),
+            ("kube-newest", "k8s.io/kubernetes", &go.kubernetes_newest),
             ("kube", "sigs.k8s.io/kwok", &go.kwok),
             ("kube", "kubevirt.io/api", &go.kubevirt),
             ("etcd", "go.etcd.io/etcd/server/v3", &go.etcd),

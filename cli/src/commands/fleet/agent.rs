@@ -211,7 +211,7 @@ async fn token(app: &App, cluster: &str, region: Option<&str>, ttl: Option<Durat
     }
     app.output.note(&format!(
         "enrolment token for one agent of cluster {cluster}, valid until {}. It is shown only once. Save it on the \
-         host with mode 0600, and run there:\n  hanse agent join {} --token-file FILE{} --kube-tools DIR",
+         host with mode 0600, and run there:\n  hanse agent join {} --token-file FILE{}",
         created.status.expires,
         management.http().base(),
         region.map(|region| format!(" --region {region}")).unwrap_or_default()

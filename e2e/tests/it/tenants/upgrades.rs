@@ -50,7 +50,10 @@ async fn project_user_upgrades_and_rolls_back_without_a_failed_request() -> Resu
     };
     let fails = |line: &str, expected: &str| ensure_fails(ann.hanse(line), expected);
     eventually("the host's versions", || succeeds("kubernetes-versions", "1.33."))?;
-    ensure_fails(ann.run("hanse connect --management && kubectl delete kubernetesversion 1.20.0"), "Forbidden")?;
+    ensure_fails(
+        ann.run("hanse connect --management && kubectl delete kubernetesversion 1.20.0"),
+        "Forbidden",
+    )?;
     fails("create old --kubernetes 1.20", "available versions")?;
     succeeds("create old --kubernetes 1.33 --simulated-nodes 1", "ready")?;
     succeeds("connect old", "")?;

@@ -52,7 +52,7 @@ impl Options {
         let flags = [
             self.all.then(|| "--all".to_owned()),
             self.resume.then(|| "--resume".to_owned()),
-self.newest.then(|| "--newest".to_owned()),
+            self.newest.then(|| "--newest".to_owned()),
             self.minutes.map(|minutes| format!("--minutes={minutes}")),
         ];
         flags.into_iter().flatten().collect()
@@ -61,7 +61,10 @@ self.newest.then(|| "--newest".to_owned()),
 
 /// Runs the selected tests on a new tenant cluster. With `record`, copies this machine's results to the documentation.
 pub(super) fn run(options: &Options, name: Option<&str>, record: bool) -> Result<()> {
-    ensure!(!(record && options.newest), "only the results of the default version can be recorded");
+    ensure!(
+        !(record && options.newest),
+        "only the results of the default version can be recorded"
+    );
     // The directory is always the same, so that a run removes what an interrupted one has left.
     let dir = cache::root()?.join("e2e-conformance");
     for child in ["bin", "tests"] {
@@ -73,7 +76,11 @@ pub(super) fn run(options: &Options, name: Option<&str>, record: bool) -> Result
     let listing = step::stdout(Command::new(&suite).arg("--list-tests"))?;
     let tests = listing.lines().filter_map(|line| Some(line.split_once(": ")?.1));
     let tests = Vec::from_iter(tests.filter(|test| test.contains("[Conformance]")));
-    let file = if options.newest { "results-newest.md" } else { "results.md" };
+    let file = if options.newest {
+        "results-newest.md"
+    } else {
+        "results.md"
+    };
     let results = Results::read(dir.join(file), &tests)?;
     let short = fs::read_to_string(cargo::root().join(SHORT_SELECTION)).context("read the short selection")?;
     let mut selected = select(
@@ -91,7 +98,9 @@ pub(super) fn run(options: &Options, name: Option<&str>, record: bool) -> Result
         results: Mutex::new(results),
     };
     if !selected.is_empty() && options.minutes != Some(0) {
-        let outcome = runner.start(options.newest).and_then(|()| runner.run_all(&selected, options.minutes));
+        let outcome = runner
+            .start(options.newest)
+            .and_then(|()| runner.run_all(&selected, options.minutes));
         outcome.and(step::stdout(&mut runner.script("stop")))?;
     }
     let results = runner.results.into_inner().unwrap_or_else(PoisonError::into_inner);
