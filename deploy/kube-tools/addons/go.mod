@@ -15,5 +15,6 @@ require (
 	github.com/coreos/go-systemd/v22 v22.7.0 // indirect
 	github.com/coreos/pkg v0.0.0-20240122114842-bbd7aa9bf6fb // indirect
 	github.com/joho/godotenv v1.5.1 // indirect
+	github.com/mdlayher/packet v1.1.2 // MetalLB's version does not compile with the socket package of Flannel.
 	k8s.io/klog/v2 v2.140.0 // indirect
 )
