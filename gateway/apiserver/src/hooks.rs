@@ -89,6 +89,9 @@ pub trait Hooks: Send + Sync {
     /// Returns an error if the deletion fails.
     async fn custom_delete(&self, kind: &dyn Kind, object: &Value) -> ApiResult<bool>;
 
+    /// Returns warnings about a stored change, besides those for the fields that the schema marks as ignored.
+    async fn warnings(&self, kind: &dyn Kind, old: Option<&Value>, new: &Value) -> Vec<String>;
+
     /// Adds computed fields to objects before they are returned.
     async fn decorate(&self, kind: &dyn Kind, caller: Caller<'_>, objects: &mut [Value]);
 

@@ -250,11 +250,6 @@ pub trait Kind: Send + Sync + 'static {
     fn apply_commands(&self, _old: Option<&Value>, _new: &mut Value, _write: WriteInfo<'_>) -> ApiResult<()> {
         Ok(())
     }
-
-    /// Returns warnings about a stored change, besides those for the fields that the schema marks as ignored.
-    fn warnings(&self, _old: Option<&Value>, _new: &Value) -> Vec<String> {
-        Vec::new()
-    }
 }
 
 /// Returns `group/version`, or only the version for the core group.

@@ -27,6 +27,7 @@ pub(crate) trait KindHooks: Kind {
         authz: Option<AuthzContext<'_>>,
         object: &Value,
     ) -> ApiResult<DeletePlan>;
+    async fn warnings(&self, backend: &Backend, old: Option<&Value>, new: &Value) -> Vec<String>;
     async fn custom_delete(&self, context: &Context, object: &Value) -> ApiResult<bool>;
     async fn decorate(&self, context: &Context, caller: Caller<'_>, objects: &mut [Value]);
     async fn sample_statuses(&self, context: &Context) -> Statuses;
@@ -170,12 +171,6 @@ impl<K: TypedKind> Kind for Adapter<K> {
         errors::require_valid(self.names(), object::name(new), causes)?;
         Self::write_back(new, &before, &after)
     }
-
-    fn warnings(&self, old: Option<&Value>, new: &Value) -> Vec<String> {
-        let old = old.and_then(|old| self.decode(old).ok());
-        let warnings = self.decode(new).map(|new| K::warnings(old.as_deref(), &new));
-        warnings.unwrap_or_default()
-    }
 }
 
 #[async_trait]
@@ -195,6 +190,12 @@ impl<K: TypedKind> KindHooks for Adapter<K> {
 
     async fn admit_create(&self, backend: &Backend, new: &Value) -> ApiResult<Vec<Op>> {
         K::admit_create(backend, &*self.decode(new)?).await
+    }
+
+    async fn warnings(&self, backend: &Backend, old: Option<&Value>, new: &Value) -> Vec<String> {
+        let Ok(new) = self.decode(new) else { return Vec::new() };
+        let old = old.and_then(|old| self.decode(old).ok());
+        K::warnings(backend, old.as_deref(), &new).await
     }
 
     async fn admit_delete(

@@ -82,7 +82,7 @@ pub(crate) trait TypedKind: Send + 'static {
     }
 
     /// Returns warnings about a stored change.
-    fn warnings(_old: Option<&Self::Object>, _new: &Self::Object) -> Vec<String> {
+    async fn warnings(_backend: &Backend, _old: Option<&Self::Object>, _new: &Self::Object) -> Vec<String> {
         Vec::new()
     }
 

@@ -32,7 +32,7 @@ pub(crate) async fn create(server: &ApiServer, call: &ResourceRequest<'_>, body:
     check_type(call, &object)?;
     conformance::check(call, &object)?;
     let created = insert(server, call, object, None).await?;
-    warnings.extend(ignored_fields::warnings(call, &Value::Null, &created));
+    warnings.extend(ignored_fields::warnings(server, call, &Value::Null, &created).await);
     let response = response::json(
         StatusCode::CREATED,
         &renderer.object(created, server.backend.clock.wall()),

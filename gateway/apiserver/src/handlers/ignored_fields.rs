@@ -3,18 +3,22 @@
 use super::ResourceRequest;
 use crate::kind::schema;
 use crate::object;
+use crate::server::ApiServer;
 use serde_json::Value;
 
 /// Returns a warning for each ignored field that `new` sets or changes compared with `old`.
-pub(crate) fn warnings(call: &ResourceRequest<'_>, old: &Value, new: &Value) -> Vec<String> {
+pub(crate) async fn warnings(server: &ApiServer, call: &ResourceRequest<'_>, old: &Value, new: &Value) -> Vec<String> {
+    let of_kind = server
+        .hooks
+        .warnings(call.kind, (!old.is_null()).then_some(old), new)
+        .await;
     let is_new = |name: &&String| {
         let (new_value, old_value) = (spec_field(new, name), spec_field(old, name));
         !is_unset(new_value) && new_value != old_value
     };
     let fields = schema::for_kind(call.kind).ignored_fields.iter().filter(is_new);
     let warnings = fields.map(|name| format!("spec.{name} is stored but has no effect in this version"));
-    let old = Some(old).filter(|old| !old.is_null());
-    warnings.chain(call.kind.warnings(old, new)).collect()
+    warnings.chain(of_kind).collect()
 }
 
 /// Returns the field of `spec` at a path with dots between its parts.

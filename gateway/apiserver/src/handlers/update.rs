@@ -139,7 +139,7 @@ async fn attempt(
         Err(status) if status.reason == Reason::NotFound && change.creates_if_missing(call) => {
             let (object, apply) = missing_object(server, call, change).await?;
             let created = create_named(server, call, object, apply).await?;
-            warnings.extend(ignored_fields::warnings(call, &Value::Null, &created));
+            warnings.extend(ignored_fields::warnings(server, call, &Value::Null, &created).await);
             let response = response::json(StatusCode::CREATED, &renderer.object(created, now));
             return Ok(field_validation::add_warnings(response, &warnings));
         }
@@ -173,7 +173,7 @@ async fn attempt(
         Err(error) if change.is_conditional(call) => return Err(write_error(call.kind, call.name(), error).into()),
         result => result?,
     };
-    warnings.extend(ignored_fields::warnings(call, &current, &written));
+    warnings.extend(ignored_fields::warnings(server, call, &current, &written).await);
     let mut items = [written];
     server.hooks.decorate(call.kind, call.caller(), &mut items).await;
     let [written] = items;

@@ -77,6 +77,11 @@ impl Hooks for Context {
         hooks(kind)?.admit_create(&self.backend, object).await
     }
 
+    async fn warnings(&self, kind: &dyn Kind, old: Option<&Value>, new: &Value) -> Vec<String> {
+        let Ok(hooks) = hooks(kind) else { return Vec::new() };
+        hooks.warnings(&self.backend, old, new).await
+    }
+
     async fn admit_delete(
         &self,
         kind: &dyn Kind,

@@ -33,6 +33,20 @@ async fn requested_version_is_judged_against_the_host_and_the_running_version() 
         .merge(&format!("{API}/clusters/host/status"), &versions)
         .await
         .ok();
+    for (version, expected) in [("1.34.3", ""), ("1.34.1", "another patch"), ("1.30.2", "are rejected")] {
+        let mut template = configured(version);
+        template["metadata"] = json!({ "name": format!("v{}", version.replace('.', "-")) });
+        let response = admin.post(&format!("{API}/virtualclustertemplates"), &template).await;
+        let warning = response
+            .headers
+            .get("warning")
+            .map_or("", |value| value.to_str().unwrap());
+        assert!(
+            warning.contains(expected) && warning.is_empty() == expected.is_empty(),
+            "{version}: {warning}"
+        );
+        response.ok();
+    }
     let project = json!({ "metadata": { "name": "up" }, "spec": { "allowedClusters": [{ "name": "host" }] } });
     admin.post(&format!("{API}/projects"), &project).await.ok();
     let tenants = format!("{API}/namespaces/p-up/virtualclusterinstances");

@@ -5,10 +5,10 @@ use hanse_api::fleet::Cluster;
 use hanse_api::kinds::{ANNOTATION_REGION, ANNOTATION_REQUESTED_REGION, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Cause};
-use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::kubernetes_version::{self as rules, Version};
 use hanse_api::tenants::virtual_cluster_instance::{host, template_name};
+use hanse_api::tenants::{TemplateSpec, VirtualClusterInstance};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 
@@ -50,6 +50,35 @@ pub(crate) async fn admit_version(
         Ok(_version) => Ok(()),
         Err(reason) => Err(reject(rules::cause(&field, requested, &reason.0))),
     }
+}
+
+/// Returns a warning if no host offers the version that the latest version of a template requests with its default
+/// parameters. It is no error, because a host may offer it later.
+pub(crate) async fn template_warning(backend: &Backend, template: &TemplateSpec) -> Option<String> {
+    let mut tenant = VirtualClusterInstance::default();
+    (tenant.metadata.name, tenant.metadata.namespace) = ("example".into(), Some("p-example".into()));
+    let definition = hanse_template::render(hanse_template::select(template, "").ok()?, &tenant, None).ok()?;
+    let requested = TenantConfig::parse(&definition).kubernetes_version?;
+    let clusters = backend
+        .objects
+        .api::<Cluster>()
+        .select(|_| true)
+        .await
+        .ok()?
+        .into_iter();
+    let versions = Vec::from_iter(clusters.flat_map(|cluster| cluster.object.status.kubernetes_versions));
+    let offered = Version::parse_all(&versions);
+    if offered.is_empty() || rules::choose(&requested, None, &offered).is_ok() {
+        return None;
+    }
+    let outcome = match rules::resolve(&requested, None, &offered) {
+        Ok(_) => "get another patch release",
+        Err(_) => "are rejected",
+    };
+    Some(format!(
+        "Kubernetes {requested} is not offered, so new tenant clusters of this template {outcome}; choose one of {}",
+        rules::join(&offered)
+    ))
 }
 
 /// Returns the versions of the tenant cluster's host, or of all hosts on which it could be placed.

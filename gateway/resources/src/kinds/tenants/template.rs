@@ -9,6 +9,7 @@ use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_TEMPLATES};
 use hanse_api::status::{ApiResult, Cause};
 use hanse_api::tenants::rollout::validate_annotations;
 use hanse_api::tenants::{TemplateSpec, VirtualClusterTemplate, instance_metadata};
+use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 use hanse_apiserver::kind::{KindInfo, Listing};
 use serde_json::json;
@@ -60,6 +61,13 @@ impl TypedKind for VirtualClusterTemplates {
 
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
         admit_template(authz, &VIRTUAL_CLUSTER_TEMPLATES, change).await
+    }
+
+    async fn warnings(backend: &Backend, old: Option<&Self::Object>, new: &Self::Object) -> Vec<String> {
+        if old.is_some_and(|old| old.spec == new.spec) {
+            return Vec::new();
+        }
+        Vec::from_iter(super::kubernetes_version::template_warning(backend, &new.spec).await)
     }
 }
 

@@ -175,7 +175,7 @@ impl TypedKind for VirtualClusterInstances {
         require_active_project(backend, &VIRTUAL_CLUSTER_INSTANCES, new.namespace(), new.name()).await
     }
 
-    fn warnings(old: Option<&Self::Object>, new: &Self::Object) -> Vec<String> {
+    async fn warnings(_backend: &Backend, old: Option<&Self::Object>, new: &Self::Object) -> Vec<String> {
         config_rules::warnings(old, new)
     }
 
