@@ -248,8 +248,11 @@ init() {
   configure
   containerd >/var/log/containerd.log 2>&1 &
   wait_for test -S /run/containerd/containerd.sock
-  # containerd unpacks an image when a pod first needs it.
-  for image in "$LOCAL_NODE_TOOLS"/images/*.tar; do ctr --namespace k8s.io images import --no-unpack "$image"; done
+  if [ ! -e /var/lib/images-imported ]; then
+    # containerd unpacks an image when a pod first needs it.
+    for image in "$LOCAL_NODE_TOOLS"/images/*.tar; do ctr --namespace k8s.io images import --no-unpack "$image"; done
+    touch /var/lib/images-imported
+  fi
   sh /run/user-data
   rm /run/user-data
   touch /var/log/joined
