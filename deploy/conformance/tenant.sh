@@ -24,7 +24,7 @@ start() {
     join=$(run hanse node token conformance --node-name "node-$name")
     run "$node" start "$id-$name" <<EOF
 set -e
-for image in ${images@Q}/*.tar; do ctr --namespace k8s.io images import "\$image"; done
+for image in ${images@Q}/*.tar; do ctr --namespace k8s.io images import --no-unpack "\$image"; done
 $join
 EOF
   done

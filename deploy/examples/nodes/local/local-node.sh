@@ -20,9 +20,9 @@ fail() {
   exit 1
 }
 
-# Repeats a command until it succeeds, for about two minutes.
+# Repeats a command until it succeeds, for at least five minutes.
 wait_for() {
-  for _ in {1..1200}; do
+  for _ in {1..3000}; do
     if "$@"; then return; fi
     sleep 0.1
   done
