@@ -642,6 +642,18 @@ export interface components {
                 defaultKubernetesVersion?: string;
                 /** @description True if the agent can run tenant clusters whose Secrets are encrypted. */
                 encryptsSecrets?: boolean;
+                /** @description The offered Kubernetes versions that the agent has not downloaded. */
+                kubernetesDownloads?: {
+                    /** @description The progress, or the cause of the failure and its remedy. */
+                    message?: string;
+                    /**
+                     * @description State of the download. The agent retries after a failure.
+                     * @enum {string}
+                     */
+                    state?: "NotNeeded" | "Downloading" | "DownloadFailed" | "ChecksumMismatch";
+                    /** @description Kubernetes version. */
+                    version?: string;
+                }[];
                 /**
                  * @description UID of the namespace `kube-system` of the Kubernetes cluster that the agent runs in. It is unique among
                  *     connected clusters.
@@ -3269,6 +3281,8 @@ export interface components {
                 canUpdate?: boolean;
                 /** @description True if the caller may use the tenant cluster. Computed on request. */
                 canUse?: boolean;
+                /** @description DNS domain of Services. It is recorded once private nodes are enabled, and never changes. */
+                clusterDomain?: string;
                 /** @description Conditions that describe the current state. */
                 conditions?: {
                     /**
@@ -3294,6 +3308,11 @@ export interface components {
                 confirmedPools?: string;
                 /** @description Settings with which the control plane last ran successfully. It starts with them when it wakes. */
                 controlPlane?: Record<string, unknown>;
+                /**
+                 * @description Its project's `default-simulated-nodes` when it was created. It applies under the `process` runtime, unless the
+                 *     tenant cluster has private nodes or the annotation `hanse.dev/simulated-nodes`.
+                 */
+                defaultSimulatedNodes?: number;
                 /** @description Automatic deletion, and earlier deletions. */
                 deletion?: {
                     /** @description True if it is being deleted for inactivity. */
@@ -3379,6 +3398,11 @@ export interface components {
                 /** @description Message of the first failing condition. */
                 message?: string;
                 /**
+                 * @description Kind of nodes that its pods run on. Absent until it has a host.
+                 * @enum {string}
+                 */
+                nodes?: "Shared" | "Private" | "Simulated" | "PartlySimulated" | "None";
+                /**
                  * Format: int64
                  * @description Generation of `spec` that the status was computed for.
                  */
@@ -3438,6 +3462,8 @@ export interface components {
                     /** @description Connected cluster to which a user has asked to move it. It is cleared when the move is made or rejected. */
                     requestedCluster?: string;
                 };
+                /** @description Address range of pods. It is recorded once private nodes are enabled, and never changes. */
+                podCIDR?: string;
                 /** @description Reason of the first failing condition. */
                 reason?: string;
                 /** @description Hash of the latest registration token of an external tenant cluster, until an agent has found its vCluster. */
@@ -3486,6 +3512,8 @@ export interface components {
                  * @enum {string}
                  */
                 runtime?: "process" | "helm";
+                /** @description Issuer of its service account tokens, for OpenID Connect discovery. Empty for a vCluster. */
+                serviceAccountIssuer?: string;
                 /** @description Address range of Services. It is recorded when the control plane is first deployed, and never changes. */
                 serviceCIDR?: string;
                 /** @description UID of the Service of an external tenant cluster's vCluster. */
@@ -4560,6 +4588,48 @@ export interface components {
             /** @description Observed state. */
             status?: Record<string, unknown>;
         };
+        /** @description A release of Kubernetes that agents and nodes download when a tenant cluster needs it. Its name is the version. Every user can read it. It cannot be deleted while a tenant cluster has the version. */
+        "dev.hanse.v1.KubernetesVersion": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description The support period of a release, and the source of its files. */
+            spec?: {
+                /** @description Version of the CNI plugins for new nodes. */
+                cniPlugins?: string;
+                /** @description Version of containerd for new nodes. */
+                containerd?: string;
+                /**
+                 * @description True if new tenant clusters that request no version get this one. Of several, or of none, the newest is used.
+                 *     An agent with locally installed programs keeps those as its default.
+                 */
+                default?: boolean;
+                /** @description Date such as 2027-06-28 from which tenant clusters with this version get a warning. They keep running. */
+                endOfLife?: string;
+                /**
+                 * @description URL of a mirror, below which each file has the host name and the path of its upstream URL. Every user can read
+                 *     it. By default, the files come from dl.k8s.io and github.com.
+                 */
+                mirror?: string;
+                /** @description Version of runc for new nodes. */
+                runc?: string;
+                /**
+                 * @description Pinned checksums by architecture (amd64, arm64) and file (kube-apiserver, kube-controller-manager,
+                 *     kube-scheduler, kubelet, containerd, runc, cni-plugins). Any other file is verified with the checksum that is
+                 *     published beside it, which requires HTTPS.
+                 */
+                sha256?: {
+                    [key: string]: {
+                        [key: string]: string;
+                    };
+                };
+            };
+            /** @description Observed state. */
+            status?: Record<string, unknown>;
+        };
         /** @description The state of the node pools of the tenant cluster of the same name, and what its pending pods wait for. The pools are declared in `privateNodes.autoNodes` of its `vcluster.yaml`. */
         "dev.hanse.v1.NodePoolSet": {
             /** @description Group and version of this object. */
@@ -4947,6 +5017,8 @@ export interface components {
                 };
                 /** @description Size of the file in bytes. While it runs, the bytes that were written so far. */
                 bytes?: number;
+                /** @description DNS domain of the tenant cluster's Services, if it has private nodes. */
+                clusterDomain?: string;
                 /**
                  * Format: date-time
                  * @description Time at which it is deleted because its tenant cluster was deleted. Absent while the tenant cluster exists.
@@ -4984,6 +5056,8 @@ export interface components {
                  * @enum {string}
                  */
                 phase?: "Pending" | "Running" | "Completed" | "Failed";
+                /** @description Address range of the tenant cluster's pods, if it has private nodes. */
+                podCIDR?: string;
                 /**
                  * @description Runtime of the tenant cluster.
                  * @enum {string}
