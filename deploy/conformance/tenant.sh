@@ -28,6 +28,7 @@ for image in ${images@Q}/*.tar; do ctr --namespace k8s.io images import --no-unp
 $join
 EOF
   done
+  for name in a b; do run kubectl wait --for create --timeout 5m "node/node-$name"; done
   run kubectl wait --for condition=Ready --timeout 5m node/node-{a,b}
   run kubectl wait --for 'jsonpath={.status.numberReady}=2' --timeout 5m -n kube-system daemonset/{kube-proxy,coredns}
   run kubectl wait --for condition=Ready --timeout 5m --all-namespaces --all pods
