@@ -4,7 +4,7 @@ use crate::fleet::intent::ControlPlaneConfig;
 use std::net::IpAddr;
 
 /// Issuer that every tenant cluster accepts, and the default audience of its tokens.
-pub const IN_CLUSTER: &str = "https://kubernetes.default.svc.cluster.local";
+pub const IN_CLUSTER: &str = "https://kubernetes.default.svc";
 /// Path of the public keys, below an issuer.
 pub const KEYS_PATH: &str = "/openid/v1/jwks";
 
