@@ -14,7 +14,7 @@ use hanse_api::access::{GROUP_AUTHENTICATED, GROUP_TENANT_ROLE_PREFIX, Principal
 use hanse_api::nodes::NodeClaim;
 use hanse_api::nodes::claim::{DRAINED, REGISTERED};
 use hanse_api::nodes::labels::DO_NOT_DISRUPT;
-use hanse_api::nodes::report::NodeObservation;
+use hanse_api::nodes::report::{NodeObservation, NodeReport};
 use hanse_api::tenants::loss::{self, Loss, Operation, Workloads, assess};
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::tenants::{InstanceKind, VirtualClusterInstance, space};
@@ -105,7 +105,7 @@ impl Inspector {
         match timeout(
             self.clock.as_ref(),
             READ_TIMEOUT,
-            Box::pin(self.read(instance, &mut workloads)),
+            Box::pin(self.read(instance, &claims, &mut workloads)),
         )
         .await
         {
@@ -122,9 +122,16 @@ impl Inspector {
         Ok(own.await?.into_iter().map(|claim| claim.object).collect())
     }
 
-    async fn read(&self, instance: &VirtualClusterInstance, into: &mut Workloads) -> Result<(), BoxError> {
+    async fn read(
+        &self,
+        instance: &VirtualClusterInstance,
+        claims: &[NodeClaim],
+        into: &mut Workloads,
+    ) -> Result<(), BoxError> {
         let (reports, status) = (self.objects.api::<NodeObservation>().local(), &instance.status);
+        let mut missing = Vec::new();
         if let Some(report) = reports.within(instance.namespace()).get_opt(instance.name()).await? {
+            missing = missing_nodes(claims, &report.object.spec.nodes);
             let nodes = report
                 .object
                 .spec
@@ -141,6 +148,10 @@ impl Inspector {
             } else if has_run && !status.is_asleep() {
                 self.read_api(instance, resource, into).await?;
             }
+        }
+        // Any volume may be on a machine whose Node object was deleted.
+        if !into.volumes.is_empty() {
+            into.nodes_with_volumes.extend(missing);
         }
         Ok(())
     }
@@ -208,6 +219,16 @@ impl Inspector {
             .await?;
         result
     }
+}
+
+/// Returns the names of the nodes that have joined, but are no longer reported.
+fn missing_nodes(claims: &[NodeClaim], reported: &[NodeReport]) -> Vec<String> {
+    claims
+        .iter()
+        .filter(|claim| claim.status.conditions.is_true(REGISTERED))
+        .filter(|claim| reported.iter().all(|node| node.name != claim.metadata.name))
+        .map(|claim| claim.metadata.name.clone())
+        .collect()
 }
 
 /// Returns the API server of an instance, and the part of a path that selects its namespace.
@@ -345,5 +366,21 @@ impl Job {
         if !self.status.conditions.iter().any(is_end) {
             into.jobs.push(name);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::{Condition, Timestamp};
+
+    #[test]
+    fn node_is_missing_only_after_it_has_joined() {
+        let mut claims = [NodeClaim::default()];
+        assert!(missing_nodes(&claims, &[]).is_empty());
+        let joined = Condition::yes(REGISTERED, "", "");
+        claims[0].status.conditions.set(joined, 0, Timestamp::default());
+        assert_eq!(missing_nodes(&claims, &[]).len(), 1);
+        assert!(missing_nodes(&claims, &[NodeReport::default()]).is_empty());
     }
 }

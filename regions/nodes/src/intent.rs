@@ -7,6 +7,7 @@ use hanse_api::Conditions;
 use hanse_api::nodes::NodeClaim;
 use hanse_api::nodes::claim::{INITIALIZED, LAUNCHED, REGISTERED, SCHEDULED};
 use hanse_api::nodes::intent::{Drain, NodeIntent, NodesIntent, PodNotice, SimulatedNode};
+use hanse_api::nodes::labels::CLAIM_UID;
 use hanse_api::nodes::pool::PrivateNodes;
 use hanse_api::nodes::pool_set::{Removal, WaitingPods};
 use hanse_api::nodes::provider::SimulatedProvider;
@@ -101,11 +102,16 @@ fn node(
             .ok()
     });
     let profile = cache.profile_of(claim);
+    let mut labels = node_labels(&claim.spec, &claim.status, profile);
+    if is_true(REGISTERED) {
+        // The agent then corrects another value, instead of deleting the node as that of an earlier claim.
+        labels.insert(CLAIM_UID.to_owned(), claim.metadata.uid.clone());
+    }
     Some(NodeIntent {
         name: claim.metadata.name.clone(),
         claim_uid: claim.metadata.uid.clone(),
         provider_id: provider_id(claim, settings).to_owned(),
-        labels: node_labels(&claim.spec, &claim.status, profile),
+        labels,
         annotations: profile.map(|p| p.node_annotations.clone()).unwrap_or_default(),
         taints: node_taints(&claim.spec, profile),
         startup_taints: if is_true(INITIALIZED) {

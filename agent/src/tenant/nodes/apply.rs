@@ -128,7 +128,11 @@ fn changes(intent: &NodesIntent, epoch: u64, nodes: &Table<Node>, now: Timestamp
         if node.is_deleted {
             continue;
         }
-        let change = match claims.get(name).filter(|claim| node.belongs_to(&claim.claim_uid)) {
+        // Once a claim has registered, its intent has the label. No earlier node is left, so another value is forged.
+        let claim = claims.get(name).filter(|claim| {
+            node.belongs_to(&claim.claim_uid) || claim.labels.get(labels::CLAIM_UID) == Some(&claim.claim_uid)
+        });
+        let change = match claim {
             Some(claim) => patch(claim, node, version, now).or_else(|| status_patch(claim, node, now)),
             None if !is_newer && node.labels.contains_key(labels::CLAIM_UID) => {
                 Some(Change::Delete { uid: node.uid.clone() })
@@ -414,6 +418,14 @@ mod tests {
         let claim = json!({ "name": "n", "claimUid": "c", "drain": {} });
         let nodes: Table<Node> = table([converge(&claim, Some(object), at(5))]);
         assert_eq!(nodes.entries()["n"].draining_since(), Some(at(5)));
+    }
+
+    #[test]
+    fn forged_claim_uid_of_a_registered_node_is_corrected() {
+        let claim = json!({ "name": "n", "claimUid": "c", "labels": { labels::CLAIM_UID: "c" } });
+        let claimed = converge(&claim, Some(node("n")), at(0));
+        let forgery = json!({ "metadata": { "labels": { labels::CLAIM_UID: "x" } } });
+        assert_eq!(converge(&claim, Some(with(claimed.clone(), forgery)), at(0)), claimed);
     }
 
     #[test]

@@ -91,10 +91,10 @@ impl<'a> Planner<'a> {
             if !self.is_due(due) {
                 continue;
             }
-            // A grace period permits deleting protected pods, but not volumes.
+            // A grace period permits deleting protected pods, but not volumes. Those of a missing node are unknown.
             let is_protected =
                 |node: &NodeReport| node.has_local_volumes || (!node.blocked.is_empty() && grace_of(pool).is_none());
-            if self.members[index].node.is_some_and(is_protected) {
+            if self.members[index].node.is_none_or(is_protected) {
                 self.note_kept(index, "RepairBlocked");
             } else {
                 let message = format!("the node is replaced, because it is unhealthy: {fault}");

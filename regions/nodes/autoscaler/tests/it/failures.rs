@@ -1,6 +1,7 @@
 use crate::support::*;
-use hanse_api::nodes::claim::Release;
+use hanse_api::nodes::claim::{HEALTHY, Release};
 use hanse_api::nodes::report::NodeProblem;
+use hanse_api::{Condition, Conditions};
 use hanse_autoscaler::scenario::{Scenario, shape};
 
 fn break_node(s: &mut Scenario, claim: usize, condition: &str) {
@@ -122,4 +123,16 @@ fn repair_deletes_protected_pods_only_by_policy_and_never_a_volume() {
         assert_eq!(plan.release.len(), expected);
         assert_eq!(plan.status.pools[0].reason == "RepairBlocked", expected == 0);
     }
+}
+
+#[test]
+fn repair_keeps_a_machine_whose_node_is_missing() {
+    let mut s = busy(1);
+    s.report.nodes.clear();
+    let missing = Condition::no(HEALTHY, "NodeMissing", "");
+    s.claims[0].status.conditions.set(missing, 0, s.now);
+    wait(&mut s, 1800);
+    let plan = s.plan();
+    assert!(plan.release.is_empty());
+    assert_eq!(plan.status.pools[0].reason, "RepairBlocked");
 }
