@@ -30,14 +30,18 @@ enum Change {
     Create(Value),
     Patch(Value),
     PatchStatus(Value),
-    Delete { uid: String },
+    /// `is_off` is true if the machine is known to run no containers.
+    Delete {
+        uid: String,
+        is_off: bool,
+    },
 }
 
 /// The host epoch and the revision of an intent.
 type Version = (u64, i64);
 
 /// Applies each intent until the future is dropped. Nothing is changed before the first one. `deleted` gets the
-/// names of the nodes whose deletion was requested, unless it is full.
+/// names of the nodes whose deletion was requested and whose machines are off, unless it is full.
 pub(super) async fn run(session: &Session, deleted: mpsc::Sender<String>) {
     let (mut intents, mut nodes) = (session.intent.subscribe(), session.nodes.subscribe());
     let mut backoff = session::backoff();
@@ -55,7 +59,7 @@ pub(super) async fn run(session: &Session, deleted: mpsc::Sender<String>) {
             let requests = u32::try_from(changes.len()).unwrap_or(u32::MAX);
             let deletions = changes
                 .iter()
-                .filter(|(_, change)| matches!(change, Change::Delete { .. }));
+                .filter(|(_, change)| matches!(change, Change::Delete { is_off: true, .. }));
             let names = Vec::from_iter(deletions.map(|(name, _)| name.clone()));
             if let Some((node, error)) = send_all(&session.api, changes).await {
                 tracing::warn!(tenant = session.tenant, node, %error, "failed to update a private node");
@@ -96,7 +100,8 @@ async fn send(api: ApiClient, name: String, change: Change) -> Option<(String, A
         Change::Create(node) => api.create(&resource.collection(None), &node).await,
         Change::Patch(patch) => api.merge(&path, &patch).await,
         Change::PatchStatus(patch) => api.merge(&format!("{path}/status"), &patch).await,
-        Change::Delete { uid } => {
+        Change::Delete { uid, is_off: false } => api.delete(&path, &uid).await,
+        Change::Delete { uid, is_off: true } => {
             // No kubelet will report that the volumes are unmounted, so they would stay attached for six more minutes.
             let unused = json!({ "metadata": { "uid": uid }, "status": { "volumesInUse": null } });
             let cleared = api.merge(&format!("{path}/status"), &unused).await;
@@ -113,6 +118,12 @@ fn next_resources_at(intent: &NodesIntent, now: Timestamp) -> Option<Timestamp> 
         .iter()
         .filter_map(|node| node.simulated.as_ref()?.extended_resources_at);
     times.filter(|at| *at > now).min()
+}
+
+/// Returns true if a provider stops the node's machine before its claim goes. A user's own machine has no node type.
+fn has_provider(node: &Node) -> bool {
+    let mut keys = node.managed.iter().flat_map(|managed| &managed.labels);
+    keys.any(|key| [labels::NODE_TYPE, SIMULATED_LABEL].contains(&key.as_str()))
 }
 
 /// Returns at most one change per node.
@@ -135,7 +146,11 @@ fn changes(intent: &NodesIntent, epoch: u64, nodes: &Table<Node>, now: Timestamp
         let change = match claim {
             Some(claim) => patch(claim, node, version, now).or_else(|| status_patch(claim, node, now)),
             None if !is_newer && node.labels.contains_key(labels::CLAIM_UID) => {
-                Some(Change::Delete { uid: node.uid.clone() })
+                let is_off = has_provider(node) && !claims.contains_key(name);
+                Some(Change::Delete {
+                    uid: node.uid.clone(),
+                    is_off,
+                })
             }
             None => None,
         };
@@ -428,6 +443,24 @@ mod tests {
         assert_eq!(converge(&claim, Some(with(claimed.clone(), forgery)), at(0)), claimed);
     }
 
+    fn deletion(is_off: bool) -> (String, Change) {
+        let uid = "uid-n".to_owned();
+        ("n".to_owned(), Change::Delete { uid, is_off })
+    }
+
+    #[test]
+    fn only_a_machine_that_its_provider_has_released_is_off() {
+        for (key, claims, is_off) in [
+            (labels::NODE_TYPE, json!([]), true),
+            (labels::NODE_TYPE, json!([{ "name": "n", "claimUid": "other" }]), false),
+            ("own", json!([]), false),
+        ] {
+            let claim = json!({ "name": "n", "claimUid": "c", "labels": { key: "a" } });
+            let nodes: Table<Node> = table([converge(&claim, Some(node("n")), at(0))]);
+            assert_eq!(changes(&intent(claims), 1, &nodes, at(0)), [deletion(is_off)], "{key}");
+        }
+    }
+
     #[test]
     fn node_is_deleted_only_if_its_claim_is_gone() {
         let claimed = converge(&json!({ "name": "n", "claimUid": "c" }), Some(node("n")), at(0));
@@ -443,7 +476,7 @@ mod tests {
                 revision,
                 ..intent(claims)
             };
-            let deletion = expected.then(|| ("n".to_owned(), Change::Delete { uid: "uid-n".into() }));
+            let deletion = expected.then(|| deletion(false));
             let changes = changes(&intent, epoch, &table([object.clone()]), at(0));
             assert_eq!(changes, Vec::from_iter(deletion), "{case}");
         }

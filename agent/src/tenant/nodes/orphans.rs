@@ -1,4 +1,4 @@
-//! Removes the pods of nodes whose machines have been released, such as during a sleep.
+//! Removes the pods of nodes whose machines a provider has released, such as during a sleep.
 //!
 //! The pod garbage collector does the same after about a minute, because it cannot know that a node will not return.
 //! It also removes whatever is missed here.

@@ -51,7 +51,7 @@ fn volume_is_attached_expanded_and_detached_before_its_machine_is_released() -> 
     let release = r#"{"metadata":{"finalizers":null}}"#;
     kubectl(&format!("patch {attachment} -p {release}"))?;
     journey.wait_for(MANAGEMENT, CLAIMS, "")?;
-    journey.wait_for(TENANT, "get nodes,volumeattachments,pods -o=name", "")?;
+    journey.wait_for(TENANT, "get nodes,volumeattachments -o=name", "")?;
     machine.run("stop", &id, "")?;
     journey.0.finish()
 }
