@@ -9,7 +9,7 @@ use hanse_runtime::rng::Rng;
 use hanse_state::pb::KeyValue;
 
 /// Prefixes of the objects that stand for an external resource.
-const RESOURCES: [&str; 8] = [
+const RESOURCES: [&str; 7] = [
     "/registry/csistoragecapacities/",
     "/registry/groupsnapshot.storage.k8s.io/volumegroupsnapshotcontents/",
     "/registry/groupsnapshot.storage.k8s.io/volumegroupsnapshots/",
@@ -17,7 +17,6 @@ const RESOURCES: [&str; 8] = [
     "/registry/resourceslices/",
     "/registry/snapshot.storage.k8s.io/volumesnapshotcontents/",
     "/registry/snapshot.storage.k8s.io/volumesnapshots/",
-    "/registry/volumeattachments/",
 ];
 /// Prefixes of the annotations that record the binding and the provisioning of a volume claim.
 const BINDING_ANNOTATIONS: [&str; 3] = [

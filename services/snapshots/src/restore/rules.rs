@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 
 /// Prefixes of the objects that describe machines, or let them join. A restore does not bring machines back, so a
 /// tenant keeps its current objects, and a clone starts without any.
-pub(super) const MACHINE_PREFIXES: [&str; 5] = [
+pub(super) const MACHINE_PREFIXES: [&str; 6] = [
     "/registry/certificatesigningrequests/",
     "/registry/csinodes/",
     "/registry/leases/kube-node-lease/",
     "/registry/minions/",
     "/registry/secrets/kube-system/bootstrap-token-",
+    "/registry/volumeattachments/",
 ];
 /// Prefix of the keys that Hanse itself keeps in a key space.
 const OWN_PREFIX: &str = "hanse/";
@@ -99,6 +100,7 @@ mod tests {
             ("/vcluster/mappings/v1/pod/default/web", true, false),
             ("/registry/minions/gpu-1", false, false),
             ("/registry/secrets/kube-system/bootstrap-token-abcdef", false, false),
+            ("/registry/volumeattachments/csi-1", false, false),
             ("hanse/quota", false, false),
         ] {
             let stored = KeyValue {
