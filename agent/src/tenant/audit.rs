@@ -7,6 +7,7 @@ use crate::error::AgentError;
 use crate::files;
 use crate::paths::Layout;
 use hanse_api::Timestamp;
+use hanse_api::tenants::kubernetes_version::Version;
 use hanse_runtime::metrics::IntCounter;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -34,7 +35,12 @@ const CONFIDENTIAL: [(&str, &[&str]); 2] = [
 static ROTATION: Mutex<()> = Mutex::new(());
 
 /// Returns the audit policy that records changes at `level`, and everything else at `Metadata`.
-pub(super) fn policy(level: &str) -> Value {
+pub(super) fn policy(level: &str, version: &str) -> Value {
+    let mut changes = vec!["create", "update", "delete"];
+    // Earlier versions drop the whole event if they must record a patch that is written in YAML.
+    if Version::parse(version) >= Version::parse("1.37.3") {
+        changes.push("patch");
+    }
     let confidential = CONFIDENTIAL.map(|(group, resources)| json!({ "group": group, "resources": resources }));
     let leases = json!([{ "group": "coordination.k8s.io", "resources": ["leases"] }]);
     json!({
@@ -48,7 +54,7 @@ pub(super) fn policy(level: &str) -> Value {
             { "level": "None", "nonResourceURLs": ["/healthz*", "/livez*", "/readyz*", "/version", "/api*", "/openapi/*"] },
             { "level": "None", "verbs": ["get", "update"], "resources": leases },
             { "level": "Metadata", "resources": confidential },
-            { "level": level, "verbs": ["create", "update", "patch", "delete"] },
+            { "level": level, "verbs": changes },
             { "level": "Metadata" },
         ],
     })
@@ -182,6 +188,14 @@ mod tests {
         ] {
             prune(&layout, time).unwrap();
             assert_eq!(files::list_names(&layout.audit_logs()).unwrap().join(" "), kept);
+        }
+    }
+
+    #[test]
+    fn patches_have_bodies_only_if_the_api_server_can_record_them() {
+        for (version, expected) in [("", false), ("1.36.3", false), ("1.37.3", true)] {
+            let text = policy("Request", version).to_string();
+            assert_eq!(text.contains("patch"), expected, "{version}");
         }
     }
 }

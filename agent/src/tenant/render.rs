@@ -195,7 +195,7 @@ impl RenderContext<'_> {
         let store_socket = self.host_info.layout.socket(&self.intent.tenant);
         files.insert(self.egress_config_path(), egress::selector_config(&store_socket));
         files.extend(settings::admission_file(&self.intent.control_plane, &self.dir));
-        files.extend(settings::audit_policy_file(&self.intent.control_plane, &self.dir));
+        files.extend(settings::audit_policy_file(self.intent, &self.dir));
         files.extend(settings::encryption_file(self.intent, &self.dir));
         if self.host_info.tools.kwok.is_some() {
             files.insert(self.kwok_config_path(), self.kwok_config());

@@ -57,9 +57,10 @@ pub(super) fn admission_file(config: &ControlPlaneConfig, dir: &TenantDir) -> Op
 }
 
 /// Returns the path and content of the API server's audit policy, if the tenant has an audit log.
-pub(super) fn audit_policy_file(config: &ControlPlaneConfig, dir: &TenantDir) -> Option<(PathBuf, String)> {
-    let level = Some(&config.audit_level).filter(|level| !level.is_empty())?;
-    Some(config_file(dir, "audit", &super::audit::policy(level)))
+pub(super) fn audit_policy_file(intent: &TenantIntent, dir: &TenantDir) -> Option<(PathBuf, String)> {
+    let level = Some(&intent.control_plane.audit_level).filter(|level| !level.is_empty())?;
+    let policy = super::audit::policy(level, &intent.kubernetes_version);
+    Some(config_file(dir, "audit", &policy))
 }
 
 /// The name contains the digest of the content, so that API servers with different configurations can run side by side.
@@ -99,7 +100,7 @@ pub(super) fn api_server_args(intent: &TenantIntent, dir: &TenantDir) -> Vec<Str
     let encryption = encryption_file(intent, dir).map(|(path, _)| format!("{PROVIDER_CONFIG_FLAG}={}", path.display()));
     let admission = admission_file(config, dir);
     let admission = admission.map(|(path, _)| format!("--admission-control-config-file={}", path.display()));
-    let audit = audit_policy_file(config, dir).map(|(path, _)| {
+    let audit = audit_policy_file(intent, dir).map(|(path, _)| {
         [
             format!("--audit-policy-file={}", path.display()),
             "--audit-log-path=-".to_owned(),

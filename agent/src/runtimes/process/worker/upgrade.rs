@@ -158,7 +158,10 @@ impl Worker {
             kubelet: port(Component::Kwok.name())?,
             pods: port(POD_PORT)?,
         };
-        let mut rendered = render(intent, &info, ports)?;
+        // The requested version may be empty, or the target of an upgrade.
+        let mut intent = intent.clone();
+        intent.kubernetes_version = version.to_string();
+        let mut rendered = render(&intent, &info, ports)?;
         if let Some(spec) = rendered.specs.get_mut(&Component::ApiServer) {
             slot.api_server_name().clone_into(&mut spec.name);
         }
