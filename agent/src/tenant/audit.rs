@@ -22,6 +22,16 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 const MAX_FILE_BYTES: u64 = 32 << 20;
 /// Size above which an event is cut. The fields up to the user's name always fit, as a request head has at most 1 MiB.
 const MAX_EVENT_BYTES: u64 = 8 << 20;
+/// Size above which an event is shortened, so that a few requests cannot displace the whole log.
+const MAX_INTACT_BYTES: usize = 256 << 10;
+/// The same for the fields before the status, which a client controls even if its request is denied.
+const MAX_HEAD_BYTES: usize = 16 << 10;
+/// Maximum length of a string in a shortened event.
+const MAX_STRING_CHARS: usize = 1024;
+/// Maximum length of a list in a shortened event.
+const MAX_LIST_ITEMS: usize = 32;
+/// Start of the status in an event.
+const STATUS_FIELD: &str = r#","responseStatus":{"#;
 /// Time for which the log of a tenant that does not run here is kept after its last event.
 const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Maximum total size of such logs. The oldest are removed first.
@@ -91,11 +101,9 @@ pub(crate) async fn collect(output: impl AsyncRead + Unpin, log: &Path, lost: &I
 fn redact(line: &str) -> Option<String> {
     // An earlier agent may have read the start of the line.
     line.strip_prefix(r#"{"kind":"Event","#)?;
-    if !line.ends_with('\n') {
-        let (start, _) = line
-            .split_once(r#","responseStatus":{"#)
-            .or_else(|| line.split_once(r#","objectRef":{"#))?;
-        return Some([start, r#","annotations":{"audit.k8s.io/truncated":"true"}}"#, "\n"].concat());
+    let has_long_head = line.find(STATUS_FIELD).is_some_and(|length| length > MAX_HEAD_BYTES);
+    if has_long_head || line.len() > MAX_INTACT_BYTES || !line.ends_with('\n') {
+        return shorten(line);
     }
     // At every level, the error of an invalid patch repeats the whole object.
     let level = line.split_once(r#""level":"#)?.1;
@@ -106,6 +114,38 @@ fn redact(line: &str) -> Option<String> {
     let status = event.get_mut("responseStatus")?.as_object_mut()?;
     status.retain(|field, _| field != "message" && field != "details");
     Some(format!("{event}\n"))
+}
+
+/// Returns an event without its bodies, which are never parsed, and with only the code of its status.
+fn shorten(line: &str) -> Option<String> {
+    let (head, rest) = line
+        .split_once(STATUS_FIELD)
+        .or_else(|| line.split_once(r#","objectRef":{"#))?;
+    let tail = match rest.rfind(r#","requestReceivedTimestamp":"#) {
+        Some(start) if line.ends_with('\n') => rest.get(start..)?,
+        _ => "}",
+    };
+    let mut event: Value = serde_json::from_str(&[head, tail].concat()).ok()?;
+    clip(&mut event);
+    let code = rest.split_once(r#""code":"#).and_then(|(_, code)| code.get(..3));
+    if let Some(code) = code.and_then(|code| code.parse::<u16>().ok()) {
+        event["responseStatus"] = json!({ "code": code });
+    }
+    event["annotations"]["audit.k8s.io/truncated"] = json!("true");
+    Some(format!("{event}\n"))
+}
+
+fn clip(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = text.chars().take(MAX_STRING_CHARS).collect(),
+        Value::Array(items) => {
+            // A client can forge all of `sourceIPs` but its end.
+            *items = items.split_off(items.len().saturating_sub(MAX_LIST_ITEMS));
+            items.iter_mut().for_each(clip);
+        }
+        Value::Object(fields) => fields.values_mut().for_each(clip),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
 }
 
 fn append(log: &Path, event: &str) -> io::Result<()> {
@@ -196,6 +236,26 @@ mod tests {
         for (version, expected) in [("", false), ("1.36.3", false), ("1.37.3", true)] {
             let text = policy("Request", version).to_string();
             assert_eq!(text.contains("patch"), expected, "{version}");
+        }
+    }
+
+    #[test]
+    fn large_requests_leave_small_events() {
+        let template = concat!(
+            r#"{"kind":"Event","level":"Request","requestURI":"/?QUERY","sourceIPs":["FORGED","::2"],"#,
+            r#""responseStatus":{"code":403},"requestObject":{"a":"BODY"},"requestReceivedTimestamp":"now"}"#,
+            "\n",
+        );
+        for (part, filler, count) in [
+            ("QUERY", r"\u0026", MAX_HEAD_BYTES),
+            ("FORGED", r#"::1",""#, MAX_HEAD_BYTES),
+            ("BODY", "x", MAX_INTACT_BYTES),
+        ] {
+            let line = redact(&template.replace(part, &filler.repeat(count))).unwrap();
+            assert!(line.len() < 2048 && line.contains("::2"), "{part}");
+            let event: Value = serde_json::from_str(&line).unwrap();
+            assert_eq!(event["responseStatus"]["code"], 403);
+            assert_eq!(event["requestReceivedTimestamp"], "now");
         }
     }
 }
