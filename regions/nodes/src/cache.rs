@@ -81,7 +81,7 @@ impl Tenant {
             is_deleted: vci.metadata.deletion_timestamp.is_some(),
             is_asleep: vci.status.sleep.sleeping_since.is_some(),
             is_online: vci.status.online,
-            private_nodes: config.private_nodes.clone().filter(|_| !is_helm),
+            private_nodes: crate::withheld::subtract(vci, config).filter(|_| !is_helm),
             has_valid_pools: is_valid || is_helm,
         }
     }

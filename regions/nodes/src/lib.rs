@@ -11,6 +11,7 @@
 //! - `inspector`: reads the machines and workloads that an operation would lose.
 //! - `pacing`: limits on the reports and the planning time of one project.
 //! - [`credentials`]: the join tokens and keys of real nodes.
+//! - [`withheld`]: the load balancer addresses that a clone must not use.
 //! - `writes`, `metrics`: commits and metrics.
 
 mod agent_calls;
@@ -33,6 +34,7 @@ mod reservations;
 mod service;
 mod sweep;
 mod tenure;
+pub mod withheld;
 mod writes;
 
 pub use agent_calls::{AgentCalls, CallError, Caller};

@@ -8,6 +8,7 @@ use hanse_api::tenants::config::admission::definition_path;
 use hanse_api::tenants::version_catalog::VERSION_SUPPORTED;
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
 use hanse_api::{Condition, Conditions};
+use hanse_nodes::withheld;
 
 /// Set to `False` if a field has no effect. Absent otherwise.
 const SPEC_SUPPORTED: &str = "SpecSupported";
@@ -63,6 +64,14 @@ fn spec_supported(config: &TenantConfig, tenant: &VirtualClusterInstance) -> Opt
         let (path, field, reason) = (definition_path(tenant), &error.field, &error.message);
         let message = format!("correct {path}.{field}, which has no effect: {reason}");
         return Some(Condition::no(SPEC_SUPPORTED, "InvalidFields", message));
+    }
+    if withheld::applies(tenant, config) {
+        let message = format!(
+            "this clone does not use the load balancer addresses of its original; change \
+             deploy.metallb.ipAddressPool.addresses, or remove the annotation {} if they are free in its network",
+            withheld::ANNOTATION
+        );
+        return Some(Condition::no(SPEC_SUPPORTED, "AddressesWithheld", message));
     }
     let paths = config.unsupported_fields(tenant);
     let mut length = 0;

@@ -238,6 +238,7 @@ impl Call<'_> {
             clone.status.service_cidr.clone_from(&source.service_cidr);
             clone.status.pod_cidr.clone_from(&source.pod_cidr);
             clone.status.cluster_domain.clone_from(&source.cluster_domain);
+            hanse_nodes::withheld::record(clone);
         })?;
         Hooks::admit_change(context, kind, principal, None, &tenant).await?;
         let guards = Hooks::admit_create(context, kind, &tenant).await?;
