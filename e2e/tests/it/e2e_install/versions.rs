@@ -167,7 +167,7 @@ fn agents_download_versions_on_demand_and_outlast_their_mirror() -> Result<()> {
     shows(&format!("1.33.0 is not offered, so {old} is used"))?;
     lists(2, "ready")?;
     ensure!(mirror.downloads.load(SeqCst) == 2, "each agent downloads once");
-    site.hanse("delete b --yes")?;
+    site.hanse("delete b --purge --yes")?;
     ensure_fails(
         site.management(&format!("delete kubernetesversion {old}")),
         "p-default/a",

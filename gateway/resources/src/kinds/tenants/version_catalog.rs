@@ -5,9 +5,9 @@ use crate::columns::{Column, cell, cell_if_set, column};
 use async_trait::async_trait;
 use hanse_api::kinds::KUBERNETES_VERSIONS;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
-use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::version_catalog::{self, KubernetesVersion, KubernetesVersionSpec, MAX_CATALOG_VERSIONS};
 use hanse_api::tenants::virtual_cluster_instance::version_in_use;
+use hanse_api::tenants::{DeletedVirtualCluster, VirtualClusterInstance};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 use hanse_apiserver::hooks::DeletePlan;
@@ -76,7 +76,9 @@ impl TypedKind for KubernetesVersions {
             .select(is_first_user)
             .await?;
         let Some(first) = found.first() else {
-            return Ok(DeletePlan::default());
+            return check_deleted_tenants(backend, name)
+                .await
+                .map(|()| DeletePlan::default());
         };
         let message = format!(
             "tenant clusters need Kubernetes {name} to wake or to fail over ({count}, such as {}/{}); upgrade or \
@@ -85,5 +87,53 @@ impl TypedKind for KubernetesVersions {
             first.name()
         );
         Err(Box::new(Status::new(Reason::Conflict, message)))
+    }
+}
+
+/// Fails if a deleted tenant cluster could not start again without the version `name`.
+async fn check_deleted_tenants(backend: &Backend, name: &str) -> ApiResult<()> {
+    let mut count = 0_usize;
+    let is_first_user = |record: &DeletedVirtualCluster| {
+        let uses = needs_version(record, name);
+        count += usize::from(uses);
+        uses && count == 1
+    };
+    let found = backend
+        .objects
+        .api::<DeletedVirtualCluster>()
+        .select(is_first_user)
+        .await?;
+    let Some(first) = found.first() else {
+        return Ok(());
+    };
+    let message = format!(
+        "deleted tenant clusters need Kubernetes {name} to be restored ({count}, such as {}/{}); wait until they \
+         expire, or purge them with `hanse delete --purge`",
+        first.namespace(),
+        first.name()
+    );
+    Err(Box::new(Status::new(Reason::Conflict, message)))
+}
+
+fn needs_version(record: &DeletedVirtualCluster, name: &str) -> bool {
+    let version = record.spec.instance().ok().and_then(|tenant| version_in_use(&tenant));
+    record.metadata.deletion_timestamp.is_none() && version.is_some_and(|version| version.to_string() == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::Timestamp;
+    use hanse_api::tenants::deletion::retention;
+    use std::time::Duration;
+
+    #[test]
+    fn deleted_tenant_needs_its_version_until_it_is_purged() {
+        let (mut tenant, now) = (VirtualClusterInstance::default(), Timestamp::default());
+        tenant.status.kubernetes_version = "v1.34.3".into();
+        let mut record = retention::record(&tenant, &Value::Null, "", now, Duration::ZERO);
+        assert!(needs_version(&record, "1.34.3") && !needs_version(&record, "1.34.4"));
+        record.metadata.deletion_timestamp = Some(now);
+        assert!(!needs_version(&record, "1.34.3"));
     }
 }
