@@ -104,9 +104,11 @@ impl<'a> Planner<'a> {
             let spec = self.report.shapes.get(id).and_then(|shape| shape.gang.as_ref());
             spec.is_some_and(|spec| spec.name == gang)
         };
-        self.members[member]
-            .node
-            .is_none_or(|node| !node.has_local_volumes && node.pods.keys().all(is_of_gang))
+        let member = &self.members[member];
+        // The pods and volumes of a node that has gone missing are unknown.
+        member.node.map_or(member.initialized_at.is_none(), |node| {
+            !node.has_local_volumes && node.pods.keys().all(is_of_gang)
+        })
     }
 
     /// Releases the nodes of the gangs that have waited too long for the rest.

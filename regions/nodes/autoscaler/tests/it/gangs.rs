@@ -102,6 +102,8 @@ fn partial_gang_is_released_on_timeout_and_retried_after_a_pause() {
         shared.plan().release.is_empty(),
         "other pods and volumes keep their nodes"
     );
+    shared.report.nodes.pop();
+    assert!(shared.plan().release.is_empty(), "a missing node may hold a volume");
     let plan = s.step();
     assert_eq!((released(&plan), plan.create.len()), (vec!["GangTimeout"; 2], 0));
     remove_released(&mut s);
