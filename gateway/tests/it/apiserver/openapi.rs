@@ -3,6 +3,7 @@
 
 use super::apiserver_diff::{Oracle, PROJECT, definition};
 use crate::fixture::{Client, Fixture};
+use hanse_testkit::eventually;
 use serde_json::{Map, Value, json};
 
 const ACCEPT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
@@ -175,6 +176,22 @@ async fn protobuf_schemas_match_json_schemas() {
     let fixture = Fixture::start().await;
     let ours = fixture.admin();
     let theirs = Oracle::start(vec![definition(&ours, &PROJECT).await]).await;
+    // kube-apiserver adds the schemas of its extension servers in the background.
+    eventually("the schema of the custom resource", async || {
+        let document = theirs.client.get("/openapi/v2").await.ok();
+        let has = |kind| {
+            document["definitions"]
+                .as_object()
+                .unwrap()
+                .keys()
+                .any(|name| name.ends_with(kind))
+        };
+        [".Project", ".CustomResourceDefinition", ".APIService"]
+            .into_iter()
+            .all(has)
+    })
+    .await
+    .unwrap();
     assert!(
         compare_schemas(&theirs.client, "/openapi/v2").await > 500,
         "too few Kubernetes schemas were compared"
