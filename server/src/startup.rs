@@ -309,6 +309,7 @@ impl Startup<'_> {
             web_files: self.context.web_files,
             limits: limits(self.config),
         });
+        node_relay::start(&hub, &handlers, gateway.authorizer(), self.metrics, self.supervisor);
         self.listen(&gateway, gateway_listener)?;
         let clusters = cluster_api(self.context, &hub, &signer);
         let argocd = crate::argocd::controller(self.config, self.secrets, &gateway, Arc::clone(&clusters));
@@ -545,7 +546,6 @@ impl Startup<'_> {
         let hub = Hub::start(hub_config, deps.clone(), Arc::clone(&handlers) as _);
         let hub = hub.map_err(tunnel_error)?;
         crate::metrics::export_tunnel(self.metrics, hub.clone());
-        node_relay::start(&hub, &handlers, self.metrics, self.supervisor);
         let relay = PeerRelay {
             hub: hub.clone(),
             credentials,

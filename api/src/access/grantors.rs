@@ -15,6 +15,8 @@ pub const ANNOTATION_GRANTORS: &str = "hanse.dev/grantors";
 pub const ANNOTATION_TAKE_OVER: &str = "hanse.dev/take-over-grants";
 /// The grant of a Webhook.
 pub const WEBHOOK: &str = "webhook";
+/// The grant of a NodeClaim for a user's own machine.
+pub const MACHINE: &str = "machine";
 /// The grant by which an external vCluster is part of a project.
 pub const REGISTRATION: &str = "registration";
 

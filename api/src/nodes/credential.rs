@@ -9,6 +9,8 @@ pub type NodeCredential = Object<NodeCredentialSpec, ()>;
 
 /// Condition of a claim: a second machine presented its join token, and was rejected.
 pub const TOKEN_REUSED: &str = "JoinTokenReused";
+/// Condition of a claim: its machine is kept out, because the user who added it has lost that right.
+pub const SUSPENDED: &str = "Suspended";
 /// Condition of a claim: its machine has reported that a step of the join script failed.
 pub const JOIN_FAILED: &str = "JoinFailed";
 /// The only reason of [`JOIN_FAILED`] with which the node joins nevertheless.

@@ -268,7 +268,8 @@ fn token_joins_one_machine_until_its_claim_is_deleted() -> Result<()> {
     let mut machine = Machine::new()?;
     let journey = Journey::start()?;
     journey.create_tenant(MANUAL_VALUES, "1")?;
-    let command = &journey.0.hanse("node token real")?;
+    let kim = journey.0.add_user("kim", "admin")?;
+    let command = &kim.hanse("node token real")?;
     let node = journey.kubectl(MANAGEMENT, CLAIMS)?;
     let tokens = "get secrets -n kube-system --field-selector=type=bootstrap.kubernetes.io/token -o=name";
     journey.wait_for(TENANT, tokens, "bootstrap-token-")?;
@@ -287,6 +288,16 @@ fn token_joins_one_machine_until_its_claim_is_deleted() -> Result<()> {
         let nodes = journey.wait_for(TENANT, &line, &node)?;
         ensure!(nodes == node, "{addon} also runs on a simulated node: {nodes}");
     }
+
+    journey.0.hanse("members remove --user kim")?;
+    journey.wait_for(MANAGEMENT, "get nodeclaims -n p-default -o=wide", "is suspended")?;
+    let exec = "exec web -- node-probe get https://10.96.0.1/api";
+    ensure_fails(journey.kubectl(TENANT, exec), "not connected")?;
+    journey.kubectl(
+        MANAGEMENT,
+        "annotate nodeclaims --all -n p-default hanse.dev/take-over-grants=kim",
+    )?;
+    journey.wait_for(TENANT, exec, "200 OK")?;
 
     let file = journey.0.write("vcluster.yaml", CRASHING_VALUES)?;
     journey.0.hanse(&["update", "real", "-f", &file])?;

@@ -50,7 +50,10 @@ async fn user(fixture: &Fixture, name: &str) -> Client {
 /// Starts a gateway with the project `lab`, which may use H100 GPUs. `bob` and `eve` are its users, `vic` is a viewer
 /// and `pat` its administrator. `bob` owns the tenant cluster `train`.
 async fn start() -> Fixture {
-    let fixture = Fixture::start().await;
+    with_lab(Fixture::start().await).await
+}
+
+async fn with_lab(fixture: Fixture) -> Fixture {
     put_provider(&fixture).await;
     let members = [("bob", "user"), ("eve", "user"), ("vic", "viewer"), ("pat", "admin")].map(
         |(name, role)| json!({ "kind": "User", "name": name, "clusterRole": format!("loft-management-project-{role}") }),
@@ -463,4 +466,37 @@ async fn node_token_creates_one_claim_for_the_owner_only() {
     );
     assert!(command.contains(claim["metadata"]["uid"].as_str().unwrap()));
     bob.post(&path, &request).await.fails(409);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn machine_of_a_previous_owner_is_suspended_until_it_is_taken_over() {
+    let (fixture, gateway) = Fixture::with_gateway().await;
+    let fixture = with_lab(fixture).await;
+    let (admin, bob, pat) = (fixture.admin(), fixture.bob(), user(&fixture, "pat").await);
+    let (desk, train) = (format!("{CLAIMS}/desk"), format!("{TENANTS}/train"));
+    fixture
+        .put(&SERVERS, "", "eu-1", json!({ "tunnel": "hanse.example:4433" }))
+        .await;
+    let request = json!({ "spec": { "nodeName": "desk" } });
+    bob.post(&format!("{train}/nodetoken"), &request).await.ok();
+    let is_accepted = async || {
+        let claim = serde_json::from_value(admin.get(&desk).await.ok()).unwrap();
+        gateway.authorizer().authorize_machine(&claim).await.is_ok()
+    };
+    assert!(is_accepted().await);
+
+    admin
+        .merge(&desk, &json!({ "metadata": { "annotations": null } }))
+        .await
+        .ok();
+    pat.merge(&train, &json!({ "spec": { "owner": { "user": "pat" } } }))
+        .await
+        .ok();
+    eventually("the suspension", async || !is_accepted().await)
+        .await
+        .unwrap();
+    let take_over = json!({ "metadata": { "annotations": { "hanse.dev/take-over-grants": "bob" } } });
+    bob.merge(&desk, &take_over).await.fails(403);
+    pat.merge(&desk, &take_over).await.ok();
+    assert!(is_accepted().await);
 }

@@ -2,11 +2,12 @@
 
 use super::Authorizer;
 use super::roles::{RoleCache, get_local};
-use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Grantors, WEBHOOK};
+use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Grantors, MACHINE, WEBHOOK};
 use hanse_api::access::{GROUP_ADMINS, Grantor, Owner, Principal, Project, ProjectSecret, Target};
 use hanse_api::kinds::{PLATFORM_NAMESPACE, SHARED_SECRETS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::meta::Object;
 use hanse_api::name::{check_subdomain, project_of_namespace};
+use hanse_api::nodes::NodeClaim;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_state::objects::StoredObject;
@@ -157,6 +158,36 @@ impl Authorizer {
                 tracing::warn!(error = status.message, "cannot read a grantor; its grants do not apply");
                 None
             })
+    }
+
+    /// Checks that the user who added a machine of their own may still change the nodes of its tenant cluster. Root on
+    /// a node can read the Secrets of its pods.
+    ///
+    /// # Errors
+    ///
+    /// Returns 403 if not, or an error from the store.
+    pub async fn authorize_machine(&self, claim: &NodeClaim) -> ApiResult<()> {
+        let grantors = Grantors::from_meta(&claim.metadata);
+        let Some(grantor) = grantors.get(MACHINE) else {
+            return Ok(());
+        };
+        let tenant = Target::Resource {
+            group: VIRTUAL_CLUSTER_INSTANCES.group,
+            resource: VIRTUAL_CLUSTER_INSTANCES.plural,
+            subresource: None,
+            namespace: Some(claim.namespace()),
+            name: Some(&claim.spec.v_cluster_ref),
+        };
+        if let Some(principal) = Box::pin(self.grantor_principal(grantor)).await?
+            && self.authorize(&principal, &["update"], &tenant).await.is_ok()
+        {
+            return Ok(());
+        }
+        let name = grantor.name();
+        Err(denied(format!(
+            "the machine is suspended, because {name:?} added it and may no longer change its tenant cluster; release \
+             it, or ask a project administrator to annotate its node claim with {ANNOTATION_TAKE_OVER}={name}"
+        )))
     }
 
     /// Checks that the grantor of a webhook may still see all tenant clusters that it reports on.

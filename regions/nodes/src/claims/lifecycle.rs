@@ -11,7 +11,7 @@ use hanse_api::nodes::claim::{
     Allocation, DRAINED, FINALIZER, HEALTHY, INITIALIZED, LAUNCHED, NodeClaimStatus, REGISTERED, Release, SCHEDULED,
     TERMINATING,
 };
-use hanse_api::nodes::credential::{JOIN_FAILED, POST_JOIN_FAILED};
+use hanse_api::nodes::credential::{JOIN_FAILED, POST_JOIN_FAILED, SUSPENDED};
 use hanse_api::nodes::report::NodeReport;
 use hanse_api::nodes::scheduling::Taint;
 use hanse_api::nodes::{NodeClaim, NodeEnvironment, ResourceList, amount, gpus};
@@ -261,7 +261,11 @@ impl<'a> Transition<'a> {
         if self.next.claim.spec.v_cluster_ref.is_empty() {
             return self.show("Available", "");
         }
-        if self.register() && self.initialize() {
+        if let Some(suspension) = self.next.claim.status.conditions.met(SUSPENDED).cloned()
+            && self.is_true(INITIALIZED)
+        {
+            self.warn("Available", HEALTHY, SUSPENDED, &suspension.message);
+        } else if self.register() && self.initialize() {
             self.check_health();
         }
         if let Node::Present(node) = self.inputs.node {
@@ -355,7 +359,8 @@ impl<'a> Transition<'a> {
         };
         let before = self.next.claim.status.conditions.find(HEALTHY);
         let (was_healthy, since) = before.map(|old| (old.is_true(), old.last_transition_time)).unzip();
-        if was_healthy == Some(fault.is_none()) || since.is_some_and(|t| !self.is_due(t.plus(MIN_UPDATE_INTERVAL))) {
+        let is_current = was_healthy == Some(fault.is_none()) && before.is_some_and(|old| old.reason != SUSPENDED);
+        if is_current || since.is_some_and(|t| !self.is_due(t.plus(MIN_UPDATE_INTERVAL))) {
             return;
         }
         match fault {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use hanse_api::meta::Condition;
 use hanse_api::nodes::claim::{Allocation, DRAINED, FINALIZER, HEALTHY, INITIALIZED, LAUNCHED, REGISTERED, SCHEDULED};
+use hanse_api::nodes::credential::SUSPENDED;
 use hanse_api::nodes::report::NodeReport;
 use hanse_api::nodes::{NodeClaim, NodeEnvironment};
 use hanse_api::{Conditions, Timestamp};
@@ -314,7 +316,7 @@ fn join_timeout_runs_only_while_the_tenant_reports() {
 #[test]
 fn reported_failure_releases_only_a_machine_that_is_paid_for_and_cannot_join() {
     let report = |case: &mut Case, reason: &str| {
-        let failure = hanse_api::Condition::yes("JoinFailed", reason, "it failed");
+        let failure = Condition::yes("JoinFailed", reason, "it failed");
         case.claim.status.conditions.push(failure);
         case.settle().call.map(|call| call.verb)
     };
@@ -371,6 +373,19 @@ fn reports_change_a_claim_at_a_bounded_rate() {
     case.wait(MIN_UPDATE_INTERVAL);
     assert_eq!(case.reason(HEALTHY), "NodeNotReady");
     assert!(case.claim.status.requested.is_empty());
+}
+
+#[test]
+fn suspension_is_shown_only_while_it_lasts() {
+    let mut case = Case::available();
+    case.node = node(json!({ "ready": false }));
+    let suspension = Condition::yes(SUSPENDED, "GrantorLostAccess", "kim has left");
+    case.claim.status.conditions.set(suspension, 1, case.now);
+    case.settle();
+    assert_eq!(case.claim.status.message, "kim has left");
+    case.claim.status.conditions.unset(SUSPENDED);
+    case.wait(MIN_UPDATE_INTERVAL);
+    assert_eq!(case.reason(HEALTHY), "NodeNotReady");
 }
 
 #[test]

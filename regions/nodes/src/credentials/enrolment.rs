@@ -8,7 +8,7 @@ use hanse_api::condition::quote;
 use hanse_api::meta::Condition;
 use hanse_api::name::check_subdomain;
 use hanse_api::nodes::claim::REGISTERED;
-use hanse_api::nodes::credential::{JOIN_FAILED, POST_JOIN_FAILED, TOKEN_REUSED};
+use hanse_api::nodes::credential::{JOIN_FAILED, POST_JOIN_FAILED, SUSPENDED, TOKEN_REUSED};
 use hanse_api::nodes::join::NodeBootstrap;
 use hanse_api::nodes::profile::NodeProfileSpec;
 use hanse_api::nodes::{NodeClaim, NodeCredential, NodeProfile, NodeType};
@@ -20,7 +20,7 @@ use hanse_api::{Conditions, Timestamp};
 use hanse_runtime::pki::{Ca, LeafSpec, csr_key_sha256, sha256_hex};
 use hanse_runtime::seal::Sealer;
 use hanse_state::objects::{Objects, Op, Stored, retry_on_conflict};
-use hanse_tunnel::{EnrolmentToken, Identity, NodeGrant};
+use hanse_tunnel::{EnrolmentToken, Identity};
 use std::time::Duration;
 
 /// Lifetime of a node's certificate, in days, unless the CA has a lower limit. Servers renew it.
@@ -34,8 +34,8 @@ const MAX_REASON_BYTES: usize = 32;
 pub struct Enrolment {
     /// The node's certificate, in PEM.
     pub cert_pem: String,
-    /// UID of the node's tenant cluster.
-    pub tenant: String,
+    /// The node's claim.
+    pub claim: NodeClaim,
     /// The kubelet's settings. The caller adds the tenant's CA and DNS address, and the servers.
     pub bootstrap: NodeBootstrap,
 }
@@ -152,7 +152,7 @@ pub async fn enrol(
         };
         Ok(Enrolment {
             cert_pem,
-            tenant: records.claim.object.status.tenant_uid,
+            claim: records.claim.object,
             bootstrap,
         })
     })
@@ -209,6 +209,38 @@ pub async fn record_failure(
     conditions.set(Condition::yes(JOIN_FAILED, reason, message), generation, now);
     objects.commit(vec![claim.update()?]).await?;
     Ok(())
+}
+
+/// Shows on `claim` why its machine is suspended, or that it no longer is. Writes only if that has changed.
+///
+/// # Errors
+///
+/// Returns an error if the store is unavailable.
+pub async fn record_suspension(
+    objects: &Objects,
+    claim: &NodeClaim,
+    cause: Option<&str>,
+    now: Timestamp,
+) -> Result<(), CredentialError> {
+    let is_outdated = |claim: &NodeClaim| claim.status.conditions.met(SUSPENDED).map(|old| &*old.message) != cause;
+    if !is_outdated(claim) {
+        return Ok(());
+    }
+    retry_on_conflict(|| async {
+        let records = Records::read(objects, &claim.metadata.uid, false).await?;
+        let Some(Records { mut claim, .. }) = records.filter(|records| is_outdated(&records.claim)) else {
+            return Ok(());
+        };
+        let generation = claim.metadata.generation;
+        let conditions = &mut claim.status.conditions;
+        match cause {
+            Some(cause) => conditions.set(Condition::yes(SUSPENDED, "GrantorLostAccess", cause), generation, now),
+            None => conditions.unset(SUSPENDED),
+        }
+        objects.commit(vec![claim.update()?]).await?;
+        Ok(())
+    })
+    .await
 }
 
 /// Returns what the claim, its type, its tenant cluster and the catalog of versions say about its node.
@@ -276,8 +308,8 @@ fn registration(claim: &NodeClaim, profile: NodeProfileSpec, node: NodeBootstrap
     bootstrap
 }
 
-/// Returns what the holder of this key may reach as the node of the claim with this UID, or `None` if it is certain
-/// that the claim is gone or has another key.
+/// Returns the claim with this UID if the holder of this key is its node, or `None` if it is certain that the claim is
+/// gone or has another key.
 ///
 /// A registered key is accepted from the local replica, so that nodes stay connected without a quorum. A claim that is
 /// being deleted still counts, because its kubelet has to stop the evicted pods.
@@ -289,17 +321,14 @@ pub async fn authorize(
     objects: &Objects,
     claim_uid: &str,
     key_sha256: &str,
-) -> Result<Option<NodeGrant>, CredentialError> {
+) -> Result<Option<NodeClaim>, CredentialError> {
     for local in [true, false] {
         let Some(Records { credential, claim }) = Records::read(objects, claim_uid, local).await? else {
             continue;
         };
         let spec = credential.object.spec;
         if !key_sha256.is_empty() && spec.key_sha256 == key_sha256 && spec.tenant_uid == claim.status.tenant_uid {
-            return Ok(Some(NodeGrant {
-                tenant: spec.tenant_uid,
-                name: spec.claim_name,
-            }));
+            return Ok(Some(claim.object));
         }
     }
     Ok(None)

@@ -10,7 +10,7 @@ mod script;
 #[cfg(test)]
 mod tests;
 
-pub use enrolment::{Enrolment, authorize, claim_of, enrol, record_failure};
+pub use enrolment::{Enrolment, authorize, claim_of, enrol, record_failure, record_suspension};
 pub use script::Join;
 
 use base64::Engine as _;
@@ -21,6 +21,7 @@ use hanse_api::fleet::server_list::MAX_SERVERS;
 use hanse_api::kinds::NODE_CREDENTIALS;
 use hanse_api::nodes::credential::NodeCredentialSpec;
 use hanse_api::nodes::{NodeClaim, NodeCredential};
+use hanse_api::status::{Reason, Status};
 use hanse_runtime::http_client::Url;
 use hanse_runtime::pki::{PkiError, sha256_hex};
 use hanse_runtime::rng::{Rng, SharedRng};
@@ -54,6 +55,9 @@ pub enum CredentialError {
          `hanse node token`, and delete that node's claim if you do not know its machine"
     )]
     Used(String),
+    /// The user who created the token may no longer add machines, or that cannot be checked now.
+    #[error("{}", .0.message)]
+    Grantor(Box<Status>),
     /// The claim has no tenant cluster that runs anywhere.
     #[error("the tenant cluster of node {0} has not started yet; try again")]
     NoTenant(String),
@@ -101,6 +105,7 @@ impl CredentialError {
     pub fn retryable(&self) -> bool {
         match self {
             Self::Management(error) => error.retryable(),
+            Self::Grantor(status) => status.reason != Reason::Forbidden,
             Self::NoTenant(_) | Self::NoServers | Self::Conflict => true,
             Self::InvalidToken
             | Self::Expired(_)

@@ -115,7 +115,11 @@ impl Fixture {
 
     async fn grant(&self, csr: &str) -> Option<NodeGrant> {
         let key_sha256 = csr_key_sha256(csr).unwrap();
-        authorize(&self.objects, UID, &key_sha256).await.unwrap()
+        let claim = authorize(&self.objects, UID, &key_sha256).await.unwrap()?;
+        Some(NodeGrant {
+            tenant: claim.status.tenant_uid,
+            name: claim.metadata.name,
+        })
     }
 
     async fn claim(&self) -> (NodeClaim, i64) {
@@ -157,7 +161,10 @@ async fn enrolment_names_the_claim_and_merges_its_profile() {
     let identity = Identity::from_cert(&load_certs(&enrolment.cert_pem).unwrap()[0]).unwrap();
     assert_eq!(identity, Identity::Node(UID.into()));
     let node = enrolment.bootstrap;
-    assert_eq!((enrolment.tenant.as_str(), node.name.as_str()), ("t1", "gpu-1"));
+    assert_eq!(
+        (enrolment.claim.status.tenant_uid.as_str(), node.name.as_str()),
+        ("t1", "gpu-1")
+    );
     assert_eq!(json!(node.labels), json!({ "team": "ml", "tier": "profile" }));
     assert_eq!(
         json!(node.taints),

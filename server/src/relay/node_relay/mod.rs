@@ -15,6 +15,8 @@ use hanse_api::fleet::intent::ControlPlaneConfig;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_CREDENTIALS, REVOKED_KEYS, SERVERS};
 use hanse_api::nodes::NodeClaim;
 use hanse_api::nodes::join::{NodeBootstrap, cluster_dns};
+use hanse_api::status::{ApiResult, Reason};
+use hanse_gateway::Authorizer;
 use hanse_nodes::credentials::{self, CredentialError};
 use hanse_regions::{Regions, tenant_pki};
 use hanse_runtime::BoxError;
@@ -34,6 +36,8 @@ use std::time::Duration;
 
 /// Interval at which an open connection checks that its tenant has not moved to another host.
 const HOST_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Minimum time between two checks of all nodes. Any user can change some permission.
+const MIN_RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before a watch is restarted.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum length of the address that an agent asks for: a DNS name and a port.
@@ -59,6 +63,20 @@ impl Tenants for OnceLock<Regions> {
             let control_plane = cache.config(object_ref).control_plane_of(&vci.object);
             Some((store.spec.sealed_pki.clone(), control_plane))
         })
+    }
+}
+
+/// What the relay needs to know about the users who have added machines of their own.
+#[async_trait]
+trait Permissions: Send + Sync {
+    /// Fails with 403 if the machine of `claim` is suspended.
+    async fn check(&self, claim: &NodeClaim) -> ApiResult<()>;
+}
+
+#[async_trait]
+impl Permissions for Authorizer {
+    async fn check(&self, claim: &NodeClaim) -> ApiResult<()> {
+        self.authorize_machine(claim).await
     }
 }
 
@@ -106,6 +124,7 @@ impl Direction {
 struct NodeRelay {
     objects: Objects,
     tenants: Arc<dyn Tenants>,
+    permissions: Arc<dyn Permissions>,
     ca: Arc<Ca>,
     sealer: Sealer,
     clock: SharedClock,
@@ -115,10 +134,29 @@ struct NodeRelay {
 }
 
 /// Lets `hub` serve nodes until the server shuts down.
-pub(crate) fn start(hub: &Hub, handlers: &TunnelHandlers, registry: &Registry, supervisor: &Supervisor) {
+pub(crate) fn start(
+    hub: &Hub,
+    handlers: &TunnelHandlers,
+    authorizer: Arc<Authorizer>,
+    registry: &Registry,
+    supervisor: &Supervisor,
+) {
+    let (mut changes, nodes, clock) = (
+        authorizer.permission_changes(),
+        hub.clone(),
+        Arc::clone(&handlers.clock),
+    );
+    spawn(supervisor, "permissions of nodes".to_owned(), async move {
+        loop {
+            changes.changed().await;
+            nodes.recheck_nodes(None);
+            clock.sleep(MIN_RECHECK_INTERVAL).await;
+        }
+    });
     let relay = NodeRelay {
         objects: handlers.objects.clone(),
         tenants: Arc::clone(&handlers.regions) as _,
+        permissions: authorizer,
         ca: Arc::clone(&handlers.authority.ca),
         sealer: handlers.join_handler.keyring.sealer(),
         clock: Arc::clone(&handlers.clock),
@@ -132,6 +170,14 @@ pub(crate) fn start(hub: &Hub, handlers: &TunnelHandlers, registry: &Registry, s
         let count = u64::try_from(hub.node_count()).unwrap_or(u64::MAX);
         let help = "Nodes that are connected to this server.";
         vec![metrics::gauge_value("hanse_node_sessions", help, count)]
+    });
+}
+
+fn spawn(supervisor: &Supervisor, name: String, task: impl Future<Output = Infallible> + Send + 'static) {
+    let stop = supervisor.shutdown_token().phase(TaskKind::Session.phase());
+    supervisor.spawn(TaskKind::Session, name, async move {
+        stop.run_until_cancelled(task).await;
+        Ok(())
     });
 }
 
@@ -169,23 +215,32 @@ async fn watch_deletions(objects: &Objects, kind: &KindName, hub: &Hub) -> Resul
 impl NodeRelay {
     fn serve(self, hub: &Hub, supervisor: &Supervisor) {
         for kind in [NODE_CREDENTIALS, NODE_CLAIMS] {
-            let stop = supervisor.shutdown_token().phase(TaskKind::Session.phase());
             let follow = follow_deletions(self.objects.clone(), kind, hub.clone(), Arc::clone(&self.clock));
-            supervisor.spawn(TaskKind::Session, format!("deleted {}", kind.plural), async move {
-                stop.run_until_cancelled(follow).await;
-                Ok(())
-            });
+            spawn(supervisor, format!("deleted {}", kind.plural), follow);
         }
         hub.serve_nodes(Arc::new(self));
+    }
+
+    /// Fails if the machine of `claim` is suspended, and keeps the claim's condition in line with that.
+    async fn check_grantor(&self, claim: &NodeClaim) -> Result<(), CredentialError> {
+        let denial = match self.permissions.check(claim).await {
+            Err(status) if status.reason != Reason::Forbidden => return Err(CredentialError::Grantor(status)),
+            result => result.err(),
+        };
+        let cause = denial.as_ref().map(|status| status.message.as_str());
+        credentials::record_suspension(&self.objects, claim, cause, self.clock.wall()).await?;
+        denial.map_or(Ok(()), |status| Err(CredentialError::Grantor(status)))
     }
 
     async fn enrol_node(&self, token: &EnrolmentToken, csr_pem: &str) -> Result<EnrolledNode, CredentialError> {
         let (ca, sealer) = (&*self.ca, &self.sealer);
         let enrolment = credentials::enrol(&self.objects, ca, sealer, token, csr_pem, self.clock.wall()).await?;
-        let Some((sealed_pki, control_plane)) = self.tenants.settings(&enrolment.tenant) else {
+        self.check_grantor(&enrolment.claim).await?;
+        let tenant = &enrolment.claim.status.tenant_uid;
+        let Some((sealed_pki, control_plane)) = self.tenants.settings(tenant) else {
             return Err(CredentialError::NoTenant(enrolment.bootstrap.name));
         };
-        let pki = tenant_pki::open(&self.sealer, &enrolment.tenant, &sealed_pki).map_err(|_| SealError::Open)?;
+        let pki = tenant_pki::open(&self.sealer, tenant, &sealed_pki).map_err(|_| SealError::Open)?;
         let servers = list_local(&self.objects, &SERVERS).await?;
         let revoked = list_local(&self.objects, &REVOKED_KEYS).await?;
         let bootstrap = NodeBootstrap {
@@ -299,7 +354,15 @@ impl NodeEnrolments for NodeRelay {
 #[async_trait]
 impl NodeEvents for NodeRelay {
     async fn authorize(&self, claim: &str, key_sha256: &str) -> Result<Option<NodeGrant>, BoxError> {
-        Ok(credentials::authorize(&self.objects, claim, key_sha256).await?)
+        let Some(claim) = credentials::authorize(&self.objects, claim, key_sha256).await? else {
+            return Ok(None);
+        };
+        // After an error the node keeps dialing, so it returns when its suspension ends.
+        self.check_grantor(&claim).await?;
+        Ok(Some(NodeGrant {
+            tenant: claim.status.tenant_uid,
+            name: claim.metadata.name,
+        }))
     }
 
     async fn node_dial(&self, hub: &Hub, node: &NodeGrant) -> Result<Upstream, DialError> {

@@ -2,6 +2,7 @@
 
 use super::*;
 use bytes::Bytes;
+use hanse_api::status::Status;
 use hanse_nodes::credentials::{Issuer, MANUAL_TOKEN_LIFETIME};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SystemClock;
@@ -20,6 +21,7 @@ use hanse_tunnel::{
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 async fn soon<T>(future: impl Future<Output = T>) -> T {
@@ -89,6 +91,17 @@ impl ServerEvents for NoStore {
     }
 }
 
+/// Suspends all machines while it is true.
+#[async_trait]
+impl Permissions for AtomicBool {
+    async fn check(&self, _claim: &NodeClaim) -> ApiResult<()> {
+        match self.load(Ordering::SeqCst) {
+            true => Err(Box::new(Status::new(Reason::Forbidden, "kim has left"))),
+            false => Ok(()),
+        }
+    }
+}
+
 /// One server. The agent `eu` hosts the tenant `t1` at epoch 3, and `us` hosts `t2` at epoch 1.
 struct Fixture {
     deps: TunnelDeps,
@@ -97,6 +110,7 @@ struct Fixture {
     objects: Objects,
     issuer: Issuer,
     placement: Arc<Placement>,
+    is_suspended: Arc<AtomicBool>,
     tenant_ca: String,
 }
 
@@ -126,7 +140,9 @@ impl Fixture {
         let deps = TunnelDeps { clock, rng, supervisor };
         let hub = Hub::start(config, deps.clone(), Arc::new(NoStore)).unwrap();
         let ca = pki.authority().key_pair();
+        let is_suspended = Arc::new(AtomicBool::new(false));
         let relay = NodeRelay {
+            permissions: is_suspended.clone(),
             objects: objects.clone(),
             tenants: placement.clone(),
             ca: Arc::new(Ca::load(&ca.cert, &ca.key).unwrap()),
@@ -156,6 +172,7 @@ impl Fixture {
             hub,
             objects,
             placement,
+            is_suspended,
         }
     }
 
@@ -319,6 +336,32 @@ async fn deleting_the_claim_or_the_credential_disconnects_only_that_node() {
     }
     assert_eq!(fixture.hub.node_count(), 1);
     assert_eq!(dial(&stays, DialHead::default()).await.unwrap().0, "eu t1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn suspended_machine_is_kept_out_until_its_suspension_ends() {
+    let fixture = Fixture::new().await;
+    let (_eu, node) = (fixture.agent("eu").await, fixture.node("n1").await);
+    let claims = fixture.objects.api::<NodeClaim>().within("p");
+    let conditions = async || claims.get("n1").await.unwrap().object.status.conditions;
+    let (_, mut io) = dial(&node, DialHead::default()).await.unwrap();
+    fixture.is_suspended.store(true, Ordering::SeqCst);
+    fixture.hub.recheck_nodes(None);
+    assert!(soon(io.read_u8()).await.is_err());
+    assert_eq!(conditions().await[0].message, "kim has left");
+    let error = fixture.enrol(&fixture.claim("n2").await).await.unwrap_err();
+    assert!(
+        !error.retryable() && error.to_string().contains("kim has left"),
+        "{error}"
+    );
+
+    fixture.is_suspended.store(false, Ordering::SeqCst);
+    eventually("the node to return", async || {
+        dial(&node, DialHead::default()).await.is_ok()
+    })
+    .await
+    .unwrap();
+    assert!(conditions().await.is_empty());
 }
 
 /// Lets the server of `near` relay through that of `far`.

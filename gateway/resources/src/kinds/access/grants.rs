@@ -1,9 +1,9 @@
 //! Defaulting and admission of an object's owner and access list, and the record of its grantors.
 
 use crate::admission::{AuthzContext, Written};
-use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Grantors, Grants, WEBHOOK};
+use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Grantors, Grants, MACHINE, WEBHOOK};
 use hanse_api::access::{AccessEntry, Member, OWNERSHIP_OFFER, ObjectAccess, Owner, Principal, Subject};
-use hanse_api::kinds::{KindName, PROJECTS, TEAMS, USERS, WEBHOOKS};
+use hanse_api::kinds::{KindName, NODE_CLAIMS, PROJECTS, TEAMS, USERS, WEBHOOKS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::object::{self, meta_str};
@@ -109,6 +109,8 @@ fn grants_in(kind: &KindName, object: &Value) -> Option<Grants> {
                 .filter_map(invitation)
                 .collect(),
         ),
+        // No write adds or changes this grant. It is recorded together with a join token.
+        NODE_CLAIMS => Some(Grants::from([(MACHINE.to_owned(), Vec::new())])),
         WEBHOOKS => Some(Grants::from([(WEBHOOK.to_owned(), vec![spec["url"].clone()])])),
         _ => kind.traits.shareable.then(|| ObjectAccess::from_spec(spec).shares()),
     }

@@ -7,6 +7,7 @@ use crate::kinds::access::project::require_active_project;
 use crate::kinds::tenants::template_admission::RESTRICTED;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
+use hanse_api::access::grantors::ANNOTATION_TAKE_OVER;
 use hanse_api::access::{Principal, Project};
 use hanse_api::kinds::{KindName, NODE_CLAIMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
@@ -100,6 +101,9 @@ impl TypedKind for NodeClaims {
 
     async fn mutate(authz: AuthzContext<'_>, old: Option<&NodeClaim>, new: &mut NodeClaim) -> ApiResult<()> {
         if let Some(old) = old {
+            if new.metadata.annotations.contains_key(ANNOTATION_TAKE_OVER) {
+                authorize(authz, "create", old).await?;
+            }
             return match authz.is_admin() {
                 true => Ok(()),
                 false => pace_edit(old, new, authz.backend.clock.wall()),

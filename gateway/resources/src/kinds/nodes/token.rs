@@ -6,6 +6,7 @@ use crate::admission::TypedKind;
 use crate::context::Context;
 use crate::kinds::access::credentials::TenantRef;
 use crate::request::SpecialRequest;
+use hanse_api::access::grantors::{Grantors, MACHINE};
 use hanse_api::kinds::{KindName, NODE_CLAIMS};
 use hanse_api::nodes::NodeClaim;
 use hanse_api::nodes::claim::NodeClaimSpec;
@@ -55,6 +56,12 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
         }
     };
     bind_to_tenant(authz, &mut claim).await?;
+    // The machines of a global administrator are the operator's, and must not depend on one employee.
+    if !authz.is_admin() {
+        let mut grantors = Grantors::default();
+        grantors.set(MACHINE, &context.authorizer.grantor(request.principal).await?);
+        grantors.write_to_meta(&mut claim.metadata)?;
+    }
     let name = claim.name();
     errors::require_valid(KIND, name, NodeClaims::validate(None, &claim))?;
     let issuer = Issuer {
