@@ -27,10 +27,10 @@ const DEFAULT_JOB_MILLIS: u32 = 10_000;
 /// Time after which a node is considered lost. It exceeds two status heartbeats of a simulated node, which are ten
 /// minutes apart because each one writes to the replicated store.
 const NODE_GRACE_PERIOD: &str = "1500s";
-/// Disables the controllers that are idle without SELinux or a cloud provider.
-const CONTROLLERS: &str = "--controllers=*,-selinux-warning-controller,-node-route-controller,\
-     -service-lb-controller,-cloud-node-lifecycle-controller,-bootstrap-signer-controller,\
-     -token-cleaner-controller";
+/// Enables the default controllers, except one that is idle without SELinux. The cloud controllers do nothing here
+/// (KEP-2395), and Kubernetes 1.37 rejects their names.
+const CONTROLLERS: &str =
+    "--controllers=*,-selinux-warning-controller,-bootstrap-signer-controller,-token-cleaner-controller";
 /// Disables the controllers that only real nodes need. The attach-detach controller alone wakes ten times a second.
 const NO_REAL_NODES: &str =
     ",-node-ipam-controller,-persistentvolume-attach-detach-controller,-persistentvolume-expander-controller";
