@@ -294,7 +294,10 @@ impl<'a> Transition<'a> {
                     let message = format!("{}; then run the join command again", failure.message);
                     return self.warn("Joining", REGISTERED, &failure.reason, &message);
                 }
-                let message = "it waits for a machine to run the join command that `hanse node token` printed";
+                let message = match self.inputs.token_expires {
+                    Some(_) => "it waits for a machine to run the join command that `hanse node token` printed",
+                    None => "its join token has been used, and it waits for the machine's kubelet to register",
+                };
                 self.wait("Joining", REGISTERED, "WaitingForNode", message)
             }
             _ if failure.is_some() => self.fail(REGISTERED, "NotJoined", &failure.unwrap_or_default().message),

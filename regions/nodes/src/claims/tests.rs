@@ -349,6 +349,18 @@ fn missing_cloud_controller_is_named_before_the_node_is_ready() {
 }
 
 #[test]
+fn own_machine_is_asked_for_the_join_command_only_until_it_has_used_its_token() {
+    let mut case = Case::new();
+    case.claim.spec.provider_ref.clear();
+    case.token_expires = Some(case.now.plus(JOIN_TIMEOUT * 4));
+    case.settle();
+    assert!(case.claim.status.message.contains("run the join command"));
+    case.token_expires = None;
+    case.wait(JOIN_TIMEOUT);
+    assert!(case.claim.status.message.contains("token has been used"));
+}
+
+#[test]
 fn own_machine_fails_when_its_token_expires_unused() {
     let mut case = Case::new();
     case.claim.spec.provider_ref.clear();
