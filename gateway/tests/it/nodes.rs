@@ -489,9 +489,15 @@ async fn machine_of_a_previous_owner_is_suspended_until_it_is_taken_over() {
         .merge(&desk, &json!({ "metadata": { "annotations": null } }))
         .await
         .ok();
-    pat.merge(&train, &json!({ "spec": { "owner": { "user": "pat" } } }))
-        .await
-        .ok();
+    let without_members = json!({ "spec": { "members": [] } });
+    for response in [
+        admin.merge(&format!("{PROJECT}?dryRun=All"), &without_members).await,
+        pat.merge(&train, &json!({ "spec": { "owner": { "user": "pat" } } }))
+            .await,
+    ] {
+        let warning = response.headers["warning"].to_str().unwrap();
+        assert!(warning.contains("bob added the machine desk"), "{warning}");
+    }
     eventually("the suspension", async || !is_accepted().await)
         .await
         .unwrap();

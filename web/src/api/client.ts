@@ -118,6 +118,13 @@ export async function send(path: string, options: RequestOptions = {}): Promise<
   );
 }
 
+/** Returns the texts of a `Warning` header, which joins several with commas. */
+export function parseWarnings(header: string | null): string[] {
+  return [...(header ?? '').matchAll(/299 - "((?:[^"\\]|\\.)*)"/g)].map(([, text = '']) =>
+    text.replace(/\\(.)/g, '$1'),
+  );
+}
+
 /** Sends a request and returns its JSON response. */
 export async function request<T>(path: string, options?: RequestOptions): Promise<T> {
   return JSON.parse(await readText(await send(path, options))) as T;

@@ -1,5 +1,6 @@
 import { conflictingFields, mergePatch, setIn } from '@/lib/json';
-import { ApiError, MANAGEMENT, readText, request, send, type RequestOptions } from './client';
+import { notifyWarning } from '@/components/notify';
+import { ApiError, MANAGEMENT, parseWarnings, readText, request, send, type RequestOptions } from './client';
 import { refresh } from './live';
 import { apiPath, objectPath, toManifest, type KubeObject, type Resource } from './resources';
 
@@ -19,8 +20,13 @@ export async function write<T>(path: string, options: RequestOptions & WriteOpti
   const field = options.method === 'PATCH' ? ['metadata', 'annotations', 'hanse.dev/confirm-loss'] : 'confirmLoss';
   const body = options.confirmLoss ? setIn(options.body as object, field, options.confirmLoss) : options.body;
   try {
-    const text = await readText(await send(path, { ...options, body, query }));
+    const response = await send(path, { ...options, body, query });
+    const text = await readText(response);
     if (!options.dryRun) refresh();
+    // The dialogs that create and delete objects show these warnings themselves.
+    if (!options.dryRun && options.method === 'PATCH' && path.startsWith(MANAGEMENT)) {
+      parseWarnings(response.headers.get('Warning')).forEach(notifyWarning);
+    }
     return (text ? JSON.parse(text) : undefined) as T;
   } catch (error) {
     const { refusal } = ApiError.from(error);

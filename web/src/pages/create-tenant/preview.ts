@@ -1,6 +1,6 @@
 import { useDebouncedValue } from '@mantine/hooks';
 import { keepPreviousData, queryOptions, useQuery } from '@tanstack/react-query';
-import { ApiError, send, type FieldError } from '@/api/client';
+import { ApiError, parseWarnings, send, type FieldError } from '@/api/client';
 import { queryClient } from '@/api/live';
 import { apiPath, TENANTS, type Tenant } from '@/api/resources';
 import { sentence } from '@/lib/format';
@@ -16,13 +16,6 @@ export interface Preview {
   tenant?: Tenant;
   warnings: string[];
   error?: ApiError;
-}
-
-/** Returns the texts of a `Warning` header, which joins several with commas. */
-export function parseWarnings(header: string | null): string[] {
-  return [...(header ?? '').matchAll(/299 - "((?:[^"\\]|\\.)*)"/g)].map(([, text = '']) =>
-    text.replace(/\\(.)/g, '$1'),
-  );
 }
 
 /** Converts a failure, and reports a name that is taken at the name field. */

@@ -5,7 +5,9 @@ use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Grantors, Grants, MACHIN
 use hanse_api::access::{AccessEntry, Member, OWNERSHIP_OFFER, ObjectAccess, Owner, Principal, Subject};
 use hanse_api::kinds::{KindName, NODE_CLAIMS, PROJECTS, TEAMS, USERS, WEBHOOKS};
 use hanse_api::name::project_of_namespace;
+use hanse_api::nodes::NodeClaim;
 use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_apiserver::backend::Backend;
 use hanse_apiserver::object::{self, meta_str};
 use hanse_auth::authz::roles::RoleCache;
 use serde_json::Value;
@@ -88,6 +90,34 @@ pub(crate) async fn admit_owner(authz: AuthzContext<'_>, written: Written<'_>) -
         }
     }
     Ok(())
+}
+
+/// Returns a warning about the users' own machines in `namespace` that a loss of access may suspend. `is_affected`
+/// gets the name of a machine's tenant cluster, and the user or team that added it.
+pub(crate) async fn suspension_warning(
+    backend: &Backend,
+    namespace: &str,
+    is_affected: impl Fn(&str, &Owner) -> bool + Send + Sync,
+) -> Option<String> {
+    let grantor = |claim: &NodeClaim| Grantors::from_meta(&claim.metadata).get(MACHINE).cloned();
+    let claims = backend.objects.api::<NodeClaim>().within(namespace);
+    let claims = claims.select(|claim| {
+        grantor(claim).is_some_and(|grantor| is_affected(&claim.spec.v_cluster_ref, &grantor.subject()))
+    });
+    let claims = (claims.await)
+        .inspect_err(|error| tracing::warn!(namespace, %error, "cannot list the machines that may be suspended"))
+        .ok()?;
+    let (first, others) = claims.split_first()?;
+    let (machine, user) = (first.name(), grantor(first)?.name().to_owned());
+    let others = match others.len() {
+        0 => String::new(),
+        count => format!("; the same applies to {count} more, which `hanse nodes` shows"),
+    };
+    Some(format!(
+        "{user} added the machine {machine}. Unless {user} may still change its tenant cluster, it is suspended now, \
+         and its pods are evicted in five minutes. To keep it, a project administrator annotates its node claim with \
+         {ANNOTATION_TAKE_OVER}={user}{others}"
+    ))
 }
 
 /// Returns the grants in the `spec` of an object that end with their grantor, or `None` if its kind has none.

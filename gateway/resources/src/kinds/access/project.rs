@@ -13,9 +13,9 @@ use crate::columns::{Column, cell, wide_column};
 use crate::context::Context;
 use crate::kinds::deletion_protection::check_deletion_protection;
 use async_trait::async_trait;
-use hanse_api::access::{Project, project};
+use hanse_api::access::{Owner, Project, project};
 use hanse_api::kinds::{FINALIZER_CONTENTS, KindName, PROJECTS};
-use hanse_api::name::project_of_namespace;
+use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::status::{ApiResult, Cause, Status};
 use hanse_api::tenants::deletion::project::is_configured;
 use hanse_apiserver::backend::Backend;
@@ -132,6 +132,19 @@ impl TypedKind for Projects {
 
     async fn admit_create(backend: &Backend, new: &Project) -> ApiResult<Vec<Op>> {
         super::deleted_project::require_free_name(backend, new.name()).await
+    }
+
+    async fn warnings(backend: &Backend, old: Option<&Project>, new: &Project) -> Vec<String> {
+        let members = old.iter().flat_map(|old| &old.spec.members);
+        let changed: Vec<_> = members.filter(|member| !new.spec.members.contains(member)).collect();
+        if changed.is_empty() {
+            return Vec::new();
+        }
+        // Any user may have been a member through a team.
+        let is_affected = |_: &str, by: &Owner| {
+            (changed.iter()).any(|member| member.kind != "User" || member.name == "*" || member.name == by.user)
+        };
+        Vec::from_iter(super::grants::suspension_warning(backend, &project_namespace(new.name()), is_affected).await)
     }
 
     async fn admit_delete(

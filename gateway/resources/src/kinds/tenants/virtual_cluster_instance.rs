@@ -6,11 +6,11 @@ use super::template_admission;
 use crate::admission::{AuthzContext, Change, TypedKind, add_finalizer, default_to};
 use crate::columns::{Column, cell, column, wide_column};
 use crate::context::Context;
-use crate::kinds::access::grants::{admit_grants, prepare_owner};
+use crate::kinds::access::grants::{admit_grants, prepare_owner, suspension_warning};
 use crate::kinds::access::project::require_active_project;
 use crate::kinds::deletion_protection::check_tenant_protection;
 use async_trait::async_trait;
-use hanse_api::access::{Action, Principal, Target, decide};
+use hanse_api::access::{Action, Owner, Principal, Target, decide};
 use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Cause};
@@ -175,8 +175,13 @@ impl TypedKind for VirtualClusterInstances {
         require_active_project(backend, &VIRTUAL_CLUSTER_INSTANCES, new.namespace(), new.name()).await
     }
 
-    async fn warnings(_backend: &Backend, old: Option<&Self::Object>, new: &Self::Object) -> Vec<String> {
-        config_rules::warnings(old, new)
+    async fn warnings(backend: &Backend, old: Option<&Self::Object>, new: &Self::Object) -> Vec<String> {
+        let mut warnings = config_rules::warnings(old, new);
+        if old.is_some_and(|old| old.spec.owner != new.spec.owner) {
+            let is_affected = |tenant: &str, by: &Owner| tenant == new.name() && Some(by) != new.spec.owner.as_ref();
+            warnings.extend(suspension_warning(backend, new.namespace(), is_affected).await);
+        }
+        warnings
     }
 
     async fn admit_delete(
