@@ -31,6 +31,16 @@ pub(crate) fn phase(vci: &VirtualClusterInstance) -> &str {
     }
 }
 
+/// Returns true if the API server is ready, but another part of the control plane keeps failing.
+pub(crate) fn is_degraded(vci: &VirtualClusterInstance) -> bool {
+    phase(vci) == "Ready" && vci.status.reason == "ComponentFailed"
+}
+
+/// Returns the phase as it is shown to users.
+pub(crate) fn shown_phase(vci: &VirtualClusterInstance) -> &'static str {
+    if is_degraded(vci) { "Degraded" } else { phase(vci) }
+}
+
 /// Returns the region in which the tenant cluster is hosted now.
 pub(crate) fn region(vci: &VirtualClusterInstance) -> &str {
     match vci.status.placement.region.as_str() {
@@ -41,7 +51,7 @@ pub(crate) fn region(vci: &VirtualClusterInstance) -> &str {
 
 /// Describes what the tenant cluster is waiting for: the first condition that is not true, or else the status message.
 pub(crate) fn waiting_for(vci: &VirtualClusterInstance) -> String {
-    if phase(vci) == "Terminating" && !vci.status.message.is_empty() {
+    if is_degraded(vci) || phase(vci) == "Terminating" && !vci.status.message.is_empty() {
         return vci.status.message.clone();
     }
     // Missing isolation, a rejected move and a failed snapshot do not delay a tenant cluster.

@@ -4,6 +4,8 @@ use hanse_api::meta::Condition;
 use hanse_api::tenants::{Phase, VciStatus};
 use hanse_api::{Conditions, Timestamp, meta::ObjectMeta};
 
+use super::upgrades::{COMPONENT_FAILED, CONFIGURATION_APPLIED};
+
 /// A host has been chosen.
 pub const SCHEDULED: &str = "Scheduled";
 /// The spec is valid and has reached the host's agent.
@@ -48,8 +50,11 @@ pub fn update_status(
         .iter()
         .filter(|kind| required(kind))
         .all(|kind| status.conditions.is_true(kind));
+    // The phase stays `Ready`, because the API server must remain reachable, and another host would not help.
+    let crash = status.conditions.unmet(CONFIGURATION_APPLIED);
+    let problem = first_unmet.or(crash.filter(|crash| crash.reason == COMPONENT_FAILED));
     (status.reason, status.message) =
-        first_unmet.map_or_else(Default::default, |unmet| (unmet.reason.clone(), unmet.message.clone()));
+        problem.map_or_else(Default::default, |unmet| (unmet.reason.clone(), unmet.message.clone()));
     status.phase = match (failed, complete && first_unmet.is_none()) {
         (true, _) => Phase::Failed,
         (false, _) if status.sleep.is_stopped() => Phase::Sleeping,
@@ -57,7 +62,8 @@ pub fn update_status(
         (false, false) => Phase::Pending,
     };
     let (reason, message) = status_summary(status).unwrap_or_default();
-    let summary = Condition::new(SUMMARY, status.phase == Phase::Ready, reason, message);
+    let is_healthy = status.phase == Phase::Ready && status.reason.is_empty();
+    let summary = Condition::new(SUMMARY, is_healthy, reason, message);
     status.conditions.set(summary, meta.generation, now);
 }
 
@@ -101,6 +107,14 @@ mod tests {
             Phase::Pending,
             "one condition is missing"
         );
+        for (reason, shown) in [(COMPONENT_FAILED, COMPONENT_FAILED), ("RolledBack", "")] {
+            let status = status_after(
+                [all(), vec![Condition::no(CONFIGURATION_APPLIED, reason, "")]].concat(),
+                false,
+            );
+            assert_eq!((status.phase, status.reason.as_str()), (Phase::Ready, shown));
+            assert_eq!(status.conditions.is_true(SUMMARY), shown.is_empty());
+        }
         let mut two = all();
         two[4] = Condition::no(ONLINE, "Late", "late");
         two[2] = Condition::no(DEPLOYED, "Early", "early");

@@ -11,6 +11,10 @@ use super::conditions::status_summary;
 fn status_event(before: &VciStatus, tenant: &VirtualClusterInstance) -> Option<Notice> {
     let now = &tenant.status;
     let (reason, message) = status_summary(now)?;
+    // `upgrades::event` reports this one, as a warning.
+    if reason == super::upgrades::COMPONENT_FAILED {
+        return None;
+    }
     if before.phase == now.phase && status_summary(before).is_some_and(|(before, _)| before == reason) {
         return None;
     }

@@ -18,7 +18,7 @@ use hanse_runtime::metrics::{self, MetricFamily, Registry};
 
 use crate::cache::ManagementCache;
 
-/// The control plane runs the requested version and settings. It does not affect readiness.
+/// The control plane runs the requested version and settings. It does not affect the phase.
 pub const CONFIGURATION_APPLIED: &str = "ConfigurationApplied";
 /// Reason of that condition while the agent replaces the control plane.
 pub const UPGRADING: &str = "Upgrading";
@@ -26,6 +26,8 @@ pub const UPGRADING: &str = "Upgrading";
 pub const PENDING: &str = "Pending";
 /// Reason of that condition once the configuration is in effect.
 pub const APPLIED: &str = "Applied";
+/// Reason of that condition while the API server serves, but the controller manager or the scheduler keeps exiting.
+pub const COMPONENT_FAILED: &str = "ComponentFailed";
 
 const REMEDY: &str = "correct the version or the configuration, for example with `hanse upgrade`";
 
@@ -209,7 +211,7 @@ fn condition(status: &VciStatus, desired: &TenantIntent, report: Option<&TenantR
         let error = &failed.error;
         if is_serving {
             let message = format!("the API server has the requested configuration, but {error}; {REMEDY}");
-            return no("ComponentFailed", message);
+            return no(COMPONENT_FAILED, message);
         }
         return rolled_back(error);
     }

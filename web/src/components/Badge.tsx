@@ -1,9 +1,18 @@
 import { Tooltip } from '@mantine/core';
-import { CircleCheck, CircleDashed, CircleX, FlaskConical, Moon, Trash2, type LucideIcon } from 'lucide-react';
+import {
+  CircleCheck,
+  CircleDashed,
+  CircleX,
+  FlaskConical,
+  Moon,
+  Trash2,
+  TriangleAlert,
+  type LucideIcon,
+} from 'lucide-react';
 import type { ReactNode } from 'react';
 import type { Tenant } from '@/api/resources';
 import { sentence } from '@/lib/format';
-import { isSimulated, tenantState, waitingFor, type TenantState } from '@/lib/tenant';
+import { isDegraded, isSimulated, tenantState, waitingFor, type TenantState } from '@/lib/tenant';
 import classes from './components.module.css';
 
 export type Tone = 'success' | 'warning' | 'danger' | 'info' | 'neutral';
@@ -27,8 +36,9 @@ export function Badge({ tone = 'neutral', icon: Icon, hint, children }: BadgePro
   return hint ? <Tooltip label={sentence(hint)}>{badge}</Tooltip> : badge;
 }
 
-export const TENANT_STATE_STYLES: Record<TenantState, { tone: Tone; icon: LucideIcon }> = {
+export const TENANT_STATE_STYLES: Record<TenantState | 'Degraded', { tone: Tone; icon: LucideIcon }> = {
   Running: { tone: 'success', icon: CircleCheck },
+  Degraded: { tone: 'warning', icon: TriangleAlert },
   Starting: { tone: 'info', icon: CircleDashed },
   Sleeping: { tone: 'neutral', icon: Moon },
   Failed: { tone: 'danger', icon: CircleX },
@@ -36,7 +46,7 @@ export const TENANT_STATE_STYLES: Record<TenantState, { tone: Tone; icon: Lucide
 };
 
 export function TenantStatus({ tenant }: { tenant: Tenant }) {
-  const state = tenantState(tenant);
+  const state = isDegraded(tenant) ? 'Degraded' : tenantState(tenant);
   return (
     <Badge {...TENANT_STATE_STYLES[state]} hint={state === 'Running' ? undefined : waitingFor(tenant)}>
       {state}

@@ -11,6 +11,11 @@ export function tenantState({ metadata, status }: Tenant): TenantState {
   return status?.phase === 'Ready' ? 'Running' : 'Starting';
 }
 
+/** Returns true if the API server is ready, but another part of the control plane keeps failing. */
+export function isDegraded(tenant: Tenant): boolean {
+  return tenantState(tenant) === 'Running' && tenant.status?.reason === 'ComponentFailed';
+}
+
 /** Returns the namespace that holds a project's objects. */
 export function projectNamespace(project: string): string {
   return `p-${project}`;

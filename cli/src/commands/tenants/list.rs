@@ -59,13 +59,13 @@ pub(crate) fn table(tenants: &[Served<VirtualClusterInstance>], now: Timestamp, 
             vci.name().to_owned(),
             objects::project(&vci.metadata).to_owned(),
             host(vci).to_owned(),
-            tenant::phase(vci).to_owned(),
+            tenant::shown_phase(vci).to_owned(),
             vci.status.kubernetes_version.clone(),
             objects::variant(vci.status.nodes),
             objects::age(&vci.metadata, now),
         ];
         if wide {
-            let message = if tenant::phase(vci) == "Ready" {
+            let message = if tenant::shown_phase(vci) == "Ready" {
                 String::new()
             } else {
                 tenant::waiting_for(vci)
@@ -119,7 +119,7 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     line("Moving to", &placement.requested_cluster);
     let policy = objects::annotation(&vci.metadata, ANNOTATION_PLACEMENT_POLICY);
     line("Placement", policy);
-    line("Phase", tenant::phase(vci));
+    line("Phase", tenant::shown_phase(vci));
     line("Version", &vci.status.kubernetes_version);
     line("Runtime", &objects::variant(vci.status.runtime));
     line("Nodes", &objects::variant(vci.status.nodes));
@@ -134,7 +134,9 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     line("Template", &template(vci));
     line("Issuer", &vci.status.service_account_issuer);
     line("Age", &objects::age(&vci.metadata, now));
-    if tenant::phase(vci) != "Ready" && tenant::phase(vci) != "Sleeping" {
+    if tenant::is_degraded(vci) {
+        line("Problem", &vci.status.message);
+    } else if tenant::phase(vci) != "Ready" && tenant::phase(vci) != "Sleeping" {
         line("Waiting for", &tenant::waiting_for(vci));
     }
     for (label, value) in super::sleep::describe(vci, now) {

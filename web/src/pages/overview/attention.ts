@@ -2,7 +2,7 @@ import type { Cluster, Tenant } from '@/api/resources';
 import { countBy } from '@/lib/count';
 import { plural, sentence } from '@/lib/format';
 import { paths, withSearch } from '@/lib/paths';
-import { findCondition, outdatedReason, projectOf, tenantState, waitingFor } from '@/lib/tenant';
+import { findCondition, isDegraded, outdatedReason, projectOf, tenantState, waitingFor } from '@/lib/tenant';
 
 /** A tenant cluster that has been starting or terminating for this long is probably stuck. */
 const STUCK_MS = 3 * 60_000;
@@ -39,6 +39,7 @@ function tenantProblem(tenant: Tenant, now: number): Problem | undefined {
   const state = tenantState(tenant);
   const isStuck = now - Date.parse(since ?? '') >= STUCK_MS;
   if (state === 'Failed') return problem('danger', 'has failed');
+  if (isDegraded(tenant)) return problem('warning', 'is degraded');
   if (state === 'Terminating' && isStuck) return problem('warning', 'is still terminating');
   const scheduledAt = tenant.status?.deletion?.scheduledAt;
   if (scheduledAt && state !== 'Terminating') {

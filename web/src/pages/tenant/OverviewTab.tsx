@@ -12,7 +12,15 @@ import { confirm } from '@/components/ConfirmDialog';
 import { Card, Facts, type Fact } from '@/components/Page';
 import { Notice } from '@/components/states';
 import { sentence } from '@/lib/format';
-import { findCondition, isExternal, outdatedReason, tenantState, usesHostNodes, waitingFor } from '@/lib/tenant';
+import {
+  findCondition,
+  isDegraded,
+  isExternal,
+  outdatedReason,
+  tenantState,
+  usesHostNodes,
+  waitingFor,
+} from '@/lib/tenant';
 import { EncryptionCard } from './EncryptionCard';
 import { grantsOf } from './sharing';
 import { describeSleep, exactDuration, sleepConfig } from './sleep';
@@ -124,7 +132,13 @@ function StateNotice({ tenant }: { tenant: Tenant }) {
   const message = sentence(waitingFor(tenant) ?? '');
   switch (tenantState(tenant)) {
     case 'Running':
-      return null;
+      return (
+        isDegraded(tenant) && (
+          <Notice tone="warning" title="Degraded">
+            {message}
+          </Notice>
+        )
+      );
     case 'Starting':
       return (
         <Notice icon={CircleDashed} title="Starting">
