@@ -37,7 +37,7 @@ pub(crate) fn is_degraded(vci: &VirtualClusterInstance) -> bool {
 }
 
 /// Returns the phase as it is shown to users.
-pub(crate) fn shown_phase(vci: &VirtualClusterInstance) -> &'static str {
+pub(crate) fn shown_phase(vci: &VirtualClusterInstance) -> &str {
     if is_degraded(vci) { "Degraded" } else { phase(vci) }
 }
 
