@@ -78,7 +78,7 @@ pub(crate) enum Command {
     List(tenants::list::ListArgs),
     /// Show a tenant cluster and its conditions
     Get(tenants::list::GetArgs),
-    /// Stop the processes of a tenant cluster and keep its data; the next request wakes it
+    /// Stop the processes of a tenant cluster and keep its API objects; the next request wakes it
     Sleep(tenants::sleep::SleepArgs),
     /// Wake a sleeping tenant cluster and wait until its API server is ready
     Wake(tenants::sleep::WakeArgs),
@@ -93,7 +93,7 @@ pub(crate) enum Command {
     Logs(tenants::logs::LogsArgs),
     /// Delete a tenant cluster (`undelete` restores it, by default for 24 hours)
     Delete(tenants::delete::DeleteArgs),
-    /// Restore a deleted tenant cluster with its data, or list those that can be restored
+    /// Restore a deleted tenant cluster with its API objects, or list those that can be restored
     Undelete(tenants::undelete::UndeleteArgs),
     /// Take, list, restore and delete snapshots of tenant clusters
     #[command(subcommand)]

@@ -160,7 +160,7 @@ async fn delete_instance(
     if let Ok(Some(record)) = records.get(&id).await {
         let until = objects::cell(record.spec.expires);
         notes = vec![format!(
-            "its data is kept until {until}; restore it with `hanse undelete {name} --project {project}`"
+            "its API objects are kept until {until}; restore it with `hanse undelete {name} --project {project}`"
         )];
     }
     Ok(notes)

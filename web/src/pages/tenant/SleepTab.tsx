@@ -34,7 +34,7 @@ export function SleepTab({ tenant }: { tenant: Tenant }) {
       </Card>
       <Card
         title="Automatic sleep"
-        description={`A sleeping ${nounOf(tenant)} keeps its data, and the next request wakes it.`}
+        description={`A sleeping ${nounOf(tenant)} keeps its API objects, and the next request wakes it.`}
       >
         <ObjectForm editor={editor} cli={cli} defaultView={cli && 'CLI'}>
           <DurationSelect

@@ -68,7 +68,7 @@ export function DeletedTenants({ onClose }: { onClose: () => void }) {
         rowKey={objectKey}
         empty={
           <EmptyState icon={History} title="Nothing to restore">
-            A deleted tenant cluster stays here with its data, by default for 24 hours, unless it never ran.
+            A deleted tenant cluster stays here with its API objects, by default for 24 hours, unless it never ran.
           </EmptyState>
         }
       />

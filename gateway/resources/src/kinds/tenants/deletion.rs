@@ -74,6 +74,7 @@ pub(crate) async fn undelete_notice(backend: &Backend, vci: &VirtualClusterInsta
     let values = limits::load(&backend.objects, &PROJECTS, project).await;
     let seconds = values?.get(&UNDELETE_SECONDS);
     let (name, until) = (vci.name(), backend.clock.wall().plus(Duration::from_secs(seconds)));
-    let notice = format!("its data is kept until {until}; restore it with `hanse undelete {name} --project {project}`");
+    let notice =
+        format!("its API objects are kept until {until}; restore it with `hanse undelete {name} --project {project}`");
     Ok((seconds > 0).then_some(notice))
 }
