@@ -75,6 +75,7 @@ pub fn record(
     let owner = spec.owner.take();
     let kept = VciStatus {
         kubernetes_version: status.kubernetes_version.clone(),
+        control_plane: status.control_plane.clone(),
         deletion: DeletionStatus {
             restores: status.deletion.restores,
             ..DeletionStatus::default()
@@ -276,6 +277,7 @@ mod tests {
             },
             "status": {
                 "kubernetesVersion": "v1.34.3", "virtualCluster": { "objects": "x" }, "appliedTemplate": {},
+                "controlPlane": { "publicIssuer": true },
                 "sleep": { "sleepingSince": "2025-01-01T00:00:00Z" }, "deletion": { "automatic": true },
             },
         }))
@@ -301,6 +303,7 @@ mod tests {
             json!({ "restores": 1, "previousCluster": "eu" })
         );
         assert_eq!(again.status.virtual_cluster, vci.status.virtual_cluster);
+        assert_eq!(again.status.control_plane.public_issuer, Some(true));
         assert!(has_run(&again) && again.status.applied_template.is_some() && !again.status.is_asleep());
     }
 }
