@@ -7,7 +7,9 @@
 use std::sync::Arc;
 
 use hanse_api::event::Notice;
-use hanse_api::fleet::intent::{PreviousConfig, TenantIntent, TenantReport, TenantState, UpgradeStage};
+use hanse_api::fleet::intent::{
+    ControlPlaneConfig, PreviousConfig, TenantIntent, TenantReport, TenantState, UpgradeStage,
+};
 use hanse_api::fleet::{ClusterStatus, TenantStore};
 use hanse_api::tenants::kubernetes_version::{self as rules, Selector, Version};
 use hanse_api::tenants::version_catalog::{Download, DownloadState};
@@ -135,13 +137,17 @@ pub(crate) fn observe(
         ..TenantIntent::default()
     };
     let status = &mut tenant.status;
-    let has_private_nodes = cache.config(object_ref).private_nodes.is_some();
-    issuer::signing(&store.spec.issuer, &desired.control_plane, has_private_nodes)
-        .clone_into(&mut status.service_account_issuer);
     let condition = condition(status, &desired, report);
     if condition.as_ref().is_some_and(Condition::is_true) {
         status.control_plane.clone_from(&desired.control_plane);
     }
+    let has_private_nodes = cache.config(object_ref).private_nodes.is_some();
+    status.service_account_issuer = issuer::signing(
+        &store.spec.issuer,
+        serving_config(status, &desired, report),
+        has_private_nodes,
+    )
+    .to_owned();
     set_target_version(status, desired.kubernetes_version);
     let Some(error) = error else {
         return awaited_download(cache, status, store).or(condition);
@@ -162,6 +168,19 @@ fn awaited_download(cache: &ManagementCache, status: &VciStatus, store: &TenantS
     )?;
     let is_awaited = download.state != DownloadState::NotNeeded && !status.is_asleep();
     is_awaited.then(|| Condition::no(CONFIGURATION_APPLIED, PENDING, &download.message))
+}
+
+/// Returns the settings of the API server that serves requests, or that will start next.
+fn serving_config<'a>(
+    status: &'a VciStatus,
+    desired: &'a TenantIntent,
+    report: Option<&TenantReport>,
+) -> &'a ControlPlaneConfig {
+    let is_desired = report.is_some_and(|report| report.config_digest == desired.config_digest());
+    match is_desired || status.kubernetes_version.is_empty() {
+        true => &desired.control_plane,
+        false => &status.control_plane,
+    }
 }
 
 /// Records the `desired` Kubernetes version as the target, if the tenant cluster runs another one.
@@ -366,6 +385,24 @@ mod tests {
             let after = intent(&tenant);
             assert_eq!(after.previous.is_none(), reason == APPLIED, "{report:?}");
             assert!(is_same_apart_from_config(&before, &after));
+        }
+    }
+
+    #[test]
+    fn requested_issuer_is_not_shown_while_the_previous_api_server_serves() {
+        let (mut status, mut desired) = (VciStatus::default(), TenantIntent::default());
+        desired.control_plane.public_issuer = Some(true);
+        for (running, config_digest, expected) in [
+            ("", String::new(), Some(true)),
+            ("v1.34.3", "old".to_owned(), None),
+            ("v1.34.3", desired.config_digest(), Some(true)),
+        ] {
+            status.kubernetes_version = running.into();
+            let report = TenantReport {
+                config_digest,
+                ..TenantReport::default()
+            };
+            assert_eq!(serving_config(&status, &desired, Some(&report)).public_issuer, expected);
         }
     }
 
