@@ -272,10 +272,13 @@ fn map_patch(desired: &Labels, managed: &[String]) -> Map<String, Value> {
 
 fn patch(claim: &NodeIntent, node: &Node, version: Version, now: Timestamp) -> Option<Change> {
     let desired = Desired::of(claim);
-    let old = node.managed.clone().unwrap_or_else(|| Managed {
+    let mut old = node.managed.clone().unwrap_or_else(|| Managed {
         listed_at: version,
         ..Managed::default()
     });
+    // A kubelet can set this label, and kwok would then pretend to run the pods of a real machine.
+    let is_disguised = node.labels.contains_key(SIMULATED_LABEL) && !desired.labels.contains_key(SIMULATED_LABEL);
+    old.labels.extend(is_disguised.then(|| SIMULATED_LABEL.to_owned()));
     let is_draining = claim.is_cordoned();
     let new = Managed {
         // A node that the tenant's administrator has cordoned stays cordoned if the drain is cancelled.
@@ -293,6 +296,7 @@ fn patch(claim: &NodeIntent, node: &Node, version: Version, now: Timestamp) -> O
         set_taint(&mut taints, taint);
     }
     let is_current = node.managed.as_ref() == Some(&new)
+        && !is_disguised
         && (unschedulable, &taints) == (node.unschedulable, &node.taints)
         && desired
             .labels
@@ -436,11 +440,13 @@ mod tests {
     }
 
     #[test]
-    fn forged_claim_uid_of_a_registered_node_is_corrected() {
+    fn forged_labels_of_a_registered_node_are_corrected() {
         let claim = json!({ "name": "n", "claimUid": "c", "labels": { labels::CLAIM_UID: "c" } });
         let claimed = converge(&claim, Some(node("n")), at(0));
-        let forgery = json!({ "metadata": { "labels": { labels::CLAIM_UID: "x" } } });
-        assert_eq!(converge(&claim, Some(with(claimed.clone(), forgery)), at(0)), claimed);
+        for key in [labels::CLAIM_UID, SIMULATED_LABEL] {
+            let forgery = json!({ "metadata": { "labels": { key: "true" } } });
+            assert_eq!(converge(&claim, Some(with(claimed.clone(), forgery)), at(0)), claimed);
+        }
     }
 
     fn deletion(is_off: bool) -> (String, Change) {
