@@ -293,11 +293,13 @@ fn token_joins_one_machine_until_its_claim_is_deleted() -> Result<()> {
     journey.wait_for(MANAGEMENT, "get nodeclaims -n p-default -o=wide", "is suspended")?;
     let exec = "exec web -- node-probe get https://10.96.0.1/api";
     ensure_fails(journey.kubectl(TENANT, exec), "not connected")?;
+    journey.wait_for(TENANT, &format!("get pod web {READY}"), "False")?;
     journey.kubectl(
         MANAGEMENT,
         "annotate nodeclaims --all -n p-default hanse.dev/take-over-grants=kim",
     )?;
     journey.wait_for(TENANT, exec, "200 OK")?;
+    journey.wait_for(TENANT, &format!("get pod web {READY}"), "True")?;
 
     let file = journey.0.write("vcluster.yaml", CRASHING_VALUES)?;
     journey.0.hanse(&["update", "real", "-f", &file])?;

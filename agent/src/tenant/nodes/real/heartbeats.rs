@@ -1,18 +1,24 @@
-//! Marks a real node as not ready when its kubelet stops renewing its lease.
+//! Marks a real node and its pods as not ready when its kubelet stops renewing its lease.
 //!
 //! The controller manager would do so only after 25 minutes, because simulated nodes have no leases. It still taints
-//! the node and evicts its pods, as it does for any node in that state.
+//! the node and evicts its pods, as it does for any node in that state. It takes pods out of their Services only if
+//! it has detected the loss itself.
 
 use super::current_nodes;
-use crate::tenant::nodes::session::{Session, ignore_race};
+use crate::tenant::nodes::session::{CONCURRENCY, Session, ignore_race};
+use crate::tenant::nodes::summary::{Node, Pod};
+use crate::tenant::nodes::table::Table;
+use futures::{StreamExt as _, stream};
 use hanse_k8s::{ApiError, Resource};
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 /// Maximum number of leases that are read: five times the maximum number of nodes.
 const MAX_LEASES: usize = 5000;
+/// Maximum number of objects that one check changes.
+const MAX_MARKS: usize = 2000;
 /// Interval between checks. A kubelet renews its lease every 10 s.
 const CHECK_INTERVAL: Duration = Duration::from_secs(20);
 /// Number of consecutive checks without a renewal after which a node is lost.
@@ -59,23 +65,61 @@ async fn check(session: &Session, renewals: &mut Renewals) -> Result<(), ApiErro
             versions.insert(metadata.name, metadata.resource_version);
         }
     }
-    for name in renewals.observe(names, versions) {
-        let is_ready = session.nodes.borrow().entries().get(&name).is_some_and(|n| n.is_ready);
-        if !is_ready {
-            continue;
-        }
-        let condition = json!({
-            "type": "Ready",
-            "status": "Unknown",
-            "reason": "NodeStatusUnknown",
-            "message": "The kubelet has stopped renewing its lease.",
-            "lastTransitionTime": session.clock.wall(),
-        });
-        let path = format!("{}/status", Resource::core("nodes", false).path("", &name));
-        let patch = json!({ "status": { "conditions": [condition] } });
-        ignore_race(session.api.merge_lists(&path, &patch).await)?;
-    }
-    Ok(())
+    let lost = BTreeSet::from_iter(renewals.observe(names, versions));
+    let objects = still_ready(&lost, &session.nodes.borrow(), &session.pods.borrow());
+    let marks = stream::iter(objects).map(|object| mark(session, object));
+    let results: Vec<_> = marks.buffer_unordered(CONCURRENCY).collect().await;
+    results.into_iter().collect()
+}
+
+/// A node or a pod whose condition `Ready` must change to `status`.
+struct Stale {
+    path: String,
+    uid: String,
+    status: &'static str,
+}
+
+/// Returns the `lost` nodes and their pods, as far as they are ready.
+fn still_ready(lost: &BTreeSet<String>, nodes: &Table<Node>, pods: &Table<Pod>) -> Vec<Stale> {
+    let nodes = nodes
+        .entries()
+        .iter()
+        .filter(|(name, node)| node.is_ready && lost.contains(*name));
+    let nodes = nodes.map(|(name, node)| Stale {
+        path: Resource::core("nodes", false).path("", name),
+        uid: node.uid.clone(),
+        status: "Unknown",
+    });
+    let pods = pods
+        .entries()
+        .iter()
+        .filter(|(_, pod)| pod.is_serving() && lost.contains(&pod.node));
+    let pods = pods.filter_map(|(key, pod)| {
+        let (namespace, name) = key.split_once('/')?;
+        Some(Stale {
+            path: Resource::core("pods", true).path(namespace, name),
+            uid: pod.uid.clone(),
+            status: "False",
+        })
+    });
+    nodes.chain(pods).take(MAX_MARKS).collect()
+}
+
+async fn mark(session: &Session, object: Stale) -> Result<(), ApiError> {
+    let condition = json!({
+        "type": "Ready",
+        "status": object.status,
+        "reason": "NodeStatusUnknown",
+        "message": "The kubelet has stopped renewing its lease.",
+        "lastTransitionTime": session.clock.wall(),
+    });
+    let patch = json!({ "metadata": { "uid": object.uid }, "status": { "conditions": [condition] } });
+    ignore_race(
+        session
+            .api
+            .merge_lists(&format!("{}/status", object.path), &patch)
+            .await,
+    )
 }
 
 #[cfg(test)]
