@@ -51,6 +51,7 @@ async fn handle(state: &GatewayState, head: &Parts, body: Body) -> ApiResult<Res
     match head.uri.path().strip_prefix("/node/hanse/") {
         Some(architecture) if head.method == Method::GET => binary(state, &claim.key.namespace, architecture).await,
         None if head.method == Method::POST => {
+            state.context.authorizer.authorize_machine(&claim).await?;
             let report = body::read(&head.headers, body, MAX_BODY_BYTES).await?;
             let report = String::from_utf8_lossy(&report);
             credentials::record_failure(objects, claim, &report, now)

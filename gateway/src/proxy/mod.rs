@@ -30,7 +30,6 @@ use axum::extract::State;
 use axum::response::IntoResponse as _;
 use futures::FutureExt as _;
 use hanse_api::access::Principal;
-use hanse_api::access::grantors::Tokens;
 use hanse_api::fleet::TenantStore;
 use hanse_api::kinds::{CLUSTERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
@@ -42,6 +41,7 @@ use hanse_apiserver::query::Query;
 use hanse_apiserver::request_info::{self, RequestInfo};
 use hanse_audit::context::{AuditContext, is_sensitive};
 use hanse_auth::authn::impersonation_headers::parse_headers;
+use hanse_auth::authn::service_account::TenantToken;
 use hanse_auth::authz::long_running::{Grant, OwnedTarget, ProxyAuthorization};
 use hanse_auth::authz::record_original_user;
 use hanse_runtime::traces::Span;
@@ -86,7 +86,7 @@ enum Credential {
     /// The authorization of a user or team.
     User(Box<Grant>),
     /// A service account token, which the API server authenticates itself.
-    Token(Tokens),
+    Token(TenantToken),
 }
 
 impl Credential {

@@ -7,9 +7,9 @@ use super::{AdmittedRequest, Credential, Upstream};
 use crate::state::GatewayState;
 use hanse_api::Timestamp;
 use hanse_api::access::GROUP_ADMINS;
-use hanse_api::access::grantors::{Grantors, Tokens};
+use hanse_api::access::grantors::{Grantors, MACHINE, Tokens};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
-use hanse_api::name::{check_label, project_namespace};
+use hanse_api::name::{check_label, project_namespace, project_of_namespace};
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_apiserver::body::Response;
@@ -80,7 +80,12 @@ impl TokenRequest {
         let mut after = before.clone();
         let holders = match &self.credential {
             Credential::User(grant) => vec![context.authorizer.grantor(&grant.identity().principal).await?],
-            Credential::Token(token) => before.of_tokens(token),
+            Credential::Token(token) => {
+                let project = project_of_namespace(&self.tenant.namespace).unwrap_or_default();
+                let machine = context.authorizer.machine_of(project, &self.tenant.name, token).await?;
+                let root = machine.and_then(|claim| Grantors::from_meta(&claim.metadata).get(MACHINE).cloned());
+                before.of_tokens(&token.grant).into_iter().chain(root).collect()
+            }
         };
         for holder in &holders {
             after.add_tokens(tokens, holder);

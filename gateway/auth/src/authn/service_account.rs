@@ -32,13 +32,22 @@ pub const ANNOTATION_ROTATE_KEYS: &str = "hanse.dev/rotate-keys";
 /// was generated. The `key_rotation` controller writes it.
 const ANNOTATION_KEY_VERSION: &str = "hanse.dev/key-version";
 
+/// The claims of a service account token that show who may have a copy of it.
+#[derive(Clone, Debug)]
+pub struct TenantToken {
+    /// What identifies it among the grants of its tenant cluster.
+    pub grant: Tokens,
+    /// Name of the node of the pod that it is bound to (KEP-4193). A kubelet can request only such tokens.
+    pub node: Option<String>,
+}
+
 /// A request with an unexpired token that its tenant cluster has signed.
 #[derive(Clone, Debug)]
 pub struct ServiceAccountCaller {
     /// The account that the token names. It is for the audit log, and is never asserted to the API server.
     pub principal: Principal,
-    /// What identifies the token among the grants of its tenant cluster.
-    pub token: Tokens,
+    /// What shows who may have a copy of the token.
+    pub token: TenantToken,
     /// ID of the tenant's key space.
     pub tenant: String,
     /// Connected cluster that hosts the tenant.
@@ -69,6 +78,18 @@ struct Claims {
     /// Absent from the tokens in Secrets, which do not expire.
     exp: Option<i64>,
     iat: Option<i64>,
+    #[serde(default, rename = "kubernetes.io")]
+    binding: Binding,
+}
+
+#[derive(Default, Deserialize)]
+struct Binding {
+    node: Option<BoundObject>,
+}
+
+#[derive(Deserialize)]
+struct BoundObject {
+    name: String,
 }
 
 /// The public part of a [`hanse_api::fleet::intent::TenantPki`] that verifies tokens.
@@ -162,7 +183,7 @@ fn is_outdated(meta: &ObjectMeta, required: usize) -> bool {
 }
 
 /// Returns the account that `token` names, if `key` has signed it and it has not expired.
-fn verify_token(token: &str, key: &TenantKey, now: Timestamp) -> Option<(Principal, Tokens)> {
+fn verify_token(token: &str, key: &TenantKey, now: Timestamp) -> Option<(Principal, TenantToken)> {
     let (signed, signature) = token.rsplit_once('.')?;
     let (header, claims) = signed.split_once('.')?;
     // Comparing the key ID first means that the time of a signature check does not reveal that the tenant exists.
@@ -170,12 +191,12 @@ fn verify_token(token: &str, key: &TenantKey, now: Timestamp) -> Option<(Princip
     UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, &key.public_key)
         .verify(signed.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).ok()?)
         .ok()?;
-    let Claims { sub, exp, iat } = decode(claims)?;
+    let Claims { sub, exp, iat, binding } = decode(claims)?;
     if exp.is_some_and(|exp| exp.saturating_add(LEEWAY_SECONDS) < now.as_millis() / 1000) {
         return None;
     }
     let (namespace, name) = split_user_name(&sub)?;
-    let token = match iat {
+    let grant = match iat {
         Some(time) => Tokens::Requested {
             account: format!("{namespace}/{name}"),
             issued: (time, time),
@@ -192,7 +213,8 @@ fn verify_token(token: &str, key: &TenantKey, now: Timestamp) -> Option<(Princip
         groups,
         ..Principal::default()
     };
-    Some((principal, token))
+    let node = binding.node.map(|node| node.name);
+    Some((principal, TenantToken { grant, node }))
 }
 
 fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {

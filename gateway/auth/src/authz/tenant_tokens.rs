@@ -5,8 +5,11 @@
 
 use super::Authorizer;
 use super::roles::{load_object_access, owner_belongs_to_project};
+use crate::authn::service_account::TenantToken;
 use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Tokens};
 use hanse_api::access::{ObjectAccess, Target};
+use hanse_api::name::{check_subdomain, project_namespace};
+use hanse_api::nodes::NodeClaim;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::authorization::EndReason;
 
@@ -15,8 +18,13 @@ impl Authorizer {
     ///
     /// # Errors
     ///
-    /// Returns 403 if the owner does not belong to the project, or a grantor of `token` has lost access.
-    pub async fn authorize_tenant_token(&self, project: &str, name: &str, token: &Tokens) -> ApiResult<()> {
+    /// Returns 403 if the owner does not belong to the project, a grantor of `token` has lost access, or the machine
+    /// of its pod is suspended.
+    pub async fn authorize_tenant_token(&self, project: &str, name: &str, token: &TenantToken) -> ApiResult<()> {
+        if let Some(claim) = self.machine_of(project, name, token).await? {
+            Box::pin(self.authorize_machine(&claim)).await?;
+        }
+        let token = &token.grant;
         let (cache_key, version) = (format!("{project}/{name} {token:?}").into_bytes(), self.rbac.version());
         let result = if let Some(result) = self.tenant_tokens.get(&cache_key, version) {
             result
@@ -30,9 +38,24 @@ impl Authorizer {
         result.map_err(|message| Box::new(Status::new(Reason::Forbidden, message)))
     }
 
+    /// Returns the claim of the machine that may have requested `token` for one of its pods.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the claim cannot be read.
+    pub async fn machine_of(&self, project: &str, name: &str, token: &TenantToken) -> ApiResult<Option<NodeClaim>> {
+        let Some(node) = token.node.as_ref().filter(|node| check_subdomain(node).is_ok()) else {
+            return Ok(None);
+        };
+        let namespace = project_namespace(project);
+        let claims = self.objects.api::<NodeClaim>().within(&namespace).local();
+        let claim = Box::pin(claims.get_opt(node)).await?.map(|claim| claim.object);
+        Ok(claim.filter(|claim| claim.spec.v_cluster_ref == name))
+    }
+
     /// Completes when a token of a tenant cluster may no longer reach it, or when the replica has become too old to
     /// tell.
-    pub async fn tenant_token_revoked(&self, project: &str, name: &str, token: &Tokens) -> EndReason {
+    pub async fn tenant_token_revoked(&self, project: &str, name: &str, token: &TenantToken) -> EndReason {
         let mut changes = self.permission_changes();
         while self.authorize_tenant_token(project, name, token).await.is_ok() {
             tokio::select! {

@@ -9,10 +9,12 @@ use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use hanse_api::access::grantors::ANNOTATION_GRANTORS;
 use hanse_api::fleet::intent::KeyPair;
-use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{NODE_CLAIMS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_regions::tenant_pki;
 use hanse_runtime::pki::{generate_key_pair, load_key};
+use hanse_state::objects::{ObjectKey, Op};
 use hanse_tunnel::{Target, empty_body, full_body};
 use http::Response;
 use serde_json::{Value, json};
@@ -156,6 +158,30 @@ async fn tokens_end_with_the_user_who_obtained_them() {
         .await
         .ok();
     own[2].get(&api).await.ok();
+}
+
+#[tokio::test]
+async fn tokens_of_pods_end_with_the_user_who_added_their_machine() {
+    let (fixture, key) = with_keys().await;
+    set_members(&fixture, &[("bob", "admin")]).await;
+    let bob = fixture.admin().get(&format!("{API}/users/bob")).await.ok();
+    let grants = json!([{ "grant": "machine", "by": { "user": "bob", "uid": bob["metadata"]["uid"] } }]);
+    let annotations = json!({ ANNOTATION_GRANTORS: grants.to_string() });
+    let claim = json!({
+        "metadata": { "name": "desk", "namespace": "p-default", "annotations": annotations },
+        "spec": { "vClusterRef": "demo" },
+    });
+    let put = Op::put(ObjectKey::new(&NODE_CLAIMS, "p-default", "desk"), &claim, None).unwrap();
+    fixture.objects.commit(vec![put]).await.unwrap();
+    let client = |claims: Value| fixture.client(Some(token(&key, &key, &claims)));
+    let on = |node: &str| client(json!({ "sub": ACCOUNT, "iat": 1, "kubernetes.io": { "node": { "name": node } } }));
+    let in_secret = client(json!({ "sub": "system:serviceaccount:a:any" }));
+    let secrets = format!("{DEMO}/api/v1/namespaces/a/secrets");
+    assert_eq!(on("desk").get(&secrets).await.code, 200);
+    set_members(&fixture, &[]).await;
+    on("desk").get(&secrets).await.fails(403);
+    in_secret.get(&secrets).await.fails(403);
+    assert_eq!(on("other").get(&secrets).await.code, 200);
 }
 
 /// Makes Bob a viewer of a tenant cluster that allows everything, except for impersonating anything named `no`.
