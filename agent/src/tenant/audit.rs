@@ -102,7 +102,9 @@ fn redact(line: &str) -> Option<String> {
     // An earlier agent may have read the start of the line.
     line.strip_prefix(r#"{"kind":"Event","#)?;
     let has_long_head = line.find(STATUS_FIELD).is_some_and(|length| length > MAX_HEAD_BYTES);
-    if has_long_head || line.len() > MAX_INTACT_BYTES || !line.ends_with('\n') {
+    // Readers such as jq stop at an event that is nested too deeply. This parser accepts 128 levels.
+    let is_too_deep = || line.matches(['{', '[']).count() > 128 && serde_json::from_str::<Value>(line).is_err();
+    if has_long_head || line.len() > MAX_INTACT_BYTES || !line.ends_with('\n') || is_too_deep() {
         return shorten(line);
     }
     // At every level, the error of an invalid patch repeats the whole object.
@@ -205,6 +207,14 @@ mod tests {
             .await
             .unwrap();
         assert_eq!(lost.get(), 2);
+    }
+
+    #[test]
+    fn deeply_nested_body_is_dropped() {
+        let body = "[".repeat(500) + &"]".repeat(500);
+        let event = format!(r#"{{"kind":"Event","level":"Request","responseStatus":{{}},"requestObject":{body}}}"#);
+        let event: Value = serde_json::from_str(&redact(&format!("{event}\n")).unwrap()).unwrap();
+        assert_eq!(event["annotations"]["audit.k8s.io/truncated"], "true");
     }
 
     #[test]
