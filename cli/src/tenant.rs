@@ -54,9 +54,14 @@ pub(crate) fn waiting_for(vci: &VirtualClusterInstance) -> String {
     if is_degraded(vci) || phase(vci) == "Terminating" && !vci.status.message.is_empty() {
         return vci.status.message.clone();
     }
-    // Missing isolation, a rejected move and a failed snapshot do not delay a tenant cluster.
-    let is_unmet =
-        |c: &&Condition| !c.is_true() && !matches!(&*c.kind, "Isolated" | "Relocated" | "ScheduledSnapshots");
+    let never_delaying = [
+        "Isolated",
+        "Relocated",
+        "ScheduledSnapshots",
+        "AddonsReady",
+        "VersionSupported",
+    ];
+    let is_unmet = |c: &&Condition| !c.is_true() && !never_delaying.contains(&&*c.kind);
     let unmet = vci.status.conditions.iter().find(is_unmet).into_iter();
     let mut texts = unmet.flat_map(|c| [&c.message, &c.kind]).chain([&vci.status.message]);
     texts

@@ -175,8 +175,13 @@ impl<'a> Planner<'a> {
                 (waiting.pods.count, false, Blocker::new("Provisioning", message))
             }
             (None, None) => {
-                let message = "a node has space for the pod; waiting for the scheduler".to_owned();
-                (waiting.pods.count, false, Blocker::new("NodeAvailable", message))
+                let message = "a node has space for the pod; if it stays pending, `kubectl describe pod` shows the \
+                    cause, such as a volume on a released node";
+                (
+                    waiting.pods.count,
+                    false,
+                    Blocker::new("NodeAvailable", message.to_owned()),
+                )
             }
         };
         WaitingPods {
