@@ -4,8 +4,6 @@ use hanse_api::meta::Condition;
 use hanse_api::tenants::{Phase, VciStatus};
 use hanse_api::{Conditions, Timestamp, meta::ObjectMeta};
 
-use super::upgrades::{COMPONENT_FAILED, CONFIGURATION_APPLIED};
-
 /// A host has been chosen.
 pub const SCHEDULED: &str = "Scheduled";
 /// The spec is valid and has reached the host's agent.
@@ -27,6 +25,10 @@ pub const RECONCILED: &str = "Reconciled";
 pub const STORE_LIMITED: &str = "StoreLimited";
 /// The control plane is isolated from its host and from other tenants. It does not affect readiness.
 pub const ISOLATED: &str = "Isolated";
+/// The control plane runs the requested version and settings. It does not affect the phase.
+pub const CONFIGURATION_APPLIED: &str = "ConfigurationApplied";
+/// Reason of that condition while the API server serves, but the controller manager or the scheduler keeps exiting.
+pub const COMPONENT_FAILED: &str = "ComponentFailed";
 
 /// Conditions in lifecycle order. The first one that is not `True` provides the reason and message of the status.
 const ORDER: [&str; 7] = [CLEANED_UP, RECONCILED, SCHEDULED, SYNCED, DEPLOYED, READY, ONLINE];

@@ -12,7 +12,7 @@ fn status_event(before: &VciStatus, tenant: &VirtualClusterInstance) -> Option<N
     let now = &tenant.status;
     let (reason, message) = status_summary(now)?;
     // `upgrades::event` reports this one, as a warning.
-    if reason == super::upgrades::COMPONENT_FAILED {
+    if reason == super::conditions::COMPONENT_FAILED {
         return None;
     }
     if before.phase == now.phase && status_summary(before).is_some_and(|(before, _)| before == reason) {

@@ -18,8 +18,8 @@ use hanse_api::tenants::helm_status::{HelmStatus, host_namespace, release_name};
 use hanse_api::tenants::virtual_cluster_instance::{custom_roles, template_name};
 use hanse_controller::ObjectRef;
 
-use super::conditions::SYNCED;
-use super::upgrades::{APPLIED, CONFIGURATION_APPLIED, PENDING, UPGRADING, desired_version};
+use super::conditions::{CONFIGURATION_APPLIED, SYNCED};
+use super::upgrades::{APPLIED, PENDING, UPGRADING, desired_version};
 use crate::cache::ManagementCache;
 
 const REMEDY: &str = "correct the chart version or the values, for example with `hanse upgrade`";

@@ -10,8 +10,8 @@ use hanse_api::tenants::{Phase, VirtualClusterInstance};
 use hanse_controller::{ObjectRef, Reconciler, Scope};
 use serde_json::json;
 
+use super::conditions::CONFIGURATION_APPLIED;
 use super::lifecycle;
-use super::upgrades::CONFIGURATION_APPLIED;
 use crate::agents::intents;
 use crate::agents::observation::{Observation, ObservationSpec};
 use crate::placement::scheduler;

@@ -341,7 +341,7 @@ fn compute_status(
     };
     match applied {
         Some(condition) => observed.push(condition),
-        None => tenant.status.conditions.unset(upgrades::CONFIGURATION_APPLIED),
+        None => tenant.status.conditions.unset(conditions::CONFIGURATION_APPLIED),
     }
     tenant.status.nodes = Some(cache.node_kinds.of(object_ref, tenant, cache.config(object_ref)));
     observed.extend(super::versions::observe(cache, object_ref, tenant, &store.object, now));

@@ -18,18 +18,15 @@ use hanse_api::{Condition, Conditions};
 use hanse_controller::{ObjectRef, SharedCache};
 use hanse_runtime::metrics::{self, MetricFamily, Registry};
 
+use super::conditions::{COMPONENT_FAILED, CONFIGURATION_APPLIED};
 use crate::cache::ManagementCache;
 
-/// The control plane runs the requested version and settings. It does not affect the phase.
-pub const CONFIGURATION_APPLIED: &str = "ConfigurationApplied";
-/// Reason of that condition while the agent replaces the control plane.
+/// Reason of [`CONFIGURATION_APPLIED`] while the agent replaces the control plane.
 pub const UPGRADING: &str = "Upgrading";
 /// Reason of that condition until a sleeping or starting control plane can be upgraded, and during a download.
 pub const PENDING: &str = "Pending";
 /// Reason of that condition once the configuration is in effect.
 pub const APPLIED: &str = "Applied";
-/// Reason of that condition while the API server serves, but the controller manager or the scheduler keeps exiting.
-pub const COMPONENT_FAILED: &str = "ComponentFailed";
 
 const REMEDY: &str = "correct the version or the configuration, for example with `hanse upgrade`";
 

@@ -15,7 +15,8 @@ use hanse_controller::{CachedObject, ObjectRef};
 use super::{MOVE_REJECTED, announced_epoch, refusal};
 use crate::cache::ManagementCache;
 use crate::placement::status::{self, INVALID_POLICY};
-use crate::tenants::upgrades::{CONFIGURATION_APPLIED, UPGRADING};
+use crate::tenants::conditions::CONFIGURATION_APPLIED;
+use crate::tenants::upgrades::UPGRADING;
 
 /// Number of moved control planes that are starting on one host at which the next move waits for one of them.
 pub(super) const MAX_STARTS_PER_HOST: usize = 4;

@@ -19,7 +19,8 @@ use serde_json::{Value, json};
 use super::decision::{MAX_STARTS_PER_HOST, count_starts, is_upgrading};
 use super::{ANNOTATION_NEXT_EPOCH, refusal};
 use crate::simulation_tests::{put, put_key};
-use crate::tenants::upgrades::{CONFIGURATION_APPLIED, UPGRADING};
+use crate::tenants::conditions::CONFIGURATION_APPLIED;
+use crate::tenants::upgrades::UPGRADING;
 use crate::testing::simulation::{AgentBehaviour, Simulation};
 use crate::testing::{START, tenant_ref};
 
