@@ -11,6 +11,7 @@ use hanse_api::access::{ObjectAccess, Target};
 use hanse_api::name::{check_subdomain, project_namespace};
 use hanse_api::nodes::NodeClaim;
 use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::tenants::{NodeKind, VirtualClusterInstance};
 use hanse_apiserver::authorization::EndReason;
 
 impl Authorizer {
@@ -19,7 +20,7 @@ impl Authorizer {
     /// # Errors
     ///
     /// Returns 403 if the owner does not belong to the project, a grantor of `token` has lost access, or the machine
-    /// of its pod is suspended.
+    /// of its pod is suspended or released.
     pub async fn authorize_tenant_token(&self, project: &str, name: &str, token: &TenantToken) -> ApiResult<()> {
         if let Some(claim) = self.machine_of(project, name, token).await? {
             Box::pin(self.authorize_machine(&claim)).await?;
@@ -42,7 +43,7 @@ impl Authorizer {
     ///
     /// # Errors
     ///
-    /// Returns an error if the claim cannot be read.
+    /// Returns 403 if its node is not shared and has no claim, or an error from the store.
     pub async fn machine_of(&self, project: &str, name: &str, token: &TenantToken) -> ApiResult<Option<NodeClaim>> {
         let Some(node) = token.node.as_ref().filter(|node| check_subdomain(node).is_ok()) else {
             return Ok(None);
@@ -50,7 +51,19 @@ impl Authorizer {
         let namespace = project_namespace(project);
         let claims = self.objects.api::<NodeClaim>().within(&namespace).local();
         let claim = Box::pin(claims.get_opt(node)).await?.map(|claim| claim.object);
-        Ok(claim.filter(|claim| claim.spec.v_cluster_ref == name))
+        if let Some(claim) = claim.filter(|claim| claim.spec.v_cluster_ref == name) {
+            return Ok(Some(claim));
+        }
+        // Pods outlast the claim of their machine, so releasing a suspended one would revive its tokens.
+        let tenants = self.objects.api::<VirtualClusterInstance>().within(&namespace).local();
+        if Box::pin(tenants.get(name)).await?.status.nodes == Some(NodeKind::Shared) {
+            return Ok(None);
+        }
+        let message = format!(
+            "this token is bound to node {node:?}, which is released or simulated; get an unbound one with \
+             `kubectl create token`"
+        );
+        Err(Box::new(Status::new(Reason::Forbidden, message)))
     }
 
     /// Completes when a token of a tenant cluster may no longer reach it, or when the replica has become too old to

@@ -12,6 +12,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use hanse_api::access::grantors::ANNOTATION_GRANTORS;
 use hanse_api::fleet::intent::KeyPair;
 use hanse_api::kinds::{NODE_CLAIMS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::tenants::{NodeKind, VirtualClusterInstance};
 use hanse_regions::tenant_pki;
 use hanse_runtime::pki::{generate_key_pair, load_key};
 use hanse_state::objects::{ObjectKey, Op};
@@ -181,7 +182,17 @@ async fn tokens_of_pods_end_with_the_user_who_added_their_machine() {
     set_members(&fixture, &[]).await;
     on("desk").get(&secrets).await.fails(403);
     in_secret.get(&secrets).await.fails(403);
+    fixture
+        .put(&NODE_CLAIMS, "p-default", "other", claim["spec"].clone())
+        .await;
     assert_eq!(on("other").get(&secrets).await.code, 200);
+
+    on("unclaimed").get(&secrets).await.fails(403);
+    let tenants = fixture.objects.api::<VirtualClusterInstance>().within("p-default");
+    let mut tenant = tenants.get("demo").await.unwrap();
+    tenant.status.nodes = Some(NodeKind::Shared);
+    fixture.objects.commit(vec![tenant.update().unwrap()]).await.unwrap();
+    assert_eq!(on("unclaimed").get(&secrets).await.code, 200);
 }
 
 /// Makes Bob a viewer of a tenant cluster that allows everything, except for impersonating anything named `no`.
