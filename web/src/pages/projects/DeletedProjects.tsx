@@ -98,7 +98,7 @@ export function DeletedProjects({ onClose }: { onClose: () => void }) {
         rowKey={objectKey}
         empty={
           <EmptyState icon={History} title="Nothing to restore">
-            A deleted project stays here with its data, by default for 24 hours, unless it was empty.
+            A deleted project stays here with its API objects, by default for 24 hours, unless it was empty.
           </EmptyState>
         }
       />
