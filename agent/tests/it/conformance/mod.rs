@@ -14,16 +14,20 @@ use hanse_tunnel::AgentEvents;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, Client};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 /// Timeout of one step, which may install a chart on a real cluster.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
+/// Interval at which slow requests start while an upgrade is waiting for the new API server.
+const SLOW_REQUEST_INTERVAL: Duration = Duration::from_secs(4);
 const OLD_VERSION: &str = "1.33";
 const NEW_VERSION: &str = "1.34";
 
@@ -77,6 +81,31 @@ async fn create_config_map(client: &Client, name: String) -> Result<(), kube::Er
     };
     let api: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
     api.create(&PostParams::default(), &config_map).await.map(|_| ())
+}
+
+/// A write of which only the first byte of the body has been sent.
+struct SlowRequest(TcpStream);
+
+impl SlowRequest {
+    const BODY: &str = r#"{"metadata":{"generateName":"slow-"}}"#;
+
+    async fn start(gateway: SocketAddr) -> Self {
+        let start = format!(
+            "POST /api/v1/namespaces/default/configmaps HTTP/1.1\r\nHost: tenant\r\nConnection: close\r\n\
+             Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{{",
+            Self::BODY.len()
+        );
+        let mut stream = TcpStream::connect(gateway).await.unwrap();
+        stream.write_all(start.as_bytes()).await.unwrap();
+        Self(stream)
+    }
+
+    async fn complete(mut self) {
+        self.0.write_all(&Self::BODY.as_bytes()[1..]).await.unwrap();
+        let mut response = String::new();
+        self.0.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
+    }
 }
 
 impl<'a, H: Harness> Suite<'a, H> {
@@ -288,27 +317,27 @@ impl<'a, H: Harness> Suite<'a, H> {
     }
 
     /// Starts a request before the traffic switches, and completes it once the new API server has served another.
+    ///
+    /// kube-apiserver gives a write 34 seconds, and the new one may need longer to start on a busy machine. So the
+    /// requests overlap, and each is completed when it has two successors.
     async fn slow_request_spans_the_switch(&self) {
-        let body = r#"{"metadata":{"name":"slow"}}"#;
-        let head = format!(
-            "POST /api/v1/namespaces/default/configmaps HTTP/1.1\r\nHost: tenant\r\nConnection: close\r\n\
-             Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",
-            body.len()
-        );
-        let mut stream = TcpStream::connect(self.harness.gateway(&self.agent).await)
-            .await
-            .unwrap();
-        stream
-            .write_all([head.as_str(), &body[..1]].concat().as_bytes())
-            .await
-            .unwrap();
+        let gateway = self.harness.gateway(&self.agent).await;
         let is_draining = |report: &TenantReport| report.upgrade == Some(UpgradeStage::Draining);
-        self.wait("the switch", |report| report.is_some_and(is_draining)).await;
+        let mut switch = pin!(self.wait("the switch", |report| report.is_some_and(is_draining)));
+        let mut requests = VecDeque::new();
+        loop {
+            requests.push_back(SlowRequest::start(gateway).await);
+            if timeout(SLOW_REQUEST_INTERVAL, &mut switch).await.is_ok() {
+                break;
+            }
+            if requests.len() > 2 {
+                requests.pop_front().unwrap().complete().await;
+            }
+        }
         self.assert_version_and_data(NEW_VERSION).await;
-        stream.write_all(&body.as_bytes()[1..]).await.unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await.unwrap();
-        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
+        for request in requests {
+            request.complete().await;
+        }
     }
 
     async fn crashing_component_is_rolled_back(&mut self) {
