@@ -101,7 +101,7 @@ impl ApiTasks {
 
     /// Returns true if the API server is ready and can authorize users.
     pub(crate) fn can_take_over(&self) -> bool {
-        self.health.borrow().ready && self.target.is_open()
+        self.health.borrow().ready
     }
 
     /// Makes this the API server that receives the tenant's requests, and starts the reconcilers. Returns the target

@@ -52,7 +52,7 @@ pub enum Origin {
 pub struct Health {
     /// True if `/readyz` passes, or if it only waits for default roles that already exist.
     pub serving: bool,
-    /// True if the bootstrap objects also exist.
+    /// True if the bootstrap objects also exist, and users are admitted.
     pub ready: bool,
     /// Human-readable reason why it is not ready.
     pub message: String,
@@ -139,9 +139,14 @@ impl Probe {
                     }
                 }
             }
+            if health.ready && !gate.is_open() {
+                // Requests would still be refused.
+                health.ready = false;
+                health.message = "its API server does not authorize users yet".into();
+            }
             let ready = health.ready;
             publish(&health_tx, health);
-            let interval = if ready && gate.is_open() {
+            let interval = if ready {
                 READY_PROBE_INTERVAL
             } else if is_costly {
                 EXTERNAL_PROBE_INTERVAL

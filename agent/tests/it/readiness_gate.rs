@@ -14,6 +14,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use k8s_openapi::apimachinery::pkg::version;
 use serde_json::json;
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -70,6 +71,8 @@ fn respond(state: &mut FakeApiState, method: &Method, path: &str) -> (u16, Strin
                 code => (code, status(code)),
             }
         }
+        (&Method::GET, "/api/v1/nodes") => (200, json!({ "metadata": {}, "items": [] }).to_string()),
+        (&Method::GET, "/version" | "/version/") => (200, json!(version::Info::default()).to_string()),
         (&Method::GET, _) if state.is_bootstrapped => {
             let object = json!({ "metadata": { "name": "x" }, "roleRef": { "apiGroup": "", "kind": "", "name": "" } });
             (200, object.to_string())
@@ -128,7 +131,7 @@ struct Fixture {
     state: SharedState,
     target: Arc<ApiTarget>,
     _nodes: watch::Sender<DesiredNodes>,
-    _health: watch::Receiver<Health>,
+    health: watch::Receiver<Health>,
 }
 
 async fn start_probe(origin: Origin, state: FakeApiState) -> Fixture {
@@ -154,7 +157,7 @@ async fn start_probe(origin: Origin, state: FakeApiState) -> Fixture {
         state,
         target,
         _nodes: nodes,
-        _health: health,
+        health,
     }
 }
 
@@ -292,4 +295,20 @@ async fn rejected_binding_opens_the_gate_but_a_server_error_keeps_it_closed() {
     failing.assert_stays_closed().await;
     failing.update(|state| state.binding = 0);
     failing.wait_open().await;
+}
+
+#[tokio::test]
+async fn api_server_is_not_ready_while_the_gate_is_closed() {
+    let state = FakeApiState {
+        binding: 500,
+        is_bootstrapped: true,
+        ..FakeApiState::default()
+    };
+    let setup = start_probe(Origin::Started, state).await;
+    setup.assert_stays_closed().await;
+    let health = setup.health.borrow().clone();
+    assert!(!health.ready && health.message.contains("authorize"), "{health:?}");
+    setup.update(|state| state.binding = 0);
+    let is_ready = |setup: &Fixture, _: &FakeApiState| setup.health.borrow().ready;
+    setup.wait_until("it to be ready", is_ready).await;
 }
