@@ -1,9 +1,9 @@
-//! Durations in the syntax of Go's `time.ParseDuration`.
+//! Durations in the syntax of Go's `time.ParseDuration`, with an additional unit for days.
 
 use std::time::Duration;
 
 /// Units and their length in nanoseconds.
-const UNITS: [(&str, u128); 8] = [
+const UNITS: [(&str, u128); 9] = [
     ("ns", 1),
     ("us", 1_000),
     ("\u{b5}s", 1_000),
@@ -12,12 +12,18 @@ const UNITS: [(&str, u128); 8] = [
     ("s", 1_000_000_000),
     ("m", 60_000_000_000),
     ("h", 3_600_000_000_000),
+    ("d", 86_400_000_000_000),
 ];
 /// Number of digits after the decimal point that are considered.
 const MAX_FRACTION_DIGITS: usize = 18;
 
-/// Parses a duration such as `90s`, `1.5h` or `1h30m`. Returns `None` if it is malformed, negative, or longer than Go's
-/// maximum of about 292 years.
+/// Parses a duration that a Go program will read, and that therefore has no days.
+pub fn parse_go_duration(text: &str) -> Option<Duration> {
+    parse_duration(text).filter(|_| !text.contains('d'))
+}
+
+/// Parses a duration such as `90s`, `1.5h` or `7d12h`. A day has 24 hours. Returns `None` if it is malformed, negative,
+/// or longer than Go's maximum of about 292 years.
 pub fn parse_duration(text: &str) -> Option<Duration> {
     let mut rest = text.strip_prefix('+').unwrap_or(text);
     if rest == "0" {
@@ -58,12 +64,23 @@ fn scaled(number: &str, scale: u128) -> Option<u128> {
         .checked_add(digits(fraction)? * scale / divisor)
 }
 
+/// Formats an age as kubectl does.
+pub fn age(duration: Duration) -> String {
+    let s = duration.as_secs();
+    match s {
+        0..120 => format!("{s}s"),
+        120..7200 => format!("{}m", s / 60),
+        7200..172_800 => format!("{}h", s / 3600),
+        _ => format!("{}d", s / 86_400),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn durations_follow_go() {
+    fn durations_follow_go_and_may_have_days() {
         for (text, millis) in [
             ("0", 0),
             ("+5s", 5_000),
@@ -72,14 +89,16 @@ mod tests {
             (".5s", 500),
             ("2.s", 2_000),
             ("1m1500ms1000us", 61_501),
+            ("1d12h", 129_600_000),
         ] {
             assert_eq!(parse_duration(text), Some(Duration::from_millis(millis)), "{text}");
         }
         let huge = format!("{}h", "9".repeat(60));
         for text in [
-            "", "5", "h", ".s", "7d", "-1s", "1h 5m", "1h5", "1.2.3s", "2562048h", &huge,
+            "", "5", "h", ".s", "7w", "-1s", "1h 5m", "1h5", "1.2.3s", "2562048h", &huge,
         ] {
             assert_eq!(parse_duration(text), None, "{text}");
         }
+        assert_eq!(parse_go_duration("1d"), None);
     }
 }

@@ -17,14 +17,17 @@
 //! - `registry`: one declaration for each kind. [`kinds`] has the resulting names and properties.
 //! - [`json`], [`stored`]: strict decoding, so that all readers of an object see the same value.
 //! - [`requests`]: bodies of subresources and of resources that are not stored.
-//! - [`event`], [`audit_event`]: Kubernetes events and audit events.
+//! - [`event`], [`audit_event`], [`audit_search`]: Kubernetes events, audit events, and searches for those.
 //! - [`ownership`]: owner references and cascading deletion.
-//! - [`duration`], [`quantity`], [`yaml`]: parsers.
+//! - [`schema`]: the schemas of the types. [`compatibility`]: the fields of vCluster Platform that have no effect.
+//! - [`duration`], [`quantity`], [`yaml`]: parsers. [`suggest`]: corrections of misspelled names.
 //! - [`meta`], [`status`], [`time`], [`name`], [`audit`]: basic types, re-exported from `hanse-meta`.
 
 pub mod access;
 pub mod apps;
 pub mod audit_event;
+pub mod audit_search;
+pub mod compatibility;
 pub mod duration;
 pub mod event;
 pub mod fleet;
@@ -35,8 +38,10 @@ pub mod ownership;
 pub mod quantity;
 mod registry;
 pub mod requests;
+pub mod schema;
 pub mod services;
 pub mod stored;
+pub mod suggest;
 pub mod tenants;
 pub mod yaml;
 

@@ -1,9 +1,10 @@
 //! Object metadata from `hanse-meta`, and helpers that describe preserved fields in a kind's schema.
 
+use crate::schema::{PRESERVE_UNKNOWN, json_schema};
 use hanse_meta::kinds::KindName;
-use schemars::Schema;
+use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub use hanse_meta::{Condition, ObjectMeta};
 
@@ -46,6 +47,18 @@ impl<Spec, Stat: Default> Object<Spec, Stat> {
     }
 }
 
+/// An object whose `spec` has a schema.
+pub trait HasSpec {
+    /// Returns the schema of `spec`.
+    fn spec_schema() -> Value;
+}
+
+impl<Spec: JsonSchema, Stat> HasSpec for Object<Spec, Stat> {
+    fn spec_schema() -> Value {
+        json_schema::<Spec>()
+    }
+}
+
 impl<Spec, Stat> Object<Spec, Stat> {
     /// Sets the metadata that the API server gives a new object.
     #[must_use]
@@ -66,34 +79,25 @@ impl<Spec, Stat> Object<Spec, Stat> {
     }
 }
 
-/// Suffix of the description of a field that Hanse does not implement. Setting such a field gives a warning and a
-/// `SpecSupported=False` condition, or an error if the kind has no conditions.
-pub const IGNORED_FIELD_NOTE: &str = "Not supported in this version.";
-
-/// Adds fields to a schema that are stored but ignored, although users may expect them to have an effect.
-pub(crate) fn add_ignored_fields(schema: &mut Schema, fields: &[(&str, &str, &str)]) {
-    for (name, json_type, description) in fields {
-        add_preserved_fields(
-            schema,
-            &[(name, json_type, &format!("{description} {IGNORED_FIELD_NOTE}"))],
-        );
-    }
-}
-
 /// Adds fields that the Rust type does not have to its schema, each with a name, a JSON type and a description.
 pub(crate) fn add_preserved_fields(schema: &mut Schema, fields: &[(&str, &str, &str)]) {
-    const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
     let properties = schema.ensure_object().entry("properties").or_insert_with(|| json!({}));
     let Some(properties) = properties.as_object_mut() else {
         return;
     };
     for (name, json_type, description) in fields {
-        let property = match *json_type {
-            "object" => json!({ "type": json_type, "description": description, PRESERVE_UNKNOWN: true }),
-            "array" => json!({ "type": json_type, "description": description, "items": { PRESERVE_UNKNOWN: true } }),
-            _ => json!({ "type": json_type, "description": description }),
-        };
-        properties.entry(*name).or_insert(property);
+        properties
+            .entry(*name)
+            .or_insert(preserved_field(json_type, description));
+    }
+}
+
+/// Returns the schema of a field whose content is not checked.
+pub(crate) fn preserved_field(json_type: &str, description: &str) -> Value {
+    match json_type {
+        "object" => json!({ "type": json_type, "description": description, PRESERVE_UNKNOWN: true }),
+        "array" => json!({ "type": json_type, "description": description, "items": { PRESERVE_UNKNOWN: true } }),
+        _ => json!({ "type": json_type, "description": description }),
     }
 }
 

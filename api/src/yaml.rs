@@ -21,7 +21,11 @@ pub struct InvalidYaml(pub String);
 
 /// Parses the documents of `text`, without the empty ones. `max_bytes` limits both the text and, after aliases are
 /// expanded, the total size of its scalars. Scalars follow YAML 1.1, as they do in Kubernetes and Helm.
-pub(crate) fn parse(text: &str, max_bytes: usize) -> Result<Vec<Value>, InvalidYaml> {
+///
+/// # Errors
+///
+/// Returns a description if the text is malformed or exceeds a limit.
+pub fn parse(text: &str, max_bytes: usize) -> Result<Vec<Value>, InvalidYaml> {
     parse_within(text, max_bytes, &mut { MAX_NODES })
 }
 

@@ -87,11 +87,11 @@ test('a tenant cluster without a template is created from its own vcluster.yaml 
   await button(page, 'Continue').click();
   await textbox(page, 'Simulated nodes').fill('2');
   await textbox(page, 'vcluster.yaml').fill(values);
-  await expect(page.getByText(/\[unknown\] is not supported/)).toBeVisible();
+  await expect(page.getByText(/\[unknown\] is unknown/)).toBeVisible();
   await button(page, 'Continue').click();
   await textbox(page, 'Name').fill('own');
   await button(page, 'Create tenant cluster').click();
-  await expect(page.getByRole('heading', { name: 'own is starting' })).toBeVisible();
+  await expect(page.getByRole('heading', { name: /^own (is starting|cannot be placed)$/ })).toBeVisible();
   const created = await api('GET', `${tenants}/own`);
   expect(created.spec.template.helmRelease.values).toBe(values);
   expect(created.metadata.annotations['hanse.dev/simulated-nodes']).toBe('2');

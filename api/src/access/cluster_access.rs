@@ -3,7 +3,7 @@
 
 use super::RoleName;
 use crate::access::{AccessEntry, MAX_CUSTOM_ROLES, Owner, Principal, canonical_role_name, is_role_name};
-use crate::meta::{Object, add_ignored_fields, add_preserved_fields, is_default};
+use crate::meta::{Object, add_preserved_fields, is_default};
 use crate::status::Cause;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,6 @@ pub struct ClusterAccessSpec {
 /// Access settings that apply in each of the clusters.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-#[schemars(transform = extend_template_schema)]
 pub struct LocalAccess {
     /// Users and teams, and their roles in the cluster.
     pub spec: LocalAccessSpec,
@@ -150,18 +149,6 @@ pub fn validate(access: &ClusterAccess) -> Vec<Cause> {
 }
 
 /// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
-fn extend_template_schema(schema: &mut Schema) {
-    add_ignored_fields(
-        schema,
-        &[(
-            "metadata",
-            "object",
-            "Labels and annotations of the objects created in the clusters.",
-        )],
-    );
-}
-
-/// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
 fn extend_local_schema(schema: &mut Schema) {
     add_preserved_fields(
         schema,
@@ -169,14 +156,6 @@ fn extend_local_schema(schema: &mut Schema) {
             ("displayName", "string", "Human-readable name."),
             ("description", "string", "Human-readable description."),
         ],
-    );
-    add_ignored_fields(
-        schema,
-        &[(
-            "priority",
-            "integer",
-            "Precedence when several ClusterAccess objects apply.",
-        )],
     );
 }
 

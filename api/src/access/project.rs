@@ -3,12 +3,12 @@
 use super::quota::{QuotaStatus, Quotas};
 use crate::access::{AccessEntry, Member, Owner, ProjectAccess};
 use crate::kinds::{LOFT_GROUP, STORAGE_GROUP, VIRTUAL_CLUSTER_TEMPLATES};
-use crate::meta::{Condition, Object, add_ignored_fields, is_default};
+use crate::meta::{Condition, Object, is_default};
 use crate::name;
 use crate::services::argocd::ArgoCdSpec;
 use crate::status::Cause;
 use crate::tenants::InstanceKind;
-use schemars::{JsonSchema, Schema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -97,7 +97,6 @@ pub struct RequireTemplate {
 /// Desired state of a project. vCluster Platform fields that this version does not implement are preserved.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = extend_spec_schema)]
 pub struct ProjectSpec {
     /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -308,32 +307,6 @@ fn validate_allowed_templates(entries: &[AllowedTemplate]) -> Vec<Cause> {
         }
     }
     errors
-}
-
-/// Adds the vCluster Platform fields that are stored as they are to the schema.
-fn extend_spec_schema(schema: &mut Schema) {
-    add_ignored_fields(
-        schema,
-        &[
-            ("allowedRunners", "array", "Runners that the project may use."),
-            (
-                "requirePreset",
-                "object",
-                "Requires tenant clusters to be created from a preset.",
-            ),
-            (
-                "namespaceTemplate",
-                "object",
-                "Labels and annotations of the project's namespace.",
-            ),
-            (
-                "namespacePattern",
-                "object",
-                "Pattern for the names of host namespaces.",
-            ),
-            ("vault", "object", "Integration with Vault."),
-        ],
-    );
 }
 
 #[cfg(test)]

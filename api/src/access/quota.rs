@@ -108,9 +108,15 @@ fn is_compute(name: &str) -> bool {
 
 /// Returns the valid limits whose names `include` accepts.
 fn parse(limits: &BTreeMap<String, String>, include: fn(&str) -> bool) -> Amounts {
-    let included = limits.iter().filter(|(name, _)| include(name));
-    let parsed = included.filter_map(|(name, text)| Some((name.clone(), text.parse::<Quantity>().ok()?)));
-    parsed.take(MAX_LIMITS).collect()
+    let included = limits.iter().filter(|(name, _)| include(names::canonical(name)));
+    let parsed = included.filter_map(|(name, text)| Some((names::canonical(name), text.parse::<Quantity>().ok()?)));
+    let mut amounts = Amounts::new();
+    for (name, limit) in parsed.take(MAX_LIMITS) {
+        // A limit can have two spellings.
+        let lowest = amounts.entry(name.to_owned()).or_insert(limit);
+        *lowest = limit.min(*lowest);
+    }
+    amounts
 }
 
 /// Returns the valid limits of a tenant cluster's own quota.
@@ -138,11 +144,11 @@ fn validate(field: &str, limits: &BTreeMap<String, String>, level: Level) -> Vec
     }
     let error = |(name, text): (&String, &String)| {
         let is_enforced = is_compute(name)
-            || (level != Level::Tenant && names::is_instance_count(name))
-            || (level == Level::Project && names::is_node_limit(name));
+            || (level != Level::Tenant && names::is_instance_count(names::canonical(name)))
+            || (level == Level::Project && names::is_node_limit(names::canonical(name)));
         let message = if is_enforced {
             format!("Invalid value: {text:?}: {}", check_limit(name, text).err()?)
-        } else if names::is_node_limit(name) {
+        } else if names::is_node_limit(names::canonical(name)) {
             format!("Invalid value: {name:?}: machines are limited per project; set it in spec.quotas.project")
         } else {
             let instances = match level {
@@ -249,6 +255,25 @@ impl Account {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn count_prefix_names_the_same_limit() {
+        let limits = [
+            ("count/virtualclusterinstances", "2"),
+            ("virtualclusterinstances", "3"),
+            ("count/nodeclaims", "1"),
+        ];
+        let quotas = Quotas {
+            project: limits.map(|(name, limit)| (name.to_owned(), limit.to_owned())).into(),
+            ..Quotas::default()
+        };
+        assert_eq!(quotas.validate(), []);
+        assert_eq!(
+            quotas.instance_limits().project,
+            [("virtualclusterinstances".into(), Quantity::whole(2))].into()
+        );
+        assert_eq!(quotas.node_limits(), [("nodeclaims".into(), Quantity::ONE)].into());
+    }
     use serde_json::json;
 
     fn errors(name: &str, text: &str) -> Vec<Cause> {

@@ -1,11 +1,11 @@
 //! Users, teams and role templates.
 
 use crate::access::{AccessEntry, Owner, PolicyRule};
-use crate::meta::{Object, add_ignored_fields, is_default};
+use crate::meta::{Object, is_default};
 use crate::name;
 use crate::status::Cause;
 use crate::tenants::definition::Metadata;
-use schemars::{JsonSchema, Schema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::borrow::Borrow;
@@ -32,7 +32,6 @@ pub struct RoleName {
 /// Profile, groups and roles of a user.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = add_image_pull_secrets)]
 pub struct UserSpec {
     /// Login name.
     pub username: String,
@@ -115,7 +114,6 @@ impl UserSpec {
 /// Members and roles of a team.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = add_image_pull_secrets)]
 pub struct TeamSpec {
     /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -157,7 +155,6 @@ impl TeamSpec {
 /// Definition of a role.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = extend_template_schema)]
 pub struct ClusterRoleTemplateSpec {
     /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -287,26 +284,6 @@ fn validate_groups(field: &str, groups: &[String]) -> Vec<Cause> {
         (group.is_empty() || is_reserved_group(group)).then(|| Cause::invalid(format!("{field}[{i}]"), text))
     };
     groups.iter().enumerate().filter_map(error).collect()
-}
-
-/// Adds the vCluster Platform fields that are stored as they are to the schema.
-fn add_image_pull_secrets(schema: &mut Schema) {
-    add_ignored_fields(
-        schema,
-        &[(
-            "imagePullSecrets",
-            "array",
-            "Secrets with credentials for container registries.",
-        )],
-    );
-}
-
-/// Adds the vCluster Platform fields that are stored as they are to the schema.
-fn extend_template_schema(schema: &mut Schema) {
-    add_ignored_fields(
-        schema,
-        &[("clusters", "array", "Connected clusters in which the role is created.")],
-    );
 }
 
 #[cfg(test)]

@@ -104,6 +104,17 @@ pub struct ReleaseConfig {
     /// Helm values as YAML. If the app has parameters, this is a Go template that can read them.
     #[serde(skip_serializing_if = "is_default")]
     pub values: String,
+    /// A script, which is stored but never run. [`crate::compatibility::fields`] has its schema.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub bash: Option<Value>,
+}
+
+impl ReleaseConfig {
+    /// Returns true if it has a chart or manifests.
+    pub fn is_installable(&self) -> bool {
+        self.chart != AppChart::default() || !self.manifests.is_empty()
+    }
 }
 
 /// The source of a chart.

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
 /// Maximum number of entries in each of the two lists.
-const MAX_ENTRIES: usize = 16;
+pub(crate) const MAX_ENTRIES: usize = 16;
 
 /// The `charts` and `apps` of a definition, by namespace and name of their release.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -109,6 +109,7 @@ fn from_chart(entry: ChartEntry, check: &mut Checker<'_>, nodes: &mut usize) -> 
                 chart: entry.chart,
                 manifests: String::new(),
                 values: entry.values,
+                bash: None,
             },
             wait: entry.wait,
             timeout: entry.timeout,

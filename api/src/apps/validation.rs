@@ -124,11 +124,17 @@ fn check_definition(path: &str, definition: &AppDefinition, causes: &mut Vec<Cau
 /// Returns the errors of an app.
 pub fn validate_app(spec: &AppSpec) -> Vec<Cause> {
     let mut causes = Vec::new();
-    if spec.versions.is_empty() || spec.definition.config != ReleaseConfig::default() {
+    // A script or a deprecated field is stored and reported, so that a catalog can be imported as a whole.
+    let is_deprecated = spec.other.contains_key("helm") || spec.other.contains_key("manifests");
+    let is_unsupported = |config: &ReleaseConfig| !config.is_installable() && (config.bash.is_some() || is_deprecated);
+    let config = &spec.definition.config;
+    if (spec.versions.is_empty() || *config != ReleaseConfig::default()) && !is_unsupported(config) {
         check_definition("spec", &spec.definition, &mut causes);
     }
     for (index, version) in spec.versions.iter().enumerate() {
-        check_definition(&format!("spec.versions[{index}]"), &version.definition, &mut causes);
+        if !is_unsupported(&version.definition.config) {
+            check_definition(&format!("spec.versions[{index}]"), &version.definition, &mut causes);
+        }
     }
     if spec
         .recommended_app

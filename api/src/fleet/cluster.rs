@@ -2,13 +2,13 @@
 
 use crate::access::{AccessEntry, Owner};
 use crate::kinds::ANNOTATION_REGION;
-use crate::meta::{Condition, Object, add_ignored_fields, is_default};
+use crate::meta::{Condition, Object, is_default};
 use crate::name;
 use crate::status::Cause;
 use crate::tenants::version_catalog::Download;
 use crate::time::Timestamp;
 use hanse_meta::Conditions;
-use schemars::{JsonSchema, Schema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -24,7 +24,6 @@ pub type Cluster = Object<ClusterSpec, ClusterStatus>;
 /// Desired state of a connected cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = extend_spec_schema)]
 pub struct ClusterSpec {
     /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -131,25 +130,6 @@ pub fn validate(cluster: &Cluster) -> Vec<Cause> {
         errors.push(Cause::invalid(&field, format!("Invalid value: {region:?}: {reason}")));
     }
     errors
-}
-
-/// Adds the vCluster Platform fields that are stored as they are to the schema.
-fn extend_spec_schema(schema: &mut Schema) {
-    add_ignored_fields(
-        schema,
-        &[
-            (
-                "local",
-                "boolean",
-                "True if the management control plane runs in this cluster.",
-            ),
-            ("managementNamespace", "string", "Namespace of the agent."),
-            ("config", "object", "Credentials for a cluster without an agent."),
-            ("metrics", "object", "Metrics settings."),
-            ("opencost", "object", "Cost settings."),
-            ("argoCD", "object", "Integration with Argo CD."),
-        ],
-    );
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! `management.loft.sh/v1` NodeClaim: a request for one machine, and the record that it exists.
 
+use super::resource_list::quantities;
 use crate::meta::{Condition, Object, is_default};
 use crate::nodes::scheduling::{Requirement, Taint};
 use crate::nodes::{Labels, ResourceList};
@@ -46,7 +47,8 @@ pub struct NodeClaimSpec {
     #[serde(skip_serializing_if = "is_default")]
     pub requirements: Vec<Requirement>,
     /// Resources that the machine must have at least.
-    #[serde(skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "quantities")]
+    #[schemars(extend("additionalProperties" = { "type": "string", "format": "quantity" }))]
     pub desired_capacity: ResourceList,
     /// Name of the tenant cluster that the machine joins. Empty for a standalone machine.
     #[serde(skip_serializing_if = "is_default")]

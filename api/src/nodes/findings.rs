@@ -1,7 +1,7 @@
 //! Validation of the labels, taints, requirements and resources that several kinds and `vcluster.yaml` share.
 
 use super::labels::DISRUPTED_TAINT;
-use super::properties::is_reserved;
+use super::properties::{can_be_permitted, is_reserved};
 use super::scheduling::{Operator, Requirement, Taint};
 use super::{Labels, ResourceList};
 use crate::name::{check_label, check_subdomain, label_value_errors, qualified_name_errors};
@@ -10,8 +10,10 @@ use crate::status::Cause;
 
 /// Maximum number of entries in a map or list of a node's description.
 pub(crate) const MAX_ENTRIES: usize = 64;
-/// Maximum length in bytes of a property, an annotation or a human-readable text.
+/// Maximum length in bytes of a member's property, an annotation or a human-readable text.
 const MAX_TEXT_BYTES: usize = 1024;
+/// Maximum length in bytes of a property of a provider, which may be a script.
+const MAX_SETTING_BYTES: usize = 64 << 10;
 /// Maximum number of characters of a key or value that an error repeats.
 const MAX_QUOTED_CHARS: usize = 80;
 
@@ -99,7 +101,17 @@ impl Findings {
         }
     }
 
-    /// Checks annotations, or the properties of a provider.
+    /// Checks the properties of a provider or of its node type.
+    pub(crate) fn provider_properties(&mut self, field: &str, map: &Labels) {
+        self.map(field, map, |findings, field, _, value| {
+            if value.len() > MAX_SETTING_BYTES {
+                let message = format!("Too long: must have at most {MAX_SETTING_BYTES} bytes");
+                findings.0.push(Cause::too_long(field, message));
+            }
+        });
+    }
+
+    /// Checks annotations.
     pub(crate) fn texts(&mut self, field: &str, map: &Labels) {
         self.map(field, map, |findings, field, _, value| findings.text(field, value));
     }
@@ -114,7 +126,9 @@ impl Findings {
     /// Checks the properties of a pool or claim.
     pub(crate) fn member_properties(&mut self, field: &str, map: &Labels) {
         self.map(field, map, |findings, field, key, value| {
-            findings.unreserved(field, key);
+            if !can_be_permitted(key) {
+                findings.unreserved(field, key);
+            }
             findings.text(field, value);
             if value.contains(char::is_control) {
                 findings.invalid(field, value, "must not contain control characters");

@@ -1,5 +1,6 @@
 //! `management.loft.sh/v1` NodeProvider: a source of machines, and the node types that it offers.
 
+use super::resource_list::quantities;
 use crate::meta::{Condition, Object, is_default};
 use crate::nodes::{Labels, ResourceList};
 use schemars::JsonSchema;
@@ -31,6 +32,14 @@ pub struct NodeProviderSpec {
     /// Metal3 hosts in a connected cluster.
     #[serde(skip_serializing_if = "is_default")]
     pub metal3: Option<Metal3Provider>,
+    /// A kind of provider that is not implemented. [`crate::compatibility::fields`] has its schema.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub bcm: Option<Value>,
+    /// Another such kind.
+    #[serde(rename = "clusterAPI", skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub cluster_api: Option<Value>,
 }
 
 impl NodeProviderSpec {
@@ -58,7 +67,8 @@ pub struct ProviderNodeType {
     #[serde(skip_serializing_if = "is_default")]
     pub properties: Labels,
     /// Capacity of one machine.
-    #[serde(skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "quantities")]
+    #[schemars(extend("additionalProperties" = { "type": "string", "format": "quantity" }))]
     pub resources: ResourceList,
     /// Resources that pods cannot use.
     #[serde(skip_serializing_if = "is_default")]
@@ -91,7 +101,8 @@ pub struct ProviderNodeType {
 #[serde(rename_all = "camelCase", default)]
 pub struct Overhead {
     /// Resources that are reserved for the kubelet and the container runtime.
-    #[serde(skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "quantities")]
+    #[schemars(extend("additionalProperties" = { "type": "string", "format": "quantity" }))]
     pub kube_reserved: ResourceList,
 }
 
@@ -138,6 +149,17 @@ pub struct EnvironmentTemplate {
     /// The module that creates shared infrastructure, such as a network.
     #[serde(skip_serializing_if = "is_default")]
     pub infrastructure: Option<TerraformTemplate>,
+    /// The same module, as earlier versions of vCluster Platform had it.
+    #[serde(flatten)]
+    pub deprecated: TerraformTemplate,
+}
+
+impl EnvironmentTemplate {
+    /// Returns the module that creates the shared infrastructure.
+    pub fn module(&self) -> Option<&TerraformTemplate> {
+        let deprecated = Some(&self.deprecated).filter(|module| !is_default(*module));
+        self.infrastructure.as_ref().or(deprecated)
+    }
 }
 
 /// An OpenTofu module. Either `inline` or `git` is set.
@@ -245,4 +267,14 @@ pub struct NodeProviderStatus {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+}
+
+/// Returns the state of a provider that users see. A `Degraded` one accepts claims, but its latest check has failed.
+pub fn shown_phase(provider: &NodeProvider) -> &str {
+    match provider.status.phase.as_str() {
+        _ if provider.metadata.deletion_timestamp.is_some() => "Terminating",
+        "" => "Pending",
+        "Available" if provider.status.conditions.iter().any(Condition::is_false) => "Degraded",
+        phase => phase,
+    }
 }

@@ -1,10 +1,9 @@
 //! The fields of a project that register its tenant clusters with Argo CD (docs/guides/gitops.md).
 
 use crate::access::{Grantor, Target};
-use crate::meta::add_ignored_fields;
 use crate::name;
 use crate::status::Cause;
-use schemars::{JsonSchema, Schema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Label of a tenant cluster: `true` registers it.
@@ -15,7 +14,6 @@ pub const CONDITION_SYNCED: &str = "ArgoCDSynced";
 /// Registers the tenant clusters that have the label `loft.sh/import-argocd: "true"` with Argo CD.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = extend_schema)]
 pub struct ArgoCdSpec {
     /// If false, all keys are revoked and the cluster Secrets are removed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -81,18 +79,4 @@ impl ArgoCdSpec {
         }
         errors
     }
-}
-
-fn extend_schema(schema: &mut Schema) {
-    add_ignored_fields(
-        schema,
-        &[
-            (
-                "sso",
-                "object",
-                "Configures Argo CD to log users in through the platform.",
-            ),
-            ("project", "object", "Creates an AppProject."),
-        ],
-    );
 }

@@ -8,12 +8,14 @@
 //! - `network`, `addons`: the address ranges and the domain, and what is installed for real nodes.
 //! - [`objects`]: the manifests that are applied inside the tenant cluster, and the call that delivers them.
 //! - [`helm`], `helm_policy`: the chart and the values under the `helm` runtime, and who may set them.
-//! - `unsupported`, [`admission`]: what has no effect, and the errors and warnings of the API.
+//! - [`deploy`]: the manifests and charts of `experimental.deploy`, which join the definition's own.
+//! - `unsupported`, `settings`, [`admission`]: what has no effect, and the errors and warnings of the API.
 
 mod addons;
 pub mod admission;
 mod arguments;
 mod control_plane;
+pub mod deploy;
 pub mod helm;
 mod helm_policy;
 mod lifecycle;
@@ -22,6 +24,7 @@ pub mod objects;
 mod policies;
 mod private_nodes;
 mod reader;
+mod settings;
 mod shared;
 mod snapshots;
 mod unsupported;
@@ -37,8 +40,8 @@ use self::reader::Reader;
 use super::sleep::AutoSleep;
 use super::virtual_cluster_instance::definition;
 use super::{Definition, VirtualClusterInstance};
-use crate::apps::app_instance::DestinationKind;
 use crate::apps::embedded;
+use crate::compatibility::{Finding, Impact};
 use crate::fleet::intent::ControlPlaneConfig;
 use crate::status::Cause;
 use crate::yaml;
@@ -77,14 +80,16 @@ pub struct TenantConfig {
     pub delete_after: Option<Duration>,
     /// Chart and values, for the `helm` runtime.
     pub helm: helm::HelmSettings,
-    /// The entries of `charts` and `apps`.
+    /// The content of `experimental.deploy.vcluster`. Its manifests are left out if they are invalid.
+    pub deploy: Arc<deploy::Deploy>,
+    /// The entries of `charts` and `apps`, and the charts of `deploy`.
     pub apps: Arc<embedded::Entries>,
     /// True if one of those entries is invalid. `apps` is then empty.
     pub has_invalid_apps: bool,
     /// Invalid settings. The fields are relative to the definition, such as `helmRelease.values[sleep.auto.schedule]`.
     pub errors: Vec<Cause>,
-    /// Paths of the settings that the `process` runtime cannot honour, in the same form.
-    pub unsupported: Vec<String>,
+    /// The settings that the `process` runtime cannot honour, in the same form. The most serious ones come first.
+    pub unsupported: Vec<Finding>,
 }
 
 impl TenantConfig {
@@ -110,26 +115,27 @@ impl TenantConfig {
             nodes.setup = private_nodes::setup::read(&mut values, &nodes.addons.registry);
         }
         (config.resource_quota, config.limit_range) = policies::quota_and_limit_range(&mut values);
-        let mut bundle = config.bundle(definition);
+        let mut deploy = deploy::read(&mut values);
         if let Err(reason) = objects::parse_manifests(&definition.objects) {
             errors.push(Cause::invalid("objects", format!("Invalid value: {reason}")));
-            bundle.manifests.clear();
+            deploy.manifests.clear();
         }
-        match embedded::parse(definition, DestinationKind::Tenant) {
+        errors.extend(deploy.check_manifests(definition));
+        match deploy.apps(definition) {
             Ok(entries) => config.apps = Arc::new(entries),
             Err(causes) => {
                 errors.extend(causes);
                 config.has_invalid_apps = true;
             }
         }
-        config.objects_digest = bundle.digest();
+        config.deploy = Arc::new(deploy);
         config.helm = helm::HelmSettings::read(definition, &values, &config);
-        config.unsupported = unsupported::in_definition(definition);
-        config.unsupported.extend(unsupported::in_values(&mut values));
-        config.unsupported.truncate(MAX_FINDINGS);
+        let in_definition = unsupported::in_definition(definition, &config.sleep);
+        config.unsupported = unsupported::most_serious([in_definition, unsupported::in_values(&mut values)].concat());
         errors.append(&mut values.errors);
         errors.truncate(MAX_FINDINGS);
         config.errors = errors;
+        config.objects_digest = config.bundle(definition).digest();
         config
     }
 
@@ -138,7 +144,7 @@ impl TenantConfig {
         let is_valid = self.errors.iter().all(|error| error.field != "objects");
         let manifests = is_valid.then_some(definition.objects.as_str());
         ObjectBundle {
-            manifests: manifests.unwrap_or_default().to_owned(),
+            manifests: self.deploy.after(manifests.unwrap_or_default()),
             limit_range: self.limit_range.clone(),
         }
     }
@@ -160,25 +166,27 @@ impl TenantConfig {
         configured.or_else(|| super::kubernetes_version::annotated(meta))
     }
 
-    /// Returns the paths in `vci`, whose definition this is, of all fields that have no effect.
-    pub fn unsupported_fields(&self, vci: &VirtualClusterInstance) -> Vec<String> {
-        let mut paths = unsupported::in_spec(vci);
+    /// Returns all fields of `vci`, whose definition this is, that have no effect under its runtime.
+    pub fn unsupported_fields(&self, vci: &VirtualClusterInstance) -> Vec<Finding> {
+        let mut findings = unsupported::in_spec(vci);
         if vci.status.helm.is_some() {
-            return [paths, helm::unsupported_fields(vci, self)].concat();
+            return [findings, helm::unsupported_fields(vci, self)].concat();
         }
-        if vci
-            .metadata
-            .annotations
-            .contains_key(crate::kinds::ANNOTATION_CHART_VERSION)
-        {
-            paths.push(helm::annotation_field());
+        let annotations = &vci.metadata.annotations;
+        if annotations.contains_key(crate::kinds::ANNOTATION_CHART_VERSION) {
+            findings.push(Finding::new(
+                helm::annotation_field(),
+                Impact::Harmless,
+                unsupported::NO_CHART,
+            ));
         }
         let prefix = admission::definition_path(vci);
         for [path, ..] in network::changes(&vci.status, &self.control_plane) {
-            paths.push(format!("{prefix}.{}", reader::field(path)));
+            let reason = "it cannot change once it is in use";
+            findings.push(Finding::new(reader::field(path), Impact::Lost, reason).below(prefix));
         }
-        paths.extend(self.unsupported.iter().map(|path| format!("{prefix}.{path}")));
-        paths
+        findings.extend(self.unsupported.iter().map(|finding| finding.below(prefix)));
+        findings
     }
 
     /// Returns the configuration of a tenant cluster. It is parsed unless a [`SharedConfig`] has it.

@@ -62,6 +62,11 @@ impl Definition {
         self == Self::empty()
     }
 
+    /// Returns false if it certainly lists no chart and no app. It parses no YAML.
+    pub fn may_have_apps(&self) -> bool {
+        !self.charts.is_empty() || !self.apps.is_empty() || self.helm_release.values.contains("experimental")
+    }
+
     /// Returns it as a document, for code that treats all fields alike.
     pub fn to_value(&self) -> Value {
         json!(self)

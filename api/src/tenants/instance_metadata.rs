@@ -6,6 +6,8 @@
 use super::definition::{Definition, Metadata};
 use crate::access::grantors::{ANNOTATION_GRANTORS, ANNOTATION_TAKE_OVER};
 use crate::meta::ObjectMeta;
+use crate::name::{label_value_errors, qualified_name_errors};
+use crate::status::Cause;
 
 /// Annotation that the `vcluster` CLI always sends with the client's time zone. The definition's value replaces it.
 const CLIENT_TIMEZONE: &str = "sleepmode.loft.sh/timezone";
@@ -35,6 +37,20 @@ pub fn of(definition: &Definition) -> Metadata {
         map.retain(|key, _| ![ANNOTATION_GRANTORS, ANNOTATION_TAKE_OVER].contains(&key.as_str()));
     }
     all
+}
+
+/// Validates the syntax of the labels and annotations that a definition sets.
+pub fn validate(definition: &Definition) -> Vec<Cause> {
+    let (defined, mut errors) = (of(definition), Vec::new());
+    for (key, value) in &defined.labels {
+        let reasons = qualified_name_errors(key).into_iter().chain(label_value_errors(value));
+        errors.extend(reasons.map(|reason| Cause::invalid(format!("metadata.labels[{key}]"), reason)));
+    }
+    for key in defined.annotations.keys() {
+        let reasons = qualified_name_errors(&key.to_lowercase()).into_iter();
+        errors.extend(reasons.map(|reason| Cause::invalid(format!("metadata.annotations[{key}]"), reason)));
+    }
+    errors
 }
 
 /// Updates the labels and annotations of a tenant cluster whose definition changes from `old` to `new`. A key keeps

@@ -1,6 +1,6 @@
 //! Versions, parameters and values of apps. They follow the same rules as those of templates.
 
-use crate::error::TemplateError;
+use crate::error::{RENDER_ERROR, TemplateError};
 use crate::rendering::{BuiltIns, render_values};
 use hanse_api::Cause;
 use hanse_api::apps::app::{AppDefinition, AppSpec, AppVersion};
@@ -57,12 +57,19 @@ pub fn validate(app: &AppSpec, path: &str) -> Vec<Cause> {
 ///
 /// # Errors
 ///
-/// Returns an error if a parameter is invalid, or if the values cannot be rendered.
+/// Returns an error if there is nothing to install, a parameter is invalid, or the values cannot be rendered.
 pub fn values(
     definition: &AppDefinition,
     parameters: &Map<String, Value>,
     built_ins: BuiltIns<'_>,
 ) -> Result<Vec<String>, TemplateError> {
+    if !definition.config.is_installable() {
+        let message = "the app has neither a chart nor manifests, and bash scripts are not run; choose another app";
+        return Err(TemplateError::new(
+            RENDER_ERROR,
+            vec![Cause::invalid("spec.templateRef", message)],
+        ));
+    }
     let (source, given) = (templated_values(definition), json!(parameters).to_string());
     let rendered = render_values(source.unwrap_or_default(), &definition.parameters, &given, built_ins);
     let (rendered, arguments) = rendered.map_err(about_app)?;
@@ -108,7 +115,8 @@ mod tests {
 
     #[test]
     fn parameters_become_typed_values_and_unset_ones_keep_the_defaults_of_the_chart() {
-        let definition = json!({ "config": { "values": "host: {{ .Values.name }}" }, "parameters": [
+        let config = json!({ "chart": { "name": "web" }, "values": "host: {{ .Values.name }}" });
+        let definition = json!({ "config": config, "parameters": [
             { "variable": "name", "defaultValue": "web" }, { "variable": "web.replicas", "type": "number" },
             { "variable": "tls", "type": "boolean" },
         ]});

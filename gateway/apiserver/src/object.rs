@@ -5,6 +5,7 @@
 
 use hanse_api::kinds::{FINALIZER_PREFIX, KindName};
 use hanse_api::ownership::{self, FINALIZER_FOREGROUND, FINALIZER_ORPHAN};
+pub use hanse_api::schema::drop_nulls;
 use hanse_api::status::Cause;
 use hanse_api::{Timestamp, name};
 use serde_json::{Map, Value, json};
@@ -313,18 +314,6 @@ pub(crate) fn validate_finalizer_update(old: &Value, new: &Value) -> Vec<Cause> 
         )];
     }
     Vec::new()
-}
-
-/// Removes null members recursively. Kubernetes treats them as absent, and Go clients send many.
-pub fn drop_nulls(value: &mut Value) {
-    match value {
-        Value::Object(map) => {
-            map.retain(|_, v| !v.is_null());
-            map.values_mut().for_each(drop_nulls);
-        }
-        Value::Array(list) => list.iter_mut().for_each(drop_nulls),
-        _ => {}
-    }
 }
 
 #[cfg(test)]

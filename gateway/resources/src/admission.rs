@@ -9,6 +9,7 @@ use hanse_api::kinds::KindName;
 use hanse_api::meta::ObjectMeta;
 use hanse_api::name::check_subdomain;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
+use hanse_api::tenants::config::deploy;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan, Statuses};
 use hanse_apiserver::kind::{KindInfo, WriteInfo};
@@ -158,7 +159,10 @@ impl<'a> Written<'a> {
     /// Returns true if the write sets or changes a field that grants permissions.
     pub(crate) fn changes_grants(self) -> bool {
         let [old, new] = self.specs();
+        // `vcluster.yaml` can install role bindings, too.
+        let [before, after] = [old, new].map(|spec| spec["template"]["helmRelease"]["values"].as_str());
         hanse_api::access::changes_grants(old, new)
+            || deploy::differs(before.unwrap_or_default(), after.unwrap_or_default())
     }
 }
 

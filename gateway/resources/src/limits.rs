@@ -12,6 +12,7 @@ use hanse_api::name::{check_subdomain, project_of_namespace};
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::virtual_cluster_instance::{simulated_gpus, simulated_nodes};
 use hanse_apiserver::errors;
 use hanse_apiserver::object::{self, finalizers, meta_str};
 use hanse_state::objects::{Api, ObjectError, Objects};
@@ -117,6 +118,18 @@ pub(crate) async fn admit_change(authz: AuthzContext<'_>, kind: &KindName, writt
         require_permission(authz, &format!("remove the finalizer {finalizer}")).await?;
     }
     errors::require_valid(kind, object::name(new), errors)
+}
+
+/// Rejects an invalid size of a new tenant cluster with the project's ceiling, if that applies to the caller.
+pub(crate) async fn admit_sizes(authz: AuthzContext<'_>, new: &VirtualClusterInstance) -> ApiResult<()> {
+    if simulated_nodes(&new.metadata).is_ok() && simulated_gpus(&new.metadata).is_ok() {
+        return Ok(());
+    }
+    let project = load_project_of(&authz.backend.objects, new.namespace()).await?;
+    match tenant::check_sizes(&project, &new.metadata.annotations) {
+        Ok(()) => Ok(()),
+        Err(tenant::RestrictedAction(action)) => require_permission(authz, &action).await,
+    }
 }
 
 /// Admits a change of the annotations that a template sets on its tenant clusters. A rollout applies them without

@@ -165,7 +165,10 @@ async fn claims_stay_within_what_the_project_and_the_provider_allow() {
         (json!({ "typeRef": "other.h100" }), "spec.providerRef"),
         (json!({ "typeRef": "simulated.t4" }), "spec.typeRef"),
         (json!({ "profileRef": "missing" }), "spec.profileRef"),
-        (json!({ "properties": { "subnet": "public" } }), "spec.properties"),
+        (
+            json!({ "properties": { "subnet": "public" } }),
+            "spec.properties[subnet]",
+        ),
         (
             json!({ "properties": { "vcluster.com/os-image": "mine" } }),
             "spec.properties[vcluster.com/os-image]",

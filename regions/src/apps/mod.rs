@@ -218,7 +218,7 @@ fn keys_of(cache: &ManagementCache, destination: DestinationKey) -> Vec<Key> {
     let defined = Destination::find(cache, &destination)
         .and_then(|found| found.instance)
         .map(definition);
-    if !keys.is_empty() || defined.is_some_and(|defined| !defined.charts.is_empty() || !defined.apps.is_empty()) {
+    if !keys.is_empty() || defined.is_some_and(hanse_api::tenants::Definition::may_have_apps) {
         keys.push(Key::Definition(destination));
     }
     keys

@@ -71,7 +71,7 @@ pub(super) fn deploy(
     match progress.status.result.clone() {
         Some(result) if result.is_success() => return progress.report(AppPhase::Ready, "", &result.message, None),
         Some(result) if retry_time.is_none_or(|time| now < time) => {
-            let outlook = retry_time.map_or("run `hanse app upgrade` to try again", |_| "it will be retried");
+            let outlook = retry_time.map_or("run `hanse app update` to try again", |_| "it will be retried");
             let message = format!("{} ({outlook})", result.message);
             return progress.report(AppPhase::Failed, &result.reason, &message, retry_time);
         }

@@ -170,7 +170,7 @@ fn retries_are_bounded_until_the_inputs_change() {
         assert_eq!(world.phase(), Some(AppPhase::Failed));
         world.advance(Duration::from_secs(7200));
     }
-    assert!(world.first().unwrap().status.message.contains("hanse app upgrade"));
+    assert!(world.first().unwrap().status.message.contains("hanse app update"));
     world.versions(&["1.0.1"]);
     assert_eq!(world.phase(), Some(AppPhase::Deploying));
 }
@@ -247,4 +247,14 @@ fn instances_follow_the_definition_and_are_uninstalled_only_on_request() {
     });
     world.report(AppResult::default());
     assert_eq!(world.phase(), None);
+}
+
+#[test]
+fn chart_in_vcluster_yaml_becomes_an_instance() {
+    let mut world = World::new();
+    let values = "experimental: {deploy: {vcluster: {helm: [{chart: {name: db, repo: 'oci://r'}}]}}}";
+    world.tenant("p-a", "shop", |tenant| {
+        tenant["spec"]["template"] = json!({ "helmRelease": { "values": values } });
+    });
+    assert!(world.first().is_some_and(|instance| instance.status.from_template));
 }

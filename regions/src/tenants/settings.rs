@@ -1,5 +1,6 @@
 //! The conditions that report how a tenant cluster's definition is honoured. None affects readiness.
 
+use hanse_api::compatibility::{self, SPEC_SUPPORTED};
 use hanse_api::event::Notice;
 use hanse_api::fleet::intent::{ApplyResult, TenantReport};
 use hanse_api::nodes::addons::{ADDONS_READY, AddonHealth, AddonState};
@@ -10,14 +11,10 @@ use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
 use hanse_api::{Condition, Conditions};
 use hanse_nodes::withheld;
 
-/// Set to `False` if a field has no effect. Absent otherwise.
-const SPEC_SUPPORTED: &str = "SpecSupported";
 /// The objects of the definition exist inside the tenant cluster. Absent if there are none.
 const OBJECTS_SYNCED: &str = "ObjectsSynced";
 /// Set to `False` while objects that have left the definition are kept. Absent otherwise.
 pub(crate) const OBJECTS_PRUNED: &str = "ObjectsPruned";
-/// Maximum length of the list of fields in a message, in bytes.
-const MAX_LIST_BYTES: usize = 800;
 
 /// Records the network settings once the host has the tenant cluster, removes the conditions that no longer apply, and
 /// returns the others.
@@ -73,21 +70,7 @@ fn spec_supported(config: &TenantConfig, tenant: &VirtualClusterInstance) -> Opt
         );
         return Some(Condition::no(SPEC_SUPPORTED, "AddressesWithheld", message));
     }
-    let paths = config.unsupported_fields(tenant);
-    let mut length = 0;
-    let fitting = paths.iter().take_while(|path| {
-        length += path.len() + ", ".len();
-        length <= MAX_LIST_BYTES
-    });
-    let listed: Vec<&str> = fitting.map(String::as_str).collect();
-    let more = if listed.len() < paths.len() { " and more" } else { "" };
-    let message = format!(
-        "these fields have no effect, because the {} runtime does not support them: {}{more}; remove them if you \
-         do not need them elsewhere",
-        tenant.status.runtime.unwrap_or_default(),
-        listed.join(", ")
-    );
-    (!paths.is_empty()).then(|| Condition::no(SPEC_SUPPORTED, "UnsupportedFields", message))
+    compatibility::condition(config.unsupported_fields(tenant))
 }
 
 fn addons_ready(health: &AddonHealth) -> Condition {
@@ -136,7 +119,7 @@ pub(crate) fn objects_pruned(result: Option<&ApplyResult>) -> Option<Condition> 
 /// Returns an event for each of these conditions that has become `False`.
 pub(crate) fn events(before: &VciStatus, now: &VciStatus) -> Vec<Notice> {
     let mut events = Vec::new();
-    // The `vcluster` CLI always sets unsupported fields, so those are no cause for a warning.
+    // The author of an unsupported field was warned when it was saved.
     for kind in [
         SPEC_SUPPORTED,
         VERSION_SUPPORTED,
@@ -155,6 +138,7 @@ pub(crate) fn events(before: &VciStatus, now: &VciStatus) -> Vec<Notice> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hanse_api::compatibility::{Finding, Impact};
 
     #[test]
     fn only_the_result_for_the_current_objects_counts() {
@@ -188,14 +172,14 @@ mod tests {
     #[test]
     fn unsupported_fields_are_listed_within_a_bound_and_cause_one_event() {
         let config = TenantConfig {
-            unsupported: vec!["x".repeat(100); 32],
+            unsupported: vec![Finding::new("x".repeat(100), Impact::Lost, "why"); 32],
             ..TenantConfig::default()
         };
         let mut tenant = VirtualClusterInstance::default();
         let before = tenant.status.clone();
         let condition = observe(&config, &mut tenant, None).remove(0);
         assert!(
-            condition.message.len() < 1024 && condition.message.contains("x and more; remove"),
+            condition.message.len() < 1024 && condition.message.ends_with(" more)"),
             "{condition:?}"
         );
         tenant

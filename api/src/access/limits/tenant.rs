@@ -144,6 +144,21 @@ pub fn default_simulated_nodes(project: &LimitValues) -> u32 {
 #[derive(Debug, PartialEq, Eq)]
 pub struct RestrictedAction(pub String);
 
+/// Checks the sizes that a new tenant cluster asks for, for a caller who may not change limits. Validation would name
+/// the maximum of the installation, which such a caller cannot use.
+///
+/// # Errors
+///
+/// Returns the action that needs the permission.
+pub fn check_sizes(project: &LimitValues, new: &StringMap) -> Result<(), RestrictedAction> {
+    let is_number = |setting: &&Setting| {
+        new.get(setting.annotation)
+            .is_some_and(|text| text.parse::<u64>().is_ok())
+    };
+    let mut sizes = SETTINGS.iter().filter(|setting| !setting.is_limit).filter(is_number);
+    sizes.try_for_each(|setting| setting.check(project, None, new))
+}
+
 /// Checks the annotations of a new or updated tenant cluster, for a caller who may not change limits.
 ///
 /// # Errors

@@ -128,6 +128,14 @@ pub(super) fn is_instance_count(name: &str) -> bool {
     is_count(name, INSTANCES, ".template=") || is_count(name, "spaceinstances", ".template=")
 }
 
+/// Returns `name` without the prefix `count/`, which vCluster Platform also accepts for its own kinds.
+pub(super) fn canonical(name: &str) -> &str {
+    let short = name.strip_prefix("count/");
+    short
+        .filter(|short| is_instance_count(short) || is_count(short, CLAIM_QUOTA, ".provider="))
+        .unwrap_or(name)
+}
+
 /// Returns true if `name` limits node claims or their GPUs.
 pub(super) fn is_node_limit(name: &str) -> bool {
     let model = name.strip_prefix(GPU_QUOTA_PREFIX);

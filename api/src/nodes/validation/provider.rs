@@ -81,6 +81,9 @@ fn kinds(spec: &NodeProviderSpec) -> Vec<&'static str> {
         spec.terraform.as_ref().map(|_| "terraform"),
         spec.kube_virt.as_ref().map(|_| "kubeVirt"),
         spec.metal3.as_ref().map(|_| "metal3"),
+        // These are stored and reported, and offer no node types.
+        spec.bcm.as_ref().map(|_| "bcm"),
+        spec.cluster_api.as_ref().map(|_| "clusterAPI"),
     ];
     all.into_iter().flatten().collect()
 }
@@ -91,7 +94,7 @@ fn cluster_ref(spec: &NodeProviderSpec) -> Option<&ProviderClusterRef> {
 }
 
 fn check_properties(findings: &mut Findings, field: &str, properties: &Labels) {
-    findings.texts(field, properties);
+    findings.provider_properties(field, properties);
     for (key, value) in properties {
         match key.as_str() {
             labels::NODE_TYPE | labels::NODE_POOL | labels::NODE_PROFILE => {
@@ -192,13 +195,17 @@ fn check_terraform(findings: &mut Findings, provider: &TerraformProvider) {
     if let Some(module) = &provider.node_template {
         check_module(findings, "spec.terraform.nodeTemplate", module);
     }
-    let environment = provider.node_environment_template.as_ref();
-    if let Some(module) = environment.and_then(|template| template.infrastructure.as_ref()) {
-        check_module(
-            findings,
-            "spec.terraform.nodeEnvironmentTemplate.infrastructure",
-            module,
-        );
+    if let Some(template) = &provider.node_environment_template {
+        let field = "spec.terraform.nodeEnvironmentTemplate";
+        match (
+            &template.infrastructure,
+            template.deprecated != TerraformTemplate::default(),
+        ) {
+            (Some(_), true) => findings.forbidden(field, "set inline, git and timeout only below infrastructure"),
+            (Some(module), false) => check_module(findings, &format!("{field}.infrastructure"), module),
+            (None, true) => check_module(findings, field, &template.deprecated),
+            (None, false) => {}
+        }
     }
     for (i, declared) in provider.node_types.iter().enumerate() {
         let field = format!("spec.terraform.nodeTypes[{i}].nodeTemplate");

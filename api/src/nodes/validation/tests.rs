@@ -91,8 +91,8 @@ fn claim_errors_name_the_field() {
         ),
         (
             "properties",
-            json!({ "vcluster.com/user-data": "x" }),
-            "spec.properties[vcluster.com/user-data]",
+            json!({ "vcluster.com/node-type": "x" }),
+            "spec.properties[vcluster.com/node-type]",
         ),
         ("properties", json!({ "a": "b\nc" }), "spec.properties[a]"),
         (

@@ -136,7 +136,8 @@ mod tests {
     #[test]
     fn settings_of_an_addon_that_was_not_enabled_are_reported() {
         let config = parse("metricsServer: {image: a}, metallb: {enabled: false, speakerImage: a}");
-        assert_eq!(config.unsupported, ["helmRelease.values[deploy.metricsServer.image]"]);
+        let fields = crate::tenants::config::tests::fields(&config.unsupported);
+        assert_eq!(fields, ["helmRelease.values[deploy.metricsServer.image]"]);
     }
 
     #[test]

@@ -2,6 +2,8 @@
 
 use super::helm::{self, CHART_VERSION};
 use super::{TenantConfig, network, reader, unsupported};
+use crate::compatibility::{self, Finding, Impact};
+use crate::nodes::{NodeProvider, properties};
 use crate::status::Cause;
 use crate::tenants::VirtualClusterInstance;
 use crate::tenants::virtual_cluster_instance::{definition, template_name};
@@ -9,8 +11,6 @@ use crate::tenants::virtual_cluster_instance::{definition, template_name};
 const INLINE: &str = "spec.template";
 /// Fields that the `vcluster` CLI sets in every definition. Its user cannot remove them, so a warning would not help.
 const ALWAYS_SENT: [&str; 3] = ["forwardToken", CHART_VERSION, "pro.enabled"];
-/// Maximum number of fields that get a warning of their own.
-const MAX_WARNINGS: usize = 10;
 
 /// Returns the path of a tenant cluster's definition.
 pub fn definition_path(vci: &VirtualClusterInstance) -> &'static str {
@@ -63,32 +63,60 @@ pub fn check_network(vci: &VirtualClusterInstance, config: &TenantConfig) -> Vec
         .collect()
 }
 
+/// Returns the fields of a tenant cluster that have no effect. If its runtime is not known yet, the result says which of
+/// them depend on that.
+pub fn findings(vci: &VirtualClusterInstance) -> Vec<Finding> {
+    let config = TenantConfig::of(vci);
+    let mut findings = config.unsupported_fields(vci);
+    if vci.status.runtime.is_some() || helm::resolve(vci, &config, "").is_err() {
+        return findings;
+    }
+    let always = [unsupported::in_spec(vci), helm::unsupported_fields(vci, &config)].concat();
+    for finding in findings
+        .iter_mut()
+        .filter(|own| always.iter().all(|other| other.field != own.field))
+    {
+        let verb = match finding.impact {
+            Impact::Harmless => "is needed",
+            Impact::Lost => "has an effect",
+            Impact::Unknown | Impact::Rejected => continue,
+        };
+        finding.message = format!("{verb} only on a connected cluster with the helm runtime");
+    }
+    findings
+}
+
+/// Returns the properties of the pools of `vci` that are not passed on, given the `providers` that exist.
+pub fn property_findings(vci: &VirtualClusterInstance, providers: &[NodeProvider]) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for pool in TenantConfig::of(vci).private_nodes.unwrap_or_default().pools {
+        let provider = providers.iter().find(|provider| provider.name() == pool.provider);
+        for key in pool.properties.keys() {
+            let field = reader::field(&format!("privateNodes.autoNodes[].properties[{key}]"));
+            let finding = Finding::new(field, Impact::Lost, &properties::not_permitted(&pool.provider));
+            let finding = finding.below(definition_path(vci));
+            let is_permitted = provider.map_or(!properties::is_reserved(key), |own| properties::is_permitted(own, key));
+            if !is_permitted && !findings.contains(&finding) && findings.len() < super::MAX_FINDINGS {
+                findings.push(finding);
+            }
+        }
+    }
+    findings
+}
+
 /// Returns a warning for each field without effect that `new` has and `old` does not have, and for a change of the
 /// chart's version.
 pub fn warnings(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstance) -> Vec<String> {
     if old.is_some_and(|old| old.spec == new.spec) || crate::tenants::external::is_external(new) {
         return Vec::new();
     }
-    let fields = |vci: &VirtualClusterInstance| TenantConfig::of(vci).unsupported_fields(vci);
     let prefix = definition_path(new);
-    let mut known = old.map(fields).unwrap_or_default();
-    // The API server warns about this itself, because the schema marks it.
-    known.push("spec.standalone".to_owned());
+    let before = old.map(findings).unwrap_or_default();
+    let mut known = Vec::from_iter(before.into_iter().map(|finding| finding.field));
     known.extend(ALWAYS_SENT.map(|path| format!("{prefix}.{path}")));
-    let mut paths = fields(new);
-    paths.retain(|path| !known.contains(path));
-    // Before placement, the runtime is not known.
-    let config = TenantConfig::of(new);
-    let may_use_helm = new.status.runtime.is_none() && helm::resolve(new, &config, "").is_ok();
-    let never_supported = [unsupported::in_spec(new), helm::unsupported_fields(new, &config)].concat();
-    let warning = |path: &String| match may_use_helm && !never_supported.contains(path) {
-        true => format!("{path} has an effect only on a connected cluster with the helm runtime"),
-        false => format!("{path} is not supported and has no effect"),
-    };
-    let mut warnings: Vec<String> = paths.iter().take(MAX_WARNINGS).map(warning).collect();
-    if paths.len() > MAX_WARNINGS {
-        warnings.push("more fields have no effect; see the condition SpecSupported".to_owned());
-    }
+    let mut added = findings(new);
+    added.retain(|finding| !known.contains(&finding.field));
+    let mut warnings = compatibility::warnings(added);
     let version = chart_version(new);
     if !version.is_empty()
         && new.status.helm.is_none()

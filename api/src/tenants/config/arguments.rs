@@ -10,7 +10,7 @@
 //! - `--feature-gates=ContainerRestartRules=true` fails on Kubernetes 1.33, which does not have that gate.
 
 use super::reader::{Reader, printable};
-use crate::duration::parse_duration;
+use crate::duration::parse_go_duration;
 use std::collections::BTreeSet;
 
 /// Maximum total length in bytes of the extra arguments of one process. They are part of every intent of its host.
@@ -201,7 +201,9 @@ impl Rule {
     fn accepts(self, value: &str) -> bool {
         match self {
             Self::Integer(min, max) => integer(value).is_some_and(|number| (min..=max).contains(&number)),
-            Self::Duration(min, max) => (parse_duration(min)..=parse_duration(max)).contains(&parse_duration(value)),
+            Self::Duration(min, max) => {
+                (parse_go_duration(min)..=parse_go_duration(max)).contains(&parse_go_duration(value))
+            }
             Self::OneOf(words) => words.contains(&value),
             Self::List(words) => value.split(',').all(|word| words.contains(&word)),
             Self::Switches(names) => value.split(',').all(

@@ -2,6 +2,7 @@
 
 use super::arguments::{self, API_SERVER, CONTROLLER_MANAGER, SCHEDULER};
 use super::reader::{Reader, field};
+use crate::compatibility::{Finding, Impact};
 use crate::fleet::intent::ControlPlaneConfig;
 use crate::tenants::kubernetes_version;
 
@@ -15,7 +16,8 @@ pub(super) const PUBLIC_ISSUER: &str = "controlPlane.publicIssuer.enabled";
 pub(super) fn version(values: &mut Reader) -> Option<String> {
     let (version, tag) = (read_version(values, VERSION), read_version(values, IMAGE_TAG));
     if version.is_some() && tag.is_some() && version != tag {
-        values.ignore(IMAGE_TAG);
+        let finding = Finding::new(field(IMAGE_TAG), Impact::Harmless, "version takes precedence");
+        values.unsupported.push(finding);
     }
     version.or(tag)
 }

@@ -10,6 +10,7 @@ use super::admission::definition_path;
 use super::helm_policy::privileged;
 use super::reader::{Reader, field, printable};
 use super::{MAX_FINDINGS, TenantConfig, arguments, control_plane, network, unsupported};
+use crate::compatibility::{Finding, Impact};
 use crate::fleet::intent::{ChartRef, HelmConfig};
 use crate::kinds::ANNOTATION_CHART_VERSION;
 use crate::name::check_label;
@@ -48,23 +49,20 @@ pub struct HelmSettings {
     /// Values that only the chart interprets. Empty if they are too large.
     values: Map<String, Value>,
     is_too_large: bool,
-    unsupported: Vec<String>,
+    unsupported: Vec<Finding>,
 }
 
 impl HelmSettings {
     /// Reads what remains in `values` after the sections of `config` have taken their settings.
     pub(super) fn read(definition: &Definition, values: &Reader, config: &TenantConfig) -> Self {
         let mut rest = Reader::new(values.remaining.clone());
-        let mut withheld = Map::new();
         for path in unsupported::WITHOUT_REQUEST {
             rest.take(path);
         }
-        withheld.extend(
-            WITHHELD
-                .iter()
-                .filter_map(|path| Some(((*path).to_owned(), rest.take(path)?))),
-        );
-        let mut withheld = Reader::new(withheld.into());
+        let mut withheld = Reader::new(Value::Null);
+        for path in WITHHELD {
+            unsupported::report(&mut withheld, path, &rest.take(path).unwrap_or_default());
+        }
         let settings = &config.control_plane;
         let has_scheduler = rest.peek("controlPlane.distro.k8s.scheduler.enabled").as_bool() == Some(true);
         for (is_ignored, path) in [
@@ -79,19 +77,23 @@ impl HelmSettings {
             ),
         ] {
             if is_ignored {
-                withheld.ignore(path);
+                let finding = Finding::new(field(path), Impact::Lost, "the helm runtime does not support it");
+                withheld.unsupported.push(finding);
             }
         }
-        unsupported::report_remaining(&mut withheld);
-        let mut unsupported = unsupported::in_definition(definition);
-        unsupported.retain(|path| ![CHART_NAME, CHART_REPO, CHART_VERSION].contains(&path.as_str()));
-        unsupported.extend(
-            withheld
-                .unsupported
-                .into_iter()
-                .chain(values.unsupported.iter().cloned()),
-        );
-        unsupported.truncate(MAX_FINDINGS);
+        let mut own = unsupported::in_definition(definition, &config.sleep);
+        own.retain(|finding| ![CHART_NAME, CHART_REPO, CHART_VERSION].contains(&finding.field.as_str()));
+        for finding in own
+            .iter_mut()
+            .filter(|finding| finding.field.starts_with("helmRelease.chart."))
+        {
+            *finding = Finding::new(
+                &finding.field,
+                Impact::Lost,
+                "the chart is fetched with the agent's settings",
+            );
+        }
+        let unsupported = unsupported::most_serious([own, withheld.unsupported, values.unsupported.clone()].concat());
         remove_empty_sections(&mut rest.remaining);
         let is_too_large = rest.remaining.to_string().len() > MAX_CHART_VALUES_BYTES;
         Self {
@@ -320,15 +322,17 @@ fn set_default(values: &mut Map<String, Value>, path: &str, value: Value) {
     }
 }
 
-/// Returns the paths in `vci` of the fields of its definition that have no effect under the `helm` runtime.
-pub(super) fn unsupported_fields(vci: &VirtualClusterInstance, config: &TenantConfig) -> Vec<String> {
-    let mut paths = config.helm.unsupported.clone();
-    let section = config.helm.values.get("controlPlane");
-    if vci.status.has_state_in_cluster() {
-        paths.extend((!config.resource_quota.is_empty()).then(|| field("policies.resourceQuota")));
-    } else if section.is_some_and(|section| !section["backingStore"].is_null()) {
-        paths.push(field("controlPlane.backingStore"));
+/// Returns the fields of the definition of `vci` that have no effect under the `helm` runtime.
+pub(super) fn unsupported_fields(vci: &VirtualClusterInstance, config: &TenantConfig) -> Vec<Finding> {
+    let mut findings = config.helm.unsupported.clone();
+    let (section, mut values) = (config.helm.values.get("controlPlane"), Reader::new(Value::Null));
+    if !vci.status.has_state_in_cluster() {
+        let store = section.map_or(&Value::Null, |section| &section["backingStore"]);
+        unsupported::report(&mut values, "controlPlane.backingStore", store);
+    } else if !config.resource_quota.is_empty() {
+        let reason = "it is not enforced while the state is stored in the host cluster";
+        findings.push(Finding::new(field("policies.resourceQuota"), Impact::Lost, reason));
     }
-    let prefix = definition_path(vci);
-    paths.iter().map(|path| format!("{prefix}.{path}")).collect()
+    let all = findings.iter().chain(&values.unsupported);
+    all.map(|finding| finding.below(definition_path(vci))).collect()
 }

@@ -5,6 +5,8 @@
 //! allowed setting takes free text, a list, a mapping or null, which would remove a default. Every other setting is
 //! *privileged*, including those that later versions of the chart add.
 
+use super::reader::printable;
+use super::settings;
 use crate::name::check_subdomain;
 use crate::quantity::Quantity;
 use serde_json::{Map, Value};
@@ -60,6 +62,10 @@ pub(super) struct Privileged<'a> {
 impl Privileged<'_> {
     /// Returns the reason and the remedy. It does not repeat the value, which may be a secret.
     pub(super) fn reason(&self) -> String {
+        let mut keys = self.keys.iter().enumerate();
+        if let Some(remedy) = keys.find_map(|(i, key)| settings::correct(&self.keys[..i].join("."), &printable(key))) {
+            return format!("Hanse does not know this setting, so only a template may have it; {remedy}");
+        }
         match rule(&self.keys) {
             Some(rule) => format!("must be {}, unless a template sets it", rule.describe()),
             None => "only a template may set it, because it can affect the host cluster; remove it, or ask an \

@@ -125,6 +125,9 @@ fn pool(item: &mut Reader, shared: &Pool, is_static: bool, names: &mut BTreeSet<
         disruption: disruption(item, is_static),
         ..shared.clone()
     };
+    let properties = item.string_map("properties");
+    validate(item, |findings| findings.member_properties("properties", &properties));
+    pool.properties.extend(properties);
     if is_static {
         let reason = "must be a whole number of nodes";
         pool.quantity =
@@ -271,6 +274,7 @@ fn budget(item: &mut Reader) -> Option<Budget> {
 mod tests {
     use super::*;
     use crate::tenants::config::TenantConfig;
+    use crate::tenants::config::tests::fields;
     use serde_json::json;
 
     fn parse(values: &str) -> TenantConfig {
@@ -357,7 +361,7 @@ deploy:
             ("taints", json!(["a"]), "taints"),
             (
                 "disruption",
-                json!({ "consolidateAfter": "1d" }),
+                json!({ "consolidateAfter": "soon" }),
                 "disruption.consolidateAfter",
             ),
             (
@@ -379,8 +383,8 @@ deploy:
     }
 
     #[test]
-    fn pools_cannot_steer_their_provider() {
-        let properties = json!({ "terraform.vcluster.com/credentials": "other" });
+    fn pools_cannot_describe_their_machines() {
+        let properties = json!({ "hanse.dev/gpu-model": "other" });
         let config = with_entry(&json!({ "provider": "aws", "properties": properties, "dynamic": [{ "name": "a" }] }));
         assert_eq!(config.errors[0].reason, "FieldValueForbidden");
         assert_eq!(config.private_nodes.unwrap().pools, []);
@@ -390,13 +394,13 @@ deploy:
     fn settings_without_effect_are_reported() {
         let config = with_entry(&json!({ "provider": "aws", "dynamic": [{ "name": "a", "weight": 5 }] }));
         assert_eq!(
-            config.unsupported,
+            fields(&config.unsupported),
             [format!("helmRelease.values[{AUTO_NODES}[0].dynamic[0].weight]")]
         );
         let without_switch = parse("privateNodes: {autoNodes: [{provider: aws}]}");
         assert_eq!(without_switch.private_nodes, None);
         assert_eq!(
-            without_switch.unsupported,
+            fields(&without_switch.unsupported),
             [format!("helmRelease.values[{AUTO_NODES}]")]
         );
     }

@@ -1,5 +1,7 @@
 //! Typed access to the settings of `vcluster.yaml`. Reading a setting removes it from the document.
 
+use super::settings;
+use crate::compatibility::Finding;
 use crate::duration::parse_duration;
 use crate::status::Cause;
 use serde_json::Value;
@@ -31,7 +33,7 @@ pub(super) struct Reader {
     pub(super) remaining: Value,
     pub(super) errors: Vec<Cause>,
     /// Fields that were read, but have no effect.
-    pub(super) unsupported: Vec<String>,
+    pub(super) unsupported: Vec<Finding>,
 }
 
 impl Reader {
@@ -82,7 +84,14 @@ impl Reader {
 
     /// Records that a setting has no effect.
     pub(super) fn ignore(&mut self, path: &str) {
-        self.unsupported.push(self.field(path));
+        let (impact, reason) = settings::explain(&self.general_path(path));
+        self.unsupported.push(Finding::new(self.field(path), impact, reason));
+    }
+
+    /// Returns a path within this reader as a path in the whole document, without the indexes of lists.
+    pub(super) fn general_path(&self, path: &str) -> String {
+        let parents = self.prefix.split('.').filter_map(|key| key.split('[').next());
+        Vec::from_iter(parents.chain([path]).filter(|key| !key.is_empty())).join(".")
     }
 
     /// Reads a scalar as text.
@@ -105,13 +114,10 @@ impl Reader {
         text.parse().ok().or_else(|| self.reject(path, "must be true or false"))
     }
 
-    /// Reads a Go duration. Zero counts as absent.
+    /// Reads a duration. Zero counts as absent.
     pub(super) fn duration(&mut self, path: &str) -> Option<Duration> {
         let text = self.string(path)?;
-        let reason = format!(
-            "{:?}: must be a duration in h, m or s, such as 90m or 168h",
-            printable(&text)
-        );
+        let reason = format!("{:?}: must be a duration such as 90m, 12h or 7d", printable(&text));
         let duration = parse_duration(&text).or_else(|| self.reject(path, &reason));
         duration.filter(|duration| !duration.is_zero())
     }

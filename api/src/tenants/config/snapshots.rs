@@ -3,6 +3,7 @@
 
 use super::reader::Reader;
 use super::unsupported::report_remaining;
+use crate::compatibility::Impact;
 use crate::name::check_subdomain;
 use crate::services::retention::{Retention, Schedule, ScheduleError};
 use crate::services::snapshot::ProjectBucket;
@@ -30,10 +31,11 @@ pub(super) fn read(values: &mut Reader) -> SnapshotSettings {
     if section.errors.is_empty() {
         report_remaining(&mut section);
         let message = "Invalid value: this field is not supported, or does not belong to storage.type; remove it";
-        let fields = section.unsupported.iter();
-        section
-            .errors
-            .extend(fields.map(|field| Cause::invalid(field, message.to_owned())));
+        let errors = section.unsupported.iter().map(|finding| match finding.impact {
+            Impact::Unknown => Cause::invalid(&finding.field, format!("Invalid value: it {}", finding.message)),
+            _ => Cause::invalid(&finding.field, message),
+        });
+        section.errors.extend(errors);
     }
     if section.errors.is_empty() {
         return settings;

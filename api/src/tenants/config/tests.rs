@@ -18,6 +18,10 @@ fn error_fields(errors: &[Cause]) -> Vec<&str> {
     errors.iter().map(|error| error.field.as_str()).collect()
 }
 
+pub(super) fn fields(findings: &[Finding]) -> Vec<String> {
+    findings.iter().map(|finding| finding.field.clone()).collect()
+}
+
 fn tenant(definition: Value) -> VirtualClusterInstance {
     let object = json!({ "metadata": { "name": "t", "namespace": "p-a" }, "spec": { "template": definition } });
     serde_json::from_value(object).unwrap()
@@ -85,7 +89,7 @@ fn invalid_setting_is_named_and_has_its_default() {
         ("policies.limitRange.default.cpu", json!("lots")),
         ("policies.resourceQuota.quota", json!([1])),
         ("policies.resourceQuota.quota.count/pods", json!(-1)),
-        ("sleep.auto.afterInactivity", json!("7d")),
+        ("sleep.auto.afterInactivity", json!("7w")),
         ("sleep.auto.afterInactivity", json!(3600)),
         ("sleep.auto.schedule", json!("every night")),
         ("external.platform.autoSleep.schedule", json!("every night")),
@@ -128,6 +132,7 @@ fn only_arguments_on_the_allow_list_are_accepted() {
         ("apiServer", "--event_ttl=30m"),
         ("apiServer", "--event-ttl=1s"),
         ("apiServer", "--event-ttl=soon"),
+        ("apiServer", "--event-ttl=0.1d"),
         ("apiServer", "--event-ttl=30m --anonymous-auth=true"),
         ("apiServer", "--max-requests-inflight=0100"),
         ("apiServer", "--feature-gates=AllAlpha=true"),
@@ -167,7 +172,7 @@ fn legacy_forms_apply_unless_the_current_form_is_present() {
     let both = parse(&format!("deletion: {{auto: {{afterInactivity: 3h}}}}\n{legacy}"));
     assert_eq!(both.delete_after, Some(Duration::from_secs(10_800)));
     assert_eq!(
-        both.unsupported,
+        fields(&both.unsupported),
         ["helmRelease.values[external.platform.autoDelete.afterInactivity]"]
     );
 }
@@ -225,20 +230,81 @@ fn every_field_that_asks_for_something_unsupported_is_named() {
     }));
     vci.spec.standalone = true;
     vci.spec.cluster_ref.namespace = "mine".into();
+    let findings = TenantConfig::of(&vci).unsupported_fields(&vci);
+    let (lost, harmless): (Vec<_>, Vec<_>) = findings.into_iter().partition(|f| f.impact == Impact::Lost);
     assert_eq!(
-        TenantConfig::of(&vci).unsupported_fields(&vci),
+        fields(&lost),
         [
             "spec.standalone",
-            "spec.clusterRef.namespace",
-            "spec.template.helmRelease.chart.version",
             "spec.template.spaceTemplate.objects",
             "spec.template.helmRelease.values[policies.limitRange.enabled]",
             "spec.template.helmRelease.values[controlPlane.distro.k8s.scheduler.enabled]",
             "spec.template.helmRelease.values[controlPlane.distro.k8s.env]",
             "spec.template.helmRelease.values[sleep.auto.exclude.selector.labels.a]",
-            "spec.template.helmRelease.values[sync.toHost.ingresses.enabled]",
+            "spec.template.helmRelease.values[sync.toHost.ingresses]",
         ]
     );
+    assert_eq!(
+        fields(&harmless),
+        ["spec.clusterRef.namespace", "spec.template.helmRelease.chart.version"]
+    );
+}
+
+#[test]
+fn setting_without_effect_is_harmless_lost_or_unknown() {
+    use Impact::{Harmless, Lost, Unknown};
+    for (path, named, impact, text) in [
+        ("slep.auto.afterInactivity", "slep", Unknown, "did you mean sleep?"),
+        (
+            "sleep.auto.afterInactivty",
+            "sleep.auto.afterInactivty",
+            Unknown,
+            "did you mean afterInactivity?",
+        ),
+        (
+            "sync.toHost.ingress.enabled",
+            "sync.toHost.ingress",
+            Unknown,
+            "did you mean ingresses?",
+        ),
+        (
+            "controlPlane.backingStore.etcd.embedded.enabled",
+            "controlPlane.backingStore",
+            Harmless,
+            "store",
+        ),
+        (
+            "controlPlane.coredns.embedded",
+            "controlPlane.coredns.embedded",
+            Harmless,
+            "itself",
+        ),
+        (
+            "controlPlane.coredns.overwriteConfig",
+            "controlPlane.coredns.overwriteConfig",
+            Lost,
+            "CoreDNS",
+        ),
+        (
+            "sync.toHost.secrets.all",
+            "sync.toHost.secrets",
+            Harmless,
+            "nothing is synced",
+        ),
+        (
+            "policies.centralAdmission.mutatingWebhooks",
+            "policies.centralAdmission",
+            Lost,
+            "not enforced",
+        ),
+    ] {
+        let config = parse(&setting(path, json!(true)));
+        let [finding] = &config.unsupported[..] else {
+            panic!("{path}")
+        };
+        assert_eq!((&finding.field, finding.impact), (&reader::field(named), impact));
+        assert!(finding.message.contains(text), "{finding}");
+    }
 }
 
 #[test]
@@ -339,7 +405,7 @@ fn service_range_cannot_change_once_it_is_in_use() {
         new.status = old.status.clone();
         let config = TenantConfig::of(&new);
         assert_eq!(config.control_plane_of(&new).service_cidr, "10.128.0.0/20");
-        assert_eq!(config.unsupported_fields(&new), [errors[0].field.as_str()]);
+        assert_eq!(fields(&config.unsupported_fields(&new)), [errors[0].field.as_str()]);
     }
 }
 

@@ -2,10 +2,37 @@
 
 use super::MAX_FINDINGS;
 use super::reader::{Reader, printable};
+use super::settings;
+use crate::compatibility::{Finding, Impact};
 use crate::name::project_of_namespace;
+use crate::tenants::sleep::AutoSleep;
 use crate::tenants::{Definition, VirtualClusterInstance};
 use serde_json::Value;
 
+/// Maximum number of settings that are examined, of which the most serious ones are kept.
+const MAX_EXAMINED: usize = 4 * MAX_FINDINGS;
+/// Reason why the fields of the chart are not needed.
+pub(super) const NO_CHART: &str = "the process runtime installs no chart";
+/// Prefixes of the other fields of a definition, each with what it means that they have no effect.
+const DEFINITION_RULES: [(&str, Impact, &str); 5] = [
+    (
+        "accessPoint.",
+        Impact::Lost,
+        "clients connect through Hanse's gateway; use `hanse connect`",
+    ),
+    (
+        "forwardToken",
+        Impact::Harmless,
+        "the gateway passes on the identity of each user",
+    ),
+    ("helmRelease.chart.", Impact::Harmless, NO_CHART),
+    ("pro.", Impact::Harmless, "Hanse has no licences"),
+    (
+        "spaceTemplate.",
+        Impact::Lost,
+        "nothing is added to a namespace of the host",
+    ),
+];
 /// Fields of a definition that are implemented.
 const IMPLEMENTED: [&str; 7] = [
     "access",
@@ -42,42 +69,74 @@ pub(super) const WITHOUT_REQUEST: [&str; 5] = [
 /// Setting that separates the pods of tenants. Those of the `process` runtime share no network, so it is always met.
 pub(super) const NETWORK_POLICY: &str = "policies.networkPolicy.enabled";
 
+/// Returns the [`MAX_FINDINGS`] most serious findings.
+pub(super) fn most_serious(mut findings: Vec<Finding>) -> Vec<Finding> {
+    Finding::sort(&mut findings);
+    findings.truncate(MAX_FINDINGS);
+    findings
+}
+
 /// Returns the unsupported fields of `spec`, outside the definition.
-pub(super) fn in_spec(vci: &VirtualClusterInstance) -> Vec<String> {
-    // These flags ask for another runtime.
-    let flags = [
-        ("spec.external", vci.spec.external),
-        ("spec.networkPeer", vci.spec.network_peer),
-        ("spec.standalone", vci.spec.standalone),
-    ];
-    let set = flags.into_iter().filter(|(_, is_set)| *is_set);
-    let mut paths: Vec<String> = set.map(|(path, _)| path.to_owned()).collect();
+pub(super) fn in_spec(vci: &VirtualClusterInstance) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if vci.spec.standalone {
+        let reason = "control planes run on connected clusters";
+        findings.push(Finding::new("spec.standalone", Impact::Lost, reason));
+    }
+    if vci.spec.network_peer {
+        let reason = "Hanse always connects through the host's agent";
+        findings.push(Finding::new("spec.networkPeer", Impact::Harmless, reason));
+    }
     // Placement fills in this name for the clients that display it. Only the `helm` runtime creates the namespace.
     let project = vci.metadata.namespace.as_deref().and_then(project_of_namespace);
     let generated = format!("loft-{}-v-{}", project.unwrap_or_default(), vci.metadata.name);
     let namespace = &vci.spec.cluster_ref.namespace;
     let actual = vci.status.helm.as_ref().map_or(&generated, |helm| &helm.namespace);
     if !namespace.is_empty() && namespace != actual {
-        paths.push("spec.clusterRef.namespace".to_owned());
+        let (impact, reason) = match vci.status.helm {
+            Some(_) => (Impact::Lost, "Hanse chooses the namespace"),
+            None => (Impact::Harmless, "the process runtime uses no namespace"),
+        };
+        findings.push(Finding::new("spec.clusterRef.namespace", impact, reason));
     }
-    paths
+    findings
 }
 
-/// Returns the unsupported fields of a definition, outside `vcluster.yaml`.
-pub(super) fn in_definition(definition: &Definition) -> Vec<String> {
-    let is_honoured = |path: &str, value: &Value| {
-        IMPLEMENTED.contains(&path)
-            || value
-                .as_str()
-                .is_some_and(|text| DEFINITION_FACTS.contains(&(path, text)))
-    };
-    let mut paths = Vec::new();
-    collect_leaves(&definition.to_value(), "", &is_honoured, &mut paths);
-    paths
+/// Returns the unsupported fields of a definition, outside `vcluster.yaml`, whose sleep settings are `sleep`.
+pub(super) fn in_definition(definition: &Definition, sleep: &AutoSleep) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    collect_fields(&definition.to_value(), "", &mut findings);
+    for key in sleep.overridden_annotations(definition) {
+        let field = format!("metadata.annotations[{key}]");
+        findings.push(Finding::new(field, Impact::Harmless, "vcluster.yaml takes precedence"));
+    }
+    findings
+}
+
+/// Adds the fields below `value` that ask for something. The parsers limit the depth of the recursion.
+fn collect_fields(value: &Value, path: &str, findings: &mut Vec<Finding>) {
+    let is_fact = value
+        .as_str()
+        .is_some_and(|text| DEFINITION_FACTS.contains(&(path, text)));
+    if findings.len() >= MAX_EXAMINED || IMPLEMENTED.contains(&path) || is_fact || asks_nothing(value, path) {
+        return;
+    }
+    if let Value::Object(fields) = value {
+        for (key, child) in fields {
+            collect_fields(child, &join(path, key), findings);
+        }
+        return;
+    }
+    findings.push(
+        match DEFINITION_RULES.iter().find(|(prefix, ..)| path.starts_with(prefix)) {
+            Some((_, impact, reason)) => Finding::new(path, *impact, reason),
+            None => Finding::new(path, Impact::Unknown, "check its name and indentation"),
+        },
+    );
 }
 
 /// Returns the unsupported settings, once all sections have read theirs.
-pub(super) fn in_values(values: &mut Reader) -> Vec<String> {
+pub(super) fn in_values(values: &mut Reader) -> Vec<Finding> {
     values.take(NETWORK_POLICY);
     values.take(super::network::CLUSTER_DOMAIN);
     for path in WITHOUT_REQUEST {
@@ -95,33 +154,52 @@ pub(super) fn in_values(values: &mut Reader) -> Vec<String> {
 
 /// Records that the settings that no section has read have no effect.
 pub(super) fn report_remaining(values: &mut Reader) {
-    let mut leaves = Vec::new();
-    collect_leaves(&values.remaining, "", &|_, _| false, &mut leaves);
-    leaves.iter().for_each(|path| values.ignore(path));
+    let remaining = std::mem::take(&mut values.remaining);
+    report(values, "", &remaining);
 }
 
-/// Adds the paths below `value` that ask for something, up to [`MAX_FINDINGS`]. A list counts as one leaf. The parsers
-/// limit the depth of the recursion.
-fn collect_leaves(value: &Value, path: &str, is_honoured: &dyn Fn(&str, &Value) -> bool, paths: &mut Vec<String>) {
-    if paths.len() >= MAX_FINDINGS || is_honoured(path, value) {
+/// Records that `value`, the setting at `path`, has no effect. A list counts as one setting, and so does a section for
+/// which there is one explanation.
+pub(super) fn report(values: &mut Reader, path: &str, value: &Value) {
+    if values.unsupported.len() >= MAX_EXAMINED || asks_nothing(value, path) {
         return;
     }
-    match value {
-        Value::Null | Value::Bool(false) => {}
-        Value::String(text) if text.is_empty() => {}
-        Value::Array(items) if items.is_empty() => {}
-        Value::Object(_) if !path.is_empty() && value["enabled"].as_bool() == Some(false) => {}
-        Value::Object(fields) => {
-            let separator = if path.is_empty() { "" } else { "." };
-            for (key, child) in fields {
-                collect_leaves(
-                    child,
-                    &printable(&format!("{path}{separator}{key}")),
-                    is_honoured,
-                    paths,
-                );
-            }
+    let Value::Object(fields) = value else {
+        return values.ignore(path);
+    };
+    let (section, count) = (values.general_path(path), values.unsupported.len());
+    let mut has_known_keys_only = true;
+    for (key, child) in fields {
+        if values.unsupported.len() >= MAX_EXAMINED {
+            break;
         }
-        _ => paths.push(path.to_owned()),
+        match settings::correct(&section, &printable(key)) {
+            Some(remedy) => {
+                let finding = Finding::new(values.field(&join(path, key)), Impact::Unknown, &remedy);
+                values.unsupported.push(finding);
+                has_known_keys_only = false;
+            }
+            None => report(values, &join(path, key), child),
+        }
+    }
+    if has_known_keys_only && !path.is_empty() && values.unsupported.len() > count && settings::is_uniform(&section) {
+        values.unsupported.truncate(count);
+        values.ignore(path);
+    }
+}
+
+fn join(path: &str, key: &str) -> String {
+    let separator = if path.is_empty() { "" } else { "." };
+    printable(&format!("{path}{separator}{}", printable(key)))
+}
+
+/// Returns true if the value at `path` is empty or turns its feature off.
+fn asks_nothing(value: &Value, path: &str) -> bool {
+    match value {
+        Value::Null | Value::Bool(false) => true,
+        Value::Bool(true) | Value::Number(_) => false,
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(_) => !path.is_empty() && value["enabled"] == false,
     }
 }

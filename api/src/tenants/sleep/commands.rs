@@ -11,9 +11,9 @@ use super::state::{Client, fall_asleep, wake};
 use super::{bounded, from_unix_seconds, schedule};
 use crate::access::limits::StringMap;
 use crate::status::Cause;
-use crate::tenants::VirtualClusterInstance;
 use crate::tenants::sleep_status::{SleepType, WakeCause};
 use crate::tenants::virtual_cluster_instance::definition;
+use crate::tenants::{VirtualClusterInstance, instance_metadata};
 use crate::time::Timestamp;
 use jiff::tz::TimeZone;
 use std::time::Duration;
@@ -49,7 +49,8 @@ pub fn validate_annotations(
         }
         // The `vcluster` CLI always sends its time zone, so that one cannot be rejected.
         let is_setting = [SLEEP_AFTER, SLEEP_SCHEDULE, WAKEUP_SCHEDULE].contains(&key.as_str());
-        let result = match is_setting && defined().overrides(definition(vci), key) {
+        let is_from_definition = || instance_metadata::of(definition(vci)).annotations.get(key) == Some(value);
+        let result = match is_setting && !is_from_definition() && defined().overrides(definition(vci), key) {
             true => Err("the tenant cluster's template or vcluster.yaml decides this; change it there".to_owned()),
             false => validate_value(key, value, &zone),
         };

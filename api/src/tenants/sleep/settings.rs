@@ -4,7 +4,7 @@ use super::annotations::{SLEEP_AFTER, SLEEP_SCHEDULE, TIMEZONE, WAKEUP_SCHEDULE}
 use super::{digest, schedule};
 use crate::access::limits::StringMap;
 use crate::status::Cause;
-use crate::tenants::Definition;
+use crate::tenants::{Definition, instance_metadata};
 use jiff::tz::TimeZone;
 use std::time::Duration;
 
@@ -59,6 +59,14 @@ impl AutoSleep {
             wakeup_schedule: get(WAKEUP_SCHEDULE).or_else(|| self.wakeup_schedule.clone()),
             timezone: get(TIMEZONE).or_else(|| self.timezone.clone()),
         }
+    }
+
+    /// Returns the annotations that `definition` sets, although these settings of its `vcluster.yaml` take precedence.
+    pub fn overridden_annotations(&self, definition: &Definition) -> Vec<&'static str> {
+        let defined = instance_metadata::of(definition).annotations;
+        let mut keys = vec![SLEEP_AFTER, SLEEP_SCHEDULE, WAKEUP_SCHEDULE];
+        keys.retain(|key| defined.contains_key(*key) && self.overrides(definition, key));
+        keys
     }
 
     /// Returns true if the annotation `key` has no effect, because it could weaken what the definition requires.

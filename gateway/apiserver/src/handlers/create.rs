@@ -2,7 +2,7 @@
 
 use super::apply::{self, ApplyRequest};
 use super::delete::ObjectRef;
-use super::{ResourceRequest, conformance, field_validation, ignored_fields, owner_references, unsupported_fields};
+use super::{ResourceRequest, conformance, field_validation, owner_references, unsupported_fields};
 use crate::backend::Backend;
 use crate::body::Response;
 use crate::kind::api_version;
@@ -32,7 +32,7 @@ pub(crate) async fn create(server: &ApiServer, call: &ResourceRequest<'_>, body:
     check_type(call, &object)?;
     conformance::check(call, &object)?;
     let created = insert(server, call, object, None).await?;
-    warnings.extend(ignored_fields::warnings(server, call, &Value::Null, &created).await);
+    warnings.extend(unsupported_fields::warnings(server, call, &Value::Null, &created).await);
     let response = response::json(
         StatusCode::CREATED,
         &renderer.object(created, server.backend.clock.wall()),

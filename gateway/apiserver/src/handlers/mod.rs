@@ -6,7 +6,6 @@ mod conformance;
 mod create;
 pub mod delete;
 mod field_validation;
-mod ignored_fields;
 pub mod list;
 mod owner_references;
 mod unsupported_fields;

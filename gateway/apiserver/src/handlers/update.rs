@@ -3,7 +3,7 @@
 use super::apply::{self, ApplyRequest};
 use super::create::{check_kind, check_namespace, check_type, check_values, check_version, create_named};
 use super::list::read;
-use super::{ResourceRequest, conformance, field_validation, ignored_fields, owner_references, unsupported_fields};
+use super::{ResourceRequest, conformance, field_validation, owner_references, unsupported_fields};
 use crate::authorization::target;
 use crate::backend::Backend;
 use crate::body::Response;
@@ -139,7 +139,7 @@ async fn attempt(
         Err(status) if status.reason == Reason::NotFound && change.creates_if_missing(call) => {
             let (object, apply) = missing_object(server, call, change).await?;
             let created = create_named(server, call, object, apply).await?;
-            warnings.extend(ignored_fields::warnings(server, call, &Value::Null, &created).await);
+            warnings.extend(unsupported_fields::warnings(server, call, &Value::Null, &created).await);
             let response = response::json(StatusCode::CREATED, &renderer.object(created, now));
             return Ok(field_validation::add_warnings(response, &warnings));
         }
@@ -173,7 +173,7 @@ async fn attempt(
         Err(error) if change.is_conditional(call) => return Err(write_error(call.kind, call.name(), error).into()),
         result => result?,
     };
-    warnings.extend(ignored_fields::warnings(server, call, &current, &written).await);
+    warnings.extend(unsupported_fields::warnings(server, call, &current, &written).await);
     let mut items = [written];
     server.hooks.decorate(call.kind, call.caller(), &mut items).await;
     let [written] = items;

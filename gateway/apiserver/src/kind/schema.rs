@@ -5,10 +5,12 @@
 //! version.
 
 use super::Kind;
-use hanse_api::meta::{IGNORED_FIELD_NOTE, Object};
+use hanse_api::compatibility::fields;
+use hanse_api::meta::Object;
+pub(crate) use hanse_api::schema::PRESERVE_UNKNOWN;
+use hanse_api::schema::json_schema;
 use parking_lot::RwLock;
 use schemars::JsonSchema;
-use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
@@ -16,7 +18,6 @@ use std::collections::BTreeMap;
 pub(crate) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 /// Maximum number of unknown fields to report.
 const MAX_UNKNOWN: usize = 100;
-pub(crate) const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
 
 /// Compiled schema of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,8 +71,6 @@ pub struct Schema {
     pub json: Value,
     /// Compiled schema.
     pub root: SchemaNode,
-    /// Paths below `spec` of the fields that Hanse does not implement.
-    pub(crate) ignored_fields: Vec<String>,
 }
 
 /// Returns the schema of a kind. It is built on first use and kept for the life of the process, like the kind itself.
@@ -100,90 +99,11 @@ fn build(kind: &dyn Kind) -> Schema {
     if kind.info().has_extra_fields {
         json[PRESERVE_UNKNOWN] = true.into();
     }
-    let (root, ignored_fields) = (compile(&json), ignored_fields(&json["properties"]["spec"]));
-    Schema {
-        json,
-        root,
-        ignored_fields,
+    if let Some(spec) = json.pointer_mut("/properties/spec") {
+        fields::extend_schema(kind.stored_as(), spec);
     }
-}
-
-/// Returns the paths of the ignored fields below an object's schema, with dots between their parts.
-fn ignored_fields(schema: &Value) -> Vec<String> {
-    let mut paths = Vec::new();
-    for (name, field) in schema["properties"].as_object().into_iter().flatten() {
-        let description = field["description"].as_str().unwrap_or_default();
-        if description.ends_with(IGNORED_FIELD_NOTE) {
-            paths.push(name.clone());
-        } else {
-            paths.extend(ignored_fields(field).iter().map(|path| format!("{name}.{path}")));
-        }
-    }
-    paths
-}
-
-fn json_schema<T: JsonSchema>() -> Value {
-    let settings = SchemaSettings::draft2020_12().with(|s| {
-        s.inline_subschemas = true;
-        s.meta_schema = None;
-    });
-    let mut schema = settings.into_generator().into_root_schema_for::<T>().to_value();
-    make_structural(&mut schema);
-    if schema["type"] != "object" {
-        // A kind without this part gets a schema that accepts any object.
-        schema = json!({ "type": "object", PRESERVE_UNKNOWN: true });
-    }
-    schema
-}
-
-/// Converts the output of schemars into a structural schema that OpenAPI 3.0 and Kubernetes accept.
-fn make_structural(schema: &mut Value) {
-    if *schema == Value::Bool(true) {
-        *schema = json!({ PRESERVE_UNKNOWN: true });
-    }
-    let Some(map) = schema.as_object_mut() else { return };
-    for key in ["title", "default", "minimum", "$schema"] {
-        map.remove(key);
-    }
-    if map
-        .get("format")
-        .and_then(Value::as_str)
-        .is_some_and(|f| f.starts_with("uint"))
-    {
-        map.remove("format");
-    }
-    if let Some(Value::Array(types)) = map.get("type")
-        && let Some(first) = types.iter().find(|t| *t != "null").cloned()
-    {
-        map.insert("type".into(), first);
-    }
-    if let Some(Value::Array(choices)) = map.remove("anyOf")
-        && let Some(Value::Object(first)) = choices.into_iter().find(|c| c["type"] != "null")
-    {
-        for (key, value) in first {
-            map.entry(key).or_insert(value);
-        }
-    }
-    if let Some(Value::Array(choices)) = map.remove("oneOf") {
-        // An enum whose variants have doc comments.
-        let values: Vec<Value> = choices.iter().map(|c| c["const"].clone()).collect();
-        map.insert("type".into(), "string".into());
-        map.insert("enum".into(), values.into());
-    }
-    if let Some(Value::Object(properties)) = map.get_mut("properties") {
-        properties.values_mut().for_each(make_structural);
-    }
-    for key in ["items", "additionalProperties"] {
-        if let Some(inner) = map.get_mut(key) {
-            make_structural(inner);
-        }
-    }
-    if map.get("properties").is_some() {
-        map.remove("additionalProperties");
-    }
-    if map.get("type").is_some_and(|t| t == "array") {
-        map.entry("x-kubernetes-list-type").or_insert_with(|| "atomic".into());
-    }
+    let root = compile(&json);
+    Schema { json, root }
 }
 
 /// Compiles a JSON schema into a tree.

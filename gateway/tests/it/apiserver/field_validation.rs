@@ -115,7 +115,7 @@ async fn ignored_fields_produce_a_warning() {
     assert_eq!(created.ok()["spec"]["argoCD"], argo, "the field must be preserved");
     assert_eq!(
         warnings(&created),
-        ["299 - \"spec.argoCD.sso is stored but has no effect in this version\""]
+        ["299 - \"spec.argoCD.sso has no effect: Argo CD is not configured for login; create an OIDCClient for it\""]
     );
     let path = format!("{API}/projects/limited{strict}");
     let renamed = admin.merge(&path, &json!({ "spec": { "displayName": "x" } })).await;
@@ -133,7 +133,7 @@ async fn ignored_fields_produce_a_warning() {
     for (spec, warned) in [
         (
             values("telemetry:\n  machineID: x\nsync: {toHost: {ingresses: {enabled: true}}}\n"),
-            "spec.template.helmRelease.values[sync.toHost.ingresses.enabled] ",
+            "spec.template.helmRelease.values[sync.toHost.ingresses] ",
         ),
         (
             json!({ "template": { "spaceTemplate": { "objects": "a" } } }),

@@ -61,3 +61,26 @@ async fn invalid_definition_is_rejected_with_its_field() {
         );
     }
 }
+
+#[tokio::test]
+async fn changing_what_vcluster_yaml_installs_needs_the_permission_to_grant_access() {
+    let fixture = Fixture::start().await;
+    let project = json!({ "members": [{ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-user" }],
+        "requireTemplate": { "disabled": true } });
+    fixture.put(&hanse_api::kinds::PROJECTS, "", "default", project).await;
+    let mut shared = tenant(&json!({}));
+    shared["spec"]["access"] = json!([{ "users": ["bob"], "verbs": ["get", "patch", "update"] }]);
+    fixture.admin().post(&tenants(), &shared).await.ok();
+    let manifests = "{apiVersion: v1, kind: Secret, metadata: {name: a}}";
+    let chart = json!({ "chart": { "name": "a", "repo": "https://example.com" } });
+    let deploy = |section: Value| json!({ "experimental": { "deploy": { "vcluster": section } } });
+    for (values, code) in [
+        (json!({ "sleep": { "auto": { "afterInactivity": "1d" } } }), 200),
+        (deploy(json!({ "manifests": manifests })), 403),
+        (deploy(json!({ "helm": [chart] })), 403),
+    ] {
+        let patch = tenant(&json!({ "helmRelease": { "values": values.to_string() } }));
+        let response = fixture.bob().merge(&format!("{}/t", tenants()), &patch).await;
+        assert_eq!(response.code, code, "{}", response.text);
+    }
+}

@@ -12,14 +12,14 @@ fn spec_supported(object: &Value) -> Option<&Value> {
 async fn a_kind_with_conditions_names_unsupported_fields_until_they_are_removed() {
     let fixture = Fixture::start().await;
     let admin = fixture.admin();
-    for (plural, field, value) in [
-        ("projects", "vault", json!({ "enabled": true })),
-        ("clusters", "managementNamespace", json!("loft")),
+    for (plural, field, value, status) in [
+        ("projects", "vault", json!({ "enabled": true }), "False"),
+        ("clusters", "managementNamespace", json!("loft"), "True"),
     ] {
         let object = json!({ "metadata": { "name": "x" }, "spec": { field: value } });
         let created = admin.post(&format!("{API}/{plural}"), &object).await;
         let condition = spec_supported(&created.ok()).unwrap().clone();
-        assert_eq!(condition["status"], "False");
+        assert_eq!(condition["status"], status);
         assert!(
             condition["message"]
                 .as_str()
@@ -32,26 +32,82 @@ async fn a_kind_with_conditions_names_unsupported_fields_until_they_are_removed(
     }
 }
 
+/// Returns a provider of Metal3 hosts with one node type.
+fn metal3(selector: Value) -> Value {
+    let resources = json!({ "cpu": 2, "memory": "4Gi" });
+    json!({ "metal3": {
+        "clusterRef": { "cluster": "eu", "namespace": "hosts" }, "deploy": { "dhcp": { "enabled": true } },
+        "nodeTypes": [{ "name": "a", "resources": resources, "bareMetalHosts": { "selector": selector } }],
+    }})
+}
+
 #[tokio::test]
-async fn a_kind_without_conditions_rejects_unsupported_fields() {
+async fn unsupported_field_is_stored_with_a_warning_unless_that_is_unsafe() {
     let fixture = Fixture::start().await;
-    for (plural, spec, field) in [
+    let git = json!({ "git": { "repository": "https://example.com/a.git", "credentials": { "secretName": "a" } } });
+    let terraform = json!({
+        "properties": { "script": "x".repeat(2000) },
+        "terraform": { "nodeEnvironmentTemplate": git },
+    });
+    let by_rack = json!({ "matchExpressions": [{ "key": "rack", "operator": "Exists" }] });
+    let script = json!({ "bash": { "script": "id" } });
+    for (index, (plural, spec, code, text)) in [
         (
             "teams",
             json!({ "imagePullSecrets": [{ "secretName": "x" }] }),
-            "spec.imagePullSecrets",
+            201,
+            "spec.imagePullSecrets has no effect",
         ),
-        ("clusterroletemplates", json!({ "clusters": ["eu"] }), "spec.clusters"),
         (
-            "clusteraccesses",
-            json!({ "clusters": ["eu"], "localClusterAccessTemplate": { "spec": { "priority": 5 } } }),
-            "spec.localClusterAccessTemplate.spec.priority",
+            "clusterroletemplates",
+            json!({ "clusters": ["eu"] }),
+            201,
+            "spec.clusters has no effect",
         ),
-    ] {
-        let object = json!({ "metadata": { "name": "x" }, "spec": spec });
-        let response = fixture.admin().post(&format!("{API}/{plural}"), &object).await;
-        let status = response.json();
-        assert_eq!(status["code"], 422, "{status}");
-        assert_eq!(status["details"]["causes"][0]["field"], field, "{status}");
+        (
+            "apps",
+            json!({ "config": script }),
+            201,
+            "spec.config.bash has no effect",
+        ),
+        (
+            "apps",
+            json!({ "config": script, "clusters": ["eu"] }),
+            422,
+            "spec.clusters",
+        ),
+        (
+            "nodeproviders",
+            terraform,
+            201,
+            "nodeEnvironmentTemplate.git.credentials has no effect",
+        ),
+        (
+            "nodeproviders",
+            json!({ "bcm": { "endpoint": "a" } }),
+            201,
+            "spec.bcm has no effect",
+        ),
+        (
+            "nodeproviders",
+            metal3(json!({})),
+            201,
+            "spec.metal3.deploy has no effect",
+        ),
+        ("nodeproviders", metal3(by_rack), 422, "selector.matchExpressions"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let object = json!({ "metadata": { "name": format!("x{index}") }, "spec": spec });
+        let response = fixture
+            .admin()
+            .post(&format!("{API}/{plural}?fieldValidation=Strict"), &object)
+            .await;
+        let report = response
+            .headers
+            .get("warning")
+            .map_or(&*response.text, |value| value.to_str().unwrap());
+        assert!(response.code == code && report.contains(text), "{plural}: {report}");
     }
 }

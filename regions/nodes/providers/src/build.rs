@@ -31,6 +31,6 @@ pub fn build(
         return Ok(Arc::new(Metal3::new(object, spec, deps)));
     }
     Err(ProviderError::Invalid(
-        "set one of spec.simulated, spec.terraform, spec.kubeVirt and spec.metal3 in the NodeProvider".to_owned(),
+        "this kind of provider is not implemented; use simulated, terraform, kubeVirt or metal3".to_owned(),
     ))
 }

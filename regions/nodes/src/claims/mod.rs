@@ -203,7 +203,7 @@ fn needs_environment(cache: &NodesCache, claim: &NodeClaim) -> bool {
     let provider = cache.providers.get_by_name(&claim.spec.provider_ref);
     let terraform = provider.and_then(|provider| provider.object.spec.terraform.as_ref());
     let template = terraform.and_then(|terraform| terraform.node_environment_template.as_ref());
-    claim.status.environment_uid.is_empty() && template.is_some_and(|template| template.infrastructure.is_some())
+    claim.status.environment_uid.is_empty() && template.is_some_and(|template| template.module().is_some())
 }
 
 /// Chooses the node type of a claim that a user created.

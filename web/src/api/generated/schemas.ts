@@ -91,8 +91,14 @@ export interface components {
                     /** @description Allowed verbs. */
                     verbs?: string[];
                 }[];
+                /** @description A field of vCluster Platform that is rejected: an app cannot be limited to clusters, so every user could install it anywhere; remove the field. */
+                clusters?: unknown[];
                 /** @description The chart or the manifests. */
                 config?: {
+                    /** @description A field of vCluster Platform that is not needed: releases have no annotations. */
+                    annotations?: Record<string, unknown>;
+                    /** @description A field of vCluster Platform that has no effect: scripts are not run; put the script into a Job in config.manifests. */
+                    bash?: Record<string, unknown>;
                     /** @description A chart in a repository or an OCI registry. */
                     chart?: {
                         /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
@@ -134,6 +140,8 @@ export interface components {
                     };
                     /** @description Kubernetes manifests. They are rendered as the template of a Helm chart. */
                     manifests?: string;
+                    /** @description A field of vCluster Platform that is not needed: each instance has its own parameters. */
+                    parameters?: string;
                     /** @description Helm values as YAML. If the app has parameters, this is a Go template that can read them. */
                     values?: string;
                 };
@@ -143,8 +151,12 @@ export interface components {
                 description?: string;
                 /** @description Human-readable name. */
                 displayName?: string;
+                /** @description A field of vCluster Platform that has no effect: it is deprecated; move it to config.chart and config.values. */
+                helm?: Record<string, unknown>;
                 /** @description URL of an icon. */
                 icon?: string;
+                /** @description A field of vCluster Platform that has no effect: it is deprecated; move it to config.manifests. */
+                manifests?: string;
                 /** @description User or team that owns the object. */
                 owner?: {
                     /** @description Name of a team. */
@@ -191,12 +203,18 @@ export interface components {
                 readme?: string;
                 /** @description Destinations that the app is meant for: `cluster`, `space` or `virtualcluster`. It restricts nothing. */
                 recommendedApp?: string[];
+                /** @description A field of vCluster Platform that is not needed: the log of a deployment has only Helm's output. */
+                streamContainer?: Record<string, unknown>;
                 /** @description Time to wait for hooks and objects. The default is `5m`, and the maximum is `15m`. */
                 timeout?: string;
                 /** @description Versions of the app. If there are any, instances use one of them. */
                 versions?: {
                     /** @description The chart or the manifests. */
                     config?: {
+                        /** @description A field of vCluster Platform that is not needed: releases have no annotations. */
+                        annotations?: Record<string, unknown>;
+                        /** @description A field of vCluster Platform that has no effect: scripts are not run; put the script into a Job in config.manifests. */
+                        bash?: Record<string, unknown>;
                         /** @description A chart in a repository or an OCI registry. */
                         chart?: {
                             /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
@@ -238,6 +256,8 @@ export interface components {
                         };
                         /** @description Kubernetes manifests. They are rendered as the template of a Helm chart. */
                         manifests?: string;
+                        /** @description A field of vCluster Platform that is not needed: each instance has its own parameters. */
+                        parameters?: string;
                         /** @description Helm values as YAML. If the app has parameters, this is a Go template that can read them. */
                         values?: string;
                     };
@@ -282,6 +302,8 @@ export interface components {
                     }[];
                     /** @description Instructions for users. */
                     readme?: string;
+                    /** @description A field of vCluster Platform that is not needed: the log of a deployment has only Helm's output. */
+                    streamContainer?: Record<string, unknown>;
                     /** @description Time to wait for hooks and objects. The default is `5m`, and the maximum is `15m`. */
                     timeout?: string;
                     /** @description Semantic version, such as `1.2.0`. */
@@ -367,6 +389,10 @@ export interface components {
                 template?: {
                     /** @description The chart or the manifests. */
                     config?: {
+                        /** @description A field of vCluster Platform that is not needed: releases have no annotations. */
+                        annotations?: Record<string, unknown>;
+                        /** @description A field of vCluster Platform that has no effect: scripts are not run; put the script into a Job in config.manifests. */
+                        bash?: Record<string, unknown>;
                         /** @description A chart in a repository or an OCI registry. */
                         chart?: {
                             /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
@@ -408,6 +434,8 @@ export interface components {
                         };
                         /** @description Kubernetes manifests. They are rendered as the template of a Helm chart. */
                         manifests?: string;
+                        /** @description A field of vCluster Platform that is not needed: each instance has its own parameters. */
+                        parameters?: string;
                         /** @description Helm values as YAML. If the app has parameters, this is a Go template that can read them. */
                         values?: string;
                     };
@@ -452,6 +480,8 @@ export interface components {
                     }[];
                     /** @description Instructions for users. */
                     readme?: string;
+                    /** @description A field of vCluster Platform that is not needed: the log of a deployment has only Helm's output. */
+                    streamContainer?: Record<string, unknown>;
                     /** @description Time to wait for hooks and objects. The default is `5m`, and the maximum is `15m`. */
                     timeout?: string;
                     /** @description If true, a deployment succeeds only once its objects are ready. */
@@ -573,23 +603,23 @@ export interface components {
                     /** @description Allowed verbs. */
                     verbs?: string[];
                 }[];
-                /** @description Integration with Argo CD. Not supported in this version. */
+                /** @description A field of vCluster Platform that has no effect: connected clusters are not registered with Argo CD; a project's argoCD registers its tenant clusters. */
                 argoCD?: Record<string, unknown>;
-                /** @description Credentials for a cluster without an agent. Not supported in this version. */
+                /** @description A field of vCluster Platform that has no effect: every cluster is connected through an agent; run `hanse cluster add`. */
                 config?: Record<string, unknown>;
                 /** @description Human-readable description. */
                 description?: string;
                 /** @description Human-readable name. */
                 displayName?: string;
-                /** @description True if the management control plane runs in this cluster. Not supported in this version. */
+                /** @description A field of vCluster Platform that has no effect: every cluster is connected through an agent; run `hanse cluster add`. */
                 local?: boolean;
-                /** @description Namespace of the agent. Not supported in this version. */
+                /** @description A field of vCluster Platform that is not needed: the agent runs where it is installed. */
                 managementNamespace?: string;
-                /** @description Metrics settings. Not supported in this version. */
+                /** @description A field of vCluster Platform that has no effect: no Prometheus is installed; scrape the agent with your own. */
                 metrics?: Record<string, unknown>;
                 /** @description True if the cluster is connected through an agent that dials out. */
                 networkPeer?: boolean;
-                /** @description Cost settings. Not supported in this version. */
+                /** @description A field of vCluster Platform that is not needed: Hanse meters usage itself. */
                 opencost?: Record<string, unknown>;
                 /** @description User or team that owns the object. */
                 owner?: {
@@ -707,7 +737,7 @@ export interface components {
                 displayName?: string;
                 /** @description Users, teams and roles that apply in each of the clusters. */
                 localClusterAccessTemplate?: {
-                    /** @description Labels and annotations of the objects created in the clusters. Not supported in this version. */
+                    /** @description A field of vCluster Platform that is not needed: no copy of this object is created in the clusters. */
                     metadata?: Record<string, unknown>;
                     /** @description Users and teams, and their roles in the cluster. */
                     spec?: {
@@ -720,7 +750,7 @@ export interface components {
                         description?: string;
                         /** @description Human-readable name. */
                         displayName?: string;
-                        /** @description Precedence when several ClusterAccess objects apply. Not supported in this version. */
+                        /** @description A field of vCluster Platform that is not needed: the roles of all ClusterAccess objects add up. */
                         priority?: number;
                         /** @description Names of teams that are granted access. */
                         teams?: string[];
@@ -773,6 +803,8 @@ export interface components {
                     aggregationRule?: {
                         /** @description Label selectors. A role is included if it matches any of them. */
                         clusterRoleSelectors?: {
+                            /** @description A field of vCluster Platform that is rejected: label expressions are not evaluated, so the selector would match too much; use matchLabels. */
+                            matchExpressions?: unknown[];
                             /** @description Labels that the ClusterRoleTemplate must have. An empty map selects nothing. */
                             matchLabels?: {
                                 [key: string]: string;
@@ -785,10 +817,14 @@ export interface components {
                         annotations?: {
                             [key: string]: string;
                         };
+                        /** @description A field of vCluster Platform that is not needed: the server sets it. */
+                        creationTimestamp?: string;
                         /** @description Labels. */
                         labels?: {
                             [key: string]: string;
                         };
+                        /** @description A field of vCluster Platform that is not needed: the role has the name of its template. */
+                        name?: string;
                     };
                     /** @description Rules that the role grants. */
                     rules?: {
@@ -804,12 +840,14 @@ export interface components {
                         verbs?: string[];
                     }[];
                 };
-                /** @description Connected clusters in which the role is created. Not supported in this version. */
+                /** @description A field of vCluster Platform that has no effect: the role is not created in connected clusters; create the ClusterRole there. */
                 clusters?: unknown[];
                 /** @description Human-readable description. */
                 description?: string;
                 /** @description Human-readable name. */
                 displayName?: string;
+                /** @description A field of vCluster Platform that has no effect: it is deprecated; move its rules to clusterRoleTemplate. */
+                localClusterRoleTemplate?: Record<string, unknown>;
                 /**
                  * @description If true, this is a role of the management API, and the label `loft.sh/project-role: "true"` allows its use in
                  *     projects. If false, the role is created in the tenant clusters whose access rules refer to it.
@@ -849,16 +887,28 @@ export interface components {
             metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
             /** @description The request. It cannot be changed, except for `displayName`. */
             spec?: {
+                /** @description A field of vCluster Platform that has no effect: the project's roles decide who may use a claim. */
+                access?: unknown[];
+                /** @description A field of vCluster Platform that has no effect: control planes do not run on claimed machines. */
+                controlPlane?: boolean;
                 /** @description Resources that the machine must have at least. */
                 desiredCapacity?: {
                     [key: string]: string;
                 };
                 /** @description Human-readable name. */
                 displayName?: string;
+                /** @description A field of vCluster Platform that is rejected: the machine would join the network of another environment; remove the field. */
+                environmentRef?: string;
+                /** @description A field of vCluster Platform that has no effect: set privateNodes.kubelet.config in vcluster.yaml instead. */
+                kubeletArgs?: Record<string, unknown>;
                 /** @description Labels of the node. */
                 nodeLabels?: {
                     [key: string]: string;
                 };
+                /** @description A field of vCluster Platform that has no effect: the project's roles decide who may use a claim. */
+                owner?: Record<string, unknown>;
+                /** @description A field of vCluster Platform that has no effect: a machine runs until its claim is deleted. */
+                power?: Record<string, unknown>;
                 /** @description Name of the NodeProfile. */
                 profileRef?: string;
                 /** @description Properties that are passed to the provider as data. */
@@ -888,6 +938,8 @@ export interface components {
                     effect?: "NoSchedule" | "PreferNoSchedule" | "NoExecute";
                     /** @description Key. */
                     key?: string;
+                    /** @description A field of vCluster Platform that is not needed: Kubernetes sets it. */
+                    timeAdded?: string;
                     /** @description Value. */
                     value?: string;
                 }[];
@@ -900,6 +952,8 @@ export interface components {
                     effect?: "NoSchedule" | "PreferNoSchedule" | "NoExecute";
                     /** @description Key. */
                     key?: string;
+                    /** @description A field of vCluster Platform that is not needed: Kubernetes sets it. */
+                    timeAdded?: string;
                     /** @description Value. */
                     value?: string;
                 }[];
@@ -1111,6 +1165,8 @@ export interface components {
                     effect?: "NoSchedule" | "PreferNoSchedule" | "NoExecute";
                     /** @description Key. */
                     key?: string;
+                    /** @description A field of vCluster Platform that is not needed: Kubernetes sets it. */
+                    timeAdded?: string;
                     /** @description Value. */
                     value?: string;
                 }[];
@@ -1123,6 +1179,8 @@ export interface components {
                     effect?: "NoSchedule" | "PreferNoSchedule" | "NoExecute";
                     /** @description Key. */
                     key?: string;
+                    /** @description A field of vCluster Platform that is not needed: Kubernetes sets it. */
+                    timeAdded?: string;
                     /** @description Value. */
                     value?: string;
                 }[];
@@ -1140,6 +1198,10 @@ export interface components {
             metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
             /** @description Desired state of a node provider. Exactly one kind of provider is set, and it cannot be changed. */
             spec?: {
+                /** @description A field of vCluster Platform that has no effect: this kind of provider is not implemented; use terraform, kubeVirt or metal3. */
+                bcm?: Record<string, unknown>;
+                /** @description A field of vCluster Platform that has no effect: this kind of provider is not implemented; use terraform, kubeVirt or metal3. */
+                clusterAPI?: Record<string, unknown>;
                 /** @description Human-readable name. */
                 displayName?: string;
                 /** @description KubeVirt virtual machines in a connected cluster. */
@@ -1151,6 +1213,10 @@ export interface components {
                         /** @description Namespace. */
                         namespace?: string;
                     };
+                    /** @description A field of vCluster Platform that has no effect: operators are not installed; install them in the connected cluster. */
+                    deploy?: Record<string, unknown>;
+                    /** @description A field of vCluster Platform that is rejected: the machines of all tenant clusters would share one namespace; remove the field. */
+                    namespaceStrategy?: string;
                     /** @description Its node types. */
                     nodeTypes?: {
                         /** @description For `metal3`: the hosts of this type. */
@@ -1174,6 +1240,8 @@ export interface components {
                         maxCapacity?: number;
                         /** @description For `kubeVirt`: a JSON merge patch for the provider's template. */
                         mergeVirtualMachineTemplate?: Record<string, unknown>;
+                        /** @description A field of vCluster Platform that is not needed: node types are selected by their properties. */
+                        metadata?: Record<string, unknown>;
                         /** @description Name within the provider. The NodeType is named `<provider>.<name>`. */
                         name?: string;
                         /** @description For `terraform`: replaces the provider's module. */
@@ -1207,6 +1275,8 @@ export interface components {
                         properties?: {
                             [key: string]: string;
                         };
+                        /** @description A field of vCluster Platform that is not needed: a node type belongs to the provider that lists it. */
+                        providerRef?: string;
                         /** @description Capacity of one machine. */
                         resources?: {
                             [key: string]: string;
@@ -1226,12 +1296,20 @@ export interface components {
                         /** @description Namespace. */
                         namespace?: string;
                     };
+                    /** @description A field of vCluster Platform that has no effect: operators are not installed; install them in the connected cluster. */
+                    deploy?: Record<string, unknown>;
+                    /** @description A field of vCluster Platform that is rejected: the networks of tenant clusters would not be separated; remove the field. */
+                    netris?: Record<string, unknown>;
+                    /** @description A field of vCluster Platform that is rejected: the networks of tenant clusters would not be separated; remove the field. */
+                    neutronEnabled?: boolean;
                     /** @description Its node types. */
                     nodeTypes?: {
                         /** @description For `metal3`: the hosts of this type. */
                         bareMetalHosts?: {
                             /** @description Selects BareMetalHosts. */
                             selector?: {
+                                /** @description A field of vCluster Platform that is rejected: label expressions are not evaluated, so the selector would match too much; use matchLabels. */
+                                matchExpressions?: unknown[];
                                 /** @description Labels that a host must have. */
                                 matchLabels?: {
                                     [key: string]: string;
@@ -1249,6 +1327,8 @@ export interface components {
                         maxCapacity?: number;
                         /** @description For `kubeVirt`: a JSON merge patch for the provider's template. */
                         mergeVirtualMachineTemplate?: Record<string, unknown>;
+                        /** @description A field of vCluster Platform that is not needed: node types are selected by their properties. */
+                        metadata?: Record<string, unknown>;
                         /** @description Name within the provider. The NodeType is named `<provider>.<name>`. */
                         name?: string;
                         /** @description For `terraform`: replaces the provider's module. */
@@ -1282,6 +1362,8 @@ export interface components {
                         properties?: {
                             [key: string]: string;
                         };
+                        /** @description A field of vCluster Platform that is not needed: a node type belongs to the provider that lists it. */
+                        providerRef?: string;
                         /** @description Capacity of one machine. */
                         resources?: {
                             [key: string]: string;
@@ -1372,6 +1454,25 @@ export interface components {
                     credentialsSecret?: string;
                     /** @description Modules for what the machines of one tenant cluster share. */
                     nodeEnvironmentTemplate?: {
+                        /** @description Location of the module. */
+                        git?: {
+                            /** @description Branch. */
+                            branch?: string;
+                            /** @description Commit. */
+                            commit?: string;
+                            /** @description A field of vCluster Platform that has no effect: Git gets only the variables of spec.terraform.credentialsSecret. */
+                            credentials?: Record<string, unknown>;
+                            /** @description A field of vCluster Platform that has no effect: Git gets only the variables of spec.terraform.credentialsSecret. */
+                            extraEnv?: unknown[];
+                            /** @description A field of vCluster Platform that is not needed: the module is fetched for each machine. */
+                            fetchInterval?: string;
+                            /** @description URL of the repository. */
+                            repository?: string;
+                            /** @description Directory of the module. */
+                            subPath?: string;
+                            /** @description Tag. */
+                            tag?: string;
+                        };
                         /** @description The module that creates shared infrastructure, such as a network. */
                         infrastructure?: {
                             /** @description Location of the module. */
@@ -1380,6 +1481,12 @@ export interface components {
                                 branch?: string;
                                 /** @description Commit. */
                                 commit?: string;
+                                /** @description A field of vCluster Platform that has no effect: Git gets only the variables of spec.terraform.credentialsSecret. */
+                                credentials?: Record<string, unknown>;
+                                /** @description A field of vCluster Platform that has no effect: Git gets only the variables of spec.terraform.credentialsSecret. */
+                                extraEnv?: unknown[];
+                                /** @description A field of vCluster Platform that is not needed: the module is fetched for each machine. */
+                                fetchInterval?: string;
                                 /** @description URL of the repository. */
                                 repository?: string;
                                 /** @description Directory of the module. */
@@ -1392,6 +1499,12 @@ export interface components {
                             /** @description Time limit of one run, such as `30m`. The default is `60m`. */
                             timeout?: string;
                         };
+                        /** @description Source of the module. */
+                        inline?: string;
+                        /** @description A field of vCluster Platform that has no effect: this module is not run; install the cloud controller and CSI driver with the definition's charts. */
+                        kubernetes?: Record<string, unknown>;
+                        /** @description Time limit of one run, such as `30m`. The default is `60m`. */
+                        timeout?: string;
                     };
                     /** @description The module that creates one machine. */
                     nodeTemplate?: {
@@ -1401,6 +1514,12 @@ export interface components {
                             branch?: string;
                             /** @description Commit. */
                             commit?: string;
+                            /** @description A field of vCluster Platform that has no effect: Git gets only the variables of spec.terraform.credentialsSecret. */
+                            credentials?: Record<string, unknown>;
+                            /** @description A field of vCluster Platform that has no effect: Git gets only the variables of spec.terraform.credentialsSecret. */
+                            extraEnv?: unknown[];
+                            /** @description A field of vCluster Platform that is not needed: the module is fetched for each machine. */
+                            fetchInterval?: string;
                             /** @description URL of the repository. */
                             repository?: string;
                             /** @description Directory of the module. */
@@ -1436,6 +1555,8 @@ export interface components {
                         maxCapacity?: number;
                         /** @description For `kubeVirt`: a JSON merge patch for the provider's template. */
                         mergeVirtualMachineTemplate?: Record<string, unknown>;
+                        /** @description A field of vCluster Platform that is not needed: node types are selected by their properties. */
+                        metadata?: Record<string, unknown>;
                         /** @description Name within the provider. The NodeType is named `<provider>.<name>`. */
                         name?: string;
                         /** @description For `terraform`: replaces the provider's module. */
@@ -1446,6 +1567,12 @@ export interface components {
                                 branch?: string;
                                 /** @description Commit. */
                                 commit?: string;
+                                /** @description A field of vCluster Platform that has no effect: Git gets only the variables of spec.terraform.credentialsSecret. */
+                                credentials?: Record<string, unknown>;
+                                /** @description A field of vCluster Platform that has no effect: Git gets only the variables of spec.terraform.credentialsSecret. */
+                                extraEnv?: unknown[];
+                                /** @description A field of vCluster Platform that is not needed: the module is fetched for each machine. */
+                                fetchInterval?: string;
                                 /** @description URL of the repository. */
                                 repository?: string;
                                 /** @description Directory of the module. */
@@ -1469,6 +1596,8 @@ export interface components {
                         properties?: {
                             [key: string]: string;
                         };
+                        /** @description A field of vCluster Platform that is not needed: a node type belongs to the provider that lists it. */
+                        providerRef?: string;
                         /** @description Capacity of one machine. */
                         resources?: {
                             [key: string]: string;
@@ -1779,7 +1908,7 @@ export interface components {
                     /** @description An exact name, or a prefix that ends in `.*`, as in `aws.*`. */
                     name?: string;
                 }[];
-                /** @description Runners that the project may use. Not supported in this version. */
+                /** @description A field of vCluster Platform that is not needed: there are no runners. */
                 allowedRunners?: unknown[];
                 /** @description Templates that the project's tenant clusters may be created from. An empty list allows none. */
                 allowedTemplates?: {
@@ -1800,9 +1929,9 @@ export interface components {
                     enabled?: boolean;
                     /** @description Namespace in which Argo CD runs. The default is `argocd`. */
                     namespace?: string;
-                    /** @description Creates an AppProject. Not supported in this version. */
+                    /** @description A field of vCluster Platform that has no effect: no AppProject is created; create one in Argo CD. */
                     project?: Record<string, unknown>;
-                    /** @description Configures Argo CD to log users in through the platform. Not supported in this version. */
+                    /** @description A field of vCluster Platform that has no effect: Argo CD is not configured for login; create an OIDCClient for it. */
                     sso?: Record<string, unknown>;
                     /** @description Tenant cluster of this project in which Argo CD runs. */
                     virtualClusterInstance?: string;
@@ -1835,9 +1964,9 @@ export interface components {
                     /** @description Name of the user or team, or `*` for all users. */
                     name?: string;
                 }[];
-                /** @description Pattern for the names of host namespaces. Not supported in this version. */
+                /** @description A field of vCluster Platform that has no effect: host namespaces get their default names. */
                 namespacePattern?: Record<string, unknown>;
-                /** @description Labels and annotations of the project's namespace. Not supported in this version. */
+                /** @description A field of vCluster Platform that is not needed: a project's namespace exists only in the management API. */
                 namespaceTemplate?: Record<string, unknown>;
                 /** @description User or team that owns the object. */
                 owner?: {
@@ -1860,14 +1989,14 @@ export interface components {
                         [key: string]: string;
                     };
                 };
-                /** @description Requires tenant clusters to be created from a preset. Not supported in this version. */
+                /** @description A field of vCluster Platform that has no effect: there are no presets; use requireTemplate. */
                 requirePreset?: Record<string, unknown>;
                 /** @description With `disabled: true`, members may create tenant clusters without a template. */
                 requireTemplate?: {
                     /** @description If true, no template is required. */
                     disabled?: boolean;
                 };
-                /** @description Integration with Vault. Not supported in this version. */
+                /** @description A field of vCluster Platform that has no effect: secrets are not read from Vault; write them as project secrets. */
                 vault?: Record<string, unknown>;
             };
             /** @description Observed state of a project. */
@@ -2972,7 +3101,7 @@ export interface components {
                 displayName?: string;
                 /** @description Groups whose members are in the team. */
                 groups?: string[];
-                /** @description Secrets with credentials for container registries. Not supported in this version. */
+                /** @description A field of vCluster Platform that has no effect: pull secrets are not copied; sync a project secret instead. */
                 imagePullSecrets?: unknown[];
                 /** @description User or team that owns the object. */
                 owner?: {
@@ -3017,6 +3146,8 @@ export interface components {
                     /** @description Name of a ClusterRoleTemplate with `management: true`, or `loft-management-admin`. */
                     name?: string;
                 }[];
+                /** @description A field of vCluster Platform that has no effect: recovery codes are not imported. */
+                codesRef?: Record<string, unknown>;
                 /** @description Human-readable description. */
                 description?: string;
                 /** @description If true, the user's credentials are rejected. */
@@ -3025,11 +3156,13 @@ export interface components {
                 displayName?: string;
                 /** @description Email address. */
                 email?: string;
+                /** @description A field of vCluster Platform that has no effect: tokens get no additional claims. */
+                extraClaims?: Record<string, unknown>;
                 /** @description Groups of the user, in addition to those that the system assigns. */
                 groups?: string[];
                 /** @description Profile picture. */
                 icon?: string;
-                /** @description Secrets with credentials for container registries. Not supported in this version. */
+                /** @description A field of vCluster Platform that has no effect: pull secrets are not copied; sync a project secret instead. */
                 imagePullSecrets?: unknown[];
                 /** @description User or team that owns the object. */
                 owner?: {
@@ -3038,10 +3171,14 @@ export interface components {
                     /** @description Name of a user. */
                     user?: string;
                 };
+                /** @description A field of vCluster Platform that has no effect: passwords are not imported; set a new one. */
+                passwordRef?: Record<string, unknown>;
                 /** @description Groups assigned by identity providers. Each login replaces the groups from that provider. */
                 ssoGroups?: string[];
                 /** @description Subject of the user at an identity provider. */
                 subject?: string;
+                /** @description A field of vCluster Platform that has no effect: it revokes nothing; use `hanse user sign-out`. */
+                tokenGeneration?: number;
                 /** @description Login name. */
                 username?: string;
             };
@@ -3921,6 +4058,8 @@ export interface components {
                     /** @description Path of the value below `.Values`, with dots between its parts. */
                     variable?: string;
                 }[];
+                /** @description A field of vCluster Platform that has no effect: a SpaceTemplate is not applied to the host namespace. */
+                spaceTemplateRef?: Record<string, unknown>;
                 /** @description Definition of an unversioned template. */
                 template?: {
                     /** @description Roles inside the tenant cluster. */
@@ -4578,7 +4717,7 @@ export interface components {
                 groupsPrefix?: string;
                 /** @description Issuer URL (`https://...`), exactly as it appears in the provider's tokens. */
                 issuerUrl?: string;
-                /** @description Scopes to request in addition to `openid`. Defaults to `profile`, `email` and `groups`. */
+                /** @description Scopes to request in addition to `openid`. If empty: `profile`, `email`, and `groups` if the provider lists it. */
                 scopes?: string[];
                 /** @description Claim from which the name of a new user is derived. Defaults to `preferred_username`. */
                 usernameClaim?: string;

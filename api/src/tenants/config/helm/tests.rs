@@ -93,7 +93,10 @@ fn chart_receives_neither_what_hanse_implements_nor_private_nodes() {
     });
     assert_eq!(json!(config.values), expected);
     let unsupported = TenantConfig::of(&vci).unsupported_fields(&vci);
-    assert_eq!(unsupported, ["spec.template.helmRelease.values[privateNodes]"]);
+    assert_eq!(
+        super::super::tests::fields(&unsupported),
+        ["spec.template.helmRelease.values[privateNodes]"]
+    );
 }
 
 #[test]

@@ -180,7 +180,7 @@ mod tests {
         );
         let unsupported = ["kubelet.config.clusterDomain", "joinNode.skipPhases"];
         assert_eq!(
-            config.unsupported,
+            crate::tenants::config::tests::fields(&config.unsupported),
             unsupported.map(|path| format!("helmRelease.values[privateNodes.{path}]"))
         );
         let setup = config.private_nodes.unwrap().setup;

@@ -14,6 +14,7 @@ use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::catalog::{node_types, split_type_name};
 use hanse_api::nodes::claim::FINALIZER;
 use hanse_api::nodes::pool::MAX_NODES;
+use hanse_api::nodes::properties;
 use hanse_api::nodes::validation::validate_claim;
 use hanse_api::nodes::{NodeClaim, NodeProfile, NodeProvider};
 use hanse_api::ownership::owners;
@@ -318,13 +319,10 @@ async fn admit_provider(backend: &Backend, claim: &NodeClaim, project: &Project)
         let reason = format!("the project may not use {what}; ask an administrator to change spec.allowedNodeTypes");
         return Err(forbidden(claim, &reason));
     }
-    let of_types = provider.spec.node_types().iter().map(|declared| &declared.properties);
-    let mut configured = of_types
-        .chain([&provider.spec.properties])
-        .flat_map(|properties| properties.keys());
-    if let Some(key) = configured.find(|key| claim.spec.properties.contains_key(*key)) {
-        let problem = format!("the provider sets the property {key:?}; select it in spec.requirements instead");
-        return Err(errors::invalid_field(KIND, claim.name(), "spec.properties", &problem));
+    let mut keys = claim.spec.properties.keys();
+    if let Some(key) = keys.find(|key| !properties::is_permitted(&provider, key)) {
+        let (field, problem) = (format!("spec.properties[{key}]"), properties::not_permitted(name));
+        return Err(errors::invalid_field(KIND, claim.name(), &field, &problem));
     }
     Ok(provider.require())
 }

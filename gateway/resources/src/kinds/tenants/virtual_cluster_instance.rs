@@ -11,10 +11,12 @@ use crate::kinds::access::project::require_active_project;
 use crate::kinds::deletion_protection::check_tenant_protection;
 use async_trait::async_trait;
 use hanse_api::access::{Action, Owner, Principal, Target, decide};
+use hanse_api::compatibility;
 use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
+use hanse_api::nodes::NodeProvider;
 use hanse_api::status::{ApiResult, Cause};
-use hanse_api::tenants::config::admission as config_rules;
+use hanse_api::tenants::config::{TenantConfig, admission as config_rules};
 use hanse_api::tenants::encryption::{self, ANNOTATION_ROTATE, MAX_REQUEST_BYTES};
 use hanse_api::tenants::{InstanceKind, VirtualClusterInstance, external, virtual_cluster_instance as rules};
 use hanse_apiserver::backend::Backend;
@@ -145,6 +147,9 @@ impl TypedKind for VirtualClusterInstances {
     }
 
     async fn mutate(authz: AuthzContext<'_>, old: Option<&Self::Object>, new: &mut Self::Object) -> ApiResult<()> {
+        if old.is_none() {
+            crate::limits::admit_sizes(authz, new).await?;
+        }
         Box::pin(template_admission::admit(authz, old, new, Self::validate)).await?;
         if old.is_none() {
             crate::limits::set_defaults(&authz.backend.objects, new).await?;
@@ -177,6 +182,9 @@ impl TypedKind for VirtualClusterInstances {
 
     async fn warnings(backend: &Backend, old: Option<&Self::Object>, new: &Self::Object) -> Vec<String> {
         let mut warnings = config_rules::warnings(old, new);
+        if old.is_none_or(|old| old.spec != new.spec) {
+            warnings.extend(property_warnings(backend, new).await);
+        }
         if old.is_some_and(|old| old.spec.owner != new.spec.owner) {
             let is_affected = |tenant: &str, by: &Owner| tenant == new.name() && Some(by) != new.spec.owner.as_ref();
             warnings.extend(suspension_warning(backend, new.namespace(), is_affected).await);
@@ -235,6 +243,18 @@ impl TypedKind for VirtualClusterInstances {
             status.entry("online").or_insert(false.into());
         }
     }
+}
+
+/// Returns a warning for each property of a pool that its provider does not permit.
+async fn property_warnings(backend: &Backend, tenant: &VirtualClusterInstance) -> Vec<String> {
+    let pools = TenantConfig::of(tenant).private_nodes.unwrap_or_default().pools;
+    if pools.iter().all(|pool| pool.properties.is_empty()) {
+        return Vec::new();
+    }
+    let is_used = |provider: &NodeProvider| pools.iter().any(|pool| pool.provider == provider.name());
+    let found = backend.objects.api::<NodeProvider>().select(is_used).await;
+    let providers = Vec::from_iter(found.into_iter().flatten().map(|provider| provider.object));
+    compatibility::warnings(config_rules::property_findings(tenant, &providers))
 }
 
 /// Rejects a new request to rotate the encryption key that would have no effect.

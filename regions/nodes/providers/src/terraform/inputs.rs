@@ -4,6 +4,7 @@ use super::redact::strings;
 use super::state::Outputs;
 use crate::provider::{EnvironmentRequest, MachineRequest};
 use hanse_api::meta::ObjectMeta;
+use hanse_api::nodes::properties::permitted;
 use hanse_api::nodes::provider::{ProviderNodeType, TerraformTemplate};
 use hanse_api::nodes::scheduling::Operator;
 use hanse_api::nodes::{Labels, NodeProvider, catalog};
@@ -33,16 +34,15 @@ impl Inputs {
         request: &MachineRequest,
         environment: &Outputs,
     ) -> Self {
-        let claim = &request.claim;
+        let mut claim = request.claim.clone();
+        claim.spec.properties = permitted(provider, &claim.spec.properties);
         let mut node_type = catalog::node_type(provider, declared);
         // Unlike the NodeType object, a module also gets the properties that are not labels.
         let mut trusted = provider.spec.properties.clone();
         trusted.extend(declared.properties.clone());
         node_type.spec.properties.extend(trusted);
-        // The administrator's properties win, so that a project member cannot get another machine than the one that
-        // quotas count.
-        let mut properties = claim.spec.properties.clone();
-        properties.extend(node_type.spec.properties.clone());
+        let mut properties = node_type.spec.properties.clone();
+        properties.extend(claim.spec.properties.clone());
         let mut requirements = Labels::new();
         for requirement in &claim.spec.requirements {
             if let (Operator::In, [value]) = (requirement.operator, requirement.values.as_slice()) {
@@ -83,9 +83,10 @@ impl Inputs {
         module: &TerraformTemplate,
         request: &EnvironmentRequest,
     ) -> Self {
-        let (metadata, spec) = (&request.environment.metadata, &request.environment.spec);
-        let mut properties = spec.properties.clone();
-        properties.extend(provider.spec.properties.clone());
+        let (metadata, mut spec) = (&request.environment.metadata, request.environment.spec.clone());
+        spec.properties = permitted(provider, &spec.properties);
+        let mut properties = provider.spec.properties.clone();
+        properties.extend(spec.properties.clone());
         let mut input = shared(provider, &request.project, &spec.v_cluster_ref, metadata);
         input["properties"] = json!(properties);
         input["requirements"] = json!(properties);
@@ -126,17 +127,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claim_cannot_replace_a_property_of_its_type_or_provider() {
+    fn claim_sets_settings_and_replaces_properties_only_if_the_provider_permits_it() {
         let provider: NodeProvider = serde_json::from_value(json!({
-            "metadata": { "name": "cloud" },
+            "metadata": {
+                "name": "cloud", "annotations": { "hanse.dev/member-properties": "region, vcluster.com/vpc-cidr" },
+            },
             "spec": {
-                "properties": { "image": "https://example.com/os", "size": "default" },
+                "properties": { "image": "https://example.com/os", "size": "default", "region": "a" },
                 "terraform": { "nodeTypes": [{ "name": "small", "properties": { "size": "small" } }] },
             },
         }))
         .unwrap();
         let claim = json!({ "spec": {
-            "properties": { "size": "huge", "image": "mine", "disk": "100" },
+            "properties": {
+                "size": "huge", "image": "mine", "disk": "100", "region": "b", "vcluster.com/vpc-cidr": "10.7.0.0/16",
+                "terraform.vcluster.com/credentials": "stolen",
+            },
             "requirements": [{ "key": "size", "values": ["huge"] }, { "key": "rack", "values": ["a"] }],
         }});
         let request = MachineRequest {
@@ -150,7 +156,11 @@ mod tests {
             assert_eq!(properties["size"], "small");
             assert_eq!(properties["image"], "https://example.com/os");
             assert_eq!(properties["disk"], "100");
+            assert_eq!(properties["region"], "b");
+            assert_eq!(properties["vcluster.com/vpc-cidr"], "10.7.0.0/16");
         }
+        assert!(!input.to_string().contains("stolen"));
+        assert_eq!(input["nodeType"]["spec"]["properties"]["region"], "a");
         assert_eq!(input["requirements"]["rack"], "a");
         assert!(input["nodeType"]["spec"]["properties"]["disk"].is_null());
     }

@@ -51,7 +51,7 @@ impl Terraform {
     }
 
     fn environment_module(&self) -> Option<&TerraformTemplate> {
-        self.spec.node_environment_template.as_ref()?.infrastructure.as_ref()
+        self.spec.node_environment_template.as_ref()?.module()
     }
 
     /// Returns the outcome of a machine or environment, if it is complete.
