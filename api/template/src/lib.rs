@@ -6,14 +6,16 @@
 //! - `budget`: the limits; `pattern`: regular expressions within them.
 //! - `text`: strings that record their untrusted parts; `yaml`: detects YAML injection with them.
 //! - [`app`]: the same rules for the versions, parameters and values of apps.
+//! - [`trial`]: renders a template before its tenant clusters, or their hosts, are known.
 //! - [`update`]: decides when a template reaches a tenant cluster, and applies it.
 //!
 //! # Cost
 //!
 //! Templates and parameters are hostile input. An ordinary render takes well under a millisecond. A hostile one is
 //! stopped by a deterministic budget after a fraction of a second and about 100 MiB of memory at most, and fits in a
-//! 2 MiB stack. Async code must therefore call [`render`], [`preview`] and [`validate`] through the `cpu_shares` of
-//! `hanse-runtime`. [`select`] is cheap. See `docs/design/0032-template-engine.md`.
+//! 2 MiB stack. Async code must therefore call [`render`], [`preview`], [`validate`] and [`trial`] through the
+//! `cpu_shares` of `hanse-runtime`. [`select`] is cheap.
+//! See `docs/design/0032-template-engine.md`.
 
 pub mod app;
 mod budget;
@@ -28,6 +30,7 @@ mod rendering;
 #[cfg(test)]
 mod tests;
 mod text;
+pub mod trial;
 pub mod update;
 mod validation;
 mod value;

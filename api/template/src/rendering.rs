@@ -15,7 +15,7 @@ use hanse_api::fleet::Cluster;
 use hanse_api::fleet::intent::Runtime;
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::config::helm::HelmSettings;
-use hanse_api::tenants::config::{TenantConfig, admission};
+use hanse_api::tenants::config::{MAX_VALUES_BYTES, TenantConfig, admission};
 use hanse_api::tenants::{Definition, InstanceKind, Parameter, VirtualClusterInstance};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
@@ -126,8 +126,43 @@ fn injection(field: String, path: &str) -> TemplateError {
     TemplateError::new(PARAMETER_ERROR, vec![Cause::invalid(field, message)])
 }
 
+/// Returns true if no untrusted value changes the structure of `text`, or of the YAML that it installs.
 fn check_yaml(cx: &mut Context, text: &Text) -> Result<bool> {
-    yaml::keeps_structure(&mut cx.budget, text).map_err(|error| format!("in the rendered text: {error}").into())
+    let in_rendered = |error| RenderError(format!("in the rendered text: {error}"));
+    if !yaml::keeps_structure(&mut cx.budget, text).map_err(in_rendered)? {
+        return Ok(false);
+    }
+    if text.real() == text.masked() {
+        return Ok(true);
+    }
+    cx.budget.charge(2 * text.real().len())?;
+    let real = deployed_documents(text.real());
+    if real.is_empty() {
+        return Ok(true);
+    }
+    let masked = deployed_documents(text.masked());
+    for (real, masked) in real.iter().zip(&masked) {
+        if !yaml::keeps_structure(&mut cx.budget, &Text::mixed(real, masked)).map_err(in_rendered)? {
+            return Ok(false);
+        }
+    }
+    Ok(real.len() == masked.len())
+}
+
+/// Returns the manifests and the values of charts that a `vcluster.yaml` holds as strings.
+fn deployed_documents(values: &str) -> Vec<String> {
+    let documents = hanse_api::yaml::parse(values, MAX_VALUES_BYTES).unwrap_or_default();
+    let mut texts = Vec::new();
+    for section in documents
+        .iter()
+        .map(|values| &values["experimental"]["deploy"]["vcluster"])
+    {
+        let charts = section["helm"].as_array().into_iter().flatten();
+        let all = [&section["manifests"], &section["manifestsTemplate"]].into_iter();
+        let all = all.chain(charts.map(|chart| &chart["values"]));
+        texts.extend(all.filter_map(Json::as_str).map(str::to_owned));
+    }
+    texts
 }
 
 /// Returns true if `text` means nothing to YAML or to Helm's `tpl`, and is neither a wildcard nor a parent directory.
@@ -313,6 +348,21 @@ pub fn render(
         ));
     }
     Ok(definition)
+}
+
+/// Renders `definition` with values that are not checked against its parameters, and does not validate the result.
+pub(crate) fn render_unchecked<'a>(
+    definition: &Definition,
+    arguments: Vec<Argument<'a>>,
+    built_ins: BuiltIns<'a>,
+) -> std::result::Result<Definition, TemplateError> {
+    let mut renderer = Renderer {
+        cx: Context::new(),
+        arguments,
+        built_ins,
+        rendered_bytes: 0,
+    };
+    renderer.render_all(definition.to_value())
 }
 
 /// Validates the `given` parameters of an app. Returns the rendered `source`, and the parameters that are set.

@@ -5,7 +5,6 @@ use crate::{Selected, TemplateError, render, select};
 use data_encoding::HEXLOWER;
 use hanse_api::Cause;
 use hanse_api::fleet::Cluster;
-use hanse_api::name::{label_value_errors, qualified_name_errors};
 use hanse_api::tenants::template::RenderInputs;
 use hanse_api::tenants::virtual_cluster_instance::{replace_rendered, validate};
 use hanse_api::tenants::{
@@ -199,17 +198,8 @@ fn check_metadata(
     let existing: Vec<Cause> = validate(before);
     let added = validate(after).into_iter().filter(|error| !existing.contains(error));
     let mut problems: Vec<String> = added.map(|e| format!("{}: {}", e.field, e.message)).collect();
-    let defined = instance_metadata::of(definition);
-    for (key, value) in defined.labels {
-        let errors = qualified_name_errors(&key)
-            .into_iter()
-            .chain(label_value_errors(&value));
-        problems.extend(errors.map(|error| format!("label {key:?}: {error}")));
-    }
-    for key in defined.annotations.into_keys() {
-        let errors = qualified_name_errors(&key.to_lowercase());
-        problems.extend(errors.into_iter().map(|error| format!("annotation {key:?}: {error}")));
-    }
+    let syntax = instance_metadata::validate(definition).into_iter();
+    problems.extend(syntax.map(|e| format!("{}: {}", e.field, e.message)));
     if problems.is_empty() {
         return Ok(());
     }
@@ -321,7 +311,7 @@ mod tests {
     #[test]
     fn metadata_that_the_api_would_reject_is_not_applied() {
         for (metadata, named) in [
-            (json!({ "labels": { "a": "not valid" } }), "label \"a\""),
+            (json!({ "labels": { "a": "not valid" } }), "metadata.labels[a]"),
             (
                 json!({ "annotations": { "hanse.dev/simulated-nodes": "many" } }),
                 "simulated-nodes",

@@ -153,3 +153,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn value_cannot_change_the_structure_of_what_vcluster_yaml_installs() {
+    for section in ["manifests: 'a: {{ $v }}'", "helm: [{values: 'a: {{ $v }}'}]"] {
+        let text = format!("experimental:\n  deploy:\n    vcluster:\n      {section}");
+        with_value(&text, "a-b").unwrap();
+        let error = with_value(&text, "{b: c}").unwrap_err();
+        assert_eq!(fields(&error), ["spec.parameters[v]"]);
+    }
+}

@@ -6,6 +6,7 @@ mod injection;
 mod oracle;
 mod parameters;
 mod privileged;
+mod trial;
 mod versions;
 
 use crate::{TemplateError, render, select, validate};

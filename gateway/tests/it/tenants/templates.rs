@@ -492,3 +492,62 @@ async fn project_administrator_cannot_widen_the_allow_lists() {
         "spec.templateRef.name",
     );
 }
+
+#[tokio::test]
+async fn template_is_rendered_and_validated_when_it_is_saved() {
+    let fixture = start().await;
+    let admin = fixture.admin();
+    let with = |text: &str| object("new", json!({ "template": values(text) }));
+    let invalid = admin
+        .post(TEMPLATES, &with("deletion: {auto: {afterInactivity: 1w}}"))
+        .await;
+    assert_rejected(
+        &invalid,
+        422,
+        "spec.template.helmRelease.values[deletion.auto.afterInactivity]",
+    );
+    let saved = admin
+        .post(
+            TEMPLATES,
+            &with("deletion: {auto: {afterInactivity: 7d}}\nslep: {auto: {}}"),
+        )
+        .await;
+    assert!(
+        saved.headers["warning"]
+            .to_str()
+            .unwrap()
+            .contains("did you mean sleep?")
+    );
+    saved.ok();
+}
+
+#[tokio::test]
+async fn template_may_set_sleep_twice_and_depend_on_a_host_that_is_not_chosen_yet() {
+    let fixture = start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let mut definition = values("sleep: {auto: {afterInactivity: 1h}}");
+    definition["metadata"] = json!({
+        "labels": { "site": "at-{{ .Values.loft.clusterAnnotations.site }}" },
+        "annotations": { "sleepmode.loft.sh/sleep-after": "600" },
+    });
+    admin
+        .post(TEMPLATES, &object("missing", json!({ "template": definition })))
+        .await
+        .ok();
+    assert_rejected(&bob.post(VCIS, &from_template("missing")).await, 422, "metadata.labels");
+    let site = json!({ "metadata": { "annotations": { "site": "oslo" } } });
+    admin.merge(&format!("{API}/clusters/{CLUSTER}"), &site).await.ok();
+    let created = bob.post(VCIS, &from_template("missing")).await.ok();
+    assert_eq!(created["metadata"]["labels"]["site"], "at-oslo");
+}
+
+#[tokio::test]
+async fn invalid_size_is_rejected_with_the_limit_that_applies_to_the_caller() {
+    let fixture = start().await;
+    let mut manifest = from_template("versioned");
+    manifest["metadata"]["annotations"] = json!({ NODES: "2000" });
+    for (client, limit) in [(fixture.bob(), "beyond 50"), (fixture.admin(), "0 to 1000")] {
+        let response = client.post(VCIS, &manifest).await;
+        assert!(response.text.contains(limit), "{}", response.text);
+    }
+}

@@ -5,13 +5,15 @@ use crate::columns::{Column, cell, column, wide_column};
 use crate::kinds::access::grants::admit_grants;
 use crate::limits;
 use async_trait::async_trait;
+use hanse_api::compatibility::{self, Finding};
 use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_TEMPLATES};
 use hanse_api::status::{ApiResult, Cause};
 use hanse_api::tenants::rollout::validate_annotations;
-use hanse_api::tenants::{TemplateSpec, VirtualClusterTemplate, instance_metadata};
+use hanse_api::tenants::{InstanceKind, TemplateSpec, VirtualClusterTemplate, instance_metadata};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 use hanse_apiserver::kind::{KindInfo, Listing};
+use hanse_template::trial::{self, Audience};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -67,8 +69,20 @@ impl TypedKind for VirtualClusterTemplates {
         if old.is_some_and(|old| old.spec == new.spec) {
             return Vec::new();
         }
-        Vec::from_iter(super::kubernetes_version::template_warning(backend, &new.spec).await)
+        let mut warnings = Vec::from_iter(super::kubernetes_version::template_warning(backend, &new.spec).await);
+        let findings = try_out(&VIRTUAL_CLUSTER_TEMPLATES, old.map(|old| &old.spec), &new.spec);
+        warnings.extend(compatibility::warnings(findings));
+        warnings
     }
+}
+
+/// Renders the versions that a write adds or changes, with their defaults.
+fn try_out(kind: &KindName, old: Option<&TemplateSpec>, new: &TemplateSpec) -> Vec<Finding> {
+    let kind = match *kind == VIRTUAL_CLUSTER_TEMPLATES {
+        true => InstanceKind::Tenant,
+        false => InstanceKind::Space,
+    };
+    trial::check(old, new, Audience { kind, runtime: None })
 }
 
 /// Admits a change of a template of tenant clusters or spaces.
@@ -86,6 +100,8 @@ pub(crate) async fn admit_template(
         return Ok(());
     }
     errors::require_valid(kind, new.name(), hanse_template::validate(&new.spec))?;
+    let findings = try_out(kind, Some(&old.spec), &new.spec).into_iter();
+    errors::require_valid(kind, new.name(), findings.filter_map(Finding::into_error).collect())?;
     let annotations = |spec: &TemplateSpec| -> BTreeSet<_> {
         let all = spec.definitions().map(instance_metadata::of);
         all.map(|metadata| metadata.annotations).collect()

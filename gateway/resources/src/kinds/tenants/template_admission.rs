@@ -24,6 +24,7 @@ use hanse_api::tenants::virtual_cluster_instance::{definition, replace_rendered,
 use hanse_api::tenants::{Definition, InstanceKind, VirtualClusterInstance, VirtualClusterTemplate};
 use hanse_apiserver::{errors, object};
 use hanse_state::objects::Stored;
+use hanse_template::trial;
 use serde_json::json;
 
 /// Subresource whose `create` permission allows tenant clusters that do not follow a template.
@@ -232,6 +233,12 @@ impl Admission<'_> {
         let template = self.allowed_template().await?;
         let clusters = self.authz.backend.objects.api::<Cluster>();
         let cluster = find(clusters, &self.tenant.spec.cluster_ref.cluster).await?;
+        let mut hosts = Vec::new();
+        if self.tenant.spec.cluster_ref.cluster.is_empty() && template.spec.definitions().any(trial::reads_host) {
+            let (project, clusters) = (self.project().await?, self.authz.backend.objects.api::<Cluster>());
+            let allowed = clusters.select(|host| project.spec.allows_cluster(host.name())).await?;
+            hosts.extend(allowed.into_iter().map(|host| host.object));
+        }
         let mut tenant = self.tenant.clone();
         let reference = tenant.spec.template_ref.get_or_insert_default();
         let previous = self.before.spec.template_ref.as_ref();
@@ -246,7 +253,10 @@ impl Admission<'_> {
             if reference.version.is_empty() {
                 selected.version.clone_into(&mut reference.version);
             }
-            let rendered = hanse_template::render(selected, &tenant, cluster.as_deref())?;
+            let rendered = match cluster.as_deref() {
+                Some(host) => hanse_template::render(selected, &tenant, Some(host))?,
+                None => trial::render_unplaced(selected, &tenant, &hosts)?,
+            };
             replace_rendered(&mut tenant, rendered);
             Ok::<_, hanse_template::TemplateError>(tenant)
         };
