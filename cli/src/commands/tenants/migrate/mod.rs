@@ -1,0 +1,139 @@
+//! `hanse migrate`: the move from vCluster Platform (docs/guides/migrate-from-vcluster-platform.md).
+
+mod check;
+
+use self::check::{Checked, Document};
+use crate::app::App;
+use crate::flags::OutputArgs;
+use crate::output::Format;
+use crate::output::table::Table;
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use clap::{Args, Subcommand};
+use hanse_api::compatibility::Impact;
+use hanse_api::fleet::intent::Runtime;
+use hanse_local::error::{Error, Result};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Maximum size of a file in bytes.
+const MAX_FILE_BYTES: usize = 16 << 20;
+/// Maximum number of files that are read.
+const MAX_FILES: usize = 20_000;
+
+/// The subcommands of `hanse migrate`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum MigrateCommand {
+    /// Report which fields of vCluster Platform manifests are harmless, lost or rejected
+    ///
+    /// It reads manifests and vcluster.yaml files, and needs no installation. The exit code is 1 if an object would be
+    /// rejected.
+    #[command(
+        after_help = "Examples:\n  hanse migrate check ./manifests\n  hanse migrate check vcluster.yaml --runtime helm -o json"
+    )]
+    Check(CheckArgs),
+}
+
+/// Arguments of `hanse migrate check`.
+#[derive(Debug, Args)]
+pub(crate) struct CheckArgs {
+    /// Files, or directories whose YAML and JSON files are read
+    #[arg(required = true, value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    /// Runtime of the connected clusters that will host the tenant clusters
+    #[arg(
+        long,
+        default_value = "process",
+        value_parser = PossibleValuesParser::new(["process", "helm"]).map(runtime_named)
+    )]
+    runtime: Runtime,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+fn runtime_named(name: String) -> Runtime {
+    serde_json::from_value(name.into()).unwrap_or_default()
+}
+
+/// Runs `hanse migrate`.
+pub(crate) fn run(app: &App, MigrateCommand::Check(args): &MigrateCommand) -> Result<()> {
+    let mut documents = Vec::new();
+    for path in files(&args.paths)? {
+        let bytes = fs::read(&path).map_err(|error| Error::io("read", &path, &error))?;
+        let (file, text) = (path.display().to_string(), String::from_utf8_lossy(&bytes));
+        documents.extend(Document::parse(&file, &text, MAX_FILE_BYTES));
+    }
+    let checked = check::check(&documents, args.runtime);
+    if checked.is_empty() {
+        return Err(
+            Error::not_found("found no object of vCluster Platform and no vcluster.yaml")
+                .with_hint("render Helm charts and Kustomize overlays into a file first"),
+        );
+    }
+    let format = args.output.output;
+    let report = serde_json::json!({ "items": checked });
+    app.output
+        .list(format, &report, &table(&checked, format == Format::Wide))?;
+    let count = |impacts: &[Option<Impact>]| checked.iter().filter(|own| impacts.contains(&own.impact)).count();
+    let summary = format!(
+        "objects that work: {}, that lose behaviour: {}, that are rejected: {}",
+        count(&[None, Some(Impact::Harmless)]),
+        count(&[Some(Impact::Lost), Some(Impact::Unknown)]),
+        count(&[Some(Impact::Rejected)])
+    );
+    if count(&[Some(Impact::Rejected)]) > 0 {
+        return Err(Error::failed(summary));
+    }
+    app.output.note(&summary);
+    Ok(())
+}
+
+/// Returns the files at and below `paths`. Hidden entries and links to directories are skipped.
+fn files(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
+    let (mut directories, mut files): (Vec<PathBuf>, Vec<PathBuf>) = paths.iter().cloned().partition(|p| p.is_dir());
+    while let Some(directory) = directories.pop() {
+        let failed = |error: std::io::Error| Error::io("read", &directory, &error);
+        for entry in fs::read_dir(&directory).map_err(failed)? {
+            let entry = entry.map_err(failed)?;
+            if entry.file_name().to_string_lossy().starts_with('.') {
+                continue;
+            }
+            if entry.file_type().map_err(failed)?.is_dir() {
+                directories.push(entry.path());
+            } else if is_manifest(&entry.path()) {
+                files.push(entry.path());
+            }
+        }
+        if files.len() > MAX_FILES {
+            return Err(Error::usage(format!(
+                "found more than {MAX_FILES} files; name a subdirectory"
+            )));
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+fn is_manifest(path: &Path) -> bool {
+    let extension = path.extension().and_then(|extension| extension.to_str());
+    matches!(extension, Some("yaml" | "yml" | "json")) && path.is_file()
+}
+
+fn table(checked: &[Checked], is_wide: bool) -> Table {
+    let mut table = Table::new(&["OBJECT", "RESULT", "DETAILS", "FILE"][..3 + usize::from(is_wide)]);
+    for object in checked {
+        let name = match object.name.as_str() {
+            "" => object.file.clone(),
+            name => format!("{}/{name}", object.kind),
+        };
+        let mut row = |result: String, details| table.row(vec![name.clone(), result, details, object.file.clone()]);
+        if object.findings.is_empty() {
+            row("Works".to_owned(), String::new());
+        }
+        for finding in &object.findings {
+            let separator = if finding.impact == Impact::Rejected { ": " } else { " " };
+            let details = [finding.field.as_str(), &finding.message].join(separator);
+            row(format!("{:?}", finding.impact), details);
+        }
+    }
+    table
+}
