@@ -2,6 +2,8 @@ apiVersion: management.loft.sh/v1
 kind: VirtualClusterTemplate
 metadata:
   name: environment
+  annotations:
+    argocd.argoproj.io/sync-wave: "1"
 spec:
   displayName: Environment
   description: Nodes on demand, and sleep after two hours of inactivity

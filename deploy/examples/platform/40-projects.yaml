@@ -4,6 +4,7 @@ metadata:
   name: shop
   annotations:
     hanse.dev/placement-policy: patient
+    argocd.argoproj.io/sync-wave: "2"
 spec:
   displayName: Shop
   members:

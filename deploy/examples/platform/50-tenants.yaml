@@ -4,6 +4,8 @@ kind: VirtualClusterInstance
 metadata:
   name: tools
   namespace: p-shop
+  annotations:
+    argocd.argoproj.io/sync-wave: "3"
 spec:
   owner: {team: platform}
   template:
@@ -18,6 +20,8 @@ kind: VirtualClusterInstance
 metadata:
   name: staging
   namespace: p-shop
+  annotations:
+    argocd.argoproj.io/sync-wave: "3"
 spec:
   owner: {team: web}
   templateRef: {name: environment, version: 1.x.x, syncOnce: false}

@@ -13,6 +13,7 @@ mod e2e_autoscaling;
 mod e2e_certificates;
 mod e2e_clients;
 mod e2e_install;
+mod e2e_integrations;
 mod e2e_monitoring;
 mod e2e_nodes;
 mod e2e_recovery;

@@ -17,7 +17,14 @@ use hanse_runtime::metrics::GaugeGuard;
 use http::HeaderMap;
 use http::header::{UPGRADE, USER_AGENT};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
+
+/// `Retry-After` for Argo CD's cache, which otherwise repeats a list or a watch of every kind once per second.
+const ARGOCD_RETRY_SECONDS: u32 = 180;
+/// Time after the start of a sleep during which Argo CD's lists fail at once. It may be filling its cache, and holds a
+/// lock for that, on which the workers of all its clusters can end up waiting.
+const ARGOCD_LIST_GRACE: Duration = Duration::from_secs(10);
 
 /// A request that must wait until its tenant cluster is ready.
 pub(super) struct Hold {
@@ -57,6 +64,21 @@ fn track(tenant: Arc<TrackedTenant>, request: &sleep::Request<'_>, key: &str, he
         activity: counts.then(|| request.info()),
         stream,
     }
+}
+
+/// Adds `Retry-After` to the rejection of a list or a watch of Argo CD. Other clients have a backoff of their own, or a
+/// user who waits for the error.
+fn back_off(status: Box<Status>, request: &sleep::Request<'_>, asleep_for: Duration) -> Box<Status> {
+    let is_repeated = request.verb == "watch" || request.verb == "list" && asleep_for >= ARGOCD_LIST_GRACE;
+    match is_repeated && request.client.user_agent.starts_with("argocd") {
+        true => Box::new(status.retry_after(ARGOCD_RETRY_SECONDS)),
+        false => status,
+    }
+}
+
+fn asleep_for(state: &GatewayState, tenant: &TrackedTenant) -> Duration {
+    let since = tenant.state().sleep.sleeping_since;
+    since.map_or(Duration::ZERO, |since| state.deps.clock.wall().since(since))
 }
 
 /// Returns the 503 for a sleeping tenant cluster. It has no `Retry-After`, so that clients show it at once.
@@ -118,7 +140,10 @@ pub(super) async fn check(
         }
     }
     match hold.denial(state) {
-        Some((reason, message)) => Err(reject(state, &hold.tenant, reason, &message)),
+        Some((reason, message)) => {
+            let status = reject(state, &hold.tenant, reason, &message);
+            Err(back_off(status, &request, asleep_for(state, &hold.tenant)))
+        }
         None => Ok((Some(tracked), Some(hold))),
     }
 }
@@ -135,10 +160,11 @@ pub(super) async fn check_token(
     headers: &HeaderMap,
 ) -> ApiResult<(TrackedRequest, Option<Hold>)> {
     let tenant = state.sleep.tenant_on(InstanceKind::Tenant, project, name, host).await?;
-    if tenant.state().is_asleep() {
-        return Err(reject_passive(state, &tenant, "service account tokens never wake it"));
-    }
     let request = attributes(principal, info, headers);
+    if tenant.state().is_asleep() {
+        let status = reject_passive(state, &tenant, "service account tokens never wake it");
+        return Err(back_off(status, &request, asleep_for(state, &tenant)));
+    }
     let hold = (tenant.state().is_moving && !request.is_probe()).then(|| Hold {
         tenant: Arc::clone(&tenant),
         waker: None,

@@ -10,6 +10,7 @@ use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::services::argocd::LABEL_IMPORT;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::virtual_cluster_instance::{Phase, access};
+use hanse_api::{Conditions as _, Timestamp};
 use hanse_controller::{Cache, Handlers, KindCache, ObjectRef};
 
 use crate::registration::Registration;
@@ -23,6 +24,8 @@ pub(crate) struct Tenant {
     /// True if it has [`LABEL_IMPORT`].
     pub(crate) is_imported: bool,
     pub(crate) is_ready: bool,
+    /// Time since which it is ready, if it has ever been woken.
+    pub(crate) resumed: Option<Timestamp>,
     /// Its owner, and everyone that it is shared with.
     pub(crate) subjects: Vec<Subject>,
 }
@@ -32,13 +35,15 @@ pub(crate) type Tenants = BTreeMap<String, Arc<Tenant>>;
 
 impl Tenant {
     fn new(vci: &VirtualClusterInstance) -> Self {
-        let meta = &vci.metadata;
+        let (meta, status) = (&vci.metadata, &vci.status);
+        let ready = status.sleep.last_wake.as_ref().and(status.conditions.met("Ready"));
         Self {
             name: meta.name.clone(),
             is_deleted: meta.deletion_timestamp.is_some(),
             uid: meta.uid.clone(),
             is_imported: meta.labels.get(LABEL_IMPORT).is_some_and(|value| value == "true"),
-            is_ready: vci.status.phase == Phase::Ready,
+            is_ready: status.phase == Phase::Ready,
+            resumed: ready.map(|condition| condition.last_transition_time),
             subjects: Subject::in_object(&access(vci)),
         }
     }

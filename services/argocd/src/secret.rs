@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hanse_api::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -11,6 +12,9 @@ use crate::registration::RegistrationSpec;
 
 /// Label with the UID of the project that a Secret belongs to. Secrets without it are never changed.
 pub(crate) const LABEL_PROJECT_UID: &str = "hanse.dev/project-uid";
+
+/// Annotation with a time. Argo CD discards an older cache of the cluster, and with it the delays of its retries.
+const ANNOTATION_REFRESH: &str = "argocd.argoproj.io/refresh";
 
 /// The fields of a Secret that are read and written. The values of `data` are in base64.
 #[derive(Default, Serialize, Deserialize)]
@@ -28,6 +32,16 @@ pub(crate) struct Metadata {
     pub(crate) uid: String,
     pub(crate) resource_version: String,
     labels: BTreeMap<String, String>,
+    annotations: BTreeMap<String, String>,
+}
+
+impl Secret {
+    /// Asks Argo CD to reconnect to the cluster, unless it has done so since `time`.
+    pub(crate) fn refreshed_at(mut self, time: Option<Timestamp>) -> Self {
+        let annotation = time.map(|time| (ANNOTATION_REFRESH.to_owned(), time.to_string()));
+        self.metadata.annotations.extend(annotation);
+        self
+    }
 }
 
 /// Returns the name of a tenant cluster's Secret. The name of a project has no dots, so two names cannot collide.
@@ -77,7 +91,10 @@ pub(crate) fn token(secret: &Secret) -> Option<String> {
 /// Returns true if `actual` has everything that [`render`] sets. Argo CD adds keys, and encodes `config` again.
 pub(crate) fn is_current(actual: &Secret, wanted: &Secret) -> bool {
     let mut labels = wanted.metadata.labels.iter();
+    // These times sort as text. Argo CD sets a later one when a user invalidates the cache.
+    let refreshed = |secret: &Secret| secret.metadata.annotations.get(ANNOTATION_REFRESH).cloned();
     labels.all(|(key, value)| actual.metadata.labels.get(key) == Some(value))
+        && refreshed(actual) >= refreshed(wanted)
         && ["name", "server"]
             .into_iter()
             .all(|key| actual.data.get(key) == wanted.data.get(key))
@@ -98,5 +115,21 @@ mod tests {
         assert!(is_current(&actual, &secret(Some("ca"))));
         assert!(!is_current(&actual, &secret(Some("new"))) && !is_current(&actual, &secret(None)));
         assert!(!is_current(&Secret::default(), &actual));
+    }
+
+    #[test]
+    fn only_a_later_wake_asks_for_a_refresh() {
+        let secret = |time: Option<i64>| {
+            render(&RegistrationSpec::default(), "dev", "key", None).refreshed_at(time.map(Timestamp::from_millis))
+        };
+        for (actual, wanted, expected) in [
+            (None, Some(1000), false),
+            (Some(1000), Some(2000), false),
+            (Some(2000), Some(2000), true),
+            (Some(2000), Some(1000), true),
+            (Some(2000), None, true),
+        ] {
+            assert_eq!(is_current(&secret(actual), &secret(wanted)), expected);
+        }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use hanse_api::Timestamp;
 use hanse_api::access::access_key::access_key;
 use hanse_api::access::{AccessKey, AccessKeySpec, Grantor, KeyReference, Subject};
 use hanse_api::kinds::{ACCESS_KEYS, ARGOCD_REGISTRATIONS};
@@ -89,7 +90,7 @@ impl<'a> DestinationSync<'a> {
         };
         self.revoke_except(&wanted).await?;
         let written = match desired.is_ready {
-            true => split(self.write_secrets(&wanted).await)?,
+            true => split(self.write_secrets(&wanted, &desired.tenants).await)?,
             false => Err(unavailable()),
         };
         allowed.and(written)?;
@@ -120,7 +121,7 @@ impl<'a> DestinationSync<'a> {
             return Ok(());
         };
         if !leave_secrets && ctx.clock.wall().since(retired) < REMOVAL_TIMEOUT {
-            self.write_secrets(&WantedKeys::new()).await?;
+            self.write_secrets(&WantedKeys::new(), &Tenants::new()).await?;
         }
         let key = ObjectKey::new(&ARGOCD_REGISTRATIONS, "", &self.record.metadata.name);
         ctx.commit(vec![Op::Delete { key, expected }]).await?;
@@ -177,13 +178,15 @@ impl<'a> DestinationSync<'a> {
         Ok(())
     }
 
-    async fn write_secrets(&mut self, wanted: &WantedKeys) -> Result<(), SyncError> {
+    async fn write_secrets(&mut self, wanted: &WantedKeys, tenants: &Tenants) -> Result<(), SyncError> {
         let client = Client::new(self.access, &self.record.spec).await?;
         let (listed, mut kept) = (client.list().await?, BTreeSet::new());
         kept.extend(self.untouched.iter().map(|one| secret::name(self.access.project, one)));
         for (tenant, key) in wanted {
             let name = secret::name(self.access.project, tenant);
-            if let Err(problem) = split(self.write_secret(&client, tenant, key, listed.get(&name)).await)? {
+            let resumed = tenants.get(tenant).and_then(|tenant| tenant.resumed);
+            let written = self.write_secret(&client, tenant, key, resumed, listed.get(&name));
+            if let Err(problem) = split(written.await)? {
                 self.failures.insert(tenant.clone(), problem);
             }
             kept.insert(name);
@@ -201,6 +204,7 @@ impl<'a> DestinationSync<'a> {
         client: &Client<'_>,
         tenant: &str,
         wanted: &AccessKeySpec,
+        resumed: Option<Timestamp>,
         listed: Option<&Secret>,
     ) -> Result<(), SyncError> {
         let (ctx, now) = (self.access.ctx, self.access.ctx.clock.wall());
@@ -235,7 +239,7 @@ impl<'a> DestinationSync<'a> {
                 self.commit(Some(Op::put(key_of(&key), &key, revision)?)).await?;
             }
         }
-        let rendered = self.render(tenant, &token);
+        let rendered = self.render(tenant, &token).refreshed_at(resumed);
         if !listed.is_some_and(|listed| secret::is_current(listed, &rendered)) {
             client.write(rendered, listed, false).await?;
         }

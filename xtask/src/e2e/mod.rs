@@ -64,6 +64,8 @@ enum Suite {
     Monitoring,
     /// Tenant clusters respond through the gateway as they do directly, and get Argo CD's cluster Secrets
     Clients,
+    /// The real Argo CD, Keycloak, and OpenTofu's Kubernetes provider. Needs micromamba, mamba or conda
+    Integrations,
     /// The parsers of customers' input stay within limits on time, memory and stack
     Fuzz,
     /// The accessibility scan of every page, and the slow browser journeys
@@ -133,6 +135,7 @@ fn run_suite(suite: Suite, options: &Options) -> Result<()> {
             return vcluster::with_installation(|home| test::run_tests(tests.env(vcluster::HOME_VARIABLE, home)));
         }
         Suite::Snapshots => drop(tools::programs::seaweedfs()?),
+        Suite::Integrations => tools::integrations::ensure()?,
         Suite::Soak => drop(tools::programs::informer()?),
         Suite::Nodes => {
             tools::programs::csi_mock()?;

@@ -9,6 +9,7 @@ pub(crate) mod cache;
 mod conda;
 pub(crate) mod conformance_images;
 pub(crate) mod go;
+pub(crate) mod integrations;
 pub(crate) mod kubernetes;
 pub(crate) mod local_node;
 pub(crate) mod node;

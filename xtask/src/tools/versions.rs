@@ -13,6 +13,7 @@ use crate::cargo;
 #[serde(deny_unknown_fields)]
 pub(super) struct Versions {
     pub(super) prebuilt: PrebuiltVersions,
+    pub(super) maven: MavenVersions,
     pub(super) go: GoVersions,
     pub(super) cargo: CargoVersions,
     pub(super) node: NodeVersions,
@@ -29,6 +30,20 @@ pub(super) struct PrebuiltVersions {
     pub(super) go: String,
     pub(super) seaweedfs: String,
     pub(super) opentofu: String,
+    pub(super) argocd: String,
+    pub(super) redis: String,
+    /// OpenTofu's provider for Kubernetes.
+    pub(super) kubernetes_provider: String,
+    pub(super) java: String,
+    pub(super) maven: String,
+}
+
+/// Versions of Maven artifacts.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct MavenVersions {
+    pub(super) dependency_plugin: String,
+    pub(super) keycloak: String,
 }
 
 /// Versions of programs that are built from Go modules.

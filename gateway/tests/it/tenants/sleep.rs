@@ -138,12 +138,19 @@ impl Servers {
 
     /// Completes a wake, as the lifecycle controller does when the host reports the tenant as ready.
     async fn set_ready(&self) {
+        let complete = |status: &mut Value| {
+            status["phase"] = "Ready".into();
+            status["sleep"].as_object_mut().unwrap().remove("transition");
+        };
+        self.edit_status(complete).await;
+    }
+
+    async fn edit_status(&self, edit: fn(&mut Value)) {
         let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo");
         eventually("the status to be written", async || {
             let stored = self.fixture.objects.get(&key).await.unwrap().unwrap();
             let mut object: Value = serde_json::from_slice(&stored.value).unwrap();
-            object["status"]["phase"] = "Ready".into();
-            object["status"]["sleep"].as_object_mut().unwrap().remove("transition");
+            edit(&mut object["status"]);
             let op = Op::Update {
                 key: key.clone(),
                 value: object.to_string().into(),
@@ -255,6 +262,32 @@ async fn passive_and_unauthorized_requests_do_not_wake_it() {
         status["phase"] == "Sleeping" && status["sleep"]["lastWake"].is_null(),
         "{status}"
     );
+}
+
+#[tokio::test]
+async fn only_the_lists_and_watches_of_argo_cd_are_told_to_retry_later() {
+    const ARGOCD: &str = "argocd-application-controller/v0.0.0 (linux/amd64)";
+    let servers = Servers::start(|_| {}).await;
+    let (admin, watch) = (&servers.clients[0], "/api/v1/pods?watch=true");
+    servers.sleep(json!({ FORCE: "true", FORCE_DURATION: "0" })).await;
+    let retry_after = async |path, user_agent| {
+        let mut response = get(admin, path, user_agent).await;
+        assert_rejected(&response, 503, "is asleep");
+        response.headers.remove("retry-after")
+    };
+    assert_eq!(retry_after(watch, ARGOCD).await.unwrap(), "180");
+    let backdate = |status: &mut Value| status["sleep"]["sleepingSince"] = "2020-01-01T00:00:00Z".into();
+    servers.edit_status(backdate).await;
+    let list = eventually("the list to be delayed", async || retry_after(PODS, ARGOCD).await);
+    assert_eq!(list.await.unwrap(), "180");
+    for (path, user_agent) in [
+        ("/version", ARGOCD),
+        ("/api/v1/nodes/a", ARGOCD),
+        (PODS, "kubectl"),
+        (watch, "kubectl"),
+    ] {
+        assert_eq!(retry_after(path, user_agent).await, None, "{path} of {user_agent}");
+    }
 }
 
 #[tokio::test]

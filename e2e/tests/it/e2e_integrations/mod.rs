@@ -1,0 +1,4 @@
+//! Third-party tools against Hanse, without substitutes.
+
+mod argocd;
+mod service;
