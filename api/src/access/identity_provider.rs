@@ -37,7 +37,7 @@ pub struct IdentityProviderSpec {
     /// If true, the provider can be used only for test logins.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub disabled: bool,
-    /// Scopes to request in addition to `openid`. Defaults to `profile`, `email` and `groups`.
+    /// Scopes to request in addition to `openid`. If empty: `profile`, `email`, and `groups` if the provider lists it.
     pub scopes: Vec<String>,
     /// Claim from which the name of a new user is derived. Defaults to `preferred_username`.
     pub username_claim: String,

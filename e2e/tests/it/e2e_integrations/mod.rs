@@ -1,4 +1,5 @@
 //! Third-party tools against Hanse, without substitutes.
 
 mod argocd;
+mod keycloak;
 mod service;

@@ -22,7 +22,10 @@ use hanse_auth::authz::is_admin;
 use hanse_auth::sealed::{Sealed as _, open, seal};
 use hanse_runtime::supervisor::error_chain;
 use openidconnect::core::{CoreErrorResponseType, CoreProviderMetadata};
-use openidconnect::{AsyncHttpClient as _, AuthorizationCode, HttpResponse, PkceCodeVerifier, RequestTokenError};
+use openidconnect::url::Url;
+use openidconnect::{
+    AsyncHttpClient as _, AuthorizationCode, HttpResponse, PkceCodeVerifier, RequestTokenError, Scope,
+};
 use serde_json::{Value, json};
 
 /// Returns true for a request to the `test` subresource of an identity provider.
@@ -144,9 +147,10 @@ impl Provider {
             fetched_at: self.clock.mono(),
         };
         checks.push(check_signatures(&cached.metadata));
-        checks.extend(self.check_scopes(&document));
+        let (redirect_check, redirect) = self.check_redirect_uri(backend).await;
+        checks.extend(self.check_scopes(&cached.metadata, redirect.as_ref()));
         checks.push(self.check_client(&cached).await);
-        checks.push(self.check_redirect_uri(backend).await);
+        checks.push(redirect_check);
         checks.push(match &document["backchannel_logout_supported"] {
             Value::Bool(true) => passed(
                 "logout",
@@ -190,22 +194,32 @@ impl Provider {
         Ok(document)
     }
 
-    fn check_scopes(&self, document: &Value) -> Option<Check> {
-        let supported = document["scopes_supported"].as_array()?;
-        let missing = self
-            .settings
-            .scopes
-            .iter()
-            .filter(|scope| !supported.iter().any(|k| k == scope.as_str()));
-        let missing: Vec<&str> = missing.map(String::as_str).collect();
-        Some(if missing.is_empty() {
-            passed("scopes", "the provider supports all requested scopes")
-        } else {
+    /// Checks the scopes against the metadata, and against the `redirect` that the provider responded to them with.
+    fn check_scopes(&self, metadata: &CoreProviderMetadata, redirect: Option<&Url>) -> Option<Check> {
+        let (subject, requested) = ("scopes", self.scopes(metadata));
+        let names = |scopes: Vec<&Scope>| Vec::from_iter(scopes.iter().map(|scope| scope.as_str())).join(", ");
+        let supported = metadata.scopes_supported();
+        let is_unlisted = |scope: &&Scope| supported.is_some_and(|supported| !supported.contains(scope));
+        let unlisted = names(requested.iter().filter(is_unlisted).collect());
+        let requested = names(requested.iter().collect());
+        let mut parameters = redirect.into_iter().flat_map(Url::query_pairs);
+        if parameters.any(|(name, value)| name == "error" && value == "invalid_scope") {
+            let suspects = if unlisted.is_empty() { requested } else { unlisted };
             let reason = format!(
-                "the provider does not list {}: groups or names may be missing",
-                missing.join(", ")
+                "the provider rejects every login with invalid_scope: allow {suspects} for this client at the \
+                 provider, or change the setting `scopes`"
             );
-            warning("scopes", reason)
+            return Some(failure(subject, reason));
+        }
+        if !unlisted.is_empty() {
+            let reason = format!("the provider does not list {unlisted}: groups or names may be missing");
+            return Some(warning(subject, reason));
+        }
+        supported.map(|_| {
+            passed(
+                subject,
+                format!("the provider supports the requested scopes: {requested}"),
+            )
         })
     }
 
@@ -245,8 +259,8 @@ impl Provider {
     }
 
     /// Checks that the redirect URI is registered. With `prompt=none`, the provider must redirect without showing a
-    /// page, and does so only to a registered URI.
-    async fn check_redirect_uri(&self, backend: &Backend) -> Check {
+    /// page, and does so only to a registered URI. Also returns that redirect.
+    async fn check_redirect_uri(&self, backend: &Backend) -> (Check, Option<Url>) {
         let (subject, rng) = ("redirect URI", backend.rng.as_ref());
         let attempt = LoginAttempt {
             id: rng.uuid(),
@@ -262,7 +276,7 @@ impl Provider {
         let authorization_url = match self.authorization_url(&attempt).await {
             Ok(authorization_url) => authorization_url,
             Err(ProviderError::Refused(reason) | ProviderError::Unreachable(reason)) => {
-                return warning(subject, reason);
+                return (warning(subject, reason), None);
             }
         };
         let response = match self
@@ -271,14 +285,12 @@ impl Provider {
         {
             Ok(response) => response,
             Err(reason) => {
-                return failure(
-                    subject,
-                    format!("the provider's login page cannot be reached from this server: {reason}"),
-                );
+                let reason = format!("the provider's login page cannot be reached from this server: {reason}");
+                return (failure(subject, reason), None);
             }
         };
         let to = response.headers().get(LOCATION).and_then(|to| to.to_str().ok());
-        match to {
+        let check = match to {
             Some(to) if to.starts_with(callback) => passed(subject, format!("the provider redirects to {callback}")),
             _ if response.status().is_client_error() => {
                 let reason =
@@ -289,7 +301,8 @@ impl Provider {
                 subject,
                 format!("only a test login can show whether {callback} is registered"),
             ),
-        }
+        };
+        (check, to.and_then(|to| Url::parse(to).ok()))
     }
 }
 

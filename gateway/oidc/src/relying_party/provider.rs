@@ -122,9 +122,22 @@ impl Provider {
         })
     }
 
+    /// Returns the scopes to request in addition to `openid`. `groups` is no standard scope, and providers such as
+    /// Keycloak reject a request with a scope that they do not know.
+    pub(crate) fn scopes(&self, metadata: &CoreProviderMetadata) -> Vec<Scope> {
+        if let Some(scopes) = &self.settings.scopes {
+            return scopes.iter().cloned().map(Scope::new).collect();
+        }
+        let mut listed = metadata.scopes_supported().into_iter().flatten();
+        let groups = listed.find(|scope| scope.as_str() == "groups").cloned();
+        let standard = ["profile", "email"].map(|scope| Scope::new(scope.to_owned()));
+        standard.into_iter().chain(groups).collect()
+    }
+
     /// Returns the authorization URL to redirect the browser to.
     pub(crate) async fn authorization_url(&self, attempt: &LoginAttempt) -> Result<Url, ProviderError> {
-        let client = self.client(&*self.metadata().await?);
+        let discovered = self.metadata().await?;
+        let client = self.client(&discovered);
         let verifier = PkceCodeVerifier::new(attempt.verifier.clone());
         let (state, nonce) = (attempt.state.clone(), attempt.nonce.clone());
         let mut request = client
@@ -133,7 +146,7 @@ impl Provider {
                 || CsrfToken::new(state),
                 || Nonce::new(nonce),
             )
-            .add_scopes(self.settings.scopes.iter().cloned().map(Scope::new))
+            .add_scopes(self.scopes(&discovered.metadata))
             .set_pkce_challenge(PkceCodeChallenge::from_code_verifier_sha256(&verifier));
         if let PostLoginAction::Client(authorization) = &attempt.action {
             if authorization.force_login {

@@ -28,9 +28,9 @@ pub struct OidcIssuer {
     /// File with the CA certificates that verify the provider. Defaults to the system roots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
-    /// Scopes to request in addition to `openid`.
-    #[serde(default = "default_scopes")]
-    pub scopes: Vec<String>,
+    /// Scopes to request in addition to `openid`. The default depends on what the provider supports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scopes: Option<Vec<String>>,
     /// Claim from which the name of a new user is derived.
     #[serde(default = "default_username_claim")]
     pub username_claim: String,
@@ -75,7 +75,7 @@ impl From<&IdentityProvider> for OidcIssuer {
             client_id: spec.client_id,
             client_secret_file: None,
             ca_file: None,
-            scopes: spec.scopes,
+            scopes: Some(spec.scopes).filter(|scopes| !scopes.is_empty()),
             username_claim: spec.username_claim,
             username_prefix: spec.username_prefix,
             groups_claim: spec.groups_claim,
@@ -100,11 +100,6 @@ pub fn api_field_for(key: &str) -> &'static str {
         "groups_prefix" => "spec.groupsPrefix",
         _ => "spec",
     }
-}
-
-/// Returns the scopes that are requested by default.
-pub fn default_scopes() -> Vec<String> {
-    ["profile", "email", "groups"].map(str::to_owned).into()
 }
 
 /// Returns the claim that names the user by default.

@@ -25,6 +25,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
+/// The scopes that the issuer knows. Like Keycloak, it rejects an authorization request with any other.
+const SCOPES: [&str; 3] = ["openid", "profile", "email"];
+
 /// An in-process issuer whose responses the test controls.
 pub struct Issuer {
     pub url: String,
@@ -63,7 +66,7 @@ impl Issuer {
                         return;
                     };
                     let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
-                        let response = issuer.respond(request.uri().path());
+                        let response = issuer.respond(request.uri());
                         async move { Ok::<_, Infallible>(response) }
                     });
                     let http = hyper::server::conn::http1::Builder::new();
@@ -74,9 +77,17 @@ impl Issuer {
         issuer
     }
 
-    fn respond(&self, path: &str) -> Response<Full<Bytes>> {
+    fn respond(&self, uri: &http::Uri) -> Response<Full<Bytes>> {
         self.request_count.fetch_add(1, Ordering::SeqCst);
-        let url = &self.url;
+        let (url, path) = (&self.url, uri.path());
+        if path == "/auth" {
+            let get = |name| parameter(&format!("{url}{uri}"), name).unwrap();
+            let is_known = get("scope").split('+').all(|scope| SCOPES.contains(&scope));
+            let error = if is_known { "login_required" } else { "invalid_scope" };
+            let location = format!("{}?error={error}", get("redirect_uri"));
+            let response = Response::builder().status(302).header("location", location);
+            return response.body(Full::default()).unwrap();
+        }
         let mut value = match path {
             "/userinfo" => self.user_info.lock().clone().unwrap_or_default(),
             "/.well-known/openid-configuration" => json!({
@@ -84,6 +95,7 @@ impl Issuer {
                 "authorization_endpoint": format!("{url}/auth"), "token_endpoint": format!("{url}/token"),
                 "jwks_uri": format!("{url}/jwks"), "response_types_supported": ["code"],
                 "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": ["ES256", "none"],
+                "scopes_supported": SCOPES,
             }),
             "/jwks" => {
                 let point = self.key.public_key().as_ref();
@@ -165,6 +177,28 @@ async fn assert_no_login(fixture: &Fixture) {
     let identities = fixture.objects.list(&IDENTITIES, None, Page::default()).await.unwrap();
     let keys = fixture.objects.list(&ACCESS_KEYS, None, Page::default()).await.unwrap();
     assert_eq!((identities.items.len(), keys.items.len()), (0, 2));
+}
+
+#[tokio::test]
+async fn unknown_scope_is_not_requested_by_default_and_fails_the_provider_test() {
+    let (fixture, ..) = BoundGateway::bind().await.serve(Vec::new()).await;
+    let (admin, issuer) = (fixture.admin(), Issuer::start().await);
+    let providers = "/kubernetes/management/apis/hanse.dev/v1/identityproviders";
+    let spec = json!({ "issuerUrl": issuer.url, "clientId": "hanse", "caCertificates": issuer.ca });
+    let provider = json!({ "metadata": { "name": "corp" }, "spec": spec });
+    admin.post(providers, &provider).await.ok();
+    for (scopes, result, message) in [
+        (json!(null), "Passed", "scopes: profile, email"),
+        (json!(["profile", "email", "groups"]), "Failed", "allow groups for"),
+    ] {
+        let patch = json!({ "spec": { "scopes": scopes } });
+        admin.merge(&format!("{providers}/corp"), &patch).await.ok();
+        let test = admin.post(&format!("{providers}/corp/test"), &json!({})).await.ok();
+        let mut checks = test["status"]["checks"].as_array().unwrap().iter();
+        let check = checks.find(|check| check["check"] == "scopes").unwrap();
+        assert_eq!(check["result"], result, "{test:#}");
+        assert!(check["message"].as_str().unwrap().contains(message), "{test:#}");
+    }
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use hanse_apiserver::errors;
 use hanse_apiserver::kind::{KindInfo, Subresource};
 use hanse_oidc::relying_party::registry::MAX_PROVIDERS;
 use hanse_oidc::relying_party::settings::{
-    OidcIssuer, api_field_for, default_groups_claim, default_scopes, default_username_claim, match_all,
+    OidcIssuer, api_field_for, default_groups_claim, default_username_claim, match_all,
 };
 use hanse_runtime::pki::load_certs;
 use serde_json::{Value, json};
@@ -64,7 +64,6 @@ impl TypedKind for IdentityProviders {
     /// Makes the effective settings visible.
     fn defaults(name: &str) -> Value {
         json!({ "spec": {
-            "scopes": default_scopes(),
             "usernameClaim": default_username_claim(),
             "groupsClaim": default_groups_claim(),
             "groupsPrefix": format!("{name}:"),
