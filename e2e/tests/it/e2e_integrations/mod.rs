@@ -2,4 +2,5 @@
 
 mod argocd;
 mod keycloak;
+mod opentofu;
 mod service;
