@@ -13,6 +13,36 @@ pub const DECISION: &str = "authorization.k8s.io/decision";
 pub const TARGET: &str = "hanse.dev/target";
 /// Annotation: the number of requests that the event stands for, if it is more than one.
 pub const COUNT: &str = "hanse.dev/count";
+/// Annotation: what an update of a tenant cluster or a space amounts to, such as `sleep` or `upgrade`.
+pub const ACTION: &str = "hanse.dev/action";
+/// Annotation: the [`FieldChange`]s of an update, as a JSON array.
+pub const CHANGES: &str = "hanse.dev/changes";
+
+/// A field that an update has changed. It has values only if those cannot be secret.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FieldChange {
+    /// Path of the field, or `...` for the fields that are not listed.
+    pub path: String,
+    /// The previous value, or the items that were removed from a list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub old: Option<String>,
+    /// The new value, or the items that were added to a list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub new: Option<String>,
+}
+
+impl std::fmt::Display for FieldChange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let path = &self.path;
+        match (&self.old, &self.new) {
+            (Some(old), Some(new)) => write!(f, "{path}: {old} -> {new}"),
+            (Some(old), None) => write!(f, "{path}: removed {old}"),
+            (None, Some(new)) => write!(f, "{path}: added {new}"),
+            (None, None) => write!(f, "{path}"),
+        }
+    }
+}
 
 /// Level of detail of an event. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -179,6 +209,16 @@ impl AuditEvent {
         self.stage = AuditStage::ResponseComplete;
         self.response_status.get_or_insert_default().code = code;
         self
+    }
+
+    /// Returns an annotation, or the empty string.
+    pub fn annotation(&self, key: &str) -> &str {
+        self.annotations.get(key).map_or("", String::as_str)
+    }
+
+    /// Returns the fields that the update has changed.
+    pub fn changes(&self) -> Vec<FieldChange> {
+        serde_json::from_str(self.annotation(CHANGES)).unwrap_or_default()
     }
 
     /// Sets an annotation.

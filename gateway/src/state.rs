@@ -142,7 +142,11 @@ impl GatewayState {
 
     /// Returns a context whose writes are audited as part of this request, and are subject to `quota`.
     pub(crate) fn audited_context(&self, audit_context: Arc<AuditContext>, quota: Option<QuotaHook>) -> Context {
-        let writer = AuditWriter::new(audit_context, self.deps.clock.clone(), self.deps.audit_policy.clone());
+        let writer = AuditWriter::new(
+            audit_context,
+            self.context.backend.clone(),
+            self.deps.audit_policy.clone(),
+        );
         let mut context = self.context.with_author(writer);
         let hooks = RequestHooks {
             limits: quota,

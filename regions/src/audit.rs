@@ -8,7 +8,7 @@ use hanse_api::kinds::{Audit, ENROLMENT_TOKENS, JOIN_TOKENS};
 use hanse_controller::StepCtx;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
-use hanse_state::objects::{AuditAuthor, ObjectKey, Op};
+use hanse_state::objects::{AuditAuthor, ObjectKey, Op, StoredObject};
 use std::sync::Arc;
 
 struct ServerAuthor {
@@ -30,7 +30,7 @@ pub fn server_author(server: &str, clock: &SharedClock, rng: &SharedRng) -> Arc<
 struct FixedAuthor(Vec<String>);
 
 impl AuditAuthor for FixedAuthor {
-    fn events(&self, _ops: &[Op]) -> Vec<String> {
+    fn events(&self, _ops: &[Op], _replaced: &[(&ObjectKey, StoredObject)]) -> Vec<String> {
         self.0.clone()
     }
 }
@@ -74,7 +74,7 @@ impl ServerAuthor {
 }
 
 impl AuditAuthor for ServerAuthor {
-    fn events(&self, ops: &[Op]) -> Vec<String> {
+    fn events(&self, ops: &[Op], _replaced: &[(&ObjectKey, StoredObject)]) -> Vec<String> {
         let event = |op: &Op| {
             let (verb, key) = match op {
                 Op::Create { key, .. } => ("create", key),
@@ -118,19 +118,22 @@ mod tests {
             key: key(kind),
             expected: 1,
         };
-        let events = author.events(&[
-            create(&USERS),
-            update(&VIRTUAL_CLUSTER_INSTANCES),
-            delete(&VIRTUAL_CLUSTER_INSTANCES),
-            create(&INTENTS),
-            // Not audited, because trimming the audit log would then make it grow.
-            delete(&AUDIT_EVENTS),
-            update(&ENROLMENT_TOKENS),
-            create(&SERVERS),
-            update(&JOIN_TOKENS),
-            // Not audited: a server updates its own addresses at every start.
-            update(&SERVERS),
-        ]);
+        let events = author.events(
+            &[
+                create(&USERS),
+                update(&VIRTUAL_CLUSTER_INSTANCES),
+                delete(&VIRTUAL_CLUSTER_INSTANCES),
+                create(&INTENTS),
+                // Not audited, because trimming the audit log would then make it grow.
+                delete(&AUDIT_EVENTS),
+                update(&ENROLMENT_TOKENS),
+                create(&SERVERS),
+                update(&JOIN_TOKENS),
+                // Not audited: a server updates its own addresses at every start.
+                update(&SERVERS),
+            ],
+            &[],
+        );
         let read = |event: &String| {
             let event: Value = serde_json::from_str(event).unwrap();
             let text = |pointer: &str| {

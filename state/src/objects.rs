@@ -323,7 +323,13 @@ impl Pager<'_> {
 /// `audit.k8s.io/v1` Event.
 pub trait AuditAuthor: Send + Sync {
     /// Returns an event for each operation of a commit that must be audited.
-    fn events(&self, ops: &[Op]) -> Vec<String>;
+    fn events(&self, ops: &[Op], replaced: &[(&ObjectKey, StoredObject)]) -> Vec<String>;
+
+    /// Returns true if [`Self::events`] needs the object that an update of `key` replaces. It lacks one only if this
+    /// member does not have the expected revision.
+    fn compares(&self, _key: &ObjectKey) -> bool {
+        false
+    }
 
     /// Returns the event to record before an action that involves more than a single commit.
     fn start_event(&self) -> Option<String> {
@@ -584,9 +590,7 @@ impl Objects {
         if self.dry_run {
             txn.success.clear();
         }
-        let author = self.author.as_ref().filter(|_| !self.dry_run);
-        let events = author.map(|author| author.events(&ops));
-        let response = match events.filter(|events| !events.is_empty()) {
+        let response = match Some(self.audit_events(&ops).await?).filter(|events| !events.is_empty()) {
             Some(_) if self.access != Access::registry() => {
                 return Err(Status::new(Reason::InternalError, "this key space has no audit log").into());
             }
@@ -597,6 +601,23 @@ impl Objects {
             return Ok(response.header.unwrap_or_default().revision);
         }
         Err(first_failure(&ops, response.responses)?)
+    }
+
+    async fn audit_events(&self, ops: &[Op]) -> Result<Vec<String>, ObjectError> {
+        let Some(author) = self.author.as_ref().filter(|_| !self.dry_run) else {
+            return Ok(Vec::new());
+        };
+        let mut replaced = Vec::new();
+        for op in ops {
+            if let Op::Update { key, expected, .. } = op
+                && author.compares(key)
+                && let Some(stored) = self.get_local(key).await?
+                && stored.revision == *expected
+            {
+                replaced.push((key, stored));
+            }
+        }
+        Ok(author.events(ops, &replaced))
     }
 
     /// Watches a kind's objects in one namespace or in all namespaces. Reports changes after revision `after`, or after

@@ -1,5 +1,7 @@
 import { readFileSync } from 'node:fs';
-import { expect, LOFT, test, uniqueName } from './fixtures';
+import { test } from './accounts';
+import { expect, LOFT, signIn, uniqueName } from './fixtures';
+import { visit } from './visit';
 
 test('a change appears live, and can be found, read and exported @slow', async ({ page, api }) => {
   const name = uniqueName('audit');
@@ -67,4 +69,40 @@ test('the overview shows a change as it happens @slow', async ({ page, api }) =>
   await api('POST', `${LOFT}/teams`, { metadata: { name }, spec: {} });
   await api('DELETE', `${LOFT}/teams/${name}`);
   await expect(activity).toContainText(`admin deleted team ${name}`);
+});
+
+test('the operations page shows the checks of the doctor, backups and certificates @slow', async ({ page }) => {
+  await page.goto('/ui/operations');
+  const checks = page.getByRole('region', { name: 'Checks' });
+  await checks.getByText(/checks have passed/).click();
+  await expect(checks).toContainText(/\d of \d voters are up/);
+  await expect(page.getByRole('region', { name: 'Backups' })).toContainText('There is no scheduled backup');
+  await expect(page.getByRole('table', { name: 'Certificates' })).toContainText(/CAin \d+/);
+});
+
+test('members see what their role allows, and cause no denial @slow', async ({ page, context, api, account }) => {
+  const name = uniqueName('audit');
+  const [project, tenants] = [`${LOFT}/projects/${name}`, `${LOFT}/namespaces/p-${name}/virtualclusterinstances`];
+  const as = (role: string) => ({
+    members: [{ kind: 'User', name: account.name, clusterRole: `loft-management-project-${role}` }],
+  });
+  const allowedTemplates = [{ kind: 'VirtualClusterTemplate', name: 'ml-workspace' }];
+  await api('POST', `${LOFT}/projects`, { metadata: { name }, spec: { ...as('viewer'), allowedTemplates } });
+  // The project allows no connected cluster, so nothing starts.
+  await api('POST', tenants, { metadata: { name: 'dev' }, spec: {} });
+  await signIn(context, { accessKey: account.accessKey });
+  await visit(page, `/projects/${name}`);
+  await expect(page.getByRole('region', { name: 'Not shared with you' })).toContainText(/dev.*Unschedulable/);
+  await expect(page.getByRole('link', { name: 'Audit log' })).toBeHidden();
+  await visit(page, '/templates/ml-workspace');
+  await expect(page.getByRole('link', { name: 'Definition' })).toBeVisible();
+
+  await api('PATCH', project, { spec: as('admin') });
+  await visit(page, `/projects/${name}/audit`);
+  await api('PATCH', project, { spec: { quotas: { project: { pods: '7' } } } });
+  await page.getByRole('row', { name: 'spec.quotas.project.pods: added 7' }).getByRole('button').click();
+  await expect(page.getByRole('dialog')).toContainText(`admin changed project ${name}`);
+  expect((await api('GET', `${LOFT}/events?user=${account.name}&result=Denied`)).items).toEqual([]);
+  await api('DELETE', `${tenants}/dev`);
+  await api('DELETE', project);
 });

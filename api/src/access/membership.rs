@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 pub const PROJECT_ADMIN: &str = "loft-management-project-admin";
 /// Role that can create tenant clusters, and see those that the member owns or that are shared with the member.
 pub const PROJECT_USER: &str = "loft-management-project-user";
-/// Role that can see what is shared with the member.
+/// Role that can see a summary of each of the project's tenant clusters, and what is shared with the member.
 pub const PROJECT_VIEWER: &str = "loft-management-project-viewer";
 
 /// A user or team that belongs to a project.
@@ -151,8 +151,12 @@ impl ProjectRole {
             "projects/nodetypes",
         ];
         let mut rules = vec![on(&["get"], &resources)];
+        if matches!(self, Self::Admin | Self::Viewer) {
+            rules.push(on(&["get"], &["projects/tenants"]));
+        }
         if matches!(self, Self::Admin) {
             rules.push(on(&["update", "patch"], &["projects", "projects/members"]));
+            rules.push(on(&["get"], &["projects/auditevents"]));
         }
         rules
     }

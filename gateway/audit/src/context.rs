@@ -1,5 +1,6 @@
 //! The audit state of one request, and the events that describe it.
 
+mod changes;
 pub mod event;
 mod proxy_event;
 mod throttling;

@@ -2,7 +2,7 @@
 //!
 //! - `context` holds the audit state of one request. Its `event` builds `audit.k8s.io/v1` events that contain no
 //!   secrets. Its `writer` adds the event of a change to the transaction that makes the change, so handlers cannot
-//!   forget to audit a write.
+//!   forget to audit a write. Its `changes` names the action and the changed fields.
 //! - `recorder` records requests that change nothing: denials, failed logins, sessions and sensitive reads.
 //! - `proxied` records writes and sessions inside clusters, in batches and within a budget for each caller.
 //! - `event_class` says which of those a flood must not hide.

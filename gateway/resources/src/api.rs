@@ -2,6 +2,7 @@
 
 use crate::context::Context;
 use crate::custom_handlers;
+use crate::kinds::access::audit::search;
 use crate::kinds::dispatch::api_server;
 use crate::request::ManagementRequest;
 use hanse_api::status::ApiResult;
@@ -16,6 +17,9 @@ use hanse_apiserver::options::WriteOptions;
 /// Returns the status to send to the client if the request fails.
 pub async fn serve(context: &Context, request: ManagementRequest<'_>) -> ApiResult<Response> {
     let info = request.api.info;
+    if search::handles(&request.api) {
+        return search::serve(context, request.api.principal, request.api.query).await;
+    }
     if !info.is_resource || !custom_handlers::is_special(info) {
         return handlers::serve(&api_server(context), request.api).await;
     }

@@ -9,7 +9,7 @@ use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::sleep::{self, ActivityInfo, Client, WakeCause};
-use hanse_state::objects::{AuditAuthor, ObjectError, Op, Stored, retry_on_conflict};
+use hanse_state::objects::{AuditAuthor, ObjectError, ObjectKey, Op, Stored, StoredObject, retry_on_conflict};
 use std::sync::Arc;
 
 /// A request that may wake a tenant cluster.
@@ -25,7 +25,7 @@ pub(crate) struct WakeRequest {
 struct WakeAuthor(String);
 
 impl AuditAuthor for WakeAuthor {
-    fn events(&self, _ops: &[Op]) -> Vec<String> {
+    fn events(&self, _ops: &[Op], _replaced: &[(&ObjectKey, StoredObject)]) -> Vec<String> {
         vec![self.0.clone()]
     }
 }

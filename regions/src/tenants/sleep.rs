@@ -23,7 +23,7 @@ use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, SharedCache, StepCtx, StepError, StepOutcome};
 use hanse_nodes::Inspector;
 use hanse_runtime::metrics::{Registry, collect, gauge_vec, register_callback};
-use hanse_state::objects::{AuditAuthor, ObjectError, Op};
+use hanse_state::objects::{AuditAuthor, ObjectError, ObjectKey, Op, StoredObject};
 
 use super::events::update_tenant;
 use crate::cache::{Change, ManagementCache};
@@ -53,7 +53,7 @@ pub struct Step {
 struct TimerAuthor(String);
 
 impl AuditAuthor for TimerAuthor {
-    fn events(&self, _ops: &[Op]) -> Vec<String> {
+    fn events(&self, _ops: &[Op], _replaced: &[(&ObjectKey, StoredObject)]) -> Vec<String> {
         vec![self.0.clone()]
     }
 }

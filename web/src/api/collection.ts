@@ -4,6 +4,7 @@ import { ApiError, readLines, readText, request, send, type Query } from './clie
 import { retryDelay } from './connection';
 import { objectKey, type KubeObject } from './resources';
 import { TABLE_TYPE, TableReader } from './serverTable';
+import { review, type Action } from './session';
 
 /** Watch events are collected for this long, so that a burst causes one render. */
 const BATCH_MS = 100;
@@ -34,6 +35,8 @@ export interface Source {
   query: Query;
   /** Path of the only object that the query selects, for callers who may get it but not list it. */
   objectPath?: string;
+  /** Permission that is reviewed before the list, because the audit log would record a denial. */
+  requires?: Action;
   /** If true, the objects are `TableRow`s. */
   table?: boolean;
 }
@@ -117,11 +120,12 @@ export class Collection<T extends KubeObject> {
   }
 
   private async list(signal: AbortSignal): Promise<void> {
-    const { path, query, objectPath } = this.source;
+    const { path, query, objectPath, requires } = this.source;
     const objects = new Map<string, T>();
     let page: ListResponse = {};
     let length = 0;
     try {
+      if (requires && !(await review(requires)).allowed) throw new ApiError(403, 'You may not watch this object.');
       for (let pages = 0; pages === 0 || page.metadata?.continue; pages++) {
         if (pages === MAX_PAGES) throw new ApiError(413, 'The list has too many pages.');
         const next = { ...query, limit: PAGE_SIZE, continue: page.metadata?.continue };

@@ -6,6 +6,7 @@ import { Collection, type ListState, type Source } from './collection';
 import { connection } from './connection';
 import { apiPath, type KubeObject, type Resource } from './resources';
 import type { TableRow } from './serverTable';
+import type { Self } from './session';
 
 /** An unused collection keeps its watch for this long, so that going back to a page needs no new list. */
 const LINGER_MS = 30_000;
@@ -131,8 +132,10 @@ export interface ObjectState<T> {
 export function useObject<T extends KubeObject>(kind: Resource<T>, name: string, options: ListOptions = {}) {
   const { namespace, enabled = true } = options;
   const query = { ...options.query, fieldSelector: `metadata.name=${name.replace(/[\\,=]/g, '\\$&')}` };
+  const isRestricted = !kind.api && queryClient.getQueryData<Self>(['self'])?.unrestricted === false;
+  const requires = isRestricted ? { verb: 'watch', resource: kind, namespace, name } : undefined;
   const source = enabled
-    ? { path: apiPath(kind, { namespace }), query, objectPath: apiPath(kind, { namespace, name }) }
+    ? { path: apiPath(kind, { namespace }), query, objectPath: apiPath(kind, { namespace, name }), requires }
     : undefined;
   const { items, loading, error, stale, unwatched } = useCollection<T>(source);
   return useMemo((): ObjectState<T> => {

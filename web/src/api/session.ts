@@ -81,7 +81,8 @@ export interface Permission {
   loading: boolean;
 }
 
-async function review({ verb, resource, ...target }: Action): Promise<{ allowed: boolean; reason?: string }> {
+/** Asks the server whether the user may take an action. Components use `useCan`. */
+export async function review({ verb, resource, ...target }: Action): Promise<{ allowed: boolean; reason?: string }> {
   const resourceAttributes = { verb, group: apiGroup(resource), resource: resource.plural, ...target };
   const path = `${resource.api ?? MANAGEMENT}/apis/authorization.k8s.io/v1/selfsubjectaccessreviews`;
   const body = { apiVersion: 'authorization.k8s.io/v1', kind: 'SelfSubjectAccessReview', spec: { resourceAttributes } };
@@ -106,7 +107,7 @@ const MAX_REVIEWS = 20;
 /** Asks the server about several actions. As with a failed review, those beyond the limit count as allowed. */
 export function useCanEach(actions: Action[]): Permission[] {
   const { unrestricted } = useSelf();
-  const reviewed = unrestricted ? [] : actions.slice(0, MAX_REVIEWS);
+  const reviewed = unrestricted && !actions.some(({ resource }) => resource.api) ? [] : actions.slice(0, MAX_REVIEWS);
   const queries = reviewed.map((action) => ({ queryKey: ['can', action], queryFn: () => review(action) }));
   const results = useQueries({ queries });
   return actions.map((_, index) => {

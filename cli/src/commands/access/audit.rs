@@ -4,29 +4,35 @@
 //! even that would not match an earlier checkpoint.
 
 use crate::app::App;
-use crate::client::{Api, ManagementClient, Served, watch};
+use crate::client::management::{path, percent_encode};
+use crate::client::{ManagementClient, Served, watch};
 use crate::duration::parse_ttl;
 use crate::flags::OutputArgs;
 use crate::objects;
 use crate::output::Format;
-use crate::output::table::Table;
+use crate::output::table::{Table, sanitize};
 use clap::{Args, Subcommand};
 use hanse_api::Timestamp;
 use hanse_api::audit::{self, ANCHOR, HEAD, Head, Verifier};
-use hanse_api::audit_event::{AuditEvent, COUNT, DECISION, TARGET};
+use hanse_api::audit_event::{ACTION, COUNT, TARGET};
+use hanse_api::audit_search::{AuditFilter, AuditRecord as Record, MAX_RESULTS};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS};
 use hanse_api::meta::Object;
-use hanse_local::error::{Error, Result};
+use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
 use hanse_runtime::pki::sha256_hex;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Value, json};
-use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead as _, BufReader, BufWriter, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+/// Interval at which `follow` asks for the new events of a project.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of changed fields in a row, unless the output is wide.
+const MAX_SHOWN_CHANGES: usize = 2;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditCommand {
@@ -69,13 +75,16 @@ pub(crate) enum AuditCommand {
 /// Filters for audit events.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct EventFilterArgs {
+    /// Only show events of this project; its administrators may read these
+    #[arg(short, long, value_name = "NAME")]
+    pub(crate) project: Option<String>,
     /// Only show events newer than this, such as 30m, 12h or 7d
     #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     pub(crate) since: Option<Duration>,
     /// Only show events of this user, including requests that impersonated the user
     #[arg(long, value_name = "NAME")]
     pub(crate) user: Option<String>,
-    /// Only show events with this verb, such as create or delete
+    /// Only show events with this verb or action, such as create, delete, sleep or upgrade
     #[arg(long, value_name = "VERB")]
     pub(crate) verb: Option<String>,
     /// Only show events for this resource, such as projects or pods/exec
@@ -115,53 +124,73 @@ pub(crate) async fn audit(app: &App, command: &AuditCommand) -> Result<()> {
     }
 }
 
-/// An event with its place in the chain.
-type Record = Object<Position, AuditEvent>;
-
-/// The fields of [`audit::Link`] that are shown.
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-struct Position {
-    at: i64,
-    sequence: Option<u64>,
-}
-
-fn read(records: &Api<Record>, document: Value) -> Result<Served<Record>> {
-    Served::listed(document).map_err(|error| records.client.decode_error(&error))
-}
-
-/// Filter for audit events.
-struct EventFilter<'a> {
-    args: &'a EventFilterArgs,
-    from: Option<Timestamp>,
-}
-
-impl<'a> EventFilter<'a> {
-    fn new(app: &App, args: &'a EventFilterArgs) -> Self {
+impl EventFilterArgs {
+    fn filter(&self, now: Timestamp) -> AuditFilter {
         let ago = |since: Duration| {
             let millis = i64::try_from(since.as_millis()).unwrap_or(i64::MAX);
-            Timestamp::from_millis(app.clock.wall().as_millis().saturating_sub(millis))
+            Timestamp::from_millis(now.as_millis().saturating_sub(millis).max(0))
         };
-        Self {
-            args,
-            from: args.since.map(ago),
+        AuditFilter {
+            project: self.project.clone().unwrap_or_default(),
+            user: self.user.clone().unwrap_or_default(),
+            verb: self.verb.clone().unwrap_or_default(),
+            resource: self.resource.clone().unwrap_or_default(),
+            result: if self.denied { "Denied" } else { "" }.to_owned(),
+            since: self.since.map(ago),
+            until: None,
         }
     }
+}
 
-    fn matches(&self, object: &Record) -> bool {
-        let event = &object.status;
-        let matches_any = |expected: &Option<String>, actual: &[&str]| {
-            expected.as_deref().is_none_or(|expected| actual.contains(&expected))
+/// One response to a search.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SearchPage {
+    metadata: Continuation,
+    items: Vec<Value>,
+    last_sequence: u64,
+}
+
+#[derive(Deserialize)]
+struct Continuation {
+    r#continue: Option<String>,
+}
+
+fn read(management: &ManagementClient, document: Value) -> Result<Served<Record>> {
+    Served::listed(document).map_err(|error| management.decode_error(&error))
+}
+
+/// Returns the last `limit` matching events with a sequence number above `after`, and the last number in the log.
+async fn search(
+    management: &ManagementClient,
+    filter: &AuditFilter,
+    after: u64,
+    limit: usize,
+) -> Result<(Vec<Value>, u64)> {
+    let parameters = filter.parameters().into_iter().filter(|(_, value)| !value.is_empty());
+    let query = String::from_iter(parameters.map(|(name, value)| format!("&{name}={}", percent_encode(&value))));
+    let url = format!("{}?after={after}{query}", path(&AUDIT_EVENTS, None, None));
+    let (mut events, mut position, mut head) = (Vec::new(), String::new(), None);
+    loop {
+        let last = limit.saturating_sub(events.len()).min(MAX_RESULTS);
+        let page: SearchPage = match management
+            .fetch(&format!("{url}&last={last}&continue={position}"))
+            .await
+        {
+            Err(error) if error.kind() == ErrorClass::Denied && filter.project.is_empty() => {
+                return Err(error.with_hint("the administrator of a project can read its events with --project NAME"));
+            }
+            page => page?,
         };
-        let target = event.object_ref.clone().unwrap_or_default();
-        let resource = joined(&target.resource, &target.subresource);
-        let acting = event.impersonated_user.as_ref().unwrap_or(&event.user);
-        let denied = event.annotations.get(DECISION).is_some_and(|text| text == "forbid");
-        self.from.is_none_or(|from| object.spec.at >= from.as_millis())
-            && matches_any(&self.args.user, &[&event.user.username, &acting.username])
-            && matches_any(&self.args.verb, &[&event.verb])
-            && matches_any(&self.args.resource, &[&target.resource, &resource])
-            && (denied || !self.args.denied)
+        let head = *head.get_or_insert(page.last_sequence);
+        events.extend(page.items.into_iter().rev());
+        match page.metadata.r#continue {
+            Some(next) if events.len() < limit && next != position => position = next,
+            _ => {
+                events.reverse();
+                return Ok((events, head));
+            }
+        }
     }
 }
 
@@ -173,20 +202,10 @@ fn joined(first: &str, second: &str) -> String {
 }
 
 async fn list(app: &App, args: &EventFilterArgs, limit: u32, format: Format) -> Result<()> {
-    let (records, filter) = (
-        app.management()?.api_of::<Record>(&AUDIT_EVENTS),
-        EventFilter::new(app, args),
-    );
-    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let mut events = VecDeque::new();
-    let keep = |document| {
-        events.extend(Some(read(&records, document)?).filter(|object| filter.matches(object)));
-        if events.len() > limit {
-            events.pop_front();
-        }
-        Ok(())
-    };
-    records.for_each(None, keep).await?;
+    let (management, filter) = (app.management()?, args.filter(app.clock.wall()));
+    let (found, _) = search(&management, &filter, 0, usize::try_from(limit).unwrap_or(usize::MAX)).await?;
+    let events = found.into_iter().map(|document| read(&management, document));
+    let events = events.collect::<Result<Vec<_>>>()?;
     let wide = format == Format::Wide;
     let table = Table::of(headers(wide), &events, |object| row(object, wide)).or_note("no matching audit events");
     app.output.list(format, &events, &table)
@@ -196,9 +215,10 @@ const fn headers(wide: bool) -> &'static [&'static str] {
     if wide {
         &[
             "TIME", "USER", "VERB", "RESOURCE", "OBJECT", "CODE", "SOURCE", "TARGET", "SEQUENCE", "COUNT", "REASON",
+            "CHANGES",
         ]
     } else {
-        &["TIME", "USER", "VERB", "RESOURCE", "OBJECT", "CODE"]
+        &["TIME", "USER", "VERB", "RESOURCE", "OBJECT", "CODE", "CHANGES"]
     }
 }
 
@@ -212,7 +232,7 @@ fn row(object: &Record, wide: bool) -> Vec<String> {
     let mut row = vec![
         event.stage_timestamp.get(..19).unwrap_or_default().replace('T', " "),
         user,
-        event.verb.clone(),
+        event.annotations.get(ACTION).unwrap_or(&event.verb).clone(),
         joined(&target.resource, &target.subresource),
         joined(&target.namespace, &target.name),
         objects::cell(event.response_status.as_ref().map(|status| status.code)),
@@ -221,31 +241,51 @@ fn row(object: &Record, wide: bool) -> Vec<String> {
         row.extend([
             objects::cell(event.source_ips.first()),
             annotation(TARGET),
-            objects::cell(object.spec.sequence),
+            object.spec.sequence.to_string(),
             annotation(COUNT),
             annotation("authorization.k8s.io/reason"),
         ]);
     }
+    let mut changes = Vec::from_iter(event.changes().iter().map(ToString::to_string));
+    if !wide && changes.len() > MAX_SHOWN_CHANGES {
+        changes.truncate(MAX_SHOWN_CHANGES);
+        changes.push("...".to_owned());
+    }
+    row.push(changes.join("; "));
     row
 }
 
 async fn follow(app: &App, args: &EventFilterArgs, format: Format) -> Result<()> {
-    let (records, filter) = (
-        app.management()?.api_of::<Record>(&AUDIT_EVENTS),
-        EventFilter::new(app, args),
-    );
+    let (management, filter) = (app.management()?, args.filter(app.clock.wall()));
     let print = |document: &Value| {
-        let object = read(&records, document.clone())?;
+        let object = read(&management, document.clone())?;
         match format {
             _ if !filter.matches(&object) => Ok(()),
             Format::Json => app.output.line(&document.to_string()),
-            _ => app
-                .output
-                .show(format, document, &row(&object, format == Format::Wide).join("   ")),
+            _ => {
+                let text = row(&object, format == Format::Wide).join("   ");
+                app.output.show(format, document, &sanitize(text))
+            }
         }
     };
-    let revision = records.revision().await?;
-    watch::follow(records.client.http(), &records.watch_path(None), revision, print).await
+    if filter.project.is_empty() {
+        let records = management.api_of::<Record>(&AUDIT_EVENTS);
+        let revision = records.revision().await?;
+        return watch::follow(management.http(), &records.watch_path(None), revision, print).await;
+    }
+    // The administrator of a project may search the log, but not watch it.
+    let (_, mut after) = search(&management, &filter, u64::MAX, 1).await?;
+    loop {
+        app.clock.sleep(POLL_INTERVAL).await;
+        match search(&management, &filter, after, usize::MAX).await {
+            Ok((events, last)) => {
+                events.iter().try_for_each(&print)?;
+                after = after.max(last);
+            }
+            Err(error) if error.kind().retryable() => {}
+            Err(error) => return Err(error),
+        }
+    }
 }
 
 /// Result of a successful verification.
@@ -432,6 +472,7 @@ mod tests {
                 "annotations": {
                     "authorization.k8s.io/decision": "forbid", "authorization.k8s.io/reason": "no",
                     "hanse.dev/target": "tenant/a/b", "hanse.dev/count": "3",
+                    "hanse.dev/changes": r#"[{"path":"spec.a","old":"1","new":"2"}]"#,
                 },
             },
         }))
@@ -441,29 +482,10 @@ mod tests {
     fn rows_show_user_verb_and_object() {
         assert_eq!(
             row(&object(), true).join("|"),
-            "2023-11-14 22:13:20|ann as bob|create|pods/exec|a/p|403|127.0.0.1|tenant/a/b|7|3|no"
+            "2023-11-14 22:13:20|ann as bob|create|pods/exec|a/p|403|127.0.0.1|tenant/a/b|7|3|no|spec.a: 1 -> 2"
         );
         assert_eq!(row(&object(), false).len(), headers(false).len());
         assert_eq!(row(&Record::default(), true).len(), headers(true).len());
-    }
-
-    #[test]
-    fn filters_select_matching_events() {
-        let matches = |change: fn(&mut EventFilterArgs)| {
-            let mut args = EventFilterArgs::default();
-            change(&mut args);
-            let from = args.since.map(|_| Timestamp::from_millis(1_700_000_000_001));
-            EventFilter { args: &args, from }.matches(&object())
-        };
-        assert!(matches(|_| ()) && matches(|args| args.user = Some("ann".into())));
-        assert!(matches(|args| args.user = Some("bob".into())) && !matches(|args| args.user = Some("eve".into())));
-        assert!(matches(|args| args.resource = Some("pods".into())));
-        assert!(matches(|args| args.resource = Some("pods/exec".into())));
-        assert!(
-            !matches(|args| args.resource = Some("exec".into())) && !matches(|args| args.verb = Some("get".into()))
-        );
-        assert!(matches(|args| args.denied = true));
-        assert!(!matches(|args| args.since = Some(Duration::from_secs(1))));
     }
 
     #[test]

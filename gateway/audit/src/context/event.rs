@@ -6,7 +6,9 @@
 use super::{AuditContext, ParsedRequest, UserInfo};
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
-use hanse_api::audit_event::{AuditEvent, AuditStage, AuditUser, DECISION, ObjectReference, ResponseStatus, TARGET};
+use hanse_api::audit_event::{
+    AuditEvent, AuditStage, AuditUser, CHANGES, DECISION, ObjectReference, ResponseStatus, TARGET,
+};
 use hanse_api::status::{Details, Reason, Status};
 use hanse_apiserver::negotiation::Omitted;
 use hanse_apiserver::request_info::RequestInfo;
@@ -131,6 +133,9 @@ pub(crate) fn serialize_bounded(mut event: AuditEvent) -> String {
     // Escaping can double the length of every field. The store would reject the event together with its whole batch.
     if event.to_string().len() > MAX_EVENT_BYTES {
         event.request_uri = bounded(&event.request_uri);
+    }
+    if event.to_string().len() > MAX_EVENT_BYTES {
+        event.annotations.remove(CHANGES);
     }
     event.to_string()
 }

@@ -1,7 +1,7 @@
 //! Adds the audit events of a change to the transaction that makes the change.
 
-use super::AuditContext;
 use super::event::{self, Body};
+use super::{AuditContext, changes};
 use crate::budget::BYTES_PER_EVENT;
 use crate::policy::{self, AuditLevel, AuditPolicy};
 use hanse_api::access::Owner;
@@ -10,9 +10,10 @@ use hanse_api::json;
 use hanse_api::kinds::{ACCESS_KEYS, Audit, InProject, KindName, LOGIN_SESSIONS, OIDC_GRANTS, PASSWORDS};
 use hanse_api::meta::Object;
 use hanse_api::status::Details;
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::kind::Kind;
 use hanse_apiserver::negotiation::Omitted;
-use hanse_runtime::clock::SharedClock;
-use hanse_state::objects::{AuditAuthor, Op};
+use hanse_state::objects::{AuditAuthor, ObjectKey, Op, StoredObject};
 use serde::de::IgnoredAny;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,14 +24,18 @@ const LOGIN_KINDS: [KindName; 3] = [ACCESS_KEYS, OIDC_GRANTS, LOGIN_SESSIONS];
 /// Creates the audit events for the changes that a request makes.
 pub struct AuditWriter {
     context: Arc<AuditContext>,
-    clock: SharedClock,
+    backend: Backend,
     policy: AuditPolicy,
 }
 
 impl AuditWriter {
     /// Creates a writer for the request that `context` describes.
-    pub fn new(context: Arc<AuditContext>, clock: SharedClock, policy: AuditPolicy) -> Arc<Self> {
-        Arc::new(Self { context, clock, policy })
+    pub fn new(context: Arc<AuditContext>, backend: Backend, policy: AuditPolicy) -> Arc<Self> {
+        Arc::new(Self {
+            context,
+            backend,
+            policy,
+        })
     }
 
     /// Records the user who logs in or out, which an unauthenticated request reveals only through its writes.
@@ -66,6 +71,27 @@ impl AuditWriter {
         }
     }
 
+    /// Returns the served kind of a stored object.
+    fn served(&self, key: &ObjectKey) -> Option<&'static dyn Kind> {
+        let kinds = self.backend.registry.kinds.iter().copied();
+        // A project is also served as a namespace, which has few of its fields.
+        let serving = kinds.filter(|kind| *kind.stored_as() == key.kind);
+        serving.min_by_key(|kind| (kind.info().is_alias, *kind.names() != key.kind))
+    }
+
+    /// Adds what `op` changes. The objects are compared unsealed, because each write seals a secret anew.
+    fn add_changes(&self, event: &mut AuditEvent, op: &Op, replaced: &[(&ObjectKey, StoredObject)]) {
+        if let Op::Update { key, value, .. } = op
+            && let Some((_, old)) = replaced.iter().find(|(other, _)| *other == key)
+            && let Some(kind) = self.served(key)
+        {
+            let open = |bytes: &[u8]| self.backend.present(kind, json::parse_stored(bytes).ok()?).ok();
+            if let (Some(old), Some(new)) = (open(&old.value), open(value)) {
+                changes::annotate(event, &key.kind, &old, &new);
+            }
+        }
+    }
+
     /// Adds the bodies that `level` includes to the event of a change: the request body if the request names this
     /// object, and the stored object.
     fn add_bodies(&self, event: &mut AuditEvent, op: &Op, is_request_target: bool) {
@@ -86,8 +112,12 @@ impl AuditWriter {
 }
 
 impl AuditAuthor for AuditWriter {
-    fn events(&self, ops: &[Op]) -> Vec<String> {
-        let now = self.clock.wall();
+    fn compares(&self, key: &ObjectKey) -> bool {
+        key.kind.traits.audit != Audit::Never && self.served(key).is_some()
+    }
+
+    fn events(&self, ops: &[Op], replaced: &[(&ObjectKey, StoredObject)]) -> Vec<String> {
+        let now = self.backend.clock.wall();
         let parsed = self.context.parse_request();
         let is_audited = |op: &&Op| op.is_write() && op.key().kind.traits.audit != Audit::Never;
         self.record_login_user(ops);
@@ -135,6 +165,7 @@ impl AuditAuthor for AuditWriter {
                     ..Details::default()
                 });
             }
+            self.add_changes(&mut event, op, replaced);
             self.add_bodies(&mut event, op, is_request_target);
             self.context.spend();
             event::serialize_bounded(event)
@@ -147,6 +178,7 @@ impl AuditAuthor for AuditWriter {
     }
 
     fn start_event(&self) -> Option<String> {
-        self.context.request_received_event(&self.policy, self.clock.wall())
+        self.context
+            .request_received_event(&self.policy, self.backend.clock.wall())
     }
 }

@@ -2,7 +2,8 @@
 
 use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, plain};
 use hanse_api::audit::{ANCHOR, ChainError, HEAD, Head, Verifier};
-use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS};
+use hanse_api::audit_event::{ACTION, AuditEvent, AuditUser, CHANGES, ObjectReference};
+use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, PROJECTS};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op};
 use hanse_testkit::eventually;
@@ -303,4 +304,137 @@ async fn tampering_with_the_store_is_detected() {
     assert_eq!(verify(&admin).await, Err(ChainError::Missing { from: 2, to: 2 }));
     let head = ObjectKey::new(&AUDIT_CHAINS, "", HEAD);
     assert!(fixture.objects.get(&head).await.unwrap().is_some());
+}
+
+/// Returns the verb or action and the object's name of each event that a search finds, and its `continue`.
+async fn search(client: &Client, query: &str) -> (Vec<String>, Value) {
+    let mut list = client.get(&format!("{EVENTS}?{query}")).await.ok();
+    let brief = |item: &Value| {
+        let event: AuditEvent = serde_json::from_value(item["status"].clone()).unwrap();
+        let verb = event.annotations.get(ACTION).unwrap_or(&event.verb);
+        format!("{verb} {}", event.object_ref.clone().unwrap_or_default().name)
+    };
+    let found = list["items"].as_array().unwrap().iter().map(brief).collect();
+    (found, list["metadata"]["continue"].take())
+}
+
+#[tokio::test]
+async fn updates_name_the_action_and_the_changed_fields() {
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
+    let last_changes = async || events(&admin).await.pop().unwrap()["status"]["annotations"][CHANGES].take();
+    let quota = json!({ "spec": { "quotas": { "project": { "virtualclusterinstances": "5" } } } });
+    admin.merge(&format!("{API}/projects/default"), &quota).await.ok();
+    assert_eq!(
+        last_changes().await,
+        r#"[{"new":"5","path":"spec.quotas.project.virtualclusterinstances"}]"#
+    );
+
+    let secrets = format!("{API}/namespaces/p-default/projectsecrets");
+    let secret = json!({ "metadata": { "name": "s" }, "spec": { "data": { "c4n4ry": "YQ==" } } });
+    admin.post(&secrets, &secret).await.ok();
+    for (change, expected) in [
+        (json!({ "displayName": "c4n4ry" }), r#"[{"path":"spec.displayName"}]"#),
+        (json!({ "data": { "c4n4ry": "Yg==" } }), r#"[{"path":"spec.data"}]"#),
+    ] {
+        admin
+            .merge(&format!("{secrets}/s"), &json!({ "spec": change }))
+            .await
+            .ok();
+        assert_eq!(last_changes().await, expected);
+    }
+
+    let tenant = format!("{API}/namespaces/p-default/virtualclusterinstances/demo");
+    let sleep = json!({ "metadata": { "annotations": { "sleepmode.loft.sh/force": "true" } } });
+    admin.merge(&tenant, &sleep).await.ok();
+    assert_eq!(search(&admin, "verb=sleep").await.0, ["sleep demo"]);
+    assert!(verify(&admin).await.is_ok());
+}
+
+#[tokio::test]
+async fn search_filters_and_pages_from_the_end() {
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
+    let event = |n: usize| {
+        let (user, name) = (if n.is_multiple_of(200) { "ann" } else { "bob" }, n.to_string());
+        let (user, object) = (AuditUser::named(user), ObjectReference::new(&PROJECTS, "", &name));
+        AuditEvent::new(name, user, "get", object, hanse_api::Timestamp::default()).to_string()
+    };
+    for batch in Vec::from_iter((1..=620).map(event)).chunks(62) {
+        fixture.objects.record_audit_events(batch.to_vec()).await.unwrap();
+    }
+    for (query, expected, next) in [
+        ("last=2", ["get 619", "get 620"].as_slice(), json!("618")),
+        ("user=ann&last=2", &["get 400", "get 600"], json!("399")),
+        ("user=ann&last=2&continue=399", &["get 200"], Value::Null),
+        ("user=ann&after=400", &["get 600"], Value::Null),
+        ("project=7&since=1970-01-01T00:00:00Z", &["get 7"], Value::Null),
+        ("project=7&until=2999-01-01T00:00:00Z", &["get 7"], Value::Null),
+        ("since=2999-01-01T00:00:00Z", &[], Value::Null),
+        ("until=1969-01-01T00:00:00Z", &[], Value::Null),
+    ] {
+        let (found, position) = search(&admin, query).await;
+        assert_eq!(found, expected, "{query}");
+        assert_eq!(position, next, "{query}");
+    }
+    for query in [
+        "last=0",
+        "last=501",
+        "since=1h",
+        "result=x",
+        "user=a&watch=1",
+        "user=a&limit=1",
+    ] {
+        admin.get(&format!("{EVENTS}?{query}")).await.fails(400);
+    }
+}
+
+#[tokio::test]
+async fn project_administrator_reads_only_the_events_of_that_project() {
+    let fixture = Fixture::start().await;
+    let (admin, bob, projects) = (fixture.admin(), fixture.bob(), format!("{API}/projects"));
+    let with_bob = |name: &str, role: &str| {
+        let member = json!({ "kind": "User", "name": "bob", "clusterRole": format!("loft-management-project-{role}") });
+        json!({ "metadata": { "name": name }, "spec": { "members": [member] } })
+    };
+    admin.post(&projects, &named("shop")).await.ok();
+    fixture.remove(&PROJECTS, "", "shop").await;
+    admin.post(&projects, &with_bob("shop", "admin")).await.ok();
+    admin.post(&projects, &with_bob("other", "user")).await.ok();
+    // A request to the earlier project, whose event is stored late.
+    let (user, object) = (AuditUser::named("eve"), ObjectReference::new(&PROJECTS, "", "shop"));
+    let late = AuditEvent::new("late".into(), user, "get", object, hanse_api::Timestamp::default());
+    fixture
+        .objects
+        .record_audit_events(vec![late.to_string()])
+        .await
+        .unwrap();
+    for (project, name) in [("shop", "own"), ("other", "foreign")] {
+        let path = format!("{API}/namespaces/p-{project}/projectsecrets?fieldManager=c4n4ry");
+        admin.post(&path, &named(name)).await.ok();
+    }
+
+    assert_eq!(search(&bob, "project=shop").await.0, ["create shop", "create own"]);
+    let all = ["create shop", "create shop", "get shop", "create own"];
+    assert_eq!(search(&admin, "project=shop").await.0, all);
+    let seen = bob.get(&format!("{EVENTS}?project=shop")).await.ok();
+    assert_eq!(seen["items"][1]["status"]["user"], json!({ "username": "admin" }));
+    let text = seen.to_string();
+    assert!(
+        ["c4n4ry", "127.0.0.1", "hash"]
+            .iter()
+            .all(|detail| !text.contains(detail)),
+        "{text}"
+    );
+    assert_eq!(search(&bob, "project=shop&project=other").await.0.len(), 2);
+    for query in [
+        "last=5",
+        "project=",
+        "project=other",
+        "project=none",
+        "project=*",
+        "project=other&project=shop",
+    ] {
+        bob.get(&format!("{EVENTS}?{query}")).await.fails(403);
+    }
 }

@@ -8,7 +8,9 @@ import { NO_FILTER, rangeEnd, type Filter } from './filter';
 
 /** Most options that a filter renders at once. Typing finds the others. */
 const MAX_OPTIONS = 100;
-const VERBS = ['create', 'update', 'patch', 'delete', 'get', 'list', 'watch', 'login', 'sleep', 'wake', 'deliver'];
+const VERBS = 'create update patch delete get list watch login deliver sleep wake move upgrade share transfer'.split(
+  ' ',
+);
 const RANGES = new Map([
   ['15m', '15 minutes'],
   ['1h', '1 hour'],
@@ -20,8 +22,16 @@ const RANGES = new Map([
 
 const clearButtonProps = (label: string) => ({ 'aria-label': `Clear ${label.toLowerCase()}` });
 
-/** The search field and the filters. `events` supply the suggested values. */
-export function AuditFilters({ filter, events }: { filter: Filter; events: AuditEvent[] }) {
+/** The search field and the filters. `events` supply the suggested values. A project's page has no project filter. */
+export function AuditFilters({
+  filter,
+  events,
+  inProject,
+}: {
+  filter: Filter;
+  events: AuditEvent[];
+  inProject: boolean;
+}) {
   const [, update] = useSearchParams();
   const seen = useMemo(
     () => ({ users: events.map(userOf), resources: events.map(resourceOf), projects: events.map(projectOf) }),
@@ -38,7 +48,7 @@ export function AuditFilters({ filter, events }: { filter: Filter; events: Audit
       <Choice label="User" options={seen.users} free {...bind('user')} />
       <Choice label="Verb" options={VERBS} free {...bind('verb')} />
       <Choice label="Resource" options={seen.resources} free {...bind('resource')} />
-      <Choice label="Project" options={seen.projects} free {...bind('project')} />
+      {!inProject && <Choice label="Project" options={seen.projects} free {...bind('project')} />}
       <Choice label="Result" options={RESULTS} {...bind('result')} />
       <Select
         className={classes.filter}

@@ -1,7 +1,7 @@
-import { Button, Menu, Popover, Text } from '@mantine/core';
-import { useDebouncedValue } from '@mantine/hooks';
+import { Button, Group, Menu, Popover, Text } from '@mantine/core';
+import { useDebouncedValue, useMediaQuery } from '@mantine/hooks';
 import { ChevronDown, Download, ScrollText, SearchX, SquareTerminal } from 'lucide-react';
-import { useMemo, useState } from 'react';
+import { useMemo, useState, type ReactNode } from 'react';
 import { AUDIT_EVENTS } from '@/api/resources';
 import { useCan } from '@/api/session';
 import { ApiError } from '@/api/client';
@@ -15,10 +15,10 @@ import { plural, sentence as capitalize } from '@/lib/format';
 import { useSearchParams } from '@/lib/navigation';
 import classes from './audit.module.css';
 import { AuditFilters } from './AuditFilters';
-import { formatTime, resourceOf, sentence, type AuditEvent } from './event';
+import { changesOf, changeText, formatTime, resourceOf, sentence, verbOf, type AuditEvent } from './event';
 import { EventDrawer, ResultBadge } from './EventDrawer';
 import { csv, jsonLine } from './export';
-import { command, matcher, parseFilter, rangeEnd, rangeStart, type Filter } from './filter';
+import { command, matcher, parseFilter, serverQuery, type Filter } from './filter';
 import type { Criteria, SearchState } from './search';
 import { useAuditSearch } from './useAuditSearch';
 
@@ -29,14 +29,16 @@ const TITLE = { title: 'Audit log', description: 'Changes, denied requests, and 
 
 function Summary({ event }: { event: AuditEvent }) {
   const { action, object, place } = sentence(event);
+  // A named action, such as a sleep, says more than the fields that it changes.
+  const changes = verbOf(event) === event.status.verb ? changesOf(event).map(changeText).join('; ') : '';
   return (
-    <span title={`${capitalize(action)} ${object} ${place}`}>
+    <span title={`${capitalize(action)} ${object} ${place} ${changes}`}>
       {capitalize(action)}{' '}
       <Text span inherit fw={550}>
         {object}
       </Text>{' '}
       <Text span inherit c="dimmed">
-        {place}
+        {[place, changes].filter(Boolean).join(' · ')}
       </Text>
     </span>
   );
@@ -57,9 +59,14 @@ const COLUMNS: Column<AuditEvent>[] = [
   { id: 'result', header: 'Result', width: 112, cell: (event) => <ResultBadge event={event} /> },
 ];
 
+/** On a phone, what happened comes first. */
+const PHONE_COLUMNS = ['event', 'user', 'time', 'result'].flatMap((id) =>
+  COLUMNS.filter((column) => column.id === id).map((column) => ({ width: 300, ...column })),
+);
+
 function criteriaOf(filter: Filter): Criteria {
   const now = Date.now();
-  return { matches: matcher(filter, now), pageSize: PAGE_SIZE, start: rangeStart(filter, now), end: rangeEnd(filter) };
+  return { query: serverQuery(filter, now), matches: matcher(filter, now), pageSize: PAGE_SIZE };
 }
 
 export default function AuditPage() {
@@ -72,9 +79,12 @@ export default function AuditPage() {
   );
 }
 
-function AuditLog() {
+/** The whole log as a page, or the events of `project` as a part of that project's page. */
+export function AuditLog({ project }: { project?: string }) {
   const [params, update] = useSearchParams();
-  const filter = parseFilter(params);
+  const chosen = parseFilter(project ? { ...params, project: '' } : params);
+  const filter = { ...chosen, project: project ?? chosen.project };
+  const isPhone = useMediaQuery('(width < 600px)', false, { getInitialValueInEffect: false });
   const [settled] = useDebouncedValue(JSON.stringify(filter), TYPING_MS);
   const criteria = useMemo(() => criteriaOf(JSON.parse(settled) as Filter), [settled]);
   const [search, loadOlder] = useAuditSearch(criteria);
@@ -91,19 +101,11 @@ function AuditLog() {
   }
   const isEmpty = events.length === 0;
   return (
-    <Page
-      {...TITLE}
-      actions={
-        <>
-          <CliPopover filter={filter} />
-          <ExportMenu events={events} />
-        </>
-      }
-    >
+    <Layout inProject={Boolean(project)} filter={filter} events={events}>
       <div className={classes.frame}>
-        <AuditFilters filter={filter} events={search.events} />
+        <AuditFilters filter={chosen} events={search.events} inProject={Boolean(project)} />
         <div className={classes.status}>
-          {criteria.end === undefined && (
+          {!criteria.query?.until && (
             <Liveness
               search={search}
               held={pausedAt === undefined ? undefined : search.events.length - events.length}
@@ -117,14 +119,42 @@ function AuditLog() {
           label="Audit events"
           urlPrefix="table-"
           list={{ items: events, loading: isEmpty && search.searching, error: isEmpty ? search.error : undefined }}
-          columns={COLUMNS}
+          columns={isPhone ? PHONE_COLUMNS : COLUMNS}
           rowKey={({ metadata }) => metadata.name}
           onRowClick={({ spec }) => update({ event: String(spec.sequence) }, { push: true })}
-          empty={<NoEvents filtered={Object.values(filter).some(Boolean)} more={search.older === 'more'} />}
+          empty={<NoEvents filtered={Object.values(chosen).some(Boolean)} more={search.older === 'more'} />}
         />
       </div>
-      {params.event && <EventDrawer sequence={Number(params.event)} onClose={() => update({ event: '' })} />}
-    </Page>
+      {params.event && (
+        <EventDrawer sequence={Number(params.event)} project={project} onClose={() => update({ event: '' })} />
+      )}
+    </Layout>
+  );
+}
+
+function Layout(props: { inProject: boolean; filter: Filter; events: AuditEvent[]; children: ReactNode }) {
+  const actions = (
+    <>
+      <CliPopover filter={props.filter} />
+      <ExportMenu events={props.events} />
+    </>
+  );
+  if (!props.inProject)
+    return (
+      <Page {...TITLE} actions={actions}>
+        {props.children}
+      </Page>
+    );
+  return (
+    <>
+      <Group gap={8}>
+        <Text c="dimmed" mr="auto">
+          {TITLE.description}
+        </Text>
+        {actions}
+      </Group>
+      {props.children}
+    </>
   );
 }
 

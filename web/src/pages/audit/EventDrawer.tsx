@@ -1,6 +1,6 @@
 import { Drawer, Group, Stack, Text } from '@mantine/core';
 import { useQuery } from '@tanstack/react-query';
-import { request } from '@/api/client';
+import { ApiError, request } from '@/api/client';
 import { apiPath, AUDIT_EVENTS } from '@/api/resources';
 import { Age } from '@/components/Age';
 import { LinkButton } from '@/components/AppLink';
@@ -8,10 +8,12 @@ import { Badge } from '@/components/Badge';
 import { CodeBlock } from '@/components/CodeBlock';
 import { Facts, type Fact } from '@/components/Page';
 import { ErrorState, Loading, Notice } from '@/components/states';
-import { withSearch } from '@/lib/paths';
+import { paths, withSearch } from '@/lib/paths';
 import { toYaml } from '@/lib/yaml';
 import {
   annotation,
+  changesOf,
+  changeText,
   formatTime,
   objectOf,
   objectPage,
@@ -23,7 +25,7 @@ import {
   userOf,
   type AuditEvent,
 } from './event';
-import { eventName } from './paging';
+import type { EventList } from './search';
 
 export function ResultBadge({ event }: { event: AuditEvent }) {
   const result = resultOf(event);
@@ -35,19 +37,35 @@ export function ResultBadge({ event }: { event: AuditEvent }) {
   );
 }
 
-/** Everything that the log has about one event. */
-export function EventDrawer({ sequence, onClose }: { sequence: number; onClose: () => void }) {
-  const path = apiPath(AUDIT_EVENTS, { name: eventName(sequence) });
-  const { data, error } = useQuery({ queryKey: ['audit', path], queryFn: () => request<AuditEvent>(path) });
+/** Everything that the log has about one event, or what the administrators of `project` see of it. */
+export function EventDrawer({
+  sequence,
+  project,
+  onClose,
+}: {
+  sequence: number;
+  project?: string;
+  onClose: () => void;
+}) {
+  const query = { project, after: sequence - 1, continue: sequence };
+  const { data, error } = useQuery({
+    queryKey: ['audit', query],
+    queryFn: async () => {
+      const [event] = (await request<EventList>(apiPath(AUDIT_EVENTS), { query })).items;
+      if (!event) throw new ApiError(404, 'There is no such event. It may have expired.');
+      return event;
+    },
+  });
   return (
     <Drawer opened onClose={onClose} title={`Audit event ${sequence}`} size={680}>
-      {data ? <Details event={data} /> : error ? <ErrorState error={error} /> : <Loading />}
+      {data ? <Details event={data} project={project} /> : error ? <ErrorState error={error} /> : <Loading />}
     </Drawer>
   );
 }
 
 function factsOf(event: AuditEvent): Fact[] {
   const { spec, status } = event;
+  const changes = changesOf(event);
   const all: Fact[] = [
     [
       'Result',
@@ -68,6 +86,7 @@ function factsOf(event: AuditEvent): Fact[] {
     ['Verb', status.verb],
     ['Resource', resourceOf(event)],
     ['Object', objectOf(event)],
+    ['Changes', changes.length > 0 && changes.map((change) => <div key={change.path}>{changeText(change)}</div>)],
     ['Project', projectOf(event)],
     ['Target', annotation(event, 'hanse.dev/target')],
     ['Requests', annotation(event, 'hanse.dev/count')],
@@ -79,7 +98,8 @@ function factsOf(event: AuditEvent): Fact[] {
   return all.filter(([, value]) => value);
 }
 
-function Details({ event }: { event: AuditEvent }) {
+function Details({ event, project }: { event: AuditEvent; project?: string }) {
+  const log = project ? `${paths.project(project)}/audit` : '/audit';
   const reason =
     event.status.responseStatus?.message ||
     annotation(event, 'authorization.k8s.io/reason') ||
@@ -95,11 +115,14 @@ function Details({ event }: { event: AuditEvent }) {
       {reason && <Notice tone={resultOf(event) === 'Succeeded' ? 'neutral' : 'warning'}>{reason}</Notice>}
       <Facts facts={factsOf(event)} />
       <Group gap={6}>
-        <LinkButton {...link} to={withSearch('/audit', { user: userOf(event) })}>
+        <LinkButton {...link} to={withSearch(log, { user: userOf(event) })}>
           Events of this user
         </LinkButton>
         {name && (
-          <LinkButton {...link} to={withSearch('/audit', { resource, q: name, project: projectOf(event) })}>
+          <LinkButton
+            {...link}
+            to={withSearch(log, { resource, q: name, project: project ? undefined : projectOf(event) })}
+          >
             Events of this object
           </LinkButton>
         )}

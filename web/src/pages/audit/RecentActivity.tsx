@@ -6,7 +6,7 @@ import { useCan } from '@/api/session';
 import { AppLink } from '@/components/AppLink';
 import { Feed, FeedItem } from '@/components/Conditions';
 import { EmptyState, ErrorState, Loading } from '@/components/states';
-import { collapse, isChangeByPerson, objectPage, sentence, type AuditEvent } from './event';
+import { collapse, isChangeByPerson, objectPage, sentence, verbOf, type AuditEvent } from './event';
 import { useAuditSearch } from './useAuditSearch';
 
 const ICONS = new Map([
@@ -49,7 +49,7 @@ function Changes({ limit }: { limit: number }) {
       {runs.map(({ event, count }) => (
         <FeedItem
           key={event.spec.sequence}
-          icon={ICONS.get(event.status.verb ?? '') ?? Pencil}
+          icon={ICONS.get(verbOf(event)) ?? Pencil}
           tone="neutral"
           title={<Change event={event} />}
           note={count > 1 && `${count} times`}

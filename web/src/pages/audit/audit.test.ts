@@ -1,9 +1,17 @@
 import { describe, expect, onTestFinished, test } from 'vitest';
-import { type AuditEvent, collapse, isChangeByPerson, objectOf, objectPage, projectOf, sentenceText } from './event';
+import {
+  type AuditEvent,
+  collapse,
+  eventName,
+  isChangeByPerson,
+  objectOf,
+  objectPage,
+  projectOf,
+  sentenceText,
+} from './event';
 import { csv, jsonLine } from './export';
-import { command, type Filter, matcher, NO_FILTER } from './filter';
-import { eventName, lastAtOrBefore, type ListEvents, readExtent, readRange } from './paging';
-import { AuditSearch, MAX_SCANNED, type Criteria } from './search';
+import { command, type Filter, matcher, NO_FILTER, serverQuery } from './filter';
+import { AuditSearch, CHUNK, MAX_REQUESTS, type AuditApi, type Criteria } from './search';
 
 const HOUR = 3_600_000;
 
@@ -24,6 +32,7 @@ test.each<[AuditEvent['status'], string]>([
   [{}, 'ann created tenant cluster dev in shop'],
   [{ ...denied, verb: 'delete' }, 'ann was not allowed to delete tenant cluster dev in shop'],
   [{ verb: 'patch', responseStatus: { code: 409 } }, 'ann failed to change tenant cluster dev in shop'],
+  [{ verb: 'patch', annotations: { 'hanse.dev/action': 'sleep' } }, 'ann put to sleep tenant cluster dev in shop'],
   [exec, 'ann ran a command in pod web in shop/dev'],
   [{ objectRef: { resource: 'projects', name: 'shop' } }, 'ann created project shop'],
   [{ objectRef: { resource: 'ingresses', name: 'a' } }, 'ann created ingress a'],
@@ -85,9 +94,9 @@ test.each<[Partial<Filter>, boolean]>([
 });
 
 test('the command quotes values and names the filters that it lacks', () => {
-  expect(command({ ...NO_FILTER, since: '1h', user: "a'; rm x", result: 'Denied', project: 'shop' })).toEqual({
-    text: String.raw`hanse audit list --since 1h --user 'a'\''; rm x' --denied`,
-    omitted: ['project'],
+  expect(command({ ...NO_FILTER, since: '1h', user: "a'; rm x", result: 'Denied', project: 'shop', q: 'x' })).toEqual({
+    text: String.raw`hanse audit list --project shop --since 1h --user 'a'\''; rm x' --denied`,
+    omitted: ['search text'],
   });
 });
 
@@ -119,30 +128,13 @@ describe('paging', () => {
   // Retention has removed the first 100 events.
   const log = Array.from({ length: 900 }, (_, index) => event({}, 101 + index, (101 + index) * 10));
   const serve =
-    (events: AuditEvent[]): ListEvents =>
+    (events: AuditEvent[]): AuditApi['list'] =>
     async (query) => {
-      const after = query.continue ? JSON.parse(atob(query.continue)).start.slice(1) : '';
-      const rest = events.filter(({ metadata }) => metadata.name > after);
-      const items = rest.slice(0, Number(query.limit));
-      return { metadata: { resourceVersion: '5', remainingItemCount: rest.length - items.length }, items };
+      const rest = events.filter(({ spec }) => spec.sequence <= Number(query.continue || Infinity));
+      const items = rest.slice(-Number(query.last));
+      const next = rest.at(-items.length - 1)?.spec.sequence.toString();
+      return { metadata: { resourceVersion: '5', continue: next }, items, lastSequence: 1000 };
     };
-
-  test('a range is limited to the retained events', async () => {
-    const extent = await readExtent(serve(log));
-    expect(extent).toEqual({ first: 101, last: 1000, revision: '5' });
-    expect(await readRange(serve(log), extent, 999, 1200)).toEqual(log.slice(-2));
-    expect(await readRange(serve(log), extent, -5, 102)).toEqual(log.slice(0, 2));
-    expect(await readRange(serve([]), await readExtent(serve([])), -5, 5)).toEqual([]);
-  });
-
-  test.each([
-    [0, 100],
-    [1010, 101],
-    [5555, 555],
-    [99_999, 1000],
-  ])('the last event at or before %d is %d', async (time, sequence) => {
-    expect(await lastAtOrBefore(serve(log), await readExtent(serve(log)), time)).toBe(sequence);
-  });
 
   /** Starts a search whose watch delivers `added` and then stays silent. */
   function search(events: AuditEvent[], criteria: Partial<Criteria>, added: AuditEvent[] = []) {
@@ -158,21 +150,21 @@ describe('paging', () => {
 
   test('a search pages backwards without gaps while new events arrive', async () => {
     const matches = ({ spec }: AuditEvent) => spec.sequence % 200 === 0;
-    const { started, found } = search(log, { matches }, [event({}, 1001), event({}, 1200)]);
+    const { started, found } = search(log, { matches }, [event({}, 1000), event({}, 1001), event({}, 1200)]);
     await expect.poll(found).toEqual([1200, 1000, 800, 600]);
     expect(started.state.get().older).toBe('more');
     await started.loadOlder();
     expect([found(), started.state.get().older]).toEqual([[1200, 1000, 800, 600, 400, 200], 'none']);
   });
 
-  test('a search stays within its time range', async () => {
-    const { started, found } = search(log, { start: 5540, end: 5555 }, [event({}, 1001)]);
-    await expect.poll(found).toEqual([555, 554]);
-    expect(started.state.get().older).toBe('none');
+  test('the server gets the time range, and no empty filter', () => {
+    const filter = { ...NO_FILTER, q: 'x', user: 'ann', since: '1h', until: '1970-01-01T10:00:00Z' };
+    const [since, until] = ['1970-01-01T09:00:00.000Z', '1970-01-01T10:00:00.000Z'];
+    expect(serverQuery(filter, 0)).toEqual({ user: 'ann', since, until });
   });
 
   test('a search that finds nothing pauses, and can go on', async () => {
-    const long = Array.from({ length: MAX_SCANNED + 10 }, (_, index) => event({}, index + 1));
+    const long = Array.from({ length: CHUNK * MAX_REQUESTS }, (_, index) => event({}, index + 1));
     const { started, found } = search(long, { matches: ({ spec }) => spec.sequence === 10 });
     await expect.poll(() => started.state.get()).toMatchObject({ searching: false, events: [], older: 'more' });
     await started.loadOlder();

@@ -36,8 +36,29 @@ export type Result = (typeof RESULTS)[number];
 export const RESULT_TONES = { Succeeded: 'success', Denied: 'danger', Failed: 'warning', Recorded: 'neutral' } as const;
 
 export const annotation = (event: AuditEvent, name: string) => event.status.annotations?.[name] ?? '';
+/** Returns the name of the event with this sequence number. */
+export const eventName = (sequence: number) => String(sequence).padStart(20, '0');
+/** Returns what an update amounts to, such as `sleep`, or else the verb of the request. */
+export const verbOf = (event: AuditEvent) => annotation(event, 'hanse.dev/action') || (event.status.verb ?? '');
 export const userOf = (event: AuditEvent) => event.status.user?.username ?? '';
 const slashed = (...parts: (string | undefined)[]) => parts.filter(Boolean).join('/');
+
+/** A changed field. For a list, `old` has the removed items and `new` the added ones. Secrets have neither. */
+export interface FieldChange {
+  path: string;
+  old?: string;
+  new?: string;
+}
+
+export function changesOf(event: AuditEvent): FieldChange[] {
+  return JSON.parse(annotation(event, 'hanse.dev/changes') || '[]') as FieldChange[];
+}
+
+/** Describes a change as `hanse audit list` does. */
+export function changeText({ path, old, new: next }: FieldChange): string {
+  if (old === undefined) return next === undefined ? path : `${path}: added ${next}`;
+  return next === undefined ? `${path}: removed ${old}` : `${path}: ${old} → ${next}`;
+}
 
 /** Returns the resource with its subresource, such as `pods/exec`. */
 export function resourceOf({ status: { objectRef } }: AuditEvent): string {
@@ -139,6 +160,10 @@ const VERBS = new Map<string, Phrase>([
   ['watch', ['watched', 'watch']],
   ['sleep', ['put to sleep', 'put to sleep']],
   ['wake', ['woke', 'wake']],
+  ['move', ['moved', 'move']],
+  ['upgrade', ['upgraded', 'upgrade']],
+  ['share', ['changed the sharing of', 'change the sharing of']],
+  ['transfer', ['changed the owner of', 'change the owner of']],
   ['deliver', ['received', 'receive']],
 ]);
 
@@ -148,6 +173,8 @@ const SUBRESOURCES = new Map<string, Phrase>([
   ['portforward', ['forwarded a port to', 'forward a port to']],
   ['kubeconfig', ['created a kubeconfig for', 'create a kubeconfig for']],
   ['log', ['read the log of', 'read the log of']],
+  ['move', ['moved', 'move']],
+  ['restore', ['restored', 'restore']],
   ['eviction', ['evicted', 'evict']],
   ['forcedeletion', ['forced the deletion of', 'force the deletion of']],
   ['tenantkeys', ['received the tenant keys of', 'receive the tenant keys of']],
@@ -184,7 +211,7 @@ function inflect(event: AuditEvent, [done, attempted]: Phrase): string {
 }
 
 function action(event: AuditEvent): string {
-  const { verb = '', objectRef: reference } = event.status;
+  const [verb, reference] = [verbOf(event), event.status.objectRef];
   const { resource = '', subresource = '', name } = reference ?? {};
   const special: Phrase | undefined =
     subresource === 'scale' && verb !== 'get' ? ['scaled', 'scale'] : SUBRESOURCES.get(subresource);

@@ -1,7 +1,17 @@
 /** The file formats of exported audit events. */
 
 import { toCsv } from '@/lib/csv';
-import { annotation, type AuditEvent, objectOf, projectOf, resourceOf, resultOf, userOf } from './event';
+import {
+  annotation,
+  type AuditEvent,
+  changesOf,
+  changeText,
+  objectOf,
+  projectOf,
+  resourceOf,
+  resultOf,
+  userOf,
+} from './event';
 
 /** Returns the line that `hanse audit export` writes: the event, with its link of the hash chain in annotations. */
 export function jsonLine({ spec, status }: AuditEvent): string {
@@ -15,6 +25,8 @@ const COLUMNS: Record<string, (event: AuditEvent) => string | number | undefined
   user: userOf,
   impersonated: (event) => event.status.impersonatedUser?.username,
   verb: (event) => event.status.verb,
+  action: (event) => annotation(event, 'hanse.dev/action'),
+  changes: (event) => changesOf(event).map(changeText).join('; '),
   resource: resourceOf,
   object: objectOf,
   project: projectOf,

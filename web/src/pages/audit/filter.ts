@@ -1,7 +1,17 @@
 /** The filters of the audit page. */
 
 import { shellQuote } from '@/lib/format';
-import { annotation, type AuditEvent, projectOf, resourceOf, resultOf, sentenceText, userOf } from './event';
+import {
+  annotation,
+  type AuditEvent,
+  projectOf,
+  resourceOf,
+  RESULTS,
+  resultOf,
+  sentenceText,
+  userOf,
+  verbOf,
+} from './event';
 
 /** The values of the filters, as they are in the URL. The empty string matches everything. */
 export interface Filter {
@@ -55,12 +65,24 @@ function searchText(event: AuditEvent): string {
   const { verb, auditID, requestURI, sourceIPs, responseStatus, objectRef } = event.status;
   const parts = [sentenceText(event), verb, resourceOf(event), objectRef?.namespace, requestURI, auditID, sourceIPs];
   const outcome = [responseStatus?.code, responseStatus?.message, annotation(event, 'hanse.dev/reason')];
-  const text = [...parts, ...outcome].join(' ').toLowerCase();
+  const changes = annotation(event, 'hanse.dev/changes');
+  const text = [...parts, ...outcome, changes].join(' ').toLowerCase();
   searchTexts.set(event, text);
   return text;
 }
 
-/** Returns the test for a filter. Users, verbs and resources match as in `hanse audit list`. */
+/** Returns the query parameters with which the server applies all filters but the search text. */
+export function serverQuery(filter: Filter, now: number): Record<string, string> {
+  const { user, verb, resource, project } = filter;
+  const [since, until] = [rangeStart(filter, now), rangeEnd(filter)].map(
+    (time) => time && new Date(time).toISOString(),
+  );
+  const result = RESULTS.find((known) => known === filter.result);
+  const entries = Object.entries({ user, verb, resource, project, result, since, until });
+  return Object.fromEntries(entries.flatMap(([name, value]) => (value ? [[name, value]] : [])));
+}
+
+/** Returns the test for a filter. It also selects among the events of a watch, which the server does not filter. */
 export function matcher(filter: Filter, now: number): (event: AuditEvent) => boolean {
   const words = filter.q.toLowerCase().split(/\s+/).filter(Boolean);
   const [start, end] = [rangeStart(filter, now), rangeEnd(filter) ?? Infinity];
@@ -69,7 +91,7 @@ export function matcher(filter: Filter, now: number): (event: AuditEvent) => boo
     event.spec.at >= start &&
     event.spec.at <= end &&
     among(filter.user, userOf(event), event.status.impersonatedUser?.username) &&
-    among(filter.verb, event.status.verb) &&
+    among(filter.verb, event.status.verb, verbOf(event)) &&
     among(filter.resource, event.status.objectRef?.resource, resourceOf(event)) &&
     among(filter.project, projectOf(event)) &&
     among(filter.result, resultOf(event)) &&
@@ -79,13 +101,13 @@ export function matcher(filter: Filter, now: number): (event: AuditEvent) => boo
 /** Returns the command that lists the same events, and the filters for which it has no flag. */
 export function command(filter: Filter): { text: string; omitted: string[] } {
   const since = rangeEnd(filter) === undefined ? filter.since : '';
-  const flags = Object.entries({ since, user: filter.user, verb: filter.verb, resource: filter.resource })
+  const { project, user, verb, resource } = filter;
+  const flags = Object.entries({ project, since, user, verb, resource })
     .filter(([, value]) => value)
     .map(([name, value]) => `--${name}${value.startsWith('-') ? '=' : ' '}${shellQuote(value)}`);
   if (filter.result === 'Denied') flags.push('--denied');
   const omitted = [
     filter.q && 'search text',
-    filter.project && 'project',
     filter.result && filter.result !== 'Denied' && 'result',
     rangeEnd(filter) !== undefined && 'time range',
   ];

@@ -1,33 +1,45 @@
-/** A search of the audit log from its end. The API has no filters, so the browser reads the events and tests them. */
+/** A search of the audit log from its end. The server applies the filters, and the browser the search text. */
 
 import { ApiError } from '@/api/client';
 import { delay, retryDelay } from '@/api/connection';
 import { Store } from '@/lib/store';
 import type { AuditEvent } from './event';
-import { lastAtOrBefore, readExtent, readRange, type Extent, type ListEvents } from './paging';
 
-/** Number of events in one request. */
-const CHUNK = 500;
-/** Most events that one step of a search reads. The user can ask for another step. */
-export const MAX_SCANNED = 10_000;
+/** Most events in one response. */
+export const CHUNK = 500;
+/** Most requests in one step of a search. The user can ask for another step. */
+export const MAX_REQUESTS = 20;
 /** Most matching events that are kept. Beyond that, the oldest ones are dropped. */
 export const MAX_MATCHES = 10_000;
 /** New events are collected for this long, so that a burst causes one render. */
 const BATCH_MS = 200;
 
 export interface Criteria {
+  /** The filters that the server applies. Without `until`, new events are added. */
+  query?: Record<string, string>;
   matches: (event: AuditEvent) => boolean;
   /** Number of matches that one step looks for. */
   pageSize: number;
-  /** Start of the time range in milliseconds. */
-  start?: number;
-  /** End of the time range in milliseconds. Without one, new events are added. */
-  end?: number;
+}
+
+/** The response to a search. `continue` is the sequence number of the newest event that has not been searched. */
+export interface EventList {
+  metadata: { resourceVersion: string; continue?: string };
+  /** Oldest first. */
+  items: AuditEvent[];
+  lastSequence: number;
+}
+
+/** The end of the log, as far as it is known. */
+export interface Position {
+  revision: string;
+  sequence: number;
 }
 
 export interface AuditApi {
-  list: ListEvents;
-  watch: (revision: string, signal: AbortSignal) => AsyncIterable<{ type: string; object: AuditEvent }>;
+  list: (query: Record<string, string>) => Promise<EventList>;
+  /** Yields the events after `position`, as a Kubernetes watch does. */
+  watch: (position: Position, signal: AbortSignal) => AsyncIterable<{ type: string; object: AuditEvent }>;
 }
 
 export interface SearchState {
@@ -36,7 +48,7 @@ export interface SearchState {
   searching: boolean;
   /** Whether there are events that have not been searched. `full` means that no more matches can be kept. */
   older: 'more' | 'none' | 'full';
-  /** Time of the oldest event that has been searched, in milliseconds. */
+  /** Time of the oldest event that has been received, in milliseconds. */
   reached?: number;
   /** True while new events arrive. */
   live: boolean;
@@ -47,7 +59,7 @@ export class AuditSearch {
   readonly state = new Store<SearchState>({ events: [], searching: true, older: 'more', live: false });
   /** Sequence number of the newest event that has not been searched. */
   private cursor: number | undefined;
-  private revision: string | undefined;
+  private position: Position | undefined;
   private arrived: AuditEvent[] = [];
   private abort = new AbortController();
 
@@ -59,8 +71,8 @@ export class AuditSearch {
   /** Starts the search, or resumes it after `stop`. */
   start(): void {
     this.abort = new AbortController();
-    if (this.cursor === undefined || this.state.get().searching) void this.loadOlder();
-    if (this.cursor !== undefined) void this.follow(this.abort.signal);
+    if (!this.position || this.state.get().searching) void this.loadOlder();
+    if (this.position) void this.follow(this.position, this.abort.signal);
   }
 
   stop(): void {
@@ -73,52 +85,49 @@ export class AuditSearch {
     const { signal } = this.abort;
     this.update({ searching: true, error: undefined });
     try {
-      // The revision of an earlier step may have been compacted.
-      const extent = await readExtent(this.api.list);
-      if (this.cursor === undefined) {
-        const { end } = this.criteria;
-        const cursor = end === undefined ? extent.last : await lastAtOrBefore(this.api.list, extent, end);
-        signal.throwIfAborted();
-        [this.cursor, this.revision] = [cursor, extent.revision];
-        void this.follow(signal);
-      }
-      await this.scan(extent, this.cursor, signal);
+      await this.scan(signal);
       this.update({ searching: false });
     } catch (error) {
       if (!signal.aborted) this.update({ searching: false, error: ApiError.from(error) });
     }
   }
 
-  private async scan(extent: Extent, from: number, signal: AbortSignal): Promise<void> {
-    const { matches, pageSize, start = 0 } = this.criteria;
-    let [cursor, missing] = [from, pageSize];
-    while (missing > 0 && from - cursor < MAX_SCANNED && this.state.get().older === 'more') {
-      const chunk = await readRange(this.api.list, extent, cursor - CHUNK + 1, cursor);
+  private async scan(signal: AbortSignal): Promise<void> {
+    const { query, matches, pageSize } = this.criteria;
+    let missing = pageSize;
+    for (let count = 0; missing > 0 && count < MAX_REQUESTS && this.state.get().older === 'more'; count++) {
+      const page = { last: String(count === 0 ? pageSize : CHUNK), continue: String(this.cursor ?? '') };
+      const { metadata, items, lastSequence } = await this.api.list({ ...query, ...page });
       signal.throwIfAborted();
-      const inRange = chunk.filter(({ spec }) => spec.at >= start).reverse();
-      const found = inRange.filter(matches).slice(0, missing);
+      if (!this.position) {
+        this.position = { revision: metadata.resourceVersion, sequence: lastSequence };
+        void this.follow(this.position, signal);
+      }
+      const found = items.filter(matches).reverse().slice(0, missing);
       missing -= found.length;
-      const last = missing === 0 ? found.at(-1) : inRange.at(-1);
-      this.cursor = cursor = (last?.spec.sequence ?? 0) - 1;
-      const isDone = cursor < extent.first || (missing > 0 && inRange.length < chunk.length);
+      const last = missing === 0 ? found.at(-1) : items[0];
+      this.cursor = last && last !== items[0] ? last.spec.sequence - 1 : Number(metadata.continue ?? 0);
       this.setEvents([...this.state.get().events, ...found], {
-        older: isDone ? 'none' : 'more',
-        reached: last?.spec.at,
+        older: this.cursor === 0 ? 'none' : 'more',
+        reached: last?.spec.at ?? this.state.get().reached,
       });
     }
   }
 
-  private async follow(signal: AbortSignal): Promise<void> {
-    if (this.criteria.end !== undefined) return;
+  private async follow(position: Position, signal: AbortSignal): Promise<void> {
+    if (this.criteria.query?.until) return;
     for (let failures = 0; !signal.aborted; failures++) {
       try {
-        for await (const { type, object } of this.api.watch(this.revision ?? '', signal)) {
+        for await (const { type, object } of this.api.watch(position, signal)) {
           if (signal.aborted) return;
           if (type === 'ERROR') throw ApiError.fromStatus(Number((object as { code?: number }).code), object);
           if (!this.state.get().live) this.update({ live: true });
           failures = 0;
-          this.revision = object.metadata.resourceVersion ?? this.revision;
-          if (type === 'ADDED' && this.criteria.matches(object)) this.add(object);
+          position.revision = object.metadata.resourceVersion ?? position.revision;
+          // The first search may already have returned it.
+          if (type !== 'ADDED' || object.spec.sequence <= position.sequence) continue;
+          position.sequence = object.spec.sequence;
+          if (this.criteria.matches(object)) this.add(object);
         }
       } catch (thrown) {
         const error = ApiError.from(thrown);
@@ -134,7 +143,7 @@ export class AuditSearch {
   /** Discards everything, because the events since the last one are no longer in the watch history. */
   private startOver(): void {
     this.stop();
-    [this.cursor, this.arrived] = [undefined, []];
+    [this.cursor, this.position, this.arrived] = [undefined, undefined, []];
     this.update({ events: [], older: 'more' });
     this.start();
   }

@@ -1,7 +1,9 @@
 import { Title } from '@mantine/core';
 import { Fragment, useMemo } from 'react';
+import { ApiError } from '@/api/client';
 import { useList, useObject, type ObjectState } from '@/api/live';
 import { PROJECTS, TEMPLATES, TENANTS, type Template } from '@/api/resources';
+import { useCan } from '@/api/session';
 import { ActionButton, MoreMenu } from '@/components/actions';
 import { Age } from '@/components/Age';
 import { AppLink } from '@/components/AppLink';
@@ -29,11 +31,20 @@ const MAX_NAMED = 5;
 
 /** Returns a template. A member who may not read it directly gets the copy that one of their projects offers. */
 function useTemplate(name: string): ObjectState<Template> {
-  const direct = useObject(TEMPLATES, name);
-  const isForbidden = direct.error?.code === 403;
+  // A denied request would be recorded in the audit log.
+  const { allowed, loading, reason } = useCan({ verb: 'get', resource: TEMPLATES, name });
+  const direct = useObject(TEMPLATES, name, { enabled: allowed });
+  const isForbidden = !allowed && !loading;
   const offered = useProjectTemplates(isForbidden);
   const data = offered.items.find(({ metadata }) => metadata.name === name);
-  return isForbidden && (data || offered.loading) ? { data, loading: !data, stale: false } : direct;
+  if (allowed) return direct;
+  const isMissing = !data && !loading && !offered.loading;
+  return {
+    data,
+    loading: !data && !isMissing,
+    stale: false,
+    error: isMissing ? new ApiError(403, reason ?? '') : undefined,
+  };
 }
 
 export default function TemplatePage() {

@@ -1,5 +1,8 @@
 //! Audit events, the ends of their hash chain, and the progress of audit sinks. Only the server writes them. Only
-//! administrators can read them, unless a role grants access.
+//! administrators can read them, unless a role grants access. The administrators of a project can
+//! [`search`] its events.
+
+pub(crate) mod search;
 
 use crate::admission::TypedKind;
 use crate::columns::{Column, cell, column, wide_column};
