@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::kinds::access::access_key::{create, rotate};
 use crate::kinds::access::credentials::{self, TenantRef};
 use crate::kinds::access::project::invitations;
-use crate::kinds::access::project::subresources::{project_clusters, project_templates};
+use crate::kinds::access::project::subresources::{project_clusters, project_templates, project_tenants};
 use crate::kinds::access::{access_review, deleted_project, members, scoped_token, self_review, user};
 use crate::kinds::confirmation::deletion_plan;
 use crate::kinds::fleet::cluster::agent_revocation;
@@ -42,16 +42,16 @@ pub(crate) fn is_special(info: &RequestInfo) -> bool {
     let is_subresource = is_subresource
         && matches!(
             (info.resource.as_str(), info.subresource.as_str()),
-            ("projects", "clusters" | "templates" | "members" | "nodetypes")
-                | (
-                    "clusters",
-                    "agentrevocation" | "enrolmenttoken" | "accesskey" | "agentconfig" | "members"
-                )
-                | (
-                    "virtualclusterinstances",
-                    "accesskey" | "deletionplan" | "forcedeletion" | "kubeconfig" | "move" | "nodetoken"
-                )
-                | ("users", "profile" | "signout")
+            (
+                "projects",
+                "clusters" | "templates" | "members" | "nodetypes" | "tenants"
+            ) | (
+                "clusters",
+                "agentrevocation" | "enrolmenttoken" | "accesskey" | "agentconfig" | "members"
+            ) | (
+                "virtualclusterinstances",
+                "accesskey" | "deletionplan" | "forcedeletion" | "kubeconfig" | "move" | "nodetoken"
+            ) | ("users", "profile" | "signout")
                 | (
                     "users" | "teams",
                     "permissions" | "object-permissions" | "clusters" | "accesskeys"
@@ -183,6 +183,7 @@ async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<
         ["projects", "members", "get"] => Box::pin(members::of_project(context, request)),
         ["projects", "nodetypes", "get"] => Box::pin(views::project_node_types(context, request)),
         ["projects", "templates", "get"] => Box::pin(project_templates(context, request)),
+        ["projects", "tenants", "get"] => Box::pin(project_tenants(context, request)),
         ["projectinvitations", ..] => Box::pin(invitations::serve(context, request)),
         ["clusters", "accesskey", "get"] => Box::pin(credentials::cluster_key(context, request)),
         ["clusters", "agentconfig", "get"] => Box::pin(credentials::agent_config(context, request)),

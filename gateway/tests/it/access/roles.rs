@@ -39,6 +39,26 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
+async fn viewers_see_a_summary_of_each_tenant_cluster() {
+    let fixture = Fixture::start().await;
+    let (bob, path) = (fixture.bob(), format!("{API}/projects/default/tenants"));
+    let spec = json!({ "parameters": "password: c4n4ry", "owner": { "user": "admin" } });
+    fixture.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "own", spec).await;
+    fixture
+        .put(&VIRTUAL_CLUSTER_INSTANCES, "p-other", "far", json!({}))
+        .await;
+    set_members(&fixture, &[member("User", "bob", "user")]).await;
+    bob.get(&path).await.fails(403);
+    set_members(&fixture, &[member("User", "bob", "viewer")]).await;
+    let list = bob.get(&path).await.ok();
+    assert_eq!(names(&list), ["demo", "own"]);
+    assert_eq!(list["items"][1]["spec"]["owner"]["user"], "admin");
+    assert!(!list.to_string().contains("c4n4ry"), "{list}");
+    bob.get(&format!("{VCIS}/own")).await.fails(404);
+    bob.get(&format!("{API}/projects/other/tenants")).await.fails(403);
+}
+
+#[tokio::test]
 async fn members_create_tenants_and_see_only_their_own() {
     let fixture = Fixture::start().await;
     let (bob, eve) = (fixture.bob(), create_user(&fixture, "eve").await);

@@ -1,8 +1,9 @@
 import { Group, Switch, Text } from '@mantine/core';
 import { Lock } from 'lucide-react';
-import { lazy, useMemo } from 'react';
+import { lazy } from 'react';
 import { useList, useObject } from '@/api/live';
 import { PROJECTS, type Project } from '@/api/resources';
+import { useCan } from '@/api/session';
 import { ActionButton } from '@/components/actions';
 import { Age } from '@/components/Age';
 import { Badge } from '@/components/Badge';
@@ -13,7 +14,6 @@ import { Card, ObjectPage, Page, PageTabs } from '@/components/Page';
 import { useRouteParams } from '@/lib/navigation';
 import { paths } from '@/lib/paths';
 import { projectNamespace } from '@/lib/tenant';
-import { TenantTable } from '../tenants/TenantTable';
 import { useCreateTenant, useDeleteProject } from './actions';
 import { EditGuard } from './EditGuard';
 import { GeneralFields } from './GeneralFields';
@@ -23,10 +23,13 @@ import { allowedClusters, NON_DELETABLE, summarize, templatePolicy } from './pol
 import { PolicyTab } from './PolicyTab';
 import { QuotasTab } from './QuotasTab';
 import { SecretsTab } from './SecretsTab';
+import { TenantsTab } from './TenantsTab';
 
 const IntegrationsTab = lazy(async () => ({
   default: (await import('./integrations/IntegrationsTab')).IntegrationsTab,
 }));
+
+const AuditLog = lazy(async () => ({ default: (await import('../audit/AuditPage')).AuditLog }));
 
 const BREADCRUMBS = [{ label: 'Projects', to: '/projects' }];
 
@@ -45,8 +48,8 @@ export default function ProjectPage() {
 
 function Details({ project }: { project: Project }) {
   const { metadata, spec } = project;
-  const filter = useMemo(() => ({ project: metadata.name }), [metadata.name]);
   const { tab } = useRouteParams();
+  const mayAudit = useCan({ verb: 'get', resource: PROJECTS, name: metadata.name, subresource: 'auditevents' });
   const badge = metadata.deletionTimestamp ? (
     <Badge tone="warning">Terminating</Badge>
   ) : (
@@ -74,7 +77,7 @@ function Details({ project }: { project: Project }) {
       <PageTabs
         base={paths.project(metadata.name)}
         tabs={[
-          { id: 'tenants', label: 'Tenant clusters', content: <TenantTable filter={filter} /> },
+          { id: 'tenants', label: 'Tenant clusters', content: <TenantsTab project={metadata.name} /> },
           {
             id: 'members',
             label: 'Members',
@@ -85,6 +88,9 @@ function Details({ project }: { project: Project }) {
           { id: 'allowed', label: 'Policy', content: <PolicyTab project={project} /> },
           { id: 'secrets', label: 'Secrets', content: <SecretsTab project={project} /> },
           { id: 'integrations', label: 'Integrations', content: <IntegrationsTab project={project} /> },
+          ...(mayAudit.allowed
+            ? [{ id: 'audit', label: 'Audit log', content: <AuditLog project={metadata.name} /> }]
+            : []),
           { id: 'settings', label: 'Settings', content: <Settings project={project} /> },
         ]}
       />

@@ -74,6 +74,12 @@ impl TypedKind for Projects {
                 verbs: &["get"],
                 description: "The users and teams that the project names as members.",
             },
+            Subresource {
+                name: "tenants",
+                kind: "ProjectTenants",
+                verbs: &["get"],
+                description: "A summary of each of the project's tenant clusters, in `items`.",
+            },
         ],
         listing: Listing::CopiedUnless(|stored| {
             std::str::from_utf8(stored).is_ok_and(|text| text.contains("\"quotas\":"))

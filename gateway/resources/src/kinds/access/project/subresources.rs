@@ -1,11 +1,12 @@
-//! The `clusters` and `templates` subresources of projects.
+//! The `clusters`, `templates` and `tenants` subresources of projects.
 
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use hanse_api::access::Project;
 use hanse_api::kinds::{CLUSTERS, VIRTUAL_CLUSTER_TEMPLATES};
+use hanse_api::name::project_namespace;
 use hanse_api::status::ApiResult;
-use hanse_api::tenants::{InstanceKind, VirtualClusterTemplate};
+use hanse_api::tenants::{InstanceKind, VirtualClusterInstance, VirtualClusterTemplate};
 use hanse_apiserver::undecodable::parse_or_placeholder;
 use serde_json::{Value, json};
 
@@ -19,6 +20,45 @@ pub(crate) async fn project_clusters(context: &Context, request: &SpecialRequest
         }
     }
     Ok(request.response("ProjectClusters", json!({ "clusters": clusters })))
+}
+
+/// Returns the tenant clusters of a project as its viewers see them.
+pub(crate) async fn project_tenants(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    let project = context.api::<Project>().get(&request.info.name).await?;
+    let mut items = Vec::new();
+    let namespace = project_namespace(project.name());
+    let api = context.api::<VirtualClusterInstance>().within(&namespace);
+    let scan = api.scan(|tenant| {
+        items.extend(tenant.ok().map(|tenant| summary(&tenant)));
+        Ok(())
+    });
+    scan.await?;
+    Ok(request.response("ProjectTenants", json!({ "items": items })))
+}
+
+/// Returns the fields of a tenant cluster that cannot contain a password. Its parameters can, and so can its
+/// definition, labels, annotations and messages, which a template renders from them.
+fn summary(tenant: &VirtualClusterInstance) -> Value {
+    let (meta, spec, status) = (&tenant.metadata, &tenant.spec, &tenant.status);
+    let scheduled = status
+        .is_unschedulable()
+        .then(|| json!({ "type": "Scheduled", "status": "False" }));
+    let mut summary = json!({
+        "apiVersion": tenant.api_version, "kind": tenant.kind,
+        "metadata": {
+            "name": meta.name, "namespace": meta.namespace, "creationTimestamp": meta.creation_timestamp,
+            "deletionTimestamp": meta.deletion_timestamp,
+        },
+        "spec": { "displayName": spec.display_name, "owner": spec.owner, "templateRef": spec.template_ref },
+        "status": {
+            "phase": status.phase, "reason": status.reason, "conditions": Vec::from_iter(scheduled),
+            "kubernetesVersion": status.kubernetes_version, "nodes": status.nodes, "runtime": status.runtime,
+            "placement": { "cluster": status.placement.cluster, "region": status.placement.region },
+            "sleep": { "sleepingSince": status.sleep.sleeping_since },
+        },
+    });
+    hanse_apiserver::object::drop_nulls(&mut summary);
+    summary
 }
 
 /// Returns the templates that a project allows. This is how its members see them.
