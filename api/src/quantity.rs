@@ -195,10 +195,26 @@ impl<'de> Deserialize<'de> for Quantity {
     }
 }
 
+/// Formats a size for a message, such as `512 bytes`, `1.5 MiB` or `1 GiB`.
+pub fn format_bytes(bytes: u64) -> String {
+    let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
+    let Some((unit, shift)) = units.into_iter().find(|(_, shift)| bytes >> shift > 0) else {
+        return format!("{bytes} bytes");
+    };
+    let amount = format!("{:.1}", bytes as f64 / (1_u64 << shift) as f64);
+    format!("{} {unit}", amount.trim_end_matches(".0"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn sizes_have_units() {
+        let sizes = [1000, 10 << 10, 3 << 19, 1 << 30].map(format_bytes);
+        assert_eq!(sizes, ["1000 bytes", "10 KiB", "1.5 MiB", "1 GiB"]);
+    }
 
     #[test]
     fn quantities_parse_as_in_kubernetes() {

@@ -105,11 +105,11 @@ test('an administrator connects a cluster, and later revokes its agent and delet
     // Tenant clusters of other journeys must not be placed on it.
     await dialog.getByRole('switch', { name: 'Cordoned' }).check();
     await dialog.getByRole('button', { name: 'Create and continue' }).click();
-    await expect(nameField).toHaveAccessibleDescription(/RFC 1123 label/);
+    await expect(nameField).toHaveAccessibleDescription(/RFC 1123 label.*'123-abc'\)/);
     await nameField.fill(name);
     await dialog.getByRole('button', { name: 'Create and continue' }).click();
 
-    await expect(dialog).toContainText(`hanse cluster connect ${name} --region us`);
+    await expect(dialog).toContainText(`hanse cluster add ${name} --region us`);
     await dialog.getByText('Machine', { exact: true }).click();
     await dialog.getByRole('button', { name: 'Create token' }).click();
     await expect(dialog.getByRole('status')).toHaveText('Waiting for the agent to connect.');

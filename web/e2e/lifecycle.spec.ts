@@ -179,7 +179,7 @@ test('an administrator sets up a project, and its new member creates, uses, slee
     await expect(row).toContainText('Sleeping');
     await button(page, 'Actions for dev').click();
     await page.getByRole('menuitem', { name: 'Wake up' }).click();
-    await expect(row).toContainText('Running', START);
+    await expect(row).toContainText('Ready', START);
     expect(await kubectl(kubeconfig, 'get', 'configmap', 'note', '-o', 'jsonpath={.data.text}')).toBe('still here');
   });
 

@@ -17,8 +17,8 @@ test.beforeAll(async () => {
     await hanse('user', 'create', user);
     keys.set(user, (await hanse('key', 'create', '--user', user)).trim());
   }
-  await hanse('members', 'add', '--project', project, '--user', owner, '--role', 'user');
-  await hanse('members', 'add', '--project', project, '--user', viewer, '--role', 'viewer');
+  await hanse('member', 'add', '--project', project, '--user', owner, '--role', 'user');
+  await hanse('member', 'add', '--project', project, '--user', viewer, '--role', 'viewer');
 });
 
 test.afterAll(async () => {
@@ -55,7 +55,7 @@ async function save(page: Page, label = 'Save') {
   await expect(page.getByText('You have unsaved changes.')).toBeHidden();
 }
 
-const showView = (page: Page, view: string) => page.getByLabel('View as').getByText(view).click();
+const showView = (page: Page, view: string) => page.getByLabel('View as').getByText(view, { exact: true }).click();
 
 test('a form shows server errors at their field, and keeps an edit that conflicts @slow', async ({
   context,
@@ -185,7 +185,7 @@ test('a guest wakes and uses a shared tenant cluster, and its owner sleeps and d
   request,
 }) => {
   const read = await createTenant(api, 'used', { template: {} });
-  await hanse('members', 'add', '--project', project, '--user', guest, '--role', 'viewer');
+  await hanse('member', 'add', '--project', project, '--user', guest, '--role', 'viewer');
   await openAs(context, page, owner, 'used/sharing');
   await select(page, 'Share with').fill(guest);
   await page.getByRole('option', { name: `User ${guest}` }).click();
@@ -194,14 +194,14 @@ test('a guest wakes and uses a shared tenant cluster, and its owner sleeps and d
   expect((await read()).spec.extraAccessRules).toEqual([{ users: [guest], clusterRole: 'edit' }]);
   // Only a global administrator's share applies to a non-member.
   await api('PATCH', `${TENANTS}/used`, { metadata: { annotations: { 'hanse.dev/take-over-grants': owner } } });
-  await hanse('members', 'remove', '--project', project, '--user', guest);
+  await hanse('member', 'remove', '--project', project, '--user', guest);
 
   // The guest may not change the tenant cluster, so the button wakes it with a request.
   await openAs(context, page, guest, 'used');
   await button(page, 'Wake up').click();
   await expect.poll(async () => (await read()).status.phase, { timeout: 120_000 }).toBe('Ready');
   await button(page, 'Refresh').click();
-  await expect(status(page, 'Running')).toBeVisible();
+  await expect(status(page, 'Ready')).toBeVisible();
   await button(page, 'Connect').click();
   const dialog = page.getByRole('dialog');
   await expect(dialog.getByRole('group', { name: 'connect command' })).toHaveText(

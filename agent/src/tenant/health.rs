@@ -33,6 +33,10 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_TEXT_CHARS: usize = 1024;
 /// Check of `/readyz` that fails while the API server compares the default roles with the stored ones.
 const DEFAULT_ROLES_CHECK: &str = "poststarthook/rbac/bootstrap-roles";
+/// The checks of `/readyz`, besides the post-start hooks, that fail during every start.
+const STARTUP_CHECKS: [&str; 2] = ["informer-sync", "autoregister-completion"];
+/// Maximum number of failed checks that are examined.
+const MAX_FAILED_CHECKS: usize = 64;
 
 /// How the probed API server came to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -356,22 +360,25 @@ async fn readyz(client: &Client) -> Result<(), kube::Error> {
     client.request_text(request).await.map(|_ok| ())
 }
 
-/// Summarizes a `/readyz` error by its failed checks.
+/// Describes a `/readyz` error in the terms of a tenant cluster's user.
 fn describe_readyz_error(error: &kube::Error) -> String {
     let text = match error {
         kube::Error::Api(status) => status.message.clone(),
         other => hanse_runtime::supervisor::error_chain(other),
     };
-    let failed: Vec<&str> = text
+    let failed = text
         .lines()
-        .filter_map(|line| line.strip_prefix("[-]"))
-        .take(3)
-        .collect();
-    if failed.is_empty() {
-        let first = text.lines().next().unwrap_or("no reason given");
-        return format!("its API server is not ready: {first}");
-    }
-    format!("its API server is not ready: {}", failed.join("; "))
+        .filter_map(|line| line.strip_prefix("[-]")?.split(' ').next());
+    let failed = Vec::from_iter(failed.take(MAX_FAILED_CHECKS));
+    let is_startup = |check: &&str| check.starts_with("poststarthook/") || STARTUP_CHECKS.contains(check);
+    let cause = match failed.iter().find(|check| !is_startup(check)) {
+        _ if failed.is_empty() => text.lines().next().unwrap_or("no reason given").to_owned(),
+        _ if failed.iter().any(|check| check.starts_with("etcd")) => "it cannot reach its store".to_owned(),
+        Some(&"shutdown") => "it is stopping".to_owned(),
+        Some(check) => format!("its check {check:?} fails; see the control plane logs"),
+        None => return "its API server is starting".to_owned(),
+    };
+    format!("its API server is not ready: {cause}")
 }
 
 fn awaits_only_default_roles(error: &kube::Error) -> bool {
@@ -394,15 +401,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_failed_checks_are_reported() {
-        let text = "[+]ping ok\n[-]etcd failed: reason withheld\n[+]log ok\nreadyz check failed";
-        let status = kube::core::Status {
-            message: text.into(),
-            code: 500,
-            ..kube::core::Status::default()
-        };
-        let summary = describe_readyz_error(&kube::Error::Api(Box::new(status)));
-        assert_eq!(summary, "its API server is not ready: etcd failed: reason withheld");
+    fn failed_checks_are_described_without_internal_text() {
+        let hook = "[-]poststarthook/rbac/bootstrap-roles failed: reason withheld";
+        for (line, expected) in [
+            ("[-]informer-sync failed", "starting"),
+            (
+                "[-]etcd failed: reason withheld",
+                "not ready: it cannot reach its store",
+            ),
+            (
+                "[-]kms failed: reason withheld",
+                "not ready: its check \"kms\" fails; see the control plane logs",
+            ),
+        ] {
+            let status = kube::core::Status {
+                message: format!("[+]ping ok\n{hook}\n{line}\nreadyz check failed"),
+                code: 500,
+                ..kube::core::Status::default()
+            };
+            let summary = describe_readyz_error(&kube::Error::Api(Box::new(status)));
+            assert_eq!(summary, format!("its API server is {expected}"));
+        }
     }
 
     #[test]

@@ -63,7 +63,7 @@ enum SyncError {
     WatchClosed,
     #[error("timed out updating a Secret")]
     UpdateTimeout,
-    #[error("the tenant's host epoch has changed")]
+    #[error("the tenant cluster has a new host")]
     EpochChanged,
 }
 

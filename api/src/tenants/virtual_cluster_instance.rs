@@ -275,6 +275,12 @@ impl VciStatus {
     pub const fn is_asleep(&self) -> bool {
         self.sleep.sleeping_since.is_some()
     }
+
+    /// Returns true if it has no host, because no connected cluster can take it.
+    pub fn is_unschedulable(&self) -> bool {
+        let is_refusal = |condition: &Condition| condition.kind == "Scheduled" && condition.is_false();
+        self.conditions.iter().any(is_refusal)
+    }
 }
 
 /// Returns the version whose programs a host needs to run `tenant` as it last ran. A vCluster has images instead.

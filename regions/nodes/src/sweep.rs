@@ -239,7 +239,7 @@ fn inventory_condition(
         Err(ProviderError::Invalid(message)) => (INVALID_CONFIGURATION, message.clone()),
         Err(error) => (
             "ListFailed",
-            format!("orphaned and lost machines cannot be found: {error}"),
+            format!("its machines cannot be listed, so new ones may fail too: {error}"),
         ),
     };
     let mut provider = NodeProvider::clone(&cached.object);

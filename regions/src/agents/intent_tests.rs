@@ -125,8 +125,8 @@ async fn large_tenants_do_not_hold_up_the_others() {
     host.add(&vci("other"));
     let after = host.settle().await;
     assert_eq!(after.iter().filter(|record| !before.contains(record)).count(), 1);
-    assert_eq!(host.synced_reason("other"), "IntentWritten");
-    assert_eq!(host.synced_reason("large-0"), "IntentWritten");
+    assert_eq!(host.synced_reason("other"), "UpToDate");
+    assert_eq!(host.synced_reason("large-0"), "UpToDate");
     assert_eq!(host.synced_reason("oversized"), "ConfigurationTooLarge");
     for n in 0..110 {
         host.fixture.store(&format!("large-{n}"), "us");

@@ -35,7 +35,7 @@ pub enum InvalidReport {
     #[error("it has too many or too large entries")]
     TooLarge,
     /// The report refers to an intent that was never issued. After a restore, this lasts until the next intent arrives.
-    #[error("it refers to an intent that this installation has not issued")]
+    #[error("it refers to a configuration that this installation has not issued")]
     UnknownIntent,
     /// The time of the report is before the Unix epoch.
     #[error("its time is before 1970")]

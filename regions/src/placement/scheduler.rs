@@ -326,7 +326,10 @@ fn explain(request: &PlacementRequest, candidates: &[Candidate], error: &str) ->
             }
             let is_revoked = only_revoked(request, candidates);
             let reason = if is_revoked { AGENT_REVOKED } else { "NoClusterFits" };
-            (reason, "Start an agent or change the requested placement".to_owned())
+            (
+                reason,
+                "Start an agent, or move it to another connected cluster".to_owned(),
+            )
         }
     };
     Unschedulable {

@@ -232,7 +232,7 @@ fn limits_step(
 fn describe_limits(limits: StoreLimits) -> String {
     let format_limit = |limit: u64, unit: &str| (limit > 0).then(|| format!("{limit} {unit}"));
     let parts = [
-        format_limit(limits.bytes, "bytes"),
+        (limits.bytes > 0).then(|| hanse_api::quantity::format_bytes(limits.bytes)),
         format_limit(limits.keys, "keys"),
         format_limit(limits.writes_per_second.into(), "writes per second"),
     ];
@@ -382,7 +382,7 @@ fn synced_condition(
             .any(|written| upgrades::is_same_apart_from_config(written, &desired))
     });
     if written {
-        return Condition::yes(SYNCED, "IntentWritten", "the agent's configuration is up to date");
+        return Condition::yes(SYNCED, "UpToDate", "the agent's configuration is up to date");
     }
     let cluster = &store.spec.cluster;
     let running = cache.intents.get_by_name(cluster).map(|i| &i.object.spec.tenants);
@@ -498,7 +498,7 @@ mod tests {
         };
         let (is_true, reason, message) = limits_status(tenant).unwrap();
         assert!(
-            !is_true && reason == "LimitsPending" && message.starts_with("the store is limited to 1073741824 bytes"),
+            !is_true && reason == "LimitsPending" && message.starts_with("the store is limited to 1 GiB"),
             "{message}"
         );
         assert_eq!(store.spec.limits.bytes, 64 << 20);
@@ -508,7 +508,7 @@ mod tests {
         assert!(matches!(&steps[..], [Step::SetLimits { .. }]), "{steps:?}");
         fixture.put(TENANT_STORES, &tenant_ref("demo"), store.as_ref());
         let applied = observed(&fixture);
-        let expected = (true, "AsAnnotated", "the store is limited to 67108864 bytes");
+        let expected = (true, "AsAnnotated", "the store is limited to 64 MiB");
         assert_eq!(limits_status(&applied), Some(expected));
         // Setting every limit to 0 removes the condition.
         let mut free = applied.clone();

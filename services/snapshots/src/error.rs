@@ -1,6 +1,7 @@
 //! The error of reading or writing a snapshot's file.
 
 use hanse_api::access::limits::SNAPSHOT_STORAGE_BYTES;
+use hanse_api::quantity::format_bytes;
 use hanse_state::StoreError;
 use hanse_storage::StorageError;
 
@@ -36,8 +37,8 @@ pub enum SnapshotError {
     TooSlow(u64),
     /// The project's snapshots would have more than this many bytes.
     #[error(
-        "the project's snapshots would exceed {max} bytes; delete some, use a bucket of the project, or ask an \
-         administrator to raise {}", SNAPSHOT_STORAGE_BYTES.annotation()
+        "the project's snapshots would exceed {}; delete some, use a bucket of the project, or ask an \
+         administrator to raise {}", format_bytes(*max), SNAPSHOT_STORAGE_BYTES.annotation()
     )]
     QuotaExceeded {
         /// The limit.

@@ -24,6 +24,9 @@ export interface Refusal {
   code: string;
 }
 
+/** Removes the regular expression with which Kubernetes' message for an invalid name ends. */
+const withoutPatterns = (message: string) => message.replace(/, regex used for validation is '[^']{0,200}'/g, '');
+
 /** A failed request. `code` is the HTTP status, or 0 if the server could not be reached. */
 export class ApiError extends Error {
   constructor(
@@ -51,11 +54,11 @@ export class ApiError extends Error {
     return new ApiError(
       code,
       typeof message === 'string' && message
-        ? message.slice(0, MAX_MESSAGE_LENGTH)
+        ? withoutPatterns(message.slice(0, MAX_MESSAGE_LENGTH))
         : `The server responded with status ${code}.`,
-      causes.filter(
-        (cause): cause is FieldError => typeof cause?.field === 'string' && typeof cause.message === 'string',
-      ),
+      causes
+        .filter((cause): cause is FieldError => typeof cause?.field === 'string' && typeof cause.message === 'string')
+        .map((cause) => ({ ...cause, message: withoutPatterns(cause.message) })),
       confirmation && typeof details?.name === 'string'
         ? { name: details.name, losses: messages('WouldBeLost'), code: confirmation }
         : undefined,

@@ -12,7 +12,7 @@ import {
 import type { ReactNode } from 'react';
 import type { Tenant } from '@/api/resources';
 import { sentence } from '@/lib/format';
-import { isDegraded, isSimulated, tenantState, waitingFor, type TenantState } from '@/lib/tenant';
+import { isSimulated, shownState, waitingFor, type ShownState } from '@/lib/tenant';
 import classes from './components.module.css';
 
 export type Tone = 'success' | 'warning' | 'danger' | 'info' | 'neutral';
@@ -36,19 +36,20 @@ export function Badge({ tone = 'neutral', icon: Icon, hint, children }: BadgePro
   return hint ? <Tooltip label={sentence(hint)}>{badge}</Tooltip> : badge;
 }
 
-export const TENANT_STATE_STYLES: Record<TenantState | 'Degraded', { tone: Tone; icon: LucideIcon }> = {
-  Running: { tone: 'success', icon: CircleCheck },
+export const TENANT_STATE_STYLES: Record<ShownState, { tone: Tone; icon: LucideIcon }> = {
+  Ready: { tone: 'success', icon: CircleCheck },
   Degraded: { tone: 'warning', icon: TriangleAlert },
-  Starting: { tone: 'info', icon: CircleDashed },
+  Pending: { tone: 'info', icon: CircleDashed },
+  Unschedulable: { tone: 'warning', icon: TriangleAlert },
   Sleeping: { tone: 'neutral', icon: Moon },
   Failed: { tone: 'danger', icon: CircleX },
   Terminating: { tone: 'warning', icon: Trash2 },
 };
 
 export function TenantStatus({ tenant }: { tenant: Tenant }) {
-  const state = isDegraded(tenant) ? 'Degraded' : tenantState(tenant);
+  const state = shownState(tenant);
   return (
-    <Badge {...TENANT_STATE_STYLES[state]} hint={state === 'Running' ? undefined : waitingFor(tenant)}>
+    <Badge {...TENANT_STATE_STYLES[state]} hint={state === 'Ready' ? undefined : waitingFor(tenant)}>
       {state}
       {isSimulated(tenant) && (
         <span role="img" title="Simulated nodes" style={{ display: 'flex' }}>

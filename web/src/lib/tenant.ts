@@ -1,19 +1,31 @@
 import type { Tenant } from '@/api/resources';
 
-/** The states of a tenant cluster that the UI distinguishes, in the order in which they are listed. */
-export const TENANT_STATES = ['Running', 'Starting', 'Sleeping', 'Failed', 'Terminating'] as const;
+/** The states of a tenant cluster, in the order in which they are listed. The CLI uses the same words. */
+export const TENANT_STATES = ['Ready', 'Pending', 'Sleeping', 'Failed', 'Terminating'] as const;
 export type TenantState = (typeof TENANT_STATES)[number];
+export type ShownState = TenantState | 'Degraded' | 'Unschedulable';
 
 export function tenantState({ metadata, status }: Tenant): TenantState {
   if (metadata.deletionTimestamp) return 'Terminating';
   if (status?.phase === 'Failed') return 'Failed';
   if (status?.sleep?.sleepingSince) return 'Sleeping';
-  return status?.phase === 'Ready' ? 'Running' : 'Starting';
+  return status?.phase === 'Ready' ? 'Ready' : 'Pending';
 }
 
 /** Returns true if the API server is ready, but another part of the control plane keeps failing. */
 export function isDegraded(tenant: Tenant): boolean {
-  return tenantState(tenant) === 'Running' && tenant.status?.reason === 'ComponentFailed';
+  return tenantState(tenant) === 'Ready' && tenant.status?.reason === 'ComponentFailed';
+}
+
+/** Returns true if no connected cluster can take the tenant cluster. */
+export function isUnschedulable(tenant: Tenant): boolean {
+  return tenantState(tenant) === 'Pending' && findCondition(tenant, 'Scheduled')?.status === 'False';
+}
+
+/** Returns the word that users see, which is `shown_phase` in the CLI. */
+export function shownState(tenant: Tenant): ShownState {
+  if (isDegraded(tenant)) return 'Degraded';
+  return isUnschedulable(tenant) ? 'Unschedulable' : tenantState(tenant);
 }
 
 /** Returns the namespace that holds a project's objects. */

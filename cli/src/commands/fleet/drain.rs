@@ -4,6 +4,7 @@ use crate::app::App;
 use crate::client::management::path;
 use crate::client::{ManagementClient, Served};
 use crate::flags::{OutputArgs, TimeoutArgs};
+use crate::objects;
 use crate::output::Format;
 use crate::output::progress::Step;
 use crate::output::table::Table;
@@ -11,7 +12,7 @@ use crate::tenant;
 use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
 use hanse_api::fleet::region::{DrainPlan, PlannedMove};
-use hanse_api::fleet::{HostChangeReason, RaftGroupName, Region, Server};
+use hanse_api::fleet::{HostChangeReason, MemberRole, RaftGroupName, Region, Server};
 use hanse_api::kinds::REGIONS;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::virtual_cluster_instance::host;
@@ -26,6 +27,13 @@ pub(crate) enum RegionCommand {
     /// List regions with their servers and tenant clusters
     #[command(visible_alias = "ls")]
     List(OutputArgs),
+    /// Show a region
+    Get {
+        /// Name of the region
+        name: String,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
     /// Move Raft leaders, coordinators and tenant clusters out of a region, and place nothing new there
     ///
     /// The region's servers keep voting and serving requests. The drain is refused if the other regions would have no
@@ -64,6 +72,7 @@ pub(crate) async fn region(app: &App, command: &RegionCommand) -> Result<()> {
     let management = app.management()?;
     match command {
         RegionCommand::List(output) => list(app, &management, output.output).await,
+        RegionCommand::Get { name, output } => objects::get::<Region>(app, name, output.output).await,
         RegionCommand::Drain(args) => drain(app, &management, args).await,
         RegionCommand::Undrain { region, dry_run } => {
             if !management.api::<Region>().require(region).await?.spec.drain {
@@ -81,8 +90,26 @@ pub(crate) async fn region(app: &App, command: &RegionCommand) -> Result<()> {
 }
 
 /// Returns the state of a region that is shown to users.
-pub(crate) fn state(region: &Region) -> &'static str {
-    if region.spec.drain { "Drained" } else { "Active" }
+pub(crate) fn state(region: &Region, servers: &[Served<Server>]) -> &'static str {
+    let count = |is_counted: &dyn Fn(&Server) -> bool| {
+        let counted = Vec::from_iter(servers.iter().filter(|server| is_counted(server)));
+        (
+            counted.iter().filter(|server| server.status.online).count(),
+            counted.len(),
+        )
+    };
+    let (online, total) = count(&|server| server.spec.region == region.name());
+    let (online_voters, voters) = count(&|server| server.status.role == MemberRole::Voter);
+    let states = [
+        ("Offline", online == 0 && total > 0),
+        ("NoQuorum", online_voters <= voters / 2 && voters > 0),
+        ("Drained", region.spec.drain),
+        ("Degraded", online < total),
+    ];
+    states
+        .iter()
+        .find(|(_, applies)| *applies)
+        .map_or("Active", |(state, _)| *state)
 }
 
 async fn set_drain(management: &ManagementClient, name: &str, drain: bool) -> Result<()> {
@@ -101,7 +128,7 @@ async fn list(app: &App, management: &ManagementClient, format: Format) -> Resul
         let hosted = tenants.iter().filter(|vci| tenant::region(vci) == name).count();
         vec![
             name.to_owned(),
-            state(region).to_owned(),
+            state(region, &servers).to_owned(),
             format!("{online}/{}", own.len()),
             region.status.coordinator.clone(),
             hosted.to_string(),

@@ -92,7 +92,8 @@ fn render(status: &StatusReport, now: Timestamp, wide: bool, paint: Painter) -> 
         out.push_str(rest);
     };
     let non_empty = |count: usize, table: Table| (count > 0).then_some(table);
-    section("Regions", non_empty(status.regions.len(), regions(&status.regions)), "");
+    let table = regions(&status.regions, &status.servers);
+    section("Regions", non_empty(status.regions.len(), table), "");
     section(
         "Servers",
         non_empty(status.servers.len(), servers(&status.servers, wide)),
@@ -114,14 +115,13 @@ fn render(status: &StatusReport, now: Timestamp, wide: bool, paint: Painter) -> 
     out
 }
 
-fn regions(regions: &[Served<Region>]) -> Table {
-    let mut table = Table::new(&["NAME", "COORDINATOR", "EPOCH", "STATE"]);
+fn regions(regions: &[Served<Region>], servers: &[Served<Server>]) -> Table {
+    let mut table = Table::new(&["NAME", "COORDINATOR", "STATE"]);
     for region in regions {
         table.row(vec![
             region.name().to_owned(),
             region.status.coordinator.clone(),
-            region.status.coordinator_epoch.to_string(),
-            super::drain::state(region).to_owned(),
+            super::drain::state(region, servers).to_owned(),
         ]);
     }
     table
@@ -231,6 +231,25 @@ mod tests {
     use serde_json::json;
 
     #[test]
+    fn region_without_servers_or_quorum_is_not_active() {
+        let region = decoded(json!({"metadata": {"name": "eu"}}));
+        let server = |(region, online): (&str, bool)| {
+            decoded(json!({"spec": {"region": region}, "status": {"online": online, "role": "Voter"}}))
+        };
+        for (servers, expected) in [
+            ([("eu", true), ("us", true), ("ap", false)], "Active"),
+            ([("eu", false), ("us", true), ("ap", true)], "Offline"),
+            ([("eu", true), ("us", false), ("ap", false)], "NoQuorum"),
+            ([("eu", true), ("eu", false), ("ap", true)], "Degraded"),
+        ] {
+            assert_eq!(
+                crate::commands::fleet::drain::state(&region, &servers.map(server)),
+                expected
+            );
+        }
+    }
+
+    #[test]
     fn renders_all_sections() {
         let status = StatusReport {
             server: "https://a".into(),
@@ -267,8 +286,8 @@ mod tests {
         let text = render(&status, Timestamp::from_millis(0), false, Painter::new(false));
         let expected = "\
 Regions
-NAME   COORDINATOR   EPOCH   STATE
-eu     eu-1          7       Active
+NAME   COORDINATOR   STATE
+eu     eu-1          Active
 
 Servers
 NAME   REGION   ONLINE   GROUP        ROLE       TERM   APPLIED   LAG

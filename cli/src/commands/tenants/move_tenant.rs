@@ -3,7 +3,7 @@
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::confirm::ConfirmArgs;
-use crate::flags::{ProjectArgs, TimeoutArgs};
+use crate::flags::{self, ProjectArgs, TimeoutArgs};
 use crate::output::progress::Step;
 use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
@@ -18,6 +18,7 @@ use hanse_local::error::{Error, Result};
 #[derive(Clone, Debug, Args)]
 pub(crate) struct MoveArgs {
     /// Name of the tenant cluster
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
     name: String,
     /// Connected cluster to move it to, as `hanse status` lists it
     #[arg(long, value_name = "CLUSTER")]
@@ -56,7 +57,11 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
     let before = Instance::tenant(&management, project, name).require().await?;
     tenant::require_not_terminating(&before)?;
     let placement = &before.status.placement;
-    if !to.is_empty() && host(&before) == to && placement.requested_cluster.is_empty() {
+    if !before.status.is_unschedulable()
+        && !to.is_empty()
+        && host(&before) == to
+        && placement.requested_cluster.is_empty()
+    {
         return app.output.line(&format!("{name} is already on {to}"));
     }
     let object = Instance::tenant(&management, project, name).path();
@@ -76,17 +81,19 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
         .send(app, InstanceKind::Tenant, name, request)
         .await?;
     let MoveRequest { from, .. } = management.parse(&response)?;
+    let route = match from.as_str() {
+        "" => format!("to {to}"),
+        from => format!("from {from} to {to}"),
+    };
     if args.dry_run {
-        return app
-            .output
-            .line(&format!("{name} would move from {from} to {to} (dry run)"));
+        return app.output.line(&format!("{name} would move {route} (dry run)"));
     }
     if args.no_wait {
-        return app.output.line(&format!("{name} is moving from {from} to {to}"));
+        return app.output.line(&format!("{name} is moving {route}"));
     }
     let step = Step::start(app.output, &app.clock, &format!("tenant cluster {name}"));
     wait(&management, args, placement.epoch, step).await?;
-    app.output.line(&format!("{name} moved from {from} to {to}"))
+    app.output.line(&format!("{name} moved {route}"))
 }
 
 /// Waits until the move that was requested in host epoch `epoch` is complete.
@@ -121,6 +128,11 @@ fn progress(vci: &VirtualClusterInstance, to: &str, epoch: u64) -> MoveState {
     let change = placement.history.last().filter(|change| change.epoch > epoch);
     match change.filter(|change| change.to == to) {
         _ if tenant::phase(vci) == "Terminating" => MoveState::Failed("it is being deleted".to_owned()),
+        // It was unschedulable, so its first host is no change of host.
+        None if epoch == 0 && placement.cluster == to && vci.status.is_asleep() => MoveState::Reassigned,
+        None if epoch == 0 && placement.cluster == to => MoveState::Ready,
+        None if epoch == 0 && vci.status.is_unschedulable() => MoveState::Failed(tenant::waiting_for(vci)),
+        None if epoch == 0 => MoveState::Waiting(format!("waiting to be assigned to {to}")),
         Some(change) if change.asleep || vci.status.is_asleep() => MoveState::Reassigned,
         Some(change) if change.ready_at.is_some() => MoveState::Ready,
         Some(_) if tenant::phase(vci) == "Failed" => MoveState::Failed(tenant::waiting_for(vci)),

@@ -220,6 +220,28 @@ async fn move_is_the_only_way_to_request_another_host() {
 }
 
 #[tokio::test]
+async fn unschedulable_tenant_cluster_can_be_moved() {
+    let fixture = start(|_| {}).await;
+    let (bob, region) = (fixture.bob(), hanse_api::kinds::ANNOTATION_REQUESTED_REGION);
+    fixture.remove(&TENANT_STORES, "p-default", "demo").await;
+    assert_rejected(&move_to(&bob, "us").await, 409, "wait until it is placed");
+    for reason in ["HasVolumes", "NoClusterFits"] {
+        edit(&fixture, &VIRTUAL_CLUSTER_INSTANCES, "demo", |tenant| {
+            tenant["metadata"]["annotations"] = json!({ region: "mars" });
+            tenant["status"] = json!({ "reason": reason, "conditions": [{ "type": "Scheduled", "status": "False" }] });
+        })
+        .await;
+        move_to(&bob, "ap")
+            .await
+            .fails(if reason == "HasVolumes" { 409 } else { 422 });
+    }
+    move_to(&bob, "us").await.ok();
+    let tenant = bob.get(&format!("{TENANTS}/demo")).await.ok();
+    assert_eq!(tenant["spec"]["clusterRef"]["cluster"], "us");
+    assert!(tenant["metadata"]["annotations"][region].is_null(), "{tenant}");
+}
+
+#[tokio::test]
 async fn move_to_an_unfit_cluster_is_rejected_without_revealing_others() {
     let fixture = start(|_| {}).await;
     let (admin, bob) = (fixture.admin(), fixture.bob());

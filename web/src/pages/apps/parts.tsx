@@ -18,8 +18,8 @@ import {
   type AppInstance,
 } from './model';
 
-const { Running, Starting, Failed, Terminating } = TENANT_STATE_STYLES;
-export const PHASE_STYLES = { Pending: Starting, Deploying: Starting, Ready: Running, Failed, Deleting: Terminating };
+const { Ready, Pending, Failed, Terminating } = TENANT_STATE_STYLES;
+export const PHASE_STYLES = { Pending, Deploying: Pending, Ready, Failed, Deleting: Terminating };
 
 export function InstanceStatus({ instance }: { instance: AppInstance }) {
   const phase = phaseOf(instance);

@@ -11,7 +11,7 @@ import { Card } from '@/components/Page';
 import { ErrorState, Loading } from '@/components/states';
 import { sentence } from '@/lib/format';
 import { paths } from '@/lib/paths';
-import { projectNamespace, projectOf, tenantState } from '@/lib/tenant';
+import { isUnschedulable, projectNamespace, projectOf, tenantState } from '@/lib/tenant';
 import { tenantCommand, tenantPath } from '../tenant/tenant';
 import classes from './create.module.css';
 import { stagesOf, type Stage } from './progress';
@@ -29,11 +29,11 @@ export function ProgressStep({ project, name }: { project: string; name: string 
   const { data: tenant, error } = useObject(TENANTS, name, { namespace: projectNamespace(project) });
   if (!tenant) return error ? <ErrorState error={error} /> : <Loading />;
   const state = tenantState(tenant);
-  const title = `${name} ${{ Running: 'is ready', Starting: 'is starting', Sleeping: 'is asleep', Failed: 'could not start', Terminating: 'is being deleted' }[state]}`;
+  const title = `${name} ${{ Ready: 'is ready', Pending: isUnschedulable(tenant) ? 'cannot be placed' : 'is starting', Sleeping: 'is asleep', Failed: 'could not start', Terminating: 'is being deleted' }[state]}`;
   const description = (
     <>
       Created <Age time={tenant.metadata.creationTimestamp} relative />.{' '}
-      {state === 'Starting' && 'You can leave this page.'}
+      {state === 'Pending' && 'You can leave this page.'}
     </>
   );
   return (
@@ -78,7 +78,7 @@ function StageItem({ label, state, message }: Stage) {
 }
 
 function NextSteps({ tenant }: { tenant: Tenant }) {
-  const isReady = tenantState(tenant) === 'Running';
+  const isReady = tenantState(tenant) === 'Ready';
   return (
     <>
       {isReady && <CodeBlock label="Connect command" code={tenantCommand('connect', tenant)} />}

@@ -41,7 +41,7 @@ const millis = (time: string | undefined) => Date.parse(time ?? '');
 /** Returns the changes of a tenant cluster's host, oldest first. */
 export function relocationsOf(tenant: Tenant): Relocation[] {
   const history = tenant.status?.placement?.history ?? [];
-  const mayStart = ['Starting', 'Running'].includes(tenantState(tenant));
+  const mayStart = ['Pending', 'Ready'].includes(tenantState(tenant));
   return history.map((change, index) => ({
     ...change,
     project: projectOf(tenant),

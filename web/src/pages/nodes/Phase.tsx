@@ -1,10 +1,11 @@
-import { CircleCheck, CircleDashed, CircleX, Trash2, type LucideIcon } from 'lucide-react';
+import { CircleCheck, CircleDashed, CircleX, Trash2, TriangleAlert, type LucideIcon } from 'lucide-react';
 import { Badge, type Tone } from '@/components/Badge';
 
 const STYLES = new Map<string, { tone: Tone; icon?: LucideIcon }>([
   ['Available', { tone: 'success', icon: CircleCheck }],
   ['Active', { tone: 'success', icon: CircleCheck }],
   ['Completed', { tone: 'success', icon: CircleCheck }],
+  ['Degraded', { tone: 'warning', icon: TriangleAlert }],
   ['Failed', { tone: 'danger', icon: CircleX }],
   ['Deleting', { tone: 'warning', icon: Trash2 }],
   ['Draining', { tone: 'warning', icon: Trash2 }],

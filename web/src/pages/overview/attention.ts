@@ -2,7 +2,16 @@ import type { Cluster, Tenant } from '@/api/resources';
 import { countBy } from '@/lib/count';
 import { plural, sentence } from '@/lib/format';
 import { paths, withSearch } from '@/lib/paths';
-import { findCondition, isDegraded, outdatedReason, projectOf, tenantState, waitingFor } from '@/lib/tenant';
+import {
+  findCondition,
+  isDegraded,
+  isUnschedulable,
+  outdatedReason,
+  projectOf,
+  tenantState,
+  waitingFor,
+} from '@/lib/tenant';
+import type { Problem as WorkloadProblem } from '../workloads/census';
 
 /** A tenant cluster that has been starting or terminating for this long is probably stuck. */
 const STUCK_MS = 3 * 60_000;
@@ -24,6 +33,8 @@ export interface Fleet {
   clusters: readonly Cluster[];
   /** Problems of the servers, as sentences. */
   regionProblems: readonly string[];
+  /** Problems of the workloads in some of the tenant clusters, most serious first. */
+  inside?: readonly { tenant: Tenant; problems: WorkloadProblem[] }[];
 }
 
 function tenantProblem(tenant: Tenant, now: number): Problem | undefined {
@@ -46,8 +57,8 @@ function tenantProblem(tenant: Tenant, now: number): Problem | undefined {
     const detail = 'It has been inactive. Use it to keep it.';
     return { ...problem('warning', 'will be deleted'), detail, since: scheduledAt };
   }
-  if (state !== 'Starting') return undefined;
-  if (findCondition(tenant, 'Scheduled')?.status === 'False') return problem('warning', 'cannot be placed');
+  if (state !== 'Pending') return undefined;
+  if (isUnschedulable(tenant)) return problem('warning', 'cannot be placed');
   return isStuck ? problem('warning', 'is still starting') : undefined;
 }
 
@@ -61,6 +72,14 @@ function snapshotProblem(tenant: Tenant): Problem | undefined {
     to: paths.tenant(projectOf(tenant), tenant.metadata.name, 'snapshots'),
     since: schedule.lastTransitionTime,
   };
+}
+
+function workloadProblem(tenant: Tenant, [first, ...others]: WorkloadProblem[]): Problem[] {
+  if (!first) return [];
+  const { name } = tenant.metadata;
+  const more = others.length > 0 ? ` (and ${plural(others.length, 'more problem')})` : '';
+  const title = `${first.subject} in ${name} ${first.title}${more}`;
+  return [{ tone: first.tone, title, detail: first.message, to: paths.tenant(projectOf(tenant), name) }];
 }
 
 function clusterProblem({ metadata, status }: Cluster): Problem | undefined {
@@ -89,8 +108,8 @@ function bySeverity(problems: Problem[]): Problem[] {
 }
 
 /** Returns what needs attention, most serious first. `now` is in milliseconds since the epoch. */
-export function findProblems({ tenants, clusters, regionProblems }: Fleet, now: number): Problem[] {
-  const unhealthy = withSearch('/tenants', { status: 'Failed,Starting,Terminating' });
+export function findProblems({ tenants, clusters, regionProblems, inside = [] }: Fleet, now: number): Problem[] {
+  const unhealthy = withSearch('/tenants', { status: 'Failed,Pending,Terminating' });
   const problems: Problem[] = [
     ...regionProblems.map((text): Problem => ({ tone: 'danger', title: text.replace(/\.$/, ''), to: '/regions' })),
     ...capped(clusters.map(clusterProblem), 'more connected cluster', '/clusters'),
@@ -99,6 +118,7 @@ export function findProblems({ tenants, clusters, regionProblems }: Fleet, now: 
       'more tenant cluster',
       unhealthy,
     ),
+    ...inside.flatMap((each) => workloadProblem(each.tenant, each.problems)),
     ...capped(tenants.map(snapshotProblem), 'more snapshot schedule', '/tenants'),
   ];
   const outdated = countBy(tenants.filter(outdatedReason), ({ spec }) => spec?.templateRef?.name ?? '');

@@ -5,7 +5,7 @@ import { request } from '@/api/client';
 import { apiPath, objectPath, PROJECTS, TENANTS, type Cluster, type Tenant } from '@/api/resources';
 import { write } from '@/api/write';
 import { useGo } from '@/lib/navigation';
-import { hostOf, projectOf, runtimeOf, tenantState } from '@/lib/tenant';
+import { hostOf, isUnschedulable, projectOf, runtimeOf, tenantState } from '@/lib/tenant';
 import { regionOf } from '../clusters/cluster';
 import { CheckedDialog } from '../failover/CheckedDialog';
 import { describeHost } from '../failover/timeline';
@@ -18,8 +18,12 @@ export function MoveDialog({ tenant, onClose }: { tenant: Tenant; onClose: () =>
   const { data, error } = useQuery({ queryKey: [path], queryFn: () => request<{ clusters?: Cluster[] }>(path) });
   const { name } = tenant.metadata;
   const host = hostOf(tenant);
+  const isUnplaced = isUnschedulable(tenant);
   const choices = (data?.clusters ?? [])
-    .filter(({ metadata, status }) => metadata.name !== host && (status?.runtime ?? 'process') === runtimeOf(tenant))
+    .filter(
+      ({ metadata, status }) =>
+        isUnplaced || (metadata.name !== host && (status?.runtime ?? 'process') === runtimeOf(tenant)),
+    )
     .map((other) => ({ value: other.metadata.name, label: describeHost(other.metadata.name, regionOf(other)) }));
   return (
     <CheckedDialog
@@ -34,13 +38,17 @@ export function MoveDialog({ tenant, onClose }: { tenant: Tenant; onClose: () =>
       onDone={() => go(tenantPath(tenant, 'placement'), { replace: true })}
       onClose={onClose}
     >
-      <Text>
-        Its host is {describeHost(host, tenant.status?.placement?.region)}.{' '}
-        {tenantState(tenant) === 'Sleeping'
-          ? 'It stays asleep, and wakes on the new host.'
-          : 'Its control plane restarts on the new host. New requests wait meanwhile, and watches reconnect.'}{' '}
-        Its objects, certificates and kubeconfigs stay the same.
-      </Text>
+      {isUnplaced ? (
+        <Text>It has no host yet. Your choice replaces the cluster and the region that it asks for.</Text>
+      ) : (
+        <Text>
+          Its host is {describeHost(host, tenant.status?.placement?.region)}.{' '}
+          {tenantState(tenant) === 'Sleeping'
+            ? 'It stays asleep, and wakes on the new host.'
+            : 'Its control plane restarts on the new host. New requests wait meanwhile, and watches reconnect.'}{' '}
+          Its objects, certificates and kubeconfigs stay the same.
+        </Text>
+      )}
       {runtimeOf(tenant) === 'helm' && <Text>All of its pods restart, and its volumes on {host} are deleted.</Text>}
       <Select
         label="Move to"

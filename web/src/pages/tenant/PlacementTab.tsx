@@ -101,7 +101,6 @@ function Current({ tenant }: { tenant: Tenant }) {
   const facts: Fact[] = [
     ['Connected cluster', hostOf(tenant)],
     ['Region', tenant.status?.placement?.region],
-    ['Host epoch', tenant.status?.placement?.epoch],
     ["Project's policy", project.data ? policyLink(inherited) : 'Unknown'],
     ['Own policy', policyLink(own)],
   ];

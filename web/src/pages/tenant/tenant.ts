@@ -2,7 +2,7 @@ import { SPACES, TENANTS, type Resource, type Space, type Tenant } from '@/api/r
 import type { Action } from '@/api/session';
 import { command } from '@/lib/format';
 import { paths } from '@/lib/paths';
-import { hostOf, projectOf } from '@/lib/tenant';
+import { hostOf, isUnschedulable, projectOf } from '@/lib/tenant';
 
 /** Annotation that protects a tenant cluster from deletion. */
 export const NON_DELETABLE = 'loft.sh/non-deletable';
@@ -55,7 +55,9 @@ export function deleteBlocker(tenant: Tenant): string | false {
 /** Returns why the tenant cluster cannot move to another host. */
 export function moveBlocker(tenant: Tenant): string | false {
   if (tenant.status?.helm?.backingStore === 'Cluster') return 'Its state is stored in its connected cluster.';
-  return terminatingReason(tenant) || (!hostOf(tenant) && 'This tenant cluster has no host yet.');
+  return (
+    terminatingReason(tenant) || (!hostOf(tenant) && !isUnschedulable(tenant) && 'This tenant cluster has no host yet.')
+  );
 }
 
 /** The definition of a tenant cluster. */

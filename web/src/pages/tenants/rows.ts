@@ -37,6 +37,6 @@ export function freshness(tenant: Tenant): 'Outdated' | 'Up to date' | undefined
 /** Returns what is most useful to know about a tenant cluster: why it is not up, or else what it is for. */
 export function details(tenant: Tenant): string | undefined {
   const state = tenantState(tenant);
-  const problem = state !== 'Running' && state !== 'Sleeping' && waitingFor(tenant);
+  const problem = state !== 'Ready' && state !== 'Sleeping' && waitingFor(tenant);
   return excerpt(problem ? sentence(problem) : tenant.spec?.description || tenant.spec?.displayName);
 }

@@ -24,9 +24,9 @@ interface Props {
 export function AwakeTenant({ tenant, subject, requires, beforeReady, children }: Props) {
   const permission = useCan(requires);
   const state = tenantState(tenant);
-  // A failed health check makes a running tenant cluster "Starting" for a moment. That must not end an open shell.
+  // A failed health check makes a running tenant cluster "Pending" for a moment. That must not end an open shell.
   const [wasUp, setWasUp] = useState(false);
-  const isUp = state === 'Running' || (state === 'Starting' && wasUp);
+  const isUp = state === 'Ready' || (state === 'Pending' && wasUp);
   if (isUp !== wasUp) setWasUp(isUp);
   if (permission.loading) return <Loading />;
   if (permission.allowed && (isUp || (beforeReady && state !== 'Sleeping'))) return children;

@@ -1,6 +1,6 @@
 //! Node providers.
 
-use super::{advance_ledger, phase_cell};
+use super::advance_ledger;
 use crate::admission::{AuthzContext, Change, TypedKind};
 use crate::columns::{Column, cell, column, wide_column};
 use async_trait::async_trait;
@@ -43,7 +43,7 @@ impl TypedKind for NodeProviders {
             cell(provider.spec.node_types().len())
         }),
         column("Phase", "Whether it can create machines", |provider| {
-            phase_cell(&provider.status.phase)
+            cell(hanse_api::nodes::provider::shown_phase(provider))
         }),
         wide_column("Display Name", "Human-readable name", |provider| {
             cell(&provider.spec.display_name)

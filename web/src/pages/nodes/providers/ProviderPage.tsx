@@ -9,6 +9,8 @@ import { useEditor } from '@/components/editor/useEditor';
 import { Card, ObjectPage, Page, PageTabs } from '@/components/Page';
 import { EmptyState } from '@/components/states';
 import { DataTable } from '@/components/table/DataTable';
+import { Notice } from '@/components/states';
+import { sentence } from '@/lib/format';
 import { useGo, useRouteParams } from '@/lib/navigation';
 import { EditGuard } from '../../projects/EditGuard';
 import { ClaimTable } from '../ClaimTable';
@@ -16,7 +18,7 @@ import { LIVE_TYPE_COLUMNS } from '../columns';
 import { NODE_CLAIMS, NODE_PROVIDERS, NODE_TYPES, type NodeProvider } from '../kinds';
 import { Phase } from '../Phase';
 import { DeleteProvider } from './DeleteProvider';
-import { kindLabel, providerPath, providerPhase, whatIsMissing } from './provider';
+import { kindLabel, providerPath, providerPhase, providerProblem, whatIsMissing } from './provider';
 import { ProviderFields } from './ProviderFields';
 
 const BREADCRUMBS = [
@@ -45,6 +47,11 @@ export default function ProviderPage() {
             </MoreMenu>
           }
         >
+          {providerProblem(provider) && (
+            <Notice tone="warning" title="This provider needs attention">
+              {sentence(providerProblem(provider) ?? '')}. After a change under Settings, it is checked again.
+            </Notice>
+          )}
           <PageTabs
             base={providerPath(name)}
             tabs={[

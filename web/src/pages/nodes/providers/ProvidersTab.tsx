@@ -10,7 +10,16 @@ import { useGo, useSearchParams } from '@/lib/navigation';
 import { NODE_PROVIDERS, type NodeProvider } from '../kinds';
 import { Phase } from '../Phase';
 import { DeleteProvider } from './DeleteProvider';
-import { declaredTypes, kindLabel, newType, providerPath, providerPhase, whatIsMissing } from './provider';
+import { missingProperty } from './presets';
+import {
+  declaredTypes,
+  kindLabel,
+  newType,
+  providerPath,
+  providerPhase,
+  providerProblem,
+  whatIsMissing,
+} from './provider';
 import { ProviderFields } from './ProviderFields';
 
 const NEW_PROVIDER: NodeProvider = { metadata: { name: '' }, spec: { simulated: { nodeTypes: [newType([])] } } };
@@ -24,12 +33,7 @@ const COLUMNS: Column<NodeProvider>[] = [
     width: 140,
     facet: true,
     value: providerPhase,
-    cell: (provider) => (
-      <Phase
-        phase={providerPhase(provider)}
-        hint={provider.status?.conditions?.find(({ status }) => status === 'False')?.message}
-      />
-    ),
+    cell: (provider) => <Phase phase={providerPhase(provider)} hint={providerProblem(provider)} />,
   },
   { id: 'kind', header: 'Kind', width: 130, facet: true, value: kindLabel },
   {
@@ -80,7 +84,7 @@ function CreateDrawer({ onClose }: { onClose: () => void }) {
     <FormDrawer
       title="Create a node provider"
       editor={editor}
-      incomplete={whatIsMissing(editor.draft)}
+      incomplete={whatIsMissing(editor.draft) ?? missingProperty(editor.draft)}
       onSaved={({ metadata }) => go(providerPath(metadata.name), { replace: true })}
       onClose={onClose}
     >

@@ -54,7 +54,16 @@ export function kindLabel(provider: NodeProvider): string | undefined {
   return kind && KIND_LABELS[kind];
 }
 
-export function providerPhase({ metadata, status }: NodeProvider): string {
+/** Returns why the provider may not work, if its latest check has failed. */
+export function providerProblem(provider: NodeProvider): string | undefined {
+  const unmet = provider.status?.conditions?.find(({ status }) => status === 'False');
+  return unmet && (unmet.message ?? unmet.reason ?? unmet.type);
+}
+
+/** Returns the word that users see, as in the CLI. */
+export function providerPhase(provider: NodeProvider): string {
+  const { metadata, status } = provider;
+  if (!metadata.deletionTimestamp && status?.phase === 'Available' && providerProblem(provider)) return 'Degraded';
   return metadata.deletionTimestamp ? 'Terminating' : (status?.phase ?? 'Pending');
 }
 

@@ -4,16 +4,16 @@ use super::inventory::Inventory;
 use crate::context::Context;
 use crate::kinds::confirmation;
 use crate::request::SpecialRequest;
-use hanse_api::Timestamp;
 use hanse_api::access::{Principal, Project};
 use hanse_api::fleet::placement::check_target;
 use hanse_api::fleet::{HostChange, HostChangeReason, MoveRequest, TenantStore};
-use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::loss::{FIELD_CONFIRM, Operation};
 use hanse_api::tenants::virtual_cluster_instance::host;
+use hanse_api::{Conditions as _, Timestamp};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::kind::Subresource;
 use hanse_auth::authz::is_admin;
@@ -30,7 +30,8 @@ pub(crate) const MOVE: Subresource = Subresource {
     description: "Moves the control plane to the connected cluster in `cluster`, and returns the current host in \
          `from`. A request that sets `from` fails unless that is the current host. It requires `update` on this \
          tenant cluster. `status.placement` shows the progress. If the move loses volumes or running work, \
-         `confirmLoss` must have the code from the refusal.",
+         `confirmLoss` must have the code from the refusal. For a tenant cluster that cannot be placed, it replaces \
+         the requested cluster and region, and `from` is empty.",
 };
 /// Number of moves within [`MOVE_WINDOW`] after which only administrators may ask for another. Each move starts a
 /// control plane, which is expensive for the host.
@@ -61,9 +62,14 @@ async fn request_move(
     if !is_admin(principal) {
         check_rate(&tenant.status.placement.history, backend.clock.wall())?;
     }
-    if let Some(reason) = target_problem(backend, principal, &tenant, cluster).await? {
+    if let Some(reason) = target_problem(backend, principal, &tenant, has_host, cluster).await? {
         let cause = Cause::invalid("cluster", format!("Invalid value: {cluster:?}: {reason}"));
         return Err(Status::invalid(KIND.group, KIND.kind, &info.name, vec![cause]).into());
+    }
+    if !has_host {
+        request_first_host(&mut tenant, cluster);
+        backend.objects.commit(vec![tenant.update()?]).await?;
+        return Ok(String::new());
     }
     let is_confirmed =
         confirmation::require(context, &tenant, Operation::Move, FIELD_CONFIRM, &sent.confirm_loss).await?;
@@ -73,6 +79,16 @@ async fn request_move(
     Ok(host(&tenant).to_owned())
 }
 
+/// Replaces the placement that an unschedulable tenant cluster asks for, and removes the outdated reason.
+fn request_first_host(tenant: &mut VirtualClusterInstance, cluster: &str) {
+    cluster.clone_into(&mut tenant.spec.cluster_ref.cluster);
+    tenant.metadata.annotations.remove(ANNOTATION_REQUESTED_REGION);
+    tenant.metadata.generation += 1;
+    tenant.status.conditions.unset("Scheduled");
+    tenant.status.reason.clear();
+    tenant.status.message.clear();
+}
+
 /// Fails with 409 unless `tenant` is in a state in which it can make the move that was `sent`.
 fn check_state(tenant: &VirtualClusterInstance, has_host: bool, sent: &MoveRequest) -> ApiResult<()> {
     let requested = &tenant.status.placement.requested_cluster;
@@ -80,8 +96,10 @@ fn check_state(tenant: &VirtualClusterInstance, has_host: bool, sent: &MoveReque
         "is being deleted, so it cannot be moved".to_owned()
     } else if hanse_api::tenants::external::is_external(tenant) {
         "is external, so Hanse does not have its state and cannot move it".to_owned()
-    } else if !has_host {
+    } else if !has_host && !tenant.status.is_unschedulable() {
         "has no host yet; wait until it is placed".to_owned()
+    } else if !has_host && (tenant.status.helm.is_some() || tenant.status.reason == "HasVolumes") {
+        format!("may have volumes on its previous host: {}", tenant.status.message)
     } else if !sent.from.is_empty() && sent.from != host(tenant) {
         format!("is on cluster {:?}; correct or omit `from`", host(tenant))
     } else if !requested.is_empty() && *requested != sent.cluster {
@@ -116,9 +134,10 @@ async fn target_problem(
     backend: &Backend,
     principal: &Principal,
     tenant: &VirtualClusterInstance,
+    has_host: bool,
     cluster: &str,
 ) -> ApiResult<Option<String>> {
-    if cluster == host(tenant) {
+    if has_host && cluster == host(tenant) {
         return Ok(Some(
             "it already hosts the tenant cluster; choose another cluster".to_owned(),
         ));
