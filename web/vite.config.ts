@@ -22,15 +22,21 @@ function precompress(): Plugin {
 const target = process.env.HANSE_SERVER ?? 'https://127.0.0.1:8443';
 const proxy: ProxyOptions = { target, secure: false, changeOrigin: true, ws: true, headers: { Origin: target } };
 
+/** The example providers, which the UI offers as presets. */
+const NODE_EXAMPLES = join(import.meta.dirname, '../deploy/examples/nodes');
+
 const junitFile = process.env.HANSE_JUNIT_FILE;
 
 export default defineConfig({
   base: '/ui/',
   plugins: [react(), precompress()],
-  resolve: { alias: { '@': join(import.meta.dirname, 'src') } },
+  resolve: { alias: { '@': join(import.meta.dirname, 'src'), '@node-examples': NODE_EXAMPLES } },
   // The Content Security Policy does not allow fonts in data URLs.
   build: { assetsInlineLimit: 0, reportCompressedSize: false },
-  server: { proxy: { '/kubernetes': proxy, '/auth': proxy, '/heartbeat': proxy, '/version': proxy } },
+  server: {
+    proxy: { '/kubernetes': proxy, '/auth': proxy, '/heartbeat': proxy, '/version': proxy, '/diagnostics': proxy },
+    fs: { allow: ['.', NODE_EXAMPLES] },
+  },
   test: {
     include: ['src/**/*.test.ts'],
     // Starting a process and importing the modules again for each file takes much longer than the tests.

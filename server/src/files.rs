@@ -1,6 +1,7 @@
 //! Reads key and certificate files at startup, and locks and checks the data directory.
 
 use crate::error::ServerError;
+use hanse_api::fleet::diagnostics::facts::MIN_FREE_SPACE;
 use hanse_consensus::Disk;
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -101,9 +102,6 @@ pub(crate) fn check_recovery_complete(path: &Path) -> Result<(), ServerError> {
     let reason = "`hanse server recover` was interrupted: run it again".to_owned();
     Err(file_error("the data directory", path, reason))
 }
-
-/// Free space below which a server refuses to start, because it could not even write its first snapshot.
-pub const MIN_FREE_SPACE: u64 = 256 << 20;
 
 /// Free space below which tenant writes are rejected. It leaves a reserve for in-flight writes and compaction.
 pub const LOW_FREE_SPACE: u64 = MIN_FREE_SPACE / 2;

@@ -1,12 +1,13 @@
 //! Live status of all servers. It combines their Server objects with the status that they report over the Raft port.
 
-use crate::diagnostics::{self, facts::Health};
+use crate::diagnostics;
 use crate::keys::rotation::KeyReport;
 use crate::membership::objects;
 use crate::membership::shared_settings::{SettingDigests, differing};
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
+use hanse_api::fleet::diagnostics::{facts::Health, rules};
 use hanse_api::fleet::{RoundTrip, Server, ServerStatus};
 use hanse_consensus::{ClusterMembership, MemberStatus, Node, NodeId};
 use hanse_gateway::{ClusterStatus, MembershipError};
@@ -101,7 +102,9 @@ impl ClusterStatus for LiveStatus {
 
     async fn diagnostics(&self) -> Option<serde_json::Value> {
         let facts = diagnostics::collect(&self.node, &self.objects, &self.clock).await;
-        Some(serde_json::json!(facts))
+        let mut report = serde_json::json!(facts);
+        report["findings"] = serde_json::json!(rules::evaluate(&facts, self.clock.wall()));
+        Some(report)
     }
 
     async fn remove(&self, objects: &Objects, name: &str, id: u64) -> Result<(), MembershipError> {

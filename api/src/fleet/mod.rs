@@ -1,6 +1,8 @@
 //! Regions, servers and connected clusters, and the placement of tenants on them.
 
+pub mod backup_status;
 pub mod cluster;
+pub mod diagnostics;
 pub mod drill;
 pub mod intent;
 pub mod internal;

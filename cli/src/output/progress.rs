@@ -5,6 +5,8 @@ use hanse_runtime::clock::SharedClock;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::time::Duration;
 
+pub(crate) use hanse_api::duration::age;
+
 /// Refresh interval of the spinner.
 const TICK: Duration = Duration::from_millis(120);
 
@@ -97,17 +99,6 @@ pub(crate) fn format_duration(duration: Duration) -> String {
         format!("{:.1} s", duration.as_secs_f64())
     } else {
         format!("{} min {:02} s", duration.as_secs() / 60, duration.as_secs() % 60)
-    }
-}
-
-/// Formats an age as kubectl does.
-pub(crate) fn age(duration: Duration) -> String {
-    let s = duration.as_secs();
-    match s {
-        0..120 => format!("{s}s"),
-        120..7200 => format!("{}m", s / 60),
-        7200..172_800 => format!("{}h", s / 3600),
-        _ => format!("{}d", s / 86_400),
     }
 }
 

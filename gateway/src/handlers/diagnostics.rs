@@ -1,4 +1,4 @@
-//! `GET /diagnostics`: the facts that `hanse doctor` evaluates. Only administrators may read them.
+//! `GET /diagnostics`: the facts of `hanse doctor`, with its findings. Only administrators may read them.
 
 use crate::middleware::{ApiError, Authenticated};
 use crate::state::GatewayState;

@@ -89,7 +89,7 @@ fn check_seal_key(config: &ServerConfig, summary: &Summary) -> Result<(), Server
     }
     let text = format!(
         "the secrets in the backup were sealed with another key than {}: copy the seal key of the lost \
-         installation there or, if keys were added, save its latest `hanse keyring export` as {}",
+         installation there or, if keys were added, save its latest `hanse server keyring export` as {}",
         config.tls.seal_key.display(),
         config.tls.keyring_path().display()
     );

@@ -7,6 +7,7 @@ use super::online::LiveBackups;
 use crate::config::ServerConfig;
 use crate::error::ServerError;
 use hanse_api::Timestamp;
+use hanse_api::fleet::backup_status::{BackupSettings, BackupStatus, Failure, Outcome};
 use hanse_api::kinds::BACKUP_STATES;
 use hanse_api::meta::Object;
 use hanse_api::services::retention::{Retention, Schedule};
@@ -18,7 +19,6 @@ use hanse_runtime::metrics::{self, MetricFamily, Registry, gauge_value};
 use hanse_runtime::supervisor::error_chain;
 use hanse_state::Role;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
-use hanse_storage::backup_status::{BackupSettings, BackupStatus, Outcome};
 use hanse_storage::{Storage, StorageError, Storages, backups};
 use std::sync::Arc;
 use std::time::Duration;
@@ -138,7 +138,7 @@ impl ScheduledBackups {
         status.record(
             &plan.settings,
             &plan.schedule,
-            attempt.unwrap_or_else(Outcome::Failed),
+            attempt.unwrap_or_else(|error| Outcome::Failed(failure(&error))),
             self.clock.wall(),
         );
         if let Some(failure) = status.failure() {
@@ -161,7 +161,7 @@ impl ScheduledBackups {
             "stored a scheduled backup"
         );
         let remaining = backups::prune(&plan.storage, plan.retention, &backup).await;
-        Ok(Outcome::Stored(backup, remaining))
+        Ok(Outcome::Stored(backup, remaining.map_err(|error| failure(&error))))
     }
 
     async fn export_metrics(&self, registry: &Registry) {
@@ -210,4 +210,11 @@ fn families(status: &BackupStatus) -> Vec<MetricFamily> {
             latest.map_or(0, |backup| backup.size_bytes),
         ),
     ]
+}
+
+fn failure(error: &StorageError) -> Failure {
+    Failure {
+        reason: error.reason(),
+        message: error.to_string(),
+    }
 }

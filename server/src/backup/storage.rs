@@ -13,8 +13,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Name under which servers compare the ID of their storage directory, along with their shared settings.
-pub const DIRECTORY_SETTING: &str = "storage.url (the directory is not shared)";
 /// Time for which an unresponsive file system may delay the start of a server.
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -1,8 +1,8 @@
 //! Samples this server's [`Health`] from its metrics, so that status requests never wait for the disk.
 
-use super::facts::{Certificate, DiskSpace, Health};
 use crate::config::ServerConfig;
 use hanse_api::Timestamp;
+use hanse_api::fleet::diagnostics::facts::{Certificate, DiskSpace, Health};
 use hanse_api::fleet::server_list::authority;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;

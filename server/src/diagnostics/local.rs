@@ -1,7 +1,6 @@
 //! Collects facts on a server's host, with the server's key in place of a login. It works whether or not the server
 //! runs, and it neither opens the store nor leaves a file behind.
 
-use super::facts::{Certificate, Check, Health, InstallationFacts, Problem};
 use super::{health, servers};
 use crate::config::ServerConfig;
 use crate::error::ServerError;
@@ -10,6 +9,7 @@ use crate::keys::keyring::Keyring;
 use crate::keys::member_keys::MemberKeySync;
 use crate::keys::public_certificate;
 use crate::membership::recovery::{self, server_config};
+use hanse_api::fleet::diagnostics::facts::{Certificate, Check, Health, InstallationFacts, Problem};
 use hanse_consensus::probe::Prober;
 use hanse_consensus::{ConsensusError, Member, NodeId, Settings, TlsPem};
 use hanse_runtime::BoxError;

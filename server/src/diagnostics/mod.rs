@@ -1,18 +1,17 @@
 //! Collects the facts that `hanse doctor` evaluates (`docs/design/0053-diagnostics-and-recovery.md`).
 //!
-//! - [`facts`] defines them.
+//! - [`hanse_api::fleet::diagnostics`] defines them, and has the checks.
 //! - `health` is what each server reports about itself over the Raft port.
 //! - `servers` combines these reports, and `ports` tests the addresses in them.
 //! - [`local`] does the same from a server's files, without its gateway.
 
-pub mod facts;
 pub(crate) mod health;
 pub mod local;
 mod ports;
 mod servers;
 
-use facts::{AgentFacts, Check, InstallationFacts, Problem};
 use hanse_api::fleet::Cluster;
+use hanse_api::fleet::diagnostics::facts::{AgentFacts, Check, InstallationFacts, Problem};
 use hanse_consensus::Node;
 use hanse_runtime::clock::SharedClock;
 use hanse_state::objects::Objects;

@@ -1,6 +1,6 @@
 //! Tests whether a server's gateway and tunnel endpoint can be reached.
 
-use super::facts::Port;
+use hanse_api::fleet::diagnostics::facts::Port;
 use hanse_runtime::clock::{Clock, timeout};
 use std::io;
 use std::time::Duration;

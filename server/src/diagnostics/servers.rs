@@ -1,8 +1,8 @@
 //! Turns the servers' responses to probes into facts.
 
-use super::facts::{GroupFacts, Health, Port, ServerFacts};
 use super::ports;
 use crate::membership::shared_settings::{SettingDigests, differing};
+use hanse_api::fleet::diagnostics::facts::{GroupFacts, Health, Port, ServerFacts};
 use hanse_consensus::probe::{ProbeResponse, Probes};
 use hanse_consensus::types::group_name;
 use hanse_consensus::{ClusterMembership, GroupId, Member, NodeId};

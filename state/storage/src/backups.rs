@@ -11,8 +11,9 @@ use hanse_api::services::retention::Retention;
 use hanse_api::services::storage::StoredFile;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
-use serde::{Deserialize, Serialize};
 use std::time::Duration;
+
+pub use hanse_api::fleet::backup_status::Backup;
 
 const FOLDER: &str = "backups";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
@@ -20,21 +21,6 @@ const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const CONCURRENT_READS: usize = 8;
 /// Age from which a file without a manifest cannot belong to a backup in progress.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
-
-/// An entry of the catalog.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Backup {
-    /// Unique name.
-    pub name: String,
-    /// Time at which the backup was taken.
-    pub time: Timestamp,
-    /// Size of the encrypted file, or 0 if there is a problem.
-    pub size_bytes: u64,
-    /// Reason why the backup cannot be read.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub problem: Option<String>,
-}
 
 /// Stores a backup that was taken at `time`, and adds it to the catalog once it has been read back.
 ///

@@ -4,10 +4,8 @@
 //! - `storages`: [`Storages`] opens the installation's storage, and the buckets of project members.
 //! - `backend`: the operations that `directory` and `bucket` implement.
 //! - [`backups`]: the catalog of installation backups, which can be read without the store.
-//! - [`backup_status`]: when such a backup is due, and how the latest attempt ended.
 
 mod backend;
-pub mod backup_status;
 pub mod backups;
 mod bucket;
 mod directory;

@@ -40,7 +40,8 @@ export function Sidebar({ status, onNavigate }: { status: Status; onNavigate: ()
 
 function NavigationLink({ item, onNavigate }: { item: NavigationItem; onNavigate: () => void }) {
   const active = useLocation({ select: ({ pathname }) => pathname === item.to || pathname.startsWith(`${item.to}/`) });
-  if (!useCan(item.requires).allowed) return null;
+  const { unrestricted } = useSelf();
+  if (!useCan(item.requires).allowed || (item.administrators && !unrestricted)) return null;
   return (
     <Link to={item.to} className={classes.link} data-active={active || undefined} onClick={onNavigate}>
       <item.icon size={16} aria-hidden />

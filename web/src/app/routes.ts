@@ -17,6 +17,7 @@ import {
   ShieldCheck,
   ShieldQuestionMark,
   SquareDashed,
+  Stethoscope,
   User,
   Users,
   type LucideIcon,
@@ -48,6 +49,7 @@ export const ROUTES: Record<string, Load> = {
   '/clusters': () => import('@/pages/clusters/ClustersPage'),
   '/clusters/$name/{-$tab}': () => import('@/pages/clusters/ClusterPage'),
   '/regions': () => import('@/pages/regions/RegionsPage'),
+  '/operations': () => import('@/pages/operations/OperationsPage'),
   '/versions': () => import('@/pages/versions/VersionsPage'),
   '/failover/{-$tab}': () => import('@/pages/failover/FailoverPage'),
   '/nodes/{-$tab}': () => import('@/pages/nodes/NodesPage'),
@@ -85,6 +87,8 @@ export interface NavigationItem {
   key?: string;
   /** The sidebar hides the entry from users who may not take this action. */
   requires?: Action;
+  /** The sidebar shows the entry only to administrators. */
+  administrators?: boolean;
 }
 
 const list = (resource: api.Resource): Action => ({ verb: 'list', resource });
@@ -106,6 +110,7 @@ export const NAVIGATION: { title?: string; items: NavigationItem[] }[] = [
     items: [
       { label: 'Connected clusters', to: '/clusters', icon: Server, key: 'c', requires: list(api.CLUSTERS) },
       { label: 'Regions', to: '/regions', icon: Globe, key: 'r', requires: list(api.SERVERS) },
+      { label: 'Operations', to: '/operations', icon: Stethoscope, administrators: true },
       { label: 'Failover', to: '/failover', icon: LifeBuoy },
       { label: 'Nodes', to: '/nodes', icon: HardDrive },
       { label: 'GPUs', to: '/gpus', icon: Gpu },

@@ -10,6 +10,7 @@ pub(crate) mod server_config;
 use crate::error::ServerError;
 use crate::files;
 use crate::signals;
+use hanse_api::fleet::diagnostics::facts::MIN_FREE_SPACE;
 use hanse_consensus::identity::stored_id;
 use hanse_consensus::{ConsensusError, JoinInfo, Member, NodeId, Rejoin};
 use hanse_runtime::clock::SharedClock;
@@ -153,7 +154,7 @@ fn check_preconditions(inputs: &RejoinPreconditions) -> Option<RejoinError> {
             inputs.hints,
         ));
     }
-    let needed = inputs.store.saturating_mul(2).saturating_add(files::MIN_FREE_SPACE);
+    let needed = inputs.store.saturating_mul(2).saturating_add(MIN_FREE_SPACE);
     (inputs.free < needed).then_some(RejoinError::InsufficientSpace {
         free: inputs.free >> 20,
         needed: needed >> 20,

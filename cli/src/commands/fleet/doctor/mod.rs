@@ -1,9 +1,5 @@
 //! `hanse doctor`: collects facts about an installation, and prints what [`rules`] conclude from them.
 
-mod rules;
-#[cfg(test)]
-mod tests;
-
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::client::http::HttpRequest;
@@ -13,10 +9,10 @@ use crate::output::style::Painter;
 use crate::output::table::{Table, sanitize};
 use clap::Args;
 use hanse_api::Timestamp;
+use hanse_api::fleet::diagnostics::facts::{Check, InstallationFacts, Problem};
+use hanse_api::fleet::diagnostics::rules::{self, Finding, Severity};
 use hanse_local::error::{Error, ErrorClass, Result};
-use hanse_server::diagnostics::facts::{Check, InstallationFacts, Problem};
 use hanse_server::diagnostics::local;
-use rules::{Finding, Severity};
 use serde::Serialize;
 use std::path::PathBuf;
 

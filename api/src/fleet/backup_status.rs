@@ -1,9 +1,7 @@
 //! The status of scheduled installation backups, and the rules that change it. No I/O.
 
-use crate::backups::Backup;
-use crate::error::StorageError;
-use hanse_api::services::retention::Schedule;
-use hanse_api::{Condition, Conditions, Timestamp};
+use crate::services::retention::Schedule;
+use crate::{Condition, Conditions, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -13,6 +11,21 @@ const BACKED_UP: &str = "BackedUp";
 const MAX_LISTED_BACKUPS: usize = 1000;
 /// Time by which a backup may lie in the future before its timestamp is considered wrong.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(600);
+
+/// A stored backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Backup {
+    /// Unique name.
+    pub name: String,
+    /// Time at which the backup was taken.
+    pub time: Timestamp,
+    /// Size of the encrypted file, or 0 if there is a problem.
+    pub size_bytes: u64,
+    /// Reason why the backup cannot be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
 
 /// Where and when backups are taken.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,13 +55,22 @@ pub struct BackupStatus {
     pub conditions: Vec<Condition>,
 }
 
+/// An error of the storage.
+#[derive(Clone, Debug)]
+pub struct Failure {
+    /// Reason of the condition.
+    pub reason: &'static str,
+    /// What failed.
+    pub message: String,
+}
+
 /// The result of an attempt.
 #[derive(Clone, Debug)]
 pub enum Outcome {
     /// No backup was stored.
-    Failed(StorageError),
+    Failed(Failure),
     /// The backup was stored. The second field is the result of deleting the expired ones.
-    Stored(Backup, Result<Vec<Backup>, StorageError>),
+    Stored(Backup, Result<Vec<Backup>, Failure>),
 }
 
 impl BackupStatus {
@@ -76,9 +98,9 @@ impl BackupStatus {
         }
         self.settings = settings.clone();
         let (status, reason, message) = match outcome {
-            Outcome::Failed(error) => {
+            Outcome::Failed(Failure { reason, message }) => {
                 self.next_time = self.next_time.min(now);
-                (false, error.reason(), format!("the latest backup failed: {error}"))
+                (false, reason, format!("the latest backup failed: {message}"))
             }
             Outcome::Stored(backup, remaining) => {
                 // Times that passed during the backup are skipped. A valid schedule always has a next time.
@@ -89,7 +111,7 @@ impl BackupStatus {
                         self.backups = remaining;
                         (true, "Completed", String::new())
                     }
-                    Err(error) => {
+                    Err(Failure { message: error, .. }) => {
                         self.backups.push(backup);
                         let message = format!("the latest backup succeeded, but old ones cannot be deleted: {error}");
                         (false, "RetentionFailed", message)
@@ -122,7 +144,10 @@ mod tests {
             size_bytes: 1,
             problem: None,
         };
-        let full = StorageError::Full(String::new());
+        let full = Failure {
+            reason: "StorageFull",
+            message: String::new(),
+        };
         let mut status = BackupStatus::default();
         assert!(status.is_due(&settings, minute(1)));
 

@@ -1,11 +1,15 @@
 //! The facts about an installation. Support bundles contain all of them, so no field may hold a secret.
 
-use hanse_api::Timestamp;
-use hanse_runtime::supervisor::error_chain;
-use hanse_storage::backup_status::BackupStatus;
+use crate::Timestamp;
+use crate::fleet::backup_status::BackupStatus;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
+
+/// Name under which servers compare the ID of their storage directory, along with their shared settings.
+pub const DIRECTORY_SETTING: &str = "storage.url (the directory is not shared)";
+/// Free space below which a server refuses to start, because it could not even write its first snapshot.
+pub const MIN_FREE_SPACE: u64 = 256 << 20;
 
 /// The installation as one server sees it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -84,9 +88,10 @@ pub struct Problem {
 impl Problem {
     /// Describes `error` with its causes.
     pub fn new(check: Check, error: &(dyn std::error::Error + 'static), remedy: &str) -> Self {
+        let chain = std::iter::successors(Some(error), |error| error.source());
         Self {
             check,
-            message: error_chain(error),
+            message: Vec::from_iter(chain.map(ToString::to_string)).join(": "),
             remedy: remedy.to_owned(),
         }
     }

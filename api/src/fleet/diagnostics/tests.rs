@@ -1,7 +1,7 @@
 //! Tests of the rules: each fault changes one fact of a healthy installation.
 
 use super::rules::evaluate;
-use hanse_api::Timestamp;
+use crate::Timestamp;
 use serde_json::{Value, json};
 
 fn healthy() -> Value {

@@ -1,12 +1,12 @@
 //! The checks of `hanse doctor`, as functions of the collected facts. docs/guides/runbook.md lists their thresholds.
 
-use crate::output::progress::age;
-use hanse_api::Timestamp;
-use hanse_api::fleet::version_skew::Skew;
-use hanse_server::backup::storage::DIRECTORY_SETTING;
-use hanse_server::diagnostics::facts::{AgentFacts, Check, Health, InstallationFacts, Port, ServerFacts};
-use hanse_server::files::MIN_FREE_SPACE;
-use hanse_storage::backup_status::BackupStatus;
+use super::facts::{
+    AgentFacts, Check, DIRECTORY_SETTING, Health, InstallationFacts, MIN_FREE_SPACE, Port, ServerFacts,
+};
+use crate::Timestamp;
+use crate::duration::age;
+use crate::fleet::backup_status::BackupStatus;
+use crate::fleet::version_skew::Skew;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,21 +29,29 @@ const INSTALLATION: &str = "installation";
 
 /// Outcome of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub(super) enum Severity {
+pub enum Severity {
+    /// Nothing needs to be done.
     Passed,
+    /// The installation works, but needs attention.
     Warning,
+    /// Something does not work, or is about to stop.
     Failed,
 }
 
 /// The result of one check for one subject.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Finding {
-    pub(super) check: Check,
-    pub(super) subject: String,
-    pub(super) status: Severity,
-    pub(super) message: String,
+pub struct Finding {
+    /// The topic.
+    pub check: Check,
+    /// A server, `agents` or `installation`.
+    pub subject: String,
+    /// The outcome.
+    pub status: Severity,
+    /// What was found.
+    pub message: String,
+    /// What to do about it. Empty if the check has passed.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(super) remedy: String,
+    pub remedy: String,
 }
 
 impl Finding {
@@ -75,7 +83,7 @@ impl Finding {
 }
 
 /// Returns the findings of all checks, ordered by check.
-pub(super) fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
+pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     let mut findings = Vec::new();
     for problem in &facts.problems {
         findings.push(Finding::new(problem.check, &facts.observer, &problem.message).fail_if(true, &problem.remedy));
@@ -122,7 +130,7 @@ fn quorum(servers: &[ServerFacts]) -> Option<Finding> {
         (Some(margin), None) => format!("{margin} more may fail"),
     };
     let no_quorum = "Start the other servers or repair the network. Only if they are lost for good, follow \
-                     \"Recover from the loss of a majority\".";
+                     \"Recover from the loss of a majority\" in the runbook.";
     let finding = Finding::new(
         Check::Quorum,
         INSTALLATION,
@@ -226,7 +234,7 @@ fn certificates(server: &str, health: &Health, now: Timestamp) -> Vec<Finding> {
     all.sort_by_key(|(_, certificate)| certificate.expires);
     let findings = all.into_iter().map(|(role, certificate)| {
         let (notice, remedy) = match role.as_str() {
-            "ca" => (DAY * 180, "Rotate the CA with `hanse keyring rotate-ca`."),
+            "ca" => (DAY * 180, "Rotate the CA with `hanse server keyring rotate-ca`."),
             "public" => (DAY * 14, "Renew tls.public_cert or its Secret. The server reloads it."),
             _ => (
                 overdue,

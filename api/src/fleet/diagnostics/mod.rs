@@ -1,0 +1,8 @@
+//! The checks of `hanse doctor` and of the web UI's operations page (`docs/design/0053-diagnostics-and-recovery.md`).
+//!
+//! A server collects the [`facts`], and the [`rules`] turn them into findings.
+
+pub mod facts;
+pub mod rules;
+#[cfg(test)]
+mod tests;

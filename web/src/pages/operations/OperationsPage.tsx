@@ -1,0 +1,211 @@
+import { Button, Stack, Text } from '@mantine/core';
+import { useQuery } from '@tanstack/react-query';
+import { CircleCheck, CircleX, RefreshCw, TriangleAlert } from 'lucide-react';
+import { ApiError, request } from '@/api/client';
+import { useSelf } from '@/api/session';
+import { Age } from '@/components/Age';
+import { Badge } from '@/components/Badge';
+import { CodeBlock } from '@/components/CodeBlock';
+import classes from '@/components/components.module.css';
+import { Feed, FeedItem } from '@/components/Conditions';
+import { Card, Facts, Page } from '@/components/Page';
+import { EmptyState, ErrorNotice, ErrorState, Loading, Notice } from '@/components/states';
+import { DataTable, type Column } from '@/components/table/DataTable';
+import { formatBytes, plural, sentence } from '@/lib/format';
+import {
+  certificatesOf,
+  SEVERITIES,
+  type Backup,
+  type BackupStatus,
+  type Certificate,
+  type Diagnostics,
+  type Finding,
+} from './diagnostics';
+
+/** Interval between checks. Each one contacts every port of every server. */
+const REFRESH_MS = 60_000;
+const TITLE = { title: 'Operations', description: 'The checks of hanse doctor, backups and certificates.' };
+const STYLES = {
+  Failed: { tone: 'danger', icon: CircleX },
+  Warning: { tone: 'warning', icon: TriangleAlert },
+  Passed: { tone: 'success', icon: CircleCheck },
+} as const;
+const ROLES: Record<string, string> = { ca: 'CA', server: 'Server', public: 'Public', agent: 'Agent' };
+const SCHEDULE = '[storage]\nurl = "s3://BUCKET/PREFIX"\n\n[backup]\nschedule = "0 3 * * *"';
+
+export default function OperationsPage() {
+  const { unrestricted } = useSelf();
+  const { data, error, isFetching, dataUpdatedAt, refetch } = useQuery({
+    queryKey: ['diagnostics'],
+    queryFn: () => request<Diagnostics>('/diagnostics'),
+    refetchInterval: REFRESH_MS,
+    enabled: unrestricted,
+  });
+  if (!data) {
+    const problem = unrestricted ? error : new ApiError(403, 'Only administrators can check the installation.');
+    return (
+      <Page {...TITLE}>
+        <Card>{problem ? <ErrorState error={problem} /> : <Loading />}</Card>
+      </Page>
+    );
+  }
+  const worst = SEVERITIES.find((severity) => data.findings.some(({ status }) => status === severity)) ?? 'Passed';
+  return (
+    <Page
+      {...TITLE}
+      badge={error ? <Badge tone="warning">Outdated</Badge> : <Badge {...STYLES[worst]}>{worst}</Badge>}
+      facts={[
+        ['Checked', <Age key="age" time={new Date(dataUpdatedAt).toISOString()} relative />],
+        ['From server', data.observer],
+      ]}
+      actions={
+        <Button
+          variant="default"
+          leftSection={<RefreshCw size={14} />}
+          loading={isFetching}
+          onClick={() => void refetch()}
+        >
+          Check again
+        </Button>
+      }
+    >
+      <ErrorNotice error={error} />
+      <Checks findings={data.findings} />
+      <Backups status={data.backups} />
+      <Card title="Certificates" description="For each server and purpose, the one that expires first." flush>
+        <DataTable
+          bare
+          label="Certificates"
+          urlPrefix="certificates-"
+          list={{ items: certificatesOf(data) }}
+          columns={CERTIFICATE_COLUMNS}
+          rowKey={({ server, role }) => `${server}/${role}`}
+          maxHeight={480}
+          empty={<EmptyState title="No server has reported its certificates" />}
+        />
+      </Card>
+    </Page>
+  );
+}
+
+function Checks({ findings }: { findings: Finding[] }) {
+  const [failed = [], warnings = [], passed = []] = SEVERITIES.map((severity) =>
+    findings.filter(({ status }) => status === severity),
+  );
+  const problems = [...failed, ...warnings];
+  return (
+    <Card title="Checks" flush>
+      {problems.length > 0 && <Findings findings={problems} />}
+      {passed.length > 0 && (
+        <details className={classes.folded}>
+          <summary>{plural(passed.length, 'check has', 'checks have')} passed</summary>
+          <Findings findings={passed} />
+        </details>
+      )}
+    </Card>
+  );
+}
+
+function Findings({ findings }: { findings: Finding[] }) {
+  return (
+    <Feed>
+      {findings.map(({ check, subject, status, message, remedy }) => (
+        <FeedItem
+          key={`${check}/${subject}/${message}`}
+          {...STYLES[status]}
+          title={sentence(check)}
+          note={`${status} · ${subject}`}
+        >
+          <div>{message}</div>
+          {remedy && (
+            <Text inherit c="var(--text)">
+              {remedy}
+            </Text>
+          )}
+        </FeedItem>
+      ))}
+    </Feed>
+  );
+}
+
+const CERTIFICATE_COLUMNS: Column<Certificate>[] = [
+  { id: 'role', header: 'Purpose', width: 100, value: ({ role }) => ROLES[role] ?? role },
+  {
+    id: 'expires',
+    header: 'Expires',
+    width: 110,
+    value: ({ expires }) => expires,
+    cell: ({ expires }) => <Age time={expires} relative />,
+  },
+  { id: 'server', header: 'Server', width: 120, value: ({ server }) => server },
+  { id: 'name', header: 'Issued to', value: ({ name }) => name },
+];
+
+const BACKUP_COLUMNS: Column<Backup>[] = [
+  {
+    id: 'time',
+    header: 'Taken',
+    width: 100,
+    value: ({ time }) => time,
+    cell: ({ time }) => <Age time={time} relative />,
+  },
+  {
+    id: 'status',
+    header: 'Status',
+    width: 130,
+    cell: ({ problem }) => (
+      <Badge {...STYLES[problem ? 'Failed' : 'Passed']} hint={problem}>
+        {problem ? 'Unreadable' : 'Completed'}
+      </Badge>
+    ),
+  },
+  {
+    id: 'size',
+    header: 'Size',
+    width: 100,
+    value: ({ sizeBytes }) => sizeBytes,
+    cell: ({ sizeBytes }) => sizeBytes > 0 && formatBytes(sizeBytes),
+  },
+  { id: 'name', header: 'Name', value: ({ name }) => name },
+];
+
+function Backups({ status }: { status: BackupStatus | null }) {
+  if (!status) {
+    return (
+      <Card title="Backups">
+        <Stack gap="sm">
+          <Notice tone="warning" title="There is no scheduled backup">
+            Add these settings to server.toml on every server, and restart one server at a time.
+          </Notice>
+          <CodeBlock label="Backup settings" code={SCHEDULE} />
+        </Stack>
+      </Card>
+    );
+  }
+  const { settings, latest, nextTime, backups } = status;
+  return (
+    <Card title="Backups">
+      <Stack gap="sm">
+        <Facts
+          facts={[
+            ['Latest', latest ? <Age key="latest" time={latest.time} relative /> : 'None has succeeded'],
+            ['Next is due', <Age key="next" time={nextTime} relative />],
+            ['Schedule', `${settings.schedule} (${settings.timezone || 'UTC'})`],
+            ['Storage', settings.url],
+          ]}
+        />
+        <DataTable
+          bare
+          label="Backups"
+          urlPrefix="backups-"
+          list={{ items: backups }}
+          columns={BACKUP_COLUMNS}
+          defaultSort="-time"
+          rowKey={({ name }) => name}
+          maxHeight={300}
+          empty={<EmptyState title="No backups yet">The checks above have the reason.</EmptyState>}
+        />
+      </Stack>
+    </Card>
+  );
+}
