@@ -119,7 +119,9 @@ test('the control plane log follows new lines @slow', async ({ page }) => {
 test('the tabs of a sleeping tenant cluster do not wake it @slow', async ({ page, api }) => {
   const requests: string[] = [];
   page.on('request', (request) => requests.push(request.url()));
-  await page.goto('/ui/tenants/ci/load-test/workloads');
+  await page.goto('/ui/tenants/ci/load-test');
+  await expect(page.getByLabel('Key figures')).toContainText(/Pods – Asleep.*Cost \$/);
+  await page.getByRole('link', { name: 'Workloads', exact: true }).click();
   await expect(page.getByRole('button', { name: 'Wake up to see workloads' })).toBeVisible();
   await page.getByRole('link', { name: 'Logs', exact: true }).click();
   await expect(page.getByRole('button', { name: 'Wake up to see logs' })).toBeVisible();
@@ -138,6 +140,14 @@ test('whatever a hostile tenant cluster returns is shown as text', async ({ page
     if (route.request().url().includes('/log?')) return route.fulfill({ body: log });
     return route.fulfill({ json: route.request().headers().accept?.includes('as=Table') ? table : { items: [pod] } });
   });
+  const failed = { metadata: { name: HTML }, status: { phase: 'Failed', message: HTML } };
+  await page.route(`**${DEMO_API}/api/v1/pods?*Succeeded*`, (route) =>
+    route.fulfill({ json: { items: [pod, null, ...Array.from({ length: 5000 }, () => failed)] } }),
+  );
+  await page.goto(DEMO);
+  const problems = page.getByRole('region', { name: 'Problems' });
+  await expect(problems).toContainText(`Pod ${HTML} has failed`);
+  await expect(problems).toContainText('Only the first 500 pods are counted.');
   await page.goto(`${DEMO}/workloads`);
   await expect(page.getByRole('cell', { name: HTML })).toBeVisible();
   await page.getByRole('button', { name: '..', exact: true }).click();

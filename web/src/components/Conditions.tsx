@@ -2,7 +2,7 @@ import { CircleCheck, CircleDashed, Info, TriangleAlert, type LucideIcon } from 
 import type { ReactNode } from 'react';
 import { useList } from '@/api/live';
 import { EVENTS, type KubeObject } from '@/api/resources';
-import { sentence } from '@/lib/format';
+import { plural, sentence } from '@/lib/format';
 import { Age } from './Age';
 import type { Tone } from './Badge';
 import classes from './components.module.css';
@@ -53,32 +53,49 @@ interface ConditionsProps {
   conditions?: Condition[];
   /** Returns the tone of a condition whose status alone misleads, such as one that is expected to be false. */
   toneOf?: (condition: Condition) => ConditionTone | undefined;
+  /** Folds the conditions that are met, or that `toneOf` calls neutral, into one line. */
+  folded?: boolean;
 }
 
 /** The conditions of an object, with those that are not met first. */
-export function Conditions({ conditions = [], toneOf }: ConditionsProps) {
+export function Conditions({ conditions = [], toneOf, folded }: ConditionsProps) {
   if (conditions.length === 0) return <EmptyState title="No conditions yet" />;
   const toned = conditions.map((condition) => {
     const byStatus = condition.status === 'True' ? 'success' : condition.status === 'False' ? 'warning' : 'neutral';
-    return { ...condition, tone: toneOf?.(condition) ?? byStatus };
+    const given = toneOf?.(condition);
+    const tone = given ?? byStatus;
+    return { ...condition, tone, isFolded: Boolean(folded) && (tone === 'success' || given === 'neutral') };
   });
   const order = Object.keys(CONDITION_ICONS);
   const sorted = toned.toSorted((a, b) => order.indexOf(a.tone) - order.indexOf(b.tone));
+  const feed = (shown: typeof sorted) =>
+    shown.length > 0 && (
+      <Feed>
+        {shown.map(({ type, status, reason, message, lastTransitionTime, tone }) => (
+          <FeedItem
+            key={type}
+            icon={CONDITION_ICONS[tone]}
+            tone={tone}
+            title={type}
+            note={[status, reason].filter(Boolean).join(' · ')}
+            time={lastTransitionTime}
+          >
+            {message && sentence(message)}
+          </FeedItem>
+        ))}
+      </Feed>
+    );
+  const quiet = sorted.filter(({ isFolded }) => isFolded);
   return (
-    <Feed>
-      {sorted.map(({ type, status, reason, message, lastTransitionTime, tone }) => (
-        <FeedItem
-          key={type}
-          icon={CONDITION_ICONS[tone]}
-          tone={tone}
-          title={type}
-          note={[status, reason].filter(Boolean).join(' · ')}
-          time={lastTransitionTime}
-        >
-          {message && sentence(message)}
-        </FeedItem>
-      ))}
-    </Feed>
+    <>
+      {feed(sorted.filter(({ isFolded }) => !isFolded))}
+      {quiet.length > 0 && (
+        <details className={classes.folded}>
+          <summary>{plural(quiet.length, 'condition needs', 'conditions need')} no attention</summary>
+          {feed(quiet)}
+        </details>
+      )}
+    </>
   );
 }
 

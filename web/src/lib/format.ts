@@ -57,3 +57,14 @@ export function command(...words: (string | false | undefined)[]): string {
 export function safeUrl(url: string | undefined): string | undefined {
   return url && /^https?:\/\//i.test(url) ? url : undefined;
 }
+
+const BYTE_UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
+
+/** Formats a size in the largest binary unit that fits: `1.5 GiB`. */
+export function formatBytes(bytes: number): string {
+  const power = Math.max(
+    0,
+    BYTE_UNITS.findLastIndex((_, index) => bytes >= 1024 ** index),
+  );
+  return `${(bytes / 1024 ** power).toFixed(power > 0 ? 1 : 0)} ${BYTE_UNITS[power]}`;
+}

@@ -10,6 +10,7 @@ import { RecentActivity } from '../audit/RecentActivity';
 import { UsageCard } from '../cost/UsageCard';
 import { Invitations } from '../projects/Invitations';
 import { summarizeRegions } from '../regions/health';
+import { useOwnProblems } from '../workloads/useCensus';
 import { Attention, QuotaPressure, RecentTenants, RegionHealth, TenantStates } from './cards';
 import classes from './overview.module.css';
 
@@ -24,6 +25,7 @@ export default function OverviewPage() {
   const regions = useList(REGIONS, { enabled: seesServers });
   const clusters = useList(CLUSTERS, { enabled: useCanList(CLUSTERS) });
   const seesAudit = useCanList(AUDIT_EVENTS);
+  const inside = useOwnProblems(tenants.items);
   const summary = useMemo(
     () => (servers.items.length > 0 ? summarizeRegions(servers.items, regions.items) : undefined),
     [servers.items, regions.items],
@@ -41,7 +43,12 @@ export default function OverviewPage() {
       <div className={classes.columns}>
         <div>
           <Attention
-            fleet={{ tenants: tenants.items, clusters: clusters.items, regionProblems: summary?.problems ?? [] }}
+            fleet={{
+              tenants: tenants.items,
+              clusters: clusters.items,
+              regionProblems: summary?.problems ?? [],
+              inside,
+            }}
             loading={tenants.loading || clusters.loading || servers.loading}
             error={tenants.error ?? clusters.error ?? servers.error}
           />

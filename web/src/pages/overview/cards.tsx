@@ -13,6 +13,7 @@ import { countBy } from '@/lib/count';
 import { plural } from '@/lib/format';
 import { paths, withSearch } from '@/lib/paths';
 import { projectOf, TENANT_STATES, tenantState } from '@/lib/tenant';
+import { formatAmount } from '../projects/quotas';
 import { useQuotaUsage } from '../projects/quotaUsage';
 import type { RegionsSummary } from '../regions/health';
 import { findProblems, type Fleet } from './attention';
@@ -111,7 +112,7 @@ export function QuotaPressure() {
         </EmptyState>
       )}
       <ul className={classes.rows}>
-        {fullest.map(({ project, label, used, limit, fraction, owner }) => {
+        {fullest.map(({ project, resource, label, used, limit, fraction, owner }) => {
           const subject = owner ? `${label} of ${owner.user ?? `team ${owner.team}`}` : label;
           return (
             <li key={`${project}/${subject}`}>
@@ -120,7 +121,7 @@ export function QuotaPressure() {
               </AppLink>
               <span className={classes.note}>{subject}</span>
               <span className={classes.figure}>
-                {used} / {limit}
+                {formatAmount(resource, used)} / {formatAmount(resource, limit)}
               </span>
               <div className={classes.bar}>
                 <UsageBar ratio={fraction} label={`${subject} in ${project}`} />

@@ -1,16 +1,16 @@
 import { Text } from '@mantine/core';
 import { UsageBar } from '@/components/UsageBar';
 import classes from './projects.module.css';
-import type { QuotaUsage } from './quotas';
+import { formatAmount, type QuotaUsage } from './quotas';
 
 /** The usage of a limit, in one line of a table. */
 export function QuotaMeter({ usage, named }: { usage: QuotaUsage; named?: boolean }) {
-  const { label, used, limit, fraction, owner, project } = usage;
+  const { resource, label, used, limit, fraction, owner, project } = usage;
   return (
     <div className={classes.cellUsage}>
       <UsageBar ratio={fraction} label={`${label} of ${owner?.user ?? owner?.team ?? project}`} />
       <Text span truncate className={classes.amount}>
-        {used} of {limit}{' '}
+        {used ? `${formatAmount(resource, used)} of` : 'At most'} {formatAmount(resource, limit)}{' '}
         {named && (
           <Text span c="dimmed">
             {label}

@@ -1,5 +1,5 @@
 import type { OwnerRef, Project, Tenant } from '@/api/resources';
-import { command } from '@/lib/format';
+import { command, formatBytes } from '@/lib/format';
 
 /** Quantities by the name of the resource. */
 export type Amounts = Record<string, string>;
@@ -12,6 +12,7 @@ export interface QuotaUsage {
   /** Name of the limit in the API, such as `requests.cpu`. */
   resource: string;
   label: string;
+  /** Empty if it is not known. */
   used: string;
   limit: string;
   /** Used share of the limit. It exceeds 1 if the limit was lowered, and is 0 for an unused limit of zero. */
@@ -39,6 +40,19 @@ export function parseQuantity(text: string): number {
   return Number(number) * (binary ? 1024 ** ('KMGTPE'.indexOf(binary) + 1) : (SUFFIXES[decimal ?? ''] ?? 1));
 }
 
+/** Returns true if a resource or a limit, such as `requests.memory`, is measured in bytes. */
+export function isBytes(resource: string): boolean {
+  return /(^|\.)(memory|storage|ephemeral-storage|hugepages-\w+)$/.test(resource);
+}
+
+/** Formats a quantity of a resource, with the unit that its text may lack. */
+export function formatAmount(resource: string, quantity: string): string {
+  const value = parseQuantity(quantity);
+  if (Number.isNaN(value)) return quantity;
+  if (isBytes(resource)) return formatBytes(value).replace('.0 ', ' ');
+  return value.toLocaleString('en', { maximumFractionDigits: 3 });
+}
+
 /** The most common limits, in the order in which they are listed. */
 export const QUOTA_LABELS = new Map([
   ['virtualclusterinstances', 'Tenant clusters'],
@@ -60,9 +74,18 @@ export const QUOTA_LABELS = new Map([
 /** Prefix of a limit on the GPUs of one model. */
 export const GPU_QUOTA = 'gpu.hanse.dev/';
 
+/** Returns a warning if a limit names a GPU model that is not among `models`. */
+export function unknownModelWarning(resource: string, models: string[]): string | undefined {
+  const model = resource.slice(GPU_QUOTA.length);
+  if (!resource.startsWith(GPU_QUOTA) || models.includes(model)) return undefined;
+  const known = models.length > 0 ? ` The models are ${models.join(', ')}.` : '';
+  return `This limits nothing yet, because no node type of the project has the model ${model}.${known}`;
+}
+
 export function quotaLabel(resource: string): string {
   if (resource.startsWith(GPU_QUOTA)) return `${resource.slice(GPU_QUOTA.length)} GPUs`;
   if (resource === 'nodeclaims') return 'Node claims';
+  if (resource === 'count/pods') return 'Pods, including finished ones';
   const [base = '', template] = resource.split('.template=');
   const label = QUOTA_LABELS.get(base);
   return label && template ? `${label} from ${template}` : (label ?? resource);

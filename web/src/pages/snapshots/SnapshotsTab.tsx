@@ -10,14 +10,13 @@ import { openDialog } from '@/components/dialogHost';
 import { Card, Facts } from '@/components/Page';
 import { EmptyState, Notice } from '@/components/states';
 import { DataTable, type Column } from '@/components/table/DataTable';
-import { sentence } from '@/lib/format';
+import { formatBytes, sentence } from '@/lib/format';
 import { useSearchParams } from '@/lib/navigation';
 import { Phase } from '../nodes/Phase';
 import { tenantAction } from '../tenant/tenant';
 import { CloneDialog, RestoreDialog, TakeDialog } from './dialogs';
 import {
   busyReason,
-  formatBytes,
   phaseOf,
   snapshotCommand,
   SNAPSHOTS,

@@ -1,14 +1,7 @@
 import { expect, test } from 'vitest';
 import type { Tenant } from '@/api/resources';
-import {
-  busyReason,
-  formatBytes,
-  namePrefix,
-  phaseOf,
-  undeletableReason,
-  unusableReason,
-  type Snapshot,
-} from './model';
+import { formatBytes } from '@/lib/format';
+import { busyReason, namePrefix, phaseOf, undeletableReason, unusableReason, type Snapshot } from './model';
 
 const tenant = (phase: string) =>
   ({

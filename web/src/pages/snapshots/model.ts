@@ -42,13 +42,3 @@ export function namePrefix(tenant: string, now: Date): string {
   // The server appends five characters, and a name has at most 63.
   return `${tenant.slice(0, 40)}-${minute}-`;
 }
-
-const BYTE_UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
-
-export function formatBytes(bytes: number): string {
-  const power = Math.max(
-    0,
-    BYTE_UNITS.findLastIndex((_, index) => bytes >= 1024 ** index),
-  );
-  return `${(bytes / 1024 ** power).toFixed(power > 0 ? 1 : 0)} ${BYTE_UNITS[power]}`;
-}

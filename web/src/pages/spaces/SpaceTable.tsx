@@ -6,10 +6,10 @@ import { EmptyState } from '@/components/states';
 import { DataTable } from '@/components/table/DataTable';
 import { TenantMenuItems } from '../tenant/actions';
 import { tenantPath } from '../tenant/tenant';
-import { tenantColumns } from '../tenants/columns';
+import { BREAKPOINTS, tenantColumns } from '../tenants/columns';
 import { matchesFilter } from '../tenants/rows';
 
-const COLUMNS = tenantColumns([], true).filter(({ id }) => id !== 'runtime');
+const COLUMNS = tenantColumns([], BREAKPOINTS.length).filter(({ id }) => !['runtime', 'kubernetes'].includes(id));
 
 /** The live table of the spaces that the user can see, in all connected clusters or in one. */
 export function SpaceTable({ cluster }: { cluster?: string }) {

@@ -16,6 +16,7 @@ import {
   findCondition,
   isDegraded,
   isExternal,
+  isUnschedulable,
   outdatedReason,
   tenantState,
   usesHostNodes,
@@ -28,6 +29,7 @@ import { LastActivity } from './SleepTab';
 import { isSpace, NON_DELETABLE, nounOf, tenantAction, tenantCommand, tenantPath } from './tenant';
 import classes from './tenant.module.css';
 import { UpgradeProgress, VersionNotices } from './UpgradeTab';
+import { Workload } from './Workload';
 
 /** Conditions that report a problem when they are true. */
 const NEGATIVE_CONDITIONS = ['AutoDeletionScheduled', 'AutoSleepBlocked', 'VirtualClusterAutoDeletionBlocked'];
@@ -67,10 +69,16 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
           {sentence(outdated.split(';')[0] ?? '')}.
         </Notice>
       )}
+      {!isSpace(tenant) && <Workload tenant={tenant} />}
       <div className={classes.columns}>
-        <Card title="Conditions" flush>
-          <Conditions conditions={conditions} toneOf={toneOf} />
-        </Card>
+        <Stack>
+          <Card title="Conditions" flush>
+            <Conditions conditions={conditions} toneOf={toneOf} folded />
+          </Card>
+          <Card title="Events" flush>
+            <ObjectEvents object={tenant} />
+          </Card>
+        </Stack>
         <Stack>
           <Card title="Details">
             <Stack>
@@ -79,9 +87,6 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
             </Stack>
           </Card>
           <EncryptionCard tenant={tenant} />
-          <Card title="Events" flush>
-            <ObjectEvents object={tenant} />
-          </Card>
         </Stack>
       </div>
     </>
@@ -131,7 +136,7 @@ function StateNotice({ tenant }: { tenant: Tenant }) {
   const now = useNow();
   const message = sentence(waitingFor(tenant) ?? '');
   switch (tenantState(tenant)) {
-    case 'Running':
+    case 'Ready':
       return (
         isDegraded(tenant) && (
           <Notice tone="warning" title="Degraded">
@@ -139,9 +144,13 @@ function StateNotice({ tenant }: { tenant: Tenant }) {
           </Notice>
         )
       );
-    case 'Starting':
-      return (
-        <Notice icon={CircleDashed} title="Starting">
+    case 'Pending':
+      return isUnschedulable(tenant) ? (
+        <Notice tone="warning" title="Unschedulable">
+          {message}
+        </Notice>
+      ) : (
+        <Notice icon={CircleDashed} title="Pending">
           {message}
         </Notice>
       );

@@ -64,7 +64,7 @@ export function headerFacts(tenant: Tenant, own: Fact[], location: Fact): Fact[]
 }
 
 function LinkIfAllowed({ to, requires, children }: { to: string; requires: Action; children: string }) {
-  return useCan(requires).allowed ? <AppLink to={to}>{children}</AppLink> : children;
+  return useCan(requires).allowed ? <AppLink to={to}>{children}</AppLink> : <span>{children}</span>;
 }
 
 function TemplateFact({ tenant }: { tenant: Tenant }) {

@@ -8,12 +8,34 @@ import { hostOf, isExternal, outdatedReason, projectOf, runtimeOf, tenantState }
 import { CLUSTER_REGION, details, freshness, REQUESTED_REGION, templateVersion } from './rows';
 import classes from './tenants.module.css';
 
-/** Returns the columns of the table. `clusters` is empty for those who may not list connected clusters. */
-export function tenantColumns(clusters: Cluster[], isWide: boolean): Column<Tenant>[] {
+/** Widths of the window, in pixels, from which the table has more columns. */
+export const BREAKPOINTS = [1200, 1400, 1600] as const;
+
+const KUBERNETES: Column<Tenant> = {
+  id: 'kubernetes',
+  header: 'Kubernetes',
+  width: 88,
+  wideOnly: true,
+  value: ({ status }) => status?.kubernetesVersion?.replace(/^v/, ''),
+};
+
+/** Returns a column of times, which sorts the latest first. */
+function timeColumn(id: string, header: string, time: (tenant: Tenant) => string | undefined): Column<Tenant> {
+  const value = (tenant: Tenant) => -Date.parse(time(tenant) ?? '') || undefined;
+  const cell = (tenant: Tenant) => <Age time={time(tenant)} />;
+  return { id, header, align: 'right', wideOnly: true, unsearchable: true, value, cell };
+}
+
+/**
+ * Returns the columns of the table. `clusters` is empty for those who may not list connected clusters. `room` is the
+ * number of `BREAKPOINTS` that the window reaches.
+ */
+export function tenantColumns(clusters: Cluster[], room: number): Column<Tenant>[] {
+  const isWide = room > 0;
   const byName = new Map(clusters.map((cluster) => [cluster.metadata.name, cluster]));
   const clusterOf = (tenant: Tenant) => byName.get(hostOf(tenant) ?? '');
   return [
-    { id: 'name', header: 'Name', width: isWide ? 160 : undefined, value: (tenant) => tenant.metadata.name },
+    { id: 'name', header: 'Name', width: room > 1 ? 160 : undefined, value: (tenant) => tenant.metadata.name },
     {
       id: 'status',
       header: 'Status',
@@ -34,7 +56,7 @@ export function tenantColumns(clusters: Cluster[], isWide: boolean): Column<Tena
     {
       id: 'template',
       header: 'Template',
-      width: isWide ? 236 : 172,
+      width: room > 2 ? 236 : isWide ? 196 : 172,
       facet: true,
       value: ({ spec }) => spec?.templateRef?.name,
       cell: (tenant) =>
@@ -44,6 +66,7 @@ export function tenantColumns(clusters: Cluster[], isWide: boolean): Column<Tena
           tenant.spec?.templateRef?.name && <TemplateCell tenant={tenant} />
         ),
     },
+    KUBERNETES,
     { id: 'version', header: 'Version', hidden: true, facet: true, value: freshness },
     { id: 'runtime', header: 'Runtime', hidden: true, facet: true, value: runtimeOf },
     {
@@ -64,19 +87,12 @@ export function tenantColumns(clusters: Cluster[], isWide: boolean): Column<Tena
       id: 'details',
       header: 'Details',
       wideOnly: true,
+      hidden: room < 2,
       value: details,
       cell: (tenant) => <Details text={details(tenant)} />,
     },
-    {
-      id: 'age',
-      header: 'Age',
-      width: 50,
-      align: 'right',
-      wideOnly: true,
-      unsearchable: true,
-      value: ({ metadata }) => -Date.parse(metadata.creationTimestamp ?? ''),
-      cell: ({ metadata }) => <Age time={metadata.creationTimestamp} />,
-    },
+    { ...timeColumn('used', 'Last used', ({ status }) => status?.sleep?.lastActivity), width: 84 },
+    { ...timeColumn('age', 'Age', ({ metadata }) => metadata.creationTimestamp), width: 50, hidden: room < 3 },
   ];
 }
 
