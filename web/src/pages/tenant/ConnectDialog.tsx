@@ -10,6 +10,7 @@ import { CodeBlock } from '@/components/CodeBlock';
 import { ErrorNotice } from '@/components/states';
 import { download } from '@/lib/download';
 import { command } from '@/lib/format';
+import { getIn } from '@/lib/json';
 import { projectOf } from '@/lib/tenant';
 import { parseYamlMapping, toYaml } from '@/lib/yaml';
 import { exactDuration } from './sleep';
@@ -19,6 +20,9 @@ const LIFETIMES = [3600, 8 * 3600, 86_400].map((seconds) => ({
   value: String(seconds),
   label: exactDuration(seconds),
 }));
+
+const CA_FILE = 'hanse-ca.pem';
+const UNUSED_TOKEN_SECONDS = 60;
 
 /** The ways to point kubectl at a tenant cluster or a space. */
 export function ConnectDialog({ tenant, onClose }: { tenant: Tenant; onClose: () => void }) {
@@ -32,7 +36,7 @@ export function ConnectDialog({ tenant, onClose }: { tenant: Tenant; onClose: ()
         <Text c="dimmed">
           If the CLI is not logged in yet, run this first.{user && ' For single sign-on, leave out --user.'}
         </Text>
-        <LoginCommand />
+        {isSpace(tenant) ? <LoginCommand /> : <LoginWithCa tenant={tenant} />}
         {!isSpace(tenant) && (
           <>
             <Divider my={8} />
@@ -46,15 +50,58 @@ export function ConnectDialog({ tenant, onClose }: { tenant: Tenant; onClose: ()
 }
 
 /** The command that logs the CLI in as the current user. */
-export function LoginCommand() {
+export function LoginCommand({ caFile }: { caFile?: string }) {
   const { user } = useSelf();
   const login = command(
     'hanse',
     'login',
     location.origin,
     ...(user ? ['--user', user.name] : ['--access-key-file', '-']),
+    ...(caFile ? ['--ca-file', caFile] : []),
   );
   return <CodeBlock label="login command" code={login} />;
+}
+
+/** Returns a kubeconfig whose token is valid for `seconds`. */
+async function requestKubeconfig(tenant: Tenant, seconds: number) {
+  const [path, body] = [objectPath(TENANTS, tenant, 'kubeconfig'), { spec: { certificateTTL: seconds } }];
+  return parseYamlMapping((await request<{ status: { kubeConfig: string } }>(path, { body })).status.kubeConfig);
+}
+
+/** The login command, and the CA certificate that it needs unless the installation has a public certificate. */
+function LoginWithCa({ tenant }: { tenant: Tenant }) {
+  const mutation = useMutation({
+    // Only a kubeconfig tells a member whether this address needs the CA. Its token is dropped.
+    mutationFn: async () => {
+      const config = await requestKubeconfig(tenant, UNUSED_TOKEN_SECONDS);
+      const encoded = getIn(config, 'clusters[0].cluster.certificate-authority-data');
+      if (typeof encoded === 'string') download(CA_FILE, atob(encoded));
+      return { isPrivate: typeof encoded === 'string' };
+    },
+  });
+  const { isPrivate } = mutation.data ?? {};
+  return (
+    <>
+      <LoginCommand caFile={isPrivate ? CA_FILE : undefined} />
+      <Group gap="xs" justify="space-between">
+        <Text c="dimmed" flex="1 1 240px" role="status">
+          {isPrivate === undefined && 'If the CLI does not trust the server, it needs the certificate of the CA.'}
+          {isPrivate === true && `Run the command in the directory that has ${CA_FILE}.`}
+          {isPrivate === false && 'This address has a public certificate, so the CLI needs no CA file.'}
+        </Text>
+        <ActionButton
+          variant="default"
+          icon={Download}
+          requires={tenantAction('use', tenant)}
+          loading={mutation.isPending}
+          onClick={() => mutation.mutate()}
+        >
+          Download CA
+        </ActionButton>
+      </Group>
+      <ErrorNotice error={mutation.error} />
+    </>
+  );
 }
 
 function KubeconfigDownload({ tenant }: { tenant: Tenant }) {
@@ -62,12 +109,7 @@ function KubeconfigDownload({ tenant }: { tenant: Tenant }) {
   const fileName = `${projectOf(tenant)}-${tenant.metadata.name}.kubeconfig`;
   const mutation = useMutation({
     // The function returns nothing, so that the cache of mutations never holds the token.
-    mutationFn: async () => {
-      const body = { spec: { certificateTTL: Number(lifetime) } };
-      const path = objectPath(TENANTS, tenant, 'kubeconfig');
-      const { status } = await request<{ status: { kubeConfig: string } }>(path, { body });
-      download(fileName, toYaml(parseYamlMapping(status.kubeConfig)));
-    },
+    mutationFn: async () => download(fileName, toYaml(await requestKubeconfig(tenant, Number(lifetime)))),
   });
   return (
     <>
