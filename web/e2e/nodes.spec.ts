@@ -28,7 +28,7 @@ async function createProvider(page: Page) {
   await dialog.getByRole('textbox', { name: 'Most machines' }).fill('4');
   const add = async (group: string, key: string, value: string) => {
     const fields = dialog.getByRole('group', { name: group, exact: true });
-    await fields.getByRole('combobox').fill(key);
+    await fields.getByRole('combobox', { name: /^New / }).fill(key);
     await page.keyboard.press('Enter');
     await fields.getByRole('textbox', { name: key }).fill(value);
   };

@@ -59,6 +59,7 @@ function priceFacts(prices: Report['prices']): Fact[] {
 
 function PriceForm({ list }: { list: PriceList }) {
   const editor = useEditor(PRICE_LISTS, list);
+  const currency = editor.draft.spec?.currency;
   const models = useGpuReport().data?.flatMap(({ model }) => model || []);
   return (
     <ObjectForm editor={editor} submitLabel="Save" onSaved={() => notifySuccess('Saved the prices.')}>
@@ -68,13 +69,20 @@ function PriceForm({ list }: { list: PriceList }) {
         {...editor.text('spec.currency')}
       />
       {PRICES.map(([field, label]) => (
-        <TextInput key={field} label={label} inputMode="decimal" {...editor.text(['spec', field])} />
+        <TextInput
+          key={field}
+          label={label}
+          inputMode="decimal"
+          rightSection={currency}
+          rightSectionWidth={48}
+          {...editor.text(['spec', field])}
+        />
       ))}
       <MapField
         editor={editor}
         path={['spec', 'gpuHour']}
         label="GPU, per hour"
-        description="This is added to the cost of the node type."
+        description={`In ${currency ?? 'the currency above'}. This is added to the cost of the node type.`}
         noun="GPU model"
         suggestions={models}
       />

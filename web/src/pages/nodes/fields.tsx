@@ -5,6 +5,7 @@ import type { KubeObject } from '@/api/resources';
 import type { Editor } from '@/components/editor/useEditor';
 import { formatPath, getIn, isObject } from '@/lib/json';
 import { AddKey } from '../projects/AddKey';
+import { AmountInput } from '../projects/AmountInput';
 import classes from './nodes.module.css';
 
 export type Path = readonly (string | number)[];
@@ -50,9 +51,34 @@ export function CountField<T extends KubeObject>({
   );
 }
 
-/** A map of strings, such as labels or resources. `noun` names one entry. */
-export function MapField<T extends KubeObject>(props: FieldProps<T> & { noun: string; suggestions?: string[] }) {
-  const { editor, path, label, description, noun, suggestions } = props;
+/** The cost of a node type. It is entered in US dollars per hour, and stored in thousandths. */
+export function CostField<T extends KubeObject>({ editor, path, ...input }: FieldProps<T> & { placeholder?: string }) {
+  const stored = getIn(editor.draft, path);
+  const toStored = (dollars: string | number) => (dollars === '' ? undefined : Math.round(Number(dollars) * 1000) || 0);
+  // The field keeps a text such as `2.50` for as long as it means the stored amount.
+  const [typed, setTyped] = useState<string | number>('');
+  return (
+    <NumberInput
+      {...input}
+      hideControls
+      leftSection="$"
+      decimalScale={3}
+      allowNegative={false}
+      value={toStored(typed) === stored ? typed : typeof stored === 'number' ? stored / 1000 : ''}
+      error={editor.errorAt(path)}
+      onChange={(dollars) => {
+        setTyped(dollars);
+        editor.set(path, toStored(dollars));
+      }}
+    />
+  );
+}
+
+/** A map of strings, such as labels or resources. `noun` names one entry. `amounts` adds units to resources. */
+export function MapField<T extends KubeObject>(
+  props: FieldProps<T> & { noun: string; suggestions?: string[]; amounts?: boolean },
+) {
+  const { editor, path, label, description, noun, suggestions, amounts } = props;
   const [added, setAdded] = useState<string>();
   const value = getIn(editor.draft, path);
   const entries = isObject(value) ? value : {};
@@ -68,13 +94,14 @@ export function MapField<T extends KubeObject>(props: FieldProps<T> & { noun: st
         )}
       </div>
       {Object.entries(entries).map(([key, text]) => (
-        <TextInput
+        <AmountInput
           key={key}
+          resource={amounts ? key : ''}
           aria-label={key}
           autoFocus={key === added}
           value={String(text ?? '')}
           error={editor.errorAt(`${formatPath(path)}[${key}]`)}
-          onChange={({ currentTarget }) => set(key, currentTarget.value)}
+          onChange={(typed) => set(key, typed)}
           inputContainer={(input) => (
             <div className={classes.pair}>
               <Text className={classes.key}>{key}</Text>

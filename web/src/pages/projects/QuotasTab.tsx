@@ -1,4 +1,4 @@
-import { ActionIcon, Group, Stack, Text, TextInput, Title } from '@mantine/core';
+import { ActionIcon, Group, Stack, Text, Title } from '@mantine/core';
 import { useQuery } from '@tanstack/react-query';
 import { Gauge, Pencil, RefreshCw, X } from 'lucide-react';
 import { useMemo, useState } from 'react';
@@ -18,10 +18,12 @@ import { gpuModels } from '../nodes/model';
 import { changeField } from './actions';
 import { AddKey } from './AddKey';
 import { allowedQuery } from './allowedQuery';
+import { AmountInput } from './AmountInput';
 import { ALL, templatePolicy } from './policy';
 import classes from './projects.module.css';
 import { QuotaMeter } from './QuotaMeter';
 import {
+  formatAmount,
   GPU_QUOTA,
   parseQuantity,
   QUOTA_LABELS,
@@ -29,6 +31,7 @@ import {
   quotaLabel,
   quotaStatus,
   sortedResources,
+  unknownModelWarning,
   usageOf,
   type Amounts,
   type QuotaUsage,
@@ -99,7 +102,7 @@ function Usage({ project }: { project: Project }) {
   const total = usage.filter(({ owner }) => !owner);
   const status = quotaStatus(project);
   const perOwner = sortedResources(status.user?.limit).map(
-    (name) => `${quotaLabel(name)}: at most ${status.user?.limit?.[name]}`,
+    (name) => `${quotaLabel(name)}: at most ${formatAmount(name, status.user?.limit?.[name] ?? '')}`,
   );
   return (
     <>
@@ -133,7 +136,7 @@ function Meter({ usage, clusters = {} }: { usage: QuotaUsage; clusters?: Record<
   const { resource, label, used, limit, fraction } = usage;
   const shares = Object.entries(clusters).flatMap(([name, cluster]) => {
     const amount = cluster.used?.[resource] ?? '0';
-    return parseQuantity(amount) > 0 ? `${amount} on ${name}` : [];
+    return parseQuantity(amount) > 0 ? `${formatAmount(resource, amount)} on ${name}` : [];
   });
   const countsMachines = resource.startsWith(GPU_QUOTA) || resource.startsWith('nodeclaims');
   const elsewhere = countsMachines ? 'Across all regions' : 'Not placed yet';
@@ -149,9 +152,9 @@ function Meter({ usage, clusters = {} }: { usage: QuotaUsage; clusters?: Record<
       </Group>
       <Text c="dimmed" className={classes.amount}>
         <Text span size="xl" fw={600} c="var(--text)">
-          {used}
+          {formatAmount(resource, used)}
         </Text>{' '}
-        of {limit}
+        of {formatAmount(resource, limit)}
       </Text>
       <UsageBar ratio={fraction} label={label} />
       <Text size="xs" c="dimmed">
@@ -164,7 +167,8 @@ function Meter({ usage, clusters = {} }: { usage: QuotaUsage; clusters?: Record<
 function EditQuotas({ project, onClose }: { project: Project; onClose: () => void }) {
   const editor = useEditor(PROJECTS, project);
   const { name } = project.metadata;
-  const models = gpuModels(useQuery(allowedQuery(project, 'nodetypes')).data?.nodeTypes);
+  const allowed = useQuery(allowedQuery(project, 'nodetypes')).data;
+  const models = gpuModels(allowed?.nodeTypes);
   const nodeLimits = [...models.map((model) => GPU_QUOTA + model), 'nodeclaims'];
   return (
     <FormDrawer
@@ -173,11 +177,11 @@ function EditQuotas({ project, onClose }: { project: Project; onClose: () => voi
       cli={quotaCommands(name, editor.original.spec?.quotas, editor.draft.spec?.quotas)}
       onClose={onClose}
     >
-      <Limits editor={editor} scope="project" title="Whole project" extra={nodeLimits} />
+      <Limits editor={editor} scope="project" title="Whole project" extra={nodeLimits} models={allowed && models} />
       <Limits editor={editor} scope="user" title="Each owner" />
       <Text c="dimmed" size="xs">
-        Amounts are Kubernetes quantities, such as 10, 500m or 64Gi. A limit below the current usage deletes nothing. A
-        limit such as gpu.hanse.dev/h100 counts the GPUs of that model in the project's nodes, in all regions.
+        A limit below the current usage deletes nothing. A limit such as gpu.hanse.dev/h100 counts the GPUs of that
+        model in the project's nodes, in all regions.
       </Text>
     </FormDrawer>
   );
@@ -189,9 +193,11 @@ interface LimitsProps {
   title: string;
   /** Limits to suggest that only this scope accepts. */
   extra?: string[];
+  /** The GPU models that the project may use, once they are known. */
+  models?: string[];
 }
 
-function Limits({ editor, scope, title, extra = [] }: LimitsProps) {
+function Limits({ editor, scope, title, extra = [], models }: LimitsProps) {
   const [added, setAdded] = useState<string>();
   const limits = editor.draft.spec?.quotas?.[scope] ?? {};
   const set = (name: string, value: string | undefined) => editor.set(['spec', 'quotas', scope, name], value);
@@ -207,13 +213,16 @@ function Limits({ editor, scope, title, extra = [] }: LimitsProps) {
       {Object.entries(limits).map(([name, limit]) => {
         const [label, error] = [quotaLabel(name), editor.errorAt(`spec.quotas.${scope}[${name}]`)];
         return (
-          <TextInput
+          <AmountInput
             key={name}
+            resource={name}
             aria-label={label}
             autoFocus={name === added}
-            value={limit}
+            value={String(limit ?? '')}
             error={error}
-            onChange={({ currentTarget }) => set(name, currentTarget.value.trim())}
+            description={models && unknownModelWarning(name, models)}
+            descriptionProps={{ c: 'var(--warning)' }}
+            onChange={(amount) => set(name, amount.trim())}
             inputContainer={(input) => (
               <div className={classes.pair}>
                 <div>

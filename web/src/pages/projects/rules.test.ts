@@ -2,7 +2,15 @@ import { expect, test } from 'vitest';
 import type { Tenant } from '@/api/resources';
 import { DEFAULT_ROLE, memberCommand, withRole } from './members';
 import { fromNodeList, toAllowedTemplates, toNodeList, withSpaceTemplates } from './policy';
-import { parseQuantity, quotaCommands, quotaLabel, usageFingerprint, usageOf } from './quotas';
+import {
+  formatAmount,
+  parseQuantity,
+  quotaCommands,
+  quotaLabel,
+  unknownModelWarning,
+  usageFingerprint,
+  usageOf,
+} from './quotas';
 import { decodeValue, encodeValue, redactSecret } from './secrets';
 
 test.each([
@@ -73,7 +81,7 @@ test.each([
 
 test('a member command uses the short name of a role, and quotes the wildcard', () => {
   expect(memberCommand('shop', { kind: 'User', name: '*' }, DEFAULT_ROLE)).toBe(
-    "hanse members add --project shop --user '*' --role user",
+    "hanse member add --project shop --user '*' --role user",
   );
 });
 
@@ -124,5 +132,22 @@ test('a change of the space templates keeps their default and the templates of t
   expect(withSpaceTemplates(entries, ['team', 'small'])).toMatchObject([
     ...kept,
     { kind: 'SpaceTemplate', name: 'small' },
+  ]);
+});
+
+test.each([
+  ['requests.memory', '64', '64 B'],
+  ['requests.memory', '1610612736', '1.5 GiB'],
+  ['fast.storageclass.storage.k8s.io/requests.storage', '64Gi', '64 GiB'],
+  ['requests.cpu', '1500m', '1.5'],
+])('the amount of %s in %s is shown as %s', (resource, quantity, shown) => {
+  expect(formatAmount(resource, quantity)).toBe(shown);
+});
+
+test('only a limit on a GPU model that no node type has gets a warning', () => {
+  expect(unknownModelWarning('gpu.hanse.dev/h10', ['h100'])).toMatch(/h10\. The models are h100\.$/);
+  expect(['gpu.hanse.dev/h100', 'pods'].map((name) => unknownModelWarning(name, ['h100']))).toEqual([
+    undefined,
+    undefined,
   ]);
 });

@@ -2,7 +2,7 @@ import { Button, Group, Select, Stack, TextInput, Title } from '@mantine/core';
 import { Plus } from 'lucide-react';
 import { useState } from 'react';
 import type { Editor } from '@/components/editor/useEditor';
-import { CountField, MapField, type Path } from '../fields';
+import { CostField, CountField, MapField, type Path } from '../fields';
 import type { NodeProvider } from '../kinds';
 import { CAPACITY_TYPE, GPU_COUNT, GPU_MODEL, GPU_RESOURCES, ZONE } from '../model';
 import { declaredTypes, newType, type ProviderKind } from './provider';
@@ -61,11 +61,11 @@ function OneType({ editor, kind, path }: Props & { path: Path }) {
         <TextInput label="Type display name" {...editor.text([...path, 'displayName'])} />
       </Group>
       <Group grow align="start">
-        <CountField
+        <CostField
           {...field('cost')}
-          label="Cost"
+          label="Cost per hour"
           placeholder="From its resources"
-          description="Thousandths of a US dollar per hour."
+          description="In US dollars. The YAML has thousandths."
         />
         <CountField
           {...field('maxCapacity')}
@@ -74,7 +74,7 @@ function OneType({ editor, kind, path }: Props & { path: Path }) {
           description="Reservations need a limit."
         />
       </Group>
-      <MapField {...field('resources')} label="Resources" noun="resource" suggestions={RESOURCES} />
+      <MapField {...field('resources')} label="Resources" noun="resource" suggestions={RESOURCES} amounts />
       <MapField
         {...field('properties')}
         label="Properties"
@@ -88,6 +88,7 @@ function OneType({ editor, kind, path }: Props & { path: Path }) {
         description="Resources that pods cannot use."
         noun="resource"
         suggestions={['cpu', 'memory']}
+        amounts
       />
       {kind === 'metal3' && (
         <MapField
