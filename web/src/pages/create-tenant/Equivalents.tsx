@@ -1,5 +1,5 @@
 import { SegmentedControl, Stack, Text } from '@mantine/core';
-import { useState } from 'react';
+import { useState, type ReactNode } from 'react';
 import { CodeBlock } from '@/components/CodeBlock';
 import { YamlEditor } from '@/components/editor/YamlEditor';
 import { Loading, Notice } from '@/components/states';
@@ -14,21 +14,22 @@ const MAX_HEIGHT = 'max(240px, 100dvh - 340px)';
 interface Props {
   draft: Draft;
   preview: Preview | undefined;
-  /** Leaves out `vcluster.yaml`, for the step in which the user writes it. */
-  withoutValues?: boolean;
+  /** Takes the place of the computed `vcluster.yaml`, in the step in which the user writes it. */
+  editor?: ReactNode;
 }
 
 /** What the draft amounts to: the definition that the server computes, the manifest and the command. */
-export function Equivalents({ draft, preview, withoutValues }: Props) {
+export function Equivalents({ draft, preview, editor }: Props) {
   const [chosen, setChosen] = useState('');
   // The last valid definition stays while the user corrects a name, so that the page does not jump.
   const [valid, setValid] = useState(preview?.tenant);
   if (preview?.tenant && preview.tenant !== valid) setValid(preview.tenant);
   const objects = computed(valid, 'objects');
-  const tabs = [...(withoutValues ? [] : ['vcluster.yaml']), ...(objects ? ['Objects'] : []), 'YAML', 'CLI'];
+  const tabs = ['vcluster.yaml', ...(objects ? ['Objects'] : []), 'YAML', 'CLI'];
   const tab = tabs.includes(chosen) ? chosen : tabs[0];
   let content;
   if (tab === 'CLI') content = <CodeBlock label="CLI equivalent" code={createCommand(draft)} maxHeight={MAX_HEIGHT} />;
+  else if (tab === 'vcluster.yaml' && editor) content = editor;
   else if (tab === 'YAML') {
     const manifest = toYaml(toTenant({ ...draft, name: draft.name || 'NAME' }));
     content = <CodeBlock label="YAML" code={manifest} maxHeight={MAX_HEIGHT} />;

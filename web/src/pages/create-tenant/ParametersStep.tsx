@@ -5,6 +5,7 @@ import type { ApiError } from '@/api/client';
 import { YamlEditor } from '@/components/editor/YamlEditor';
 import { Notice } from '@/components/states';
 import { sentence } from '@/lib/format';
+import { ChartVersionField, ValuesSections } from '../definition/ValuesForm';
 import classes from './create.module.css';
 import { FIELDS, type Draft } from './draft';
 import { Equivalents } from './Equivalents';
@@ -21,7 +22,7 @@ export interface StepProps {
 }
 
 /** The fields that this step sets. */
-export const DEFINITION_FIELDS = [FIELDS.parameters, FIELDS.values, FIELDS.nodes, FIELDS.gpus];
+export const DEFINITION_FIELDS = [FIELDS.parameters, FIELDS.values, FIELDS.nodes, FIELDS.gpus, FIELDS.chart];
 
 export function ParametersStep({ parameters, ...props }: StepProps & { parameters: Parameter[] }) {
   const { draft, onChange, onBack, onNext } = props;
@@ -73,7 +74,14 @@ export function ParametersStep({ parameters, ...props }: StepProps & { parameter
             <InlineFields {...props} error={preview?.error} />
           )}
         </div>
-        <Equivalents draft={draft} preview={preview} withoutValues={!draft.template} />
+        <Stack gap={8} miw={0} className={classes.beside}>
+          <Equivalents
+            draft={draft}
+            preview={preview}
+            editor={!draft.template && <ValuesEditor {...props} error={preview?.error} />}
+          />
+          {!draft.template && <ValuesErrors error={preview?.error} />}
+        </Stack>
       </div>
     </StepForm>
   );
@@ -89,31 +97,44 @@ function InlineFields({ draft, onChange, error }: StepProps & { error?: ApiError
     error: errorAt(error, FIELDS[field]),
     onChange: (value: string | number) => onChange({ [field]: String(value) }),
   });
-  const causes = causesAt(error, FIELDS.values);
-  const messages = causes.map(({ field, message }) => `${/\[(.*)\]$/.exec(field)?.[1] ?? 'vcluster.yaml'}: ${message}`);
   return (
     <Stack gap="sm">
       <Group grow align="start">
         <NumberInput label="Simulated nodes" {...count('nodes')} />
         <NumberInput label="GPUs per node" {...count('gpus')} />
       </Group>
-      <Input.Wrapper
-        label="vcluster.yaml"
-        labelElement="div"
-        error={messages.join('; ') || undefined}
-        errorProps={{ mt: 5 }}
-      >
-        <YamlEditor
-          label="vcluster.yaml"
-          value={draft.values}
-          onChange={(values) => onChange({ values })}
-          invalid={causes.length > 0}
-          minHeight={220}
-          maxHeight="50dvh"
-        />
-      </Input.Wrapper>
+      <ChartVersionField
+        project={draft.project}
+        value={draft.chart}
+        error={errorAt(error, FIELDS.chart)}
+        onChange={(chart) => onChange({ chart })}
+      />
+      <ValuesSections
+        project={draft.project}
+        values={{ source: draft.values, onChange: (values) => onChange({ values }) }}
+      />
     </Stack>
   );
+}
+
+function ValuesEditor({ draft, onChange, error }: StepProps & { error?: ApiError }) {
+  return (
+    <YamlEditor
+      label="vcluster.yaml"
+      value={draft.values}
+      onChange={(values) => onChange({ values })}
+      invalid={causesAt(error, FIELDS.values).length > 0}
+      minHeight={220}
+      maxHeight="50dvh"
+    />
+  );
+}
+
+/** The server's errors about `vcluster.yaml`, each with the path of its setting. */
+function ValuesErrors({ error }: { error?: ApiError }) {
+  const causes = causesAt(error, FIELDS.values);
+  const messages = causes.map(({ field, message }) => `${/\[(.*)\]$/.exec(field)?.[1] ?? 'vcluster.yaml'}: ${message}`);
+  return messages.length > 0 && <Input.Error>{messages.join('; ')}</Input.Error>;
 }
 
 /** Shows the part of an error that is not about the fields in `shown`. */

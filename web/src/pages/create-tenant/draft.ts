@@ -16,6 +16,8 @@ export interface Draft {
   values: string;
   nodes: string;
   gpus: string;
+  /** Version of the vCluster chart. */
+  chart: string;
   name: string;
   description: string;
   owner?: OwnerRef;
@@ -29,6 +31,7 @@ export const BLANK: Omit<Draft, 'project'> = {
   values: 'sleep:\n  auto:\n    afterInactivity: 8h\n',
   nodes: '',
   gpus: '',
+  chart: '',
   name: '',
   description: '',
   placement: '',
@@ -51,13 +54,14 @@ export const FIELDS = {
   version: 'spec.templateRef.version',
   parameters: 'spec.parameters',
   values: 'spec.template.helmRelease.values',
+  chart: 'spec.template.helmRelease.chart.version',
 };
 
 /** Returns the fields that apply to the draft, leaving out the empty ones. */
 function settings(draft: Draft): Partial<Record<keyof typeof FIELDS, unknown>> {
-  const { description, owner, kubernetes, template, version, parameters, values, nodes, gpus } = draft;
+  const { description, owner, kubernetes, template, version, parameters, values, nodes, gpus, chart } = draft;
   const [kind = '', place] = draft.placement.split(':');
-  const definition = template ? { template, version, parameters } : { values, nodes, gpus };
+  const definition = template ? { template, version, parameters } : { values, nodes, gpus, chart };
   const all = { description, owner, [kind]: place, kubernetes, ...definition };
   return Object.fromEntries(Object.entries(all).filter(([, value]) => value));
 }
@@ -86,7 +90,7 @@ const FLAGS = {
 export function createCommand(draft: Draft): string {
   const named = { ...draft, name: draft.name || 'NAME' };
   // `hanse create` has no flags for these.
-  if (draft.owner || draft.description) return kubectlApply(toTenant(named));
+  if (draft.owner || draft.description || settings(draft).chart) return kubectlApply(toTenant(named));
   const chosen = settings(draft);
   const lines = [command('hanse', 'create', named.name, '--project', draft.project)];
   for (const [field, flag] of Object.entries(FLAGS)) {

@@ -3,7 +3,6 @@ import { useMemo } from 'react';
 import { useList, useObject } from '@/api/live';
 import type { Tenant } from '@/api/resources';
 import { ActionButton } from '@/components/actions';
-import { CodeBlock } from '@/components/CodeBlock';
 import { Feed, FeedItem } from '@/components/Conditions';
 import { Card } from '@/components/Page';
 import { EmptyState, Loading, Notice } from '@/components/states';
@@ -11,6 +10,7 @@ import { DataTable, type Column } from '@/components/table/DataTable';
 import { excerpt, plural, sentence } from '@/lib/format';
 import { useSearchParams } from '@/lib/navigation';
 import { tenantState } from '@/lib/tenant';
+import { DefinitionLink } from '../definition/DefinitionLink';
 import { definitionOf, tenantAction, terminatingReason } from '../tenant/tenant';
 import { ClaimTable } from './ClaimTable';
 import { JoinDialog } from './JoinDialog';
@@ -20,13 +20,6 @@ import { lacksPrivateNodes } from './privateNodes';
 
 type Status = NonNullable<NodePoolSet['status']>;
 type Pool = NonNullable<Status['pools']>[number];
-
-const EXAMPLE = `privateNodes:
-  enabled: true
-  autoNodes:
-    - provider: simulated
-      dynamic:
-        - name: workers`;
 
 const POOL_COLUMNS: Column<Pool>[] = [
   { id: 'name', header: 'Name', width: 130, value: (pool) => pool.name },
@@ -55,7 +48,7 @@ export function NodesTab({ tenant }: { tenant: Tenant }) {
   const values = definitionOf(tenant).helmRelease?.values;
   const isDisabled = useMemo(() => lacksPrivateNodes(values), [values]);
   if (claims.loading || loading) return <Loading />;
-  if (isDisabled && claims.items.length === 0) return <Disabled />;
+  if (isDisabled && claims.items.length === 0) return <Disabled tenant={tenant} />;
   const join = (
     <ActionButton
       variant="default"
@@ -74,7 +67,7 @@ export function NodesTab({ tenant }: { tenant: Tenant }) {
       )}
       <Waiting groups={data?.status?.waiting} />
       {/* The autoscaler creates the object with its first plan. */}
-      <Pools status={data?.status} error={error?.code === 404 ? undefined : error} />
+      <Pools tenant={tenant} status={data?.status} error={error?.code === 404 ? undefined : error} />
       <Card title="Claims" actions={join} flush>
         <ClaimTable list={claims} ofTenant />
       </Card>
@@ -83,19 +76,16 @@ export function NodesTab({ tenant }: { tenant: Tenant }) {
   );
 }
 
-function Disabled() {
+function Disabled({ tenant }: { tenant: Tenant }) {
+  const action = (
+    <DefinitionLink tenant={tenant} section="pools">
+      Add a node pool
+    </DefinitionLink>
+  );
   return (
     <Card>
-      <EmptyState
-        icon={HardDrive}
-        title="This tenant cluster has no private nodes"
-        action={
-          <div style={{ textAlign: 'left' }}>
-            <CodeBlock label="example of a pool" code={EXAMPLE} />
-          </div>
-        }
-      >
-        For node pools and machines of your own, use a template that has them, or declare them in vcluster.yaml.
+      <EmptyState icon={HardDrive} title="This tenant cluster has no private nodes" action={action}>
+        With private nodes, it can have node pools and machines of your own.
       </EmptyState>
     </Card>
   );
@@ -123,7 +113,7 @@ function Waiting({ groups = [] }: { groups: Status['waiting'] }) {
   );
 }
 
-function Pools({ status, error }: { status?: Status; error: unknown }) {
+function Pools({ tenant, status, error }: { tenant: Tenant; status?: Status; error: unknown }) {
   const pools = status?.pools ?? [];
   const hindered = pools.filter(({ reason }) => reason);
   return (
@@ -133,7 +123,15 @@ function Pools({ status, error }: { status?: Status; error: unknown }) {
           {message && sentence(message)}
         </Notice>
       ))}
-      <Card title="Pools" description="They are declared in privateNodes.autoNodes of vcluster.yaml." flush>
+      <Card
+        title="Pools"
+        actions={
+          <DefinitionLink tenant={tenant} section="pools">
+            Edit pools
+          </DefinitionLink>
+        }
+        flush
+      >
         <DataTable
           bare
           label="Node pools"

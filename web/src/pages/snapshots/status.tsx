@@ -1,16 +1,15 @@
-import { Button, Group, Modal, Progress, Stack, Text } from '@mantine/core';
+import { Group, Progress } from '@mantine/core';
 import { CircleDashed } from 'lucide-react';
 import type { Tenant } from '@/api/resources';
 import { ActionButton } from '@/components/actions';
 import { Age } from '@/components/Age';
-import { LinkButton } from '@/components/AppLink';
-import { CodeBlock } from '@/components/CodeBlock';
 import { openDialog } from '@/components/dialogHost';
 import { Card, Facts } from '@/components/Page';
 import { Notice } from '@/components/states';
 import { sentence } from '@/lib/format';
 import { findCondition } from '@/lib/tenant';
-import { tenantAction, tenantPath } from '../tenant/tenant';
+import { DefinitionLink } from '../definition/DefinitionLink';
+import { tenantAction } from '../tenant/tenant';
 import { RestoreDialog } from './dialogs';
 import { isRestoring, unusableReason, type Snapshot } from './model';
 
@@ -90,39 +89,10 @@ export function Schedule({ tenant }: { tenant: Tenant }) {
             ['Next snapshot', <Age key="next" time={nextTime} relative />],
           ]}
         />
-        <Button
-          variant="default"
-          onClick={() => openDialog((close) => <ScheduleHelp tenant={tenant} onClose={close} />)}
-        >
+        <DefinitionLink tenant={tenant} section="snapshots">
           {schedule ? 'Change schedule' : 'Add a schedule'}
-        </Button>
+        </DefinitionLink>
       </Group>
     </Card>
-  );
-}
-
-const EXAMPLE = `snapshots:
-  auto:
-    schedule: "0 3 * * *"
-    timezone: UTC
-    retention:
-      period: 30 # days
-      maxSnapshots: 7`;
-
-function ScheduleHelp({ tenant, onClose }: { tenant: Tenant; onClose: () => void }) {
-  const template = tenant.spec?.templateRef?.name;
-  return (
-    <Modal opened onClose={onClose} title="Schedule snapshots" size={500}>
-      <Stack>
-        <Text>
-          The schedule is part of vcluster.yaml{template && `, which comes from the template ${template}`}. This example
-          takes a snapshot every night, and keeps the last seven.
-        </Text>
-        <CodeBlock label="example schedule" code={EXAMPLE} />
-        <LinkButton ml="auto" to={tenantPath(tenant, 'configuration')}>
-          Open the configuration
-        </LinkButton>
-      </Stack>
-    </Modal>
   );
 }

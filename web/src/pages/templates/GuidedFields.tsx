@@ -1,21 +1,14 @@
-import { Autocomplete, Title } from '@mantine/core';
-import { useState } from 'react';
+import { Title } from '@mantine/core';
 import type { Template } from '@/api/resources';
 import type { Editor } from '@/components/editor/useEditor';
 import { getIn } from '@/lib/json';
 import type { Parameter } from '../create-tenant/parameters';
-import { readSetting, writeSetting } from './templatedYaml';
+import { Setting, Suggest, type SettingProps } from '../definition/fields';
+import { ChartVersionField, KubernetesSetting, ValuesSections } from '../definition/ValuesForm';
 import classes from './templates.module.css';
 import { VALUES } from './versioning';
 
-interface Field {
-  label: string;
-  /** Path in the vcluster.yaml. */
-  path: string[];
-  /** What applies without a value. */
-  placeholder: string;
-  suggestions?: string[];
-}
+type Field = Omit<SettingProps, 'values'>;
 
 const quota = (label: string, name: string): Field => ({
   label,
@@ -23,19 +16,12 @@ const quota = (label: string, name: string): Field => ({
   placeholder: 'No limit',
 });
 
-const CONTROL_PLANE: Field[] = [
-  {
-    label: 'Kubernetes version',
-    path: ['controlPlane', 'distro', 'k8s', 'version'],
-    placeholder: 'Default of the host',
-  },
-  {
-    label: 'Pod security',
-    path: ['policies', 'podSecurityStandard'],
-    placeholder: 'Not enforced',
-    suggestions: ['privileged', 'baseline', 'restricted'],
-  },
-];
+const POD_SECURITY: Field = {
+  label: 'Pod security',
+  path: ['policies', 'podSecurityStandard'],
+  placeholder: 'Not enforced',
+  suggestions: ['privileged', 'baseline', 'restricted'],
+};
 const INACTIVITY: Field[] = [
   {
     label: 'Sleep after',
@@ -64,18 +50,19 @@ export function GuidedFields({ editor, path }: { editor: Editor<Template>; path:
   const references = parameters.flatMap(({ variable }) =>
     variable && /^[\w.]+$/.test(variable) ? `{{ .Values.${variable} | quote }}` : [],
   );
-  const shared = {
+  const values = {
     source,
     references: [...new Set(references)],
     onChange: (text: string) => editor.set(`${path}.${VALUES}`, text || undefined),
   };
-  const fields = (list: Field[]) => list.map((field) => <Setting key={field.label} field={field} {...shared} />);
+  const fields = (list: Field[]) => list.map((field) => <Setting key={field.label} values={values} {...field} />);
   return (
     <div className={classes.fields}>
-      {fields(CONTROL_PLANE)}
-      <Autocomplete
-        className={classes.wide}
-        label="Role inside the tenant cluster"
+      <KubernetesSetting values={values} />
+      <ChartVersionField {...editor.text(`${path}.template.helmRelease.chart.version`)} />
+      {fields([POD_SECURITY])}
+      <Suggest
+        label="Role inside"
         description="The ClusterRole of the owner, and the default for others with access."
         placeholder="cluster-admin"
         data={['cluster-admin', 'admin', 'edit', 'view']}
@@ -89,38 +76,9 @@ export function GuidedFields({ editor, path }: { editor: Editor<Template>; path:
         Quota of each tenant cluster
       </Title>
       {fields(QUOTA)}
+      <div className={classes.wide}>
+        <ValuesSections values={values} />
+      </div>
     </div>
-  );
-}
-
-interface SettingProps {
-  field: Field;
-  source: string;
-  /** Expressions that insert a parameter. */
-  references: string[];
-  onChange: (source: string) => void;
-}
-
-function Setting({ field, source, references, onChange }: SettingProps) {
-  // An expression cannot be written until it is complete. It is dropped if the text changes in another way.
-  const [unfinished, setUnfinished] = useState<{ text: string; source: string }>();
-  const pending = unfinished?.source === source ? unfinished.text : undefined;
-  const { text = '', locked } = readSetting(source, field.path);
-  const change = (value: string) => {
-    const written = writeSetting(source, field.path, value);
-    setUnfinished(written === undefined ? { text: value, source } : undefined);
-    if (written !== undefined) onChange(written);
-  };
-  return (
-    <Autocomplete
-      label={field.label}
-      placeholder={locked ? 'See vcluster.yaml' : field.placeholder}
-      description={locked}
-      disabled={Boolean(locked)}
-      data={[...(field.suggestions ?? []), ...references]}
-      value={pending ?? text}
-      error={pending !== undefined && 'Not applied yet. Complete the expression, or edit the vcluster.yaml.'}
-      onChange={change}
-    />
   );
 }

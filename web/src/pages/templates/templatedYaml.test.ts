@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { readSetting, writeSetting } from './templatedYaml';
+import { appendItem, readSetting, removeItem, writeSetting } from './templatedYaml';
 
 const PATH = ['a', 'b'];
 
@@ -35,4 +35,42 @@ test.each([
   ['a:\n  b: 1\n', '{{ .Values', undefined],
 ])('%j with the value %j becomes %j', (source, value, expected) => {
   expect(writeSetting(source, PATH, value)).toBe(expected);
+});
+
+test.each([
+  ['a:\n- b: 1 # why\n  c: 2\n', 'd', 3, 'a:\n- b: 1 # why\n  c: 2\n  d: 3\n'],
+  ['a:\n  - b: 1\n  - b: 2\n', 'd', 'v', 'a:\n  - b: 1\n    d: v\n  - b: 2\n'],
+  ['a: [{b: 1}]\n', 'b', 2, 'a: [{b: 2}]\n'],
+  ['a:\n  - b: 1\n    c: 2\n', 'b', '', 'a:\n  - c: 2\n'],
+  ['a:\n  - b: 1 # why\n    c: 2\n', 'b', '', 'a:\n  -  # why\n    c: 2\n'],
+  ['a:\n  - b: 1\nc: 2\n', 'b', '', 'a:\n  - {}\nc: 2\n'],
+  ['c: 2\n', 'b', 'v', undefined],
+  ['a:\n{{ range .Values.x }}\n  - b: 1\n{{ end }}\n', 'b', 'v', undefined],
+])('%j with %s of the first item set to %j becomes %j', (source, key, value, expected) => {
+  expect(writeSetting(source, ['a', 0, key], value)).toBe(expected);
+});
+
+test.each([
+  ['', 'a:\n  b:\n    - k: v\n'],
+  ['a:\n  b: [] # why\nc: 1\n', 'a:\n  b: # why\n    - k: v\nc: 1\n'],
+  [
+    'a:\n  b:\n  - k: {{ .Values.k }}\n    m: 1\n  # next\n  c: 1',
+    'a:\n  b:\n  - k: {{ .Values.k }}\n    m: 1\n  - k: v\n  # next\n  c: 1',
+  ],
+  ['a: {b: [1]}', 'a: {b: [1, {"k":"v"}]}'],
+  ['a:\n  b:\n  {{- if .x }}\n  - 1\n  {{- end }}\n', 'a:\n  b:\n  - k: v\n  {{- if .x }}\n  - 1\n  {{- end }}\n'],
+  ['a:\n  b: {{ .Values.b | toJson }}\n', undefined],
+])('%j with another item becomes %j', (source, expected) => {
+  expect(appendItem(source, PATH, { k: 'v' })).toBe(expected);
+});
+
+test.each([
+  ['a:\n  b:\n    - k: 1\n      m: 2\n    # second\n    - k: 2\n', 0, 'a:\n  b:\n    # second\n    - k: 2\n'],
+  ['a:\n  b:\n    - k: 1\nc: 1\n', 0, 'c: 1\n'],
+  ['a: {b: [1, 2]}', 0, 'a: {b: [2]}'],
+  ['a: {b: [1, 2]}', 1, 'a: {b: [1]}'],
+  ['a:\n  b:\n    - k: 1\n      {{- if .x }}\n      m: 2\n      {{- end }}\n', 0, undefined],
+  ['a:\n  b:\n    - k: 1\n{{ .Values.more | indent 6 }}\n', 0, undefined],
+])('%j without item %i becomes %j', (source, index, expected) => {
+  expect(removeItem(source, PATH, index)).toBe(expected);
 });

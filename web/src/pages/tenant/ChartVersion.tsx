@@ -1,7 +1,8 @@
-import { TextInput } from '@mantine/core';
 import type { Tenant } from '@/api/resources';
 import type { Editor } from '@/components/editor/useEditor';
 import { Notice } from '@/components/states';
+import { projectOf } from '@/lib/tenant';
+import { ChartVersionField } from '../definition/ValuesForm';
 import { definitionOf } from './tenant';
 import { CHART_ANNOTATION, INLINE_CHART_VERSION, requestedChartVersion, withChartVersion } from './upgrade';
 
@@ -10,24 +11,21 @@ interface Props {
   editor: Editor<Tenant>;
 }
 
-/** The field for the version of the vCluster chart. Only the agent can reach the repository, so there is no list. */
+/** The field for the version of the vCluster chart. */
 export function ChartVersion({ tenant, editor }: Props) {
   const pinned = tenant.spec?.templateRef?.name && definitionOf(tenant).helmRelease?.chart?.version;
   const running = tenant.status?.helm?.chartVersion;
   return (
-    <TextInput
-      label="vCluster version"
+    <ChartVersionField
+      project={projectOf(tenant)}
       description={
         pinned ? 'The template sets the version.' : 'An exact version of the chart. Downgrades are rejected.'
       }
       placeholder={running && `${running} (current)`}
       disabled={Boolean(pinned)}
-      autoComplete="off"
       value={pinned || requestedChartVersion(editor.draft)}
       error={editor.errorAt(INLINE_CHART_VERSION) ?? editor.errorAt(CHART_ANNOTATION)}
-      onChange={({ currentTarget }) =>
-        editor.setDraft(withChartVersion(editor.draft, currentTarget.value.trim() || undefined))
-      }
+      onChange={(version) => editor.setDraft(withChartVersion(editor.draft, version || undefined))}
     />
   );
 }

@@ -1,17 +1,20 @@
 import { Group, Stack, TextInput, Title } from '@mantine/core';
+import type { ReactNode } from 'react';
 import { TENANTS, type Tenant } from '@/api/resources';
 import { ObjectForm } from '@/components/editor/ObjectForm';
 import { useEditor, type Editor } from '@/components/editor/useEditor';
 import { Card } from '@/components/Page';
-import { getIn } from '@/lib/json';
-import { isExternal, usesHostNodes } from '@/lib/tenant';
+import { getIn, setIn } from '@/lib/json';
+import { hostOf, isExternal, projectOf, runtimeOf, usesHostNodes } from '@/lib/tenant';
+import { KubernetesSetting, ValuesSections } from '../definition/ValuesForm';
+import { ChartChange, ChartVersion } from './ChartVersion';
 import { DefinitionPreview } from './DefinitionPreview';
 import { DurationSelect } from './DurationSelect';
-import { DeletionProtection, ObjectsField, ValuesField } from './fields';
+import { DeletionProtection, ObjectsField, VALUES, ValuesField } from './fields';
 import { DELETE_AFTER, isDefined, sleepConfig } from './sleep';
 import { TemplateParameters } from './TemplateParameters';
 import { annotation, definitionOf } from './tenant';
-import { changeCommands } from './upgrade';
+import { changeCommands, pinnedVersion } from './upgrade';
 import { KubernetesChange } from './UpgradeTab';
 
 const DELETION_LIMITS = [1, 2, 7, 14, 30, 90].map((days) => days * 86_400);
@@ -25,7 +28,7 @@ export function ConfigurationTab({ tenant }: { tenant: Tenant }) {
   const editor = useEditor(TENANTS, tenant);
   const props = { tenant, editor };
   const hasTemplate = Boolean(editor.draft.spec?.templateRef?.name);
-  const views = hasTemplate
+  const views: Record<string, ReactNode> | undefined = hasTemplate
     ? {
         Preview: (
           <Stack gap="sm">
@@ -34,7 +37,9 @@ export function ConfigurationTab({ tenant }: { tenant: Tenant }) {
           </Stack>
         ),
       }
-    : undefined;
+    : isExternal(tenant)
+      ? undefined
+      : { Definition: <Definition {...props} /> };
   return (
     <Card>
       <ObjectForm editor={editor} views={views} cli={changeCommands(editor.original, editor.draft)}>
@@ -52,14 +57,7 @@ export function ConfigurationTab({ tenant }: { tenant: Tenant }) {
             <Title order={2} mt="xs">
               {hasTemplate ? 'Parameters' : 'Definition'}
             </Title>
-            {hasTemplate ? (
-              <TemplateParameters {...props} />
-            ) : (
-              <>
-                <ValuesField editor={editor} />
-                <ObjectsField editor={editor} />
-              </>
-            )}
+            {hasTemplate ? <TemplateParameters {...props} /> : <DefinitionFields {...props} />}
           </>
         )}
         <Title order={2} mt="xs">
@@ -69,6 +67,38 @@ export function ConfigurationTab({ tenant }: { tenant: Tenant }) {
         <DeletionProtection editor={editor} />
       </ObjectForm>
     </Card>
+  );
+}
+
+/** The form for the `vcluster.yaml` of a tenant cluster without a template. */
+function DefinitionFields({ tenant, editor }: FieldsProps) {
+  const [project, before] = [projectOf(tenant), editor.original.spec?.template];
+  const source = String(getIn(editor.draft, VALUES) ?? '');
+  // An empty definition differs from none.
+  const onChange = (text: string) =>
+    editor.set('spec.template', setIn(editor.draft.spec?.template, 'helmRelease.values', text || undefined));
+  const values = { source, onChange };
+  return (
+    <>
+      <Group grow align="start">
+        <KubernetesSetting values={values} project={project} host={hostOf(tenant)} />
+        {runtimeOf(tenant) === 'helm' && <ChartVersion tenant={tenant} editor={editor} />}
+      </Group>
+      {pinnedVersion(source) !== pinnedVersion(before?.helmRelease?.values) && (
+        <KubernetesChange tenant={tenant} editor={editor} />
+      )}
+      <ChartChange tenant={tenant} editor={editor} />
+      <ValuesSections values={values} project={project} />
+    </>
+  );
+}
+
+function Definition({ editor }: FieldsProps) {
+  return (
+    <>
+      <ValuesField editor={editor} tall />
+      <ObjectsField editor={editor} />
+    </>
   );
 }
 

@@ -1,10 +1,11 @@
-import { Autocomplete, Text } from '@mantine/core';
+import { Autocomplete } from '@mantine/core';
 import type { Tenant } from '@/api/resources';
 import { Age } from '@/components/Age';
 import { ObjectForm } from '@/components/editor/ObjectForm';
 import { useEditor } from '@/components/editor/useEditor';
 import { Card, Facts, type Fact } from '@/components/Page';
 import { sentence } from '@/lib/format';
+import { scheduleSuggestions } from '../definition/fields';
 import { DurationSelect } from './DurationSelect';
 import { autoSleepFlags, describeSchedule, isLocked, SLEEP_SETTINGS, sleepConfig, type SleepSetting } from './sleep';
 import { annotation, isSpace, kindOf, nounOf, tenantCommand } from './tenant';
@@ -45,13 +46,13 @@ export function SleepTab({ tenant }: { tenant: Tenant }) {
           <Autocomplete
             label="Sleep schedule"
             placeholder="None"
-            {...suggestions('0 20 * * 1-5', '0 20 * * *', '0 18 * * 5')}
+            {...scheduleSuggestions('0 20 * * 1-5', '0 20 * * *', '0 18 * * 5')}
             {...field('sleepSchedule', explain)}
           />
           <Autocomplete
             label="Wake schedule"
             placeholder="None"
-            {...suggestions('0 7 * * 1-5', '0 7 * * *', '0 7 * * 1')}
+            {...scheduleSuggestions('0 7 * * 1-5', '0 7 * * *', '0 7 * * 1')}
             {...field('wakeupSchedule', explain)}
           />
           <Autocomplete
@@ -65,15 +66,6 @@ export function SleepTab({ tenant }: { tenant: Tenant }) {
       </Card>
     </>
   );
-}
-
-function suggestions(...data: string[]) {
-  const renderOption = ({ option }: { option: { value: string } }) => (
-    <Text>
-      {sentence(describeSchedule(option.value) ?? '')} <code>({option.value})</code>
-    </Text>
-  );
-  return { data, renderOption };
 }
 
 export function LastActivity({ tenant }: { tenant: Tenant }) {

@@ -4,6 +4,9 @@ import type { Editor } from '@/components/editor/useEditor';
 import { YamlEditor } from '@/components/editor/YamlEditor';
 import { annotation, NON_DELETABLE } from './tenant';
 
+/** Path of the `vcluster.yaml` of a tenant cluster without a template. */
+export const VALUES = 'spec.template.helmRelease.values';
+
 interface FieldProps {
   editor: Editor<Tenant>;
 }
@@ -14,7 +17,8 @@ function YamlField({
   path,
   description,
   unchecked,
-}: FieldProps & { label: string; path: string; description: string; unchecked?: boolean }) {
+  tall,
+}: FieldProps & { label: string; path: string; description: string; unchecked?: boolean; tall?: boolean }) {
   const { error, ...bound } = editor.text(path);
   return (
     <Input.Wrapper label={label} labelElement="div" error={error}>
@@ -23,8 +27,8 @@ function YamlField({
         {...bound}
         invalid={error !== undefined}
         unchecked={unchecked}
-        minHeight={96}
-        maxHeight={260}
+        minHeight={tall ? 240 : 96}
+        maxHeight={tall ? '50dvh' : 260}
       />
       <Text size="xs" c="dimmed" my={4}>
         {description}
@@ -34,12 +38,13 @@ function YamlField({
 }
 
 /** The Helm values of a tenant cluster without a template. */
-export function ValuesField({ editor }: FieldProps) {
+export function ValuesField({ editor, tall }: FieldProps & { tall?: boolean }) {
   return (
     <YamlField
       editor={editor}
       label="vcluster.yaml"
-      path="spec.template.helmRelease.values"
+      path={VALUES}
+      tall={tall}
       description="A configuration that does not become ready is rolled back."
     />
   );
