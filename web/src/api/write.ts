@@ -20,7 +20,9 @@ export async function write<T>(path: string, options: RequestOptions & WriteOpti
   const field = options.method === 'PATCH' ? ['metadata', 'annotations', 'hanse.dev/confirm-loss'] : 'confirmLoss';
   const body = options.confirmLoss ? setIn(options.body as object, field, options.confirmLoss) : options.body;
   try {
-    const response = await send(path, { ...options, body, query });
+    // Unlike the requests that a page makes by itself, a change inside a tenant cluster counts as activity.
+    const headers = path.startsWith(MANAGEMENT) ? options.headers : { 'X-Hanse-No-Activity': 'false' };
+    const response = await send(path, { ...options, body, query, headers });
     const text = await readText(response);
     if (!options.dryRun) refresh();
     // The dialogs that create and delete objects show these warnings themselves.
@@ -36,7 +38,8 @@ export async function write<T>(path: string, options: RequestOptions & WriteOpti
   }
 }
 
-const STRICT = { fieldManager: 'hanse-ui', fieldValidation: 'Strict' };
+/** Parameters with which the server rejects unknown fields. */
+export const STRICT = { fieldManager: 'hanse-ui', fieldValidation: 'Strict' };
 
 export function create<T extends KubeObject>(kind: Resource<T>, object: T, options?: WriteOptions): Promise<T> {
   const body = { apiVersion: kind.apiVersion, kind: kind.kind, ...object };

@@ -1,4 +1,4 @@
-import { parse, stringify } from 'yaml';
+import { parse, parseAllDocuments, stringify, type Tags } from 'yaml';
 import type { KubeObject } from '@/api/resources';
 import { command } from './format';
 import { isObject, mergePatch } from './json';
@@ -16,6 +16,23 @@ export function parseYamlMapping(text: string): Record<string, unknown> {
   const value: unknown = parse(text, { logLevel: 'error' }) ?? {};
   if (!isObject(value)) throw new Error('The document must be a mapping of keys to values.');
   return value;
+}
+
+/** Leaves out the dates and base-60 numbers of YAML 1.1, which Kubernetes tools read as strings. */
+function withoutTimes(tags: Tags): Tags {
+  return tags.filter((tag) => typeof tag === 'string' || !(tag.tag.endsWith(':timestamp') || tag.format === 'TIME'));
+}
+
+/** Parses manifests as kubectl does, for which `0644` is octal. Throws an error that names the line. */
+export function parseManifests(text: string): Record<string, unknown>[] {
+  return parseAllDocuments(text, { version: '1.1', customTags: withoutTimes, logLevel: 'error' }).flatMap(
+    (document) => {
+      if (document.errors[0]) throw document.errors[0];
+      const value: unknown = document.toJS();
+      if (value !== null && !isObject(value)) throw new Error('The document must be a mapping of keys to values.');
+      return isObject(value) ? [value] : [];
+    },
+  );
 }
 
 /**

@@ -5,7 +5,7 @@ import { toManifest, type KubeObject } from '@/api/resources';
 import { EditConflict } from '@/api/write';
 import { sentence } from '@/lib/format';
 import { applyPatch, isEqual, isObject, mergePatch } from '@/lib/json';
-import { kubectlApply, kubectlPatch, parseYamlMapping, toYaml } from '@/lib/yaml';
+import { kubectlApply, kubectlPatch, parseManifests, toYaml } from '@/lib/yaml';
 import { ActionButton } from '../actions';
 import { CodeBlock } from '../CodeBlock';
 import { notifySuccess } from '../notify';
@@ -34,7 +34,7 @@ export interface ObjectFormProps<T extends KubeObject> {
   onCancel?: () => void;
 }
 
-const DISCARD_QUESTION = 'Discard your unsaved changes?';
+export const DISCARD_QUESTION = 'Discard your unsaved changes?';
 
 /** A form with its fields on the left, and the same object as YAML, as a diff and as a command on the right. */
 export function ObjectForm<T extends KubeObject>(props: ObjectFormProps<T>) {
@@ -133,7 +133,8 @@ function useYamlText<T extends KubeObject>({ draft, setDraft }: Editor<T>): Yaml
   const current = typed && isEqual(typed.draft, draft) ? typed : undefined;
   const onChange = (text: string) => {
     try {
-      const parsed = parseYamlMapping(text);
+      const [parsed = {}, second] = parseManifests(text);
+      if (second) throw new Error('The text must have only one document.');
       if (!isObject(parsed.metadata) || typeof parsed.metadata.name !== 'string') {
         throw new Error('metadata.name must be a string.');
       }
@@ -172,7 +173,7 @@ function Equivalents<T extends KubeObject>(props: ObjectFormProps<T> & { yaml: Y
           onChange={redact ? undefined : yaml.onChange}
           invalid={yaml.error !== undefined}
           minHeight={180}
-          maxHeight="60dvh"
+          maxHeight={props.children ? '60dvh' : 'calc(100dvh - 200px)'}
         />
       )}
       {yaml.error && <Input.Error role="alert">{yaml.error}</Input.Error>}

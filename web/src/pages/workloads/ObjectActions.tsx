@@ -1,6 +1,6 @@
 import { Button, Group, Modal, NumberInput, Stack } from '@mantine/core';
 import { useMutation } from '@tanstack/react-query';
-import { RotateCw, Scaling, Trash2 } from 'lucide-react';
+import { Pencil, RotateCw, Scaling, Trash2 } from 'lucide-react';
 import { useState, type FormEvent } from 'react';
 import { ApiError, type RequestOptions } from '@/api/client';
 import { apiPath } from '@/api/resources';
@@ -11,15 +11,13 @@ import { confirm } from '@/components/ConfirmDialog';
 import { openDialog } from '@/components/dialogHost';
 import { notifySuccess } from '@/components/notify';
 import { plural } from '@/lib/format';
-import { canRestart, canScale, NAMESPACES } from './kinds';
+import { canRestart, canScale, EVENTS, NAMESPACES } from './kinds';
 import { kubectl, type Subject } from './subject';
 import { count, text } from './untrusted';
 import { useDrawer } from './useDrawer';
 
-/** Sends a change. Unlike the requests that a page makes by itself, it counts as activity. */
 function change({ resource, namespace, name }: Subject, options: RequestOptions, subresource?: string) {
-  const headers = { 'X-Hanse-No-Activity': 'false' };
-  return write(apiPath(resource, { namespace, name, subresource }), { ...options, headers });
+  return write(apiPath(resource, { namespace, name, subresource }), options);
 }
 
 function confirmRestart(subject: Subject): void {
@@ -59,10 +57,19 @@ function confirmDelete(subject: Subject, onDeleted: () => void): void {
 /** The buttons that change an object. */
 export function ObjectActions({ subject }: { subject: Subject }) {
   const { kind, resource, namespace, name } = subject;
-  const { close } = useDrawer();
+  const { open, close } = useDrawer();
   const button = (verb: string) => ({ variant: 'default', size: 'xs', requires: { verb, resource, namespace, name } });
   return (
-    <Group gap={6} wrap="nowrap">
+    <Group gap={6}>
+      {kind.verbs.includes('patch') && kind !== EVENTS && (
+        <ActionButton
+          {...button('patch')}
+          icon={Pencil}
+          onClick={() => open({ kindId: kind.id, namespace: namespace ?? '', name }, 'edit')}
+        >
+          Edit
+        </ActionButton>
+      )}
       {canScale(kind) && <Scale subject={subject} />}
       {canRestart(kind) && (
         <ActionButton {...button('patch')} icon={RotateCw} onClick={() => confirmRestart(subject)}>

@@ -8,6 +8,7 @@ import { YamlEditor } from '@/components/editor/YamlEditor';
 import { ErrorState, Loading, Notice } from '@/components/states';
 import { useSearchParams } from '@/lib/navigation';
 import { ContainerSelect, useContainer } from './ContainerSelect';
+import { EditDrawer } from './EditDrawer';
 import { EVENTS, parseReference, PODS, resourceOf } from './kinds';
 import { LogViewer, useLogOptions } from './logs/LogViewer';
 import { ObjectActions } from './ObjectActions';
@@ -34,6 +35,13 @@ export function ObjectDrawer({ tenant, api, kinds, reference }: Props) {
   const parsed = parseReference(reference);
   const kind = parsed && kinds.find(parsed.kindId);
   const isValid = parsed && kind && kind.namespaced === (parsed.namespace !== '');
+  const named = isValid && {
+    ...{ tenant, api, kind },
+    resource: resourceOf(kind, api),
+    namespace: parsed.namespace || undefined,
+    name: parsed.name,
+  };
+  if (named && params.view === 'edit') return <EditDrawer {...named} />;
   const title = (
     <>
       <Text span display="block" size="xs" c="dimmed" fw={400}>
@@ -52,13 +60,8 @@ export function ObjectDrawer({ tenant, api, kinds, reference }: Props) {
       closeOnClickOutside={params.view !== 'terminal'}
       classNames={{ content: classes.drawer, body: classes.drawerBody }}
     >
-      {isValid ? (
-        <LiveObject
-          {...{ tenant, api, kind }}
-          resource={resourceOf(kind, api)}
-          namespace={parsed.namespace || undefined}
-          name={parsed.name}
-        />
+      {named ? (
+        <LiveObject {...named} />
       ) : kinds.loading ? (
         <Loading />
       ) : (

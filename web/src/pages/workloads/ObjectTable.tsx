@@ -121,9 +121,7 @@ export function ObjectTable({ api, kind, namespace, toolbar, query }: Props) {
             icon={bare ? undefined : Boxes}
             title={`No ${noun}${namespace && !bare ? ` in ${namespace}` : ''}`}
           >
-            {kind === EVENTS
-              ? 'Events are kept for one hour.'
-              : !bare && `${next} with kubectl. It appears here at once.`}
+            {kind === EVENTS ? 'Events are kept for one hour.' : !bare && `${next} here or with kubectl.`}
           </EmptyState>
         }
       />

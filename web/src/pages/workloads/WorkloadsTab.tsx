@@ -1,9 +1,10 @@
 import { Select } from '@mantine/core';
-import { FolderTree, Shapes } from 'lucide-react';
+import { FolderTree, Plus, Shapes } from 'lucide-react';
 import { useState } from 'react';
 import { ApiError } from '@/api/client';
 import { useTableRows } from '@/api/live';
 import { tenantApi, type Tenant } from '@/api/resources';
+import { ActionButton } from '@/components/actions';
 import { PlainLink } from '@/components/AppLink';
 import { Card } from '@/components/Page';
 import { ErrorState, Loading } from '@/components/states';
@@ -12,6 +13,7 @@ import { paths, withSearch } from '@/lib/paths';
 import { projectOf } from '@/lib/tenant';
 import { tenantAction } from '../tenant/tenant';
 import { AwakeTenant } from './AwakeTenant';
+import { CreateDrawer } from './CreateDrawer';
 import { COMMON_KINDS, isSegment, NAMESPACES, PODS, resourceOf } from './kinds';
 import { ObjectDrawer } from './ObjectDrawer';
 import { ObjectTable } from './ObjectTable';
@@ -33,7 +35,7 @@ export function WorkloadsTab({ tenant }: { tenant: Tenant }) {
 }
 
 function Browser({ tenant }: { tenant: Tenant }) {
-  const [params] = useSearchParams();
+  const [params, update] = useSearchParams();
   const api = tenantApi(projectOf(tenant), tenant.metadata.name);
   const kinds = useKinds(api);
   const kindId = params.kind ?? PODS.id;
@@ -50,11 +52,19 @@ function Browser({ tenant }: { tenant: Tenant }) {
           api={api}
           kind={kind}
           namespace={kind.namespaced ? namespace : undefined}
-          toolbar={kind.namespaced && <NamespaceSelect api={api} value={namespace} />}
+          toolbar={
+            <>
+              {kind.namespaced && <NamespaceSelect api={api} value={namespace} />}
+              <ActionButton variant="default" icon={Plus} onClick={() => update({ create: 'true' }, { push: true })}>
+                Create
+              </ActionButton>
+            </>
+          }
         />
       ) : (
         <Card>{kinds.loading ? <Loading /> : <ErrorState error={kinds.error ?? unknown} />}</Card>
       )}
+      {params.create && kind && <CreateDrawer {...{ tenant, api, kinds, kind, namespace }} />}
       {params.object && (
         <ObjectDrawer key={params.object} tenant={tenant} api={api} kinds={kinds} reference={params.object} />
       )}

@@ -24,7 +24,7 @@ const kindId = (plural: string, group: string) => (group ? `${plural}.${group}` 
 
 function builtIn(label: string, kind: string, group = '', namespaced = true): Kind {
   const plural = `${kind.toLowerCase()}s`;
-  const verbs = ['get', 'list', 'watch', 'delete', 'patch'];
+  const verbs = ['get', 'list', 'watch', 'create', 'delete', 'patch'];
   return { id: kindId(plural, group), group, version: 'v1', plural, kind, label, namespaced, verbs };
 }
 

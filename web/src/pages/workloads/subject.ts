@@ -1,6 +1,6 @@
 import type { KubeObject, Resource, Tenant } from '@/api/resources';
 import { command } from '@/lib/format';
-import { projectOf } from '@/lib/tenant';
+import { tenantCommand } from '../tenant/tenant';
 import type { Kind } from './kinds';
 
 /** The object that the drawer shows. `namespace` and `name` are valid path segments, but `object` can be anything. */
@@ -26,8 +26,7 @@ export function kubectl(
   words: (string | false | undefined)[],
   run?: string[],
 ) {
-  const connect = command('hanse', 'connect', tenant.metadata.name, '--project', projectOf(tenant));
   const scope = namespace ? ['-n', namespace] : [];
   const rest = run ? ['--', ...run] : [];
-  return `${connect} && ${command('kubectl', ...scope, ...words, `${kind.id}/${name}`, ...rest)}`;
+  return `${tenantCommand('connect', tenant)} && ${command('kubectl', ...scope, ...words, `${kind.id}/${name}`, ...rest)}`;
 }

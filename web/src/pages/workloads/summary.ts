@@ -180,12 +180,16 @@ const MAX_STRING = 1_100_000;
 
 type Hidden = (name: string, depth: number) => boolean;
 
-function shallow(value: unknown, depth: number, hidden: Hidden, budget: { values: number }): unknown {
-  if (typeof value === 'string' && value.length > MAX_STRING) return '(too large)';
+function shallow(value: unknown, depth: number, hidden: Hidden, budget: { values: number; isCut?: boolean }): unknown {
+  const cut = (note: string) => {
+    budget.isCut = true;
+    return note;
+  };
+  if (typeof value === 'string' && value.length > MAX_STRING) return cut('(too large)');
   if (typeof value !== 'object' || value === null) return value;
-  if (depth >= MAX_DEPTH) return '(nested too deeply)';
+  if (depth >= MAX_DEPTH) return cut('(nested too deeply)');
   const size = Array.isArray(value) ? value.length : Object.keys(value).length;
-  if (size > budget.values) return '(too large)';
+  if (size > budget.values) return cut('(too large)');
   budget.values -= size;
   if (Array.isArray(value)) return value.map((item) => shallow(item, depth + 1, hidden, budget));
   const members = Object.entries(value).filter(([name]) => !hidden(name, depth));
@@ -199,6 +203,13 @@ export function objectYaml(object: unknown, conceal: boolean): string {
   const hidden = (name: string, depth: number) =>
     (name === 'managedFields' && depth === 1) || (conceal && name === LAST_APPLIED);
   return toYaml(shallow(shown, 0, hidden, { values: MAX_VALUES }));
+}
+
+/** Returns true if an object is small and flat enough to be shown in full, which editing it requires. */
+export function isEditable(object: unknown): boolean {
+  const budget = { values: MAX_VALUES, isCut: false };
+  shallow(object, 0, () => false, budget);
+  return !budget.isCut;
 }
 
 /** Returns the objects that own this one. They are in its namespace, unless their kind has none. */

@@ -3,7 +3,7 @@ import { formatReference, type Reference } from './kinds';
 import { LOG_PARAMS } from './logs/LogViewer';
 
 const CLEARED = Object.fromEntries(
-  ['object', 'view', 'container', 'previous', ...LOG_PARAMS].map((name) => [name, '']),
+  ['create', 'object', 'view', 'container', 'previous', ...LOG_PARAMS].map((name) => [name, '']),
 );
 
 /** Returns functions that open and close the drawer of an object, which is part of the URL. */
