@@ -16,6 +16,8 @@ import type { ViewControls } from './useView';
 const ROW_HEIGHT = 36;
 /** Least width of a column that has no fixed width. Below that, the table scrolls sideways. */
 const MIN_COLUMN_WIDTH = 90;
+/** The same on a phone, where most tables scroll anyway. */
+const MIN_PHONE_COLUMN_WIDTH = 150;
 
 export interface RowOptions<T> {
   /** Accessible name of the table: what the rows are, in the plural. */
@@ -59,6 +61,7 @@ function useRemainingHeight(element: RefObject<HTMLElement | null>): string {
 export function Rows<T>(props: Props<T>) {
   const { label, rows, rowKey, rowMenu, selection } = props;
   const isWide = useMediaQuery('(min-width: 1200px)', true, { getInitialValueInEffect: false });
+  const isPhone = useMediaQuery('(width < 600px)', false, { getInitialValueInEffect: false });
   const columns = props.columns.filter((column) => !column.hidden && (isWide || !column.wideOnly));
   const scroller = useRef<HTMLDivElement>(null);
   const remainingHeight = useRemainingHeight(scroller);
@@ -71,7 +74,8 @@ export function Rows<T>(props: Props<T>) {
   useRowKeys(scroller);
   const items = virtualizer.getVirtualItems();
   const [before, after] = [items[0]?.start ?? 0, virtualizer.getTotalSize() - (items.at(-1)?.end ?? 0)];
-  const minWidth = columns.reduce((sum, column) => sum + (column.width ?? MIN_COLUMN_WIDTH), rowMenu ? 80 : 36);
+  const least = isPhone ? MIN_PHONE_COLUMN_WIDTH : MIN_COLUMN_WIDTH;
+  const minWidth = columns.reduce((sum, column) => sum + (column.width ?? least), rowMenu ? 80 : 36);
   return (
     <div ref={scroller} className={classes.scroller} style={{ maxHeight: props.maxHeight ?? remainingHeight }}>
       <table className={classes.table} style={{ minWidth }} aria-label={label} aria-rowcount={rows.length + 1}>

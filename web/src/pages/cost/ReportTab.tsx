@@ -139,7 +139,7 @@ function Content({ report }: { report: TimedReport }) {
       <Totals report={report} />
       <div className={classes.columns}>
         <Card title={title} actions={<Legend series={series} />}>
-          <BarChart label={title} report={report} series={series} money height={180} maxLabels={8} />
+          <BarChart label={title} report={report} series={series} money height={180} maxLabels={6} />
         </Card>
         <Card
           title="Saved by sleep"

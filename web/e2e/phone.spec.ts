@@ -1,0 +1,35 @@
+import { expect, test } from './fixtures';
+import { PAGES } from './pages';
+import { visit } from './visit';
+
+const MAIN_PAGES = [
+  'overview',
+  'tenant-clusters',
+  'create-tenant-parameters',
+  'create-tenant-review',
+  'tenant',
+  'tenant-deployment',
+  'projects',
+  'template-pools',
+];
+const WIDTH = 390;
+
+test.use({ viewport: { width: WIDTH, height: 844 } });
+
+test('the main pages fit on a phone', async ({ page }) => {
+  for (const name of MAIN_PAGES) {
+    await visit(page, PAGES[name] ?? name);
+    const layout = await page.evaluate(() => ({
+      width: document.documentElement.scrollWidth,
+      titleHeight: document.querySelector('h1')?.getBoundingClientRect().height,
+      drawers: [...document.querySelectorAll('[role=dialog]')].filter((each) => each.scrollWidth > each.clientWidth)
+        .length,
+    }));
+    expect(layout, name).toMatchObject({ width: WIDTH, drawers: 0 });
+    // A squeezed title wraps.
+    expect(layout.titleHeight, name).toBeLessThan(40);
+  }
+  await page.getByRole('button', { name: 'Menu', exact: true }).click();
+  await page.getByRole('navigation').getByRole('link', { name: 'Tenant clusters', exact: true }).first().click();
+  await expect(page.getByRole('table', { name: 'Tenant clusters' }).getByRole('row').nth(8)).toBeInViewport();
+});
