@@ -40,3 +40,26 @@ test('a KubeVirt provider needs a disk image @slow', async ({ page, api }) => {
     { name: 'root', containerDisk: { image: 'example.com/node:1' } },
   ]);
 });
+
+test('a cloud preset needs its IDs, and amounts are stored with their units @slow', async ({ page, api }) => {
+  const name = uniqueName('preset');
+  const { dialog, create } = await openForm(page, name, 'Simulated');
+  await choose(dialog, 'Cloud preset', 'AWS');
+  await expect(dialog.getByText('This module has never been run against AWS')).toBeVisible();
+  await expect(create).toBeDisabled();
+  for (const key of ['image', 'subnet', 'security-group']) {
+    await dialog.getByRole('textbox', { name: `aws.hanse.dev/${key}` }).fill('id');
+  }
+  const cost = dialog.getByRole('textbox', { name: 'Cost per hour' });
+  await expect(cost).toHaveValue('1.2');
+  await cost.clear();
+  await cost.pressSequentially('2.05');
+  await dialog.getByRole('textbox', { name: 'memory' }).fill('2');
+  await dialog.getByRole('combobox', { name: 'Unit of memory' }).selectOption('TiB');
+  await create.click();
+  await expect(page.getByRole('heading', { name })).toBeVisible();
+  const { spec } = await api('GET', `${LOFT}/nodeproviders/${name}`);
+  await api('DELETE', `${LOFT}/nodeproviders/${name}`);
+  expect(spec.terraform.nodeTemplate.inline).toContain('resource "aws_instance"');
+  expect(spec.terraform.nodeTypes[0]).toMatchObject({ cost: 2050, resources: { memory: '2Ti' } });
+});

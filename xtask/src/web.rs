@@ -91,6 +91,8 @@ fn build_inputs(web: &Path) -> Result<Vec<PathBuf>> {
             inputs.extend(list_files(&entry)?);
         }
     }
+    // The presets of the provider form.
+    inputs.extend(list_files(&web.join("../deploy/examples/nodes"))?);
     inputs.retain(|file| {
         !file
             .file_name()

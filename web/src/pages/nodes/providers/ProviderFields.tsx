@@ -3,10 +3,12 @@ import { useState } from 'react';
 import { useList } from '@/api/live';
 import { CLUSTERS } from '@/api/resources';
 import type { Editor } from '@/components/editor/useEditor';
+import { Notice } from '@/components/states';
 import { getIn } from '@/lib/json';
 import { CountField, MapField, NameField } from '../fields';
 import type { NodeProvider } from '../kinds';
 import classes from '../nodes.module.css';
+import { presetOf, PRESETS, withPreset } from './presets';
 import { CONTAINER_DISK, declaredTypes, KIND_LABELS, kindOf, KINDS, withKind, type ProviderKind } from './provider';
 import { PROPERTIES, TypeFields } from './TypeFields';
 
@@ -32,6 +34,7 @@ export function ProviderFields({ editor }: Props) {
     <>
       <NameField editor={editor} />
       <TextInput label="Display name" {...editor.text('spec.displayName')} />
+      {editor.isNew && <PresetField editor={editor} />}
       <Select
         label="Kind"
         description={`${DESCRIPTIONS[kind]} The kind cannot be changed later.`}
@@ -53,6 +56,28 @@ export function ProviderFields({ editor }: Props) {
         suggestions={kind === 'metal3' ? [...IMAGE_PROPERTIES, ...PROPERTIES] : PROPERTIES}
       />
       <TypeFields editor={editor} kind={kind} />
+    </>
+  );
+}
+
+function PresetField({ editor }: Props) {
+  const preset = presetOf(editor.draft);
+  return (
+    <>
+      <Select
+        label="Cloud preset"
+        placeholder="None"
+        description="Replaces the settings below with a module and example node types."
+        data={PRESETS.map(({ label }) => label)}
+        value={preset?.label ?? null}
+        onChange={(label) => editor.setDraft((draft) => withPreset(draft, label))}
+      />
+      {preset && (
+        <Notice tone="warning" title={`This module has never been run against ${preset.label}`}>
+          Review it, and try it in a test account first. {preset.credentials} Fill in the shared properties, and replace
+          the example costs. Every server needs OpenTofu.
+        </Notice>
+      )}
     </>
   );
 }
