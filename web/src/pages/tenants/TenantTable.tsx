@@ -28,17 +28,17 @@ export function TenantTable({ filter }: { filter?: TenantFilter }) {
   const { project, template, cluster } = filter ?? {};
   const list = useList(TENANTS);
   const clusters = useList(CLUSTERS, { enabled: useCan({ verb: 'list', resource: CLUSTERS }).allowed }).items;
-  const room = useReaches(BREAKPOINTS[0]) + useReaches(BREAKPOINTS[1]) + useReaches(BREAKPOINTS[2]);
+  const reached = useReaches(BREAKPOINTS[0]) + useReaches(BREAKPOINTS[1]) + useReaches(BREAKPOINTS[2]);
   const items = useMemo(
     () => list.items.filter((tenant) => matchesFilter(tenant, { project, template, cluster })),
     [list.items, project, template, cluster],
   );
   const columns = useMemo(() => {
     const fixed = [project && 'project', cluster && 'cluster'];
-    const all = tenantColumns(clusters, room).filter(({ id }) => !fixed.includes(id));
+    const all = tenantColumns(clusters, reached).filter(({ id }) => !fixed.includes(id));
     // The template's column stays, because it shows the version.
     return all.map((column) => (template && column.id === 'template' ? { ...column, facet: false } : column));
-  }, [clusters, room, project, template, cluster]);
+  }, [clusters, reached, project, template, cluster]);
   const cli = command(
     'hanse',
     'create',

@@ -27,15 +27,15 @@ function timeColumn(id: string, header: string, time: (tenant: Tenant) => string
 }
 
 /**
- * Returns the columns of the table. `clusters` is empty for those who may not list connected clusters. `room` is the
+ * Returns the columns of the table. `clusters` is empty for those who may not list connected clusters. `reached` is the
  * number of `BREAKPOINTS` that the window reaches.
  */
-export function tenantColumns(clusters: Cluster[], room: number): Column<Tenant>[] {
-  const isWide = room > 0;
+export function tenantColumns(clusters: Cluster[], reached: number): Column<Tenant>[] {
+  const isWide = reached > 0;
   const byName = new Map(clusters.map((cluster) => [cluster.metadata.name, cluster]));
   const clusterOf = (tenant: Tenant) => byName.get(hostOf(tenant) ?? '');
   return [
-    { id: 'name', header: 'Name', width: room > 1 ? 160 : undefined, value: (tenant) => tenant.metadata.name },
+    { id: 'name', header: 'Name', width: reached > 1 ? 160 : undefined, value: (tenant) => tenant.metadata.name },
     {
       id: 'status',
       header: 'Status',
@@ -56,7 +56,7 @@ export function tenantColumns(clusters: Cluster[], room: number): Column<Tenant>
     {
       id: 'template',
       header: 'Template',
-      width: room > 2 ? 236 : isWide ? 196 : 172,
+      width: reached > 2 ? 236 : isWide ? 196 : 172,
       facet: true,
       value: ({ spec }) => spec?.templateRef?.name,
       cell: (tenant) =>
@@ -87,12 +87,12 @@ export function tenantColumns(clusters: Cluster[], room: number): Column<Tenant>
       id: 'details',
       header: 'Details',
       wideOnly: true,
-      hidden: room < 2,
+      hidden: reached < 2,
       value: details,
       cell: (tenant) => <Details text={details(tenant)} />,
     },
     { ...timeColumn('used', 'Last used', ({ status }) => status?.sleep?.lastActivity), width: 84 },
-    { ...timeColumn('age', 'Age', ({ metadata }) => metadata.creationTimestamp), width: 50, hidden: room < 3 },
+    { ...timeColumn('age', 'Age', ({ metadata }) => metadata.creationTimestamp), width: 50, hidden: reached < 3 },
   ];
 }
 
