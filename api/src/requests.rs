@@ -8,6 +8,7 @@ use crate::nodes::{Labels, NodeProfile, NodeType};
 use crate::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The `spec` of a request that creates an access key or a password reset code.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -181,6 +182,9 @@ pub struct SelfStatus {
     pub instance_id: String,
     /// Base URL by which the caller reached the server.
     pub loft_host: String,
+    /// Base URL of one gateway in each region, by the name of the region. Only Hanse sets it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub region_gateways: BTreeMap<String, String>,
     /// The user, unless the key belongs to a team.
     #[serde(skip_serializing_if = "is_default")]
     pub user: Option<SelfUser>,

@@ -45,6 +45,17 @@ async fn with_passwords() -> Fixture {
 }
 
 #[tokio::test]
+async fn member_learns_one_gateway_of_each_region() {
+    let fixture = Fixture::start().await;
+    for (name, id, region) in [("a", 4, "eu"), ("b", 1, "eu"), ("c", 2, "us"), ("d", 3, "")] {
+        let spec = json!({ "id": id, "region": region, "gateway": format!("https://{name}") });
+        fixture.put(&hanse_api::kinds::SERVERS, "", name, spec).await;
+    }
+    let expected = json!({ "eu": "https://b", "us": "https://c" });
+    assert_eq!(whoami(&fixture.bob()).await["regionGateways"], expected);
+}
+
+#[tokio::test]
 async fn rotation_keeps_at_most_one_previous_secret() {
     let fixture = Fixture::start().await;
     let bob = fixture.bob();

@@ -5,6 +5,7 @@ use super::credentials::request_base_url;
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use hanse_api::access::{GROUP_TEAM_PREFIX, Principal, User};
+use hanse_api::fleet::Server;
 use hanse_api::name::PROJECT_NAMESPACE_PREFIX;
 use hanse_api::requests::{SelfStatus, SelfUser};
 use hanse_api::status::{ApiResult, Reason};
@@ -12,6 +13,7 @@ use hanse_auth::authn::Identity;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
@@ -37,6 +39,23 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Ap
     Ok(request.response("Self", json!({ "spec": {}, "status": status })))
 }
 
+/// Returns the gateway of the server with the lowest ID in each region. Users who cannot list servers need them for
+/// the contexts of their kubeconfig.
+async fn region_gateways(context: &Context) -> ApiResult<BTreeMap<String, String>> {
+    let (api, mut servers) = (context.api::<Server>().local(), Vec::new());
+    api.scan(|server| {
+        servers.extend(server.ok().map(|server| server.object.spec));
+        Ok(())
+    })
+    .await?;
+    servers.retain(|spec| !spec.region.is_empty() && !spec.gateway.is_empty());
+    // A later entry replaces an earlier one.
+    servers.sort_by_key(|spec| std::cmp::Reverse(spec.id));
+    let mut gateways = BTreeMap::new();
+    gateways.extend(servers.into_iter().map(|spec| (spec.region, spec.gateway)));
+    Ok(gateways)
+}
+
 async fn status(
     context: &Context,
     request: &SpecialRequest<'_>,
@@ -59,6 +78,7 @@ async fn status(
         project_namespace_prefix: PROJECT_NAMESPACE_PREFIX.to_owned(),
         instance_id: context.ca_sha256.get(..32).unwrap_or_default().to_owned(),
         loft_host: request_base_url(request.headers, request.uri)?,
+        region_gateways: region_gateways(context).await?,
         team: team.map(|team| rbac.entity(team)),
         user: user.map(|User { metadata, spec, .. }| SelfUser {
             name: metadata.name,
