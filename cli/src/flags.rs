@@ -3,6 +3,8 @@
 use crate::duration::parse_timeout;
 use crate::output::Format;
 use clap::Args;
+use hanse_api::name::{NameError, check_label, check_subdomain};
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,12 +16,69 @@ pub(crate) struct OutputArgs {
     pub(crate) output: Format,
 }
 
-/// The `--project` flag.
+/// Value names of the arguments that may begin with a project. A command has at most one such argument.
+pub(crate) const TENANT: &str = "[PROJECT/]TENANT";
+pub(crate) const NAME: &str = "[PROJECT/]NAME";
+/// Group of the arguments without which a command needs no project.
+pub(crate) const IN_PROJECT: &str = "in_project";
+
+/// The `--project` flag of a command that needs a project. [`crate::current_project`] replaces its default.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ProjectArgs {
-    /// Name of the project
-    #[arg(short, long, default_value = "default", value_name = "NAME")]
+    /// Name of the project [default: the current project]
+    #[arg(
+        short,
+        long,
+        default_value = "default",
+        hide_default_value = true,
+        value_name = "NAME"
+    )]
     pub(crate) project: String,
+}
+
+/// The flags of a list that covers all projects until the user chooses one.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ProjectFilterArgs {
+    /// Only show this project [default: the one that you have chosen, or else all]
+    #[arg(short, long, value_name = "NAME")]
+    project: Option<String>,
+    /// Show all projects that you can see
+    #[arg(short = 'A', long, conflicts_with = "project")]
+    all_projects: bool,
+}
+
+impl ProjectFilterArgs {
+    /// Returns the project, or `None` for all.
+    pub(crate) fn project(&self) -> Option<&str> {
+        self.project.as_deref().filter(|_| !self.all_projects)
+    }
+}
+
+/// Splits `[PROJECT/]NAME`. Text of another form is a name that no object has.
+pub(crate) fn split_name(text: &str) -> (Option<&str>, &str) {
+    match text.split_once('/') {
+        Some((project, name)) if check_label(project).is_ok() && !name.contains('/') => (Some(project), name),
+        _ => (None, text),
+    }
+}
+
+/// Parses `[PROJECT/]NAME` into the name. The project becomes the default of `--project`.
+pub(crate) fn parse_name(text: &str) -> Result<String, Infallible> {
+    Ok(split_name(text).1.to_owned())
+}
+
+/// Like [`parse_name`], but rejects a name that no object can have.
+pub(crate) fn parse_valid_name(text: &str) -> Result<String, NameError> {
+    let (_, name) = split_name(text);
+    check_subdomain(name).map(|()| name.to_owned())
+}
+
+/// Parses a label selector. An empty one would select everything.
+pub(crate) fn parse_selector(text: &str) -> Result<String, &'static str> {
+    match text.contains(char::is_alphanumeric) {
+        true => Ok(text.to_owned()),
+        false => Err("expected a label selector, such as team=blue"),
+    }
 }
 
 /// The `--kubeconfig` flag.

@@ -4,6 +4,7 @@ use hanse_local::error::{Error, Result};
 use hanse_local::files;
 use hanse_runtime::http_client::Trust;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -52,6 +53,9 @@ struct LoginsFile {
     /// Server URL of the login that commands use by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     current: Option<String>,
+    /// Project that `hanse project use` has chosen, by server URL.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    projects: BTreeMap<String, String>,
     /// Logins, at most one per server.
     #[serde(rename = "login", skip_serializing_if = "Vec::is_empty")]
     logins: Vec<Login>,
@@ -101,8 +105,22 @@ impl Logins {
         }
     }
 
+    /// Returns the project that the user has chosen on `server`.
+    pub(crate) fn project(&self, server: &str) -> Option<&str> {
+        self.content.projects.get(server).map(String::as_str)
+    }
+
+    /// Chooses a project on `server`, or forgets the choice.
+    pub(crate) fn set_project(&mut self, server: &str, project: Option<&str>) {
+        match project {
+            Some(project) => self.content.projects.insert(server.to_owned(), project.to_owned()),
+            None => self.content.projects.remove(server),
+        };
+    }
+
     /// Removes the login for `server`.
     pub(crate) fn remove(&mut self, server: &str) {
+        self.set_project(server, None);
         self.content.logins.retain(|l| l.server != server);
         if self.content.current.as_deref() == Some(server) {
             self.content.current = self.content.logins.last().map(|l| l.server.clone());

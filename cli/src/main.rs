@@ -3,8 +3,10 @@
 //! - [`commands`]: the arguments and implementation of every command.
 //! - [`flags`], [`duration`]: flags and value parsers that commands share.
 //! - [`app`]: the context of one invocation.
+//! - [`current_project`]: the project that a command acts on.
 //! - [`client`]: the HTTPS client and the management API client.
 //! - [`objects`], [`tenant`]: helpers for management API objects and for tenant clusters.
+//! - [`manifest`]: objects that are created and updated from files.
 //! - [`wait`]: waiting on a watch, with progress and a deadline.
 //! - [`confirm`]: the confirmation of destructive commands.
 //! - [`logins`]: stored credentials.
@@ -21,19 +23,19 @@ mod browser;
 mod client;
 mod commands;
 mod confirm;
+mod current_project;
 mod daemon;
 mod duration;
 mod flags;
 mod kubeconfig;
 mod logins;
+mod manifest;
 mod objects;
 mod output;
 mod suggest;
 mod tenant;
 mod wait;
 
-use clap::Parser as _;
-use commands::Cli;
 use std::process::ExitCode;
 
 // With the libc allocator, a busy store spent a fifth of its time allocating. RocksDB uses this allocator too.
@@ -41,9 +43,8 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
     let output = output::Output::detect();
-    match commands::run(cli) {
+    match commands::run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             output.print_error(&error);

@@ -1,11 +1,11 @@
 //! Helpers for management API objects of any kind: their cells in tables, and creating and deleting them.
 
 use crate::app::App;
-use crate::client::Api;
+use crate::client::{AnyObject, Api, Served};
 use crate::confirm::{ConfirmArgs, with_losses};
-use crate::output::progress;
 use crate::output::style::Painter;
-use crate::output::table::Table;
+use crate::output::table::{Table, sanitize};
+use crate::output::{Format, document, progress};
 use crate::suggest::name_list;
 use hanse_api::access::{Owner, RoleName};
 use hanse_api::kinds::TEAMS;
@@ -90,8 +90,44 @@ where
     Err(error)
 }
 
-/// Deletes a cluster-scoped object and reports the deletion.
-pub(crate) async fn delete<K: Resource>(app: &App, api: Api<K>, name: &str) -> Result<()> {
+/// Shows an object of any kind: its name and age, the fields of its spec and status, and its conditions.
+pub(crate) fn describe(app: &App, object: &Served<AnyObject>, format: Format) -> Result<()> {
+    let (now, mut status) = (app.clock.wall(), object.document()["status"].clone());
+    let listed = status.as_object_mut().and_then(|fields| fields.remove("conditions"));
+    let listed: Vec<Condition> = listed
+        .and_then(|all| serde_json::from_value(all).ok())
+        .unwrap_or_default();
+    let mut text = format!("Name: {}\nAge:  {}\n", object.name(), age(&object.metadata, now));
+    for (title, part) in [("Spec", &object.document()["spec"]), ("Status", &status)] {
+        if part.as_object().is_some_and(|fields| !fields.is_empty()) {
+            text.push_str(&format!("\n{title}:\n"));
+            for line in document::yaml(part)?.lines() {
+                text.push_str(&format!("  {}\n", sanitize(line.to_owned())));
+            }
+        }
+    }
+    text.push_str(&conditions(&listed, now, app.output.out));
+    app.output.show(format, object, &text)
+}
+
+/// Runs `get` for a cluster-scoped kind.
+pub(crate) async fn get<K: Resource>(app: &App, name: &str, format: Format) -> Result<()> {
+    let object = app.management()?.api::<K>().untyped().require(name).await?;
+    describe(app, &object, format)
+}
+
+/// Deletes a cluster-scoped object, after showing the `consequence` and asking.
+pub(crate) async fn delete<K: Resource>(app: &App, name: &str, consequence: &str, confirm: ConfirmArgs) -> Result<()> {
+    let api = app.management()?.api::<K>();
+    if !confirm.yes && hanse_api::name::check_subdomain(name).is_ok() {
+        api.require_exists(name).await?;
+        let noun = api.noun();
+        confirm.ask(app, &format!("this deletes {noun} {name}; {consequence}"), &noun, name)?;
+    }
+    delete_now(app, api, name).await
+}
+
+async fn delete_now<K: Resource>(app: &App, api: Api<K>, name: &str) -> Result<()> {
     match api.delete(name).await? {
         Some(_) => app.output.line(&format!("{name} deleted")),
         None => Err(api.not_found(name).await),
@@ -113,7 +149,7 @@ pub(crate) async fn delete_owner<K: Resource>(app: &App, api: Api<K>, name: &str
         let heading = format!("this deletes {noun} {name} with all access keys and memberships, and cannot be undone");
         confirm.ask(app, &with_losses(&heading, &losses), noun, name)?;
     }
-    delete(app, api, name).await
+    delete_now(app, api, name).await
 }
 
 /// Returns the request for an enrolment token or a join token.

@@ -36,9 +36,14 @@ pub(crate) fn is_degraded(vci: &VirtualClusterInstance) -> bool {
     phase(vci) == "Ready" && vci.status.reason == "ComponentFailed"
 }
 
-/// Returns the phase as it is shown to users.
+/// Returns the state that users see, which is `shownState` in the web UI.
 pub(crate) fn shown_phase(vci: &VirtualClusterInstance) -> &str {
-    if is_degraded(vci) { "Degraded" } else { phase(vci) }
+    match phase(vci) {
+        _ if is_degraded(vci) => "Degraded",
+        "Pending" | "Ready" if vci.status.is_asleep() => "Sleeping",
+        "Pending" if vci.status.is_unschedulable() => "Unschedulable",
+        phase => phase,
+    }
 }
 
 /// Returns the region in which the tenant cluster is hosted now.
@@ -94,6 +99,47 @@ pub(crate) async fn list_in<K: Clone + Serialize + DeserializeOwned>(
     api.within(project.map(project_namespace).as_deref()).list().await
 }
 
+/// Adds the tenant clusters that the caller sees only as a summary, as a viewer of `project` or of any project.
+pub(crate) async fn add_summaries(
+    management: &ManagementClient,
+    project: Option<&str>,
+    tenants: &mut Vec<Served<VirtualClusterInstance>>,
+) -> Result<()> {
+    /// Maximum number of projects that are asked.
+    const MAX_PROJECTS: usize = 20;
+    #[derive(serde::Deserialize)]
+    struct Summaries {
+        items: Vec<Served<VirtualClusterInstance>>,
+    }
+    let (api, projects) = (management.api::<VirtualClusterInstance>(), management.api::<Project>());
+    if !api
+        .within(project.map(project_namespace).as_deref())
+        .is_denied("list", None)
+        .await
+    {
+        return Ok(());
+    }
+    let names = match project {
+        Some(project) => vec![project.to_owned()],
+        None => Vec::from_iter(projects.list().await?.iter().map(|project| project.name().to_owned())),
+    };
+    for name in names.iter().take(MAX_PROJECTS) {
+        if projects.is_denied("get", Some(&format!("{name}/tenants"))).await {
+            continue;
+        }
+        match management.fetch(&format!("{}/tenants", projects.path(name))).await {
+            Ok(Summaries { items }) => tenants.extend(items),
+            Err(error) if error.kind() == ErrorClass::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    // The sort is stable, so a whole object stays before its summary.
+    let key = |vci: &Served<VirtualClusterInstance>| format!("{}/{}", vci.namespace(), vci.name());
+    tenants.sort_by_key(key);
+    tenants.dedup_by_key(|vci| key(vci));
+    Ok(())
+}
+
 /// Fails if the tenant cluster is being deleted.
 pub(crate) fn require_not_terminating(vci: &VirtualClusterInstance) -> Result<()> {
     if phase(vci) != "Terminating" {
@@ -103,8 +149,9 @@ pub(crate) fn require_not_terminating(vci: &VirtualClusterInstance) -> Result<()
     let kind = InstanceKind::named(vci.kind.as_str());
     let error = Error::new(ErrorClass::Conflict, format!("{kind} {name} is being deleted"));
     Err(error.with_hint(format!(
-        "wait for that with `{} delete {name} --wait`, or use another name",
-        kind.command()
+        "wait for that with `{} delete {}/{name}`, or use another name",
+        kind.command(),
+        objects::project(&vci.metadata)
     )))
 }
 
@@ -154,10 +201,16 @@ impl<'a> Instance<'a> {
         }
         let (kind, project, name) = (self.kind, self.project, self.name);
         let error = Error::not_found(format!("there is no {kind} {name:?} in project {project:?}"));
+        let existing = name_list(&list_in(self.api(), Some(project)).await?);
+        let everywhere = self.api().within(None).untyped().list().await.unwrap_or_default();
+        let elsewhere = everywhere.iter().find(|other| other.name() == name);
         Err(
-            error.with_hint(match name_list(&list_in(self.api(), Some(project)).await?).as_str() {
-                "" => format!("check the name and your access with `{} list`", kind.command()),
-                existing => format!("the {kind}s are: {existing}; use --project NAME for another project"),
+            error.with_hint(match elsewhere.map(|other| objects::project(&other.metadata)) {
+                Some(other) => format!("did you mean {other}/{name}?"),
+                None if existing.is_empty() => {
+                    format!("check the name and your access with `{} list -A`", kind.command())
+                }
+                None => format!("the {kind}s are: {existing}; write PROJECT/NAME for another project"),
             }),
         )
     }
@@ -286,6 +339,11 @@ mod tests {
             (json!({}), "Pending", "Pending"),
             (json!({"status": { "message": "m"}}), "Pending", "m"),
             (
+                json!({"status": {"conditions": [{"type": "Scheduled", "status": "False", "message": "m"}]}}),
+                "Unschedulable",
+                "m",
+            ),
+            (
                 json!({"status": {"phase": "Pending", "conditions": [
                     {"type": "Scheduled", "status": "True", "message": "on eu"},
                     {"type": "Online", "status": "False", "message": "API server starts"},
@@ -310,7 +368,11 @@ mod tests {
             ),
         ] {
             let vci = decoded(vci);
-            assert_eq!((phase(&vci), waiting_for(&vci).as_str()), (shown, waits), "{vci:?}");
+            assert_eq!(
+                (shown_phase(&vci), waiting_for(&vci).as_str()),
+                (shown, waits),
+                "{vci:?}"
+            );
         }
     }
 }

@@ -78,7 +78,7 @@ test('a member moves a tenant cluster within its policy, and sees the move @slow
   await api('POST', `${HANSE}/placementpolicies`, policy);
   await hanse('project', 'create', project);
   try {
-    await hanse('members', 'add', '--project', project, '--user', account.name, '--role', 'admin');
+    await hanse('member', 'add', '--project', project, '--user', account.name, '--role', 'admin');
     // A sleeping tenant cluster costs no process.
     const metadata = { name: 'dev', annotations: { 'sleepmode.loft.sh/force': 'true' } };
     const spec = { owner: { user: account.name }, templateRef: { name: 'standard' }, clusterRef: { cluster: 'eu' } };

@@ -17,7 +17,7 @@ const member = { accessKey: '' };
 test.beforeAll(async ({ api }) => {
   await hanse('project', 'create', project);
   await hanse('user', 'create', project);
-  await hanse('members', 'add', '--project', project, '--user', project, '--role', 'user');
+  await hanse('member', 'add', '--project', project, '--user', project, '--role', 'user');
   member.accessKey = (await hanse('key', 'create', '--user', project)).trim();
   // A tenant cluster has data only after it has run. Then it sleeps, which costs no process.
   const values = 'snapshots: {auto: {schedule: "0 3 29 2 *"}}';

@@ -104,7 +104,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             .context("start the Kubernetes clusters (`cargo xtask down` removes them)")?;
         next_steps += &format!(
             "\nYour kubeconfig has a context for each Kubernetes cluster: {}. `cargo xtask down` removes them.\n\n  \
-             hanse cluster connect {first} --kube-context {first}\n  \
+             hanse cluster add {first} --kube-context {first}\n  \
              hanse create shop --cluster {first} --template small\n  \
              hanse space create sandbox\n",
             options.with_kubernetes.join(", ")

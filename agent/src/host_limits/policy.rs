@@ -60,7 +60,7 @@ fn spec(cluster: &str, max_grace: u32, allow: &AllowList) -> Result<Value, ApiEr
 
 /// Grants [`MANAGER`] its role, and returns a client that impersonates it.
 async fn manager(api: &ApiClient) -> Result<ApiClient, ApiError> {
-    // `hanse cluster disconnect` removes everything with this label.
+    // `hanse cluster remove` removes everything with this label.
     let metadata = json!({"name": MANAGER, "labels": {CLUSTER_MARKERS.label: "policy"}});
     let policies = ["validatingadmissionpolicies", "validatingadmissionpolicybindings"];
     let role = json!({

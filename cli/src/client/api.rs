@@ -49,6 +49,8 @@ pub(crate) struct Api<K> {
     /// Query of creations and updates.
     write_query: &'static str,
     is_lenient: bool,
+    /// Part of the query of lists that selects by label.
+    selector: String,
     object: PhantomData<K>,
 }
 
@@ -66,6 +68,7 @@ impl ManagementClient {
             namespace: None,
             write_query: "",
             is_lenient: false,
+            selector: String::new(),
             object: PhantomData,
         }
     }
@@ -81,6 +84,13 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
     /// Selects the namespace of a project.
     pub(crate) fn project(self, project: &str) -> Self {
         self.within(Some(&project_namespace(project)))
+    }
+
+    /// Limits lists to the objects that match a label selector.
+    pub(crate) fn selecting(mut self, selector: Option<&str>) -> Self {
+        let query = selector.map(|selector| format!("&labelSelector={}", percent_encode(selector)));
+        self.selector = query.unwrap_or_default();
+        self
     }
 
     /// Lets the server check creations and updates without storing them.
@@ -126,6 +136,7 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
             "ClusterRoleTemplate" => "role",
             "GpuReservation" => "reservation",
             "PlacementPolicy" => "placement policy",
+            "NodeProvider" => "provider",
             "ProjectInvitation" => "invitation",
             "VirtualClusterTemplate" => "template",
             kind => kind,
@@ -167,8 +178,25 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
         }
     }
 
+    /// Returns true if the server says that it would deny `verb`. Ask before a request that is optional, because the
+    /// audit log records each denial. `name` may be `NAME/SUBRESOURCE`.
+    pub(crate) async fn is_denied(&self, verb: &str, name: Option<&str>) -> bool {
+        let (name, subresource) = name.map(|name| name.split_once('/').unwrap_or((name, ""))).unzip();
+        let attributes = json!({
+            "verb": verb, "group": self.kind.group, "resource": self.kind.plural, "namespace": self.namespace,
+            "name": name, "subresource": subresource,
+        });
+        let path = "/kubernetes/management/apis/authorization.k8s.io/v1/selfsubjectaccessreviews".to_owned();
+        let review = json!({ "spec": { "resourceAttributes": attributes } });
+        let reply = self.client.call::<Value>(path, &review).await;
+        reply.is_ok_and(|reply| reply["status"]["allowed"] == false)
+    }
+
     /// Checks that the object exists. If the caller may not read it, the check passes and is left to the server.
     pub(crate) async fn require_exists(&self, name: &str) -> Result<()> {
+        if self.is_denied("get", Some(name)).await {
+            return Ok(());
+        }
         match self.client.fetch::<IgnoredAny>(&self.path(name)).await {
             Err(error) if error.kind() == ErrorClass::NotFound => Err(self.not_found(name).await),
             Err(error) if error.kind() != ErrorClass::Denied => Err(error),
@@ -226,7 +254,7 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
         for _page in 0..MAX_PAGES {
             let page: Page = self
                 .client
-                .fetch(&format!("{base}?limit={PAGE_SIZE}{position}"))
+                .fetch(&format!("{base}?limit={PAGE_SIZE}{}{position}", self.selector))
                 .await?;
             page.items.into_iter().try_for_each(&mut visit)?;
             match page.metadata.r#continue.as_str() {
@@ -290,7 +318,7 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
             let body = encode_over(old.document(), &new).map_err(|error| self.client.decode_error(&error))?;
             match self.client.put(self.path(name) + self.write_query, &body).await {
                 Err(error) if error.kind() == ErrorClass::Conflict && conflicts < MAX_CONFLICTS => conflicts += 1,
-                result => return result.map(|()| true),
+                result => return result.map(|_| true),
             }
         }
     }

@@ -85,7 +85,7 @@ impl ManagementClient {
     }
 
     /// Replaces an object that was read earlier. Fails with a conflict if it has changed since.
-    pub(crate) async fn put(&self, path: String, object: &impl Serialize) -> Result<()> {
+    pub(crate) async fn put(&self, path: String, object: &impl Serialize) -> Result<HttpResponse> {
         let body =
             serde_json::to_vec(object).map_err(|e| Error::failed(format!("cannot serialize the request: {e}")))?;
         let request = HttpRequest {
@@ -94,7 +94,7 @@ impl ManagementClient {
             body: Some(Bytes::from(body)),
         };
         let reply = self.send(&request).await?;
-        self.check_status(reply).map(|_| ())
+        self.check_status(reply)
     }
 
     /// Deletes the object, and returns the server's warnings. Returns `None` if it did not exist.
@@ -262,7 +262,7 @@ mod tests {
     fn denial_that_names_a_remedy_gets_no_other_hint() {
         let has_hint = |body: &str| status_error("https://a", &reply(403, body)).hint().is_some();
         assert!(has_hint("ann cannot list users"));
-        assert!(!has_hint("use `hanse members invite`"));
+        assert!(!has_hint("use `hanse member invite`"));
     }
 
     #[test]

@@ -1,12 +1,32 @@
 //! Serializes results as JSON or YAML documents.
 
+use super::table::sanitize;
+use hanse_api::name::project_of_namespace;
 use hanse_local::error::{Error, Result};
 use serde::Serialize;
+use serde_json::{Value, json};
 
 /// Serializes `value` as indented JSON with a final newline.
 pub(crate) fn json<T: Serialize>(value: &T) -> Result<String> {
     let text = serde_json::to_string_pretty(value).map_err(|e| Error::failed(format!("cannot write JSON: {e}")))?;
     Ok(format!("{text}\n"))
+}
+
+/// Returns one line with the name of an object, or of each in a list. It is `PROJECT/NAME` for an object in a project.
+pub(crate) fn names<T: Serialize>(value: &T) -> Result<String> {
+    let line = |object: &Value| {
+        let metadata = object.get("metadata").unwrap_or(object);
+        let name = sanitize(metadata["name"].as_str()?.to_owned());
+        Some(match metadata["namespace"].as_str().and_then(project_of_namespace) {
+            Some(project) => format!("{project}/{name}\n"),
+            None => format!("{name}\n"),
+        })
+    };
+    let lines = match json!(value) {
+        Value::Array(objects) => objects.iter().map(line).collect(),
+        object => line(&object),
+    };
+    lines.ok_or_else(|| Error::usage("this result has no names").with_hint("use -o json or -o yaml"))
 }
 
 /// Serializes `value` as block-style YAML.

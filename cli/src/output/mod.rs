@@ -28,6 +28,8 @@ pub(crate) enum Format {
     Json,
     /// YAML
     Yaml,
+    /// Only the names, as other commands accept them
+    Name,
 }
 
 /// Output streams of this process and their terminal capabilities.
@@ -99,7 +101,7 @@ impl Output {
 
     /// Writes an error and its hint to standard error.
     pub(crate) fn print_error(&self, error: &Error) {
-        eprintln!("{} {error}", self.err.red("error:"));
+        eprintln!("{} {}", self.err.red("error:"), without_patterns(&error.to_string()));
         let retry_hint = error.kind().retryable().then_some("try again");
         if let Some(hint) = error.hint().or(retry_hint) {
             eprintln!("{} {hint}", self.err.yellow(" hint:"));
@@ -128,8 +130,17 @@ impl Output {
         match format {
             Format::Json => self.print(&document::json(value)?)?,
             Format::Yaml => self.print(&document::yaml(value)?)?,
+            Format::Name => self.print(&document::names(value)?)?,
             Format::Table | Format::Wide => return Ok(false),
         }
         Ok(true)
     }
+}
+
+/// Removes the regular expression with which Kubernetes' message for an invalid name ends.
+fn without_patterns(message: &str) -> String {
+    let mut parts = message.split(", regex used for validation is '");
+    let first = parts.next().unwrap_or_default();
+    let rest = parts.map(|part| part.split_once('\'').map_or(part, |(_, rest)| rest));
+    String::from_iter([first].into_iter().chain(rest))
 }

@@ -11,7 +11,10 @@ pub(crate) fn server() -> Server {
     Server::start(|method, path, body| {
         let path = path.split('?').next().unwrap();
         let tenant = r#"{"metadata":{"name":"demo","namespace":"p-default"},"status":{"phase":"Ready"}}"#;
-        match (method, path.strip_prefix("/kubernetes/management/apis/").unwrap_or(path)) {
+        match (
+            method,
+            path.strip_prefix("/kubernetes/management/apis/").unwrap_or(path),
+        ) {
             ("POST", "/auth/session/link") => (200, r#"{"code":"id.once","expiresInSeconds":600}"#.into()),
             ("GET", "management.loft.sh/v1/projects") => (200, r#"{"items":[{"metadata":{"name":"default"}}]}"#.into()),
             ("GET", "management.loft.sh/v1/projects/default") => (200, r#"{"metadata":{"name":"default"}}"#.into()),
@@ -19,40 +22,67 @@ pub(crate) fn server() -> Server {
             ("GET", "management.loft.sh/v1/users") => (200, r#"{"items":[{"metadata":{"name":"bob"}}]}"#.into()),
             ("GET", "management.loft.sh/v1/users/bob") => (200, r#"{"metadata":{"name":"bob"}}"#.into()),
             ("GET", "management.loft.sh/v1/teams/ops") => (403, status_body(403, "Forbidden", "not for you")),
-            ("GET", "management.loft.sh/v1/clusterroletemplates/custom") => (200, r#"{"metadata":{"name":"custom"}}"#.into()),
+            ("GET", "management.loft.sh/v1/clusterroletemplates/custom") => {
+                (200, r#"{"metadata":{"name":"custom"}}"#.into())
+            }
             ("GET", p) if p.ends_with("/virtualclusterinstances") => (200, format!(r#"{{"items":[{tenant}]}}"#)),
             ("GET", p) if p.ends_with("/spaceinstances") => (200, r#"{"items":[]}"#.into()),
             ("GET", p) if p.ends_with("/virtualclusterinstances/demo") => (200, tenant.into()),
-            ("POST", p) if p.ends_with("/virtualclusterinstances") && body.contains("\"demo\"") => {
-                (409, status_body(409, "AlreadyExists", "virtualclusterinstances demo already exists"))
-            }
-            ("POST", "management.loft.sh/v1/ownedaccesskeys") if body.contains("other-team") => {
-                (422, status_body(422, "Invalid", "you can create keys only for yourself or your own teams"))
-            }
+            ("POST", p) if p.ends_with("/virtualclusterinstances") && body.contains("\"demo\"") => (
+                409,
+                status_body(409, "AlreadyExists", "virtualclusterinstances demo already exists"),
+            ),
+            ("POST", "management.loft.sh/v1/ownedaccesskeys") if body.contains("other-team") => (
+                422,
+                status_body(
+                    422,
+                    "Invalid",
+                    "you can create keys only for yourself or your own teams",
+                ),
+            ),
             ("POST", "management.loft.sh/v1/ownedaccesskeys") => {
-                let spec = body.split_once("\"spec\":").map_or("{}", |(_, rest)| rest.trim_end_matches('}'));
-                (201, format!(r#"{{"metadata":{{"name":"k1"}},"spec":{},"key":"hak1.k1.secret"}}}}"#, spec.trim_end_matches(',')))
+                let spec = body
+                    .split_once("\"spec\":")
+                    .map_or("{}", |(_, rest)| rest.trim_end_matches('}'));
+                (
+                    201,
+                    format!(
+                        r#"{{"metadata":{{"name":"k1"}},"spec":{},"key":"hak1.k1.secret"}}}}"#,
+                        spec.trim_end_matches(',')
+                    ),
+                )
             }
-            ("POST", "hanse.dev/v1/scopedtokens") if body.contains(r#""proxyOnly":true"#) => {
-                (201, r#"{"status":{"token":"hst1.for-one-tenant","expirationTimestamp":"2040-01-01T00:00:00Z"}}"#.into())
-            }
+            ("POST", "hanse.dev/v1/scopedtokens") if body.contains(r#""proxyOnly":true"#) => (
+                201,
+                r#"{"status":{"token":"hst1.for-one-tenant","expirationTimestamp":"2040-01-01T00:00:00Z"}}"#.into(),
+            ),
             ("POST", "storage.loft.sh/v1/accesskeys") => (201, r#"{"spec":{"key":"hak1.team.secret"}}"#.into()),
             ("GET", "management.loft.sh/v1/ownedaccesskeys") => (
                 200,
                 r#"{"items":[{"metadata":{"name":"k1"},"spec":{"user":"ann","disabled":true}}]}"#.into(),
             ),
-            ("POST", "authorization.k8s.io/v1/selfsubjectaccessreviews") if body.contains("\"get\"") => {
+            ("POST", "authorization.k8s.io/v1/selfsubjectaccessreviews")
+                if body.contains("\"get\"") || body.contains("regions") =>
+            {
                 (201, r#"{"status":{"allowed":true,"reason":"role x"}}"#.into())
             }
-            ("POST", "authorization.k8s.io/v1/selfsubjectaccessreviews") => {
-                (201, r#"{"status":{"allowed":false,"reason":"no role of user \"ann\" allows delete"}}"#.into())
+            ("POST", "authorization.k8s.io/v1/selfsubjectaccessreviews") => (
+                201,
+                r#"{"status":{"allowed":false,"reason":"no role of user \"ann\" allows delete"}}"#.into(),
+            ),
+            ("PUT", "management.loft.sh/v1/projects/default") if body.contains("loft-management-project-viewer") => {
+                (200, body.into())
             }
-            ("PUT", "management.loft.sh/v1/projects/default") if body.contains("loft-management-project-viewer") => (200, body.into()),
-            ("PUT", "management.loft.sh/v1/projects/default") => (409, status_body(409, "Conflict", "it has been modified")),
-            ("GET", "hanse.dev/v1/regions") => (200, r#"{"items":[{"metadata":{"name":"eu"}},{"metadata":{"name":"us"}}]}"#.into()),
-            ("GET", "hanse.dev/v1/servers") => (
+            ("PUT", "management.loft.sh/v1/projects/default") => {
+                (409, status_body(409, "Conflict", "it has been modified"))
+            }
+            ("GET", "hanse.dev/v1/regions") => (
                 200,
-                r#"{"items":[{"metadata":{"name":"eu-1"},"spec":{"id":1,"region":"eu","gateway":"https://127.0.1.1:8443"}}]}"#.into(),
+                r#"{"items":[{"metadata":{"name":"eu"}},{"metadata":{"name":"us"}}]}"#.into(),
+            ),
+            ("POST", "management.loft.sh/v1/selves") => (
+                201,
+                r#"{"status":{"user":{"name":"ann"},"regionGateways":{"eu":"https://127.0.1.1:8443"}}}"#.into(),
             ),
             _ => (404, status_body(404, "NotFound", "not found")),
         }
@@ -73,7 +103,7 @@ fn usage_errors_go_to_stderr_with_exit_code_2() {
         &["key", "create", "--user", "a", "--team", "b"],
         &["key", "create", "--ttl", "0s"],
         &["key", "create", "--only-tenant", "demo"],
-        &["members", "add"],
+        &["member", "add"],
         &["auth", "can-i", "get"],
         &["up", "--regions", "eu,EU"],
         &["up", "--regions", "eu,eu"],
@@ -201,7 +231,7 @@ fn not_found_errors_list_existing_names() {
         (&["get", "nope"], 3, "the tenant clusters are: demo"),
         (&["delete", "nope"], 3, "the tenant clusters are: demo"),
         (&["get", "../../x"], 3, "the tenant clusters are: demo"),
-        (&["create", "Not_A_Label"], 2, "RFC 1123 label"),
+        (&["create", "Not_A_Label"], 2, "or '123-abc')"),
         (&["create", "demo"], 5, "already exists in project"),
         (&["kill", "eu"], 3, "hanse up"),
         (&["start", "eu"], 3, "hanse up"),
@@ -213,7 +243,7 @@ fn not_found_errors_list_existing_names() {
     let posts: Vec<String> = server
         .requests()
         .into_iter()
-        .filter(|r| r.starts_with("POST"))
+        .filter(|r| r.starts_with("POST") && !r.contains("accessreviews"))
         .collect();
     assert_eq!(
         posts,
@@ -247,7 +277,7 @@ fn results_go_to_stdout_without_colours_in_a_pipe() {
     let run = user.run(&["get", "demo", "-o", "yaml"]);
     assert!(run.out.contains("status:\n  phase: Ready\n"), "{run:?}");
     let run = user.run(&["completion", "bash"]);
-    assert!(run.out.contains("_hanse()") && run.code == 0);
+    assert!(run.out.contains("_clap_complete_hanse()") && run.code == 0);
     let run = user.run(&["version"]);
     assert!(
         run.out.starts_with(&format!("hanse {}\n", env!("CARGO_PKG_VERSION"))) && run.code == 0,
@@ -280,7 +310,7 @@ fn key_auth_and_members_commands() {
     );
     let run = user.run(&["key", "list"]);
     assert!(run.code == 0 && run.out.contains("k1     ann     Disabled"), "{run:?}");
-    let run = user.run(&["key", "revoke", "nope"]);
+    let run = user.run(&["key", "delete", "nope", "--yes"]);
     assert!(run.code == 3 && run.err.contains("hanse key list"), "{run:?}");
     let run = user.run(&["auth", "can-i", "get", "tenant/demo"]);
     assert_eq!((run.code, run.out.as_str()), (0, "yes\n"), "{run:?}");
@@ -308,20 +338,20 @@ fn key_auth_and_members_commands() {
             assert!(run.err.contains(word), "{word}, {args:?}: {run:?}");
         }
     }
-    let run = user.run(&["members", "add", "--user", "bob", "--role", "viewer"]);
+    let run = user.run(&["member", "add", "--user", "bob", "--role", "viewer"]);
     assert!(
         run.code == 0 && run.out.contains("bob is a member of default"),
         "{run:?}"
     );
-    let run = user.run(&["members", "add", "--team", "ops", "--role", "custom"]);
+    let run = user.run(&["member", "add", "--team", "ops", "--role", "custom"]);
     assert_eq!(run.code, 5, "expected a conflict after all retries: {run:?}");
-    let run = user.run(&["members", "add", "--user", "bbo"]);
+    let run = user.run(&["member", "add", "--user", "bbo"]);
     assert!(run.code == 3 && run.err.contains("did you mean bob?"), "{run:?}");
-    let run = user.run(&["members", "add", "--user", "bob", "--role", "king"]);
+    let run = user.run(&["member", "add", "--user", "bob", "--role", "king"]);
     assert!(run.code == 3 && run.err.contains("no role \"king\""), "{run:?}");
     let puts = server.requests().iter().filter(|r| r.starts_with("PUT")).count();
     assert_eq!(puts, 11, "one successful update and a bounded number of retries");
-    let run = user.run(&["members", "remove", "--user", "bob", "--project", "nope"]);
+    let run = user.run(&["member", "remove", "--user", "bob", "--project", "nope"]);
     assert!(
         run.code == 3 && run.err.contains("the projects are: default"),
         "{run:?}"

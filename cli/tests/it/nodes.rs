@@ -1,4 +1,4 @@
-//! Tests of `hanse nodes` and `hanse node` against a fake server.
+//! Tests of `hanse node` against a fake server.
 
 use crate::support::{Server, User, status_body};
 use serde_json::{Value, json};
@@ -46,7 +46,7 @@ fn watch_ends_when_the_tenants_last_node_is_released() {
     ]);
     let user = User::new();
     user.log_in(&server);
-    let run = user.run(&["nodes", "train", "--watch", "--timeout", "1m"]);
+    let run = user.run(&["node", "list", "train", "--watch", "--timeout", "1m"]);
     assert_eq!(run.code, 0, "{run:?}");
     let changes = run.out.lines().filter(|line| line.contains("node/a"));
     let states = Vec::from_iter(changes.filter_map(|line| line.split_whitespace().nth(2)));
@@ -58,7 +58,7 @@ fn watch_ends_when_the_tenants_last_node_is_released() {
 fn watch_of_an_idle_tenant_lasts_until_its_timeout() {
     let (user, server) = (User::new(), server(vec![json!([])]));
     user.log_in(&server);
-    let run = user.run(&["nodes", "train", "--watch", "--timeout", "3s"]);
+    let run = user.run(&["node", "list", "train", "--watch", "--timeout", "3s"]);
     assert_eq!(run.code, 124, "{run:?}");
     assert!(run.err.contains("no nodes and no pods"), "{run:?}");
 }
@@ -88,5 +88,5 @@ fn join_command_is_all_of_the_standard_output() {
     user.log_in(&server);
     let run = user.run(&["node", "token", "train", "--ttl", "10m"]);
     assert_eq!((run.code, run.out.as_str()), (0, "join secret\n"), "{run:?}");
-    assert!(run.err.contains("hanse node release mine") && !run.err.contains("join secret"));
+    assert!(run.err.contains("hanse node delete mine") && !run.err.contains("join secret"));
 }

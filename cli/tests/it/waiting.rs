@@ -61,7 +61,7 @@ fn undecodable_object_can_be_shown_and_deleted() {
         user.log_in(&server);
         let run = user.run(&[prefix, &["get", "demo", "-o", "yaml"][..]].concat());
         assert!(run.code == 0 && run.out.contains("damaged"), "{run:?}");
-        let run = user.run(&[prefix, &["delete", "demo", "--yes", "--wait"][..]].concat());
+        let run = user.run(&[prefix, &["delete", "demo", "--yes"][..]].concat());
         assert!(run.code == 0 && run.out.contains("deleted"), "{run:?}");
     }
 }

@@ -14,8 +14,8 @@ use std::process::{Command, Stdio};
 /// Time after which a script is stopped, in the format of timeout(1).
 const SCRIPT_TIMEOUT: &str = "6m";
 /// Commands of `hanse` that are given the test's project.
-const PROJECT_COMMANDS: &str = "auto-sleep backup connect create delete encryption get list logs members nodes quota \
-                                restore sleep snapshot undelete update upgrade wake";
+const PROJECT_COMMANDS: &str = "auto-sleep backup connect create delete encryption get list logs member quota share \
+                                sleep snapshot undelete update upgrade wake";
 
 /// Arguments of a command: a list, or a line that is split at spaces, without any quoting.
 pub trait Args {
@@ -110,7 +110,8 @@ impl Installation {
     /// Returns an error if the command fails.
     pub fn hanse(&self, args: &(impl Args + ?Sized)) -> Result<String> {
         let args = args.words();
-        let needs_project = args.first().is_some_and(|name| PROJECT_COMMANDS.words().contains(name))
+        let needs_project = (args.first().is_some_and(|name| PROJECT_COMMANDS.words().contains(name))
+            || matches!(args[..], ["node", "list", tenant, ..] if !tenant.starts_with('-')))
             && !args.iter().any(|arg| *arg == "-p" || arg.starts_with("--project"));
         let project = self.project.iter().filter(|_| needs_project);
         let flag = project.map(|project| format!("--project={project}"));

@@ -42,7 +42,7 @@ impl Installation {
         admin.cluster().add_context(CLUSTER, &admin.kubeconfig())?;
         admin.run(&format!(
             "kubectl get cluster {CLUSTER} -o jsonpath={{.status.runtime}} | grep helm ||
-               hanse cluster connect {CLUSTER} --kube-context {CLUSTER} --region {REGION}"
+               hanse cluster add {CLUSTER} --kube-context {CLUSTER} --region {REGION}"
         ))?;
         Ok(admin)
     }

@@ -180,7 +180,7 @@ impl Installation {
     /// Returns an error if a command fails.
     pub fn add_user(&self, name: &str, role: &str) -> Result<Self> {
         self.hanse(&["user", "create", name])?;
-        self.hanse(&["members", "add", "--user", name, "--role", role])?;
+        self.hanse(&["member", "add", "--user", name, "--role", role])?;
         self.as_user(&self.hanse(&["key", "create", name, "--user", name])?)
     }
 

@@ -51,7 +51,7 @@ impl SeenClaims {
     fn until(&mut self, installation: &Installation, condition: impl Fn(&[Value]) -> Result<()>) -> Result<()> {
         // The longest wait includes 100 seconds of simulated delays.
         eventually_within("the claims", 2 * TIMEOUT, || {
-            let nodes = installation.json("nodes train")?;
+            let nodes = installation.json("node list train")?;
             let claims = items(&nodes["claims"]);
             let uids = claims.iter().map(|claim| text(&claim["metadata"]["uid"]).to_owned());
             self.0.extend(uids);
@@ -126,7 +126,7 @@ fn gpu_quota_is_shared_by_two_regions() -> Result<()> {
     };
     ensure!(wait_for_pods(3)? == 3);
     wait_for_text("GpuQuotaExceeded", || {
-        Ok(installation.hanse("nodes eu")? + &installation.hanse("nodes us")?)
+        Ok(installation.hanse("node list eu")? + &installation.hanse("node list us")?)
     })?;
     let report = installation.json("gpus l4")?;
     let project = &report[0]["projects"][0];
@@ -213,7 +213,7 @@ fn consolidation_removes_only_the_node_whose_pod_can_move() -> Result<()> {
     let fixed = values("static", json!({ "name": "cpu", "quantity": 7 }))?;
     installation.hanse(&["create", "train", "--values", &fixed])?;
     installation.hanse("connect train")?;
-    wait_for_text("7/7", || installation.hanse("nodes train"))?;
+    wait_for_text("7/7", || installation.hanse("node list train"))?;
     wait_for_output("", || kubectl("get nodes -o jsonpath={.items[*].spec.taints}"))?;
     let list_nodes = || kubectl("get nodes -o jsonpath={.items[*].metadata.name}");
     let names = list_nodes()?;

@@ -289,7 +289,7 @@ fn token_joins_one_machine_until_its_claim_is_deleted() -> Result<()> {
         ensure!(nodes == node, "{addon} also runs on a simulated node: {nodes}");
     }
 
-    journey.0.hanse("members remove --user kim")?;
+    journey.0.hanse("member remove --user kim")?;
     journey.wait_for(MANAGEMENT, "get nodeclaims -n p-default -o=wide", "is suspended")?;
     let exec = "exec web -- node-probe get https://10.96.0.1/api";
     ensure_fails(journey.kubectl(TENANT, exec), "not connected")?;

@@ -186,7 +186,7 @@ fn check_update(installation: &Installation, admin: &CliUser) -> Result<()> {
     }
     check_values_upgrade(installation, admin)?;
     check_chart_upgrade(installation, admin)?;
-    installation.hanse("delete ours --wait --yes").map(|_| ())
+    installation.hanse("delete ours --yes").map(|_| ())
 }
 
 /// Checks that `create --upgrade` with values replaces the API server.
@@ -256,8 +256,8 @@ fn check_delete_and_logout(admin: &CliUser) -> Result<()> {
 fn create_bob(installation: &Installation) -> Result<String> {
     installation.hanse("user create bob --email bob@example.com")?;
     installation.hanse("team create devs --users bob")?;
-    installation.hanse("members add --team devs --role user")?;
-    let members = installation.hanse("members list")?;
+    installation.hanse("member add --team devs --role user")?;
+    let members = installation.hanse("member list")?;
     ensure!(
         members.contains("Team") && members.contains("devs") && members.contains("user"),
         "{members}"
@@ -360,7 +360,7 @@ async fn check_revocation(installation: &Installation, key: &str) -> Result<()> 
         }
     }
     let started = Instant::now();
-    installation.hanse("key revoke laptop")?;
+    installation.hanse("key delete laptop --yes")?;
     for (url, mut stream) in watches {
         let ended = async { while let Ok(Some(())) = stream.try_next().await {} };
         tokio::time::timeout(REVOCATION_TIMEOUT, ended)

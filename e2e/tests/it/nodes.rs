@@ -46,12 +46,12 @@ fn example_job_gets_a_node_from_zero_which_is_then_released() -> Result<()> {
 fn run_example(installation: &Installation) -> Result<()> {
     installation.hanse("create train --template gpu")?;
     installation.hanse("connect train")?;
-    wait_for_text("workers", || installation.hanse("nodes train"))?;
+    wait_for_text("workers", || installation.hanse("node list train"))?;
     ensure!(installation.kubectl(TRAIN, "get nodes -o name")?.is_empty());
 
     let (out, err) = (installation.scratch_path("out"), installation.scratch_path("err"));
     let mut command = installation.hanse_command();
-    command.args(["nodes", "train", "-p=pools", "--watch", "--timeout", "4m"]);
+    command.args(["node", "list", "train", "-p=pools", "--watch", "--timeout", "4m"]);
     let mut watch = command
         .stdout(File::create(&out)?)
         .stderr(File::create(&err)?)
@@ -81,8 +81,8 @@ fn run_example(installation: &Installation) -> Result<()> {
 
 fn oversized_pod_is_told_why_it_waits(installation: &Installation) -> Result<()> {
     apply(installation, TRAIN, &gpu_pod("huge", 9))?;
-    wait_for_text("NoNodeTypeFits", || installation.hanse("nodes train"))?;
-    let nodes = installation.json("nodes train")?;
+    wait_for_text("NoNodeTypeFits", || installation.hanse("node list train"))?;
+    let nodes = installation.json("node list train")?;
     let waiting = &nodes["waiting"][0];
     ensure!(
         waiting["example"] == "default/huge" && waiting["isBlocked"] == true,
@@ -100,7 +100,7 @@ fn oversized_pod_is_told_why_it_waits(installation: &Installation) -> Result<()>
 
 fn reservation_keeps_gpus_from_a_standalone_machine(installation: &Installation) -> Result<()> {
     let run = |line: &str| installation.hanse(line);
-    ensure!(run("node providers")?.contains("Available"));
+    ensure!(run("provider list")?.contains("Available"));
     let is_pool = |line: &str| line.contains("train") && line.contains("workers");
     ensure!(run("node pools -A")?.lines().any(is_pool));
     ensure!(run("node types -o wide")?.contains("nvl72-1"));
@@ -116,10 +116,10 @@ fn reservation_keeps_gpus_from_a_standalone_machine(installation: &Installation)
     wait_for_text("GpusReserved", || run("node get held -p pools"))?;
     ensure!(run("node create own -p ml --provider simulated --require hanse.dev/gpu-model=gb200")?.contains("zone-b"));
     wait_for_text("The machine is running", || run("node logs own -p ml"))?;
-    run("reservation delete rack")?;
+    run("reservation delete rack --yes")?;
     wait_for_text("Available", || run("node list -p pools"))?;
-    run("node release held -p pools --wait --yes")?;
-    run("node release own -p ml --wait --yes")?;
+    run("node delete held -p pools --yes")?;
+    run("node delete own -p ml --yes")?;
     ensure!(installation.json("gpus gb200")?[0]["available"] == 72);
     Ok(())
 }
@@ -129,7 +129,7 @@ fn token_creates_a_claim_that_waits_for_its_machine(installation: &Installation)
     ensure!(command.starts_with("sh ") && command.contains("hanse node join"));
     wait_for_text("WaitingForNode", || installation.hanse("node get mine -p pools"))?;
     ensure!(installation.json("node get mine -p pools")?["spec"]["taints"][0]["key"] == "gpu");
-    installation.hanse("node release mine -p pools --wait --yes").map(drop)
+    installation.hanse("node delete mine -p pools --yes").map(drop)
 }
 
 fn running_job_is_lost_only_with_a_confirmation(installation: &Installation) -> Result<()> {

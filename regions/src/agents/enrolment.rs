@@ -69,7 +69,7 @@ pub enum EnrolError {
     },
     /// The agent's Kubernetes cluster is connected under another name.
     #[error(
-        "this Kubernetes cluster is already connected as {cluster:?}; use that name, or run `hanse cluster disconnect \
+        "this Kubernetes cluster is already connected as {cluster:?}; use that name, or run `hanse cluster remove \
          {cluster}` first"
     )]
     AlreadyConnected {

@@ -95,7 +95,7 @@ fn choose_host(cache: &ManagementCache, space: &VirtualClusterInstance) -> Resul
             };
             (
                 "NoClusterFits",
-                format!("{problem}; a space needs a Kubernetes cluster, see `hanse cluster connect`"),
+                format!("{problem}; a space needs a Kubernetes cluster, see `hanse cluster add`"),
             )
         })
 }
@@ -137,7 +137,7 @@ fn synced(cache: &ManagementCache, space: &VirtualClusterInstance, intent: &Spac
         .get_by_name(cluster)
         .is_some_and(|cluster| cluster.object.status.online)
     {
-        let message = format!("the agent of cluster {cluster} is offline; see `hanse cluster status {cluster}`");
+        let message = format!("the agent of cluster {cluster} is offline; see `hanse cluster get {cluster}`");
         return Condition::unknown(SYNCED, "AgentOffline", message);
     }
     let Some(report) = report(cache, space).filter(|report| report.digest == intent.digest()) else {

@@ -60,7 +60,7 @@ pub(crate) fn locate<'a>(
     let Some((cluster, release)) = found else {
         let message = format!(
             "no agent has found a vCluster with this tenant cluster's token in the Secret {TOKEN_SECRET}; run \
-             `vcluster platform add vcluster`, and connect the vCluster's host with `hanse cluster connect`"
+             `vcluster platform add vcluster`, and connect the vCluster's host with `hanse cluster add`"
         );
         return Err(("WaitingForRegistration", message));
     };

@@ -76,7 +76,7 @@ fn patch_warning(requested: Version, used: Version) -> Option<String> {
     } else {
         ""
     };
-    let remedy = "request a version that `hanse kubernetes-versions` lists";
+    let remedy = "request a version that `hanse tenant versions` lists";
     (requested != used).then(|| format!("{}, so {used} is used{until}; {remedy}", not_offered(requested)))
 }
 

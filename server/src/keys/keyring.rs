@@ -107,7 +107,7 @@ impl Keyring {
         let path = tls.keyring_path();
         if !matches!(path.try_exists(), Ok(false)) {
             let text = Zeroizing::new(files::read_secret("the keyring", &path)?);
-            let reason = "is damaged: replace it with the output of `hanse keyring export` on another server";
+            let reason = "is damaged: replace it with the output of `hanse server keyring export` on another server";
             // The parser's message could quote a key.
             return serde_json::from_str(&text).map_err(|_| files::file_error("the keyring", &path, reason.into()));
         }
@@ -127,7 +127,7 @@ impl Keyring {
             .key_matches()
         {
             let reason = format!(
-                "does not match tls.ca: if the CA was rotated, save the output of `hanse keyring export` as {}",
+                "does not match tls.ca: if the CA was rotated, save the output of `hanse server keyring export` as {}",
                 path.display()
             );
             return Err(files::file_error("the CA key", &tls.ca_key, reason));
@@ -302,11 +302,13 @@ impl Keyring {
         let mut next = self.clone();
         next.generation += 1;
         let reject = |reason| Err(KeyringError::Rejected(reason));
-        let expected = |step: &str| reject(format!("the next step is `hanse keyring rotate-ca {step}`"));
+        let expected = |step: &str| reject(format!("the next step is `hanse server keyring rotate-ca {step}`"));
         next.second_ca = match (step, &self.second_ca) {
             (KeyringStep::AddEncryptionKey, _) => {
                 if self.next_key.is_some() {
-                    return reject("the key that was added last is not active yet; see `hanse keyring status`".into());
+                    return reject(
+                        "the key that was added last is not active yet; see `hanse server keyring get`".into(),
+                    );
                 }
                 if self.keys().count() >= MAX_ENCRYPTION_KEYS {
                     return reject(format!("the limit of {MAX_ENCRYPTION_KEYS} encryption keys is reached"));

@@ -116,7 +116,7 @@ pub(crate) fn check_can_start(config: &ServerConfig) -> Result<(), ServerError> 
     let reason = format!(
         "this server's data is gone, and starting without it would create a second installation. Check that its \
          disk is mounted. Otherwise run `hanse server remove {}`, and `hanse server join` with an empty directory. If \
-         there is no other server, restore a backup with `hanse restore`",
+         there is no other server, restore a backup with `hanse backup restore`",
         config.name
     );
     Err(data_dir_error(&config.data_dir, reason))

@@ -99,7 +99,7 @@ pub enum BackupError {
     #[error("cannot read or write the backup")]
     Io(#[source] io::Error),
     /// The file is not a backup.
-    #[error("the file is not a Hanse backup; use a file written by `hanse backup`")]
+    #[error("the file is not a Hanse backup; use a file written by `hanse backup create`")]
     NotABackup,
     /// The file was written by a newer version.
     #[error("the backup has format {0}, but this version supports only up to format {FORMAT}: use a newer version")]

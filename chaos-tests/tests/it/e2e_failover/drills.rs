@@ -96,7 +96,7 @@ fn check_drill(installation: &Installation, context: &str) -> Result<()> {
     );
     ensure!(tenant["movedTo"].as_str().is_some_and(|to| to != region), "{drill:#}");
     let name = drill["metadata"]["name"].as_str().context("the drill has no name")?;
-    println!("{}", installation.hanse(&format!("drill show {name}"))?);
+    println!("{}", installation.hanse(&format!("drill get {name}"))?);
     eventually("a write through the restored region", || {
         let annotate = ["annotate", "--overwrite", "configmap", "drained", "restored=true"];
         installation.kubectl(&format!("{context}_{region}"), &annotate)

@@ -3,6 +3,7 @@
 use crate::app::App;
 use crate::client::Served;
 use crate::client::management::path;
+use crate::confirm::ConfirmArgs;
 use crate::duration::{parse_grace_period, parse_ttl};
 use crate::flags::OutputArgs;
 use crate::objects;
@@ -47,8 +48,15 @@ pub(crate) enum KeyCommand {
     #[command(visible_alias = "ls")]
     List {
         /// List the access keys of all users and teams
-        #[arg(short, long)]
-        all: bool,
+        #[arg(short = 'A', long)]
+        all_owners: bool,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Show an access key, without its secret
+    Get {
+        /// Name of the access key
+        name: String,
         #[command(flatten)]
         output: OutputArgs,
     },
@@ -73,9 +81,11 @@ pub(crate) enum KeyCommand {
         name: String,
     },
     /// Revoke an access key and the keys created with it, and close everything that was opened with them
-    Revoke {
+    Delete {
         /// Name of the access key
         name: String,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
     },
 }
 
@@ -116,7 +126,7 @@ pub(crate) struct KeyCreateArgs {
 pub(crate) async fn key(app: &App, command: &KeyCommand) -> Result<()> {
     match command {
         KeyCommand::Create(args) => create(app, args).await,
-        KeyCommand::List { all, output } => list(app, *all, output.output).await,
+        KeyCommand::List { all_owners, output } => list(app, *all_owners, output.output).await,
         KeyCommand::Rotate {
             name,
             grace_period,
@@ -124,7 +134,8 @@ pub(crate) async fn key(app: &App, command: &KeyCommand) -> Result<()> {
         } => rotate(app, name, *grace_period, output.output).await,
         KeyCommand::Disable { name } => set_disabled(app, name, true).await,
         KeyCommand::Enable { name } => set_disabled(app, name, false).await,
-        KeyCommand::Revoke { name } => revoke(app, name).await,
+        KeyCommand::Get { name, output } => get(app, name, output.output).await,
+        KeyCommand::Delete { name, confirm } => revoke(app, name, *confirm).await,
     }
 }
 
@@ -187,7 +198,7 @@ async fn create(app: &App, args: &KeyCreateArgs) -> Result<()> {
     }
     let key = created.spec.key.as_str();
     app.output.note(&format!(
-        "created access key {}. It is shown only once; revoke it with `hanse key revoke {}`",
+        "created access key {}. It is shown only once; revoke it with `hanse key delete {}`",
         created.name(),
         created.name()
     ));
@@ -314,7 +325,18 @@ async fn set_disabled(app: &App, name: &str, disable: bool) -> Result<()> {
         .line(&format!("{name} {}", if disable { "disabled" } else { "enabled" }))
 }
 
-async fn revoke(app: &App, name: &str) -> Result<()> {
+async fn get(app: &App, name: &str, format: Format) -> Result<()> {
+    let management = app.management()?;
+    let key = with_key_kind(name, async |kind: &KindName| {
+        let found = management.api_of(kind).get(name).await?;
+        found.ok_or_else(|| key_not_found(name))
+    });
+    objects::describe(app, &key.await?, format)
+}
+
+async fn revoke(app: &App, name: &str, confirm: ConfirmArgs) -> Result<()> {
+    let warning = format!("this revokes access key {name} and the keys created with it, and cannot be undone");
+    confirm.ask(app, &warning, "access key", name)?;
     let management = app.management()?;
     with_key_kind(name, async |kind: &KindName| {
         let deleted = management.api_of::<KeyView>(kind).delete(name).await?;

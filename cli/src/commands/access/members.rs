@@ -1,4 +1,4 @@
-//! `hanse members`: manages the members of a project.
+//! `hanse member`: manages the members of a project.
 
 use crate::app::App;
 use crate::client::{AnyObject, Api, ManagementClient, Served};
@@ -78,7 +78,7 @@ pub(crate) struct MemberArgs {
     pub(crate) team: Option<String>,
 }
 
-/// Runs a `members` subcommand.
+/// Runs a `member` subcommand.
 pub(crate) async fn members(app: &App, command: MembersCommand) -> Result<()> {
     let management = app.management()?;
     let invitations: Api<Object<InvitationSpec, Value>> = management.api_of(&PROJECT_INVITATIONS);
@@ -128,7 +128,7 @@ pub(crate) async fn members(app: &App, command: MembersCommand) -> Result<()> {
     }
 }
 
-/// A member or an invitation in `members list`.
+/// A member or an invitation in `member list`.
 #[derive(Serialize)]
 struct Entry<'a> {
     #[serde(flatten)]
@@ -203,7 +203,7 @@ async fn set_project_role(app: &App, management: &ManagementClient, member: &Mem
     if let Change::Invite(_) = change {
         let suffix = member.team.as_ref().map(|team| format!(".{team}")).unwrap_or_default();
         return app.output.line(&format!(
-            "invited {name}, who can join with `hanse members accept {project}{suffix}`"
+            "invited {name}, who can join with `hanse member accept {project}{suffix}`"
         ));
     }
     let relation = if is_removed { "is no longer" } else { "is" };

@@ -10,3 +10,4 @@ pub(crate) mod quota;
 pub(crate) mod team;
 pub(crate) mod token;
 pub(crate) mod user;
+pub(crate) mod whoami;

@@ -7,14 +7,16 @@ use crate::app::App;
 use crate::client::{ManagementClient, Served};
 use crate::commands::fleet::placement_policy::PlacementPolicyArgs;
 use crate::commands::tenants::delete::remove_tenant_contexts;
-use crate::confirm::with_losses;
+use crate::confirm::{ConfirmArgs, with_losses};
 use crate::flags::{KubeconfigArgs, OutputArgs, TimeoutArgs};
 use crate::kubeconfig::ContextTarget;
+use crate::logins::Logins;
+use crate::output::Format;
 use crate::output::progress::Step;
 use crate::output::table::Table;
 use crate::suggest::name_list;
 use crate::wait::{Progress, Wait};
-use crate::{objects, tenant};
+use crate::{current_project, objects, tenant};
 use clap::{Args, Subcommand};
 use hanse_api::access::project::{AllowedCluster, AllowedTemplate};
 use hanse_api::access::{Project, ProjectSpec};
@@ -29,7 +31,32 @@ use template_policy::TemplatePolicyArgs;
 pub(crate) enum ProjectCommand {
     /// List projects
     #[command(visible_alias = "ls")]
-    List(OutputArgs),
+    List {
+        /// List the deleted projects that can be restored instead
+        #[arg(long)]
+        deleted: bool,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Show a project with its members, templates and quotas
+    Get {
+        /// Name of the project [default: the current project]
+        name: Option<String>,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Choose the project that later commands use
+    ///
+    /// PROJECT/NAME, --project and HANSE_PROJECT take precedence. Without a choice, commands use your only project, or
+    /// else the project default.
+    Use {
+        /// Name of the project
+        #[arg(required_unless_present = "clear")]
+        name: Option<String>,
+        /// Forget the choice
+        #[arg(long, conflicts_with = "name")]
+        clear: bool,
+    },
     /// Create a project that can place tenant clusters on any connected cluster, and by default use any template
     Create {
         /// Name of the project
@@ -62,9 +89,8 @@ pub(crate) enum ProjectCommand {
 pub(crate) struct ProjectDeleteArgs {
     /// Name of the project
     pub(crate) name: String,
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    pub(crate) yes: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     /// Also drop its data and snapshots for good, and free its name; works on a deleted project too
     #[arg(long, conflicts_with = "no_wait")]
     pub(crate) purge: bool,
@@ -81,24 +107,16 @@ pub(crate) struct ProjectDeleteArgs {
 pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
     let management = app.management()?;
     match command {
-        ProjectCommand::List(output) => {
-            let row = |project: &Served<Project>| {
-                vec![
-                    project.name().to_owned(),
-                    project.spec.display_name.clone(),
-                    project.spec.members.len().to_string(),
-                    project
-                        .metadata
-                        .deletion_timestamp
-                        .map_or("Active", |_| "Terminating")
-                        .to_owned(),
-                ]
+        ProjectCommand::List { deleted: true, output } => deleted::list(app, &management, output.output).await,
+        ProjectCommand::List { output, .. } => list(app, &management, output.output).await,
+        ProjectCommand::Get { name, output } => {
+            let name = match name {
+                Some(name) => name,
+                None => current_project::current(app).await?,
             };
-            let headers = &["NAME", "DISPLAY NAME", "MEMBERS", "STATE"];
-            let all = management.api::<Project>().list().await?;
-            let table = Table::of(headers, &all, row);
-            app.output.list(output.output, &all, &table)
+            objects::get::<Project>(app, &name, output.output).await
         }
+        ProjectCommand::Use { name, clear } => choose(app, &management, name.as_deref().filter(|_| !clear)).await,
         ProjectCommand::Create {
             name,
             display_name,
@@ -116,7 +134,7 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
             objects::create(management.api(), &project).await?;
             app.output.line(&format!("{name} created"))?;
             app.output.note(&format!(
-                "add members with `hanse members add --project {name} --user NAME`"
+                "add members with `hanse member add --project {name} --user NAME`"
             ));
             Ok(())
         }
@@ -131,6 +149,46 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
         ProjectCommand::Delete(args) => delete(app, &management, &args).await,
         ProjectCommand::Undelete(args) => deleted::undelete(app, &management, &args).await,
     }
+}
+
+async fn list(app: &App, management: &ManagementClient, format: Format) -> Result<()> {
+    let row = |project: &Served<Project>| {
+        let state = project.metadata.deletion_timestamp.map_or("Active", |_| "Terminating");
+        vec![
+            project.name().to_owned(),
+            project.spec.display_name.clone(),
+            project.spec.members.len().to_string(),
+            state.to_owned(),
+        ]
+    };
+    let all = management.api::<Project>().list().await?;
+    let table = Table::of(&["NAME", "DISPLAY NAME", "MEMBERS", "STATE"], &all, row);
+    app.output.list(format, &all, &table)
+}
+
+/// Runs `hanse project use`.
+async fn choose(app: &App, management: &ManagementClient, name: Option<&str>) -> Result<()> {
+    if let Some(name) = name
+        && let Err(error) = tenant::require_project(management, name).await
+    {
+        return Err(current_project::explain(app, name, error).await);
+    }
+    store_choice(app, name)?;
+    if current_project::chosen(app)?.as_deref() != name {
+        let variable = current_project::ENV_VAR;
+        app.output
+            .note(&format!("warning: {variable} is set, and takes precedence"));
+    }
+    match name {
+        Some(name) => app.output.line(&format!("the current project is {name}")),
+        None => app.output.line("no project is chosen"),
+    }
+}
+
+fn store_choice(app: &App, project: Option<&str>) -> Result<()> {
+    let mut logins = Logins::load()?;
+    logins.set_project(&app.login()?.server, project);
+    logins.save()
 }
 
 /// Returns a project that allows all connected clusters and templates.
@@ -179,6 +237,9 @@ async fn delete(app: &App, management: &ManagementClient, args: &ProjectDeleteAr
     confirm(app, args, &tenants, &spaces)?;
     let mut step = Step::start(app.output, &app.clock, &format!("deleting project {name}"));
     let notes = management.api::<Project>().delete(name).await?;
+    if Logins::load()?.project(&app.login()?.server) == Some(name) {
+        store_choice(app, None)?;
+    }
     if args.no_wait {
         step.done("deletion requested");
     } else {
@@ -227,12 +288,9 @@ fn confirm(
         true => "all its data, secrets, snapshots and deleted tenant clusters, with no way to restore anything",
         false => "for good: any spaces with their volumes, machines, GPU reservations, and apps on connected clusters",
     };
-    if args.yes {
-        return Ok(());
-    }
     let parts = Vec::from_iter(parts.chain([for_good.to_owned()]));
     let warning = with_losses(&format!("deleting project {} also deletes:", args.name), &parts);
-    app.output.confirm(&warning, "project", &args.name)
+    args.confirm.ask(app, &warning, "project", &args.name)
 }
 
 /// Waits until the project is deleted, and shows its remaining contents in `step`.

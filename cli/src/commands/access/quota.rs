@@ -11,22 +11,14 @@ use hanse_api::quantity::Quantity;
 use hanse_local::error::{Error, Result};
 use std::collections::BTreeMap;
 
-const EXAMPLES: &str = "\
-Examples:
-  hanse quota --project shop
-  hanse quota set --project shop virtualclusterinstances=10 requests.cpu=40 requests.nvidia.com/gpu=8
-  hanse quota set --project shop gpu.hanse.dev/h100=16 nodeclaims=20
-  hanse quota set --project shop --per-user virtualclusterinstances.active=2
-  hanse quota unset --project shop requests.cpu";
-
 /// Options of `quota`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
 pub(crate) struct QuotaArgs {
     #[command(subcommand)]
     command: Option<QuotaCommand>,
-    /// Name of the project
-    #[arg(short, long, global = true, default_value = "default", value_name = "NAME")]
+    /// Name of the project [default: the current project]
+    #[arg(short, long, global = true, value_name = "NAME")]
+    #[arg(default_value = "default", hide_default_value = true)]
     project: String,
     #[command(flatten)]
     output: OutputArgs,

@@ -16,6 +16,13 @@ pub(crate) enum TeamCommand {
     /// List teams
     #[command(visible_alias = "ls")]
     List(OutputArgs),
+    /// Show a team
+    Get {
+        /// Name of the team
+        name: String,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
     /// Create a team
     Create {
         /// Name of the team
@@ -69,6 +76,7 @@ pub(crate) async fn team(app: &App, command: TeamCommand) -> Result<()> {
             let table = Table::of(headers, &all, row);
             app.output.list(output.output, &all, &table)
         }
+        TeamCommand::Get { name, output } => objects::get::<Team>(app, &name, output.output).await,
         TeamCommand::Create {
             name,
             display_name,

@@ -4,7 +4,7 @@
 use crate::app::App;
 use crate::client::management::path;
 use crate::client::{ManagementClient, Reply};
-use crate::flags::ProjectArgs;
+use crate::flags::{self, ProjectArgs};
 use crate::kubeconfig::ContextTarget;
 use crate::tenant::Instance;
 use clap::Args;
@@ -26,6 +26,7 @@ const TOKEN_TTL: Duration = Duration::from_secs(3600);
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TokenArgs {
     /// Name of the tenant cluster [default: the cluster requested by kubectl]
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name, group = flags::IN_PROJECT)]
     pub(crate) name: Option<String>,
     #[command(flatten)]
     pub(crate) project: ProjectArgs,

@@ -21,15 +21,9 @@ use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
 use std::path::PathBuf;
 
-const EXAMPLES: &str = "\
-Examples:
-  hanse app install hello --tenant demo --set greeting=Moin
-  hanse app install web --space sandbox --repo oci://registry.example.com/charts --version 1.2.0 -f values.yaml
-  hanse app install policies --cluster prod-us --namespace ops --manifests policies.yaml";
-
-/// Options of `app install`.
+/// Options of `app create`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES, group(ArgGroup::new("destination").required(true).args(["tenant", "space", "cluster"])))]
+#[command(group(ArgGroup::new("destination").required(true).args(["tenant", "space", "cluster"])))]
 pub(crate) struct InstallArgs {
     /// Name of the app in the catalog, or of the chart if --repo is set
     #[arg(value_parser = parse_name)]
@@ -60,7 +54,7 @@ pub(crate) struct InstallArgs {
     wait: WaitArgs,
 }
 
-/// Options of `app upgrade`.
+/// Options of `app update`.
 #[derive(Debug, Args)]
 pub(crate) struct UpgradeArgs {
     #[command(flatten)]
@@ -74,7 +68,7 @@ pub(crate) struct UpgradeArgs {
     wait: WaitArgs,
 }
 
-/// Options of `app uninstall`.
+/// Options of `app delete`.
 #[derive(Debug, Args)]
 pub(crate) struct UninstallArgs {
     #[command(flatten)]
@@ -188,7 +182,7 @@ pub(super) async fn install(app: &App, management: &ManagementClient, args: &Ins
     match target.api(management).create(&object).await {
         Ok(_) => wait(app, management, &target, &args.wait, Goal::Deployed { replaces: "" }).await,
         Err(error) if error.kind() == ErrorClass::Conflict => {
-            Err(error.with_hint("choose another --name, or change it with `hanse app upgrade`"))
+            Err(error.with_hint("choose another --name, or change it with `hanse app update`"))
         }
         Err(error) => Err(error),
     }
@@ -281,7 +275,7 @@ async fn wait(
 ) -> Result<()> {
     let name = &target.name;
     let hint = format!(
-        "follow it with `hanse app status {name} --project {}`",
+        "follow it with `hanse app get {name} --project {}`",
         target.project.project
     );
     if args.no_wait {

@@ -8,7 +8,7 @@ mod view;
 
 use crate::app::App;
 use crate::client::{Api, ManagementClient, Served};
-use crate::flags::{OutputArgs, ProjectArgs};
+use crate::flags::{self, OutputArgs, ProjectArgs, ProjectFilterArgs};
 use clap::{Args, Subcommand};
 use hanse_api::apps::AppInstance;
 use hanse_api::name::{NameError, check_subdomain};
@@ -22,20 +22,19 @@ pub(crate) enum AppCommand {
     /// List installed apps
     #[command(visible_alias = "ls")]
     List {
-        /// Only list the apps of this project
-        #[arg(short, long, value_name = "NAME")]
-        project: Option<String>,
+        #[command(flatten)]
+        project: ProjectFilterArgs,
         #[command(flatten)]
         output: OutputArgs,
     },
     /// Install an app from the catalog, a chart or manifests, with your own permissions
-    Install(Box<change::InstallArgs>),
+    Create(Box<change::InstallArgs>),
     /// Change an installed app, or deploy it again
-    Upgrade(Box<change::UpgradeArgs>),
+    Update(Box<change::UpgradeArgs>),
     /// Remove an installed app and its objects
-    Uninstall(change::UninstallArgs),
+    Delete(change::UninstallArgs),
     /// Show the state of an installed app
-    Status {
+    Get {
         #[command(flatten)]
         instance: InstanceArgs,
         #[command(flatten)]
@@ -47,7 +46,7 @@ pub(crate) enum AppCommand {
 #[derive(Debug, Args)]
 pub(crate) struct InstanceArgs {
     /// Name of the installed app
-    #[arg(value_parser = parse_name)]
+    #[arg(value_name = flags::NAME, value_parser = flags::parse_valid_name)]
     name: String,
     #[command(flatten)]
     project: ProjectArgs,
@@ -78,12 +77,10 @@ pub(crate) async fn run(app: &App, command: &AppCommand) -> Result<()> {
     let management = &app.management()?;
     match command {
         AppCommand::Catalog(output) => view::catalog(app, management, output.output).await,
-        AppCommand::List { project, output } => view::list(app, management, project.as_deref(), output.output).await,
-        AppCommand::Install(args) => change::install(app, management, args).await,
-        AppCommand::Upgrade(args) => change::upgrade(app, management, args).await,
-        AppCommand::Uninstall(args) => change::uninstall(app, management, args).await,
-        AppCommand::Status { instance, output } => {
-            view::status(app, &instance.require(management).await?, output.output)
-        }
+        AppCommand::List { project, output } => view::list(app, management, project.project(), output.output).await,
+        AppCommand::Create(args) => change::install(app, management, args).await,
+        AppCommand::Update(args) => change::upgrade(app, management, args).await,
+        AppCommand::Delete(args) => change::uninstall(app, management, args).await,
+        AppCommand::Get { instance, output } => view::status(app, &instance.require(management).await?, output.output),
     }
 }

@@ -1,11 +1,11 @@
-//! `hanse backup`: writes the contents of the store to a file (docs/design/0011-backup.md).
+//! `hanse backup create`: writes the contents of the store to a file (docs/design/0011-backup.md).
 //!
 //! The client encrypts the file, so the passphrase never leaves this machine.
 
 use crate::app::App;
 use crate::client::http::HttpRequest;
 use crate::client::management::status_error;
-use crate::flags::{OutputArgs, ProjectArgs};
+use crate::flags::{self, OutputArgs, ProjectArgs};
 use crate::objects;
 use crate::output::progress::Step;
 use crate::output::table::Table;
@@ -31,13 +31,13 @@ use std::path::{Path, PathBuf};
 /// Number of bytes between progress updates.
 const PROGRESS_INTERVAL_BYTES: u64 = 1 << 20;
 
-/// Options of `backup`.
+/// Options of `backup create`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BackupArgs {
     /// Output file, which must not exist
     pub(crate) file: PathBuf,
     /// Back up only the key space of this tenant cluster
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = flags::TENANT, value_parser = flags::parse_name, group = flags::IN_PROJECT)]
     pub(crate) tenant: Option<String>,
     #[command(flatten)]
     pub(crate) project: ProjectArgs,
@@ -87,7 +87,7 @@ impl EncryptionArgs {
     }
 }
 
-/// Runs `hanse backup`.
+/// Runs `hanse backup create`.
 pub(crate) async fn backup(app: &App, args: &BackupArgs) -> Result<()> {
     check_new_file(&args.file)?;
     let tenants = tenant_names(app, args).await?;

@@ -37,7 +37,7 @@ pub(crate) enum DrillCommand {
     #[command(visible_alias = "ls")]
     List(OutputArgs),
     /// Show a drill and its results
-    Show {
+    Get {
         /// Name of the drill
         name: String,
         #[command(flatten)]
@@ -79,7 +79,7 @@ pub(crate) async fn drill(app: &App, command: &DrillCommand) -> Result<()> {
                 .or_note("no drills found; run one with `hanse drill region-loss --region NAME`");
             app.output.list(output.output, &all, &table)
         }
-        DrillCommand::Show { name, output } => print(app, &management.api().require(name).await?, output.output),
+        DrillCommand::Get { name, output } => print(app, &management.api().require(name).await?, output.output),
     }
 }
 
@@ -106,7 +106,7 @@ async fn region_loss(app: &App, management: &ManagementClient, args: &RegionLoss
         return app.output.show(format, &created, &outcome);
     }
     let limit = Duration::from_secs(seconds.into()) + RESULT_TIMEOUT;
-    let hint = format!("the drill continues, and {region} is restored on time; see `hanse drill show {name}`");
+    let hint = format!("the drill continues, and {region} is restored on time; see `hanse drill get {name}`");
     let mut step = Step::start(app.output, &app.clock, &format!("drill {name}"));
     // The gateway of the login may be, or lead to, a server that the drill isolates.
     let finished = Wait::new(&mut step, limit, |waited, _| {

@@ -1,4 +1,4 @@
-//! `hanse keyring`: rotates the installation's CA and adds encryption keys (docs/guides/certificates.md).
+//! `hanse server keyring`: rotates the installation's CA and adds encryption keys (docs/guides/certificates.md).
 
 use crate::app::App;
 use crate::flags::{OutputArgs, TimeoutArgs};
@@ -23,7 +23,7 @@ const SHORT_ID: usize = 16;
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyringCommand {
     /// Show the CAs and encryption keys, and what a rotation is waiting for
-    Status(OutputArgs),
+    Get(OutputArgs),
     /// Take one step of a CA rotation (restart the servers one at a time after each step)
     RotateCa {
         /// The step
@@ -59,7 +59,7 @@ pub(crate) enum CaStep {
 /// Runs a `keyring` subcommand.
 pub(crate) async fn keyring(app: &App, command: &KeyringCommand) -> Result<()> {
     match command {
-        KeyringCommand::Status(args) => {
+        KeyringCommand::Get(args) => {
             let status = fetch(app).await?;
             if app.output.print_document(args.output, &status)? {
                 return Ok(());
@@ -101,7 +101,7 @@ async fn take_step(app: &App, step: KeyringStep, force: bool, timeout: Duration)
     update_login(app, &status).await?;
     let mut progress = Step::start(app.output, &app.clock, step.name());
     let status = Wait::new(&mut progress, timeout, |_, reason| format!("still {reason}"))
-        .hint("the servers continue by themselves; follow them with `hanse keyring status`")
+        .hint("the servers continue by themselves; follow them with `hanse server keyring get`")
         .poll(async || {
             let current: KeyringStatus = management.fetch(KEYRING_PATH).await?;
             // Another server may not have applied the step yet.
@@ -116,7 +116,7 @@ async fn take_step(app: &App, step: KeyringStep, force: bool, timeout: Duration)
     progress.done("every server has stored the keyring");
     print_status(app, &status)?;
     app.output
-        .note("save `hanse keyring export` from a server in a safe place: later backups need it for a restore");
+        .note("save `hanse server keyring export` from a server in a safe place: later backups need it for a restore");
     Ok(())
 }
 
@@ -202,9 +202,10 @@ fn advice(status: &KeyringStatus) -> String {
     match status.next_ca_step() {
         _ if has_pending => "next: start or upgrade the pending agents and nodes",
         KeyringStep::Reissue => {
-            "next: give clients the output of `hanse keyring trust`, then run `hanse keyring rotate-ca reissue`"
+            "next: give clients the output of `hanse server keyring trust`, then run \
+             `hanse server keyring rotate-ca reissue`"
         }
-        KeyringStep::RetireCa => "next: run `hanse keyring rotate-ca retire`",
+        KeyringStep::RetireCa => "next: run `hanse server keyring rotate-ca retire`",
         KeyringStep::AddCa | KeyringStep::AddEncryptionKey => "no rotation is in progress",
     }
     .to_owned()

@@ -3,6 +3,7 @@
 pub(crate) mod agent;
 pub(crate) mod agent_join;
 pub(crate) mod backup;
+pub(crate) mod backup_command;
 pub(crate) mod cluster;
 pub(crate) mod doctor;
 pub(crate) mod down;

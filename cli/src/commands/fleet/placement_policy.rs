@@ -2,6 +2,7 @@
 
 use crate::app::App;
 use crate::client::{ManagementClient, Served};
+use crate::confirm::ConfirmArgs;
 use crate::duration::parse_timeout;
 use crate::flags::OutputArgs;
 use crate::objects;
@@ -19,29 +20,32 @@ use std::time::Duration;
 /// Name of the kind in messages.
 const NOUN: &str = "placement policy";
 
-const EXAMPLES: &str = "\
-Examples:
-  hanse placement-policy create west --allowed-regions eu,us --preferred-regions eu --failover-after 30s
-  hanse placement-policy create manual --failover=false";
-
 /// The subcommands of `placement-policy`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum PlacementPolicyCommand {
     /// List placement policies
     #[command(visible_alias = "ls")]
     List(OutputArgs),
+    /// Show a placement policy
+    Get {
+        /// Name of the placement policy
+        name: String,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
     /// Create a placement policy (administrators only); --placement-policy selects it for a project or tenant cluster
     Create(CreateArgs),
     /// Delete a placement policy (administrators only)
     Delete {
         /// Name of the policy
         name: String,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
     },
 }
 
 /// Options of `placement-policy create`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
 pub(crate) struct CreateArgs {
     /// Name of the policy
     name: String,
@@ -120,6 +124,7 @@ pub(crate) async fn placement_policy(app: &App, command: &PlacementPolicyCommand
                 table(&all).or_note("no placement policies found; make one with `hanse placement-policy create`");
             app.output.list(output.output, &all, &table)
         }
+        PlacementPolicyCommand::Get { name, output } => objects::get::<PlacementPolicy>(app, name, output.output).await,
         PlacementPolicyCommand::Create(args) => {
             check_policy_name(&args.name)?;
             let seconds = |wait: Duration| u32::try_from(wait.as_secs()).unwrap_or(u32::MAX);
@@ -137,8 +142,8 @@ pub(crate) async fn placement_policy(app: &App, command: &PlacementPolicyCommand
             objects::create(management.api(), &policy).await?;
             app.output.line(&format!("{} created", args.name))
         }
-        PlacementPolicyCommand::Delete { name } => {
-            objects::delete(app, management.api::<PlacementPolicy>(), name).await
+        PlacementPolicyCommand::Delete { name, confirm } => {
+            objects::delete::<PlacementPolicy>(app, name, "its settings are lost", *confirm).await
         }
     }
 }

@@ -1,4 +1,5 @@
-//! `hanse restore`: restores a data directory offline, or one tenant's key space online (docs/design/0011-backup.md).
+//! `hanse backup restore`: restores a data directory offline, or one tenant's key space online
+//! (docs/design/0011-backup.md).
 //!
 //! For an online restore, the client verifies the whole file first, decrypts it locally, and uploads only the tenant's
 //! part.
@@ -12,7 +13,7 @@ use crate::client::http::{HttpRequest, Upload};
 use crate::client::management::status_error;
 use crate::client::watch::LineDecoder;
 use crate::confirm::ConfirmArgs;
-use crate::flags::{OutputArgs, ProjectArgs};
+use crate::flags::{self, OutputArgs, ProjectArgs};
 use crate::output::progress::Step;
 use crate::output::table::Table;
 use crate::tenant::{self, Instance};
@@ -34,10 +35,10 @@ const READ_AHEAD_CHUNKS: usize = 4;
 /// Maximum number of key spaces listed in an error.
 const MAX_LISTED_KEY_SPACES: usize = 8;
 
-/// Options of `restore`.
+/// Options of `backup restore`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// Backup file written by `hanse backup`
+    /// Backup file written by `hanse backup create`
     pub(crate) file: PathBuf,
     /// Configuration of the server whose empty data directory is restored (see docs/guides/backup.md)
     #[arg(long, value_name = "FILE", required_unless_present_any = ["check", "tenant"])]
@@ -46,7 +47,8 @@ pub(crate) struct RestoreArgs {
     #[arg(long, conflicts_with = "config")]
     pub(crate) check: bool,
     /// Restore this tenant cluster in the running installation, replacing its current data
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["config", "check"])]
+    #[arg(long, value_name = flags::TENANT, value_parser = flags::parse_name, group = flags::IN_PROJECT)]
+    #[arg(conflicts_with_all = ["config", "check"])]
     pub(crate) tenant: Option<String>,
     #[command(flatten)]
     pub(crate) project: ProjectArgs,
@@ -58,7 +60,7 @@ pub(crate) struct RestoreArgs {
     confirm: ConfirmArgs,
 }
 
-/// Runs `hanse restore`.
+/// Runs `hanse backup restore`.
 pub(crate) async fn restore(app: &App, args: &RestoreArgs) -> Result<()> {
     let passphrase = match &args.passphrase.passphrase_file {
         Some(_) => Some(read_passphrase(&args.passphrase, false)?),

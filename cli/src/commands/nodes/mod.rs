@@ -3,4 +3,5 @@
 pub(crate) mod gpus;
 pub(crate) mod node;
 pub(crate) mod node_process;
+pub(crate) mod provider;
 pub(crate) mod reservation;

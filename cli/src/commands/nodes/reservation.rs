@@ -2,8 +2,9 @@
 
 use crate::app::App;
 use crate::client::Served;
+use crate::confirm::ConfirmArgs;
 use crate::duration::parse_ttl;
-use crate::flags::{OutputArgs, ProjectArgs};
+use crate::flags::{OutputArgs, ProjectArgs, ProjectFilterArgs};
 use crate::objects;
 use crate::output::table::Table;
 use clap::{ArgGroup, Args, Subcommand};
@@ -15,11 +16,6 @@ use hanse_api::nodes::gpu_reservation::GpuReservationSpec;
 use hanse_local::error::{Error, Result};
 use std::time::Duration;
 
-const EXAMPLES: &str = "\
-Examples:
-  hanse reservation create launch --project ml --model h100 --gpus 16 --duration 7d
-  hanse reservation create exam --model l4 --gpus 8 --start 2040-03-01T08:00:00Z --end 2040-03-01T18:00:00Z";
-
 /// The subcommands of `reservation`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReservationCommand {
@@ -28,9 +24,15 @@ pub(crate) enum ReservationCommand {
     /// List reservations
     #[command(visible_alias = "ls")]
     List {
-        /// Only list the reservations of this project
-        #[arg(short, long, value_name = "NAME")]
-        project: Option<String>,
+        #[command(flatten)]
+        project: ProjectFilterArgs,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Show a reservation
+    Get {
+        /// Name of the reservation
+        name: String,
         #[command(flatten)]
         output: OutputArgs,
     },
@@ -38,12 +40,14 @@ pub(crate) enum ReservationCommand {
     Delete {
         /// Name of the reservation
         name: String,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
     },
 }
 
 /// Options of `reservation create`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES, group(ArgGroup::new("window").required(true).args(["end", "duration"])))]
+#[command(group(ArgGroup::new("window").required(true).args(["end", "duration"])))]
 pub(crate) struct CreateArgs {
     /// Name of the reservation
     name: String,
@@ -100,11 +104,14 @@ pub(crate) async fn reservation(app: &App, command: &ReservationCommand) -> Resu
         }
         ReservationCommand::List { project, output } => {
             let mut all = management.api::<GpuReservation>().list().await?;
-            all.retain(|reservation| project.as_ref().is_none_or(|name| *name == reservation.spec.project));
+            all.retain(|reservation| project.project().is_none_or(|name| name == reservation.spec.project));
             let table = table(&all).or_note("no reservations found; make one with `hanse reservation create`");
             app.output.list(output.output, &all, &table)
         }
-        ReservationCommand::Delete { name } => objects::delete(app, management.api::<GpuReservation>(), name).await,
+        ReservationCommand::Get { name, output } => objects::get::<GpuReservation>(app, name, output.output).await,
+        ReservationCommand::Delete { name, confirm } => {
+            objects::delete::<GpuReservation>(app, name, "other projects can then take its GPUs", *confirm).await
+        }
     }
 }
 

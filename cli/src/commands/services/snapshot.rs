@@ -5,7 +5,8 @@ use crate::app::App;
 use crate::client::{ManagementClient, Served};
 use crate::commands::fleet::backup::format_mib;
 use crate::confirm::ConfirmArgs;
-use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
+use crate::flags::{self, OutputArgs, ProjectArgs, TimeoutArgs};
+use crate::objects;
 use crate::output::Format;
 use crate::output::progress::{Step, age};
 use crate::output::table::Table;
@@ -35,6 +36,8 @@ pub(crate) enum SnapshotCommand {
     /// List snapshots, including those of deleted tenant clusters
     #[command(visible_alias = "ls")]
     List(ListArgs),
+    /// Show a snapshot
+    Get(GetArgs),
     /// Replace the objects of a tenant cluster with those in a snapshot, or clone it
     Restore(SnapshotRestoreArgs),
     /// Delete snapshots and their files
@@ -45,6 +48,7 @@ pub(crate) enum SnapshotCommand {
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
     /// Name of the tenant cluster
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
     tenant: String,
     /// Name of the snapshot [default: the tenant cluster's name and the time]
     snapshot: Option<String>,
@@ -66,7 +70,23 @@ pub(crate) struct CreateArgs {
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
     /// Name of the tenant cluster [default: all in the project]
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
     tenant: Option<String>,
+    #[command(flatten)]
+    project: ProjectArgs,
+    /// List those of all projects
+    #[arg(short = 'A', long, conflicts_with_all = ["project", "tenant"])]
+    all_projects: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Options of `snapshot get`.
+#[derive(Debug, Args)]
+pub(crate) struct GetArgs {
+    /// Name of the snapshot
+    #[arg(value_name = flags::NAME, value_parser = flags::parse_name)]
+    name: String,
     #[command(flatten)]
     project: ProjectArgs,
     #[command(flatten)]
@@ -77,6 +97,7 @@ pub(crate) struct ListArgs {
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArgs {
     /// Name of the tenant cluster
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
     tenant: String,
     /// Names of the snapshots
     #[arg(required = true, value_name = "SNAPSHOT")]
@@ -97,6 +118,7 @@ pub(crate) async fn snapshot(app: &App, command: &SnapshotCommand) -> Result<()>
     match command {
         SnapshotCommand::Create(args) => create(app, args).await,
         SnapshotCommand::List(args) => list(app, args).await,
+        SnapshotCommand::Get(args) => get(app, args).await,
         SnapshotCommand::Restore(args) => Box::pin(restore(app, args)).await,
         SnapshotCommand::Delete(args) => delete(app, args).await,
     }
@@ -167,9 +189,15 @@ async fn wait<T>(
     .await
 }
 
+async fn get(app: &App, args: &GetArgs) -> Result<()> {
+    let api = app.management()?.api::<Snapshot>().project(&args.project.project);
+    objects::describe(app, &api.untyped().require(&args.name).await?, args.output.output)
+}
+
 async fn list(app: &App, args: &ListArgs) -> Result<()> {
     let (management, project) = (app.management()?, &args.project.project);
-    let mut all = tenant::list_in(management.api::<Snapshot>(), Some(project)).await?;
+    let scope = (!args.all_projects).then_some(project.as_str());
+    let mut all = tenant::list_in(management.api::<Snapshot>(), scope).await?;
     all.sort_by_key(|snapshot| (!snapshot.status.phase.is_finished(), snapshot.status.sequence));
     let mut notes = Vec::new();
     if let Some(name) = &args.tenant {

@@ -5,7 +5,7 @@ use crate::client::ManagementClient;
 use crate::client::management::path;
 use crate::commands::tenants::create::check_name;
 use crate::confirm::ConfirmArgs;
-use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
+use crate::flags::{self, OutputArgs, ProjectArgs, TimeoutArgs};
 use crate::output::progress::Step;
 use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
@@ -23,6 +23,7 @@ use hanse_local::error::{Error, Result};
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SnapshotRestoreArgs {
     /// Name of the tenant cluster that the snapshot was taken of
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
     tenant: String,
     /// Name of the snapshot [default: the latest manual or scheduled one]
     snapshot: Option<String>,

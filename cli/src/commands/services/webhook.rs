@@ -2,7 +2,8 @@
 
 use crate::app::App;
 use crate::client::{Api, ManagementClient, Served};
-use crate::flags::{OutputArgs, ProjectArgs};
+use crate::confirm::ConfirmArgs;
+use crate::flags::{self, OutputArgs, ProjectArgs};
 use crate::objects;
 use crate::output::progress::Step;
 use crate::output::table::{Table, sanitize};
@@ -11,7 +12,7 @@ use crate::wait::{Progress, Wait};
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
 use hanse_api::kinds::{PLATFORM_NAMESPACE, WEBHOOKS};
-use hanse_api::name::{check_subdomain, project_namespace, project_of_namespace};
+use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::services::webhook::{ANNOTATION_TEST_REQUEST, SigningSecret, Webhook, WebhookEventType, WebhookSpec};
 use hanse_local::error::{Error, Result};
 use hanse_local::files;
@@ -34,12 +35,24 @@ pub(crate) enum WebhookCommand {
         scope: ScopeArgs,
         /// List the webhooks of all projects and of the platform
         #[arg(short = 'A', long, conflicts_with_all = ["project", "platform"])]
-        all: bool,
+        all_projects: bool,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Show a webhook and the state of its deliveries
+    Get {
+        #[command(flatten)]
+        webhook: WebhookArgs,
         #[command(flatten)]
         output: OutputArgs,
     },
     /// Delete a webhook and its pending events
-    Delete(WebhookArgs),
+    Delete {
+        #[command(flatten)]
+        webhook: WebhookArgs,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+    },
     /// Send a test event; if it arrives, pending events are retried at once
     Test(WebhookArgs),
 }
@@ -58,7 +71,7 @@ pub(crate) struct ScopeArgs {
 #[derive(Debug, Args)]
 pub(crate) struct WebhookArgs {
     /// Name of the webhook
-    #[arg(value_parser = |text: &str| check_subdomain(text).map(|()| text.to_owned()))]
+    #[arg(value_name = flags::NAME, value_parser = flags::parse_valid_name)]
     name: String,
     #[command(flatten)]
     scope: ScopeArgs,
@@ -104,8 +117,9 @@ impl ScopeArgs {
 
 impl WebhookArgs {
     fn not_found(&self) -> Error {
-        Error::not_found(format!("webhook {} not found", self.name))
-            .with_hint("`hanse webhook list --all` shows the webhooks; select one with --project or --platform")
+        Error::not_found(format!("webhook {} not found", self.name)).with_hint(
+            "`hanse webhook list --all-projects` shows the webhooks; select one with --project or --platform",
+        )
     }
 
     fn api(&self, management: &ManagementClient) -> Api<Webhook> {
@@ -118,12 +132,26 @@ pub(crate) async fn run(app: &App, command: &WebhookCommand) -> Result<()> {
     let management = &app.management()?;
     match command {
         WebhookCommand::Create(args) => create(app, management, args).await,
-        WebhookCommand::List { scope, all, output } => {
-            let namespace = (!all).then(|| scope.namespace());
+        WebhookCommand::List {
+            scope,
+            all_projects,
+            output,
+        } => {
+            let namespace = (!all_projects).then(|| scope.namespace());
             let webhooks = management.api::<Webhook>().within(namespace.as_deref()).list().await?;
             print(app, &webhooks, output.output)
         }
-        WebhookCommand::Delete(args) => {
+        WebhookCommand::Get { webhook, output } => {
+            let found = webhook.api(management).get(&webhook.name).await?;
+            let found = found.ok_or_else(|| webhook.not_found())?;
+            match app.output.print_document(output.output, &found)? {
+                true => Ok(()),
+                false => print(app, &[found], output.output),
+            }
+        }
+        WebhookCommand::Delete { webhook: args, confirm } => {
+            let warning = format!("this deletes webhook {} with its secret and pending events", args.name);
+            confirm.ask(app, &warning, "webhook", &args.name)?;
             let deleted = args.api(management).delete(&args.name).await?;
             deleted.ok_or_else(|| args.not_found())?;
             app.output.line(&format!("webhook {} deleted", args.name))

@@ -1,16 +1,17 @@
 //! `hanse connect` and `hanse disconnect`: manage contexts in the user's kubeconfig.
 
 use crate::app::App;
-use crate::client::{ManagementClient, Served};
+use crate::client::{BaseUrl, ManagementClient};
 use crate::commands::access::token::issue_token;
-use crate::flags::{KubeconfigArgs, ProjectArgs, TimeoutArgs};
+use crate::commands::access::user::password::caller;
+use crate::flags::{self, KubeconfigArgs, ProjectArgs, TimeoutArgs};
 use crate::kubeconfig::store::KubeconfigStore;
 use crate::kubeconfig::{Changes, ConnectionInfo, ContextTarget, edit, entries};
 use crate::logins::{CONFIG_ENV_VAR, Login};
 use crate::output::progress::Step;
 use crate::tenant::{self, Instance};
 use clap::Args;
-use hanse_api::fleet::{Cluster, Server};
+use hanse_api::fleet::Cluster;
 use hanse_local::error::{Error, ErrorClass, Result};
 use serde_json::{Value, json};
 use std::path::Path;
@@ -23,6 +24,7 @@ const CONTEXT_TOKEN_TTL: Duration = Duration::from_secs(365 * 24 * 3600);
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ConnectArgs {
     /// Name of the tenant cluster
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name, group = flags::IN_PROJECT)]
     #[arg(required_unless_present_any = ["management", "cluster"])]
     pub(crate) name: Option<String>,
     #[command(flatten)]
@@ -158,34 +160,20 @@ fn exec_plugin(login: &Login) -> Result<Value> {
 
 /// Collects the endpoints of the installation, including those of its regions.
 async fn connection_info(login: &Login, credentials: Value, management: &ManagementClient) -> Result<ConnectionInfo> {
-    let servers = match management.api::<Server>().list().await {
-        Ok(servers) => servers,
-        // Project users cannot list servers. They get only the context of the address that they logged in to.
-        Err(error) if error.kind() == ErrorClass::Denied => Vec::new(),
+    let gateways = match caller(management).await {
+        Ok(status) => status.region_gateways,
+        // A key that is restricted to tenant clusters gets only the context of the address of its login.
+        Err(error) if matches!(error.kind(), ErrorClass::Denied | ErrorClass::NotFound) => Default::default(),
         Err(error) => return Err(error),
     };
+    let usable = |(region, gateway): (String, String)| Some((region, BaseUrl::parse(&gateway).ok()?.to_string()));
     Ok(ConnectionInfo {
         server: login.server.clone(),
         ca: login.ca.clone(),
         insecure: login.insecure,
         credentials,
-        regions: regions(&servers),
+        regions: gateways.into_iter().filter_map(usable).collect(),
     })
-}
-
-/// Returns one gateway per region: that of the server with the lowest ID.
-fn regions(servers: &[Served<Server>]) -> Vec<(String, String)> {
-    let mut sorted = Vec::from_iter(servers);
-    sorted.sort_by_key(|server| server.spec.id);
-    let mut regions: Vec<(String, String)> = Vec::new();
-    for server in sorted {
-        let (region, gateway) = (&server.spec.region, &server.spec.gateway);
-        let seen = regions.iter().any(|(name, _)| name == region);
-        if !seen && !region.is_empty() && crate::client::BaseUrl::parse(gateway).is_ok() {
-            regions.push((region.to_owned(), gateway.trim_end_matches('/').to_owned()));
-        }
-    }
-    regions
 }
 
 /// Runs `hanse disconnect`.
@@ -211,28 +199,4 @@ pub(crate) async fn disconnect(app: &App, kubeconfig: Option<&Path>) -> Result<(
         Some(context) => app.output.note(&format!("switched back to context {context}")),
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::client::decoded;
-
-    #[test]
-    fn one_gateway_per_region() {
-        let server =
-            |id: u64, region: &str, gateway: &str| json!({"spec": {"id": id, "region": region, "gateway": gateway}});
-        let servers = [
-            server(4, "eu", "https://127.0.1.2:8443"),
-            server(1, "eu", "https://127.0.1.1:8443"),
-            server(2, "us", "https://127.0.2.1:8443/"),
-            server(3, "ap", ""),
-            server(5, "", "https://x"),
-        ];
-        let expected = [("eu", "https://127.0.1.1:8443"), ("us", "https://127.0.2.1:8443")];
-        assert_eq!(
-            regions(&servers.map(decoded)),
-            expected.map(|(r, g)| (r.to_owned(), g.to_owned()))
-        );
-    }
 }

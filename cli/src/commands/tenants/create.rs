@@ -1,10 +1,11 @@
 //! `hanse create`: creates a tenant cluster.
 
-use super::definition::DefinitionArgs;
+use super::definition::{DefinitionArgs, explain_refusal};
+use super::deletion::DeletionArgs;
 use crate::app::App;
 use crate::client::{AnyObject, ManagementClient};
 use crate::commands::fleet::placement_policy::PlacementPolicyArgs;
-use crate::flags::{ProjectArgs, TimeoutArgs};
+use crate::flags::{self, ProjectArgs, TimeoutArgs};
 use crate::output::progress::Step;
 use crate::tenant::{self, Instance};
 use clap::Args;
@@ -22,6 +23,7 @@ use hanse_local::error::{Error, ErrorClass, Result};
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CreateArgs {
     /// Name of the tenant cluster
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) project: ProjectArgs,
@@ -35,7 +37,7 @@ pub(crate) struct CreateArgs {
     pub(crate) cluster: Option<String>,
     #[command(flatten)]
     pub(crate) placement: PlacementPolicyArgs,
-    /// Kubernetes version, such as 1.34 (see `hanse kubernetes-versions`) [default: the host's]
+    /// Kubernetes version, such as 1.34 (see `hanse tenant versions`) [default: the host's]
     #[arg(long, value_name = "VERSION", value_parser = super::upgrade::parse_version)]
     pub(crate) kubernetes: Option<String>,
     /// Number of simulated nodes, which run no containers [default: the project's, unless it gets real nodes]
@@ -44,6 +46,8 @@ pub(crate) struct CreateArgs {
     /// Number of GPUs per simulated node [default: 0]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=64))]
     pub(crate) gpus: Option<u32>,
+    #[command(flatten)]
+    deletion: DeletionArgs,
     #[command(flatten)]
     pub(crate) limits: StoreLimitArgs,
     /// Do not wait for the tenant cluster to become ready
@@ -79,6 +83,7 @@ pub(crate) struct NewTenant {
     pub(crate) kubernetes: Option<String>,
     pub(crate) simulated_nodes: Option<u32>,
     pub(crate) gpus: Option<u32>,
+    pub(crate) deletion: DeletionArgs,
     pub(crate) limits: StoreLimitArgs,
 }
 
@@ -94,6 +99,7 @@ pub(crate) async fn create(app: &App, args: CreateArgs) -> Result<()> {
         kubernetes: args.kubernetes,
         simulated_nodes: args.simulated_nodes,
         gpus: args.gpus,
+        deletion: args.deletion,
         limits: args.limits,
     };
     check_name(&new_tenant.name)?;
@@ -109,14 +115,9 @@ pub(crate) async fn create(app: &App, args: CreateArgs) -> Result<()> {
     let warnings = instance.wait_applied(&mut step, args.timeout.timeout).await?;
     step.done("ready");
     warnings.iter().for_each(|warning| app.output.note(warning));
-    let project = if new_tenant.project == "default" {
-        String::new()
-    } else {
-        format!(" --project {}", new_tenant.project)
-    };
+    let NewTenant { name, project, .. } = &new_tenant;
     app.output.line(&format!(
-        "{} is ready; use it with `hanse connect {}{project}`",
-        new_tenant.name, new_tenant.name
+        "{name} is ready; use it with `hanse connect {project}/{name}`"
     ))
 }
 
@@ -140,6 +141,7 @@ pub(crate) async fn create_instance(management: &ManagementClient, new_tenant: &
     new_tenant.placement.check_name(management).await?;
     let mut body = body(new_tenant);
     new_tenant.placement.apply(&mut body.metadata);
+    new_tenant.deletion.apply(&mut body.metadata);
     new_tenant
         .definition
         .define(management, InstanceKind::Tenant, &new_tenant.project, &mut body.spec)
@@ -148,7 +150,14 @@ pub(crate) async fn create_instance(management: &ManagementClient, new_tenant: &
         Err(error) if error.kind() == ErrorClass::Conflict && error.to_string().contains("already exists") => {
             Err(name_taken(management, new_tenant).await)
         }
-        created => created.map(drop),
+        Err(error) => Err(explain_refusal(management, InstanceKind::Tenant, &body, error).await),
+        Ok(created) => {
+            let context = format!("{} was created", new_tenant.name);
+            new_tenant
+                .deletion
+                .check(&created)
+                .map_err(|error| error.context(&context))
+        }
     }
 }
 
@@ -162,13 +171,17 @@ async fn name_taken(management: &ManagementClient, NewTenant { name, project, ..
     }
     let message = format!("tenant cluster {name:?} already exists in project {project:?}");
     Error::new(ErrorClass::Conflict, message).with_hint(format!(
-        "choose another name, connect to it with `hanse connect {name}`, or delete it with `hanse delete {name}`"
+        "choose another name, or connect to it with `hanse connect {project}/{name}`"
     ))
 }
 
 /// Checks that a region or cluster exists. If the caller may not list them, the check is left to the server.
 async fn require_named(management: &ManagementClient, kind: &KindName, noun: &str, name: &str) -> Result<()> {
-    let all = match management.api_of::<AnyObject>(kind).list().await {
+    let api = management.api_of::<AnyObject>(kind);
+    if !kind.traits.access.has_rules() && api.is_denied("list", None).await {
+        return Ok(());
+    }
+    let all = match api.list().await {
         Err(error) if error.kind() == ErrorClass::Denied => return Ok(()),
         listed => listed?,
     };

@@ -1,11 +1,14 @@
 //! The flags of `create` and `update` that define a tenant cluster: a template with parameters, or a `vcluster.yaml`.
 
+use super::template::allowed_in;
 use crate::client::{ManagementClient, Served};
+use crate::objects;
 use crate::output::document;
+use crate::suggest::name_list;
 use clap::Args;
 use hanse_api::access::Project;
-use hanse_api::tenants::{InstanceKind, TemplateRef, VciSpec};
-use hanse_local::error::{Error, Result};
+use hanse_api::tenants::{InstanceKind, TemplateRef, VciSpec, VirtualClusterInstance};
+use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
 use serde_json::{Map, Value};
 use std::path::{Path, PathBuf};
@@ -20,7 +23,7 @@ pub(crate) struct DefinitionArgs {
     /// Version of the template, such as 1.2.0, or a pattern to follow, such as 1.x.x
     #[arg(long, value_name = "VERSION")]
     pub(crate) template_version: Option<String>,
-    /// Value of a template parameter (repeatable; see `hanse template show`)
+    /// Value of a template parameter (repeatable; see `hanse template get`)
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_assignment)]
     pub(crate) set: Vec<(String, String)>,
     /// YAML file with the values of all template parameters; --set takes precedence
@@ -137,6 +140,32 @@ impl DefinitionArgs {
         }
         document::yaml(&values)
     }
+}
+
+/// Lists the project's templates if the creation of `instance` was denied because it has none.
+pub(crate) async fn explain_refusal(
+    management: &ManagementClient,
+    kind: InstanceKind,
+    instance: &VirtualClusterInstance,
+    error: Error,
+) -> Error {
+    let is_restricted = error.kind() == ErrorClass::Denied && error.to_string().contains("/restricted");
+    if !is_restricted || instance.spec.template_ref.is_some() {
+        return error;
+    }
+    let project = objects::project(&instance.metadata);
+    let Ok(allowed) = allowed_in(management, project).await else {
+        return error;
+    };
+    let names = name_list(match kind {
+        InstanceKind::Tenant => &allowed.virtual_cluster_templates,
+        InstanceKind::Space => &allowed.space_templates,
+    });
+    let message = format!("project {project} requires a template for each {kind}");
+    Error::new(ErrorClass::Denied, message).with_hint(match names.as_str() {
+        "" => "the project allows none; ask an administrator to allow one".to_owned(),
+        names => format!("pass --template with one of: {names}"),
+    })
 }
 
 /// Sets the value at a path with dots between its parts.

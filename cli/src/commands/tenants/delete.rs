@@ -1,10 +1,11 @@
 //! `hanse delete`: deletes a tenant cluster and its kubeconfig contexts.
 
+use super::selection::SelectionArgs;
 use super::undelete;
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::confirm::{ConfirmArgs, with_losses};
-use crate::flags::{KubeconfigArgs, ProjectArgs, TimeoutArgs};
+use crate::flags::{KubeconfigArgs, TimeoutArgs};
 use crate::kubeconfig::store::KubeconfigStore;
 use crate::kubeconfig::{ContextTarget, entries};
 use crate::objects;
@@ -24,17 +25,15 @@ use std::path::Path;
 /// Options of `delete`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DeleteArgs {
-    /// Name of the tenant cluster; with --purge, also the name or ID of a deleted one
-    pub(crate) name: String,
     #[command(flatten)]
-    pub(crate) project: ProjectArgs,
-    /// Wait until the tenant cluster is deleted
-    #[arg(long)]
-    pub(crate) wait: bool,
+    tenants: SelectionArgs,
+    /// Do not wait for the tenant cluster to be deleted
+    #[arg(long, conflicts_with = "purge")]
+    no_wait: bool,
     /// Do not wait for the host to stop the control plane; use this if the host is gone
     #[arg(long)]
     pub(crate) force: bool,
-    /// Also drop its data for good, so that `undelete` cannot restore it; its snapshots are kept
+    /// Also drop its data for good, but keep its snapshots; this accepts the name or ID of a deleted one too
     #[arg(long)]
     pub(crate) purge: bool,
     #[command(flatten)]
@@ -47,11 +46,16 @@ pub(crate) struct DeleteArgs {
 
 /// Runs `hanse delete`.
 pub(crate) async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
-    let (name, project) = (&args.name, &args.project.project);
-    let management = app.management()?;
-    let vci = match Instance::tenant(&management, project, name).require().await {
+    args.tenants
+        .for_each(app, async |tenant| delete_one(app, args, tenant).await)
+        .await
+}
+
+async fn delete_one(app: &App, args: &DeleteArgs, instance: Instance<'_>) -> Result<()> {
+    let (management, project, name) = (instance.management, instance.project, instance.name);
+    let vci = match instance.require().await {
         Err(error) if args.purge && error.kind() == ErrorClass::NotFound => {
-            let found = undelete::find(&management, project, name).await;
+            let found = undelete::find(management, project, name).await;
             let record = match found {
                 Err(denied) if denied.kind() == ErrorClass::Denied => return Err(error),
                 found => found?.ok_or(error)?,
@@ -65,20 +69,20 @@ pub(crate) async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
         vci => vci?,
     };
     if args.purge {
-        check_purge(&management, project, name).await?;
+        check_purge(management, project, name).await?;
     }
     if !args.confirm.yes {
         args.confirm
-            .ask(app, &warning(&management, args).await?, "tenant cluster", name)?;
+            .ask(app, &warning(instance, args).await?, "tenant cluster", name)?;
     }
-    let notes = delete_instance(app, &management, args, &vci).await?;
+    let notes = delete_instance(app, instance, args, &vci).await?;
     let target = ContextTarget::Tenant {
-        project: project.clone(),
-        name: name.clone(),
+        project: project.to_owned(),
+        name: name.to_owned(),
     };
-    remove_tenant_contexts(app, &management, &[target], args.kubeconfig.path()).await?;
+    remove_tenant_contexts(app, management, &[target], args.kubeconfig.path()).await?;
     notes.iter().for_each(|note| app.output.note(note));
-    let outcome = match (args.purge, args.wait) {
+    let outcome = match (args.purge, !args.no_wait) {
         (true, _) => "purged",
         (false, true) => "deleted",
         (false, false) => "is being deleted",
@@ -87,15 +91,14 @@ pub(crate) async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
 }
 
 /// Returns what the deletion removes, and whether it can be undone.
-async fn warning(management: &ManagementClient, args: &DeleteArgs) -> Result<String> {
+async fn warning(instance: Instance<'_>, args: &DeleteArgs) -> Result<String> {
     #[derive(serde::Deserialize)]
     struct Plan {
         losses: Vec<String>,
         notice: String,
     }
-    let name = &args.name;
-    let object = Instance::tenant(management, &args.project.project, name).path();
-    let plan: Plan = management.fetch(&format!("{object}/deletionplan")).await?;
+    let (name, object) = (instance.name, instance.path());
+    let plan: Plan = instance.management.fetch(&format!("{object}/deletionplan")).await?;
     let with = if plan.losses.is_empty() { "" } else { ", which has:" };
     let notice = if args.purge {
         "its data is dropped for good"
@@ -109,24 +112,24 @@ async fn warning(management: &ManagementClient, args: &DeleteArgs) -> Result<Str
 /// Deletes a tenant cluster, and waits as far as the options require. Returns notes on how to undo that.
 async fn delete_instance(
     app: &App,
-    management: &ManagementClient,
+    instance: Instance<'_>,
     args: &DeleteArgs,
     vci: &VirtualClusterInstance,
 ) -> Result<Vec<String>> {
-    let (name, project) = (&args.name, &args.project.project);
+    let (management, project, name) = (instance.management, instance.project, instance.name);
     let mut step = Step::start(app.output, &app.clock, &format!("deleting {name}"));
-    let (instance, mut notes) = (Instance::tenant(management, project, name), Vec::new());
+    let mut notes = Vec::new();
     if args.force {
         management.post(instance.path() + "/forcedeletion", &json!({})).await?;
     } else {
         notes = instance.api().delete(name).await?.unwrap_or_default();
     }
-    if !(args.wait || args.force || args.purge) {
+    if args.no_wait {
         step.done("deletion requested");
         return Ok(notes);
     }
-    // Its data is retained before the finalizer is removed. Only --wait waits for other finalizers too.
-    let remains = |meta: &ObjectMeta| args.wait || meta.finalizers.iter().any(|name| name == FINALIZER_TENANT);
+    // Its data is retained before the finalizer is removed. A purge need not wait for other finalizers.
+    let remains = |meta: &ObjectMeta| !args.purge || meta.finalizers.iter().any(|name| name == FINALIZER_TENANT);
     let waited = Wait::new(&mut step, args.timeout.timeout, |waited, status| {
         format!("tenant cluster {name} still exists after {waited}: {status}")
     })
@@ -145,7 +148,7 @@ async fn delete_instance(
     let records = management.api::<DeletedVirtualCluster>().project(project);
     let id = record_name(name, vci.metadata.uid.as_str());
     if args.purge {
-        let hint = format!("its data is not purged; once it is deleted, run `hanse delete {id} --purge`");
+        let hint = format!("its data is not purged; once it is deleted, run `hanse delete {project}/{id} --purge`");
         waited.map_err(|error| error.with_hint(hint))?;
         // An owner gets 403 for deleting a record that does not exist, and it is missing if nothing was retained.
         if records.exists(&id).await? {

@@ -1,7 +1,7 @@
 //! `hanse encryption`: shows and rotates the key with which a tenant cluster encrypts its Secrets.
 
 use crate::app::App;
-use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
+use crate::flags::{self, OutputArgs, ProjectArgs, TimeoutArgs};
 use crate::output::progress::Step;
 use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
@@ -17,8 +17,9 @@ const NOT_ENCRYPTED: &str = "Hanse does not encrypt its Secrets: either its stat
 #[derive(Debug, Subcommand)]
 pub(crate) enum EncryptionCommand {
     /// Show the key of a tenant cluster and the progress of its rotation
-    Status {
+    Get {
         /// Name of the tenant cluster
+        #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
         name: String,
         #[command(flatten)]
         project: ProjectArgs,
@@ -36,6 +37,7 @@ pub(crate) enum EncryptionCommand {
 #[derive(Debug, Args)]
 pub(crate) struct RotateArgs {
     /// Name of the tenant cluster
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
     name: String,
     #[command(flatten)]
     project: ProjectArgs,
@@ -50,7 +52,7 @@ pub(crate) struct RotateArgs {
 pub(crate) async fn run(app: &App, command: &EncryptionCommand) -> Result<()> {
     match command {
         EncryptionCommand::Rotate(args) => rotate(app, args).await,
-        EncryptionCommand::Status { name, project, output } => {
+        EncryptionCommand::Get { name, project, output } => {
             let vci = Instance::tenant(&app.management()?, &project.project, name)
                 .require()
                 .await?;
@@ -70,7 +72,7 @@ async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
     }
     let request = app.rng.uuid();
     super::sleep::annotate(instance, |_| vec![(ANNOTATION_ROTATE, request.clone())]).await?;
-    let follow = format!("`hanse encryption status {name} --project {project}` shows the progress");
+    let follow = format!("`hanse encryption get {name} --project {project}` shows the progress");
     if args.no_wait {
         return app.output.line(&format!("requested a new key for {name}; {follow}"));
     }

@@ -1,8 +1,9 @@
 //! `hanse list` and `hanse get`.
 
 use crate::app::App;
-use crate::client::Served;
-use crate::flags::{OutputArgs, ProjectArgs};
+use crate::client::watch::Changes;
+use crate::client::{Api, Served};
+use crate::flags::{self, OutputArgs, ProjectArgs, ProjectFilterArgs};
 use crate::objects;
 use crate::output::Format;
 use crate::output::progress::age;
@@ -13,16 +14,30 @@ use clap::Args;
 use hanse_api::Timestamp;
 use hanse_api::fleet::HostChange;
 use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
+use hanse_api::name::project_namespace;
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::tenants::{InstanceKind, NodeKind, VirtualClusterInstance};
 use hanse_local::error::Result;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Minimum interval between two reads of `--watch`.
+const MIN_READ_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Options of `list`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Only list tenant clusters in this project
-    #[arg(short, long, value_name = "NAME")]
-    project: Option<String>,
+    #[command(flatten)]
+    project: ProjectFilterArgs,
+    /// Only list the tenant clusters with these labels, such as team=blue
+    #[arg(short = 'l', long, value_parser = flags::parse_selector)]
+    selector: Option<String>,
+    /// After the list, print each tenant cluster that changes, until interrupted
+    #[arg(short, long)]
+    watch: bool,
+    /// List the deleted tenant clusters that can be restored instead
+    #[arg(long, conflicts_with_all = ["selector", "watch"])]
+    deleted: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -31,6 +46,7 @@ pub(crate) struct ListArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct GetArgs {
     /// Name of the tenant cluster
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
     name: String,
     #[command(flatten)]
     project: ProjectArgs,
@@ -40,16 +56,82 @@ pub(crate) struct GetArgs {
 
 /// Runs `hanse list`, for one project or for all.
 pub(crate) async fn list(app: &App, args: &ListArgs) -> Result<()> {
-    let (project, format) = (args.project.as_deref(), args.output.output);
-    let tenants = tenant::list_in(app.management()?.api(), project).await?;
+    let (management, project, format) = (app.management()?, args.project.project(), args.output.output);
+    if args.deleted {
+        return super::undelete::list(app, &management, project, format).await;
+    }
+    let api = || management.api().selecting(args.selector.as_deref());
+    let mut tenants = tenant::list_in(api(), project).await?;
+    if args.selector.is_none() && !args.watch {
+        tenant::add_summaries(&management, project, &mut tenants).await?;
+    }
     let table = table(&tenants, app.clock.wall(), format == Format::Wide)
         .or_note("no tenant clusters found; create one with `hanse create NAME`");
-    app.output.list(format, &tenants, &table)
+    app.output.list(format, &tenants, &table)?;
+    match args.watch {
+        true => {
+            watch(
+                app,
+                api().within(project.map(project_namespace).as_deref()),
+                tenants,
+                format,
+            )
+            .await
+        }
+        false => Ok(()),
+    }
+}
+
+/// Prints each tenant cluster whose row has changed, and notes those that are gone. It outlasts an outage.
+async fn watch(
+    app: &App,
+    api: Api<VirtualClusterInstance>,
+    tenants: Vec<Served<VirtualClusterInstance>>,
+    format: Format,
+) -> Result<()> {
+    let (start, wide) = (app.clock.wall(), format == Format::Wide);
+    let id = |vci: &Served<VirtualClusterInstance>| format!("{}/{}", objects::project(&vci.metadata), vci.name());
+    // At a fixed time, the age is no change.
+    let row = |vci: &_| {
+        (
+            id(vci),
+            table(std::slice::from_ref(vci), start, wide).render(Painter::new(false)),
+        )
+    };
+    let (mut shown, mut is_down) = (BTreeMap::from_iter(tenants.iter().map(row)), false);
+    let mut changes = Changes::new(vec![api.watch_path(None)], MIN_READ_INTERVAL);
+    loop {
+        changes.next(api.client.http(), Duration::MAX).await;
+        let tenants = match api.list().await {
+            Err(error) if error.kind().retryable() => {
+                if !std::mem::replace(&mut is_down, true) {
+                    app.output.note(&format!("{error}; trying again"));
+                }
+                changes.close();
+                continue;
+            }
+            listed => listed?,
+        };
+        let current = BTreeMap::from_iter(tenants.iter().map(row));
+        let text = table(&tenants, app.clock.wall(), wide).render(app.output.out);
+        for (vci, line) in tenants.iter().zip(text.lines().skip(1)) {
+            if shown.get(&id(vci)) != current.get(&id(vci)) {
+                app.output.print(if format == Format::Yaml { "---\n" } else { "" })?;
+                app.output.show(format, vci, line)?;
+            }
+        }
+        for gone in shown.keys().filter(|id| !current.contains_key(*id)) {
+            app.output.note(&format!("{gone} is no longer listed"));
+        }
+        (shown, is_down) = (current, false);
+    }
 }
 
 /// Builds the table of tenant clusters.
 pub(crate) fn table(tenants: &[Served<VirtualClusterInstance>], now: Timestamp, wide: bool) -> Table {
-    let mut headers = vec!["NAME", "PROJECT", "CLUSTER", "PHASE", "VERSION", "NODES", "AGE"];
+    let mut headers = vec![
+        "NAME", "PROJECT", "CLUSTER", "PHASE", "VERSION", "NODES", "OWNER", "AGE",
+    ];
     if wide {
         headers.extend(["RUNTIME", "TEMPLATE", "MESSAGE"]);
     }
@@ -62,6 +144,7 @@ pub(crate) fn table(tenants: &[Served<VirtualClusterInstance>], now: Timestamp, 
             tenant::shown_phase(vci).to_owned(),
             vci.status.kubernetes_version.clone(),
             objects::variant(vci.status.nodes),
+            owner(vci).to_owned(),
             objects::age(&vci.metadata, now),
         ];
         if wide {
@@ -75,6 +158,11 @@ pub(crate) fn table(tenants: &[Served<VirtualClusterInstance>], now: Timestamp, 
         table.row(row);
     }
     table
+}
+
+/// Returns the name of the user or team that owns a tenant cluster or a space.
+fn owner(vci: &VirtualClusterInstance) -> &str {
+    vci.spec.owner.as_ref().map_or("", |owner| owner.kind_and_name().1)
 }
 
 /// Returns the template of a tenant cluster, with the version that is applied or else the one that is requested.
@@ -113,6 +201,7 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     };
     line("Name", vci.name());
     line("Project", objects::project(&vci.metadata));
+    line("Owner", owner(vci));
     line("Cluster", host(vci));
     line("Region", tenant::region(vci));
     let placement = &vci.status.placement;
@@ -139,7 +228,7 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     } else if tenant::phase(vci) != "Ready" && tenant::phase(vci) != "Sleeping" {
         line("Waiting for", &tenant::waiting_for(vci));
     }
-    for (label, value) in super::sleep::describe(vci, now) {
+    for (label, value) in [super::sleep::describe(vci, now), super::deletion::describe(vci)].concat() {
         line(label, &value);
     }
     out.push_str(&objects::conditions(&vci.status.conditions, now, paint));
@@ -192,8 +281,8 @@ mod tests {
     fn table_shows_pending_message() {
         let now = Timestamp::from_millis(1_700_000_060_000);
         let text = table(&[decoded(demo())], now, true).render(Painter::new(false));
-        let expected = "NAME   PROJECT   CLUSTER   PHASE     VERSION   NODES   AGE   RUNTIME   TEMPLATE      MESSAGE\n\
-                        demo   default   us        Pending   -         -       60s   -         small@1.x.x   API server starts\n";
+        let expected = "NAME   PROJECT   CLUSTER   PHASE     VERSION   NODES   OWNER   AGE   RUNTIME   TEMPLATE      MESSAGE\n\
+                        demo   default   us        Pending   -         -       -       60s   -         small@1.x.x   API server starts\n";
         assert_eq!(text, expected);
     }
 

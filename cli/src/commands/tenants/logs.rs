@@ -3,7 +3,7 @@
 use crate::app::App;
 use crate::client::http::HttpRequest;
 use crate::client::management::status_error;
-use crate::flags::ProjectArgs;
+use crate::flags::{self, ProjectArgs};
 use crate::tenant::Instance;
 use clap::Args;
 use hanse_local::error::Result;
@@ -12,6 +12,7 @@ use hanse_local::error::Result;
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LogsArgs {
     /// Name of the tenant cluster
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) project: ProjectArgs,

@@ -1,9 +1,10 @@
 //! `hanse sleep`, `hanse wake` and `hanse auto-sleep`. They change the annotations that the `vcluster` CLI also uses.
 
+use super::selection::SelectionArgs;
 use crate::app::App;
 use crate::confirm::ConfirmArgs;
 use crate::duration::{parse_grace_period, parse_ttl};
-use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
+use crate::flags::{self, OutputArgs, ProjectArgs, TimeoutArgs};
 use crate::objects;
 use crate::output::progress::{Step, age};
 use crate::tenant::{self, Instance};
@@ -26,10 +27,8 @@ use std::time::Duration;
 /// Options of `sleep`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SleepArgs {
-    /// Name of the tenant cluster
-    name: String,
     #[command(flatten)]
-    project: ProjectArgs,
+    tenants: SelectionArgs,
     /// Reject requests for this time, such as 2h; after it, the next request wakes the tenant cluster
     #[arg(long = "for", value_name = "TIME", value_parser = parse_ttl)]
     duration: Option<Duration>,
@@ -51,10 +50,8 @@ pub(crate) struct SleepArgs {
 /// Options of `wake`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WakeArgs {
-    /// Name of the tenant cluster
-    name: String,
     #[command(flatten)]
-    project: ProjectArgs,
+    tenants: SelectionArgs,
     /// Do not wait until its API server is ready
     #[arg(long)]
     no_wait: bool,
@@ -66,6 +63,7 @@ pub(crate) struct WakeArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AutoSleepArgs {
     /// Name of the tenant cluster
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
     name: String,
     #[command(flatten)]
     project: ProjectArgs,
@@ -125,8 +123,13 @@ fn sleep_changes(args: &SleepArgs, vci: &VirtualClusterInstance) -> Changes {
 
 /// Runs `hanse sleep`.
 pub(crate) async fn sleep(app: &App, args: &SleepArgs) -> Result<()> {
-    let (management, name) = (app.management()?, &args.name);
-    let instance = Instance::tenant(&management, &args.project.project, name);
+    args.tenants
+        .for_each(app, async |tenant| sleep_one(app, args, tenant).await)
+        .await
+}
+
+async fn sleep_one(app: &App, args: &SleepArgs, instance: Instance<'_>) -> Result<()> {
+    let name = instance.name;
     let request = |code: String| {
         let changes = move |vci: &VirtualClusterInstance| {
             [sleep_changes(args, vci), vec![(ANNOTATION_CONFIRM, code.clone())]].concat()
@@ -179,8 +182,13 @@ pub(crate) fn wake_changes(app: &App, vci: &VirtualClusterInstance) -> Changes {
 
 /// Runs `hanse wake`.
 pub(crate) async fn wake(app: &App, args: &WakeArgs) -> Result<()> {
-    let (management, name) = (app.management()?, &args.name);
-    let instance = Instance::tenant(&management, &args.project.project, name);
+    args.tenants
+        .for_each(app, async |tenant| wake_one(app, args, tenant).await)
+        .await
+}
+
+async fn wake_one(app: &App, args: &WakeArgs, instance: Instance<'_>) -> Result<()> {
+    let name = instance.name;
     let changes = |vci: &VirtualClusterInstance| wake_changes(app, vci);
     annotate(instance, changes).await?;
     if args.no_wait {

@@ -1,14 +1,14 @@
 //! `hanse space`: manages spaces.
 
 use super::connect::{ContextOptions, add_context};
-use super::definition::{DefinitionArgs, parse_assignment};
+use super::definition::{DefinitionArgs, explain_refusal, parse_assignment};
 use super::delete::remove_tenant_contexts;
 use super::sleep::{annotate, wake_changes};
 use crate::app::App;
 use crate::client::{AnyObject, ManagementClient};
 use crate::confirm::ConfirmArgs;
 use crate::duration::parse_ttl;
-use crate::flags::{KubeconfigArgs, OutputArgs, ProjectArgs, TimeoutArgs, parse_pair};
+use crate::flags::{self, KubeconfigArgs, OutputArgs, ProjectArgs, ProjectFilterArgs, TimeoutArgs, parse_pair};
 use crate::kubeconfig::ContextTarget;
 use crate::objects;
 use crate::output::Format;
@@ -40,9 +40,8 @@ pub(crate) enum SpaceCommand {
     /// List spaces
     #[command(visible_alias = "ls")]
     List {
-        /// Only list spaces in this project
-        #[arg(short, long, value_name = "NAME")]
-        project: Option<String>,
+        #[command(flatten)]
+        project: ProjectFilterArgs,
         #[command(flatten)]
         output: OutputArgs,
     },
@@ -91,6 +90,7 @@ pub(crate) enum SpaceCommand {
 #[derive(Debug, Args)]
 pub(crate) struct SpaceArgs {
     /// Name of the space
+    #[arg(value_name = flags::NAME, value_parser = flags::parse_name)]
     name: String,
     #[command(flatten)]
     project: ProjectArgs,
@@ -166,14 +166,11 @@ pub(crate) struct ConnectArgs {
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     space: SpaceArgs,
-    /// Wait until its namespace is gone
-    #[arg(long)]
-    wait: bool,
     /// Do not wait for its cluster, where the namespace may remain (administrators only)
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    timeout: TimeoutArgs,
+    wait: WaitArgs,
     #[command(flatten)]
     kubeconfig: KubeconfigArgs,
     #[command(flatten)]
@@ -185,7 +182,7 @@ pub(crate) async fn space(app: &App, command: &SpaceCommand) -> Result<()> {
     let management = &app.management()?;
     match command {
         SpaceCommand::Create(args) => create(app, management, args).await,
-        SpaceCommand::List { project, output } => list(app, management, project.as_deref(), output.output).await,
+        SpaceCommand::List { project, output } => list(app, management, project.project(), output.output).await,
         SpaceCommand::Get { space, output } => {
             let space = space.instance(management).require().await?;
             let text = super::list::describe(&space, app.clock.wall(), app.output.out);
@@ -257,7 +254,9 @@ async fn create(app: &App, management: &ManagementClient, args: &CreateArgs) -> 
     let mut space = Object::new(&SPACE_INSTANCES, "", name, spec);
     let seconds = objects::cell(args.sleep_after.map(|limit| limit.as_secs()));
     objects::annotate(&mut space.metadata, SLEEP_AFTER, &seconds);
-    args.space.instance(management).api().create(&space).await?;
+    if let Err(error) = args.space.instance(management).api().create(&space).await {
+        return Err(explain_refusal(management, KIND, &space, error).await);
+    }
     args.space.finish(app, management, Goal::Ready, &args.wait).await?;
     app.output
         .note(&format!("use it with `hanse space connect {name} --project {project}`"));
@@ -338,11 +337,7 @@ async fn delete(app: &App, management: &ManagementClient, args: &DeleteArgs) -> 
         app.output
             .note(&format!("namespace {namespace} may remain in its cluster"));
     }
-    let wait = WaitArgs {
-        no_wait: !args.wait && !args.force,
-        timeout: args.timeout,
-    };
-    args.space.finish(app, management, Goal::Deleted, &wait).await
+    args.space.finish(app, management, Goal::Deleted, &args.wait).await
 }
 
 /// The state that a command waits for.

@@ -3,7 +3,7 @@
 use super::create::check_name;
 use crate::app::App;
 use crate::client::{ManagementClient, Served};
-use crate::flags::{OutputArgs, TimeoutArgs};
+use crate::flags::{self, OutputArgs, ProjectArgs, TimeoutArgs};
 use crate::objects;
 use crate::output::Format;
 use crate::output::progress::Step;
@@ -20,14 +20,10 @@ type Record = Served<DeletedVirtualCluster>;
 #[derive(Clone, Debug, Args)]
 pub(crate) struct UndeleteArgs {
     /// Name of the deleted tenant cluster, or its ID if several had that name
-    #[arg(required_unless_present = "list")]
-    name: Option<String>,
-    /// List the tenant clusters that can be restored
-    #[arg(short, long, conflicts_with_all = ["name", "new_name", "no_wait"])]
-    list: bool,
-    /// Name of the project [default: default, or all with --list]
-    #[arg(short, long, value_name = "NAME")]
-    project: Option<String>,
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
+    name: String,
+    #[command(flatten)]
+    project: ProjectArgs,
     /// Restore it under another name
     #[arg(long = "as", value_name = "NAME")]
     new_name: Option<String>,
@@ -44,16 +40,13 @@ pub(crate) struct UndeleteArgs {
 pub(crate) async fn undelete(app: &App, args: &UndeleteArgs) -> Result<()> {
     args.new_name.as_deref().map(check_name).transpose()?;
     let management = app.management()?;
-    let Some(name) = &args.name else {
-        return list(app, &management, args.project.as_deref(), args.output.output).await;
-    };
-    let project = args.project.as_deref().unwrap_or("default");
+    let (name, project) = (&args.name, &args.project.project);
     tenant::require_project(&management, project).await?;
     let Some(record) = find(&management, project, name).await? else {
         let message =
             format!("there is no deleted tenant cluster {name:?} in project {project:?} that you can restore");
         return Err(Error::not_found(message).with_hint(
-            "see `hanse undelete --list`; a tenant cluster appears there once its host has stopped it, until it expires",
+            "see `hanse list --deleted`; a tenant cluster appears there once its host has stopped it, until it expires",
         ));
     };
     let name = args.new_name.as_deref().unwrap_or(&record.spec.name);
@@ -106,7 +99,13 @@ fn deleted_at(record: &Record) -> String {
     objects::cell(record.metadata.creation_timestamp)
 }
 
-async fn list(app: &App, management: &ManagementClient, project: Option<&str>, format: Format) -> Result<()> {
+/// Runs `hanse list --deleted`.
+pub(super) async fn list(
+    app: &App,
+    management: &ManagementClient,
+    project: Option<&str>,
+    format: Format,
+) -> Result<()> {
     let records: Vec<Record> = tenant::list_in(management.api(), project).await?;
     let headers = ["NAME", "PROJECT", "OWNER", "REASON", "AGE", "EXPIRES", "ID"];
     let table = Table::of(&headers, &records, |record| {

@@ -1,16 +1,18 @@
 //! `hanse update`: changes the definition of a tenant cluster.
 
 use super::definition::DefinitionArgs;
+use super::deletion::DeletionArgs;
 use crate::app::App;
 use crate::commands::fleet::placement_policy::PlacementPolicyArgs;
 use crate::confirm::ConfirmArgs;
-use crate::flags::{ProjectArgs, TimeoutArgs};
+use crate::flags::{self, ProjectArgs, TimeoutArgs};
 use crate::objects;
 use crate::output::progress::Step;
 use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
 use clap::Args;
 use hanse_api::Conditions as _;
+use hanse_api::kinds::ANNOTATION_KUBERNETES_VERSION;
 use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
 use hanse_api::tenants::virtual_cluster_instance::template_name;
 use hanse_local::error::{Error, Result};
@@ -20,6 +22,7 @@ use std::time::Duration;
 #[derive(Clone, Debug, Args)]
 pub(crate) struct UpdateArgs {
     /// Name of the tenant cluster
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
     name: String,
     #[command(flatten)]
     project: ProjectArgs,
@@ -33,6 +36,8 @@ pub(crate) struct UpdateArgs {
     sync: bool,
     #[command(flatten)]
     placement: PlacementPolicyArgs,
+    #[command(flatten)]
+    deletion: DeletionArgs,
     /// Check the change and show what it would lose, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -49,10 +54,9 @@ pub(crate) struct UpdateArgs {
 pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
     let definition = &args.definition;
     let changes_template = definition.uses_template() || !args.unset.is_empty() || args.sync;
-    if !changes_template && definition.values.is_none() && !args.placement.is_set() {
-        return Err(Error::usage("nothing to change").with_hint(
-            "pass --template, --template-version, --set, --unset, --params, --values, --sync or --placement-policy",
-        ));
+    if !changes_template && definition.values.is_none() && !args.placement.is_set() && !args.deletion.is_set() {
+        return Err(Error::usage("nothing to change")
+            .with_hint("`hanse update --help` lists the settings; `hanse upgrade` changes the Kubernetes version"));
     }
     let management = app.management()?;
     args.placement.check_name(&management).await?;
@@ -103,7 +107,13 @@ async fn write(instance: Instance<'_>, args: &UpdateArgs, code: String, dry_run:
     let written = instance.update(dry_run, |vci| {
         let old = vci.clone();
         args.definition.apply(&mut vci.spec, &args.unset)?;
+        let values = vci.spec.template.as_ref().filter(|_| args.definition.values.is_some());
+        if values.is_some_and(|inline| super::upgrade::version_in(&inline.helm_release.values).is_some()) {
+            vci.metadata.annotations.remove(ANNOTATION_KUBERNETES_VERSION);
+        }
         args.placement.apply(&mut vci.metadata);
+        args.deletion.apply(&mut vci.metadata);
+        args.deletion.check(vci)?;
         if args.sync {
             let missing = || Error::usage(format!("tenant cluster {} has no template to sync", args.name));
             let reference = vci.spec.template_ref.as_mut().filter(|r| !r.name.is_empty());

@@ -1,9 +1,9 @@
-//! `hanse upgrade` and `hanse kubernetes-versions`.
+//! `hanse upgrade` and `hanse tenant versions`.
 
 use crate::app::App;
 use crate::client::management::path;
 use crate::confirm::ConfirmArgs;
-use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
+use crate::flags::{self, OutputArgs, ProjectArgs, TimeoutArgs};
 use crate::objects;
 use crate::output::progress::Step;
 use crate::output::table::Table;
@@ -31,19 +31,20 @@ const MAX_OCCURRENCES: usize = 16;
 
 /// Options of `upgrade`.
 #[derive(Clone, Debug, Args)]
-#[command(group(ArgGroup::new("change").args(["kubernetes", "chart_version", "values"]).required(true).multiple(true)))]
+#[command(group(ArgGroup::new("change").args(["kubernetes", "chart_version"]).required(true).multiple(true)))]
 pub(crate) struct UpgradeArgs {
     /// Name of the tenant cluster
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
     name: String,
     #[command(flatten)]
     project: ProjectArgs,
-    /// Kubernetes version, such as 1.34 or 1.34.3 (see `hanse kubernetes-versions`)
+    /// Kubernetes version, such as 1.34 or 1.34.3 (see `hanse tenant versions`)
     #[arg(long, value_name = "VERSION", value_parser = parse_version)]
     kubernetes: Option<String>,
     /// Version of the vCluster chart, such as 0.36.2 (only with the helm runtime)
     #[arg(long, value_name = "VERSION", value_parser = parse_chart_version)]
     chart_version: Option<String>,
-    /// vcluster.yaml that replaces the current one (not for a tenant cluster with a template)
+    /// vcluster.yaml that the new version needs (not with a template); `hanse update` changes it on its own
     #[arg(short = 'f', long, value_name = "FILE")]
     values: Option<PathBuf>,
     /// Do not wait for the upgrade to finish
@@ -55,7 +56,7 @@ pub(crate) struct UpgradeArgs {
     confirm: ConfirmArgs,
 }
 
-/// Options of `kubernetes-versions`.
+/// Options of `tenant versions`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct VersionsArgs {
     #[command(flatten)]
@@ -145,7 +146,7 @@ pub(crate) async fn wait(
 }
 
 /// Returns the Kubernetes version that a `vcluster.yaml` sets.
-fn version_in(values: &str) -> Option<String> {
+pub(super) fn version_in(values: &str) -> Option<String> {
     TenantConfig::parse(&Definition::with_values(values)).kubernetes_version
 }
 
@@ -272,7 +273,7 @@ struct Offer {
     download: Option<Download>,
 }
 
-/// Runs `hanse kubernetes-versions`.
+/// Runs `hanse tenant versions`.
 pub(crate) async fn versions(app: &App, args: &VersionsArgs) -> Result<()> {
     #[derive(Deserialize)]
     struct ProjectClusters {

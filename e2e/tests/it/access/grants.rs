@@ -199,7 +199,7 @@ fn check_secrets(installation: &Installation, context: &str) -> Result<()> {
     wait_for_secret("the Secret reports that the new owner has no access", &two, true)?;
     let three = json!({ "password": "dGhyZWU=" });
     installation.apply(MANAGEMENT, project_secret(&three))?;
-    installation.hanse("members add --user bob --role user --project default")?;
+    installation.hanse("member add --user bob --role user --project default")?;
     wait_for_secret("a member may", &three, false)?;
     installation.management("delete projectsecret mail")?;
     wait_for_secret("programs go on when the source is gone", &three, true)?;
@@ -238,12 +238,12 @@ fn check_grantors(installation: &Installation, context: &str) -> Result<()> {
     let lead = installation.add_user("lead", "admin")?;
     let user = TestUser::new(installation, "dan", INNER)?;
     let dan = installation.as_user(&user.key)?;
-    ensure_fails(lead.hanse("members add --user dan"), "hanse members invite")?;
+    ensure_fails(lead.hanse("member add --user dan"), "hanse member invite")?;
     for answer in ["decline", "accept"] {
-        lead.hanse("members invite --user dan")?;
-        ensure!(lead.hanse("members list")?.contains("user (invited)"));
-        ensure!(dan.hanse("members invitations")?.contains("lead"));
-        dan.hanse(&["members", answer, "default"])?;
+        lead.hanse("member invite --user dan")?;
+        ensure!(lead.hanse("member list")?.contains("user (invited)"));
+        ensure!(dan.hanse("member invitations")?.contains("lead"));
+        dan.hanse(&["member", answer, "default"])?;
     }
     lead.hanse("owner offer inner --user dan")?;
     lead.hanse("owner withdraw inner")?;
@@ -273,12 +273,12 @@ fn check_grantors(installation: &Installation, context: &str) -> Result<()> {
         .kubectl("get --raw /apis")
         .run()
     };
-    lead.hanse("members add --user dan --role admin")?;
+    lead.hanse("member add --user dan --role admin")?;
     lead.hanse("owner take inner")?;
     for token in &tokens {
         call(token)?;
     }
-    lead.hanse("members remove --user dan")?;
+    lead.hanse("member remove --user dan")?;
     for token in &tokens {
         ensure_fails(call(token), "this token is suspended")?;
     }

@@ -59,7 +59,7 @@ fn concurrent_requests_through_three_regions_never_exceed_a_quota() -> Result<()
     ensure!(race(&installation, &(0..12).map(run).collect::<Vec<_>>())? == 5);
     let pods = installation.kubectl(&contexts[0], "get pods -o name")?.lines().count();
 
-    installation.hanse("delete b --wait --yes")?;
+    installation.hanse("delete b --yes")?;
     wait_for_usage(&installation, "pods", &pods.to_string())?;
     create(&installation, &contexts[0], &pod("new", "1"))?;
     ensure_fails(installation.hanse("undelete b"), "exceeded quota: project")?;

@@ -83,10 +83,10 @@ fn compute_quota_behaves_like_a_resource_quota_and_notices_a_restore() -> Result
     println!("{table}");
 
     let backup = installation.scratch_path("backup").display().to_string();
-    installation.hanse(&["backup", "--no-encrypt", &backup, "--tenant", "dev"])?;
+    installation.hanse(&["backup", "create", "--no-encrypt", &backup, "--tenant", "dev"])?;
     installation.kubectl(context, "delete pod web --force")?;
     wait_for_usage(&installation, "requests.cpu", "0")?;
-    installation.hanse(&["restore", &backup, "--tenant", "dev", "--yes"])?;
+    installation.hanse(&["backup", "restore", &backup, "--tenant", "dev", "--yes"])?;
     wait_for_usage(&installation, "requests.cpu", "1500m")?;
     installation.finish()
 }

@@ -343,7 +343,7 @@ fn check_agent_revocation(installation: &Installation) -> Result<()> {
     })?;
     ensure_fails(installation.hanse("create late --region ap"), "its agent was revoked")?;
     ensure!(ensure_fails(installation.hanse("start ap"), remedy)?.contains("was revoked"));
-    installation.hanse("delete late --wait --yes")?;
+    installation.hanse("delete late --yes")?;
     let log = installation.region_dir("ap").join("log/agent.log");
     wait_for_text(remedy, || Ok(fs::read_to_string(&log)?))?;
     let token = installation.hanse("agent token create --cluster ap")?;

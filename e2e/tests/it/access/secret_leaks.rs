@@ -203,7 +203,7 @@ fn secrets_do_not_leak() -> Result<()> {
     secrets.push(PASSWORD.replace(' ', "%20"));
     let file = |name: &str| -> PathBuf { installation.scratch_path(name) };
     let path = |name: &str| file(name).display().to_string();
-    installation.hanse(&["backup", "--no-encrypt", &path("all.backup")])?;
+    installation.hanse(&["backup", "create", "--no-encrypt", &path("all.backup")])?;
     installation.hanse(&["audit", "export", &path("audit.jsonl")])?;
     let url = installation.url();
     let metrics = ["--server", &url, "get", "--raw", "/metrics"];

@@ -72,7 +72,7 @@ impl Site {
     }
 
     fn status(&self) -> Result<Value> {
-        self.installation.json("keyring status")
+        self.installation.json("server keyring get")
     }
 
     /// Takes a step, and repeats it only while the keyring has not changed.
@@ -220,25 +220,25 @@ fn ca_rotates_in_three_guarded_steps_and_agents_follow_or_enrol_again() -> Resul
     site.start("eu")?;
     site.start("late")?;
 
-    site.rejects("keyring rotate-ca retire", "rotate-ca add")?;
-    site.step("keyring rotate-ca add")?;
-    site.rejects("keyring rotate-ca reissue --force", "restart these servers")?;
+    site.rejects("server keyring rotate-ca retire", "rotate-ca add")?;
+    site.step("server keyring rotate-ca add")?;
+    site.rejects("server keyring rotate-ca reissue --force", "restart these servers")?;
     site.join_server(3)?;
     site.restart(&SERVERS[..2])?;
     site.wait_for_pending_agents(&["off"])?;
-    site.rejects("keyring rotate-ca reissue", "have not confirmed")?;
+    site.rejects("server keyring rotate-ca reissue", "have not confirmed")?;
     site.kill("late")?;
-    site.step("keyring rotate-ca reissue --force")?;
+    site.step("server keyring rotate-ca reissue --force")?;
     site.restart(&SERVERS)?;
     site.wait_for_pending_agents(&["late", "off"])?;
-    site.step("keyring rotate-ca retire --force")?;
+    site.step("server keyring rotate-ca retire --force")?;
     site.restart(&SERVERS)?;
     site.rejects(
         "login URL --ca-file ~/old-ca.pem --access-key-file ~/s1/admin.key",
         "not trusted",
     )?;
 
-    let bundle = site.hanse("keyring trust")?;
+    let bundle = site.hanse("server keyring trust")?;
     ensure!(bundle.matches("BEGIN CERTIFICATE").count() == 1, "{bundle}");
     ensure!(fs::read_to_string(site.path("s3/ca.pem"))?.trim() == bundle.trim());
     for agent in ["late", "off"] {
@@ -272,37 +272,40 @@ fn new_encryption_key_reaches_members_and_restores_but_not_a_removed_server() ->
     site.init()?;
     site.hanse("connect --management")?;
     site.create_secret(1, "old")?;
-    site.hanse("backup ~/old.backup --no-encrypt")?;
+    site.hanse("backup create ~/old.backup --no-encrypt")?;
     site.join_server(2)?;
     site.join_server(3)?;
     site.kill("s3")?;
-    site.rejects("keyring add-encryption-key", "every server must take part")?;
+    site.rejects("server keyring add-encryption-key", "every server must take part")?;
     // Its promotion in the tenant group may be incomplete, and the removal waits for that.
     site.start("s3")?;
-    site.hanse("server remove s3 --wait")?;
-    site.step("keyring add-encryption-key")?;
+    site.hanse("server remove s3")?;
+    site.step("server keyring add-encryption-key")?;
     site.create_secret(2, "new")?;
     site.check_secrets(1)?;
     site.check_secrets(2)?;
-    site.hanse("backup ~/new.backup --no-encrypt")?;
-    let exported = site.hanse("keyring export --config ~/s2/server.toml")?;
+    site.hanse("backup create ~/new.backup --no-encrypt")?;
+    let exported = site.hanse("server keyring export --config ~/s2/server.toml")?;
     site.rejects(
-        "restore ~/new.backup --config ~/s3/server.toml",
+        "backup restore ~/new.backup --config ~/s3/server.toml",
         "sealed with another key",
     )?;
 
     site.kill("s1")?;
     site.kill("s2")?;
     fs::remove_file(site.path("s1/server-key.keyring"))?;
-    site.rejects("restore ~/new.backup --config ~/s1/server.toml", "hanse keyring export")?;
+    site.rejects(
+        "backup restore ~/new.backup --config ~/s1/server.toml",
+        "hanse server keyring export",
+    )?;
     site.write("s1/server-key.keyring", &exported)?;
     for backup in ["old", "new"] {
         fs::remove_dir_all(site.path("s1/data"))?;
-        site.hanse(&format!("restore ~/{backup}.backup --config ~/s1/server.toml"))?;
+        site.hanse(&format!("backup restore ~/{backup}.backup --config ~/s1/server.toml"))?;
     }
     site.start("s1")?;
     site.check_secrets(1)?;
-    site.step("keyring add-encryption-key")?;
+    site.step("server keyring add-encryption-key")?;
     site.check_secrets(1)?;
     site.finish()
 }

@@ -100,7 +100,10 @@ fn restart_under_load(machines: &Machines) -> Result<()> {
     let text = std::fs::read_to_string(repo_path("docs/guides/upgrade-hanse.md"))?;
     // A reader types the passphrase.
     machines.run("eu-1", "umask 077; echo correct-horse-battery-staple > passphrase")?;
-    let text = text.replace("hanse backup ", "hanse backup --passphrase-file passphrase ");
+    let text = text.replace(
+        "hanse backup create ",
+        "hanse backup create --passphrase-file passphrase ",
+    );
     run_blocks(machines, guide::section(&text, "Before you begin")?)?;
     machines.run(GLOBAL, LOAD)?;
     machines.wait_until(GLOBAL, "test -s acknowledged")?;

@@ -144,9 +144,7 @@ fn agents_download_versions_on_demand_and_outlast_their_mirror() -> Result<()> {
     };
     let shows = |text: &str| wait_for_text(text, || site.hanse("get a"));
     let lists = |count: usize, text: &str| {
-        site.wait_for(&format!(
-            "test $(hanse kubernetes-versions | grep -c '{text}') = {count}"
-        ))
+        site.wait_for(&format!("test $(hanse tenant versions | grep -c '{text}') = {count}"))
     };
     let wrong = json!({ "kube-apiserver": sha256_hex(b"another program") });
     offer(&old, json!({ "sha256": { "amd64": wrong, "arm64": wrong } }))?;

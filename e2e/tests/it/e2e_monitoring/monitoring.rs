@@ -165,7 +165,7 @@ fn every_dashboard_and_alert_query_has_data_and_counts_once() -> Result<()> {
     let job = installation.scratch_path("job.yaml");
     fs::write(&job, read("deploy/examples/gpu-job.yaml").replace("20s", "1h"))?;
     installation.kubectl("hanse_train_default", &["create", "-f", job.to_str().unwrap()])?;
-    hanse("app install hello --tenant train")?;
+    hanse("app create hello --tenant train")?;
     hanse("snapshot create train")?;
     expect("hanse_agent_helm_runs_total{result='success'} > 0")?;
     expect("sum(up) == 6")?;

@@ -156,7 +156,7 @@ fn application_runs_as_written_and_through_a_failover() -> Result<()> {
     };
     shop.set_up()?;
     if let Err(error) = shop.check_guide() {
-        let state = shop.run("set +e; hanse get shop; hanse nodes shop; kubectl get pods,events -A; true");
+        let state = shop.run("set +e; hanse get shop; hanse node list shop; kubectl get pods,events -A; true");
         eprintln!("{}", state?);
         return Err(error);
     }

@@ -138,7 +138,7 @@ impl Fixture {
         let steps = self.script("run", &id, "cat /steps")?;
         ensure!(steps == "install\nactive\njoined\n", "{steps}");
         wait_for_text("CloudProviderPending", || journey.0.hanse("node get own"))?;
-        journey.0.hanse("node release own --wait --yes")?;
+        journey.0.hanse("node delete own --yes")?;
         self.script("stop", &id, "").map(drop)
     }
 
@@ -158,7 +158,7 @@ impl Fixture {
         let pauses = "get nodepoolset real -n p-default -o=jsonpath={.status.backoffs}";
         journey.wait_for(MANAGEMENT, pauses, "correct spec.sha256")?;
         journey.0.apply(MANAGEMENT, &self.mirror.release)?;
-        println!("{}", journey.0.hanse("nodes real")?);
+        println!("{}", journey.0.hanse("node list real")?);
 
         wait_for_text("Available", || journey.0.hanse("node list"))?;
         journey.0.apply(TENANT, workload(&json!({})))?;

@@ -48,7 +48,7 @@ fn up_resumes_after_an_interrupted_start() -> Result<()> {
     }
     ensure!(installation.region_dir("us").join("agent.toml").is_file());
     installation.hanse("create first --no-wait")?;
-    installation.hanse("delete first --wait --yes")?;
+    installation.hanse("delete first --yes")?;
     installation.finish()
 }
 

@@ -219,14 +219,14 @@ fn backup_restores_an_installation_that_was_created_by_init_and_join() -> Result
     grow(&mut machines, 2, 1)?;
     machines.run("user create kept")?;
     let save = "cp s1/admin.key .; for s in s1 s2; do tar -C $s --exclude ./data -czf $s.tar.gz .; done";
-    machines.command(save, "backup all.backup --no-encrypt").run()?;
+    machines.command(save, "backup create all.backup --no-encrypt").run()?;
     for (n, other) in [(1, 2), (2, 1)] {
         machines.kill("s1")?;
         machines.kill("s2")?;
         let config = format!("--config s{n}/server.toml");
         let unpack = format!("rm -r s1 s2; mkdir s{n}; tar -C s{n} -xzf s{n}.tar.gz");
         machines
-            .command(&unpack, &format!("restore all.backup {config}"))
+            .command(&unpack, &format!("backup restore all.backup {config}"))
             .run()?;
         machines.run(&format!("server recover --yes {config}"))?;
         machines.spawn(&format!("s{n}"), &format!("server {config}"))?;

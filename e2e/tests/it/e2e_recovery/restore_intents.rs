@@ -19,7 +19,7 @@ fn lose_and_restore(installation: &Installation, backup: &str) -> Result<()> {
         let dir = installation.region_dir(region);
         fs::remove_dir_all(dir.join("server"))?;
         let config = dir.join("server.toml").display().to_string();
-        installation.hanse(&["restore", backup, "--config", &config])?;
+        installation.hanse(&["backup", "restore", backup, "--config", &config])?;
     }
     installation.ensure_up().map(|_| ())
 }
@@ -66,9 +66,9 @@ fn restored_state_wins_over_the_agents_intent_after_each_restore() -> Result<()>
     write(&installation, &a, "backed-up")?;
     let expected = hosted(&installation)?;
     let backup = installation.scratch_path("all.backup").display().to_string();
-    installation.hanse(&["backup", "--no-encrypt", &backup])?;
+    installation.hanse(&["backup", "create", "--no-encrypt", &backup])?;
     for round in 0..2 {
-        installation.hanse("delete a --wait --yes")?;
+        installation.hanse("delete a --yes")?;
         installation.hanse("create b --region us --simulated-nodes 0")?;
         let seen = write(&installation, &kept, "lost")?;
         ensure!(hosted(&installation)? != expected);

@@ -99,14 +99,14 @@ async fn one_tenant_is_restored_while_another_writes() -> Result<()> {
     );
     create_objects(&installation, &damaged)?;
     installation.write("good", "correct horse battery staple\n")?;
-    installation.json("backup all.backup --passphrase-file good")?;
+    installation.json("backup create all.backup --passphrase-file good")?;
     damage(&installation, &damaged)?;
     installation.hanse("create younger --region eu")?;
     check_invalid_restores_rejected(&installation, &damaged)?;
     let client = installation.client(&healthy).await?;
     let mut writes = tenant_writes(&client, "w");
     writes.wait_for_acks(ACKS_PER_PHASE).await?;
-    let restored = installation.json("restore all.backup --tenant hurt --passphrase-file good --yes")?;
+    let restored = installation.json("backup restore all.backup --tenant hurt --passphrase-file good --yes")?;
     println!("restored: {restored}");
     ensure!(restored["keys"].as_u64() > Some(20), "{restored}");
     eventually("the tenant shows what was restored", || {

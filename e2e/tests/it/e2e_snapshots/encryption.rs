@@ -20,7 +20,7 @@ fn check_readable(installation: &Installation, tenant: &str) -> Result<()> {
 
 /// Takes the unencrypted backup `file`, and searches it and the servers' files.
 fn check_unreadable(installation: &Installation, file: &str) -> Result<()> {
-    installation.hanse(&["backup", file, "--no-encrypt"])?;
+    installation.hanse(&["backup", "create", file, "--no-encrypt"])?;
     for path in [installation.scratch_path(file), installation.region_dir("us")] {
         let search = |text: &str| {
             installation.run(&format!(
@@ -58,9 +58,9 @@ fn secrets_are_never_stored_in_clear_text_and_survive_the_loss_of_their_key() ->
     ))?;
     check_readable(&installation, "work")?;
     check_unreadable(&installation, "before.backup")?;
-    ensure_fails(run("backup refused.backup"), "--no-encrypt")?;
+    ensure_fails(run("backup create refused.backup"), "--no-encrypt")?;
 
-    let first = installation.json("encryption status work")?["key"].to_string();
+    let first = installation.json("encryption get work")?["key"].to_string();
     installation.run(
         "(n=0; until test -e rotated; do
             kubectl -n kube-public create secret generic s$((++n)); kubectl get secrets -A >/dev/null; sleep 1
@@ -71,12 +71,12 @@ fn secrets_are_never_stored_in_clear_text_and_survive_the_loss_of_their_key() ->
     installation.run(&format!(
         "grep -qF {first} before.backup && ! grep -qF {first} after.backup"
     ))?;
-    run("restore before.backup --tenant work --yes")?;
+    run("backup restore before.backup --tenant work --yes")?;
     run("kill eu")?;
     check_readable(&installation, "work")?;
 
     run("start eu")?;
-    run("delete work --yes --wait")?;
+    run("delete work --yes")?;
     run("undelete work")?;
     check_readable(&installation, "work")?;
     run("delete work --purge --yes")?;

@@ -96,10 +96,10 @@ impl User {
     fn cannot_install(&self, destination: &str, manifests: &str, expected: &str) -> Result<()> {
         self.fixture.write("attack.yaml", manifests)?;
         self.fails(
-            &format!("hanse app install attack -p NAME {destination} --manifests attack.yaml"),
+            &format!("hanse app create attack -p NAME {destination} --manifests attack.yaml"),
             expected,
         )?;
-        self.run("hanse app uninstall attack -p NAME --yes")
+        self.run("hanse app delete attack -p NAME --yes")
     }
 }
 
@@ -135,29 +135,26 @@ fn chart_is_installed_upgraded_and_uninstalled_in_a_space() -> Result<()> {
     member.run("hanse space create dev -p NAME -t NAME; hanse space connect dev -p NAME")?;
     member.wait_for("kubectl get configmap base -o yaml | grep blue-1.1.0")?;
     member.run(
-        "hanse app install NAME --name web -p NAME --space dev --version 1.0.0 --set color=red
+        "hanse app create NAME --name web -p NAME --space dev --version 1.0.0 --set color=red
          kubectl get configmap web -o yaml | grep red-1.0.0
          helm list | grep web-1.0.0",
     )?;
-    member.fails("hanse app upgrade web -p NAME --set color=green", "ValuesInvalid")?;
+    member.fails("hanse app update web -p NAME --set color=green", "ValuesInvalid")?;
     member.run(
-        "hanse app upgrade web -p NAME --version 1.1.0 --unset color
+        "hanse app update web -p NAME --version 1.1.0 --unset color
          kubectl get configmap web -o yaml | grep blue-1.1.0
-         hanse app status web -p NAME | grep -E 'Revision: +2'",
+         hanse app get web -p NAME | grep -E 'Revision: +2'",
     )?;
-    member.fails(
-        "hanse app install NAME --name base -p NAME --space dev",
-        "ReleaseExists",
-    )?;
+    member.fails("hanse app create NAME --name base -p NAME --space dev", "ReleaseExists")?;
     member.run(
-        "hanse app uninstall base -p NAME --yes
+        "hanse app delete base -p NAME --yes
          hanse space sleep dev -p NAME
-         hanse app uninstall web -p NAME --yes
+         hanse app delete web -p NAME --yes
          hanse space wake dev -p NAME
          kubectl get configmap base",
     )?;
     member.fails("kubectl get configmap web", "not found")?;
-    member.run("hanse space delete dev -p NAME --yes")?;
+    member.run("hanse space delete dev -p NAME --no-wait --yes")?;
     member.wait_for("hanse app list -p NAME 2>&1 | grep 'no apps'")
 }
 
@@ -204,14 +201,14 @@ fn member_gains_no_rights_on_the_host() -> Result<()> {
         "is forbidden",
     )?;
     member.fails(
-        "hanse app install web -p NAME --space dev --repo REPOSITORY/NAME",
+        "hanse app create web -p NAME --space dev --repo REPOSITORY/NAME",
         "egress.allow",
     )?;
     member.fails(
-        "hanse app install agent -p NAME --space dev --repo /var/lib/hanse",
+        "hanse app create agent -p NAME --space dev --repo /var/lib/hanse",
         "repoURL",
     )?;
-    member.fails("hanse app install hello -p NAME --cluster CLUSTER", "cannot")?;
+    member.fails("hanse app create hello -p NAME --cluster CLUSTER", "cannot")?;
     admin.fails("kubectl --context CLUSTER get clusterrolebinding attack", "not found")
 }
 
@@ -240,11 +237,11 @@ fn interrupted_installation_and_upgrade_are_recovered_in_a_cluster() -> Result<(
         ))?;
         // The change makes the agent kill helm.
         admin.run(
-            "hanse app upgrade web -p NAME --manifests web/templates/web.yaml -f web/values.yaml
+            "hanse app update web -p NAME --manifests web/templates/web.yaml -f web/values.yaml
              kubectl --context CLUSTER -n NAME get configmap web -o yaml | grep blue",
         )?;
     }
-    admin.run("hanse app uninstall web -p NAME --yes")?;
+    admin.run("hanse app delete web -p NAME --yes")?;
     admin.fails("helm --kube-context CLUSTER -n NAME history web", "not found")
 }
 
@@ -258,16 +255,16 @@ fn check_tenant(name: &'static str, cluster: &str) -> Result<()> {
     member.run("hanse update shop -p NAME --set greeting=Ahoi")?;
     member.wait_for("kubectl -n base get configmap hello -o yaml | grep Ahoi")?;
     member.run(
-        "hanse app install hello -p NAME --tenant shop; kubectl get configmap hello -o yaml | grep 'project: NAME'",
+        "hanse app create hello -p NAME --tenant shop; kubectl get configmap hello -o yaml | grep 'project: NAME'",
     )?;
     member.cannot_install(
         "--tenant shop",
         &format!("{:#}", cluster_admin_binding()),
         "is forbidden",
     )?;
-    member.run("hanse sleep shop -p NAME; hanse app uninstall hello -p NAME --yes")?;
+    member.run("hanse sleep shop -p NAME; hanse app delete hello -p NAME --yes")?;
     member.fails("kubectl get configmap hello", "not found")?;
-    member.run("hanse delete shop -p NAME --wait --yes")?;
+    member.run("hanse delete shop -p NAME --yes")?;
     member.wait_for("hanse app list -p NAME 2>&1 | grep 'no apps'")
 }
 

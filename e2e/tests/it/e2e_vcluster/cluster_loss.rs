@@ -102,10 +102,10 @@ fn vcluster_sleeps_wakes_and_outlives_its_cluster() -> Result<()> {
     let fixture = Installation::attach()?;
     let first = fixture.start_cluster(FIRST)?;
     fixture.defer(&format!("kubectl delete cluster {FIRST} --ignore-not-found"));
-    fixture.hanse(&["cluster", "connect", FIRST, "--kube-context", FIRST, "--region", REGION])?;
+    fixture.hanse(&["cluster", "add", FIRST, "--kube-context", FIRST, "--region", REGION])?;
     done("connected");
 
-    fixture.defer("if hanse get survivor; then hanse delete survivor --purge --force --wait --yes; fi");
+    fixture.defer("if hanse get survivor; then hanse delete survivor --purge --force --yes; fi");
     fixture.hanse(&["create", "survivor", "--cluster", FIRST, "--template", "small"])?;
     done("created");
     let namespace = status(&fixture, "helm.namespace")?;
@@ -149,13 +149,11 @@ fn vcluster_sleeps_wakes_and_outlives_its_cluster() -> Result<()> {
     ensure!(after == before, "before the loss:\n{before}\nafter it:\n{after}");
     create_order(&fixture, "after-loss")?;
 
-    fixture.hanse("delete survivor --purge --wait --yes")?;
+    fixture.hanse("delete survivor --purge --yes")?;
     hanse_e2e::wait_for_output("", || {
         fixture.kubectl(CLUSTER, &["get", "namespace", &namespace, "--ignore-not-found"])
     })?;
-    fixture
-        .hanse(&["cluster", "disconnect", FIRST, "--keep-agent"])
-        .map(drop)
+    fixture.hanse(&["cluster", "remove", FIRST, "--keep-agent"]).map(drop)
 }
 
 #[test]
@@ -170,9 +168,9 @@ fn vcluster_moves_with_its_project_secret_but_keeps_its_volumes_by_default() -> 
     fixture.defer(&format!(
         "kubectl -n p-default delete cluster/{TARGET} projectsecret/mover --ignore-not-found"
     ));
-    fixture.defer("if hanse get mover; then hanse delete mover --purge --force --wait --yes; fi");
+    fixture.defer("if hanse get mover; then hanse delete mover --purge --force --yes; fi");
     fixture.run(&format!(
-        "hanse cluster connect {TARGET} --kube-context {TARGET} --region {REGION}
+        "hanse cluster add {TARGET} --kube-context {TARGET} --region {REGION}
          kubectl apply -f - <<<'{SECRET}'
          hanse create mover --cluster {CLUSTER}; hanse connect mover --kubeconfig tenant.yaml
          {TENANT} create namespace shop; {TENANT} apply -f - <<<'{CLAIM}'

@@ -6,12 +6,12 @@ use hanse_e2e::{Installation, ensure_fails};
 use hanse_testkit::repo_path;
 
 const CHART: &str = "deploy/charts/hanse-agent";
-const CONNECT: &str = "hanse cluster connect edge --kube-context edge";
+const CONNECT: &str = "hanse cluster add edge --kube-context edge";
 const AGENT: &str = "kubectl --context edge --namespace hanse-agent";
 
 fn wait_for_status(fixture: &Installation, args: &str, pattern: &str) -> Result<()> {
     let status = fixture.wait_for(&format!(
-        "hanse cluster status {args} | tee /dev/stderr | grep -E '{pattern}'"
+        "hanse cluster get {args} | tee /dev/stderr | grep -E '{pattern}'"
     ))?;
     eprintln!("{status}");
     Ok(())
@@ -20,7 +20,7 @@ fn wait_for_status(fixture: &Installation, args: &str, pattern: &str) -> Result<
 /// Makes one mistake after another, and corrects each by running the command again.
 fn connect_after_mistakes(fixture: &Installation) -> Result<()> {
     ensure_fails(fixture.run(&format!("{CONNECT} --set replicas=2")), "replicas")?;
-    ensure_fails(fixture.run("hanse cluster status edge"), "there is no cluster")?;
+    ensure_fails(fixture.run("hanse cluster get edge"), "there is no cluster")?;
     for (flags, reason) in [
         ("--image localhost/missing", "ImagePull.*localhost/missing"),
         (
@@ -58,13 +58,13 @@ fn identity_survives_the_pod(fixture: &Installation) -> Result<()> {
         "{AGENT} delete secret hanse-agent-enrolment; {AGENT} delete pods --all; hanse connect --cluster edge"
     ))?;
     fixture.wait_for("kubectl get namespace kube-system")?;
-    ensure_fails(fixture.run("hanse cluster disconnect edge"), "goes through Hanse").map(drop)
+    ensure_fails(fixture.run("hanse cluster remove edge"), "goes through Hanse").map(drop)
 }
 
 /// Tries to connect the cluster again as `twin`. That agent stays, and enrols once `edge` is disconnected.
 fn second_connection_is_rejected(fixture: &Installation) -> Result<()> {
     ensure_fails(
-        fixture.run("hanse cluster connect twin --kube-context edge"),
+        fixture.run("hanse cluster add twin --kube-context edge"),
         "already connected as edge",
     )?;
     let helm = format!(
@@ -80,7 +80,7 @@ fn second_connection_is_rejected(fixture: &Installation) -> Result<()> {
 }
 
 fn disconnect(fixture: &Installation, args: &str, namespace: &str) -> Result<()> {
-    let output = fixture.run(&format!("hanse cluster disconnect {args} --kube-context edge 2>&1"))?;
+    let output = fixture.run(&format!("hanse cluster remove {args} --kube-context edge 2>&1"))?;
     eprintln!("{output}");
     ensure!(
         output.contains(&format!("namespace/{namespace}")),
@@ -101,13 +101,13 @@ fn cluster_connects_only_once_and_disconnects_without_leftovers() -> Result<()> 
     identity_survives_the_pod(fixture)?;
     second_connection_is_rejected(fixture)?;
     ensure_fails(
-        fixture.run(&format!("hanse cluster disconnect edge --kube-context {CLUSTER}")),
+        fixture.run(&format!("hanse cluster remove edge --kube-context {CLUSTER}")),
         "not as edge",
     )?;
     disconnect(fixture, "edge --namespace hanse-agent", "hanse-agent")?;
 
     wait_for_status(fixture, "twin", "Status: +Online")?;
-    fixture.run("hanse cluster disconnect twin --keep-agent")?;
+    fixture.run("hanse cluster remove twin --keep-agent")?;
     ensure_fails(fixture.run(CONNECT), "--force")?;
     disconnect(fixture, "twin --force", "twin")?;
 

@@ -89,7 +89,7 @@ spec: {{external: true, clusterRef: {{cluster: {CLUSTER}, namespace: {NAMESPACE}
     add(&fixture)?;
     fixture.wait_for(&format!("{TENANT} get configmap kept"))?;
 
-    fixture.hanse("delete adopted --wait --yes")?;
+    fixture.hanse("delete adopted --yes")?;
     let after = release_state(&fixture)?;
     ensure!(after == before, "before:\n{before}\nafter:\n{after}");
     Ok(())

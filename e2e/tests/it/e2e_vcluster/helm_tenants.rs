@@ -84,7 +84,7 @@ fn member(admin: &Installation, name: &str) -> Result<Installation> {
     admin.defer(&format!("hanse user delete {name} --yes"));
     admin.hanse(&["project", "create", name])?;
     admin.defer(&format!("hanse project delete {name} --purge --yes"));
-    admin.hanse(&["members", "add", "-p", name, "--user", name, "--role", "user"])?;
+    admin.hanse(&["member", "add", "-p", name, "--user", name, "--role", "user"])?;
     admin.as_user(admin.hanse(&["key", "create", "--user", name])?.trim())
 }
 
@@ -270,7 +270,7 @@ fn tenant_keeps_its_objects_through_upgrade_rollback_and_undelete() -> Result<()
     );
     user.run(&format!("{upgrade} {NEXT_CHART_VERSION}; kubectl get service kept"))?;
 
-    user.run("hanse sleep app -p charts; hanse delete app -p charts --wait --yes")?;
+    user.run("hanse sleep app -p charts; hanse delete app -p charts --yes")?;
     user.run("hanse undelete app -p charts; hanse connect app -p charts; kubectl get service kept")?;
     admin.run(&is_upgraded).map(drop)
 }
@@ -291,7 +291,7 @@ fn volume_claims_outlive_a_deletion_until_the_purge() -> Result<()> {
     let identify =
         format!("{host} get pvc data-x-default-x-app -o jsonpath={{.metadata.uid}}{{.metadata.deletionTimestamp}}");
     let uid = admin.wait_for(&identify)?;
-    user.run("hanse delete app -p keeper --wait --yes")?;
+    user.run("hanse delete app -p keeper --yes")?;
     ensure!(admin.run(&format!("{host} get pods -o name"))?.trim().is_empty());
     user.run(
         "hanse undelete app --as again -p keeper --timeout 10m; hanse connect again -p keeper

@@ -45,7 +45,7 @@ fn restored_and_cloned_vclusters_run_the_workloads_of_the_snapshot() -> Result<(
     ))?;
 
     admin.run(
-        "hanse backup plain --tenant app -p restores --no-encrypt
+        "hanse backup create plain --tenant app -p restores --no-encrypt
          grep -q /registry/secrets/default/login plain && ! grep -q c4n4ry plain",
     )?;
     admin.run("hanse encryption rotate app -p restores --timeout 10m")?;

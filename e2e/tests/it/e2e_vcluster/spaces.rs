@@ -222,7 +222,7 @@ fn member_cannot_escape_from_a_space() -> Result<()> {
     let claim = format!("{create} claim --namespace {namespace}");
     ensure_fails(member.run(&claim), "only an administrator")?;
     ensure_fails(admin.run(&claim), "already exists")?;
-    admin.run("hanse space delete claim -p space-escape --wait --yes")?;
+    admin.run("hanse space delete claim -p space-escape --yes")?;
     ensure!(
         member
             .run(&format!("kubectl get namespace {namespace}"))?

@@ -51,7 +51,7 @@ fn vcluster_cli_creates_and_upgrades_from_templates() -> Result<()> {
         })?;
     }
     installation.hanse("project update default --allowed-templates=small")?;
-    installation.hanse("members add --user admin --role viewer")?;
+    installation.hanse("member add --user admin --role viewer")?;
     bob.vcluster("platform share vcluster dev --project default --user admin")?;
     installation.finish()
 }

@@ -56,7 +56,7 @@ fn init_interrupted_at_any_step_leaves_one_administrator_whose_key_works() -> Re
                 .find(|args| args.starts_with("login"))
                 .context("no login command")?,
         )?;
-        for list in ["user list -o json", "key list --all -o json"] {
+        for list in ["user list -o json", "key list --all-owners -o json"] {
             let all: Vec<Value> = serde_json::from_str(&machines.run(list)?)?;
             ensure!(all.len() == 1, "{all:?}");
         }
@@ -79,7 +79,7 @@ fn no_second_installation_takes_the_place_of_the_first() -> Result<()> {
     machines.fails(&elsewhere, "other settings")?;
 
     machines.run("team create kept")?;
-    machines.run("backup saved --no-encrypt")?;
+    machines.run("backup create saved --no-encrypt")?;
     machines.kill("s1")?;
     fs::rename(machines.path("s1/server.toml"), machines.path("server.toml"))?;
     machines.fails(&init, "but no server.toml")?;
@@ -90,7 +90,7 @@ fn no_second_installation_takes_the_place_of_the_first() -> Result<()> {
     machines.fails(&format!("{init} --start"), "data is gone")?;
     machines.fails(&init, "already has an installation")?;
 
-    machines.run("restore saved --config s1/server.toml")?;
+    machines.run("backup restore saved --config s1/server.toml")?;
     machines.start_server("s1", &init)?;
     ensure!(machines.run("team list")?.contains("kept"));
     Ok(())
@@ -104,7 +104,7 @@ fn only_the_first_holder_of_a_valid_server_token_receives_the_keys() -> Result<(
     machines.run("agent token create --cluster lab --region r1 > token")?;
     machines.fails(&join, "not for a server")?;
 
-    for (user, revocation) in [("ann", "key revoke ann"), ("eve", "user lock eve")] {
+    for (user, revocation) in [("ann", "key delete ann --yes"), ("eve", "user lock eve")] {
         machines.run(&format!("user create {user} --role loft-management-admin"))?;
         machines.run(&format!("key create {user} --user {user} > second.key"))?;
         machines.run(&format!(

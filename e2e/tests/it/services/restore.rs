@@ -17,7 +17,7 @@ fn only_an_intact_snapshot_replaces_the_data_and_the_restore_can_be_undone() -> 
     ensure_fails(run("snapshot restore work --yes"), "no completed")?;
     inside("create secret generic old --from-literal=value=c4n4ry-in-a-tenant")?;
     let snapshot = installation.json("snapshot create work")?;
-    run("backup plain --tenant work --no-encrypt")?;
+    run("backup create plain --tenant work --no-encrypt")?;
     installation.run("grep -q /registry/secrets/default/old plain && ! grep -q c4n4ry plain")?;
     inside("delete secret old")?;
     inside("create secret generic new")?;

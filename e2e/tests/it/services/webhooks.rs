@@ -97,7 +97,7 @@ fn event_survives_a_receiver_outage_and_the_loss_of_the_server_that_sends_it() -
     wait_for_status(&installation, |status| {
         status.pending > 0 && status.consecutive_failures > 0
     })?;
-    installation.hanse("delete web --wait --yes")?;
+    installation.hanse("delete web --yes")?;
 
     // The server dies after the receiver has seen the event, but before it is acknowledged.
     installation.write("response", "none")?;
@@ -132,13 +132,13 @@ fn event_survives_a_receiver_outage_and_the_loss_of_the_server_that_sends_it() -
     eventually("the new role", || {
         lead.management("annotate webhook hook hanse.dev/take-over-grants=admin")
     })?;
-    installation.hanse("members remove --user lead")?;
+    installation.hanse("member remove --user lead")?;
     ensure_fails(installation.hanse("webhook test hook"), "not sent")?;
     installation.management("annotate webhook hook hanse.dev/take-over-grants=lead")?;
 
     installation.write("response", "307")?;
     ensure_fails(installation.hanse("webhook test hook"), "redirects are not followed")?;
-    installation.hanse("webhook delete hook")?;
+    installation.hanse("webhook delete hook --yes")?;
     drop(receiver);
     installation.finish()
 }

@@ -14,10 +14,10 @@ const ACKS_PER_PHASE: usize = 20;
 
 /// Returns the command that restores a backup on the server of `region`.
 fn restore(region: &str, args: &str) -> String {
-    format!("restore {args} --config h/regions/{region}/server.toml")
+    format!("backup restore {args} --config h/regions/{region}/server.toml")
 }
 
-/// Checks that `hanse restore` rejects damaged files and a wrong passphrase, and leaves nothing in the data directory.
+/// Checks that `hanse backup restore` rejects damaged files and a wrong passphrase, and leaves no data behind.
 fn check_corrupt_backups_rejected(installation: &Installation) -> Result<()> {
     let check_rejected = |args: &str, expected: &str| {
         ensure_fails(installation.hanse(&restore("eu", args)), expected)?;
@@ -65,13 +65,16 @@ fn lose_and_restore(installation: &Installation, backup: &Value) -> Result<()> {
 /// Checks that a tenant backup contains only that tenant, and that errors for a missing tenant or directory include the
 /// remedy.
 fn check_tenant_backup(installation: &Installation) -> Result<()> {
-    let part = installation.json("backup work --tenant work --no-encrypt")?;
+    let part = installation.json("backup create work --tenant work --no-encrypt")?;
     let spaces = part["spaces"].as_array().context("the output has no `spaces` array")?;
     ensure!(spaces.len() == 1 && spaces[0]["tenant"] == "default/work", "{part}");
     for (line, expected) in [
-        ("backup unasked", "--no-encrypt"),
-        ("backup none --tenant nope", "the tenant clusters are: work"),
-        ("backup no/such/folder --tenant work", "create the directory first"),
+        ("backup create unasked", "--no-encrypt"),
+        ("backup create none --tenant nope", "the tenant clusters are: work"),
+        (
+            "backup create no/such/folder --tenant work",
+            "create the directory first",
+        ),
     ] {
         ensure_fails(installation.hanse(line), expected)?;
     }
@@ -81,7 +84,7 @@ fn check_tenant_backup(installation: &Installation) -> Result<()> {
 /// Checks that a project's administrator cannot take a backup and is left with no file.
 fn check_admin_only(installation: &Installation) -> Result<()> {
     let ann = installation.add_user("ann", "admin")?;
-    let error = ensure_fails(ann.hanse("backup ann.backup --no-encrypt"), "cannot get path")?;
+    let error = ensure_fails(ann.hanse("backup create ann.backup --no-encrypt"), "cannot get path")?;
     ensure!(error.starts_with("exit status: 4"), "{error}");
     ensure!(!ann.run("ls -A")?.contains("ann.backup"), "a file was left");
     Ok(())
@@ -138,12 +141,12 @@ async fn lost_installation_is_restored_from_a_backup_taken_under_load() -> Resul
     writes.wait_for_acks(ACKS_PER_PHASE).await?;
     let before = writes.acknowledged();
     // The writes continue on the worker threads.
-    let backup = installation.json("backup encrypted.backup --passphrase-file phrase")?;
+    let backup = installation.json("backup create encrypted.backup --passphrase-file phrase")?;
     writes.wait_for_acks(ACKS_PER_PHASE).await?;
     let last = writes.stop().await?.pop().context("no write was recorded")?;
-    installation.hanse("backup plain.backup --no-encrypt")?;
+    installation.hanse("backup create plain.backup --no-encrypt")?;
     ensure!(
-        installation.hanse("backup plain.backup --no-encrypt").is_err(),
+        installation.hanse("backup create plain.backup --no-encrypt").is_err(),
         "a backup overwrote an existing file"
     );
     check_tenant_backup(&installation)?;

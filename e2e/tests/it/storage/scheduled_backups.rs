@@ -33,7 +33,7 @@ pub(crate) fn restart(machines: &mut Machines) -> Result<()> {
 /// Waits until the condition has `reason`, and the latest backup is not `previous`. Returns the status.
 pub(crate) fn wait_for(machines: &Machines, reason: &str, previous: Option<&Value>) -> Result<Value> {
     eventually(reason, || {
-        let status: Value = serde_json::from_str(&machines.run("server backups list -o json")?)?;
+        let status: Value = serde_json::from_str(&machines.run("backup list -o json")?)?;
         let is_new = previous.is_none_or(|previous| previous["latest"] != status["latest"]);
         ensure!(status["conditions"][0]["reason"] == reason && is_new, "{status}");
         Ok(status)
@@ -54,15 +54,15 @@ pub(crate) fn lose_and_restore(machines: &mut Machines) -> Result<()> {
     )?;
     ensure!(
         machines
-            .run("server backups list --config s1/server.toml")?
+            .run("backup list --config s1/server.toml")?
             .contains("Completed")
     );
-    let download = "server backups download all.backup --config s1/server.toml";
+    let download = "backup download all.backup --config s1/server.toml";
     machines.fails(download, "--no-encrypt")?;
     shell(machines, "umask 077; echo a long enough passphrase > phrase")?;
     machines.run(&format!("{download} --passphrase-file phrase"))?;
     ensure!(fs::read(machines.path("all.backup"))?.starts_with(b"age-encryption.org"));
-    machines.run("restore all.backup --config s1/server.toml --passphrase-file phrase")?;
+    machines.run("backup restore all.backup --config s1/server.toml --passphrase-file phrase")?;
     machines.run("server recover --config s1/server.toml --yes")?;
     machines.spawn("s1", "server --config s1/server.toml")?;
     ensure!(eventually("the server", || machines.run("project list"))?.contains("kept"));
@@ -82,8 +82,8 @@ fn lost_installation_is_restored_from_its_storage_after_a_key_rotation() -> Resu
     restart(&mut machines)?;
     let first = wait_for(&machines, "Completed", None)?;
 
-    machines.run("keyring add-encryption-key")?;
-    machines.run("server backups download first.backup --no-encrypt --config s1/server.toml")?;
+    machines.run("server keyring add-encryption-key")?;
+    machines.run("backup download first.backup --no-encrypt --config s1/server.toml")?;
     configure(&machines, &storage, "1 0 29 2 *")?;
     restart(&mut machines)?;
     let second = wait_for(&machines, "Completed", Some(&first))?;
@@ -92,7 +92,7 @@ fn lost_installation_is_restored_from_its_storage_after_a_key_rotation() -> Resu
 
     shell(&machines, "mv s1/server-key.keyring .")?;
     machines.fails(
-        "server backups download all.backup --no-encrypt --config s1/server.toml",
+        "backup download all.backup --no-encrypt --config s1/server.toml",
         "newer keyring",
     )?;
     shell(&machines, "mv server-key.keyring s1")?;

@@ -210,19 +210,19 @@ fn check_app_upgrade(installation: &Installation) -> Result<()> {
         set("other"),
     ];
     installation.write("db.yaml", first.concat())?;
-    installation.hanse("app install db --tenant team --manifests db.yaml")?;
+    installation.hanse("app create db --tenant team --manifests db.yaml")?;
     let uid = installation.kubectl(TENANT, "get statefulset owner -o=jsonpath={.metadata.uid}")?;
     let owner = format!("{{apiVersion: apps/v1, kind: StatefulSet, name: owner, uid: {uid}}}");
     installation.write("owner.yaml", format!("metadata: {{ownerReferences: [{owner}]}}"))?;
     installation.kubectl(TENANT, "patch pvc old --patch-file owner.yaml")?;
     installation.write("db.yaml", claim("new", "false"))?;
-    installation.hanse("app upgrade db --manifests db.yaml")?;
+    installation.hanse("app update db --manifests db.yaml")?;
     let message = installation.management("get appinstance db -o=jsonpath={.status.message}")?;
     ensure!(
         message.contains("data: PersistentVolumeClaim default/old, statefulsets.apps default/owner;"),
         "{message}"
     );
-    installation.hanse("app uninstall db --yes")?;
+    installation.hanse("app delete db --yes")?;
     wait_for_output("old", || {
         installation.kubectl(TENANT, "get pvc -o=jsonpath={.items[*].metadata.name}")
     })

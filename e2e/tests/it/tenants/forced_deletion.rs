@@ -9,14 +9,14 @@ fn tenant_on_a_dead_host_is_deleted_by_force_and_removed_when_the_host_returns()
     let installation = Installation::up_with_regions(&["eu"])?;
     installation.create_tenant("work", "eu")?;
     installation.process("agent", "eu")?.kill()?;
-    installation.hanse("delete work --yes")?;
+    installation.hanse("delete work --no-wait --yes")?;
     eventually("a condition that names the way out", || {
         let tenant = installation.hanse("get work -o json")?;
         let remedy = "hanse delete work --project default --force";
         ensure!(tenant.contains("AgentOffline") && tenant.contains(remedy), "{tenant}");
         Ok(())
     })?;
-    installation.hanse("delete work --force --wait --yes")?;
+    installation.hanse("delete work --force --yes")?;
     ensure!(installation.hanse("get work").is_err());
     ensure!(
         !installation.tenant_processes("eu")?.is_empty(),

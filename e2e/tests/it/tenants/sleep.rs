@@ -94,7 +94,7 @@ fn tenant_sleeps_without_processes_and_a_request_wakes_it() -> Result<()> {
 
     installation.hanse("sleep dev --until-woken")?;
     ensure_fails(installation.kubectl(context, "get pods"), "hanse wake dev")?;
-    installation.hanse("delete dev --wait --yes")?;
+    installation.hanse("delete dev --yes")?;
     installation.finish()
 }
 

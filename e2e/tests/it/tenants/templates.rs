@@ -15,7 +15,7 @@ fn project_user_creates_and_changes_a_tenant_from_built_in_templates() -> Result
 
     let listed = bob.hanse("template list")?;
     ensure!(listed.contains("small (default)") && !listed.contains("standard"));
-    ensure!(bob.hanse("template show small")?.contains("unassigned"));
+    ensure!(bob.hanse("template get small")?.contains("unassigned"));
     bob.write("vcluster.yaml", "sleep: {}\n")?;
     for (flag, code, expected) in [
         ("--values vcluster.yaml", 4, "requires a template"),
@@ -52,9 +52,9 @@ fn project_user_creates_and_changes_a_tenant_from_built_in_templates() -> Result
     bob.hanse("update dev --sync")?;
     bob.hanse("update dev --template gpu --set gpus=4")?;
     wait_for_output("", || bob.kubectl(DEV, "get nodes -o name"))?;
-    wait_for_text("nvidia.com/gpu=4", || bob.hanse("nodes dev"))?;
+    wait_for_text("nvidia.com/gpu=4", || bob.hanse("node list dev"))?;
     ensure!(bob.hanse("node types -p templates")?.contains("simulated.h100x1") && bob.hanse("gpus")?.contains("h100"));
-    ensure_fails(bob.hanse("node providers"), "exit status: 4")?;
+    ensure_fails(bob.hanse("provider list"), "exit status: 4")?;
     ensure!(bob.run("hanse list -o wide")?.contains("gpu"));
     ensure!(bob.hanse("get dev")?.contains("are simulated"));
 

@@ -16,13 +16,13 @@ fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged(
     let url = issuer::of(&installation, "work")?;
 
     let work = uid(&installation, "work")?;
-    let notes = installation.run("hanse delete work -p undelete --wait --yes 2>&1 >/dev/null")?;
+    let notes = installation.run("hanse delete work -p undelete --yes 2>&1 >/dev/null")?;
     ensure!(
         notes.contains("kept until") && notes.contains("hanse undelete work"),
         "{notes}"
     );
     ensure!(control_plane(&work).is_empty());
-    ensure!(installation.hanse("undelete --list")?.contains("work-"));
+    ensure!(installation.hanse("list --deleted")?.contains("work-"));
     ensure!(installation.management("get dvc -A")?.contains("work-"));
     eventually("the issuer to end", || {
         ensure_fails(issuer::verify(&installation, &url, &token), "404")
@@ -44,7 +44,7 @@ fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged(
     issuer::verify(&installation, &url, &token)?;
 
     installation.hanse("snapshot create again")?;
-    installation.run("hanse project delete undelete --yes; hanse project undelete --list | grep undelete")?;
+    installation.run("hanse project delete undelete --yes; hanse project list --deleted | grep undelete")?;
     ensure!(control_plane(&work).is_empty());
     ensure_fails(
         installation.run("hanse project create undelete"),
@@ -68,7 +68,7 @@ fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged(
     ))?;
 
     installation.hanse("delete again --purge --yes")?;
-    ensure!(installation.hanse("undelete --list -o json")?.trim() == "[]");
+    ensure!(installation.hanse("list --deleted -o json")?.trim() == "[]");
     ensure!(installation.hanse("undelete again").is_err());
     installation.finish()
 }

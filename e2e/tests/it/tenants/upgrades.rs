@@ -49,7 +49,7 @@ async fn project_user_upgrades_and_rolls_back_without_a_failed_request() -> Resu
         Ok(())
     };
     let fails = |line: &str, expected: &str| ensure_fails(ann.hanse(line), expected);
-    eventually("the host's versions", || succeeds("kubernetes-versions", "1.33."))?;
+    eventually("the host's versions", || succeeds("tenant versions", "1.33."))?;
     ensure_fails(
         ann.run("hanse connect --management && kubectl delete kubernetesversion 1.20.0"),
         "Forbidden",
@@ -65,7 +65,7 @@ async fn project_user_upgrades_and_rolls_back_without_a_failed_request() -> Resu
     fails("upgrade old --kubernetes 1.34 --values broken.yaml", "was rolled back")?;
     ensure!(client.apiserver_version().await?.minor == "33");
     ann.write("corrected.yaml", "{}")?;
-    succeeds("upgrade old --values corrected.yaml", "runs Kubernetes v1.34.")?;
+    succeeds("update old --values corrected.yaml", "runs Kubernetes v1.34.")?;
     stop.store(true, Ordering::Relaxed);
     println!("{} rounds of requests", requests.await?.context("a request failed")?);
     ensure!(client.apiserver_version().await?.minor == "34");

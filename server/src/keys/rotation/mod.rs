@@ -52,7 +52,7 @@ struct Reported {
 }
 
 fn concurrent_change() -> KeyringError {
-    KeyringError::Rejected("the keyring has just changed; check `hanse keyring status`".into())
+    KeyringError::Rejected("the keyring has just changed; check `hanse server keyring get`".into())
 }
 
 /// This server's part in changes of the keyring.

@@ -103,7 +103,7 @@ pub(super) fn check(status: &KeyringStatus, step: KeyringStep, force: bool) -> R
         return Ok(());
     }
     Err(KeyringError::Rejected(format!(
-        "{agents} agent(s) and {nodes} node(s) have not confirmed the previous step (see `hanse keyring status`); \
+        "{agents} agent(s) and {nodes} node(s) have not confirmed the previous step (see `hanse server keyring get`); \
          wait for them, or use --force and enrol them again"
     )))
 }

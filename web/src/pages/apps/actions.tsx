@@ -24,7 +24,7 @@ function confirmUninstall(instance: AppInstance, onDeleted?: () => void): void {
     action: 'Uninstall',
     danger: true,
     typeToConfirm: name,
-    cli: command('hanse', 'app', 'uninstall', name, '--project', projectOf(instance)),
+    cli: command('hanse', 'app', 'delete', name, '--project', projectOf(instance)),
     run: async () => {
       await remove(APP_INSTANCES, instance);
       notifySuccess(`Uninstalling ${name}.`);

@@ -108,7 +108,7 @@ function AgentNotice({ cluster, onEnrol }: { cluster: Cluster; onEnrol: () => vo
         It was lost <Age time={lastTransition(cluster)} relative />.{' '}
         {isKubernetes(cluster) ? (
           <>
-            To find out why, run <code>hanse cluster status {cluster.metadata.name} --kube-context CONTEXT</code>.
+            To find out why, run <code>hanse cluster get {cluster.metadata.name} --kube-context CONTEXT</code>.
           </>
         ) : (
           'Start it on its host, or restore its network.'

@@ -44,7 +44,7 @@ function deleteCluster(cluster: Cluster, onDeleted?: () => void): void {
     danger: true,
     typeToConfirm: name,
     cli: isKubernetes(cluster)
-      ? command('hanse', 'cluster', 'disconnect', name, '--kube-context', 'CONTEXT')
+      ? command('hanse', 'cluster', 'remove', name, '--kube-context', 'CONTEXT')
       : command('kubectl', '--context', 'hanse_management', 'delete', 'clusters.management.loft.sh', name),
     run: async () => {
       await remove(CLUSTERS, cluster);

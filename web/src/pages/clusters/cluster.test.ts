@@ -24,7 +24,7 @@ test('the join command names the region only if the cluster has one', () => {
 
 test('the commands for Kubernetes name the region only if the cluster has one', () => {
   const [url, bare] = ['https://hanse.example.com', { metadata: { name: 'lab' } }];
-  expect(connectCommand(LAB)).toBe('hanse cluster connect lab --region us --kube-context CONTEXT');
+  expect(connectCommand(LAB)).toBe('hanse cluster add lab --region us --kube-context CONTEXT');
   expect(helmCommand(LAB, url)).toMatch(/region=us.*--set-file token=lab.token$/s);
   expect(connectCommand(bare) + helmCommand(bare, url)).not.toContain('region');
 });

@@ -64,7 +64,7 @@ export function connectCommand(cluster: Cluster): string {
   return command(
     'hanse',
     'cluster',
-    'connect',
+    'add',
     cluster.metadata.name,
     ...(region ? ['--region', region] : []),
     '--kube-context',

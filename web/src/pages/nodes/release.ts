@@ -31,7 +31,7 @@ export function releaseControl(claim: NodeClaim) {
         body: consequence(claim),
         action: 'Release node',
         danger: true,
-        cli: command('hanse', 'node', 'release', name, '--project', projectOf(claim)),
+        cli: command('hanse', 'node', 'delete', name, '--project', projectOf(claim)),
         run: async () => {
           await remove(NODE_CLAIMS, claim);
           notifySuccess(`Releasing ${name}.`);

@@ -56,10 +56,10 @@ export function memberCommand(
   invite = false,
 ): string {
   const member = ['--project', project, `--${kind.toLowerCase()}`, name];
-  if (!role) return command('hanse', 'members', 'remove', ...member);
+  if (!role) return command('hanse', 'member', 'remove', ...member);
   return command(
     'hanse',
-    'members',
+    'member',
     invite ? 'invite' : 'add',
     ...member,
     '--role',

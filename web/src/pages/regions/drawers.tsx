@@ -54,7 +54,7 @@ export function ServerDrawer({ server: health, onClose }: { server: ServerHealth
           <Text c="dimmed" mb="xs">
             Removal is permanent. Take the server out of external load balancers first, and destroy its disk afterwards.
           </Text>
-          <CodeBlock label="removal command" code={command('hanse', 'server', 'remove', health.name, '--wait')} />
+          <CodeBlock label="removal command" code={command('hanse', 'server', 'remove', health.name)} />
         </Card>
       </Stack>
     </Drawer>

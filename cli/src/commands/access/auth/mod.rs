@@ -51,8 +51,14 @@ pub(crate) struct AccessCheckArgs {
     pub(crate) verb: String,
     /// Resource to check, as KIND or KIND/NAME, such as tenant/demo
     pub(crate) resource: String,
-    /// Project of the resource, for project-scoped kinds
-    #[arg(short, long, default_value = "default", value_name = "NAME")]
+    /// Project of the resource, for project-scoped kinds [default: the current project]
+    #[arg(
+        short,
+        long,
+        default_value = "default",
+        hide_default_value = true,
+        value_name = "NAME"
+    )]
     pub(crate) project: String,
     /// Subresource such as status, or a field with its own permission, such as allowedClusters
     #[arg(long, visible_alias = "field", value_name = "NAME")]
@@ -73,8 +79,14 @@ pub(crate) struct CanIArgs {
     /// List all actions that you are allowed to perform, in the project and globally
     #[arg(long, conflicts_with_all = ["verb", "resource", "subresource"])]
     pub(crate) list: bool,
-    /// Project of the resource, for project-scoped kinds
-    #[arg(short, long, default_value = "default", value_name = "NAME")]
+    /// Project of the resource, for project-scoped kinds [default: the current project]
+    #[arg(
+        short,
+        long,
+        default_value = "default",
+        hide_default_value = true,
+        value_name = "NAME"
+    )]
     pub(crate) project: String,
     /// Subresource such as status, or a field with its own permission, such as allowedClusters
     #[arg(long, visible_alias = "field", value_name = "NAME")]

@@ -5,6 +5,7 @@ use crate::client::management::path as api_path;
 use crate::client::{ManagementClient, Reply, Served};
 use crate::flags::{OutputArgs, TimeoutArgs};
 use crate::objects;
+use crate::output::Format;
 use crate::output::progress::Step;
 use crate::output::table::Table;
 use crate::tenant::Instance;
@@ -22,11 +23,7 @@ use std::time::Duration;
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ProjectUndeleteArgs {
     /// Name of the deleted project
-    #[arg(required_unless_present = "list")]
-    name: Option<String>,
-    /// List the projects that can be restored
-    #[arg(short, long, conflicts_with_all = ["name", "no_wait"])]
-    list: bool,
+    name: String,
     /// Do not wait for its tenant clusters to become ready
     #[arg(long)]
     no_wait: bool,
@@ -41,19 +38,22 @@ struct Restored {
     tenants: Vec<RestoredTenant>,
 }
 
+/// Runs `hanse project list --deleted`.
+pub(super) async fn list(app: &App, management: &ManagementClient, format: Format) -> Result<()> {
+    let mut records = management.api::<DeletedProject>().list().await?;
+    records.retain(|record| record.metadata.deletion_timestamp.is_none());
+    let table = Table::of(&["NAME", "AGE", "EXPIRES"], &records, |record| {
+        let age = objects::age(&record.metadata, app.clock.wall());
+        vec![record.name().to_owned(), age, record.spec.expires.to_string()]
+    });
+    app.output.list(format, &records, &table)
+}
+
 /// Runs `hanse project undelete`.
 pub(super) async fn undelete(app: &App, management: &ManagementClient, args: &ProjectUndeleteArgs) -> Result<()> {
-    let Some(name) = &args.name else {
-        let mut records = management.api::<DeletedProject>().list().await?;
-        records.retain(|record| record.metadata.deletion_timestamp.is_none());
-        let table = Table::of(&["NAME", "AGE", "EXPIRES"], &records, |record| {
-            let age = objects::age(&record.metadata, app.clock.wall());
-            vec![record.name().to_owned(), age, record.spec.expires.to_string()]
-        });
-        return app.output.list(args.output.output, &records, &table);
-    };
+    let name = &args.name;
     if !management.api::<DeletedProject>().exists(name).await? {
-        let hint = "see `hanse project undelete --list`; a project appears there once its tenant clusters have stopped";
+        let hint = "see `hanse project list --deleted`; a project appears there once its tenant clusters have stopped";
         return Err(Error::not_found(format!("there is no deleted project {name:?}")).with_hint(hint));
     }
     let mut step = Step::start(app.output, &app.clock, &format!("restoring project {name}"));

@@ -23,6 +23,13 @@ pub(crate) enum UserCommand {
     /// List users
     #[command(visible_alias = "ls")]
     List(OutputArgs),
+    /// Show a user
+    Get {
+        /// Name of the user
+        name: String,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
     /// Create a user (grant access with `hanse key create --user NAME`)
     Create {
         /// Name of the user
@@ -47,7 +54,7 @@ pub(crate) enum UserCommand {
         name: Option<String>,
         /// Also end the current session
         #[arg(long)]
-        all: bool,
+        include_current: bool,
     },
     /// Lock a user and reject all of the user's access keys immediately
     Lock {
@@ -89,6 +96,7 @@ pub(crate) async fn user(app: &App, command: UserCommand) -> Result<()> {
             let table = Table::of(headers, &all, row);
             app.output.list(output.output, &all, &table)
         }
+        UserCommand::Get { name, output } => objects::get::<User>(app, &name, output.output).await,
         UserCommand::Create {
             name,
             display_name,
@@ -112,7 +120,9 @@ pub(crate) async fn user(app: &App, command: UserCommand) -> Result<()> {
         }
         UserCommand::Password(args) => password::set(app, &args).await,
         UserCommand::ResetPassword(args) => password::reset(app, &args).await,
-        UserCommand::SignOut { name, all } => password::sign_out(app, name.as_deref(), all).await,
+        UserCommand::SignOut { name, include_current } => {
+            password::sign_out(app, name.as_deref(), include_current).await
+        }
         UserCommand::Lock { name } => set_locked(app, &management, &name, true).await,
         UserCommand::Unlock { name } => set_locked(app, &management, &name, false).await,
         UserCommand::Delete { name, confirm } => {

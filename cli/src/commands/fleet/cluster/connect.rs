@@ -1,4 +1,4 @@
-//! `hanse cluster connect`. Every step can be repeated, so the command continues where an earlier run has stopped.
+//! `hanse cluster add`. Every step can be repeated, so the command continues where an earlier run has stopped.
 
 use super::helm::{self, Helm};
 use super::kubernetes::{Kubernetes, Release, TargetArgs};
@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 /// Name and default namespace of a new release.
 const RELEASE: &str = "hanse-agent";
 
-/// Options of `cluster connect`.
+/// Options of `cluster add`.
 #[derive(Debug, Args)]
 pub(crate) struct ConnectArgs {
     #[command(flatten)]
@@ -51,7 +51,7 @@ pub(crate) struct ConnectArgs {
     timeout: TimeoutArgs,
 }
 
-/// Runs `hanse cluster connect`.
+/// Runs `hanse cluster add`.
 pub(super) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
     let (management, name) = (app.management()?, &args.target.name);
     let step = Step::start(app.output, &app.clock, "check the cluster");
@@ -124,7 +124,7 @@ fn check_conflicts<'a>(name: &str, uid: &str, has_agent: bool, clusters: &'a [Cl
         }
         return conflict(
             &format!("this Kubernetes cluster is already connected as {other}"),
-            format!("check --kube-context, or run `hanse cluster disconnect {other}` first"),
+            format!("check --kube-context, or run `hanse cluster remove {other}` first"),
         );
     }
     let is_elsewhere = |cluster: &Cluster| {
@@ -134,7 +134,7 @@ fn check_conflicts<'a>(name: &str, uid: &str, has_agent: bool, clusters: &'a [Cl
     match clusters.iter().find(|cluster| cluster.name() == name) {
         None if has_agent => conflict(
             "this Kubernetes cluster has the agent of another installation, or of another or deleted cluster",
-            format!("to remove that agent, run `hanse cluster disconnect {name} --force` with the same context"),
+            format!("to remove that agent, run `hanse cluster remove {name} --force` with the same context"),
         ),
         Some(cluster) if is_elsewhere(cluster) && !is_revoked(cluster) => conflict(
             &format!("the agent of {name} runs in another Kubernetes cluster or on a machine"),

@@ -28,7 +28,7 @@ impl Workload {
     /// Returns what the agent waits for, or `None` if it is running with its latest configuration.
     pub(super) fn problem(&self) -> Option<String> {
         let Some(deployment) = &self.deployment else {
-            return Some("the agent is not installed; run `hanse cluster connect`".to_owned());
+            return Some("the agent is not installed; run `hanse cluster add`".to_owned());
         };
         if deployment.spec.replicas == Some(0) {
             return Some("the agent's Deployment is scaled to zero".to_owned());

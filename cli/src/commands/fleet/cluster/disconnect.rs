@@ -1,4 +1,4 @@
-//! `hanse cluster disconnect`.
+//! `hanse cluster remove`.
 //!
 //! The connected cluster is deleted first. The server rejects that while it hosts tenant clusters or spaces, so they
 //! never lose their agent.
@@ -23,7 +23,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use serde_json::Value;
 use std::time::Duration;
 
-/// Options of `cluster disconnect`.
+/// Options of `cluster remove`.
 #[derive(Debug, Args)]
 pub(crate) struct DisconnectArgs {
     #[command(flatten)]
@@ -38,10 +38,10 @@ pub(crate) struct DisconnectArgs {
     timeout: TimeoutArgs,
 }
 
-/// Runs `hanse cluster disconnect`.
+/// Runs `hanse cluster remove`.
 pub(super) async fn disconnect(app: &App, args: &DisconnectArgs) -> Result<()> {
     let (management, name) = (app.management()?, &args.target.name);
-    let resume = format!("run `hanse cluster disconnect {name} --force --kube-context CONTEXT`");
+    let resume = format!("run `hanse cluster remove {name} --force --kube-context CONTEXT`");
     if args.keep_agent {
         management.api::<Cluster>().require_exists(name).await?;
         management.api::<Cluster>().delete(name).await?;

@@ -1,4 +1,4 @@
-//! `hanse cluster`: connects and disconnects Kubernetes clusters, and shows their status.
+//! `hanse cluster`: adds and removes Kubernetes clusters, and shows their status.
 //!
 //! - `connect`, `disconnect`, `status`: the commands.
 //! - `kubernetes`, `helm`: access to the Kubernetes cluster, with the user's own kubeconfig.
@@ -21,22 +21,22 @@ pub(crate) enum ClusterCommand {
     /// Install the agent in a Kubernetes cluster with helm, and wait until it is online
     ///
     /// Run the command again to continue after an error, or to change values. Earlier values are kept.
-    Connect(Box<connect::ConnectArgs>),
+    Add(Box<connect::ConnectArgs>),
     /// Revoke and uninstall the agent of a cluster that hosts nothing, and list what stays
-    Disconnect(disconnect::DisconnectArgs),
+    Remove(disconnect::DisconnectArgs),
     /// List connected clusters
     #[command(visible_alias = "ls")]
     List(OutputArgs),
     /// Show a connected cluster; with --kube-context or --kubeconfig, also inspect the pod of its agent
-    Status(status::StatusArgs),
+    Get(status::StatusArgs),
 }
 
 /// Runs a `cluster` subcommand.
 pub(crate) async fn cluster(app: &App, command: &ClusterCommand) -> Result<()> {
     match command {
-        ClusterCommand::Connect(args) => Box::pin(connect::connect(app, args)).await,
-        ClusterCommand::Disconnect(args) => Box::pin(disconnect::disconnect(app, args)).await,
+        ClusterCommand::Add(args) => Box::pin(connect::connect(app, args)).await,
+        ClusterCommand::Remove(args) => Box::pin(disconnect::disconnect(app, args)).await,
         ClusterCommand::List(output) => status::list(app, output.output).await,
-        ClusterCommand::Status(args) => Box::pin(status::status(app, args)).await,
+        ClusterCommand::Get(args) => Box::pin(status::status(app, args)).await,
     }
 }

@@ -1,4 +1,4 @@
-//! `hanse cluster list` and `hanse cluster status`.
+//! `hanse cluster list` and `hanse cluster get`.
 
 use super::diagnosis::describe;
 use super::kubernetes::{Kubernetes, TargetArgs};
@@ -16,7 +16,7 @@ use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_local::error::{Error, Result};
 
-/// Options of `cluster status`.
+/// Options of `cluster get`.
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
@@ -68,7 +68,7 @@ pub(super) async fn list(app: &App, format: Format) -> Result<()> {
     app.output.list(format, &clusters, &table)
 }
 
-/// Runs `hanse cluster status`.
+/// Runs `hanse cluster get`.
 pub(super) async fn status(app: &App, args: &StatusArgs) -> Result<()> {
     let (management, target) = (app.management()?, &args.target);
     let cluster = management.api::<Cluster>().require(&target.name).await?;
@@ -101,7 +101,7 @@ async fn pod_status(app: &App, target: &TargetArgs, cluster: &Cluster) -> Result
         return Err(Error::usage(message).with_hint("check --kube-context"));
     }
     let Some(release) = kubernetes.find_release(target.namespace.as_deref()).await? else {
-        return Ok("not installed; run `hanse cluster connect`".to_owned());
+        return Ok("not installed; run `hanse cluster add`".to_owned());
     };
     let problem = kubernetes.agent_problem(&release, cluster.status.online).await?;
     Ok(problem.unwrap_or_else(|| format!("running in namespace {}", release.namespace)))

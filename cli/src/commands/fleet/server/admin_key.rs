@@ -73,7 +73,7 @@ pub(crate) fn create_admin_key(app: &App, path: &Path) -> Result<()> {
     }
     app.output.note(
         "this key is shown only once. Restart the server to activate it on all servers. The previous key stays \
-         valid until you revoke it (see `hanse key list --all`)",
+         valid until you revoke it (see `hanse key list --all-owners`)",
     );
     app.output.line(&format!("{ACCESS_KEY_PREFIX}.{id}.{secret}"))
 }

@@ -19,7 +19,9 @@ pub(crate) struct EtcdCertArgs {
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
     /// Project of the tenant cluster
-    #[arg(long, value_name = "NAME", default_value = "default")]
+    // Its own ID keeps the current project out of it, because the host of a server has no login.
+    #[arg(id = "tenant_project", short = 'p', long = "project")]
+    #[arg(value_name = "NAME", default_value = "default")]
     pub(crate) project: String,
     /// Configuration file of the server
     #[arg(long, value_name = "FILE")]

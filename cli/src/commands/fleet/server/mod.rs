@@ -1,7 +1,6 @@
 //! `hanse server`: runs a server, or lists servers and changes their membership (docs/design/0009-membership.md).
 
 mod admin_key;
-mod backups;
 mod etcd_cert;
 mod init;
 mod join;
@@ -10,6 +9,7 @@ mod recover;
 mod setup;
 
 use super::drain;
+use super::keyring::{KeyringCommand, keyring};
 use crate::app::App;
 use crate::client::management::path as api_path;
 use crate::client::{ManagementClient, Reply, Served};
@@ -65,10 +65,17 @@ pub(crate) enum ServerCommand {
     /// List servers and their status
     #[command(visible_alias = "ls")]
     List(OutputArgs),
-    /// List and download the installation's scheduled backups
-    Backups {
+    /// Show a server
+    Get {
+        /// Name of the server
+        name: String,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Rotate the CA and the encryption keys that all servers share
+    Keyring {
         #[command(subcommand)]
-        command: backups::BackupsCommand,
+        command: KeyringCommand,
     },
     /// Manage server join tokens
     Token {
@@ -143,9 +150,9 @@ pub(crate) struct RemoveArgs {
     /// Name or ID of the server
     #[arg(value_name = "NAME|ID")]
     pub(crate) name_or_id: String,
-    /// Keep retrying until the server is removed
+    /// Try once, instead of retrying until the server is removed
     #[arg(long)]
-    pub(crate) wait: bool,
+    pub(crate) no_wait: bool,
     /// Also replace the tenant keys that it knows (restarts tenants' API servers and invalidates their tokens)
     #[arg(long)]
     pub(crate) rotate_keys: bool,
@@ -177,7 +184,8 @@ async fn run_subcommand(app: &App, command: &ServerCommand) -> Result<Option<Pat
         ServerCommand::Token {
             command: TokenCommand::Create { region, ttl, output },
         } => token(app, region, *ttl, output.output).await.map(|()| None),
-        ServerCommand::Backups { command } => backups::run(app, command).await.map(|()| None),
+        ServerCommand::Get { name, output } => objects::get::<Server>(app, name, output.output).await.map(|()| None),
+        ServerCommand::Keyring { command } => keyring(app, command).await.map(|()| None),
         ServerCommand::AdminKey { config } => admin_key::create_admin_key(app, config).map(|()| None),
         ServerCommand::EtcdCert(args) => etcd_cert::issue_etcd_cert(app, args).map(|()| None),
         ServerCommand::Init(args) => Ok(args.setup.start.then_some(init::init(app, args).await?)),
@@ -342,7 +350,7 @@ async fn remove(app: &App, args: &RemoveArgs) -> Result<()> {
     let mut step = Step::start(app.output, &app.clock, &format!("remove {name}"));
     // "Not found" is a success: an earlier attempt has removed the server.
     let delete = async || management.api::<Server>().delete(&name).await.map(Progress::Done);
-    if args.wait {
+    if !args.no_wait {
         let message = |waited: &str, error: &str| format!("{name} is still a member after {waited}: {error}");
         Wait::new(&mut step, args.timeout.timeout, message).poll(delete).await?;
     } else {

@@ -64,7 +64,7 @@ pub(crate) async fn up(app: &App, args: &UpArgs) -> Result<()> {
     launcher.start_servers(&regions).await?;
     launcher.start_agents(&regions).await?;
     if let Err(error) = real_nodes::apply(&layout, real_nodes::Action::Boot).await {
-        note(&format!("{error}; to replace it, run `hanse node release`"));
+        note(&format!("{error}; to replace it, run `hanse node delete`"));
     }
     let login = log_in(&installation)?;
     launcher.ensure_templates().await?;

@@ -1,4 +1,4 @@
-//! `hanse node list`, `providers`, `types` and `pools`.
+//! `hanse node list`, `types` and `pools`.
 
 use super::tables::{self, POOL_HEADERS, PoolSet};
 use crate::app::App;
@@ -13,7 +13,7 @@ use hanse_api::Timestamp;
 use hanse_api::kinds::{NODE_POOL_SETS, PROJECTS};
 use hanse_api::nodes::labels::{CAPACITY_TYPE, GPU_MODEL, NVLINK_DOMAIN, REGION, ZONE};
 use hanse_api::nodes::node_type::ALL_CLAIMED;
-use hanse_api::nodes::{NodeProvider, NodeType, gpus};
+use hanse_api::nodes::{NodeType, gpus};
 use hanse_local::error::Result;
 use serde::Deserialize;
 
@@ -21,12 +21,12 @@ use serde::Deserialize;
 #[derive(Debug, Args)]
 pub(crate) struct ScopeArgs {
     #[command(flatten)]
-    project: ProjectArgs,
-    /// List those of all projects (administrators only)
+    pub(super) project: ProjectArgs,
+    /// List those of all projects
     #[arg(short = 'A', long, conflicts_with = "project")]
     all_projects: bool,
     #[command(flatten)]
-    output: OutputArgs,
+    pub(super) output: OutputArgs,
 }
 
 impl ScopeArgs {
@@ -63,37 +63,6 @@ pub(super) async fn pools(app: &App, args: &ScopeArgs) -> Result<()> {
     }
     let if_empty = "no node pools found; declare them in privateNodes.autoNodes, as the template gpu does";
     app.output.list(args.output.output, &sets, &table.or_note(if_empty))
-}
-
-/// Runs `hanse node providers`.
-pub(super) async fn providers(app: &App, format: Format) -> Result<()> {
-    let providers = app.management()?.api::<NodeProvider>().list().await?;
-    let mut table = Table::new(&["NAME", "KIND", "TYPES", "PHASE", "AGE", "MESSAGE"]);
-    for provider in &providers {
-        let (spec, status) = (&provider.spec, &provider.status);
-        let kinds = [
-            spec.simulated.as_ref().map(|_| "simulated"),
-            spec.terraform.as_ref().map(|_| "terraform"),
-            spec.kube_virt.as_ref().map(|_| "kubeVirt"),
-            spec.metal3.as_ref().map(|_| "metal3"),
-        ];
-        let phase = match status.phase.as_str() {
-            _ if provider.metadata.deletion_timestamp.is_some() => "Terminating",
-            "" => "Pending",
-            phase => phase,
-        };
-        let unmet = status.conditions.iter().find(|condition| !condition.is_true());
-        table.row(vec![
-            provider.metadata.name.clone(),
-            kinds.into_iter().flatten().collect(),
-            spec.node_types().len().to_string(),
-            phase.to_owned(),
-            objects::age(&provider.metadata, app.clock.wall()),
-            unmet.map(|condition| condition.message.clone()).unwrap_or_default(),
-        ]);
-    }
-    let if_empty = "no node providers found; create a NodeProvider with kubectl";
-    app.output.list(format, &providers, &table.or_note(if_empty))
 }
 
 /// Runs `hanse node types`.

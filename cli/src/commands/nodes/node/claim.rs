@@ -1,4 +1,4 @@
-//! `hanse node get`, `logs` and `release`: commands on one existing node claim.
+//! `hanse node get`, `logs` and `delete`: commands on one existing node claim.
 
 use super::tables;
 use crate::app::App;
@@ -6,7 +6,7 @@ use crate::client::http::HttpRequest;
 use crate::client::management::path;
 use crate::client::{ManagementClient, Served};
 use crate::confirm::ConfirmArgs;
-use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
+use crate::flags::{self, OutputArgs, ProjectArgs, TimeoutArgs};
 use crate::output::progress::Step;
 use crate::output::style::Painter;
 use crate::output::table::sanitize;
@@ -25,6 +25,7 @@ use std::time::Duration;
 #[derive(Debug, Args)]
 pub(crate) struct ClaimArgs {
     /// Name of the node claim, which is also the name of its node
+    #[arg(value_name = flags::NAME, value_parser = flags::parse_name)]
     name: String,
     #[command(flatten)]
     project: ProjectArgs,
@@ -39,14 +40,14 @@ pub(crate) struct GetArgs {
     output: OutputArgs,
 }
 
-/// Options of `node release`.
+/// Options of `node delete`.
 #[derive(Debug, Args)]
 pub(crate) struct ReleaseArgs {
     #[command(flatten)]
     claim: ClaimArgs,
-    /// Wait until the provider has released the machine
+    /// Do not wait until the provider has released the machine
     #[arg(long)]
-    wait: bool,
+    no_wait: bool,
     #[command(flatten)]
     timeout: TimeoutArgs,
     #[command(flatten)]
@@ -115,7 +116,7 @@ pub(super) async fn logs(app: &App, args: &ClaimArgs) -> Result<()> {
     app.output.write_bytes(&log)
 }
 
-/// Runs `hanse node release`.
+/// Runs `hanse node delete`.
 pub(super) async fn release(app: &App, args: &ReleaseArgs) -> Result<()> {
     let (management, name) = (app.management()?, &args.claim.name);
     let claim = require(&management, &args.claim).await?;
@@ -128,7 +129,7 @@ pub(super) async fn release(app: &App, args: &ReleaseArgs) -> Result<()> {
         app.output
             .note(&format!("pool {pool} replaces the node if it is still needed"));
     }
-    if deleted.is_some() && !args.wait {
+    if deleted.is_some() && args.no_wait {
         return app.output.line(&format!("{name} is being released"));
     }
     let mut step = Step::start(app.output, &app.clock, &format!("node {name}"));

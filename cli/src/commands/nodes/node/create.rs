@@ -2,7 +2,7 @@
 
 use super::{claim, tables};
 use crate::app::App;
-use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs, parse_pair};
+use crate::flags::{self, OutputArgs, ProjectArgs, TimeoutArgs, parse_pair};
 use crate::output::progress::Step;
 use crate::output::table::sanitize;
 use crate::tenant;
@@ -14,17 +14,12 @@ use hanse_api::nodes::claim::NodeClaimSpec;
 use hanse_api::nodes::scheduling::{Operator, Requirement};
 use hanse_local::error::{Error, Result};
 
-const EXAMPLES: &str = "\
-Examples:
-  hanse node create workstation --type simulated.h100x1
-  hanse node create builder --provider simulated --resource cpu=16 --require karpenter.sh/capacity-type=on-demand
-  hanse node create extra --type simulated.l4x1 --tenant train";
-
 /// Options of `node create`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES, group(ArgGroup::new("source").required(true).args(["node_type", "provider"])))]
+#[command(group(ArgGroup::new("source").required(true).args(["node_type", "provider"])))]
 pub(crate) struct CreateArgs {
     /// Name of the node claim
+    #[arg(value_name = flags::NAME, value_parser = flags::parse_name)]
     name: String,
     #[command(flatten)]
     project: ProjectArgs,
@@ -94,7 +89,7 @@ pub(super) async fn create(app: &App, args: &CreateArgs) -> Result<()> {
         if tables::phase(&created) == "Failed" {
             let message = format!("node claim {name} failed: {}", sanitize(tables::message(&created)));
             return Err(Error::failed(message).with_hint(format!(
-                "read `hanse node logs {name} --project {project}`, then remove the claim with `hanse node release`"
+                "read `hanse node logs {name} --project {project}`, then remove the claim with `hanse node delete`"
             )));
         }
         step.done("available");

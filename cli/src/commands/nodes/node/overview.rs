@@ -13,7 +13,7 @@ use hanse_local::error::Result;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// The nodes of a tenant cluster. It is also the document that `hanse nodes -o json` prints.
+/// The nodes of a tenant cluster. It is also the document that `hanse node list -o json` prints.
 #[derive(Debug, Default, PartialEq, Serialize)]
 pub(super) struct Overview {
     pub(super) pools: Vec<PoolStatus>,

@@ -3,7 +3,7 @@
 use crate::app::App;
 use crate::client::{Reply, Served};
 use crate::duration::parse_ttl;
-use crate::flags::{OutputArgs, ProjectArgs, parse_pair};
+use crate::flags::{self, OutputArgs, ProjectArgs, parse_pair};
 use crate::tenant::Instance;
 use clap::Args;
 use hanse_api::nodes::scheduling::{Taint, TaintEffect};
@@ -16,6 +16,7 @@ use std::time::Duration;
 #[derive(Debug, Args)]
 pub(crate) struct TokenArgs {
     /// Name of the tenant cluster
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
     name: String,
     #[command(flatten)]
     project: ProjectArgs,
@@ -78,7 +79,7 @@ pub(super) async fn token(app: &App, args: &TokenArgs) -> Result<()> {
     }
     app.output.note(&format!(
         "Run this as root on one machine before {expires}. It contains a secret, and is not shown again.\n\
-         To revoke it, or to remove the node later, run `hanse node release {claim} --project {project}`.\n"
+         To revoke it, or to remove the node later, run `hanse node delete {claim} --project {project}`.\n"
     ));
     app.output.line(command)
 }

@@ -1,11 +1,12 @@
-//! `hanse nodes`: shows the nodes of a tenant cluster, and follows their changes.
+//! `hanse node list TENANT`: shows the nodes of a tenant cluster, and follows their changes.
 
+use super::catalog::{self, ScopeArgs};
 use super::overview::{Entry, Overview};
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::client::watch::Changes;
 use crate::duration::parse_timeout;
-use crate::flags::{OutputArgs, ProjectArgs};
+use crate::flags;
 use crate::output::Format;
 use crate::output::progress::format_duration;
 use crate::output::style::Painter;
@@ -21,15 +22,16 @@ const MIN_READ_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which a watch keeps trying while no server responds.
 const MAX_OUTAGE: Duration = Duration::from_secs(120);
 
-/// Options of `nodes`.
+/// Options of `node list`.
 #[derive(Debug, Args)]
-pub(crate) struct NodesArgs {
-    /// Name of the tenant cluster
-    name: String,
+pub(crate) struct ListArgs {
+    /// Name of a tenant cluster [default: list all claims, including standalone machines]
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name, conflicts_with = "all_projects")]
+    tenant: Option<String>,
     #[command(flatten)]
-    project: ProjectArgs,
+    scope: ScopeArgs,
     /// Print changes until the tenant cluster has released its last node, and no pod waits for one
-    #[arg(short, long)]
+    #[arg(short, long, requires = "tenant")]
     watch: bool,
     /// Keep watching after that
     #[arg(long, requires = "watch")]
@@ -37,18 +39,21 @@ pub(crate) struct NodesArgs {
     /// Maximum time to watch, such as 90s or 5m [default: no limit]
     #[arg(long, requires = "watch", value_name = "TIME", value_parser = parse_timeout)]
     timeout: Option<Duration>,
-    #[command(flatten)]
-    output: OutputArgs,
 }
 
-/// Runs `hanse nodes`.
-pub(crate) async fn nodes(app: &App, args: &NodesArgs) -> Result<()> {
-    let (management, name, format) = (app.management()?, &args.name, args.output.output);
-    let instance = Instance::tenant(&management, &args.project.project, name)
+/// Runs `hanse node list`.
+pub(super) async fn list(app: &App, args: &ListArgs) -> Result<()> {
+    let Some(name) = &args.tenant else {
+        return catalog::claims(app, &args.scope).await;
+    };
+    let (management, format) = (app.management()?, args.scope.output.output);
+    let instance = Instance::tenant(&management, &args.scope.project.project, name)
         .require()
         .await?;
-    let overview = Overview::load(&management, &args.project.project, name).await?;
-    if !app.output.print_document(format, &overview)? {
+    let overview = Overview::load(&management, &args.scope.project.project, name).await?;
+    if format == Format::Name {
+        app.output.print_document(format, &overview.claims)?;
+    } else if !app.output.print_document(format, &overview)? {
         let tables = overview.render(app.clock.wall(), format == Format::Wide, app.output.out);
         app.output.print(&tables)?;
         if instance.status.is_asleep() {
@@ -61,13 +66,19 @@ pub(crate) async fn nodes(app: &App, args: &NodesArgs) -> Result<()> {
         }
     }
     match args.watch {
-        true => watch(app, &management, args, overview).await,
+        true => watch(app, &management, args, name, overview).await,
         false => Ok(()),
     }
 }
 
-async fn watch(app: &App, management: &ManagementClient, args: &NodesArgs, mut shown: Overview) -> Result<()> {
-    let (name, format, start) = (&args.name, args.output.output, app.clock.mono());
+async fn watch(
+    app: &App,
+    management: &ManagementClient,
+    args: &ListArgs,
+    name: &str,
+    mut shown: Overview,
+) -> Result<()> {
+    let (format, start) = (args.scope.output.output, app.clock.mono());
     let (mut had_nodes, mut outage_since) = (false, None);
     let until = if args.forever || shown.has_static_nodes() {
         ""
@@ -77,7 +88,7 @@ async fn watch(app: &App, management: &ManagementClient, args: &NodesArgs, mut s
         " until it has released its last node"
     };
     app.output.note(&format!("\nwatching {name}{until}; Ctrl-C stops"));
-    let project = &args.project.project;
+    let project = &args.scope.project.project;
     let claims = management.api::<NodeClaim>().project(project).watch_path(None);
     let pools = management.api::<NodePoolSet>().project(project).watch_path(Some(name));
     let mut changes = Changes::new(vec![claims, pools], MIN_READ_INTERVAL);
@@ -89,14 +100,14 @@ async fn watch(app: &App, management: &ManagementClient, args: &NodesArgs, mut s
         }
         if let Some(timeout) = args.timeout.filter(|timeout| app.clock.mono() >= start + *timeout) {
             let message = format!("stopped watching {name} after {}", format_duration(timeout));
-            let hint = format!("run `hanse nodes {name} --project {project}` for its state");
+            let hint = format!("run `hanse node list {name} --project {project}` for its state");
             return Err(Error::new(ErrorClass::TimedOut, message).with_hint(hint));
         }
         let left = args
             .timeout
             .map(|limit| (start + limit).saturating_sub(app.clock.mono()));
         changes.next(management.http(), left.unwrap_or(Duration::MAX)).await;
-        let loaded = reload(management, args, &shown).await;
+        let loaded = reload(management, project, name, &shown).await;
         let now = app.clock.mono();
         let current = match loaded {
             Ok(current) => current,
@@ -111,7 +122,7 @@ async fn watch(app: &App, management: &ManagementClient, args: &NodesArgs, mut s
             Err(error) => return Err(error),
         };
         outage_since = None;
-        if matches!(format, Format::Table | Format::Wide) {
+        if !matches!(format, Format::Json | Format::Yaml) {
             for entry in current.changes_since(&shown) {
                 app.output
                     .line(&line(now.saturating_sub(start), entry, app.output.out))?;
@@ -125,13 +136,11 @@ async fn watch(app: &App, management: &ManagementClient, args: &NodesArgs, mut s
 }
 
 /// Reads the current state. It fails if the tenant cluster is gone, unless the release of nodes remains to be shown.
-async fn reload(management: &ManagementClient, args: &NodesArgs, shown: &Overview) -> Result<Overview> {
+async fn reload(management: &ManagementClient, project: &str, name: &str, shown: &Overview) -> Result<Overview> {
     if shown.claims.is_empty() {
-        Instance::tenant(management, &args.project.project, &args.name)
-            .require()
-            .await?;
+        Instance::tenant(management, project, name).require().await?;
     }
-    Overview::load(management, &args.project.project, &args.name).await
+    Overview::load(management, project, name).await
 }
 
 fn line(elapsed: Duration, entry: Entry, paint: Painter) -> String {

@@ -5,6 +5,7 @@ mod render;
 use crate::app::App;
 use crate::client::management::{path, percent_encode};
 use crate::duration::parse_ttl;
+use crate::flags::{self, ProjectFilterArgs};
 use crate::output::document;
 use crate::output::table::sanitize;
 use clap::{Args, ValueEnum};
@@ -16,24 +17,14 @@ use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use std::time::Duration;
 
-const EXAMPLES: &str = "\
-The default period is the current month, or the last 24 hours with --step hour. Dates and months are in UTC.
-
-Examples:
-  hanse cost --by project --since 7d
-  hanse cost demo --items
-  hanse cost --since 24h --step hour
-  hanse cost --month 2026-11 --items -o csv > november.csv";
-
 /// Options of `cost`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
 pub(crate) struct CostArgs {
     /// Only include tenant clusters with this name
+    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
     tenant: Option<String>,
-    /// Only include this project [default: all that you may see]
-    #[arg(short, long, value_name = "NAME")]
-    project: Option<String>,
+    #[command(flatten)]
+    project: ProjectFilterArgs,
     /// Only include this owner: user:NAME or team:NAME
     #[arg(long)]
     owner: Option<String>,
@@ -107,11 +98,12 @@ fn report_path(args: &CostArgs, now: Timestamp) -> String {
     let (start, end) = args.month.unzip();
     let (start, end) = (start.or(args.from).or(since.map(ago)), end.or(args.to));
     let (start, end) = (start.map(|time| time.to_string()), end.map(|time| time.to_string()));
+    let project = args.project.project().map(str::to_owned);
     let parameters = [
         ("start", &start),
         ("end", &end),
         ("step", &args.step),
-        ("project", &args.project),
+        ("project", &project),
         ("tenant", &args.tenant),
         ("owner", &args.owner),
         ("currency", &args.currency),
@@ -142,7 +134,7 @@ pub(crate) async fn cost(app: &App, args: &CostArgs) -> Result<()> {
         CostFormat::Csv => render::csv(&report, layout)?,
         CostFormat::Table if report.rows.is_empty() => {
             let (start, end) = (report.start, report.end);
-            let has_filter = args.tenant.is_some() || args.project.is_some() || args.owner.is_some();
+            let has_filter = args.tenant.is_some() || args.project.project().is_some() || args.owner.is_some();
             let hint = match (has_filter, end > report.metered_until) {
                 (true, _) => "; `hanse cost` without a filter shows the names that have usage",
                 (false, true) => "; new usage appears within 20 seconds",

@@ -1,8 +1,8 @@
-//! `hanse template list` and `hanse template show`.
+//! `hanse template list` and `hanse template get`.
 
 use crate::app::App;
 use crate::client::{ManagementClient, Served};
-use crate::flags::OutputArgs;
+use crate::flags::{OutputArgs, ProjectFilterArgs};
 use crate::output::style::Painter;
 use crate::output::table::Table;
 use crate::output::{Format, document};
@@ -22,14 +22,13 @@ const MAX_PROJECTS: usize = 50;
 /// Options of `template list`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Only list the templates that this project allows
-    #[arg(short, long, value_name = "NAME")]
-    project: Option<String>,
+    #[command(flatten)]
+    project: ProjectFilterArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// Options of `template show`.
+/// Options of `template get`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ShowArgs {
     /// Name of the template
@@ -59,14 +58,12 @@ async fn load(management: &ManagementClient, project: Option<&str>) -> Result<Ca
         tenant::require_project(management, project).await?;
         return of_project(management, project).await;
     }
-    match management.api::<VirtualClusterTemplate>().list().await {
-        Err(error) if error.kind() == ErrorClass::Denied => {}
-        listed => {
-            return listed.map(|templates| Catalog {
-                templates,
-                ..Catalog::default()
-            });
-        }
+    let api = management.api::<VirtualClusterTemplate>();
+    if !api.is_denied("list", None).await {
+        return api.list().await.map(|templates| Catalog {
+            templates,
+            ..Catalog::default()
+        });
     }
     let projects = management.api::<Project>().list().await?;
     if let [only] = projects.as_slice() {
@@ -96,7 +93,7 @@ async fn load(management: &ManagementClient, project: Option<&str>) -> Result<Ca
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct AllowedTemplates {
-    virtual_cluster_templates: Vec<Served<VirtualClusterTemplate>>,
+    pub(crate) virtual_cluster_templates: Vec<Served<VirtualClusterTemplate>>,
     default_virtual_cluster_template: String,
     pub(crate) space_templates: Vec<Served<VirtualClusterTemplate>>,
     pub(crate) default_space_template: String,
@@ -123,7 +120,7 @@ fn versions(spec: &TemplateSpec) -> String {
 
 /// Runs `hanse template list`.
 pub(super) async fn list(app: &App, args: &ListArgs) -> Result<()> {
-    let catalog = load(&app.management()?, args.project.as_deref()).await?;
+    let catalog = load(&app.management()?, args.project.project()).await?;
     let format = args.output.output;
     let table = table(&catalog, format == Format::Wide)
         .or_note("no templates found; an administrator creates them and allows them in a project");
@@ -153,7 +150,7 @@ fn table(catalog: &Catalog, wide: bool) -> Table {
     table
 }
 
-/// Runs `hanse template show`.
+/// Runs `hanse template get`.
 pub(super) async fn show(app: &App, args: &ShowArgs) -> Result<()> {
     let management = app.management()?;
     let name = &args.name;

@@ -6,20 +6,18 @@ use super::rollout::{list_tenants, qualified_name};
 use crate::app::App;
 use crate::client::Served;
 use crate::flags::OutputArgs;
+use crate::manifest;
 use crate::output::style::Painter;
 use crate::output::{Format, document};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use clap::Args;
 use hanse_api::fleet::Cluster;
-use hanse_api::kinds::VIRTUAL_CLUSTER_TEMPLATES;
-use hanse_api::name::check_subdomain;
 use hanse_api::tenants::rollout::validate_annotations;
 use hanse_api::tenants::{
     Definition, Parameter, TemplateSpec, VirtualClusterInstance, VirtualClusterTemplate, virtual_cluster_instance,
 };
 use hanse_local::error::{Error, ErrorClass, Result};
-use hanse_local::files;
 use hanse_template::update::{Action, Digests, Target, pattern};
 use serde::Serialize;
 use serde_json::Value;
@@ -113,18 +111,9 @@ pub(crate) async fn diff(app: &App, args: &DiffArgs) -> Result<()> {
 }
 
 fn read_manifest(path: &Path) -> Result<VirtualClusterTemplate> {
-    let text = if path == Path::new("-") {
-        std::io::read_to_string(std::io::stdin()).map_err(|error| Error::io("read", path, &error))?
-    } else {
-        files::read_required(path)?
-    };
+    let (_, manifest) = manifest::read::<VirtualClusterTemplate>(path)?;
     let invalid = |problem: String| Error::usage(format!("{} is not a valid template: {problem}", path.display()));
-    let manifest: Value = serde_saphyr::from_str(&text).map_err(|error| invalid(error.to_string()))?;
     let template: VirtualClusterTemplate = serde_json::from_value(manifest).map_err(|e| invalid(e.to_string()))?;
-    if template.kind != VIRTUAL_CLUSTER_TEMPLATES.kind {
-        return Err(invalid(format!("its kind must be {}", VIRTUAL_CLUSTER_TEMPLATES.kind)));
-    }
-    check_subdomain(&template.metadata.name).map_err(|reason| invalid(format!("metadata.name: {reason}")))?;
     let mut errors = hanse_template::validate(&template.spec);
     errors.extend(validate_annotations(&template.metadata));
     if errors.is_empty() {

@@ -111,7 +111,7 @@ pub(crate) async fn suspension_warning(
     let (machine, user) = (first.name(), grantor(first)?.name().to_owned());
     let others = match others.len() {
         0 => String::new(),
-        count => format!("; the same applies to {count} more, which `hanse nodes` shows"),
+        count => format!("; the same applies to {count} more, which `hanse node list` shows"),
     };
     Some(format!(
         "{user} added the machine {machine}. Unless {user} may still change its tenant cluster, it is suspended now, \

@@ -114,7 +114,7 @@ pub(crate) async fn admit_subjects(authz: AuthzContext<'_>, kind: &KindName, wri
                 }
                 false => format!(
                     "{subject} does not exist or does not belong to the project; a project administrator can invite \
-                     them with `hanse members invite`"
+                     them with `hanse member invite`"
                 ),
             };
             return Err(Box::new(Status::new(Reason::Forbidden, message)));

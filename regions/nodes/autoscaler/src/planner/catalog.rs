@@ -247,7 +247,7 @@ fn no_types(input: &Input<'_>, pool: &Pool) -> Blocker {
     if types.is_empty() {
         let message = format!(
             "node provider {provider} of pool {name} does not exist or is not available; correct it in \
-             privateNodes.autoNodes, or ask an administrator to check `hanse node providers`"
+             privateNodes.autoNodes, or ask an administrator to check `hanse provider list`"
         );
         return Blocker::new("NodeProviderUnavailable", message);
     }

@@ -102,7 +102,7 @@ impl Planner<'_> {
         let (member, claim) = (self.members[index], self.members[index].claim);
         let (name, cause) = (member.name(), clip(member.obstacle().unwrap_or("its state is unknown")));
         let message =
-            format!("node {name} stays, because {cause}; to remove it anyway, run `hanse node release {name}`");
+            format!("node {name} stays, because {cause}; to remove it anyway, run `hanse node delete {name}`");
         self.notes
             .entry(&claim.status.pool)
             .or_insert(Blocker::new(reason, message));

@@ -85,7 +85,7 @@ export function revokeKeys(keys: AccessKey[], context: KeyContext, onDone?: () =
     ),
     action: 'Revoke',
     danger: true,
-    cli: keys.length === 1 ? command('hanse', 'key', 'revoke', ...names) : undefined,
+    cli: keys.length === 1 ? command('hanse', 'key', 'delete', ...names) : undefined,
     run: async () => {
       for (const key of keys.toSorted((a, b) => signsOut(a) - signsOut(b))) {
         await remove(keyResource(key), key).catch((error) => {

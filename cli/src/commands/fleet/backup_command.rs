@@ -1,23 +1,28 @@
-//! `hanse server backups`: lists and downloads scheduled backups (docs/guides/backup.md).
+//! `hanse backup`: its subcommands, and the implementation of those for scheduled backups (docs/guides/backup.md).
 
+use super::backup::{BackupArgs, EncryptionArgs, PartialFile, backup, backup_error, check_new_file, format_mib};
+use super::restore::{RestoreArgs, restore};
 use crate::app::App;
-use crate::commands::fleet::backup::{EncryptionArgs, PartialFile, backup_error, check_new_file, format_mib};
 use crate::flags::OutputArgs;
 use crate::output::Format;
 use crate::output::progress::{Step, age};
 use crate::output::table::Table;
 use clap::Subcommand;
 use futures::TryStreamExt;
+use hanse_api::fleet::diagnostics::facts::InstallationFacts;
 use hanse_local::error::{Error, Result};
 use hanse_server::backup::storage::open_offline;
-use hanse_server::diagnostics::facts::InstallationFacts;
 use hanse_storage::backups::{self, Backup};
 use serde_json::json;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum BackupsCommand {
+pub(crate) enum BackupCommand {
+    /// Write an online backup of the installation or of one tenant cluster
+    Create(BackupArgs),
+    /// Restore a server's data directory offline, or one tenant cluster online
+    Restore(RestoreArgs),
     /// List the scheduled backups, and show whether the latest one failed
     #[command(visible_alias = "ls")]
     List {
@@ -27,7 +32,7 @@ pub(crate) enum BackupsCommand {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Download a scheduled backup for `hanse restore` (needs no running server)
+    /// Download a scheduled backup for `hanse backup restore` (needs no running server)
     Download {
         /// Output file, which must not exist
         file: PathBuf,
@@ -42,14 +47,16 @@ pub(crate) enum BackupsCommand {
     },
 }
 
-/// Runs a `server backups` subcommand.
-pub(super) async fn run(app: &App, command: &BackupsCommand) -> Result<()> {
+/// Runs a `backup` subcommand.
+pub(crate) async fn run(app: &App, command: &BackupCommand) -> Result<()> {
     match command {
-        BackupsCommand::List { config, output } => match config {
+        BackupCommand::Create(args) => Box::pin(backup(app, args)).await,
+        BackupCommand::Restore(args) => Box::pin(restore(app, args)).await,
+        BackupCommand::List { config, output } => match config {
             Some(config) => list_from_storage(app, config, output.output).await,
             None => list_from_server(app, output.output).await,
         },
-        BackupsCommand::Download {
+        BackupCommand::Download {
             file,
             name,
             config,
@@ -133,7 +140,7 @@ async fn download(
     };
     let unreadable = |error: &dyn Display| {
         let hint = format!(
-            "`hanse server backups list --config {}` shows the choices for --name",
+            "`hanse backup list --config {}` shows the choices for --name",
             config.display()
         );
         failed(&format!("backup {name}"), error).with_hint(hint)

@@ -1,0 +1,77 @@
+//! `hanse provider`: manages node providers.
+
+use crate::app::App;
+use crate::confirm::ConfirmArgs;
+use crate::flags::OutputArgs;
+use crate::manifest::ManifestArgs;
+use crate::objects;
+use crate::output::Format;
+use crate::output::table::Table;
+use clap::Subcommand;
+use hanse_api::nodes::NodeProvider;
+use hanse_local::error::Result;
+
+/// The subcommands of `provider`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ProviderCommand {
+    /// List node providers
+    #[command(visible_alias = "ls")]
+    List(OutputArgs),
+    /// Show a node provider
+    Get {
+        /// Name of the node provider
+        name: String,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Create a node provider from a manifest
+    Create(ManifestArgs),
+    /// Change a node provider to match a manifest
+    Update(ManifestArgs),
+    /// Delete a node provider
+    Delete {
+        /// Name of the node provider
+        name: String,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+    },
+}
+
+/// Runs a subcommand of `provider`.
+pub(crate) async fn provider(app: &App, command: &ProviderCommand) -> Result<()> {
+    match command {
+        ProviderCommand::List(output) => list(app, output.output).await,
+        ProviderCommand::Get { name, output } => objects::get::<NodeProvider>(app, name, output.output).await,
+        ProviderCommand::Create(args) => args.create::<NodeProvider>(app).await,
+        ProviderCommand::Update(args) => args.update::<NodeProvider>(app).await,
+        ProviderCommand::Delete { name, confirm } => {
+            objects::delete::<NodeProvider>(app, name, "no pool can then claim its node types", *confirm).await
+        }
+    }
+}
+
+async fn list(app: &App, format: Format) -> Result<()> {
+    let providers = app.management()?.api::<NodeProvider>().list().await?;
+    let mut table = Table::new(&["NAME", "KIND", "TYPES", "PHASE", "AGE", "MESSAGE"]);
+    for provider in &providers {
+        let (spec, status) = (&provider.spec, &provider.status);
+        let kinds = [
+            spec.simulated.as_ref().map(|_| "simulated"),
+            spec.terraform.as_ref().map(|_| "terraform"),
+            spec.kube_virt.as_ref().map(|_| "kubeVirt"),
+            spec.metal3.as_ref().map(|_| "metal3"),
+        ];
+        let phase = hanse_api::nodes::provider::shown_phase(provider);
+        let unmet = status.conditions.iter().find(|condition| !condition.is_true());
+        table.row(vec![
+            provider.metadata.name.clone(),
+            kinds.into_iter().flatten().collect(),
+            spec.node_types().len().to_string(),
+            phase.to_owned(),
+            objects::age(&provider.metadata, app.clock.wall()),
+            unmet.map(|condition| condition.message.clone()).unwrap_or_default(),
+        ]);
+    }
+    let if_empty = "no node providers found; create one with `hanse provider create -f FILE`";
+    app.output.list(format, &providers, &table.or_note(if_empty))
+}

@@ -1,0 +1,66 @@
+//! The flags of `create` and `update` that delete an unused tenant cluster, or protect one.
+
+use crate::duration::parse_grace_period;
+use crate::objects;
+use crate::output::progress::age;
+use clap::Args;
+use hanse_api::ObjectMeta;
+use hanse_api::kinds::ANNOTATION_NON_DELETABLE;
+use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::deleted::{ANNOTATION_DELETE_AFTER, delete_after};
+use hanse_api::tenants::{VirtualClusterInstance, deletion};
+use hanse_local::error::{Error, Result};
+use std::time::Duration;
+
+/// The deletion settings of a tenant cluster.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub(crate) struct DeletionArgs {
+    /// Delete it after this time without requests, such as 7d (0 removes the setting)
+    #[arg(long, value_name = "TIME", value_parser = parse_grace_period)]
+    delete_after: Option<Duration>,
+    /// Reject its deletion, and that of its project; --protect=false lifts that
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    protect: Option<bool>,
+}
+
+impl DeletionArgs {
+    /// Returns true if a flag is set.
+    pub(super) const fn is_set(self) -> bool {
+        self.delete_after.is_some() || self.protect.is_some()
+    }
+
+    /// Sets or removes the annotations.
+    pub(super) fn apply(self, metadata: &mut ObjectMeta) {
+        if let Some(limit) = self.delete_after {
+            let seconds = objects::cell(Some(limit.as_secs()).filter(|seconds| *seconds > 0));
+            objects::annotate(metadata, ANNOTATION_DELETE_AFTER, &seconds);
+        }
+        if let Some(protect) = self.protect {
+            objects::annotate(metadata, ANNOTATION_NON_DELETABLE, if protect { "true" } else { "" });
+        }
+    }
+
+    /// Fails if the definition of the tenant cluster would keep a flag from taking effect.
+    pub(super) fn check(self, vci: &VirtualClusterInstance) -> Result<()> {
+        let config = TenantConfig::of(vci);
+        let is_overridden = (self.delete_after.is_some() && config.delete_after.is_some())
+            || (self.protect == Some(false) && config.prevent_deletion);
+        if !is_overridden {
+            return Ok(());
+        }
+        let message = format!(
+            "the template or vcluster.yaml of {} has this deletion setting",
+            vci.name()
+        );
+        Err(Error::failed(message).with_hint("change `deletion` there; it takes precedence over this command"))
+    }
+}
+
+/// Returns the labels and values that `hanse get` shows about deletion.
+pub(super) fn describe(vci: &VirtualClusterInstance) -> Vec<(&'static str, String)> {
+    let config = TenantConfig::of(vci);
+    let limit = config.delete_after.or(delete_after(&vci.metadata).unwrap_or_default());
+    let automatic = limit.map(|limit| ("Auto-delete", format!("after {} without activity", age(limit))));
+    let protected = deletion::protection(&vci.metadata, &config).map(|_| ("Protected", "from deletion".to_owned()));
+    automatic.into_iter().chain(protected).collect()
+}

@@ -1,0 +1,90 @@
+//! `hanse tenant`: the commands for tenant clusters. The everyday ones also work without the noun.
+
+use super::{connect, create, delete, list, logs, move_tenant, share, sleep, undelete, update, upgrade};
+use crate::app::App;
+use crate::commands::access::token;
+use crate::commands::block_on;
+use crate::flags::KubeconfigArgs;
+use clap::Subcommand;
+use hanse_local::error::Result;
+
+/// The subcommands of `tenant`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TenantCommand {
+    #[command(flatten)]
+    Everyday(TenantVerb),
+    /// List the Kubernetes versions that a project's tenant clusters can run
+    Versions(upgrade::VersionsArgs),
+}
+
+/// The subcommands of `tenant` that are also top-level commands.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TenantVerb {
+    /// Create a tenant cluster, and wait until it is ready
+    Create(Box<create::CreateArgs>),
+    /// List tenant clusters
+    #[command(visible_alias = "ls")]
+    List(list::ListArgs),
+    /// Show a tenant cluster and its conditions
+    Get(list::GetArgs),
+    /// Add a kubeconfig context for a tenant cluster, and switch to it
+    Connect(connect::ConnectArgs),
+    /// Switch back to the context that was current before `connect`
+    Disconnect(KubeconfigArgs),
+    /// Change the template, parameters or settings of a tenant cluster
+    Update(Box<update::UpdateArgs>),
+    /// Move a tenant cluster to a newer version of Kubernetes or vCluster
+    ///
+    /// The new API server starts beside the old one, and receives requests only once it is ready. If it does not become
+    /// ready, the old one keeps serving and the command fails. Minor versions cannot be skipped or downgraded.
+    Upgrade(upgrade::UpgradeArgs),
+    /// Stop tenant clusters and keep their objects; the next request wakes them
+    Sleep(sleep::SleepArgs),
+    /// Wake tenant clusters, and wait until they are ready
+    Wake(sleep::WakeArgs),
+    /// Show or set when a tenant cluster sleeps and wakes by itself
+    AutoSleep(sleep::AutoSleepArgs),
+    /// Show or change who else may use a tenant cluster
+    Share(share::ShareArgs),
+    /// Move a tenant cluster to another host
+    ///
+    /// Its objects, certificates and kubeconfigs stay the same. New requests wait during the switch, and watches and
+    /// exec sessions have to reconnect.
+    Move(move_tenant::MoveArgs),
+    /// Print the control plane logs of a tenant cluster
+    Logs(logs::LogsArgs),
+    /// Print a one-hour token for a cluster
+    ///
+    /// It is for scripts, and kubectl runs this command after `hanse connect --no-key`.
+    Token(token::TokenArgs),
+    /// Delete tenant clusters
+    Delete(delete::DeleteArgs),
+    /// Undo the deletion of a tenant cluster, by default within 24 hours
+    Undelete(undelete::UndeleteArgs),
+}
+
+/// Runs a subcommand of `tenant`.
+pub(crate) fn run(app: &App, command: TenantCommand) -> Result<()> {
+    let verb = match command {
+        TenantCommand::Everyday(verb) => verb,
+        TenantCommand::Versions(args) => return block_on(upgrade::versions(app, &args)),
+    };
+    match verb {
+        TenantVerb::Create(args) => block_on(create::create(app, *args)),
+        TenantVerb::List(args) => block_on(list::list(app, &args)),
+        TenantVerb::Get(args) => block_on(list::get(app, &args)),
+        TenantVerb::Connect(args) => block_on(connect::connect(app, &args)),
+        TenantVerb::Disconnect(kubeconfig) => block_on(connect::disconnect(app, kubeconfig.path())),
+        TenantVerb::Update(args) => block_on(update::update(app, &args)),
+        TenantVerb::Upgrade(args) => block_on(upgrade::upgrade(app, &args)),
+        TenantVerb::Sleep(args) => block_on(sleep::sleep(app, &args)),
+        TenantVerb::Wake(args) => block_on(sleep::wake(app, &args)),
+        TenantVerb::AutoSleep(args) => block_on(sleep::auto_sleep(app, &args)),
+        TenantVerb::Share(args) => block_on(share::share(app, &args)),
+        TenantVerb::Move(args) => block_on(move_tenant::move_tenant(app, &args)),
+        TenantVerb::Logs(args) => block_on(logs::logs(app, &args)),
+        TenantVerb::Token(args) => block_on(token::token(app, &args)),
+        TenantVerb::Delete(args) => block_on(delete::delete(app, &args)),
+        TenantVerb::Undelete(args) => block_on(undelete::undelete(app, &args)),
+    }
+}
