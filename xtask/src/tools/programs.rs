@@ -276,7 +276,11 @@ fn from_go(name: &'static str, version: &str, module: &str, package: &str, linke
 }
 
 /// Returns the cached program, or calls `install` to create `bin/<name>` in the given directory.
-pub(super) fn ensure(name: &'static str, version: &str, install: impl FnOnce(&Step, &Path) -> Result<()>) -> Result<PathBuf> {
+pub(super) fn ensure(
+    name: &'static str,
+    version: &str,
+    install: impl FnOnce(&Step, &Path) -> Result<()>,
+) -> Result<PathBuf> {
     let tools = cache::root()?.join("tools");
     let program = format!("bin/{name}");
     let dir = cache::ensure(name, &tools, &format!("{name}-{version}"), &[&program], install)?;
