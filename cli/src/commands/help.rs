@@ -66,9 +66,9 @@ pub(super) fn tree() -> Command {
 /// Adds the examples to a command and its subcommands, and limits `-o name` to `list` and `get`.
 fn complete(mut command: Command, parent: &str) -> Command {
     let path = format!("{parent} {}", command.get_name());
+    // The examples of `hanse create` are those of `hanse tenant create` too.
+    let short = path.replace("hanse tenant ", "hanse ");
     let is_own = |line: &&str| {
-        // The examples of `hanse create` are those of `hanse tenant create` too.
-        let short = path.replace("hanse tenant ", "hanse ");
         let rest = line.strip_prefix(&path).or_else(|| line.strip_prefix(&short));
         let rest = rest.filter(|rest| rest.is_empty() || rest.starts_with(' '));
         rest.is_some_and(|rest| {

@@ -150,7 +150,7 @@ fn quoted_commands(text: &str) -> Vec<String> {
         .lines()
         .filter_map(|line| line.trim_start().trim_start_matches("$ ").strip_prefix("hanse "));
     let plain = after("`hanse ", &['`'])
-        .chain(after("(\"hanse ", &['"', '\n']))
+        .chain(after("run(\"hanse ", &['"', '\n']))
         .chain(after("hanse(\"", &['"']));
     let lists = after("hanse(&[", &[']'])
         .chain(after("'hanse',", &[')']))

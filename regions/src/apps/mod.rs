@@ -380,7 +380,7 @@ fn follow_entry(
         if !is_retained(old) {
             let message = format!(
                 "no longer in the definition of {}, but kept because it may hold data; remove it with `hanse app \
-                 uninstall {}`",
+                 delete {}`",
                 old.spec.destination.label(),
                 old.metadata.name
             );
