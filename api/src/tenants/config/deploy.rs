@@ -12,8 +12,10 @@ use crate::apps::embedded::{self, Entries};
 use crate::status::Cause;
 use crate::tenants::definition::{ChartEntry, Definition};
 use serde_json::Value;
+use sha2::{Digest as _, Sha256};
 use std::fmt;
 
+const SECTION: &str = "experimental.deploy.vcluster";
 const MANIFESTS: &str = "experimental.deploy.vcluster.manifests";
 const MANIFESTS_TEMPLATE: &str = "experimental.deploy.vcluster.manifestsTemplate";
 const HELM: &str = "experimental.deploy.vcluster.helm";
@@ -34,6 +36,8 @@ pub struct Deploy {
     charts: Vec<(usize, ChartEntry)>,
     /// True if a part could not be read.
     is_malformed: bool,
+    /// SHA-256 of the section as it was written, with the parts that are invalid or are left to the chart.
+    digest: [u8; 32],
 }
 
 impl fmt::Debug for Deploy {
@@ -42,19 +46,22 @@ impl fmt::Debug for Deploy {
     }
 }
 
-/// Returns true if two texts of `vcluster.yaml` install different things.
+/// Returns true if two texts of `vcluster.yaml` may install different things.
+///
+/// It compares what was written, because manifests that are invalid alone can be valid after a definition's `objects`.
 pub fn differs(old: &str, new: &str) -> bool {
-    let deploy = |values| {
+    let digest = |values| {
         super::TenantConfig::shared(&Definition::with_values(values))
             .deploy
-            .clone()
+            .digest
     };
-    old != new && deploy(old) != deploy(new)
+    old != new && digest(old) != digest(new)
 }
 
 /// Reads the section.
 pub(super) fn read(values: &mut Reader) -> Deploy {
     let errors_before = values.errors.len();
+    let digest = Sha256::digest(values.peek(SECTION).to_string()).into();
     let mut manifests = document(values, MANIFESTS);
     // Inside a template, the actions have already been evaluated.
     if !values
@@ -94,6 +101,7 @@ pub(super) fn read(values: &mut Reader) -> Deploy {
         manifests,
         charts,
         is_malformed: values.errors.len() > errors_before,
+        digest,
     }
 }
 
@@ -217,6 +225,21 @@ mod tests {
             (instances.len(), db.config.chart.repo_url.as_str()),
             (2, "oci://example.com")
         );
+    }
+
+    #[test]
+    fn parts_that_are_not_read_also_count_as_a_change() {
+        for section in [
+            json!({ "manifests": "a: *undefined" }),
+            json!({ "manifestsTemplate": "{{ .Release.Name }}" }),
+            json!({ "helm": [{ "bundle": "H4sI" }] }),
+        ] {
+            let mut values = json!({ "experimental": { "deploy": { "vcluster": section } } });
+            let before = values.to_string();
+            assert!(differs("", &before), "{before}");
+            values["sleep"] = json!({});
+            assert!(!differs(&before, &values.to_string()), "{before}");
+        }
     }
 
     #[test]
