@@ -161,6 +161,11 @@ fn deployed_documents(values: &str) -> Vec<String> {
         let all = [&section["manifests"], &section["manifestsTemplate"]].into_iter();
         let all = all.chain(charts.map(|chart| &chart["values"]));
         texts.extend(all.filter_map(Json::as_str).map(str::to_owned));
+        // A value that adds an action changes the number of texts. It would keep all the manifests from being applied.
+        let has_action = section["manifestsTemplate"]
+            .as_str()
+            .is_some_and(|text| text.contains("{{"));
+        texts.extend(has_action.then(String::new));
     }
     texts
 }

@@ -163,3 +163,11 @@ fn value_cannot_change_the_structure_of_what_vcluster_yaml_installs() {
         assert_eq!(fields(&error), ["spec.parameters[v]"]);
     }
 }
+
+#[test]
+fn value_cannot_add_an_action_to_the_manifests() {
+    let text = "experimental:\n  deploy:\n    vcluster:\n      manifestsTemplate: |\n        a: {{ $v | quote }}";
+    with_value(text, "a{b").unwrap();
+    let error = with_value(text, "a{{b").unwrap_err();
+    assert_eq!(fields(&error), ["spec.parameters[v]"]);
+}
