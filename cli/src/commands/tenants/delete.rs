@@ -97,7 +97,7 @@ async fn warning(instance: Instance<'_>, args: &DeleteArgs) -> Result<String> {
         losses: Vec<String>,
         notice: String,
     }
-    let (name, object) = (instance.name, instance.path());
+    let (project, name, object) = (instance.project, instance.name, instance.path());
     let plan: Plan = instance.management.fetch(&format!("{object}/deletionplan")).await?;
     let with = if plan.losses.is_empty() { "" } else { ", which has:" };
     let notice = if args.purge {
@@ -105,7 +105,10 @@ async fn warning(instance: Instance<'_>, args: &DeleteArgs) -> Result<String> {
     } else {
         &plan.notice
     };
-    let removed = with_losses(&format!("this deletes tenant cluster {name}{with}"), &plan.losses);
+    let removed = with_losses(
+        &format!("this deletes tenant cluster {project}/{name}{with}"),
+        &plan.losses,
+    );
     Ok(format!("{removed}\n{notice}"))
 }
 
