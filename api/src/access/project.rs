@@ -16,6 +16,9 @@ use std::collections::BTreeMap;
 /// Maximum number of pending invitations of a project.
 const MAX_INVITATIONS: usize = 100;
 
+/// A kind that vCluster Platform lists in `allowedTemplates` by default. Hanse has no such templates.
+pub(crate) const WORKSPACE_TEMPLATE: &str = "DevPodWorkspaceTemplate";
+
 /// A project.
 pub type Project = Object<ProjectSpec, ProjectStatus>;
 
@@ -287,6 +290,9 @@ fn validate_allowed_templates(entries: &[AllowedTemplate]) -> Vec<Cause> {
     let mut errors = Vec::new();
     let mut kinds_with_default = std::collections::BTreeSet::new();
     for (i, entry) in entries.iter().enumerate() {
+        if entry.kind == WORKSPACE_TEMPLATE {
+            continue;
+        }
         let mut reject = |field: &str, value: &dyn std::fmt::Debug, reason: &str| {
             let path = format!("spec.allowedTemplates[{i}].{field}");
             errors.push(Cause::invalid(&path, format!("Invalid value: {value:?}: {reason}")));

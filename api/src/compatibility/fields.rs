@@ -4,6 +4,7 @@
 //! types do not have the fields, which are stored as they were written.
 
 use super::finding::{Finding, Impact};
+use crate::access::project::WORKSPACE_TEMPLATE;
 use crate::kinds::{self, KindName};
 use crate::meta::preserved_field;
 use crate::nodes::properties::SETTINGS;
@@ -521,6 +522,11 @@ pub fn findings(kind: &KindName, object: &Value) -> Vec<Finding> {
     }
     if *kind == kinds::NODE_PROVIDERS {
         findings.extend(property_findings(object));
+    } else if *kind == kinds::PROJECTS {
+        let mut entries = select(object, "spec.allowedTemplates[]");
+        entries.retain(|(_, entry)| entry["kind"] == WORKSPACE_TEMPLATE);
+        let finding = |(path, _)| Finding::new(path, Harmless, "there are no templates of this kind");
+        findings.extend(entries.into_iter().map(finding));
     }
     findings
 }
@@ -596,6 +602,11 @@ mod tests {
                 &kinds::PROJECTS,
                 json!({ "requirePreset": { "disabled": true }, "namespacePattern": { "space": "" } }),
                 vec![],
+            ),
+            (
+                &kinds::PROJECTS,
+                json!({ "allowedTemplates": [{ "name": "a" }, { "kind": WORKSPACE_TEMPLATE, "name": "*" }] }),
+                vec![("spec.allowedTemplates[1]", Harmless)],
             ),
             (&kinds::APPS, json!({ "clusters": ["*"] }), vec![]),
             (

@@ -51,10 +51,19 @@ impl ArgoCdSpec {
         }
     }
 
+    /// Returns the connected cluster in which Argo CD runs, unless it runs in a tenant cluster. The default is that of
+    /// vCluster Platform.
+    pub fn cluster(&self) -> &str {
+        match self.cluster.as_str() {
+            "" => "loft-cluster",
+            cluster => cluster,
+        }
+    }
+
     /// Returns the cluster in which Argo CD runs.
     pub fn target<'a>(&'a self, project: &'a str) -> Target<'a> {
         match self.virtual_cluster_instance.as_str() {
-            "" => Target::Cluster { name: &self.cluster },
+            "" => Target::Cluster { name: self.cluster() },
             name => Target::Tenant { project, name },
         }
     }
@@ -62,7 +71,7 @@ impl ArgoCdSpec {
     /// Returns the errors of an enabled integration.
     pub fn validate(&self) -> Vec<Cause> {
         let mut errors = Vec::new();
-        if self.cluster.is_empty() == self.virtual_cluster_instance.is_empty() {
+        if !self.cluster.is_empty() && !self.virtual_cluster_instance.is_empty() {
             let message = "Invalid value: set either cluster or virtualClusterInstance to where Argo CD runs";
             errors.push(Cause::invalid("spec.argoCD", message));
         }

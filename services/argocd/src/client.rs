@@ -41,7 +41,7 @@ impl<'a> Client<'a> {
     pub(crate) async fn new(access: Access<'a>, registration: &RegistrationSpec) -> Result<Self, SyncError> {
         let destination = registration.destination.clone();
         let (cluster, target) = match destination.spec.virtual_cluster_instance.as_str() {
-            "" => (destination.spec.cluster.clone(), Target::Cluster),
+            "" => (destination.spec.cluster().to_owned(), Target::Cluster),
             name => {
                 let namespace = project_namespace(access.project);
                 let stores = access.ctx.objects.api::<TenantStore>().within(&namespace).local();

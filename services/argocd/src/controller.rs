@@ -36,7 +36,7 @@ pub struct SyncProject {
 /// Returns the UID of the cluster in which Argo CD runs, and the tenant cluster if it is one.
 fn locate<'a>(cache: &'a ArgoCdCache, project: &str, spec: &ArgoCdSpec) -> Option<(&'a str, Option<&'a Tenant>)> {
     if spec.virtual_cluster_instance.is_empty() {
-        return Some((&cache.clusters.get_by_name(&spec.cluster)?.object.metadata.uid, None));
+        return Some((&cache.clusters.get_by_name(spec.cluster())?.object.metadata.uid, None));
     }
     let tenant = cache.tenant(project, &spec.virtual_cluster_instance)?;
     Some((&tenant.uid, Some(tenant)))
@@ -45,7 +45,7 @@ fn locate<'a>(cache: &'a ArgoCdCache, project: &str, spec: &ArgoCdSpec) -> Optio
 /// Returns true if the cluster in which Argo CD runs exists, but cannot be decoded.
 fn is_unreadable(cache: &ArgoCdCache, project: &str, spec: &ArgoCdSpec) -> bool {
     match spec.virtual_cluster_instance.as_str() {
-        "" => cache.clusters.is_unreadable(&ObjectRef::cluster_scoped(&spec.cluster)),
+        "" => cache.clusters.is_unreadable(&ObjectRef::cluster_scoped(spec.cluster())),
         tenant => cache.unreadable(project).contains(tenant),
     }
 }

@@ -191,6 +191,11 @@ const RULES: &[(Impact, &str, &str)] = &[
         "CoreDNS keeps its default configuration",
         "controlPlane.coredns.overwriteConfig controlPlane.coredns.overwriteManifests",
     ),
+    (
+        Lost,
+        "the default entries of the chart are not added; list the entries that you need",
+        "policies.limitRange.enabled policies.resourceQuota.enabled",
+    ),
     (Lost, "there is no syncer to load plugins", "plugin plugins"),
     (
         Lost,

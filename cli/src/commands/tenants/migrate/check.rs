@@ -161,7 +161,8 @@ impl Checker<'_> {
             "VirtualClusterTemplate" => typed(kind, object, |own| self.template(&own, InstanceKind::Tenant)),
             "SpaceTemplate" => typed(kind, object, |own| self.template(&own, InstanceKind::Space)),
             "Project" => typed(kind, object, |own: Project| {
-                rejected([project::validate(&own), own.spec.argo_cd.validate()].concat())
+                let argo_cd = own.spec.argo_cd.if_enabled().map(|spec| spec.validate());
+                rejected([project::validate(&own), argo_cd.unwrap_or_default()].concat())
             }),
             "App" => typed(kind, object, |own: App| {
                 rejected(
