@@ -63,8 +63,8 @@ pub fn check_network(vci: &VirtualClusterInstance, config: &TenantConfig) -> Vec
         .collect()
 }
 
-/// Returns the fields of a tenant cluster that have no effect. If its runtime is not known yet, the result says which of
-/// them depend on that.
+/// Returns the fields of a tenant cluster that have no effect. If its runtime is not known yet, the result says which
+/// of them depend on that.
 pub fn findings(vci: &VirtualClusterInstance) -> Vec<Finding> {
     let config = TenantConfig::of(vci);
     let mut findings = config.unsupported_fields(vci);
