@@ -70,7 +70,7 @@ fn settings_take_effect_and_objects_stay_in_sync() -> Result<()> {
     let installation = Installation::up_with_regions(&["eu"])?;
     installation.write("vcluster.yaml", VALUES)?;
     let notes = installation.run("hanse create team --simulated-nodes=1 -f vcluster.yaml 2>&1 >/dev/null")?;
-    ensure!(notes.contains("sync.toHost.ingresses.enabled"), "{notes}");
+    ensure!(notes.contains("[sync.toHost.ingresses] has no effect"), "{notes}");
     installation.hanse("connect team")?;
     check_settings(&installation)?;
     check_objects(&installation)?;
