@@ -60,7 +60,7 @@ fn check_fields(platform: &Installation) -> Result<()> {
 }
 
 fn check_replacement(platform: &Installation) -> Result<()> {
-    for action in ["rotate --grace-period 0s", "delete"] {
+    for action in ["rotate --grace-period 0s", "delete --yes"] {
         let old = argo_client(platform, ARGOCD, "old")?;
         platform.run(&format!("hanse key {action} $({KEYS})"))?;
         // Polling with the invalid key would run into the limit on failed logins.
