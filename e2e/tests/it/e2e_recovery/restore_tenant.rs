@@ -50,6 +50,7 @@ fn check_invalid_restores_rejected(installation: &Installation, context: &str) -
     ];
     for (file, tenant, phrase, expected) in cases {
         let args = [
+            "backup",
             "restore",
             file,
             "--tenant",

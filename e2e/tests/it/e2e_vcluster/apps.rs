@@ -228,8 +228,8 @@ fn interrupted_installation_and_upgrade_are_recovered_in_a_cluster() -> Result<(
     });
     admin.fixture.write("slow.yaml", format!("{endless_hook:#}"))?;
     for (command, status) in [
-        ("install web --cluster CLUSTER -n NAME", "pending-install"),
-        ("upgrade web", "pending-upgrade"),
+        ("create web --cluster CLUSTER -n NAME", "pending-install"),
+        ("update web", "pending-upgrade"),
     ] {
         admin.run(&format!("hanse app {command} -p NAME --manifests slow.yaml --no-wait"))?;
         admin.wait_for(&format!(
