@@ -37,7 +37,7 @@ pub struct Deploy {
     /// True if a part could not be read.
     is_malformed: bool,
     /// SHA-256 of the section as it was written, with the parts that are invalid or are left to the chart.
-    digest: [u8; 32],
+    digest: Option<[u8; 32]>,
 }
 
 impl fmt::Debug for Deploy {
@@ -61,7 +61,8 @@ pub fn differs(old: &str, new: &str) -> bool {
 /// Reads the section.
 pub(super) fn read(values: &mut Reader) -> Deploy {
     let errors_before = values.errors.len();
-    let digest = Sha256::digest(values.peek(SECTION).to_string()).into();
+    let section = Some(values.peek(SECTION)).filter(|section| !section.is_null());
+    let digest = section.map(|section| Sha256::digest(section.to_string()).into());
     let mut manifests = document(values, MANIFESTS);
     // Inside a template, the actions have already been evaluated.
     if !values
