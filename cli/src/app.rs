@@ -4,6 +4,7 @@ use crate::client::{BaseUrl, HttpClient, ManagementClient};
 use crate::logins::{Login, Logins};
 use crate::output::Output;
 use hanse_local::error::{Error, ErrorClass, Result};
+#[cfg(feature = "server")]
 use hanse_local::layout::Layout;
 use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::rng::{SharedRng, SystemRng};
@@ -15,6 +16,7 @@ pub(crate) struct App {
     pub(crate) rng: SharedRng,
     pub(crate) output: Output,
     /// Value of `--home`.
+    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "the client has no installer"))]
     pub(crate) home: Option<PathBuf>,
     /// Value of `--server`.
     pub(crate) server: Option<String>,
@@ -33,6 +35,7 @@ impl App {
     }
 
     /// Returns the paths of the local installation.
+    #[cfg(feature = "server")]
     pub(crate) fn layout(&self) -> Result<Layout> {
         Layout::find(self.home.as_deref())
     }

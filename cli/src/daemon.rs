@@ -1,11 +1,10 @@
-//! Support for the long-running processes: their flags, async runtimes and shutdown signals.
+//! Support for the long-running processes: their flags and async runtimes.
 
 use clap::Args;
 use hanse_local::error::{Error, Result};
 use hanse_runtime::cpu_shares::EVENT_INTERVAL;
 use std::path::PathBuf;
 use tokio::runtime::{Builder, Runtime};
-use tokio::signal::unix::{SignalKind, signal};
 
 /// Options of a long-running process.
 #[derive(Clone, Debug, Args)]
@@ -16,18 +15,6 @@ pub(crate) struct ProcessArgs {
     /// Run detached and record the process identity in this file
     #[arg(long, value_name = "FILE", hide = true)]
     pub(crate) pid_file: Option<PathBuf>,
-}
-
-/// Completes when the process receives SIGTERM or SIGINT.
-pub(crate) async fn shutdown_signal() -> Result<()> {
-    let to_error = |e: std::io::Error| Error::failed(format!("cannot install signal handlers: {e}"));
-    let mut terminate = signal(SignalKind::terminate()).map_err(to_error)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(to_error)?;
-    tokio::select! {
-        _ = terminate.recv() => tracing::info!("SIGTERM: stopping"),
-        _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
-    }
-    Ok(())
 }
 
 /// Builds a runtime with one worker thread per CPU.

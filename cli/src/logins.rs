@@ -150,7 +150,7 @@ fn path() -> Result<PathBuf> {
     if let Some(config) = variable("XDG_CONFIG_HOME").filter(|p| p.is_absolute()) {
         return Ok(config.join("hanse/config.toml"));
     }
-    let home = variable("HOME").ok_or_else(|| {
+    let home = std::env::home_dir().filter(|home| home.is_absolute()).ok_or_else(|| {
         Error::failed("HOME is not set")
             .with_hint(format!("set {CONFIG_ENV_VAR} to the path of the configuration file"))
     })?;

@@ -12,11 +12,12 @@
 //! - [`logins`]: stored credentials.
 //! - [`browser`]: opens pages in the user's browser.
 //! - [`kubeconfig`]: kubeconfig contexts.
-//! - [`daemon`]: runtimes and signals of the long-running processes.
+//! - [`daemon`], [`signal`]: runtimes and signals of the long-running processes.
 //! - [`output`]: tables, JSON and YAML documents, and progress messages.
 //! - [`suggest`]: "did you mean" hints.
 //!
 //! The local installation is in [`hanse_local`], with the error type and the file helpers that commands share.
+//! Without the feature `server`, the binary is the client alone, for Linux, macOS and Windows.
 
 mod app;
 mod browser;
@@ -24,6 +25,7 @@ mod client;
 mod commands;
 mod confirm;
 mod current_project;
+#[cfg(feature = "server")]
 mod daemon;
 mod duration;
 mod flags;
@@ -32,6 +34,7 @@ mod logins;
 mod manifest;
 mod objects;
 mod output;
+mod signal;
 mod suggest;
 mod tenant;
 mod wait;
@@ -39,6 +42,7 @@ mod wait;
 use std::process::ExitCode;
 
 // With the libc allocator, a busy store spent a fifth of its time allocating. RocksDB uses this allocator too.
+#[cfg(feature = "server")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

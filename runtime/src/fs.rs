@@ -1,8 +1,9 @@
 //! Atomic and durable file replacement: write a temporary file, sync it, rename it, and sync the directory.
+//!
+//! Windows has no permission bits. A new file inherits the access control list of its directory there.
 
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 /// Permissions of a written file.
@@ -39,18 +40,24 @@ pub fn write_atomic_via(temp_path: &Path, path: &Path, content: &[u8], mode: Fil
     sync_parent_dir(path)
 }
 
+/// Returns options that open a file for writing. A file that they create gets at most the permission bits `mode`.
+#[cfg_attr(not(unix), allow(unused_variables, reason = "only Unix has permission bits"))]
+pub fn write_options(mode: u32) -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.write(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
+    options
+}
+
 fn write_synced(path: &Path, content: &[u8], mode: FileMode) -> io::Result<()> {
     let mut file = match mode {
         FileMode::Umask => File::create(path)?,
         FileMode::Exact(bits) => {
-            let file = OpenOptions::new()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(bits)
-                .open(path)?;
+            let file = write_options(bits).create(true).truncate(true).open(path)?;
             // The `mode` option is masked by the umask and has no effect on an existing file.
-            file.set_permissions(Permissions::from_mode(bits))?;
+            #[cfg(unix)]
+            file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(bits))?;
             file
         }
     };
@@ -65,6 +72,8 @@ fn write_synced(path: &Path, content: &[u8], mode: FileMode) -> io::Result<()> {
 /// Returns an error if the directory cannot be opened or synced.
 pub fn sync_parent_dir(path: &Path) -> io::Result<()> {
     match path.parent() {
+        // Windows cannot open a directory as a file.
+        _ if cfg!(windows) => Ok(()),
         Some(dir) if dir.as_os_str().is_empty() => File::open(".")?.sync_all(),
         Some(dir) => File::open(dir)?.sync_all(),
         None => Ok(()),
@@ -74,6 +83,8 @@ pub fn sync_parent_dir(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
     fn write_replaces_a_leftover_temp_file_and_sets_the_mode() {

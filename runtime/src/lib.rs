@@ -2,7 +2,8 @@
 //! certificates and sealing.
 //!
 //! This crate has no product logic. It is the only one that reads the clock, generates random numbers or spawns tasks.
-//! Other crates take those as arguments, so they can be tested deterministically.
+//! Other crates take those as arguments, so they can be tested deterministically. Without the feature `server`, the
+//! crate has only portable modules, for the client.
 //!
 //! - [`clock`], [`rng`]: injectable time and randomness.
 //! - [`supervisor`], [`shutdown`]: tasks and graceful shutdown.
@@ -26,26 +27,34 @@ pub mod cache;
 pub mod clock;
 pub mod config;
 pub mod cork;
+#[cfg(feature = "server")]
 pub mod cpu_shares;
+#[cfg(feature = "server")]
 pub mod download;
 pub mod fault_injection;
 pub mod fs;
 pub mod http_client;
+#[cfg(feature = "server")]
 pub mod metrics;
+#[cfg(feature = "server")]
 pub mod metrics_endpoint;
 pub mod pki;
 pub mod process;
+#[cfg(feature = "server")]
 pub mod procfs;
 pub mod proxy;
 pub mod rate_limiter;
 pub mod renewal;
+#[cfg(feature = "server")]
 pub mod revocation;
 pub mod rng;
+#[cfg(feature = "server")]
 pub mod sandbox;
 pub mod seal;
 pub mod shutdown;
 pub mod supervisor;
 pub mod telemetry;
+#[cfg(feature = "server")]
 pub mod traces;
 pub mod work_queue;
 

@@ -11,6 +11,9 @@ use crate::step;
 /// Selects the package that unifies dependency features. See `xtask/features/lib.rs`.
 pub(crate) const UNIFY_FEATURES: &str = "--package=hanse-features";
 
+/// Selects the client alone.
+pub(crate) const CLIENT: [&str; 2] = ["--package=hanse", "--no-default-features"];
+
 /// Returns the root of the checkout.
 pub(crate) fn root() -> PathBuf {
     // `cargo run` sets this variable. Without it, the working directory is taken for the checkout.

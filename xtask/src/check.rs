@@ -15,7 +15,10 @@ pub(crate) fn stages() -> Vec<Stage<'static>> {
         Stage::new("Project rules", tidy),
         Stage::new("Web types and lints", web::check),
         Stage::new("Dependencies", deny),
-        Stage::new("Clippy", clippy),
+        Stage::new("Clippy", || clippy(&["--workspace", "--all-targets"])),
+        Stage::new("Clippy on the client", || {
+            clippy(&[&cargo::CLIENT[..], &[cargo::UNIFY_FEATURES]].concat())
+        }),
     ]
 }
 
@@ -42,13 +45,13 @@ pub(crate) fn tidy() -> Result<()> {
     bail!("tidy found {} problems, listed above", findings.len())
 }
 
-fn clippy() -> Result<()> {
+fn clippy(selection: &[&str]) -> Result<()> {
     // First, or clippy would check the binary again once a later command has built the UI.
     web::build()?;
     tools::ensure_build_dependencies()?;
     let step = Step::start("clippy", "");
     let mut clippy = cargo::command();
-    clippy.args(["clippy", "--workspace", "--all-targets", "--keep-going"]);
+    clippy.args(["clippy", "--keep-going"]).args(selection);
     step.run(clippy.args(cargo::locked()).args(["--", "-D", "warnings"]))?;
     step.finish("ok");
     Ok(())

@@ -9,7 +9,7 @@
 use super::bootstrap::{binding, create_if_absent};
 use super::health::Health;
 use crate::error::AgentError;
-use hanse_api::access::{GROUP_CLUSTER_ROLE_PREFIX, GROUP_TENANT_ROLE_PREFIX, PolicyRule};
+use hanse_api::access::{GROUP_CLUSTER_ROLE_PREFIX, GROUP_TENANT_ROLE_PREFIX, LABEL_CLUSTER_ROLE, PolicyRule};
 use hanse_api::fleet::intent::TenantRole;
 use hanse_k8s::ApiClient;
 use hanse_runtime::backoff::Backoff;
@@ -56,7 +56,7 @@ pub const TENANT_MARKERS: RoleMarkers = RoleMarkers {
 };
 /// Markers used in connected clusters.
 pub const CLUSTER_MARKERS: RoleMarkers = RoleMarkers {
-    label: "hanse.dev/cluster-role",
+    label: LABEL_CLUSTER_ROLE,
     group_prefix: GROUP_CLUSTER_ROLE_PREFIX,
 };
 

@@ -44,7 +44,7 @@ pub use oidc::{OidcClient, OidcClientSpec, OidcGrant, OidcGrantSpec, OidcKey, Oi
 pub use policy::{PolicyRule, Role};
 pub use principal::{
     GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_CLUSTER_ROLE_PREFIX, GROUP_TEAM_PREFIX, GROUP_TENANT_ADMINS,
-    GROUP_TENANT_ROLE_PREFIX, GROUP_USER_PREFIX, Principal,
+    GROUP_TENANT_ROLE_PREFIX, GROUP_USER_PREFIX, LABEL_CLUSTER_ROLE, Principal,
 };
 pub use project::{Project, ProjectSpec, ProjectStatus};
 pub use rules::rules;

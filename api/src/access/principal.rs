@@ -15,6 +15,8 @@ pub const GROUP_TENANT_ADMINS: &str = "hanse:tenant-admins";
 pub const GROUP_TENANT_ROLE_PREFIX: &str = "hanse:tenant-role:";
 /// Prefix of the groups in a connected cluster that are bound to the ClusterRole named after the prefix.
 pub const GROUP_CLUSTER_ROLE_PREFIX: &str = "hanse:cluster-role:";
+/// Label of the roles, bindings and policies that an agent creates in its connected cluster.
+pub const LABEL_CLUSTER_ROLE: &str = "hanse.dev/cluster-role";
 /// Prefix of the group that contains only the named user.
 pub const GROUP_USER_PREFIX: &str = "loft:user:";
 /// Prefix of the group that contains the members of the named team.

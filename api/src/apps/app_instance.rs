@@ -13,6 +13,8 @@ use std::collections::BTreeMap;
 
 /// Finalizer that keeps an instance until its release is uninstalled.
 pub const FINALIZER_APP: &str = "hanse.dev/app";
+/// Label of a release that identifies its instance. Any other release is neither changed nor removed.
+pub const LABEL_INSTANCE: &str = "hanse.dev/app-instance";
 /// Annotation of an instance. Each change of its value deploys the instance again.
 pub const ANNOTATION_REDEPLOY: &str = "hanse.dev/redeploy";
 /// Annotation of a tenant cluster or space: `true` uninstalls the charts and apps that leave its definition.

@@ -2,9 +2,8 @@
 
 use crate::error::{Error, ErrorClass, Result};
 use hanse_runtime::fs::{FileMode, sync_parent_dir, write_atomic_via};
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 /// File mode that gives only the owner read and write access.
@@ -58,7 +57,7 @@ pub fn read_required(path: &Path) -> Result<String> {
     fs::read_to_string(path).map_err(|e| Error::io("read", path, &e))
 }
 
-/// Creates the directory `path` and its parents. If `private` is set, only the owner can access it.
+/// Creates the directory `path` and its parents. If `private` is set, only the owner can access it on Unix.
 ///
 /// # Errors
 ///
@@ -66,7 +65,8 @@ pub fn read_required(path: &Path) -> Result<String> {
 pub fn create_dir(path: &Path, private: bool) -> Result<()> {
     fs::create_dir_all(path).map_err(|e| Error::io("create", path, &e))?;
     if private {
-        fs::set_permissions(path, Permissions::from_mode(0o700))
+        #[cfg(unix)]
+        fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o700))
             .map_err(|e| Error::io("set permissions on", path, &e))?;
     }
     Ok(())
@@ -83,9 +83,9 @@ pub fn lock_dir(path: &Path) -> Result<File> {
         create_dir(path, true)?;
     }
     let dir = File::open(path).map_err(|e| Error::io("open", path, &e))?;
-    match rustix::fs::flock(&dir, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
+    match dir.try_lock() {
         Ok(()) => Ok(dir),
-        Err(rustix::io::Errno::WOULDBLOCK) => {
+        Err(TryLockError::WouldBlock) => {
             let message = format!("another command is using {}", path.display());
             Err(Error::new(ErrorClass::Conflict, message).with_hint("wait until it has finished"))
         }
@@ -115,6 +115,7 @@ pub fn remove(path: &Path) -> Result<()> {
 }
 
 /// Removes the file at `path` and any temporary files left by interrupted writes to it.
+#[cfg(feature = "server")]
 pub(crate) fn remove_with_leftovers(path: &Path) -> Result<()> {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else {
         return remove(path);
@@ -139,6 +140,7 @@ pub(crate) fn remove_with_leftovers(path: &Path) -> Result<()> {
 }
 
 /// Recursively removes the directory at `path` if it exists.
+#[cfg(feature = "server")]
 pub(crate) fn remove_dir(path: &Path) -> Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("remove", path, &error)),
@@ -168,6 +170,7 @@ pub fn tail(path: &Path, count: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
     fn write_sets_mode_and_leaves_no_temp_file() {

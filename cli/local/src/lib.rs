@@ -11,18 +11,30 @@
 //! - [`load_balancer`]: the TCP load balancer in front of the gateways.
 //! - [`error`], [`files`], [`url`]: errors with hints, and the helpers that return them. All commands use these.
 
+#[cfg(feature = "server")]
 pub mod allow_outbound;
+#[cfg(feature = "server")]
 pub mod cleanup;
 pub mod error;
+#[cfg(feature = "server")]
 pub mod exec_on_host;
 pub mod files;
+#[cfg(feature = "server")]
 pub mod generate;
+#[cfg(feature = "server")]
 pub mod installation;
+#[cfg(feature = "server")]
 pub mod layout;
+#[cfg(feature = "server")]
 pub mod load_balancer;
+#[cfg(feature = "server")]
 pub mod ports;
+#[cfg(feature = "server")]
 pub mod preflight;
+#[cfg(feature = "server")]
 pub mod real_nodes;
+#[cfg(feature = "server")]
 pub mod service;
+#[cfg(feature = "server")]
 pub mod tools;
 pub mod url;

@@ -89,18 +89,6 @@ impl HttpRequest {
     }
 }
 
-/// A streamed request body.
-pub(crate) struct Upload {
-    chunks: mpsc::Receiver<io::Result<Bytes>>,
-}
-
-impl Upload {
-    /// Creates a body that sends the chunks received from the channel.
-    pub(crate) fn new(chunks: mpsc::Receiver<io::Result<Bytes>>) -> Self {
-        Self { chunks }
-    }
-}
-
 /// HTTP client for one gateway. Clones share their connections.
 #[derive(Clone)]
 pub(crate) struct HttpClient {
@@ -204,15 +192,16 @@ impl HttpClient {
     }
 
     /// Same as [`Self::download`], with a streamed request body and no rate limit.
+    #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only restores upload"))]
     pub(crate) async fn upload(
         &self,
         req: &HttpRequest,
-        body: Upload,
+        body: mpsc::Receiver<io::Result<Bytes>>,
         sink: &mut ChunkSink<'_>,
     ) -> Result<Option<HttpResponse>> {
         // The connection's task may outlive this call. It gets only a weak reference, so that the channel closes and
         // its sender stops when this call returns.
-        let chunks = Arc::new(Mutex::new(body.chunks));
+        let chunks = Arc::new(Mutex::new(body));
         let progress = Arc::new(AtomicBool::new(false));
         let (weak_chunks, sent_chunk) = (Arc::downgrade(&chunks), Arc::clone(&progress));
         let stream = futures::stream::poll_fn(move |cx| {

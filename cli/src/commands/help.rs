@@ -52,8 +52,11 @@ pub(super) fn tree() -> Command {
     let (heading, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
     let mut text = String::from("{about}\n\n{usage-heading} {usage}\n");
     for (title, names) in GROUPS {
-        text.push_str(&format!("\n{heading}{title}:{heading:#}\n"));
-        for command in names.split(' ').filter_map(|name| root.find_subcommand(name)) {
+        let commands = Vec::from_iter(names.split(' ').filter_map(|name| root.find_subcommand(name)));
+        if !commands.is_empty() {
+            text.push_str(&format!("\n{heading}{title}:{heading:#}\n"));
+        }
+        for command in commands {
             let (name, about) = (command.get_name(), command.get_about().cloned().unwrap_or_default());
             text.push_str(&format!("  {literal}{name:<17}{literal:#} {about}\n"));
         }
@@ -71,11 +74,9 @@ fn complete(mut command: Command, parent: &str) -> Command {
     let is_own = |line: &&str| {
         let rest = line.strip_prefix(&path).or_else(|| line.strip_prefix(&short));
         let rest = rest.filter(|rest| rest.is_empty() || rest.starts_with(' '));
-        rest.is_some_and(|rest| {
-            command
-                .find_subcommand(rest.split(' ').nth(1).unwrap_or_default())
-                .is_none()
-        })
+        // The client lacks some subcommands, and every `--config`.
+        let rest = rest.filter(|rest| cfg!(feature = "server") || !rest.contains(" --config "));
+        rest.is_some_and(|rest| !command.has_subcommands() || rest.is_empty() || rest.starts_with(" -"))
     };
     let examples = Vec::from_iter(EXAMPLES.lines().filter(is_own));
     if !examples.is_empty() {
@@ -116,6 +117,13 @@ pub(super) fn with_suggestions(mut error: clap::Error, root: &Command) -> clap::
         if let Some(inner) = parent.find_subcommand(word) {
             (parent, path) = (inner, format!("{path} {}", inner.get_name()));
         }
+    }
+    // Every command has an example, also those that the client leaves out.
+    let asked = format!("{path} {unknown}");
+    let is_known = |line: &str| format!("{line} ").starts_with(&format!("{asked} "));
+    if !cfg!(feature = "server") && EXAMPLES.lines().any(is_known) {
+        let message = format!("`{asked}` is not part of the client; run it with the full `hanse` on Linux\n");
+        return clap::Error::raw(error.kind(), message);
     }
     let verbs = SYNONYMS.iter().filter(|(_, words)| words.contains(&unknown.as_str()));
     let synonyms = verbs.filter_map(|(verb, _)| parent.find_subcommand(verb).map(|_| format!("{path} {verb}")));

@@ -4,6 +4,7 @@
 pub(crate) mod access;
 mod apps;
 mod completion;
+#[cfg(feature = "server")]
 mod config;
 pub(crate) mod fleet;
 mod help;
@@ -15,6 +16,7 @@ mod version;
 
 use crate::app::App;
 use crate::current_project::{self, Need};
+#[cfg(feature = "server")]
 use crate::daemon::ProcessArgs;
 use crate::flags::{KubeconfigArgs, OutputArgs};
 use clap::{ArgMatches, FromArgMatches as _, Parser, Subcommand};
@@ -27,8 +29,12 @@ use tenants::verbs::{TenantCommand, TenantVerb};
 #[command(name = "hanse", version, disable_help_subcommand = true, after_help = EXIT_CODES)]
 pub(crate) struct Cli {
     /// Directory of the local installation [default: ~/.local/share/hanse]
-    #[arg(long, global = true, env = "HANSE_HOME", value_name = "DIR", hide_env_values = true)]
-    #[arg(help_heading = "Global options")]
+    #[cfg_attr(
+        feature = "server",
+        arg(long, global = true, env = "HANSE_HOME", value_name = "DIR"),
+        arg(hide_env_values = true, help_heading = "Global options")
+    )]
+    #[cfg_attr(not(feature = "server"), arg(skip))]
     pub(crate) home: Option<PathBuf>,
     /// URL of an installation that you are logged in to [default: the most recent login]
     #[arg(
@@ -48,14 +54,18 @@ pub(crate) struct Cli {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Start a local installation with three regions and a tenant cluster
+    #[cfg(feature = "server")]
     Up(fleet::up::UpArgs),
     /// Stop the local installation (`up` restarts it with its data)
+    #[cfg(feature = "server")]
     Down(fleet::down::DownArgs),
     /// Kill a local region, so that its tenant clusters fail over
+    #[cfg(feature = "server")]
     Kill(fleet::region::RegionArgs),
     /// Restart a local region
     ///
     /// Tenant clusters that have failed over do not move back.
+    #[cfg(feature = "server")]
     Start(fleet::region::RegionArgs),
     /// Log in with an identity provider, an access key or a password
     Login(access::login::LoginArgs),
@@ -146,6 +156,7 @@ pub(crate) enum Command {
     Audit(access::audit::AuditCommand),
     /// Create, list and restore backups of the installation
     #[command(subcommand)]
+    #[cfg(feature = "server")]
     Backup(fleet::backup_command::BackupCommand),
     /// Show the status of regions, servers, agents and tenant clusters
     Status(OutputArgs),
@@ -163,13 +174,15 @@ pub(crate) enum Command {
     },
     /// Validate or print the configuration of a server, agent or load balancer
     #[command(subcommand)]
+    #[cfg(feature = "server")]
     Config(config::ConfigCommand),
-    /// Run a server, or manage servers
+    /// Manage servers
     Server(fleet::server::ServerArgs),
-    /// Run the agent of a connected cluster, or manage agents
+    /// Manage the agents of connected clusters
     Agent(fleet::agent::AgentArgs),
     /// Run the replicated store as a drop-in replacement for etcd
     #[command(disable_help_flag = true, disable_version_flag = true)]
+    #[cfg(feature = "server")]
     Store {
         /// Flags in etcd's syntax (--help lists the supported ones)
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "FLAGS")]
@@ -177,6 +190,7 @@ pub(crate) enum Command {
     },
     /// Run the TCP load balancer for the local gateways
     #[command(hide = true)]
+    #[cfg(feature = "server")]
     LoadBalancer(ProcessArgs),
 }
 
@@ -210,9 +224,13 @@ pub(crate) fn run() -> Result<()> {
 
 fn run_command(app: &App, command: Command) -> Result<()> {
     match command {
+        #[cfg(feature = "server")]
         Command::Up(args) => block_on(fleet::up::up(app, &args)),
+        #[cfg(feature = "server")]
         Command::Down(args) => block_on(fleet::down::down(app, &args)),
+        #[cfg(feature = "server")]
         Command::Kill(args) => block_on(fleet::region::kill(app, &args)),
+        #[cfg(feature = "server")]
         Command::Start(args) => block_on(fleet::region::start(app, &args)),
         Command::Login(args) => block_on(access::login::login(app, &args)),
         Command::Logout(kubeconfig) => block_on(access::login::logout(app, kubeconfig.path())),
@@ -232,6 +250,7 @@ fn run_command(app: &App, command: Command) -> Result<()> {
         Command::App(command) => block_on(apps::run(app, &command)),
         Command::Space(command) => block_on(tenants::space::space(app, &command)),
         Command::Node(nodes::node::NodeCommand::Client(command)) => block_on(nodes::node::node(app, &command)),
+        #[cfg(feature = "server")]
         Command::Node(nodes::node::NodeCommand::Process(command)) => nodes::node_process::run(app, command),
         Command::Cost(args) => block_on(services::cost::cost(app, &args)),
         Command::Provider(command) => block_on(nodes::provider::provider(app, &command)),
@@ -246,16 +265,20 @@ fn run_command(app: &App, command: Command) -> Result<()> {
         Command::Member(command) => block_on(access::members::members(app, command)),
         Command::Owner(command) => block_on(tenants::owner::owner(app, command)),
         Command::Audit(command) => block_on(access::audit::audit(app, &command)),
+        #[cfg(feature = "server")]
         Command::Backup(command) => block_on(fleet::backup_command::run(app, &command)),
         Command::Status(args) => block_on(fleet::status::status(app, args.output)),
         Command::Doctor(args) => block_on(fleet::doctor::doctor(app, &args)),
         Command::SupportBundle(args) => block_on(fleet::support_bundle::support_bundle(app, &args)),
         Command::Version(args) => block_on(version::version(app, args.output)),
         Command::Completion { shell } => completion::print_script(app, &shell),
+        #[cfg(feature = "server")]
         Command::Config(command) => config::config(&command, &app.output),
         Command::Server(args) => fleet::server::run(app, args),
         Command::Agent(args) => fleet::agent::run(app, args),
+        #[cfg(feature = "server")]
         Command::Store { flags } => fleet::store::run(&flags, &app.output),
+        #[cfg(feature = "server")]
         Command::LoadBalancer(args) => fleet::load_balancer::run(&args),
     }
 }

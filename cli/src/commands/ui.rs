@@ -52,6 +52,7 @@ pub(crate) async fn ui(app: &App, args: &UiArgs) -> Result<()> {
 }
 
 /// Prints a link to a local installation, at the end of `hanse up`. The installation works even if this fails.
+#[cfg(feature = "server")]
 pub(super) async fn print_local_link(app: &App, login: &Login) -> Result<()> {
     match create_link(app, login).await {
         Ok(Link { url, minutes }) => app.output.line(&format!(

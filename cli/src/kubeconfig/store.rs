@@ -47,10 +47,10 @@ impl KubeconfigStore {
         let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
         let mut paths = distinct_paths(&listed);
         if paths.is_empty() {
-            let home = std::env::var_os("HOME").filter(|h| !h.is_empty()).ok_or_else(|| {
+            let home = std::env::home_dir().filter(|home| home.is_absolute()).ok_or_else(|| {
                 Error::failed("neither KUBECONFIG nor HOME is set").with_hint("specify the file with --kubeconfig FILE")
             })?;
-            paths.push(PathBuf::from(home).join(".kube/config"));
+            paths.push(home.join(".kube/config"));
         }
         Ok(Self { paths, clock })
     }

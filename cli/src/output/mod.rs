@@ -47,7 +47,9 @@ impl Output {
     /// Detects the capabilities from the environment, honouring <https://no-color.org>.
     pub(crate) fn detect() -> Self {
         let set = |name: &str| std::env::var_os(name).is_some_and(|v| !v.is_empty());
-        let plain = set("NO_COLOR") || std::env::var_os("TERM").is_some_and(|t| t == "dumb");
+        // The classic console of Windows prints escape sequences as text.
+        let is_classic_console = cfg!(windows) && !set("WT_SESSION") && !set("TERM");
+        let plain = is_classic_console || set("NO_COLOR") || std::env::var_os("TERM").is_some_and(|t| t == "dumb");
         let (out, err) = (std::io::stdout().is_terminal(), std::io::stderr().is_terminal());
         Self {
             out: Painter::new(out && !plain),

@@ -102,6 +102,11 @@ pub(crate) fn format_duration(duration: Duration) -> String {
     }
 }
 
+/// Formats a size in MiB, with one decimal.
+pub(crate) fn format_mib(bytes: u64) -> String {
+    format!("{}.{} MiB", bytes >> 20, ((bytes & 0xf_ffff) * 10) >> 20)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

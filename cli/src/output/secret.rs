@@ -3,23 +3,26 @@
 
 use hanse_local::error::{Error, Result};
 use hanse_local::files;
-use std::fs::File;
-use std::io::{BufRead as _, BufReader, IsTerminal as _, Read as _, Write as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::io::{IsTerminal as _, Read as _};
 use std::path::Path;
 use zeroize::Zeroizing;
 
 /// Maximum size of a secret, in bytes.
 const MAX_SECRET_BYTES: u64 = 4096;
 
-/// Reads a secret from a file that other users must not be able to read.
+/// Reads a secret from a file. On Unix, other users must not be able to read it.
+#[cfg_attr(not(unix), allow(unused_variables, reason = "only Unix has permission bits"))]
 pub(crate) fn from_file(label: &str, path: &Path) -> Result<Zeroizing<String>> {
+    #[cfg(unix)]
     check_file(label, path)?;
     files::read_required(path).map(Zeroizing::new)
 }
 
 /// Rejects a secret file that other users can access.
+#[cfg(unix)]
 pub(crate) fn check_file(label: &str, path: &Path) -> Result<()> {
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+
     let meta = std::fs::metadata(path).map_err(|e| Error::io("read", path, &e))?;
     let mode = meta.permissions().mode() & 0o777;
     // Kubernetes mounts a Secret as root, and gives the pod's group read access.
@@ -42,24 +45,11 @@ pub(crate) fn from_stdin(label: &str) -> Result<Zeroizing<String>> {
 
 /// Prompts for a secret on the terminal, without echo.
 pub(crate) fn prompt(label: &str) -> Result<Zeroizing<String>> {
-    use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
-    let to_error = |e: std::io::Error| Error::failed(format!("cannot prompt on the terminal: {e}"));
-    let mut terminal =
-        File::options().read(true).write(true).open("/dev/tty").map_err(|e| {
-            to_error(e).with_hint("without a terminal, pass the secret in a file; --help names the flag")
-        })?;
-    let original = tcgetattr(&terminal).map_err(|e| to_error(e.into()))?;
-    let mut no_echo = original.clone();
-    no_echo.local_modes.remove(LocalModes::ECHO);
-    write!(terminal, "{label}: ").map_err(to_error)?;
-    tcsetattr(&terminal, OptionalActions::Flush, &no_echo).map_err(|e| to_error(e.into()))?;
-    let mut line = Zeroizing::new(String::new());
-    let input = terminal.try_clone().map_err(to_error)?;
-    let read = BufReader::new(input.take(MAX_SECRET_BYTES)).read_line(&mut line);
-    tcsetattr(&terminal, OptionalActions::Now, &original).map_err(|e| to_error(e.into()))?;
-    writeln!(terminal).map_err(to_error)?;
-    read.map_err(to_error)?;
-    Ok(line)
+    let secret = rpassword::prompt_password(format!("{label}: ")).map(Zeroizing::new);
+    secret.map_err(|error| {
+        Error::failed(format!("cannot prompt on the terminal: {error}"))
+            .with_hint("without a terminal, pass the secret in a file; --help names the flag")
+    })
 }
 
 /// Reads a non-empty secret from a file, a prompt or standard input.

@@ -191,6 +191,7 @@ impl StreamingResponse {
     }
 
     /// Returns the location that the response redirects to, if it is a redirect.
+    #[cfg(feature = "server")]
     pub(crate) fn redirect(&self) -> Option<&str> {
         let location = self.0.headers().get(http::header::LOCATION)?;
         location.to_str().ok().filter(|_| self.status().is_redirection())
@@ -248,9 +249,10 @@ impl Settings {
             .redirect(reqwest::redirect::Policy::none())
             .retry(reqwest::retry::never())
             .connect_timeout(self.connect_timeout)
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            // The default would end an upload when the server stops reading for 30 s. Callers set their own timeouts.
-            .tcp_user_timeout(None);
+            .pool_idle_timeout(IDLE_TIMEOUT);
+        // The default would end an upload when the server stops reading for 30 s. Callers set their own timeouts.
+        #[cfg(target_os = "linux")]
+        let builder = builder.tcp_user_timeout(None);
         let builder = match &self.proxy {
             Some(proxy) => builder.proxy(proxy.clone()),
             None => builder.no_proxy(),

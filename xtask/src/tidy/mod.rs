@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+mod client;
 mod code;
 mod cycles;
 mod finding;
@@ -40,6 +41,7 @@ pub(crate) fn check(root: &Path) -> Result<Vec<Finding>> {
             findings.extend(code::check_length(&file, &text));
         }
     }
+    findings.extend(client::check(root, &rust_files)?);
     findings.extend(cycles::check(&rust_files));
     findings.sort_by(|a, b| (&a.file, a.line).cmp(&(&b.file, b.line)));
     Ok(findings)

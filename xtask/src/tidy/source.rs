@@ -175,8 +175,13 @@ pub(crate) fn is_test_file(file: &Path) -> bool {
 
 /// Returns the line ranges of `#[cfg(test)]` items. Lines are numbered from 1.
 pub(crate) fn test_lines(code: &str) -> Vec<std::ops::RangeInclusive<usize>> {
+    item_lines(code, &["#[cfg(test)]", "#[cfg(all(test", "#[cfg(any(test"])
+}
+
+/// Returns the line ranges of the items and statements whose attribute starts with one of `markers`.
+pub(crate) fn item_lines(code: &str, markers: &[&str]) -> Vec<std::ops::RangeInclusive<usize>> {
     let mut ranges = Vec::new();
-    for marker in ["#[cfg(test)]", "#[cfg(all(test", "#[cfg(any(test"] {
+    for marker in markers {
         for (start, _) in code.match_indices(marker) {
             let first = line_at(code, start);
             let rest = &code[start + marker.len()..];

@@ -20,12 +20,12 @@ use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS};
 use hanse_api::meta::Object;
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
+use hanse_runtime::fs::write_options;
 use hanse_runtime::pki::sha256_hex;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{BufRead as _, BufReader, BufWriter, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -437,11 +437,7 @@ async fn export(app: &App, file: Option<&Path>) -> Result<()> {
         let print = |document| app.output.line(&audit::export(&document).to_string());
         return records.for_each(None, print).await;
     };
-    let opened = OpenOptions::new()
-        .create_new(true)
-        .write(true)
-        .mode(files::PRIVATE)
-        .open(file);
+    let opened = write_options(files::PRIVATE).create_new(true).open(file);
     let write_error = |error: std::io::Error| Error::io("write", file, &error);
     let mut out = BufWriter::new(opened.map_err(|error| Error::io("create", file, &error))?);
     let mut written = 0u64;

@@ -1,57 +1,46 @@
 //! `hanse agent`: runs an agent, or manages the agents of connected clusters.
 
-use super::agent_join::{self, AgentJoinArgs};
 use super::status;
 use crate::app::App;
 use crate::client::management::path as api_path;
 use crate::client::{ManagementClient, Reply, Served};
 use crate::commands::block_on;
-use crate::daemon::{ProcessArgs, build_runtime, shutdown_signal};
 use crate::duration::parse_ttl;
 use crate::flags::OutputArgs;
 use crate::objects;
 use crate::output::Format;
 use clap::{Args, Subcommand};
-use hanse_agent::{Agent, AgentConfig, Deps};
 use hanse_api::fleet::{Cluster, ClusterSpec, Region};
 use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS};
 use hanse_api::requests::TokenStatus;
 use hanse_local::error::{Error, ErrorClass, Result};
-use hanse_local::service::register_process;
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::config::load;
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::{Supervisor, error_chain};
-use hanse_runtime::telemetry;
 use serde_json::json;
+#[cfg(feature = "server")]
 use std::path::PathBuf;
-use std::thread::available_parallelism;
 use std::time::Duration;
-use tokio::runtime::{Builder, Runtime};
-
-/// Timeout for each phase of the agent's shutdown.
-const SHUTDOWN_PHASE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Number of CPUs per worker thread of the agent.
-const CPUS_PER_AGENT_THREAD: usize = 4;
 
 /// Options of `agent`. With `--config` and no subcommand, it runs the agent process.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+#[command(subcommand_required = !cfg!(feature = "server"))]
 pub(crate) struct AgentArgs {
     #[command(subcommand)]
     pub(crate) command: Option<AgentCommand>,
-    /// Configuration file
+    /// Run the agent with this configuration file
     #[arg(long, value_name = "FILE", required = true)]
+    #[cfg(feature = "server")]
     pub(crate) config: Option<PathBuf>,
     /// Run detached and record the process identity in this file
     #[arg(long, value_name = "FILE", hide = true)]
+    #[cfg(feature = "server")]
     pub(crate) pid_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AgentCommand {
     /// Enrol this machine as the agent of a connected cluster, with a one-time token (run on the new host)
-    Join(AgentJoinArgs),
+    #[cfg(feature = "server")]
+    Join(super::agent_join::AgentJoinArgs),
     /// List connected clusters and the status of their agents
     #[command(visible_alias = "ls")]
     List(OutputArgs),
@@ -87,61 +76,25 @@ pub(crate) enum AgentTokenCommand {
 
 /// Runs an `agent` subcommand, or the agent process itself.
 pub(crate) fn run(app: &App, args: AgentArgs) -> Result<()> {
-    let AgentArgs {
-        command,
-        config,
-        pid_file,
-    } = args;
-    let config = match command {
-        Some(command) => block_on(run_subcommand(app, &command))?,
-        None => config,
-    };
-    config.map_or(Ok(()), |config| run_process(&ProcessArgs { config, pid_file }))
+    #[cfg(feature = "server")]
+    if let Some(config) = args.config {
+        let pid_file = args.pid_file;
+        return super::agent_process::run(&crate::daemon::ProcessArgs { config, pid_file });
+    }
+    args.command.map_or(Ok(()), |command| run_subcommand(app, &command))
 }
 
-/// Runs the agent until it fails or receives a shutdown signal.
-fn run_process(args: &ProcessArgs) -> Result<()> {
-    let config: AgentConfig = load(&args.config).map_err(|e| Error::usage(e.to_string()))?;
-    let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
-    telemetry::init(config.log_format);
-    agent_runtime()?.block_on(async {
-        hanse_runtime::traces::init("hanse-agent", &config.cluster, SystemClock::shared())
-            .map_err(|e| Error::usage(error_chain(&e)))?;
-        let supervisor = Supervisor::default();
-        let deps = Deps {
-            clock: SystemClock::shared(),
-            rng: SystemRng::shared(),
-            supervisor: supervisor.clone(),
-            version: hanse_runtime::version().to_owned(),
-        };
-        let outcome = tokio::select! {
-            outcome = Agent::run(config, deps) => outcome.map_err(|e| Error::failed(error_chain(&e))),
-            signalled = shutdown_signal() => signalled,
-        };
-        if let Err(error) = &outcome {
-            tracing::error!(%error, "agent is stopping after an error");
-        }
-        supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
-        hanse_runtime::traces::shut_down().await;
-        outcome?;
-        supervisor.failure().map_or(Ok(()), |reason| Err(Error::failed(reason)))
-    })
-}
-
-/// Builds the runtime for an agent, with few worker threads.
-///
-/// The agent only forwards requests, which cost the control planes on the same machine far more to process. With fewer
-/// threads, there are also fewer cross-thread wake-ups.
-fn agent_runtime() -> Result<Runtime> {
-    let processors = available_parallelism().map_or(1, usize::from);
-    build_runtime(Builder::new_multi_thread().worker_threads(processors.div_ceil(CPUS_PER_AGENT_THREAD)))
-}
-
-/// Runs an `agent` subcommand. Returns a configuration path if this process should continue as an agent.
-async fn run_subcommand(app: &App, command: &AgentCommand) -> Result<Option<PathBuf>> {
+fn run_subcommand(app: &App, command: &AgentCommand) -> Result<()> {
     match command {
-        AgentCommand::Join(args) => return Ok(args.start.then_some(agent_join::join(app, args).await?)),
-        AgentCommand::List(output) => list(app, output.output).await?,
+        #[cfg(feature = "server")]
+        AgentCommand::Join(args) => {
+            let config = block_on(super::agent_join::join(app, args))?;
+            match args.start {
+                true => super::agent_process::run(&crate::daemon::ProcessArgs { config, pid_file: None }),
+                false => Ok(()),
+            }
+        }
+        AgentCommand::List(output) => block_on(list(app, output.output)),
         AgentCommand::Token {
             command:
                 AgentTokenCommand::Create {
@@ -150,10 +103,9 @@ async fn run_subcommand(app: &App, command: &AgentCommand) -> Result<Option<Path
                     ttl,
                     output,
                 },
-        } => token(app, cluster, region.as_deref(), *ttl, output.output).await?,
-        AgentCommand::Revoke { cluster } => revoke(app, cluster).await?,
+        } => block_on(token(app, cluster, region.as_deref(), *ttl, output.output)),
+        AgentCommand::Revoke { cluster } => block_on(revoke(app, cluster)),
     }
-    Ok(None)
 }
 
 async fn list(app: &App, format: Format) -> Result<()> {

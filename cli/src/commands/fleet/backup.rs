@@ -7,7 +7,7 @@ use crate::client::http::HttpRequest;
 use crate::client::management::status_error;
 use crate::flags::{self, OutputArgs, ProjectArgs};
 use crate::objects;
-use crate::output::progress::Step;
+use crate::output::progress::{Step, format_mib};
 use crate::output::table::Table;
 use crate::output::{Format, Output, secret};
 use crate::tenant::Instance;
@@ -202,10 +202,6 @@ async fn download(app: &App, args: &BackupArgs, mut sink: BackupWriter) -> Resul
     sink.finish().map_err(|error| Error::io("write", file, &error))?;
     step.done(&format_mib(bytes));
     Ok(())
-}
-
-pub(crate) fn format_mib(bytes: u64) -> String {
-    format!("{}.{} MiB", bytes >> 20, ((bytes & 0xf_ffff) * 10) >> 20)
 }
 
 /// Temporary file that gets its final name only when it is complete. It is removed on drop otherwise.

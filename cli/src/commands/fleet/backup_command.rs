@@ -1,11 +1,11 @@
 //! `hanse backup`: its subcommands, and the implementation of those for scheduled backups (docs/guides/backup.md).
 
-use super::backup::{BackupArgs, EncryptionArgs, PartialFile, backup, backup_error, check_new_file, format_mib};
+use super::backup::{BackupArgs, EncryptionArgs, PartialFile, backup, backup_error, check_new_file};
 use super::restore::{RestoreArgs, restore};
 use crate::app::App;
 use crate::flags::OutputArgs;
 use crate::output::Format;
-use crate::output::progress::{Step, age};
+use crate::output::progress::{Step, age, format_mib};
 use crate::output::table::Table;
 use clap::Subcommand;
 use futures::TryStreamExt;

@@ -5,7 +5,6 @@
 use super::drain;
 use crate::app::App;
 use crate::client::{BaseUrl, ManagementClient, Served};
-use crate::daemon::shutdown_signal;
 use crate::duration::parse_timeout;
 use crate::flags::OutputArgs;
 use crate::objects;
@@ -13,6 +12,7 @@ use crate::output::Format;
 use crate::output::progress::{Step, format_duration};
 use crate::output::style::Painter;
 use crate::output::table::{Table, sanitize};
+use crate::signal::shutdown_signal;
 use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
 use hanse_api::Timestamp;

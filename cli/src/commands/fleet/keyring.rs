@@ -10,11 +10,6 @@ use clap::{Subcommand, ValueEnum};
 use hanse_api::fleet::keyring::{KEYRING_PATH, KeyRole, KeyringStatus, KeyringStep, ServerKeyState};
 use hanse_local::error::{Error, Result};
 use hanse_runtime::pki::load_certs;
-use hanse_runtime::supervisor::error_chain;
-use hanse_server::keys::keyring::Keyring;
-use hanse_server::{ServerConfig, ServerError};
-use std::io::IsTerminal as _;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Number of hex digits of an ID that the table shows.
@@ -39,10 +34,11 @@ pub(crate) enum KeyringCommand {
     /// Print the current CA certificates for clients, and update this login with them
     Trust,
     /// Print the secret keys that a restore from a backup needs (run on a server's host)
+    #[cfg(feature = "server")]
     Export {
         /// Configuration file of the server
         #[arg(long, value_name = "FILE")]
-        config: PathBuf,
+        config: std::path::PathBuf,
     },
 }
 
@@ -82,6 +78,7 @@ pub(crate) async fn keyring(app: &App, command: &KeyringCommand) -> Result<()> {
             update_login(app, &status).await?;
             app.output.print(&status.ca_bundle)
         }
+        #[cfg(feature = "server")]
         KeyringCommand::Export { config } => export(app, config),
     }
 }
@@ -211,7 +208,13 @@ fn advice(status: &KeyringStatus) -> String {
     .to_owned()
 }
 
-fn export(app: &App, config: &Path) -> Result<()> {
+#[cfg(feature = "server")]
+fn export(app: &App, config: &std::path::Path) -> Result<()> {
+    use hanse_runtime::supervisor::error_chain;
+    use hanse_server::keys::keyring::Keyring;
+    use hanse_server::{ServerConfig, ServerError};
+    use std::io::IsTerminal as _;
+
     if std::io::stdout().is_terminal() {
         return Err(Error::usage("the keyring is secret, and is not printed to a terminal")
             .with_hint("redirect the output to a file that only you can read"));

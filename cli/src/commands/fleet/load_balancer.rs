@@ -1,6 +1,7 @@
 //! `hanse load-balancer`: runs the load balancer of a local installation.
 
 use crate::daemon::{self, ProcessArgs};
+use crate::signal;
 use hanse_local::error::Result;
 use hanse_local::load_balancer;
 use hanse_local::service::register_process;
@@ -11,6 +12,6 @@ use hanse_runtime::telemetry::{self, Format};
 pub(crate) fn run(args: &ProcessArgs) -> Result<()> {
     let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
     telemetry::init(Format::Json);
-    let balancer = load_balancer::run(&args.config, SystemClock::shared(), daemon::shutdown_signal());
+    let balancer = load_balancer::run(&args.config, SystemClock::shared(), signal::shutdown_signal());
     daemon::runtime()?.block_on(balancer)
 }

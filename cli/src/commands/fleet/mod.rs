@@ -1,21 +1,32 @@
 //! Commands for the installation: its regions, servers, connected clusters, placement and backups.
 
 pub(crate) mod agent;
+#[cfg(feature = "server")]
 pub(crate) mod agent_join;
+#[cfg(feature = "server")]
+pub(crate) mod agent_process;
+#[cfg(feature = "server")]
 pub(crate) mod backup;
+#[cfg(feature = "server")]
 pub(crate) mod backup_command;
 pub(crate) mod cluster;
 pub(crate) mod doctor;
+#[cfg(feature = "server")]
 pub(crate) mod down;
 pub(crate) mod drain;
 pub(crate) mod drill;
 pub(crate) mod keyring;
+#[cfg(feature = "server")]
 pub(crate) mod load_balancer;
 pub(crate) mod placement_policy;
+#[cfg(feature = "server")]
 pub(crate) mod region;
+#[cfg(feature = "server")]
 pub(crate) mod restore;
 pub(crate) mod server;
 pub(crate) mod status;
+#[cfg(feature = "server")]
 pub(crate) mod store;
 pub(crate) mod support_bundle;
+#[cfg(feature = "server")]
 pub(crate) mod up;

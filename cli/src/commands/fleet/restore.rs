@@ -4,17 +4,15 @@
 //! For an online restore, the client verifies the whole file first, decrypts it locally, and uploads only the tenant's
 //! part.
 
-use super::backup::{
-    PassphraseArgs, TenantNames, backup_error, format_mib, is_encrypted, print_summary, read_passphrase,
-};
+use super::backup::{PassphraseArgs, TenantNames, backup_error, is_encrypted, print_summary, read_passphrase};
 use crate::app::App;
 use crate::client::Served;
-use crate::client::http::{HttpRequest, Upload};
+use crate::client::http::HttpRequest;
 use crate::client::management::status_error;
 use crate::client::watch::LineDecoder;
 use crate::confirm::ConfirmArgs;
 use crate::flags::{self, OutputArgs, ProjectArgs};
-use crate::output::progress::Step;
+use crate::output::progress::{Step, format_mib};
 use crate::output::table::Table;
 use crate::tenant::{self, Instance};
 use ::http::Method;
@@ -192,7 +190,7 @@ async fn upload(
         last: None,
     };
     let mut on_chunk = |chunk: &[u8]| lines.feed_chunk(chunk);
-    let sent = http.upload(&request, Upload::new(chunks), &mut on_chunk).await;
+    let sent = http.upload(&request, chunks, &mut on_chunk).await;
     // An error in the file is the root cause of a broken upload, so report it first.
     if let Ok(Err(error)) = thread.join()
         && !matches!(error, BackupError::Io(_))

@@ -12,9 +12,7 @@ use hanse_api::kinds::ANNOTATION_REGION;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::{Condition, Timestamp};
-use hanse_local::error::{ErrorClass, Result};
-use hanse_local::installation::Installation;
-use hanse_local::service::Service;
+use hanse_local::error::Result;
 use serde::Serialize;
 
 /// Data shown by `status`. `-o json` and `-o yaml` print it unchanged.
@@ -32,18 +30,12 @@ pub(crate) async fn status(app: &App, format: Format) -> Result<()> {
     let management = app.management()?;
     let apis = (management.api(), management.api(), management.api(), management.api());
     let lists_result = futures::try_join!(apis.0.list(), apis.1.list(), apis.2.list(), apis.3.list());
-    let (regions, servers, clusters, tenants) = match lists_result {
-        Ok(lists) => lists,
-        Err(error) if error.kind() == ErrorClass::Unreachable => {
-            let local = local_hint(app);
-            return Err(if local.is_empty() {
-                error
-            } else {
-                error.with_hint(local)
-            });
-        }
-        Err(error) => return Err(error),
-    };
+    #[cfg(feature = "server")]
+    let lists_result = lists_result.map_err(|error| match local_hint(app) {
+        Some(hint) if error.kind() == hanse_local::error::ErrorClass::Unreachable => error.with_hint(hint),
+        _ => error,
+    });
+    let (regions, servers, clusters, tenants) = lists_result?;
     let server = management.http().base().to_string();
     let status = StatusReport {
         server,
@@ -57,11 +49,13 @@ pub(crate) async fn status(app: &App, format: Format) -> Result<()> {
 }
 
 /// Returns a hint that lists the running local processes, for when no gateway is reachable.
-fn local_hint(app: &App) -> String {
-    let Ok(layout) = app.layout() else { return String::new() };
-    let Ok(Some(installation)) = Installation::load(&layout) else {
-        return String::new();
-    };
+#[cfg(feature = "server")]
+fn local_hint(app: &App) -> Option<String> {
+    use hanse_local::installation::Installation;
+    use hanse_local::service::Service;
+
+    let layout = app.layout().ok()?;
+    let installation = Installation::load(&layout).ok()??;
     let services = Service::all(&layout, &installation.plan);
     let running: Vec<String> = services
         .iter()
@@ -69,12 +63,12 @@ fn local_hint(app: &App) -> String {
         .map(Service::display_name)
         .collect();
     if running.is_empty() {
-        return "the local installation is not running: start it with `hanse up`".to_owned();
+        return Some("the local installation is not running: start it with `hanse up`".to_owned());
     }
-    format!(
+    Some(format!(
         "running local processes: {}; start the rest with `hanse up`",
         running.join(", ")
-    )
+    ))
 }
 
 fn render(status: &StatusReport, now: Timestamp, wide: bool, paint: Painter) -> String {

@@ -2,6 +2,7 @@
 
 pub(crate) mod gpus;
 pub(crate) mod node;
+#[cfg(feature = "server")]
 pub(crate) mod node_process;
 pub(crate) mod provider;
 pub(crate) mod reservation;

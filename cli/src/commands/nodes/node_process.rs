@@ -2,9 +2,10 @@
 
 use crate::app::App;
 use crate::commands::version;
-use crate::daemon::{build_runtime, shutdown_signal};
+use crate::daemon::build_runtime;
 use crate::duration::parse_ttl;
 use crate::output::secret;
+use crate::signal::shutdown_signal;
 use clap::{Args, Subcommand};
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_node::{DEFAULT_DATA_DIR, JoinOptions, NodeError, RunOptions, TunnelDeps};

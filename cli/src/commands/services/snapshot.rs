@@ -3,12 +3,11 @@
 use super::snapshot_restore::{SnapshotRestoreArgs, restore};
 use crate::app::App;
 use crate::client::{ManagementClient, Served};
-use crate::commands::fleet::backup::format_mib;
 use crate::confirm::ConfirmArgs;
 use crate::flags::{self, OutputArgs, ProjectArgs, TimeoutArgs};
 use crate::objects;
 use crate::output::Format;
-use crate::output::progress::{Step, age};
+use crate::output::progress::{Step, age, format_mib};
 use crate::output::table::Table;
 use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};

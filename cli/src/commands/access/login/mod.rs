@@ -12,7 +12,6 @@ use clap::Args;
 use hanse_api::access::Project;
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
-use hanse_local::installation::Installation;
 use hanse_runtime::http_client::Trust;
 use sso::LoginFlow;
 use std::io::IsTerminal as _;
@@ -70,17 +69,33 @@ impl LoginFlowArgs {
     }
 }
 
+/// The files with which the owner of a local installation logs in to it.
+struct LocalFiles {
+    ca: PathBuf,
+    admin_key: PathBuf,
+}
+
+/// Returns the files of the installation on this machine, if `base` is its address.
+#[cfg(feature = "server")]
+fn local_installation(app: &App, base: &BaseUrl) -> Option<LocalFiles> {
+    let layout = app.layout().ok()?;
+    let installation = hanse_local::installation::Installation::load(&layout).ok()??;
+    (installation.plan.url() == base.to_string()).then(|| LocalFiles {
+        ca: layout.pki("ca.pem"),
+        admin_key: layout.pki("admin.key"),
+    })
+}
+
 /// Runs `hanse login`.
 pub(crate) async fn login(app: &App, args: &LoginArgs) -> Result<()> {
     let base = BaseUrl::parse(&args.url)?;
-    let local = app
-        .layout()
-        .ok()
-        .and_then(|layout| Installation::load(&layout).ok().flatten());
-    let local = local.filter(|installation| installation.plan.url() == base.to_string());
+    #[cfg(feature = "server")]
+    let local = local_installation(app, &base);
+    #[cfg(not(feature = "server"))]
+    let local = None::<LocalFiles>;
     let ca = match (&args.ca_file, &local) {
         (Some(path), _) => Some(files::read_required(path)?),
-        (None, Some(installation)) if !args.insecure => Some(installation.ca()?),
+        (None, Some(local)) if !args.insecure => Some(files::read_required(&local.ca)?),
         (None, _) => None,
     };
     let trust = match (&ca, args.insecure) {
@@ -122,7 +137,7 @@ pub(crate) async fn login(app: &App, args: &LoginArgs) -> Result<()> {
 
 /// Chooses the identity provider flow, if any: the one requested, or the browser flow if the user would otherwise be
 /// prompted for a key.
-async fn choose_flow(args: &LoginArgs, local: Option<&Installation>, anonymous: &HttpClient) -> Option<LoginFlow> {
+async fn choose_flow(args: &LoginArgs, local: Option<&LocalFiles>, anonymous: &HttpClient) -> Option<LoginFlow> {
     let has_credentials =
         args.access_key_file.is_some() || args.user.is_some() || local.is_some() || !std::io::stdin().is_terminal();
     if args.flow.selected().is_some() || has_credentials {
@@ -145,12 +160,12 @@ async fn verify_key(management: &ManagementClient) -> Result<()> {
     }
 }
 
-fn read_key(file: Option<&Path>, local: Option<&Installation>) -> Result<String> {
+fn read_key(file: Option<&Path>, local: Option<&LocalFiles>) -> Result<String> {
     let stdin = || secret::from_stdin("the access key");
     let text = match (file, local) {
         (Some(path), _) if path == Path::new("-") => stdin()?,
         (Some(path), _) => files::read_required(path).map(Zeroizing::new)?,
-        (None, Some(installation)) => installation.admin_key().map(Zeroizing::new)?,
+        (None, Some(local)) => files::read_required(&local.admin_key).map(Zeroizing::new)?,
         (None, None) if std::io::stdin().is_terminal() => secret::prompt("Access key")?,
         (None, None) => stdin()?,
     };

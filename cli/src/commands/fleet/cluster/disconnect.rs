@@ -13,8 +13,8 @@ use crate::output::progress::Step;
 use crate::output::table::Table;
 use crate::wait::{Progress, Wait};
 use clap::Args;
-use hanse_agent::apps::LABEL_INSTANCE;
-use hanse_agent::tenant::roles::CLUSTER_MARKERS;
+use hanse_api::access::LABEL_CLUSTER_ROLE;
+use hanse_api::apps::app_instance::LABEL_INSTANCE;
 use hanse_api::fleet::Cluster;
 use hanse_api::meta::Object;
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -122,9 +122,9 @@ async fn uninstall(
         (
             "role bindings",
             format!("{rbac}/clusterrolebindings"),
-            CLUSTER_MARKERS.label,
+            LABEL_CLUSTER_ROLE,
         ),
-        ("roles", format!("{rbac}/clusterroles"), CLUSTER_MARKERS.label),
+        ("roles", format!("{rbac}/clusterroles"), LABEL_CLUSTER_ROLE),
         ("volume claim", release.path("persistentvolumeclaims"), &own),
     ] {
         step.set_status(&format!("deleting its {what}"));

@@ -120,7 +120,11 @@ impl<'a> Helm<'a> {
         let failed = |error: std::io::Error| {
             Error::failed(format!("cannot run helm: {error}")).with_hint("put Helm 3.13 or later on PATH")
         };
-        let mut command = Command::new(hanse_agent::helm::find_program());
+        #[cfg(feature = "server")]
+        let program = hanse_agent::helm::find_program();
+        #[cfg(not(feature = "server"))]
+        let program = std::env::var_os("HANSE_HELM").unwrap_or_else(|| "helm".into());
+        let mut command = Command::new(program);
         command.args(args).env("HELM_DRIVER", "secret");
         command.args([
             "--kube-context",

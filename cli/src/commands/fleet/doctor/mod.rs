@@ -12,7 +12,6 @@ use hanse_api::Timestamp;
 use hanse_api::fleet::diagnostics::facts::{Check, InstallationFacts, Problem};
 use hanse_api::fleet::diagnostics::rules::{self, Finding, Severity};
 use hanse_local::error::{Error, ErrorClass, Result};
-use hanse_server::diagnostics::local;
 use serde::Serialize;
 use std::path::PathBuf;
 
@@ -22,7 +21,8 @@ const USE_LOCAL_MODE: &str = "Run `hanse doctor --config FILE` on a server's hos
 #[derive(Debug, Args)]
 pub(crate) struct SourceArgs {
     /// Work from this server configuration, on the server's host (needs no login, quorum or running server)
-    #[arg(long, value_name = "FILE")]
+    #[cfg_attr(feature = "server", arg(long, value_name = "FILE"))]
+    #[cfg_attr(not(feature = "server"), arg(skip))]
     pub(crate) config: Option<PathBuf>,
 }
 
@@ -76,19 +76,28 @@ pub(crate) async fn doctor(app: &App, args: &DoctorArgs) -> Result<()> {
 /// Collects and evaluates the facts. Fails only if the user is not logged in as an administrator.
 pub(crate) async fn examine(app: &App, source: &SourceArgs) -> Result<Report> {
     let step = Step::start(app.output, &app.clock, "contact the servers");
-    let facts = match &source.config {
-        Some(path) => local::collect(path, &app.clock).await,
-        None => fetch(&app.management()?).await?,
-    };
+    let facts = collect(app, source).await?;
     let responding = facts.servers.iter().filter(|server| server.raft.error.is_none());
     step.done(&format!("{} responded", responding.count()));
     let time = app.clock.wall();
     Ok(Report {
         time,
-        client_version: hanse_server::VERSION,
+        client_version: env!("CARGO_PKG_VERSION"),
         findings: rules::evaluate(&facts, time),
         facts,
     })
+}
+
+#[cfg_attr(
+    not(feature = "server"),
+    expect(unused_variables, reason = "the client has one source")
+)]
+async fn collect(app: &App, source: &SourceArgs) -> Result<InstallationFacts> {
+    #[cfg(feature = "server")]
+    if let Some(path) = &source.config {
+        return Ok(hanse_server::diagnostics::local::collect(path, &app.clock).await);
+    }
+    fetch(&app.management()?).await
 }
 
 /// Asks a gateway for the facts. If it cannot provide them, the reason is the only fact.

@@ -1,12 +1,7 @@
 //! `hanse server`: runs a server, or lists servers and changes their membership (docs/design/0009-membership.md).
 
-mod admin_key;
-mod etcd_cert;
-mod init;
-mod join;
-mod pod;
-mod recover;
-mod setup;
+#[cfg(feature = "server")]
+mod host;
 
 use super::drain;
 use super::keyring::{KeyringCommand, keyring};
@@ -14,7 +9,6 @@ use crate::app::App;
 use crate::client::management::path as api_path;
 use crate::client::{ManagementClient, Reply, Served};
 use crate::commands::block_on;
-use crate::daemon::{self, ProcessArgs};
 use crate::duration::parse_ttl;
 use crate::flags::{OutputArgs, TimeoutArgs};
 use crate::objects;
@@ -23,19 +17,15 @@ use crate::output::progress::Step;
 use crate::output::table::Table;
 use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
-use etcd_cert::EtcdCertArgs;
 use hanse_api::Timestamp;
 use hanse_api::fleet::{GroupProgress, RaftGroupName, Region, Server};
 use hanse_api::kinds::{REGIONS, SERVERS};
 use hanse_api::name::check_label;
 use hanse_api::requests::TokenStatus;
 use hanse_local::error::{Error, ErrorClass, Result};
-use hanse_local::service::register_process;
-use hanse_runtime::supervisor::error_chain;
-use init::InitArgs;
-use join::JoinArgs;
 use serde::Deserialize;
 use serde_json::json;
+#[cfg(feature = "server")]
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -45,23 +35,25 @@ const GROUPS: [RaftGroupName; 2] = [RaftGroupName::Management, RaftGroupName::Te
 /// Options of `server`. With `--config` and no subcommand, it runs the server process.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+#[command(subcommand_required = !cfg!(feature = "server"))]
 pub(crate) struct ServerArgs {
     #[command(subcommand)]
     pub(crate) command: Option<ServerCommand>,
-    /// Configuration file
+    /// Run the server with this configuration file
     #[arg(long, value_name = "FILE", required = true)]
+    #[cfg(feature = "server")]
     pub(crate) config: Option<PathBuf>,
     /// Run detached and record the process identity in this file
     #[arg(long, value_name = "FILE", hide = true)]
+    #[cfg(feature = "server")]
     pub(crate) pid_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServerCommand {
-    /// Create an installation: its CA, keys, first server and first administrator (run once, on the first host)
-    Init(InitArgs),
-    /// Join an installation as a new server, with a one-time token (run on the new host)
-    Join(JoinArgs),
+    #[cfg(feature = "server")]
+    #[command(flatten)]
+    Host(host::HostCommand),
     /// List servers and their status
     #[command(visible_alias = "ls")]
     List(OutputArgs),
@@ -82,17 +74,6 @@ pub(crate) enum ServerCommand {
         #[command(subcommand)]
         command: TokenCommand,
     },
-    /// Create the initial administrator's access key, or replace it to recover access (run on a server's host)
-    AdminKey {
-        /// Server configuration to write the key's hash to (restart the server afterwards)
-        #[arg(long, value_name = "FILE")]
-        config: PathBuf,
-    },
-    /// Issue a one-day client certificate for etcdctl access to a tenant cluster's store (run on a server's host)
-    EtcdCert(EtcdCertArgs),
-    /// Initialize or join if necessary, and run the server (the command of the Helm chart)
-    #[command(hide = true)]
-    Pod(pod::PodArgs),
     /// Change the peer address of a server (update its configuration to match)
     Update {
         /// Name or ID of the server
@@ -106,11 +87,6 @@ pub(crate) enum ServerCommand {
     LeaderPreference(LeaderPreferenceArgs),
     /// Permanently remove a server (rejected if too few servers would remain)
     Remove(RemoveArgs),
-    /// Make a stopped server the only member, after a majority was lost permanently (run on its host)
-    ///
-    /// Writes that this server has not received are lost, and all other servers are locked out. Read "Recover from the
-    /// loss of a majority" in docs/guides/runbook.md first.
-    Recover(recover::RecoverArgs),
     /// Replace the tenant keys that removed servers know (restarts tenants' API servers and invalidates their tokens)
     RotateKeys,
 }
@@ -162,44 +138,37 @@ pub(crate) struct RemoveArgs {
 
 /// Runs a `server` subcommand, or the server process itself.
 pub(crate) fn run(app: &App, args: ServerArgs) -> Result<()> {
-    let config = match &args.command {
-        Some(command) => block_on(run_subcommand(app, command))?,
-        None => args.config,
-    };
-    let pid_file = args.pid_file;
-    config.map_or(Ok(()), |config| run_process(&ProcessArgs { config, pid_file }))
+    #[cfg(feature = "server")]
+    if let Some(config) = args.config {
+        let pid_file = args.pid_file;
+        return host::run_process(&crate::daemon::ProcessArgs { config, pid_file });
+    }
+    args.command.map_or(Ok(()), |command| run_subcommand(app, &command))
 }
 
-/// Runs the server until it fails or receives a shutdown signal.
-fn run_process(args: &ProcessArgs) -> Result<()> {
-    let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
-    let outcome = daemon::runtime()?.block_on(hanse_server::run(&args.config, hanse_web::files()));
-    outcome.map_err(|e| Error::failed(error_chain(&e)))
-}
-
-/// Runs a `server` subcommand. Returns a configuration path if this process should continue as a server.
-async fn run_subcommand(app: &App, command: &ServerCommand) -> Result<Option<PathBuf>> {
+fn run_subcommand(app: &App, command: &ServerCommand) -> Result<()> {
     match command {
-        ServerCommand::List(output) => list_servers(app, output.output).await.map(|()| None),
+        #[cfg(feature = "server")]
+        ServerCommand::Host(command) => host::run(app, command),
+        ServerCommand::List(output) => block_on(list_servers(app, output.output)),
         ServerCommand::Token {
             command: TokenCommand::Create { region, ttl, output },
-        } => token(app, region, *ttl, output.output).await.map(|()| None),
-        ServerCommand::Get { name, output } => objects::get::<Server>(app, name, output.output).await.map(|()| None),
-        ServerCommand::Keyring { command } => keyring(app, command).await.map(|()| None),
-        ServerCommand::AdminKey { config } => admin_key::create_admin_key(app, config).map(|()| None),
-        ServerCommand::EtcdCert(args) => etcd_cert::issue_etcd_cert(app, args).map(|()| None),
-        ServerCommand::Init(args) => Ok(args.setup.start.then_some(init::init(app, args).await?)),
-        ServerCommand::Join(args) => Ok(args.setup.start.then_some(join::join(app, args).await?)),
-        ServerCommand::Pod(args) => pod::prepare(app, args).await,
+        } => block_on(token(app, region, *ttl, output.output)),
+        ServerCommand::Get { name, output } => block_on(objects::get::<Server>(app, name, output.output)),
+        ServerCommand::Keyring { command } => block_on(keyring(app, command)),
         ServerCommand::Update {
             name_or_id,
             peer_address,
-        } => update_peer_address(app, name_or_id, peer_address).await.map(|()| None),
-        ServerCommand::LeaderPreference(args) => set_leader_preference(app, args).await.map(|()| None),
-        ServerCommand::Remove(args) => remove(app, args).await.map(|()| None),
-        ServerCommand::Recover(args) => recover::recover(app, args).await.map(|()| None),
-        ServerCommand::RotateKeys => rotate_keys(app).await.map(|()| None),
+        } => block_on(update_peer_address(app, name_or_id, peer_address)),
+        ServerCommand::LeaderPreference(args) => block_on(set_leader_preference(app, args)),
+        ServerCommand::Remove(args) => block_on(remove(app, args)),
+        ServerCommand::RotateKeys => block_on(rotate_keys(app)),
     }
+}
+
+/// Returns the command that joins a server to the installation at `url`.
+fn join_command(url: &str) -> String {
+    format!("hanse server join {url} --token-file FILE --name NAME --address HOST")
 }
 
 async fn list_servers(app: &App, format: Format) -> Result<()> {
@@ -274,7 +243,7 @@ async fn token(app: &App, region: &str, ttl: Option<Duration>, format: Format) -
         "join token for one server in region {region}, valid until {}. It is shown only once, and gives full \
          control of the installation. Save it on the new machine with mode 0600, and run there:\n  {}",
         created.status.expires,
-        setup::join_command(&management.http().base().to_string())
+        join_command(&management.http().base().to_string())
     ));
     app.output.line(&created.status.token)
 }

@@ -13,6 +13,7 @@ mod tables;
 mod token;
 mod watch;
 
+#[cfg(feature = "server")]
 use super::node_process::NodeProcessCommand;
 use crate::app::App;
 use clap::Subcommand;
@@ -24,6 +25,7 @@ pub(crate) enum NodeCommand {
     #[command(flatten)]
     Client(ClientCommand),
     #[command(flatten)]
+    #[cfg(feature = "server")]
     Process(NodeProcessCommand),
 }
 

@@ -10,7 +10,7 @@ use super::init::{InitArgs, init};
 use super::join::{JoinArgs, join};
 use super::setup::ServerDir;
 use crate::app::App;
-use crate::daemon;
+use crate::signal;
 use clap::{Args, Command};
 use hanse_local::error::{Error, Result};
 use hanse_local::files;
@@ -50,7 +50,7 @@ pub(super) async fn prepare(app: &App, args: &PodArgs) -> Result<Option<PathBuf>
     if args.maintenance {
         app.output
             .note("the server is stopped until the value maintenance is false");
-        return daemon::shutdown_signal().await.map(|()| None);
+        return signal::shutdown_signal().await.map(|()| None);
     }
     let release: Release = serde_json::from_str(&files::read_required(Path::new(RELEASE_FILE))?)
         .map_err(|e| Error::usage(format!("{RELEASE_FILE}: {e}")).with_hint("use the chart of the image's version"))?;

@@ -1,9 +1,10 @@
 //! `hanse server init`: creates an installation and its first server (docs/design/0047-installation.md).
 
-use super::setup::{ServerDir, SetupArgs, config_text, join_command, server_error};
+use super::setup::{ServerDir, SetupArgs, config_text, server_error};
 use crate::app::App;
 use crate::client::http::HttpRequest;
 use crate::client::{BaseUrl, HttpClient};
+use crate::commands::fleet::server::join_command;
 use crate::output::progress::Step;
 use clap::{Args, value_parser};
 use hanse_api::name::check_label;

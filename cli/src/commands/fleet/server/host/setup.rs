@@ -104,11 +104,6 @@ pub(super) fn server_error(error: ServerError) -> Error {
     Error::failed(error_chain(&error))
 }
 
-/// Returns the command that joins a server to the installation at `url`.
-pub(super) fn join_command(url: &str) -> String {
-    format!("hanse server join {url} --token-file FILE --name NAME --address HOST")
-}
-
 /// The directory of a server. Its configuration is written last, and marks the setup as complete.
 #[derive(Clone, Debug)]
 pub(crate) struct ServerDir(PathBuf);

@@ -1,0 +1,58 @@
+//! `hanse agent --config`: the agent process.
+
+use crate::daemon::{ProcessArgs, build_runtime};
+use crate::signal::shutdown_signal;
+use hanse_agent::{Agent, AgentConfig, Deps};
+use hanse_local::error::{Error, Result};
+use hanse_local::service::register_process;
+use hanse_runtime::clock::SystemClock;
+use hanse_runtime::config::load;
+use hanse_runtime::rng::SystemRng;
+use hanse_runtime::supervisor::{Supervisor, error_chain};
+use hanse_runtime::telemetry;
+use std::thread::available_parallelism;
+use std::time::Duration;
+use tokio::runtime::{Builder, Runtime};
+
+/// Timeout for each phase of the agent's shutdown.
+const SHUTDOWN_PHASE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Number of CPUs per worker thread of the agent.
+const CPUS_PER_AGENT_THREAD: usize = 4;
+
+/// Runs the agent until it fails or receives a shutdown signal.
+pub(super) fn run(args: &ProcessArgs) -> Result<()> {
+    let config: AgentConfig = load(&args.config).map_err(|e| Error::usage(e.to_string()))?;
+    let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
+    telemetry::init(config.log_format);
+    agent_runtime()?.block_on(async {
+        hanse_runtime::traces::init("hanse-agent", &config.cluster, SystemClock::shared())
+            .map_err(|e| Error::usage(error_chain(&e)))?;
+        let supervisor = Supervisor::default();
+        let deps = Deps {
+            clock: SystemClock::shared(),
+            rng: SystemRng::shared(),
+            supervisor: supervisor.clone(),
+            version: hanse_runtime::version().to_owned(),
+        };
+        let outcome = tokio::select! {
+            outcome = Agent::run(config, deps) => outcome.map_err(|e| Error::failed(error_chain(&e))),
+            signalled = shutdown_signal() => signalled,
+        };
+        if let Err(error) = &outcome {
+            tracing::error!(%error, "agent is stopping after an error");
+        }
+        supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
+        hanse_runtime::traces::shut_down().await;
+        outcome?;
+        supervisor.failure().map_or(Ok(()), |reason| Err(Error::failed(reason)))
+    })
+}
+
+/// Builds the runtime for an agent, with few worker threads.
+///
+/// The agent only forwards requests, which cost the control planes on the same machine far more to process. With fewer
+/// threads, there are also fewer cross-thread wake-ups.
+fn agent_runtime() -> Result<Runtime> {
+    let processors = available_parallelism().map_or(1, usize::from);
+    build_runtime(Builder::new_multi_thread().worker_threads(processors.div_ceil(CPUS_PER_AGENT_THREAD)))
+}
