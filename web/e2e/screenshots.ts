@@ -18,7 +18,7 @@ const IMAGES: Record<string, { path: string; theme?: Theme }> = {
 
 const VIEWPORTS = [
   { width: 1440, height: 900 },
-  { width: 1024, height: 768 },
+  { width: 390, height: 844 },
 ];
 
 /** Directory for images of every page. If it is unset, the images of the documentation are written. */
