@@ -6,6 +6,7 @@ import { plural, sentence } from '@/lib/format';
 import { Age } from './Age';
 import type { Tone } from './Badge';
 import classes from './components.module.css';
+import { Prose } from './Prose';
 import { EmptyState, ErrorState, Loading } from './states';
 
 const MAX_EVENTS = 50;
@@ -31,7 +32,11 @@ export function FeedItem({ icon: Icon, tone, title, note, time, children }: Feed
       <Icon size={15} aria-hidden />
       <div>
         <span className={classes.feedTitle}>{title}</span> {note && <span className={classes.feedNote}>{note}</span>}
-        {children && <div className={classes.description}>{children}</div>}
+        {children && (
+          <div className={classes.description}>
+            <Prose text={children} />
+          </div>
+        )}
       </div>
       {time && <Age time={time} relative />}
     </li>

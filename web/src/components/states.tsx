@@ -5,6 +5,7 @@ import { ApiError } from '@/api/client';
 import { sentence } from '@/lib/format';
 import type { Tone } from './Badge';
 import classes from './components.module.css';
+import { Prose } from './Prose';
 
 /** A spinner that appears only if loading takes noticeably long. */
 export function Loading() {
@@ -76,7 +77,7 @@ export function Notice({ tone = 'info', icon, title, action, children }: NoticeP
       <Icon size={16} aria-hidden />
       <div className={classes.noticeText}>
         {title && <strong>{title}</strong>}
-        {children}
+        <Prose text={children} />
       </div>
       {action}
     </div>

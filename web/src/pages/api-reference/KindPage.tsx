@@ -5,6 +5,7 @@ import { ApiError, MANAGEMENT } from '@/api/client';
 import { Badge, type Tone } from '@/components/Badge';
 import { CodeBlock } from '@/components/CodeBlock';
 import { Card, ObjectPage, Page } from '@/components/Page';
+import { Prose } from '@/components/Prose';
 import { EmptyState } from '@/components/states';
 import { SearchField } from '@/components/table/Toolbar';
 import { command } from '@/lib/format';
@@ -46,19 +47,6 @@ export default function KindPage() {
         </Page>
       )}
     </ObjectPage>
-  );
-}
-
-/** A description in which backticks mark code. */
-function Prose({ text }: { text: string }) {
-  return text.split('`').map((part, index) =>
-    index % 2 ? (
-      <code key={index} className={classes.code}>
-        {part}
-      </code>
-    ) : (
-      part
-    ),
   );
 }
 

@@ -9,6 +9,7 @@ import { CodeBlock } from '@/components/CodeBlock';
 import classes from '@/components/components.module.css';
 import { Feed, FeedItem } from '@/components/Conditions';
 import { Card, Facts, Page } from '@/components/Page';
+import { Prose } from '@/components/Prose';
 import { EmptyState, ErrorNotice, ErrorState, Loading, Notice } from '@/components/states';
 import { DataTable, type Column } from '@/components/table/DataTable';
 import { formatBytes, plural, sentence } from '@/lib/format';
@@ -119,7 +120,7 @@ function Findings({ findings }: { findings: Finding[] }) {
           <div>{message}</div>
           {remedy && (
             <Text inherit c="var(--text)">
-              {remedy}
+              <Prose text={remedy} />
             </Text>
           )}
         </FeedItem>
