@@ -1,4 +1,4 @@
-import { Button, Drawer, Group, Input, SegmentedControl, Stack, Text } from '@mantine/core';
+import { Box, Button, Drawer, Group, Input, SegmentedControl, Stack, Text } from '@mantine/core';
 import { CatchBoundary, useBlocker } from '@tanstack/react-router';
 import { useRef, useState, type FormEvent, type ReactNode } from 'react';
 import { toManifest, type KubeObject } from '@/api/resources';
@@ -110,11 +110,18 @@ function UnusableFields() {
 }
 
 /** An `ObjectForm` in a drawer. Render it only while it is open, for example when the URL has `?create=true`. */
-export function FormDrawer<T extends KubeObject>(props: ObjectFormProps<T> & { title: string; onClose: () => void }) {
-  const { title, onClose, ...form } = props;
+export function FormDrawer<T extends KubeObject>(
+  props: ObjectFormProps<T> & { title: string; warning?: string; onClose: () => void },
+) {
+  const { title, warning, onClose, ...form } = props;
   const close = () => (!form.editor.dirty || confirm(DISCARD_QUESTION)) && onClose();
   return (
     <Drawer opened onClose={close} title={title} size="min(960px, 92vw)">
+      {warning && (
+        <Box mb="sm">
+          <Notice tone="warning">{warning}</Notice>
+        </Box>
+      )}
       <ObjectForm onCancel={onClose} onSaved={onClose} {...form} />
     </Drawer>
   );

@@ -39,5 +39,8 @@ function Form({ subject, title, onClose }: { subject: Subject; title: string; on
     notifySuccess(`Saved ${subject.name}.`);
     onClose();
   };
-  return <FormDrawer {...{ title, editor, onSaved, onClose }} cli={kubectl(subject, ['edit'])} />;
+  const warning =
+    text(subject.object, 'metadata', 'labels', 'hanse.dev/applied') &&
+    "This object comes from the tenant cluster's configuration or template. Changes to fields that are set there are undone.";
+  return <FormDrawer {...{ title, warning, editor, onSaved, onClose }} cli={kubectl(subject, ['edit'])} />;
 }
