@@ -10,6 +10,7 @@ const MAIN_PAGES = [
   'tenant',
   'tenant-deployment',
   'projects',
+  'enrol-agent',
   'template-pools',
 ];
 const WIDTH = 390;
@@ -32,4 +33,11 @@ test('the main pages fit on a phone', async ({ page }) => {
   await page.getByRole('button', { name: 'Menu', exact: true }).click();
   await page.getByRole('navigation').getByRole('link', { name: 'Tenant clusters', exact: true }).first().click();
   await expect(page.getByRole('table', { name: 'Tenant clusters' }).getByRole('row').nth(8)).toBeInViewport();
+});
+
+test('the main button and column of a table need no sideways scrolling @slow', async ({ page }) => {
+  await visit(page, '/apps');
+  await expect(page.getByRole('button', { name: 'Install app' })).toBeInViewport({ ratio: 1 });
+  await visit(page, '/projects/ml-research/members');
+  await expect(page.getByRole('cell', { name: 'Viewer' })).toBeInViewport();
 });

@@ -2,7 +2,16 @@ import { Checkbox, VisuallyHidden } from '@mantine/core';
 import { useMediaQuery, useWindowEvent } from '@mantine/hooks';
 import { useVirtualizer } from '@tanstack/react-virtual';
 import { ArrowDown, ArrowUp } from 'lucide-react';
-import { memo, useLayoutEffect, useRef, useState, type MouseEvent, type ReactNode, type RefObject } from 'react';
+import {
+  memo,
+  useLayoutEffect,
+  useMemo,
+  useRef,
+  useState,
+  type MouseEvent,
+  type ReactNode,
+  type RefObject,
+} from 'react';
 import { isPlainKeyPress } from '@/lib/keyboard';
 import { useGo } from '@/lib/navigation';
 import { MoreMenu } from '../actions';
@@ -62,7 +71,11 @@ export function Rows<T>(props: Props<T>) {
   const { label, rows, rowKey, rowMenu, selection } = props;
   const isWide = useMediaQuery('(min-width: 1200px)', true, { getInitialValueInEffect: false });
   const isPhone = useMediaQuery('(width < 600px)', false, { getInitialValueInEffect: false });
-  const columns = props.columns.filter((column) => !column.hidden && (isWide || !column.wideOnly));
+  const columns = useMemo(() => {
+    const shown = props.columns.filter((column) => !column.hidden && (isWide || !column.wideOnly));
+    const rank = (column: Column<T>) => (column === shown[0] || column.essential ? 0 : 1);
+    return isPhone ? shown.toSorted((a, b) => rank(a) - rank(b)) : shown;
+  }, [props.columns, isWide, isPhone]);
   const scroller = useRef<HTMLDivElement>(null);
   const remainingHeight = useRemainingHeight(scroller);
   const virtualizer = useVirtualizer({
@@ -89,7 +102,7 @@ export function Rows<T>(props: Props<T>) {
               <Row
                 key={key}
                 table={props}
-                isWide={isWide}
+                columns={columns}
                 row={row}
                 index={index}
                 selected={selection?.keys.has(key)}
@@ -162,7 +175,7 @@ function Header<T>({ rows, columns, controls, selection, rowKey, rowMenu }: Prop
 
 interface RowProps<T> {
   table: Props<T>;
-  isWide: boolean;
+  columns: Column<T>[];
   row: T;
   index: number;
   selected?: boolean;
@@ -171,9 +184,8 @@ interface RowProps<T> {
 // While the table scrolls, `table` does not change, so only the rows that come into view are rendered.
 const Row = memo(UnmemoizedRow) as typeof UnmemoizedRow;
 
-function UnmemoizedRow<T>({ table, isWide, row, index, selected }: RowProps<T>) {
+function UnmemoizedRow<T>({ table, columns, row, index, selected }: RowProps<T>) {
   const { rowKey, rowLink, onRowClick, rowMenu, selection } = table;
-  const columns = table.columns.filter((column) => !column.hidden && (isWide || !column.wideOnly));
   const go = useGo();
   const name = String(columns[0]?.value?.(row) ?? rowKey(row));
   const open = rowLink ? () => go(rowLink(row)) : onRowClick && (() => onRowClick(row));

@@ -16,6 +16,8 @@ export interface Column<T> {
   unsearchable?: boolean;
   /** Hides the column in windows narrower than 1200 pixels. */
   wideOnly?: boolean;
+  /** On a phone, moves the column next to the first one, where it is visible without scrolling. */
+  essential?: boolean;
   /** Hides the column, but keeps its value for the search and the filter. */
   hidden?: boolean;
   align?: 'right';

@@ -58,7 +58,7 @@ export function Breakdown({ report: { rows, groupBy, currency, total } }: { repo
       hours('node', 108),
       hours('gpu', 104),
       amount('saved', 'Saved by sleep', (row) => row.savingsMicros, money),
-      amount('cost', 'Cost', (row) => row.costMicros, money),
+      { ...amount<Row>('cost', 'Cost', (row) => row.costMicros, money), essential: true },
       { ...amount<Row>('share', 'Share', (row) => row.costMicros, share), width: 84 },
     ];
   }, [groupBy, currency, total.costMicros]);
@@ -85,12 +85,15 @@ export function LineItems({ report: { total, currency } }: { report: Report }) {
       { id: 'resource', header: 'Resource', width: 170, value: (item) => RESOURCES[item.resource].unit },
       { id: 'name', header: 'Type or model', value: (item) => item.name },
       amount('used', 'Used', (item) => hoursOf({ items: [item] }, item.resource), formatHours),
-      amount(
-        'cost',
-        'Cost',
-        (item) => item.costMicros,
-        (micros) => formatMoney(micros, currency),
-      ),
+      {
+        ...amount<Item>(
+          'cost',
+          'Cost',
+          (item) => item.costMicros,
+          (micros) => formatMoney(micros, currency),
+        ),
+        essential: true,
+      },
     ],
     [currency],
   );

@@ -91,6 +91,7 @@ const COLUMNS: Column<Row>[] = [
   {
     id: 'role',
     header: 'Role',
+    essential: true,
     width: 150,
     facet: true,
     value: (row) => row.role.label,

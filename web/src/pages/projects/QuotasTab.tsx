@@ -93,7 +93,13 @@ const ownerName = ({ owner }: QuotaUsage) => owner?.user ?? owner?.team;
 const OWNER_COLUMNS: Column<QuotaUsage>[] = [
   { id: 'owner', header: 'Owner', value: ownerName, cell: ({ owner }) => <Owner owner={owner} /> },
   { id: 'limit', header: 'Limit', value: (usage) => usage.label },
-  { id: 'usage', header: 'Usage', value: (usage) => usage.fraction, cell: (usage) => <QuotaMeter usage={usage} /> },
+  {
+    id: 'usage',
+    header: 'Usage',
+    essential: true,
+    value: (usage) => usage.fraction,
+    cell: (usage) => <QuotaMeter usage={usage} />,
+  },
 ];
 
 function Usage({ project }: { project: Project }) {

@@ -15,7 +15,14 @@ import type { Selection } from './Topology';
 const SERVER_COLUMNS: Column<ServerHealth>[] = [
   { id: 'name', header: 'Name', value: ({ name }) => name },
   { id: 'region', header: 'Region', value: ({ region }) => region },
-  { id: 'status', header: 'Status', width: 96, value: ({ state }) => state, cell: (s) => <ServerStatus server={s} /> },
+  {
+    id: 'status',
+    header: 'Status',
+    essential: true,
+    width: 96,
+    value: ({ state }) => state,
+    cell: (s) => <ServerStatus server={s} />,
+  },
   { id: 'role', header: 'Role', width: 88, value: ({ role }) => role },
   { id: 'leads', header: 'Leads', width: 160, value: ({ leads }) => sentence(leads.join(', ')) },
   { id: 'lag', header: 'Lag (entries)', width: 110, value: ({ lag }) => lag, cell: (s) => s.lag?.toLocaleString('en') },

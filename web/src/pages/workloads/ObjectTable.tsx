@@ -51,7 +51,8 @@ function toColumn(kind: Kind, { name, time }: Heading): Column<Row> {
     ? undefined
     : (WIDTHS.get(name) ?? (kind.label === kind.kind ? undefined : 116));
   if (time) return { ...column, width, unsearchable: true, cell: (row) => <Age time={value(row)} /> };
-  if (isStatus) return { ...column, width, facet: true, cell: (row) => <StatusBadge status={value(row) ?? ''} /> };
+  if (isStatus)
+    return { ...column, width, facet: true, essential: true, cell: (row) => <StatusBadge status={value(row) ?? ''} /> };
   return { ...column, width };
 }
 

@@ -30,6 +30,7 @@ const COLUMNS: Column<NodeProvider>[] = [
   {
     id: 'status',
     header: 'Status',
+    essential: true,
     width: 140,
     facet: true,
     value: providerPhase,
