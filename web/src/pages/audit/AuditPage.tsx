@@ -29,8 +29,8 @@ const TITLE = { title: 'Audit log', description: 'Changes, denied requests, and 
 
 function Summary({ event }: { event: AuditEvent }) {
   const { action, object, place } = sentence(event);
-  // A named action, such as a sleep, says more than the fields that it changes.
-  const changes = verbOf(event) === event.status.verb ? changesOf(event).map(changeText).join('; ') : '';
+  // A named action, such as a sleep or a deletion, says more than the fields that it changes.
+  const changes = ['update', 'patch'].includes(verbOf(event)) ? changesOf(event).map(changeText).join('; ') : '';
   return (
     <span title={`${capitalize(action)} ${object} ${place} ${changes}`}>
       {capitalize(action)}{' '}
@@ -182,7 +182,7 @@ function Liveness({ search, held, toggle }: { search: SearchState; held?: number
   return (
     <>
       {badge}
-      <Button size="compact-xs" variant="subtle" color="gray" onClick={toggle}>
+      <Button size="compact-xs" variant="subtle" color="gray" flex="none" onClick={toggle}>
         {held === undefined ? 'Pause' : 'Resume'}
       </Button>
     </>

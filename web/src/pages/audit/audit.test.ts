@@ -35,6 +35,7 @@ test.each<[AuditEvent['status'], string]>([
   [{ verb: 'patch', annotations: { 'hanse.dev/action': 'sleep' } }, 'ann put to sleep tenant cluster dev in shop'],
   [exec, 'ann ran a command in pod web in shop/dev'],
   [{ objectRef: { resource: 'projects', name: 'shop' } }, 'ann created project shop'],
+  [{ objectRef: { resource: 'nodeproviders', name: 'a' } }, 'ann created node provider a'],
   [{ objectRef: { resource: 'ingresses', name: 'a' } }, 'ann created ingress a'],
   [{ verb: 'list', objectRef: { resource: 'accesskeys' } }, 'ann listed access keys'],
   [{ verb: 'get', objectRef: { resource: 'users', subresource: 'x', name: 'b' } }, 'ann read the x of user b'],
