@@ -25,7 +25,7 @@ async function createProvider(page: Page) {
   const dialog = page.getByRole('dialog');
   await dialog.getByRole('textbox', { name: /^Name/ }).fill(name);
   await dialog.getByRole('textbox', { name: 'Type name' }).fill('gpu');
-  await dialog.getByRole('textbox', { name: 'Most machines' }).fill('4');
+  await dialog.getByRole('textbox', { name: 'Machine limit' }).fill('4');
   const add = async (group: string, key: string, value: string) => {
     const fields = dialog.getByRole('group', { name: group, exact: true });
     await fields.getByRole('combobox', { name: /^New / }).fill(key);

@@ -80,7 +80,7 @@ test('a member deploys, finds out why the pods are rejected, and corrects that',
   await page.goto(`/ui/tenants/${name}/dev`);
   await expect(figures).toContainText(/Workloads 1 1 ready.*CPU cores 0\.5/);
   await expect(problems).toContainText('No workload, pod or node has a problem');
-  await expect(page.getByRole('region', { name: 'Quota' })).toContainText('0.5 of 2 CPU requests');
+  await expect(page.getByRole('region', { name: 'Quota' })).toContainText('0.5 of 2 CPU cores requested');
   expect(activity).toEqual(['PATCH']);
 
   await button(page, 'Connect').click();
@@ -103,7 +103,7 @@ test('a member adds a pool, an add-on and a schedule with the form', async ({ co
   await field(page, 'Provider').fill('simulated');
   await field(page, 'GPU models').click();
   await page.getByRole('option', { name: 'h100', exact: true }).click();
-  await field(page, 'Most memory').pressSequentially('512');
+  await field(page, 'Memory limit').pressSequentially('512');
   await button(page, 'Add taint').click();
   await page.getByRole('button', { name: /^Add-ons/ }).click();
   await page.getByRole('switch', { name: /^Resource metrics/ }).check();

@@ -155,10 +155,10 @@ function Pool({ values, pool, choices }: { values: Values; pool: Path; choices: 
         <Setting {...at('quantity')} label="Number of nodes" numeric required />
       ) : (
         <>
-          {limit('Most nodes', 'nodes')}
-          {limit('Most NVIDIA GPUs', 'nvidia.com/gpu')}
-          {limit('Most CPU', 'cpu')}
-          {limit('Most memory', 'memory')}
+          {limit('Node limit', 'nodes')}
+          {limit('NVIDIA GPU limit', 'nvidia.com/gpu')}
+          {limit('CPU limit', 'cpu')}
+          {limit('Memory limit', 'memory')}
           <Setting
             {...at('disruption', 'consolidateAfter')}
             label="Release empty nodes after"

@@ -125,7 +125,7 @@ function ScheduleFields({ values }: Props) {
         suggestions={Intl.supportedValuesOf('timeZone')}
       />
       <Setting {...at('retention', 'period')} label="Days to keep" placeholder="30" numeric />
-      <Setting {...at('retention', 'maxSnapshots')} label="Most snapshots" placeholder="30" numeric />
+      <Setting {...at('retention', 'maxSnapshots')} label="Snapshots to keep" placeholder="30" numeric />
     </div>
   );
 }

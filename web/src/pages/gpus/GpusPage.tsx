@@ -124,7 +124,7 @@ function Report({ grouping }: { grouping: Grouping }) {
         empty={
           <EmptyState icon={Gpu} title="No GPUs">
             {isByProject
-              ? 'A project appears here once it holds GPUs, or has a quota or a reservation for them.'
+              ? 'A project appears here once it holds GPUs, or has a quota or a reservation for a GPU model.'
               : 'An administrator can add a node provider with GPU types, or allow them in a project.'}
           </EmptyState>
         }

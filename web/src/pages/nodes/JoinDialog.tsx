@@ -49,8 +49,8 @@ export function JoinDialog({ tenant, onClose }: { tenant: Tenant; onClose: () =>
           ) : (
             <>
               <Text c="dimmed">
-                The machine needs hanse, a kubelet and a container runtime. It dials out over UDP, and needs no inbound
-                port. It can read the secrets of the pods that run on it.
+                The machine needs Linux with systemd, iptables and curl. It dials out to the servers, and needs no
+                inbound port. It can read the secrets of the pods that run on it.
               </Text>
               <TextInput
                 label="Node name"

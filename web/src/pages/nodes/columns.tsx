@@ -1,7 +1,7 @@
 import { useNow } from '@/components/Age';
 import type { Column } from '@/components/table/DataTable';
 import { excerpt } from '@/lib/format';
-import { parseQuantity } from '../projects/quotas';
+import { formatAmount, parseQuantity } from '../projects/quotas';
 import type { NodeProfile, NodeType } from './kinds';
 import {
   CAPACITY_TYPE,
@@ -23,7 +23,7 @@ function resourceColumn(id: string, header: string): Column<NodeType> {
     width: 84,
     unsearchable: true,
     value: ({ spec }) => parseQuantity(String(spec?.resources?.[id] ?? 0)),
-    cell: ({ spec }) => spec?.resources?.[id],
+    cell: ({ spec }) => spec?.resources?.[id] && formatAmount(id, String(spec.resources[id])),
   };
 }
 

@@ -1,5 +1,6 @@
 import { TENANTS } from '@/api/resources';
 import type { Action } from '@/api/session';
+import { formatAmount } from '../projects/quotas';
 import { NODE_CLAIMS, type NodeClaim, type NodeType } from './kinds';
 
 export const GPU_MODEL = 'hanse.dev/gpu-model';
@@ -42,7 +43,8 @@ export function formatTaints(taints: { key?: string; value?: string; effect?: st
 export function formatLimits(pool: { nodes?: number; capacity?: Resources; limits?: Resources }): string {
   const used: Resources = { ...pool.capacity, nodes: pool.nodes ?? 0 };
   const limits = Object.entries(pool.limits ?? {});
-  return limits.map(([name, limit]) => `${used[name] ?? 0} of ${limit} ${name}`).join(', ');
+  const amount = (name: string, quantity: string | number = 0) => formatAmount(name, String(quantity));
+  return limits.map(([name, limit]) => `${amount(name, used[name])} of ${amount(name, limit)} ${name}`).join(', ');
 }
 
 export function gpuModels(types: NodeType[] = []): string[] {

@@ -26,7 +26,7 @@ test('a taint has the effect NoSchedule unless it names another', () => {
 
 test('the limit "nodes" of a pool counts its claims', () => {
   const pool = { nodes: 2, capacity: { cpu: '16' }, limits: { cpu: '64', nodes: '8', memory: '1Ti' } };
-  expect(formatLimits(pool)).toBe('16 of 64 cpu, 2 of 8 nodes, 0 of 1Ti memory');
+  expect(formatLimits(pool)).toBe('16 of 64 cpu, 2 of 8 nodes, 0 B of 1 TiB memory');
 });
 
 test.each<[number | undefined, number | undefined, string | undefined, string]>([

@@ -17,7 +17,11 @@ export interface ProjectRole {
 export const BUILT_IN_ROLES: ProjectRole[] = [
   { name: `${ROLE_PREFIX}admin`, label: 'Admin', description: 'Manages the members, secrets and all tenant clusters' },
   { name: DEFAULT_ROLE, label: 'User', description: 'Creates and uses their own tenant clusters, and reads secrets' },
-  { name: `${ROLE_PREFIX}viewer`, label: 'Viewer', description: 'Sees what is shared with them' },
+  {
+    name: `${ROLE_PREFIX}viewer`,
+    label: 'Viewer',
+    description: 'Sees a summary of all tenant clusters, and what is shared with them',
+  },
 ];
 
 export function builtInRole(name: string | undefined): ProjectRole | undefined {

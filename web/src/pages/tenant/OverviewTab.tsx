@@ -22,6 +22,7 @@ import {
   usesHostNodes,
   waitingFor,
 } from '@/lib/tenant';
+import { formatAmount, quotaLabel } from '../projects/quotas';
 import { EncryptionCard } from './EncryptionCard';
 import { grantsOf } from './sharing';
 import { describeSleep, exactDuration, sleepConfig } from './sleep';
@@ -102,7 +103,9 @@ function details(tenant: Tenant & Space): Fact[] {
   const badges = Object.entries(labels).map(([key, value]) => <Badge key={key}>{`${key}=${value}`}</Badge>);
   const helm = tenant.status?.helm;
   const external = isExternal(tenant) ? tenant.spec?.clusterRef : undefined;
-  const reserved = Object.entries(tenant.status?.reservedQuota ?? {}).map(([name, amount]) => `${name}: ${amount}`);
+  const reserved = Object.entries(tenant.status?.reservedQuota ?? {}).map(
+    ([name, amount]) => `${quotaLabel(name)}: ${formatAmount(name, String(amount))}`,
+  );
   const all: Fact[] = [
     ['Last used', <LastActivity key="activity" tenant={tenant} />],
     ['Sleeps', !isExternal(tenant) && sentence(sleeps || 'only manually')],

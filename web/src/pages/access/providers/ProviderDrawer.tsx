@@ -99,7 +99,7 @@ function MappingFields({ editor }: { editor: Editor<IdentityProvider> }) {
         />
       </SimpleGrid>
       <TagsInput label="Groups to import" {...list('spec.groups', 'All groups')} />
-      <TagsInput label="Scopes" {...list('spec.scopes', 'profile, email, groups')} />
+      <TagsInput label="Scopes" {...list('spec.scopes', 'profile, email, and groups if offered')} />
       <TagsInput
         label="API audiences"
         description="The API accepts ID tokens for these audiences as credentials."

@@ -69,7 +69,7 @@ function OneType({ editor, kind, path }: Props & { path: Path }) {
         />
         <CountField
           {...field('maxCapacity')}
-          label="Most machines"
+          label="Machine limit"
           placeholder="No limit"
           description="Reservations need a limit."
         />
