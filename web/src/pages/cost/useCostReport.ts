@@ -24,3 +24,10 @@ export function useCostReport(grouping: Grouping, period: string, query: Query) 
     refetchInterval: INTERVAL_MS,
   });
 }
+
+/** Returns the currency of the price list once it is known. Members can read it only from a report. */
+export function useCurrency(): string | undefined {
+  const queryFn = () =>
+    request<Report>(apiPath(COST_REPORTS, { name: 'project' }), { query: { ...rangeOf('24h', Date.now()), limit: 1 } });
+  return useQuery({ queryKey: ['cost-report', 'currency'], queryFn, staleTime: INTERVAL_MS }).data?.prices.currency;
+}

@@ -14,18 +14,9 @@ import { EmptyState, ErrorNotice, ErrorState, Loading, Notice } from '@/componen
 import { excerpt, sentence } from '@/lib/format';
 import { paths } from '@/lib/paths';
 import { projectNamespace, projectOf } from '@/lib/tenant';
+import { HourlyCost } from './HourlyCost';
 import { NODE_CLAIMS, type NodeClaim } from './kinds';
-import {
-  CAPACITY_TYPE,
-  claimPhase,
-  claimType,
-  countGpus,
-  formatCost,
-  formatGpus,
-  formatPairs,
-  formatTaints,
-  ZONE,
-} from './model';
+import { CAPACITY_TYPE, claimPhase, claimType, countGpus, formatGpus, formatPairs, formatTaints, ZONE } from './model';
 import { Phase } from './Phase';
 import { releaseControl } from './release';
 
@@ -101,7 +92,7 @@ function facts(claim: NodeClaim): Fact[] {
     ['Resources', formatPairs(machine?.resources)],
     ['Location', [machine?.region, machine?.properties?.[ZONE]].filter(Boolean).join(' · ')],
     ['Capacity type', machine?.properties?.[CAPACITY_TYPE]],
-    ['Cost', machine?.nodeType && formatCost(machine.cost)],
+    ['Cost', machine?.nodeType && <HourlyCost cost={machine.cost} />],
     ['Labels', excerpt(formatPairs(spec?.nodeLabels))],
     ['Taints', excerpt(formatTaints(spec?.taints))],
     ['Provider ID', status?.providerID],

@@ -2,18 +2,9 @@ import { useNow } from '@/components/Age';
 import type { Column } from '@/components/table/DataTable';
 import { excerpt } from '@/lib/format';
 import { formatAmount, parseQuantity } from '../projects/quotas';
+import { HourlyCost } from './HourlyCost';
 import type { NodeProfile, NodeType } from './kinds';
-import {
-  CAPACITY_TYPE,
-  formatCost,
-  formatGpus,
-  formatPairs,
-  formatTaints,
-  GPU_COUNT,
-  GPU_MODEL,
-  typeState,
-  ZONE,
-} from './model';
+import { CAPACITY_TYPE, formatGpus, formatPairs, formatTaints, GPU_COUNT, GPU_MODEL, typeState, ZONE } from './model';
 import { Phase } from './Phase';
 
 function resourceColumn(id: string, header: string): Column<NodeType> {
@@ -63,7 +54,7 @@ export const TYPE_COLUMNS: Column<NodeType>[] = [
     width: 96,
     unsearchable: true,
     value: ({ spec }) => spec?.cost ?? 0,
-    cell: ({ spec }) => formatCost(spec?.cost),
+    cell: ({ spec }) => <HourlyCost cost={spec?.cost} />,
   },
 ];
 

@@ -4,6 +4,7 @@ import { useState } from 'react';
 import type { KubeObject } from '@/api/resources';
 import type { Editor } from '@/components/editor/useEditor';
 import { formatPath, getIn, isObject } from '@/lib/json';
+import { useCurrency } from '../cost/useCostReport';
 import { AddKey } from '../projects/AddKey';
 import { AmountInput } from '../projects/AmountInput';
 import classes from './nodes.module.css';
@@ -51,24 +52,26 @@ export function CountField<T extends KubeObject>({
   );
 }
 
-/** The cost of a node type. It is entered in US dollars per hour, and stored in thousandths. */
+/** The cost of a node type. It is entered in the price list's currency per hour, and stored in thousandths. */
 export function CostField<T extends KubeObject>({ editor, path, ...input }: FieldProps<T> & { placeholder?: string }) {
   const stored = getIn(editor.draft, path);
-  const toStored = (dollars: string | number) => (dollars === '' ? undefined : Math.round(Number(dollars) * 1000) || 0);
+  const currency = useCurrency();
+  const toStored = (amount: string | number) => (amount === '' ? undefined : Math.round(Number(amount) * 1000) || 0);
   // The field keeps a text such as `2.50` for as long as it means the stored amount.
   const [typed, setTyped] = useState<string | number>('');
   return (
     <NumberInput
       {...input}
       hideControls
-      leftSection="$"
+      rightSection={currency}
+      rightSectionWidth={48}
       decimalScale={3}
       allowNegative={false}
       value={toStored(typed) === stored ? typed : typeof stored === 'number' ? stored / 1000 : ''}
       error={editor.errorAt(path)}
-      onChange={(dollars) => {
-        setTyped(dollars);
-        editor.set(path, toStored(dollars));
+      onChange={(amount) => {
+        setTyped(amount);
+        editor.set(path, toStored(amount));
       }}
     />
   );

@@ -22,9 +22,10 @@ export function formatGpus(count = 0, model?: string): string | undefined {
   return count > 0 ? [count, model].filter(Boolean).join(' × ') : undefined;
 }
 
-/** Formats a cost, which by convention is in thousandths of a US dollar per hour. */
-export function formatCost(cost = 0): string {
-  return `$${(cost / 1000).toLocaleString('en', { minimumFractionDigits: 2, maximumFractionDigits: 3 })}/h`;
+/** Formats a cost, which is in thousandths of the price list's currency per hour. */
+export function formatCost(cost = 0, currency?: string): string {
+  const digits = { minimumFractionDigits: 2, maximumFractionDigits: 3 };
+  return `${(cost / 1000).toLocaleString('en', { ...digits, currency, style: currency ? 'currency' : 'decimal' })}/h`;
 }
 
 export function formatPairs(pairs: Resources = {}): string {

@@ -13,10 +13,10 @@ test.each<[Record<string, string> | undefined, number]>([
 ])('%j has %d GPUs', (resources, count) => expect(countGpus(resources)).toBe(count));
 
 test.each([
-  [undefined, '$0.00/h'],
-  [192, '$0.192/h'],
-  [98_320, '$98.32/h'],
-])('the cost %s is %s', (cost, text) => expect(formatCost(cost)).toBe(text));
+  [undefined, 'USD', '$0.00/h'],
+  [192, 'EUR', '€0.192/h'],
+  [98_320, undefined, '98.32/h'],
+])('the cost %s in %s is %s', (cost, currency, text) => expect(formatCost(cost, currency)).toBe(text));
 
 test('a taint has the effect NoSchedule unless it names another', () => {
   expect(formatTaints([{ key: 'a' }, { key: 'b', value: 'c', effect: 'NoExecute' }])).toBe(

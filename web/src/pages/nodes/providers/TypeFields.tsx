@@ -65,7 +65,7 @@ function OneType({ editor, kind, path }: Props & { path: Path }) {
           {...field('cost')}
           label="Cost per hour"
           placeholder="From its resources"
-          description="In US dollars. The YAML has thousandths."
+          description="The YAML has thousandths."
         />
         <CountField
           {...field('maxCapacity')}
