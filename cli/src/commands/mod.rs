@@ -151,7 +151,7 @@ pub(crate) enum Command {
     /// Hand over a tenant cluster, space or secret
     #[command(subcommand)]
     Owner(tenants::owner::OwnerCommand),
-    /// List, verify and export the audit log (administrators only)
+    /// Read the audit log of the installation, or of a project that you administer
     #[command(subcommand)]
     Audit(access::audit::AuditCommand),
     /// Create, list and restore backups of the installation
