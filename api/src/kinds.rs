@@ -111,6 +111,8 @@ pub const ANNOTATION_STORE_BYTES: &str = "hanse.dev/store-bytes";
 pub const ANNOTATION_STORE_KEYS: &str = "hanse.dev/store-keys";
 /// VirtualClusterInstance annotation: maximum store writes per second, per server.
 pub const ANNOTATION_STORE_WRITES: &str = "hanse.dev/store-writes-per-second";
+/// Annotation of a webhook or a node provider. Each new value requests a test.
+pub const ANNOTATION_TEST_REQUEST: &str = "hanse.dev/test-request";
 /// VirtualClusterInstance annotation: the requested Kubernetes version, if its definition does not set one.
 pub const ANNOTATION_KUBERNETES_VERSION: &str = "hanse.dev/kubernetes-version";
 /// VirtualClusterInstance annotation: the requested version of the vCluster chart, if its definition does not set one.

@@ -63,3 +63,21 @@ test('a cloud preset needs its IDs, and amounts are stored with their units @slo
   expect(spec.terraform.nodeTemplate.inline).toContain('resource "aws_instance"');
   expect(spec.terraform.nodeTypes[0]).toMatchObject({ cost: 2050, resources: { memory: '2Ti' } });
 });
+
+test('a connection test shows what it checked, and what failed @slow', async ({ page, api }) => {
+  const nodeTypes = [{ name: 'small', resources: { cpu: '2', memory: '4Gi' } }];
+  const terraform = { nodeTypes, nodeTemplate: { inline: '# Nothing' }, credentialsSecret: 'missing' };
+  for (const [spec, summary, check] of [
+    [{ simulated: { nodeTypes } }, 'No check failed.', /Node type small Passed/],
+    [{ terraform }, 'The test failed.', /Settings Failed.*does not exist/],
+  ] as const) {
+    const name = uniqueName('tested');
+    await api('POST', `${LOFT}/nodeproviders`, { metadata: { name }, spec });
+    await visit(page, `/nodes/providers/${name}`);
+    await page.getByRole('button', { name: 'Test connection' }).click();
+    await expect(page.getByText(summary)).toBeVisible();
+    if ('simulated' in spec) await page.getByText('1 check has passed').click();
+    await expect(page.getByRole('listitem').filter({ hasText: check })).toBeVisible();
+    await api('DELETE', `${LOFT}/nodeproviders/${name}`);
+  }
+});

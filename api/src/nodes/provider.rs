@@ -1,11 +1,17 @@
 //! `management.loft.sh/v1` NodeProvider: a source of machines, and the node types that it offers.
 
 use super::resource_list::quantities;
+use crate::Timestamp;
+use crate::kinds::ANNOTATION_TEST_REQUEST;
 use crate::meta::{Condition, Object, is_default};
 use crate::nodes::{Labels, ResourceList};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::time::Duration;
+
+/// Time limit of a connection test.
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A node provider.
 pub type NodeProvider = Object<NodeProviderSpec, NodeProviderStatus>;
@@ -267,6 +273,69 @@ pub struct NodeProviderStatus {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+    /// The latest connection test. A new value of the annotation `hanse.dev/test-request` starts one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub last_test: Option<ProviderTest>,
+}
+
+/// The result of a connection test, which creates no machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ProviderTest {
+    /// Value of the annotation that requested it.
+    pub request: String,
+    /// Generation of the provider that was tested.
+    pub observed_generation: i64,
+    /// Time at which it ended.
+    pub time: Timestamp,
+    /// What was and was not checked. The test ends at the first failure.
+    pub checks: Vec<ProviderCheck>,
+    /// The last lines that OpenTofu and Git printed in a failed check, without credentials.
+    #[serde(skip_serializing_if = "is_default")]
+    pub log: Vec<String>,
+}
+
+impl ProviderTest {
+    /// Returns the check that failed.
+    pub fn failure(&self) -> Option<&ProviderCheck> {
+        self.checks.iter().find(|check| check.result == CheckResult::Failed)
+    }
+}
+
+/// One part of a connection test.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ProviderCheck {
+    /// Its subject.
+    pub check: String,
+    /// Its result.
+    pub result: CheckResult,
+    /// What it found.
+    pub message: String,
+}
+
+/// The result of a check.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum CheckResult {
+    /// It works.
+    Passed,
+    /// There is no capacity now.
+    Warning,
+    /// It does not work.
+    Failed,
+    /// It was not checked.
+    #[default]
+    Skipped,
+}
+
+/// Returns the result of the test that the provider's annotation requests, once it has ended.
+pub fn requested_test(provider: &NodeProvider) -> Option<&ProviderTest> {
+    let request = provider.metadata.annotations.get(ANNOTATION_TEST_REQUEST)?;
+    provider
+        .status
+        .last_test
+        .as_ref()
+        .filter(|test| test.request == *request)
 }
 
 /// Returns the state of a provider that users see. A `Degraded` one accepts claims, but its latest check has failed.

@@ -1,5 +1,6 @@
 //! `hanse.dev/v1` Webhook: an HTTPS endpoint that receives signed lifecycle events.
 
+use crate::kinds::ANNOTATION_TEST_REQUEST;
 use crate::meta::{Condition, Object};
 use crate::status::Cause;
 use crate::time::Timestamp;
@@ -12,8 +13,6 @@ use std::ops::RangeInclusive;
 /// A subscription to the events of one project or, in the platform's namespace, of all projects.
 pub type Webhook = Object<WebhookSpec, WebhookStatus>;
 
-/// Annotation that requests one test event each time that its value changes.
-pub const ANNOTATION_TEST_REQUEST: &str = "hanse.dev/test-request";
 /// Condition that is true if the last request succeeded, and unknown before the first one.
 pub const DELIVERING: &str = "Delivering";
 /// Maximum number of webhooks in one namespace. Each adds an operation to the transaction that causes an event.

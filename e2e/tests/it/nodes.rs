@@ -101,6 +101,7 @@ fn oversized_pod_is_told_why_it_waits(installation: &Installation) -> Result<()>
 fn reservation_keeps_gpus_from_a_standalone_machine(installation: &Installation) -> Result<()> {
     let run = |line: &str| installation.hanse(line);
     ensure!(run("provider list")?.contains("Available"));
+    ensure!(run("provider test simulated")?.contains("Passed"));
     let is_pool = |line: &str| line.contains("train") && line.contains("workers");
     ensure!(run("node pools -A")?.lines().any(is_pool));
     ensure!(run("node types -o wide")?.contains("nvl72-1"));

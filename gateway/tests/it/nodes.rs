@@ -336,6 +336,12 @@ async fn permission_to_write_providers_is_not_enough_to_run_modules() {
         .merge(&format!("{providers}/mine"), &change)
         .await
         .fails(403);
+    let test = json!({ "metadata": { "annotations": { "hanse.dev/test-request": "1" } } });
+    fixture
+        .bob()
+        .merge(&format!("{providers}/mine"), &test)
+        .await
+        .fails(403);
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use hanse_api::kinds::NODE_TYPES;
 use hanse_api::nodes::catalog::node_types;
 use hanse_api::nodes::node_type::{ALL_CLAIMED, NodeTypeCapacity};
+use hanse_api::nodes::provider::{ProviderTest, requested_test};
 use hanse_api::nodes::{NodeProvider, NodeType};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_autoscaler::Ledger;
@@ -12,7 +13,7 @@ use hanse_controller::{Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use crate::cache::{Change, NodesCache, all};
 use crate::writes::{self, MAX_WRITES, Write};
 
-/// Condition of a provider: it accepts new claims.
+/// Condition of a provider: no check shows that it may not work. Only its phase decides whether it accepts claims.
 const READY: &str = "Ready";
 /// Condition of a provider: the latest sweep has read its inventory, and no machine waits for a decision.
 pub(crate) const INVENTORY_READ: &str = "InventoryRead";
@@ -129,13 +130,50 @@ fn update_status(node_type: &mut NodeType, ledger: &Ledger, now: Timestamp) {
 fn with_status(before: &NodeProvider, now: Timestamp) -> NodeProvider {
     let mut provider = before.clone();
     let NodeProvider { metadata, status, .. } = &mut provider;
-    let inventory = before.status.conditions.find(INVENTORY_READ);
-    let (phase, reason, message) = match inventory.filter(|c| c.reason == INVALID_CONFIGURATION) {
-        Some(invalid) => ("Failed", INVALID_CONFIGURATION, invalid.message.as_str()),
-        None => ("Available", READY, ""),
+    let test = requested_test(before).filter(|test| test.observed_generation == metadata.generation);
+    let (reason, message) = match (
+        before.status.conditions.unmet(INVENTORY_READ),
+        test.and_then(ProviderTest::failure),
+    ) {
+        (Some(unmet), _) => (unmet.reason.as_str(), unmet.message.clone()),
+        (None, Some(failed)) => (
+            "TestFailed",
+            format!(
+                "its connection test failed at {:?}; correct the cause, and test it again",
+                failed.check
+            ),
+        ),
+        (None, None) => (READY, String::new()),
+    };
+    let phase = if reason == INVALID_CONFIGURATION {
+        "Failed"
+    } else {
+        "Available"
     };
     status.phase = phase.to_owned();
     let condition = Condition::new(READY, reason == READY, reason, message);
     status.conditions.set(condition, metadata.generation, now);
     provider
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::nodes::provider::shown_phase;
+
+    #[test]
+    fn only_an_available_provider_is_ready() {
+        let (mut provider, now) = (NodeProvider::default(), Timestamp::default());
+        for (reason, shown) in [
+            ("ListFailed", "Degraded"),
+            (INVALID_CONFIGURATION, "Failed"),
+            (INVENTORY_READ, "Available"),
+        ] {
+            let inventory = Condition::new(INVENTORY_READ, reason == INVENTORY_READ, reason, "");
+            provider.status.conditions.set(inventory, 0, now);
+            provider = with_status(&provider, now);
+            assert_eq!(shown_phase(&provider), shown);
+            assert_eq!(provider.status.conditions.is_true(READY), shown == "Available");
+        }
+    }
 }

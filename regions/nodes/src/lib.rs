@@ -4,7 +4,7 @@
 //! - `service`: the entry point on one server; `tenure`: its dependencies, and what the controllers of a lease share.
 //! - `cache`: the objects that everything else decides from.
 //! - `pools`, `claims`, `environments`: the controllers of each region. `release` is how they ask for a release.
-//! - `catalog`, `reservations`, `sweep`: the controllers of the fleet.
+//! - `catalog`, `connection_test`, `reservations`, `sweep`: the controllers of the fleet.
 //! - `operations`: runs the calls to providers, which `calls` describes.
 //! - `records`, `log`: the storage and the provisioning log of a provider.
 //! - `agent_calls`: receives reports, and streams what `intent` derives.
@@ -19,6 +19,7 @@ mod cache;
 mod calls;
 mod catalog;
 mod claims;
+mod connection_test;
 pub mod credentials;
 mod environments;
 mod inspector;

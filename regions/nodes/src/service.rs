@@ -12,6 +12,7 @@ use crate::agent_calls::AgentCalls;
 use crate::cache::NodesCache;
 use crate::catalog::Catalog;
 use crate::claims::Claims;
+use crate::connection_test::Tester;
 use crate::environments::Environments;
 use crate::operations::Operations;
 use crate::pools::Pools;
@@ -74,6 +75,7 @@ fn run_controllers(shared: &Arc<Shared>, lease: &mut hanse_controller::Tenure) {
     if lease.scope() == Scope::Fleet {
         lease.run(cache, Catalog);
         lease.run(cache, Reservations);
+        lease.run(cache, Tester(Arc::clone(&tenure)));
         let operations = Operations::new(&tenure);
         lease.run(cache, Sweep { tenure, operations });
     }

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
 use hanse_api::kinds::{
-    ANNOTATION_REQUESTED_REGION, GPU_RESERVATIONS, KindName, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS,
-    NODE_LOGS, NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROVIDERS, NODE_TYPES, PROJECTS, PROVIDER_RECORDS,
-    VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    ANNOTATION_REQUESTED_REGION, ANNOTATION_TEST_REQUEST, GPU_RESERVATIONS, KindName, NODE_CLAIMS, NODE_CREDENTIALS,
+    NODE_ENVIRONMENTS, NODE_LOGS, NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROVIDERS, NODE_TYPES, PROJECTS,
+    PROVIDER_RECORDS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::nodes::intent::NodesIntent;
+use hanse_api::nodes::provider::{requested_test, shown_phase};
 use hanse_api::nodes::{NodeClaim, NodeType};
 use hanse_api::tenants::loss::Operation;
 use hanse_controller::ObjectRef;
@@ -535,4 +536,24 @@ async fn sleep_loses_a_machine_that_is_still_being_drained() {
     let tenant = world.sim.vci("eu").await.unwrap();
     let loss = inspector.loss(&tenant, Operation::Sleep).await.unwrap();
     assert!(loss.machines.contains(&name), "{loss}");
+}
+
+#[tokio::test]
+async fn connection_test_outlasts_its_coordinator_and_decides_whether_the_provider_is_ready() {
+    let (mut world, dc) = (World::new(in_cloud(), &["eu"]).await, ObjectRef::cluster_scoped("dc"));
+    for (request, is_broken, started, shown) in [("a", true, 1, "Degraded"), ("b", false, 3, "Available")] {
+        world.sim.cloud.0.lock().is_broken = is_broken;
+        let annotate = |object: &mut Value| object["metadata"]["annotations"][ANNOTATION_TEST_REQUEST] = json!(request);
+        world.edit(NODE_PROVIDERS, &dc, annotate).await;
+        world
+            .until("the test starts", |world, _| world.sim.cloud.0.lock().tests == started)
+            .await;
+        world.sim.kill("eu");
+        world.sim.start("eu").await;
+        world.advance(30).await;
+        let provider = serde_json::from_value(world.list(NODE_PROVIDERS).await.remove(0)).unwrap();
+        assert_eq!(requested_test(&provider).unwrap().failure().is_some(), is_broken);
+        assert_eq!(shown_phase(&provider), shown);
+        assert_eq!(world.sim.cloud.0.lock().tests, started + 1);
+    }
 }

@@ -9,7 +9,8 @@ use hanse_api::status::ApiResult;
 use hanse_nodes::credentials::Issuer;
 use hanse_nodes::{NodesDeps, SharedSecrets};
 use hanse_providers::{
-    EnvironmentRequest, Machine, MachineRequest, NodeProvider, Operation, ProviderDeps, ProviderError, Tofu,
+    ConnectionTest, EnvironmentRequest, Machine, MachineRequest, NodeProvider, Operation, ProviderDeps, ProviderError,
+    Tofu,
 };
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::Registry;
@@ -32,6 +33,8 @@ pub(crate) struct Inventory {
     pub(crate) exhausted: BTreeSet<String>,
     /// True if each machine fails after it was created.
     pub(crate) is_broken: bool,
+    /// Number of connection tests that have started.
+    pub(crate) tests: usize,
     /// Calls that broke the contract of a provider.
     pub(crate) violations: Vec<String>,
 }
@@ -124,6 +127,16 @@ impl NodeProvider for Client {
             Ok(())
         };
         self.change(operation, delete).await
+    }
+
+    async fn test(&self, _: &mut ConnectionTest) -> Result<(), ProviderError> {
+        self.0.0.lock().tests += 1;
+        self.1.sleep(LATENCY * 4).await;
+        let is_broken = self.0.0.lock().is_broken;
+        match is_broken {
+            true => Err(ProviderError::Failed("access denied".into())),
+            false => Ok(()),
+        }
     }
 
     async fn list(&self) -> Result<Vec<Machine>, ProviderError> {

@@ -1,9 +1,9 @@
 //! Decides what to send and what to discard for one webhook, and computes its status. It does no I/O.
 
 use crate::cache::Pending;
-use hanse_api::kinds::PLATFORM_NAMESPACE;
+use hanse_api::kinds::{ANNOTATION_TEST_REQUEST, PLATFORM_NAMESPACE};
 use hanse_api::meta::Condition;
-use hanse_api::services::webhook::{ANNOTATION_TEST_REQUEST, DELIVERING, Webhook, WebhookAttempt, WebhookStatus};
+use hanse_api::services::webhook::{DELIVERING, Webhook, WebhookAttempt, WebhookStatus};
 use hanse_api::{Conditions, Timestamp};
 use hanse_runtime::backoff::Backoff;
 use std::collections::HashMap;

@@ -6,10 +6,14 @@ use crate::flags::OutputArgs;
 use crate::manifest::ManifestArgs;
 use crate::objects;
 use crate::output::Format;
-use crate::output::table::Table;
+use crate::output::progress::Step;
+use crate::output::table::{Table, sanitize};
+use crate::wait::{Progress, Wait};
 use clap::Subcommand;
+use hanse_api::kinds::ANNOTATION_TEST_REQUEST;
 use hanse_api::nodes::NodeProvider;
-use hanse_local::error::Result;
+use hanse_api::nodes::provider::{ProviderCheck, TEST_TIMEOUT, requested_test};
+use hanse_local::error::{Error, Result};
 
 /// The subcommands of `provider`.
 #[derive(Debug, Subcommand)]
@@ -28,6 +32,13 @@ pub(crate) enum ProviderCommand {
     Create(ManifestArgs),
     /// Change a node provider to match a manifest
     Update(ManifestArgs),
+    /// Check a node provider's credentials, modules and permissions, without creating a machine
+    Test {
+        /// Name of the node provider
+        name: String,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
     /// Delete a node provider
     Delete {
         /// Name of the node provider
@@ -44,6 +55,7 @@ pub(crate) async fn provider(app: &App, command: &ProviderCommand) -> Result<()>
         ProviderCommand::Get { name, output } => objects::get::<NodeProvider>(app, name, output.output).await,
         ProviderCommand::Create(args) => args.create::<NodeProvider>(app).await,
         ProviderCommand::Update(args) => args.update::<NodeProvider>(app).await,
+        ProviderCommand::Test { name, output } => test(app, name, output.output).await,
         ProviderCommand::Delete { name, confirm } => {
             objects::delete::<NodeProvider>(app, name, "no pool can then claim its node types", *confirm).await
         }
@@ -74,4 +86,36 @@ async fn list(app: &App, format: Format) -> Result<()> {
     }
     let if_empty = "no node providers found; create one with `hanse provider create -f FILE`";
     app.output.list(format, &providers, &table.or_note(if_empty))
+}
+
+async fn test(app: &App, name: &str, format: Format) -> Result<()> {
+    let (providers, id) = (app.management()?.api::<NodeProvider>(), app.rng.uuid());
+    let request = |provider: &mut NodeProvider| objects::annotate(&mut provider.metadata, ANNOTATION_TEST_REQUEST, &id);
+    providers.update_with(name, request).await?;
+    let mut step = Step::start(app.output, &app.clock, &format!("testing node provider {name}"));
+    // The test may wait for another one, or be repeated by another server.
+    let test = Wait::new(&mut step, TEST_TIMEOUT * 2, |_, _| "the test has not ended".to_owned())
+        .hint("check the servers with `hanse status`")
+        .wait_for(providers, name, async |found| {
+            let provider = found.filter(|found| found.metadata.annotations.contains_key(ANNOTATION_TEST_REQUEST));
+            let provider = provider.ok_or_else(|| Error::failed("the provider was replaced or deleted meanwhile"))?;
+            let test = requested_test(&provider).cloned();
+            Ok(test.map_or(Progress::Waiting(String::new()), Progress::Done))
+        })
+        .await?;
+    match test.failure() {
+        None => step.done("no check failed"),
+        Some(_) => drop(step),
+    }
+    let row = |c: &ProviderCheck| vec![objects::variant(c.result), c.check.clone(), c.message.clone()];
+    let table = Table::of(&["RESULT", "CHECK", "MESSAGE"], &test.checks, row);
+    app.output.list(format, &test, &table)?;
+    let Some(failed) = test.failure() else { return Ok(()) };
+    for line in &test.log {
+        app.output.note(&sanitize(line.clone()));
+    }
+    Err(Error::failed(format!(
+        "node provider {name:?} failed the check {:?}",
+        failed.check
+    )))
 }

@@ -24,7 +24,8 @@ pub use build::build;
 pub use deps::ProviderDeps;
 pub use isolation::{IsolationConfig, ProviderAccess};
 pub use provider::{
-    EnvironmentRequest, Machine, MachineRequest, NodeProvider, Operation, OperationLog, ProviderError, Record, Records,
+    ConnectionTest, EnvironmentRequest, Machine, MachineRequest, NodeProvider, Operation, OperationLog, ProviderError,
+    Record, Records,
 };
 pub use records::MemoryRecords;
 pub use tofu::Tofu;

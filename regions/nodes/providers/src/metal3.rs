@@ -8,7 +8,7 @@
 
 use crate::deps::ProviderDeps;
 use crate::namespace::{CLAIM_LABEL, Metadata, Namespace, PROVIDER_LABEL, Resource, SECRETS, object_name};
-use crate::provider::{Machine, MachineRequest, NodeProvider, Operation, ProviderError, Records};
+use crate::provider::{ConnectionTest, Machine, MachineRequest, NodeProvider, Operation, ProviderError, Records};
 use crate::records;
 use async_trait::async_trait;
 use hanse_api::nodes::Labels;
@@ -350,6 +350,35 @@ impl NodeProvider for Metal3 {
 
     async fn delete(&self, claim_uid: &str, operation: &Operation) -> Result<(), ProviderError> {
         operation.run(self.release(claim_uid, operation)).await?
+    }
+
+    async fn test(&self, test: &mut ConnectionTest) -> Result<(), ProviderError> {
+        let namespace = self.namespace.dry_run();
+        namespace.test(&[HOSTS], test).await?;
+        test.begin("patch baremetalhosts");
+        namespace.patch(HOSTS, &object_name(&test.uid), json!({})).await?;
+        test.pass("it is permitted");
+        for declared in test.node_types(&self.spec.node_types)? {
+            test.begin(&format!("node type {}", declared.name));
+            let request = test.machine(declared);
+            let patch = json!({ "spec": self.host_spec(declared, &request)? });
+            let claimed = match self.choose(declared, &request).await {
+                Ok(host) => namespace.patch(HOSTS, &host.name, patch).await.map(drop),
+                Err(ProviderError::NoCapacity(_)) => Err(ProviderError::NoCapacity(
+                    "no BareMetalHost that the type selects is free for a new project, so none was tried".to_owned(),
+                )),
+                Err(error) => Err(error),
+            };
+            test.tried(
+                claimed,
+                "a host is free, and the cluster accepts its claim in a dry run",
+            )?;
+        }
+        test.skip(
+            "machine",
+            "only a claim shows whether the host powers on, the image boots, and the node joins",
+        );
+        Ok(())
     }
 
     async fn list(&self) -> Result<Vec<Machine>, ProviderError> {

@@ -1,7 +1,7 @@
 //! A client for the objects of a provider in one namespace of a connected cluster.
 
 use crate::deps::ProviderDeps;
-use crate::provider::{OperationLog, ProviderError};
+use crate::provider::{ConnectionTest, OperationLog, ProviderError};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::access::{GROUP_AUTHENTICATED, Principal};
@@ -68,11 +68,13 @@ impl Metadata {
     }
 }
 
+#[derive(Clone)]
 pub(crate) struct Namespace {
     clusters: Arc<dyn ClusterApi>,
     clock: SharedClock,
     reference: ProviderClusterRef,
     provider_uid: String,
+    is_dry_run: bool,
 }
 
 impl Namespace {
@@ -82,7 +84,36 @@ impl Namespace {
             clock: deps.clock.clone(),
             reference: reference.clone(),
             provider_uid: provider.metadata.uid.clone(),
+            is_dry_run: false,
         }
+    }
+
+    /// Returns a client whose writes the cluster authorizes and admits, but does not store.
+    pub(crate) fn dry_run(&self) -> Self {
+        Self {
+            is_dry_run: true,
+            ..self.clone()
+        }
+    }
+
+    /// Checks that `resources` can be listed, and that the Secret of a claim can be created and deleted.
+    pub(crate) async fn test(&self, resources: &[Resource], test: &mut ConnectionTest) -> Result<(), ProviderError> {
+        let ProviderClusterRef { cluster, namespace } = &self.reference;
+        for resource in resources {
+            test.begin(&format!("list {}", resource.plural));
+            self.owned::<IgnoredAny>(*resource, Some(&test.uid)).await?;
+            test.pass(&format!("the cluster {cluster} responds, has this API, and permits it"));
+        }
+        test.begin("create secrets");
+        self.create(SECRETS, self.user_data_secret(&test.uid, "test", ""))
+            .await?;
+        test.pass(&format!(
+            "the namespace {namespace} exists, and accepts a Secret in a dry run"
+        ));
+        test.begin("delete secrets");
+        self.delete(SECRETS, &object_name(&test.uid)).await?;
+        test.pass("it is permitted");
+        Ok(())
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -138,7 +169,7 @@ impl Namespace {
 
     /// Creates an object, unless one of its name exists.
     pub(crate) async fn create(&self, resource: Resource, object: Value) -> Result<(), ProviderError> {
-        let path = self.path(resource, "?fieldValidation=Strict");
+        let path = self.path(resource, self.write_options());
         match self.api().create(&path, &object).await {
             Ok(()) | Err(ApiError::Rejected { code: 409, .. }) => Ok(()),
             Err(error) => Err(self.explain(resource, error)),
@@ -147,7 +178,7 @@ impl Namespace {
 
     /// Applies a merge patch. Returns false if the object is gone, or no longer has the patch's `resourceVersion`.
     pub(crate) async fn patch(&self, resource: Resource, name: &str, patch: Value) -> Result<bool, ProviderError> {
-        let path = self.path(resource, &format!("/{name}?fieldValidation=Strict"));
+        let path = self.path(resource, &format!("/{name}{}", self.write_options()));
         match self.api().merge(&path, &patch).await {
             Ok(()) => Ok(true),
             Err(ApiError::Rejected { code: 404 | 409, .. }) => Ok(false),
@@ -158,8 +189,16 @@ impl Namespace {
     /// Starts the deletion of an object, if it exists.
     pub(crate) async fn delete(&self, resource: Resource, name: &str) -> Result<(), ProviderError> {
         let path = self.path(resource, &format!("/{name}"));
-        let deleted = self.api().delete_with(&path, &json!({})).await;
+        let options = json!({ "dryRun": self.is_dry_run.then_some(["All"]) });
+        let deleted = self.api().delete_with(&path, &options).await;
         deleted.map_err(|error| self.explain(resource, error))
+    }
+
+    const fn write_options(&self) -> &'static str {
+        match self.is_dry_run {
+            true => "?fieldValidation=Strict&dryRun=All",
+            false => "?fieldValidation=Strict",
+        }
     }
 
     fn path(&self, resource: Resource, suffix: &str) -> String {
@@ -201,7 +240,10 @@ impl Namespace {
                 resource.plural
             )),
             403 if message.contains("exceeded quota") => ProviderError::NoCapacity(message),
-            401 | 403 => self.failed(resource, &format!("{message}; grant access to the cluster's agent")),
+            401 | 403 => self.failed(
+                resource,
+                &format!("{message}; grant it to the user {PROVIDER_USER} in a Role"),
+            ),
             404 => self.failed(resource, "not found; create the namespace, and install the operator"),
             _ => self.failed(resource, &format!("status {status}: {message}")),
         }

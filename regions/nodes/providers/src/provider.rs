@@ -1,5 +1,9 @@
 //! The interface between the controllers and a provider.
 
+mod connection_test;
+
+pub use connection_test::ConnectionTest;
+
 use async_trait::async_trait;
 use hanse_api::nodes::provider::ProviderNodeType;
 use hanse_api::nodes::{NodeClaim, NodeEnvironment};
@@ -32,6 +36,12 @@ pub trait NodeProvider: Send + Sync {
     ///
     /// Returns an error rather than a partial list.
     async fn list(&self) -> Result<Vec<Machine>, ProviderError>;
+    /// Checks what a claim would need, without creating a machine or writing a record. It may be dropped at any point.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of the first check that fails.
+    async fn test(&self, test: &mut ConnectionTest) -> Result<(), ProviderError>;
 
     /// Returns true if machines need an environment.
     fn needs_environment(&self) -> bool {

@@ -31,7 +31,7 @@ pub(crate) async fn read<T: DeserializeOwned>(records: &dyn Records, key: &str) 
     records.get(key).await?.map(|record| decode(key, &record)).transpose()
 }
 
-/// [`Records`] in memory, for tests. It enforces the same limits as the store.
+/// [`Records`] in memory, for tests and connection tests. It enforces the same limits as the store.
 #[derive(Default)]
 pub struct MemoryRecords {
     contents: Mutex<Contents>,

@@ -1,6 +1,6 @@
 //! The provider of simulated nodes. A machine is only a record: the tenant's agent creates its node, and kwok runs it.
 
-use crate::provider::{Machine, MachineRequest, NodeProvider, Operation, ProviderError, Records};
+use crate::provider::{ConnectionTest, Machine, MachineRequest, NodeProvider, Operation, ProviderError, Records};
 use crate::records;
 use async_trait::async_trait;
 use hanse_api::nodes::provider::SimulatedProvider;
@@ -41,13 +41,17 @@ impl Simulated {
         Self { spec, records, clock }
     }
 
-    /// Stores an incomplete machine, and returns the revision of its record.
-    async fn allocate(&self, key: &str, request: &MachineRequest) -> Result<i64, ProviderError> {
-        let name = &request.declared_type(&self.spec.node_types)?.name;
-        if self.spec.exhausted_node_types.contains(name) {
+    fn check_capacity(&self, name: &str) -> Result<(), ProviderError> {
+        if self.spec.exhausted_node_types.iter().any(|exhausted| exhausted == name) {
             let message = format!("{name} is listed in spec.simulated.exhaustedNodeTypes");
             return Err(ProviderError::NoCapacity(message));
         }
+        Ok(())
+    }
+
+    /// Stores an incomplete machine, and returns the revision of its record.
+    async fn allocate(&self, key: &str, request: &MachineRequest) -> Result<i64, ProviderError> {
+        self.check_capacity(&request.declared_type(&self.spec.node_types)?.name)?;
         let machine = records::encode(&SimulatedMachine { is_running: false })?;
         self.records.put(key, machine, None).await
     }
@@ -91,6 +95,17 @@ impl NodeProvider for Simulated {
             self.records.delete(&format!("{PREFIX}{claim_uid}")).await?;
         }
         operation.log.line("The machine is released");
+        Ok(())
+    }
+
+    async fn test(&self, test: &mut ConnectionTest) -> Result<(), ProviderError> {
+        for declared in test.node_types(&self.spec.node_types)? {
+            test.begin(&format!("node type {}", declared.name));
+            test.tried(
+                self.check_capacity(&declared.name),
+                "its machines are simulated, and need no connection",
+            )?;
+        }
         Ok(())
     }
 

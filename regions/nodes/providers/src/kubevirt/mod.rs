@@ -7,7 +7,7 @@ mod manifest;
 
 use crate::deps::ProviderDeps;
 use crate::namespace::{Metadata, Namespace, Resource, SECRETS, object_name};
-use crate::provider::{Machine, MachineRequest, NodeProvider, Operation, ProviderError};
+use crate::provider::{ConnectionTest, Machine, MachineRequest, NodeProvider, Operation, ProviderError};
 use async_trait::async_trait;
 use hanse_api::nodes::provider::KubeVirtProvider;
 use serde::Deserialize;
@@ -188,6 +188,28 @@ impl NodeProvider for KubeVirt {
 
     async fn delete(&self, claim_uid: &str, operation: &Operation) -> Result<(), ProviderError> {
         operation.run(self.release(claim_uid, operation)).await?
+    }
+
+    async fn test(&self, test: &mut ConnectionTest) -> Result<(), ProviderError> {
+        let namespace = self.namespace.dry_run();
+        namespace.test(&[VIRTUAL_MACHINES, INSTANCES], test).await?;
+        for resource in [VIRTUAL_MACHINES, INSTANCES] {
+            test.begin(&format!("delete {}", resource.plural));
+            namespace.delete(resource, &object_name(&test.uid)).await?;
+            test.pass("it is permitted");
+        }
+        for declared in test.node_types(&self.spec.node_types)? {
+            test.begin(&format!("node type {}", declared.name));
+            let labels = namespace.labels(&test.uid);
+            let manifest = manifest::virtual_machine(&self.spec, &test.machine(declared), &labels)?;
+            let created = namespace.create(VIRTUAL_MACHINES, manifest).await;
+            test.tried(created, "the cluster accepts its VirtualMachine in a dry run")?;
+        }
+        test.skip(
+            "machine",
+            "only a claim shows whether a host has capacity, the disk image boots, and the node joins",
+        );
+        Ok(())
     }
 
     async fn list(&self) -> Result<Vec<Machine>, ProviderError> {

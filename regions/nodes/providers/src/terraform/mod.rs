@@ -7,6 +7,7 @@
 //! 3. Its state, whenever OpenTofu saves it.
 
 mod backend;
+mod connection_test;
 mod inputs;
 mod lock;
 mod module;
@@ -17,11 +18,13 @@ mod state;
 mod transcript;
 
 use crate::deps::ProviderDeps;
-use crate::provider::{EnvironmentRequest, Machine, MachineRequest, NodeProvider, Operation, ProviderError};
+use crate::provider::{
+    ConnectionTest, EnvironmentRequest, Machine, MachineRequest, NodeProvider, Operation, ProviderError,
+};
 use crate::records;
 use async_trait::async_trait;
 use backend::Backend;
-use hanse_api::nodes::provider::{TerraformProvider, TerraformTemplate};
+use hanse_api::nodes::provider::{ProviderNodeType, TerraformProvider, TerraformTemplate};
 use inputs::Inputs;
 use lock::{Entry, Lock};
 use run::Run;
@@ -48,6 +51,12 @@ impl Terraform {
         run::check_credentials(&deps.credentials)?;
         let (object, spec) = (object.clone(), spec.clone());
         Ok(Self { object, spec, deps })
+    }
+
+    fn machine_module<'a>(&'a self, declared: &'a ProviderNodeType) -> Result<&'a TerraformTemplate, ProviderError> {
+        let module = declared.node_template.as_ref().or(self.spec.node_template.as_ref());
+        let message = "the node type has no module; set spec.terraform.nodeTemplate in the NodeProvider";
+        module.ok_or_else(|| ProviderError::Invalid(message.to_owned()))
     }
 
     fn environment_module(&self) -> Option<&TerraformTemplate> {
@@ -186,10 +195,7 @@ impl NodeProvider for Terraform {
             return Ok(outcome.into_machine(uid));
         }
         let declared = request.declared_type(&self.spec.node_types)?;
-        let Some(module) = declared.node_template.as_ref().or(self.spec.node_template.as_ref()) else {
-            let message = "the node type has no module; set spec.terraform.nodeTemplate in the NodeProvider";
-            return Err(ProviderError::Invalid(message.to_owned()));
-        };
+        let module = self.machine_module(declared)?;
         let environment = self.environment_outputs(request).await?;
         let inputs = Inputs::for_machine(&self.object, declared, module, request, &environment);
         Ok(self.apply(MACHINE, uid, inputs, operation).await?.into_machine(uid))
@@ -197,6 +203,10 @@ impl NodeProvider for Terraform {
 
     async fn delete(&self, claim_uid: &str, operation: &Operation) -> Result<(), ProviderError> {
         self.destroy(MACHINE, claim_uid, operation).await
+    }
+
+    async fn test(&self, test: &mut ConnectionTest) -> Result<(), ProviderError> {
+        Box::pin(self.test_modules(test)).await
     }
 
     async fn list(&self) -> Result<Vec<Machine>, ProviderError> {

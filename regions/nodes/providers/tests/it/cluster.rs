@@ -68,7 +68,7 @@ impl Cluster {
         );
         let server = format!(
             "--etcd-servers={store} --bind-address=127.0.0.1 --secure-port={port} --tls-cert-file=tls.crt
-             --tls-private-key-file=tls.key --token-auth-file=tokens --authorization-mode=AlwaysAllow
+             --tls-private-key-file=tls.key --token-auth-file=tokens --authorization-mode=RBAC
              --service-account-issuer=https://kubernetes.default.svc --service-account-key-file=tls.crt
              --service-account-signing-key-file=tls.key --service-cluster-ip-range=10.96.0.0/16
              --endpoint-reconciler-type=none"
@@ -117,6 +117,26 @@ impl Cluster {
     pub async fn create(&self, path: &str, object: Value) {
         let (status, body) = self.send("POST", path, Some(object)).await;
         assert_eq!(status, 201, "{body}");
+    }
+
+    /// Lets the provider's user use `verb` on everything in the namespace.
+    pub async fn grant(&self, verb: &str) {
+        let (path, metadata) = (
+            "/apis/rbac.authorization.k8s.io/v1/namespaces/machines",
+            json!({ "name": verb }),
+        );
+        let rules = json!([{ "apiGroups": ["*"], "resources": ["*"], "verbs": [verb] }]);
+        self.create(
+            &format!("{path}/roles"),
+            json!({ "metadata": metadata, "rules": rules }),
+        )
+        .await;
+        let binding = json!({
+            "metadata": metadata,
+            "roleRef": { "kind": "Role", "name": verb },
+            "subjects": [{ "kind": "User", "name": "hanse:node-provider" }],
+        });
+        self.create(&format!("{path}/rolebindings"), binding).await;
     }
 
     pub async fn list(&self, path: &str) -> Vec<Value> {
@@ -172,6 +192,19 @@ impl ClusterApi for Cluster {
     async fn send(&self, to: &Recipient, request: Request<Bytes>) -> Result<Response<Body>, BoxError> {
         assert_eq!(to.cluster, "metal");
         Ok(self.fetch(request).await?.map(full_body))
+    }
+}
+
+/// A cluster that authorizes requests as the provider's user, as an agent would have it do.
+pub struct Impersonating(pub Arc<Cluster>);
+
+#[async_trait]
+impl ClusterApi for Impersonating {
+    async fn send(&self, to: &Recipient, mut request: Request<Bytes>) -> Result<Response<Body>, BoxError> {
+        request
+            .headers_mut()
+            .insert("impersonate-user", to.principal.user.parse()?);
+        ClusterApi::send(&*self.0, to, request).await
     }
 }
 

@@ -2,10 +2,11 @@
 
 use futures::future::BoxFuture;
 use hanse_api::Timestamp;
+use hanse_api::nodes::provider::ProviderTest;
 use hanse_k8s::NoClusters;
 use hanse_providers::{
-    IsolationConfig, Machine, MachineRequest, MemoryRecords, NodeProvider, Operation, OperationLog, ProviderAccess,
-    ProviderDeps, ProviderError, Tofu, build,
+    ConnectionTest, IsolationConfig, Machine, MachineRequest, MemoryRecords, NodeProvider, Operation, OperationLog,
+    ProviderAccess, ProviderDeps, ProviderError, Tofu, build,
 };
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::metrics::Registry;
@@ -127,6 +128,23 @@ impl Fixture {
 
     pub async fn delete(&self, request: &MachineRequest) -> Result<(), ProviderError> {
         self.provider().delete(uid(request), &self.log.operation()).await
+    }
+
+    /// Runs a connection test, and checks that it has a line `RESULT CHECK: MESSAGE` with each of the `expected` texts.
+    pub async fn test(&self, expected: &[&str]) -> ProviderTest {
+        let mut test = ConnectionTest::new("test", SystemRng.uuid());
+        let result = self.provider().test(&mut test).await;
+        let test = test.finish(result);
+        let lines = Vec::from_iter(
+            test.checks
+                .iter()
+                .map(|c| format!("{:?} {}: {}", c.result, c.check, c.message)),
+        );
+        for text in expected {
+            assert!(lines.iter().any(|line| line.contains(text)), "no {text:?} in {test:#?}");
+        }
+        assert!(self.deps.records.list("").await.unwrap().is_empty());
+        test
     }
 
     pub async fn list(&self) -> Vec<Machine> {

@@ -172,6 +172,9 @@ async fn misspelled_field_and_missing_operator_are_errors() {
     .unwrap();
     let error = fixture.provider().list().await.unwrap_err();
     assert!(error.to_string().contains("install the operator"), "{error}");
+    fixture
+        .test(&["Failed list virtualmachines", "install the operator"])
+        .await;
 }
 
 #[tokio::test]
@@ -195,4 +198,18 @@ async fn delete_waits_until_the_instance_is_gone() {
     }
     set_finalizers(Value::Null).await;
     deletion.await.unwrap();
+}
+
+#[tokio::test]
+async fn connection_test_tries_each_type_and_creates_nothing() {
+    let kubevirt = KubeVirt::start().await;
+    let mut fixture = kubevirt.fixture();
+    fixture
+        .test(&["Passed node type gpu", "Failed node type misspelled", "nodeSelectr"])
+        .await;
+    assert_eq!((kubevirt.machines().await, kubevirt.other_objects().await), (0, 0));
+    fixture.object.spec.kube_virt.as_mut().unwrap().cluster_ref.namespace = "missing".into();
+    fixture.test(&["Failed create secrets", "create the namespace"]).await;
+    fixture.deps.clusters = Arc::new(hanse_k8s::NoClusters);
+    fixture.test(&["Failed list virtualmachines"]).await;
 }

@@ -206,3 +206,24 @@ async fn failure_is_reported_after_the_operator_has_cleared_the_error() {
     };
     with_operator(async || metal3.reconcile().await, test).await;
 }
+
+#[tokio::test]
+async fn connection_test_finds_each_missing_permission_and_claims_no_host() {
+    let metal3 = Metal3::start().await;
+    let mut fixture = metal3.fixture();
+    fixture.deps.clusters = Arc::new(cluster::Impersonating(metal3.0.clone()));
+    for verb in ["list", "create", "delete", "patch"] {
+        let denied = fixture
+            .test(&[&format!("Failed {verb} "), "to the user hanse:node-provider"])
+            .await;
+        metal3.0.grant(verb).await;
+        let gets_further = async || fixture.test(&[]).await.checks.len() > denied.checks.len();
+        hanse_testkit::eventually("the role to apply", gets_further)
+            .await
+            .unwrap();
+    }
+    fixture
+        .test(&["Passed node type small", "Warning node type scarce", "Skipped machine"])
+        .await;
+    assert_eq!((metal3.machines().await, metal3.other_objects().await), (0, 0));
+}

@@ -4,7 +4,8 @@ use crate::conformance::{self, Infrastructure};
 use crate::fixture::{Fixture, JOIN_TOKEN, Log, request, uid};
 use async_trait::async_trait;
 use futures::future::join;
-use hanse_providers::{EnvironmentRequest, MachineRequest, ProviderAccess, ProviderError};
+use hanse_providers::{EnvironmentRequest, MachineRequest, ProviderAccess, ProviderError, Tofu};
+use hanse_runtime::metrics::Registry;
 use hanse_runtime::procfs;
 use hanse_runtime::sandbox::{can_restrict_ports, check_read_only};
 use hanse_testkit::{Run as _, eventually};
@@ -359,4 +360,63 @@ async fn machine_is_released_with_the_commit_that_created_it() {
     commit(repository.path(), "malformed {");
     fixture.delete(&request).await.unwrap();
     assert_eq!(cloud.machines().await, 0);
+}
+
+#[tokio::test]
+async fn connection_test_plans_with_the_credentials_and_creates_nothing() {
+    let login = r#"
+        variable "key" {}
+        resource "terraform_data" "login" {
+          lifecycle {
+            precondition {
+              condition     = var.key == "correct-key"
+              error_message = "The cloud rejects ${var.key}."
+            }
+          }
+        }
+    "#;
+    let cloud = Cloud::new();
+    let mut fixture = cloud.fixture(inline(&format!("{FILE_MODULE}{login}")), "true");
+    fixture.deps.credentials.insert("TF_VAR_key".into(), "hunter2".into());
+    let failed = fixture
+        .test(&["Passed module of small", "Failed plan of small", "rejects [redacted]"])
+        .await;
+    assert!(!failed.log.is_empty() && !format!("{failed:?}").contains("hunter2"));
+
+    fixture
+        .deps
+        .credentials
+        .insert("TF_VAR_key".into(), "correct-key".into());
+    fixture
+        .test(&["Passed plan of small", "Passed plan of scarce", "Skipped apply"])
+        .await;
+
+    let network = inline("output \"network\" { value = var.vcluster.nodeEnvironment.metadata.uid }");
+    let spec = fixture.object.spec.terraform.as_mut().unwrap();
+    spec.node_environment_template = serde_json::from_value(json!({ "infrastructure": network })).unwrap();
+    fixture
+        .test(&[
+            "Passed plan of the environment",
+            "Passed module of small",
+            "Skipped plan of small",
+        ])
+        .await;
+    assert_eq!(cloud.machines().await, 0);
+    assert_eq!(fs::read_dir(fixture.dir.path().join("runs")).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn connection_test_names_a_missing_repository_or_program() {
+    let cloud = Cloud::new();
+    let module = json!({ "git": { "repository": format!("file://{}", cloud.0.path().display()) } });
+    let mut fixture = cloud.fixture(module, "true");
+    fixture.test(&["Failed module of small: git fetch failed"]).await;
+    let dir = fixture.dir.path();
+    fixture.deps.tofu = Arc::new(Tofu::new(
+        dir.join("tofu"),
+        dir.into(),
+        Default::default(),
+        &Registry::new(),
+    ));
+    fixture.test(&["Failed program: tofu is not installed"]).await;
 }

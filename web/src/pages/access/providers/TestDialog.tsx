@@ -1,24 +1,18 @@
 import { Button, Group, Modal, Stack, Text } from '@mantine/core';
 import { useQuery } from '@tanstack/react-query';
-import { CircleCheck, CircleX, ExternalLink, TriangleAlert } from 'lucide-react';
+import { ExternalLink } from 'lucide-react';
 import { request } from '@/api/client';
 import { apiPath, IDENTITY_PROVIDERS } from '@/api/resources';
+import { Checks, type Check } from '@/components/Checks';
 import { CodeBlock } from '@/components/CodeBlock';
-import { Feed, FeedItem } from '@/components/Conditions';
 import { openDialog } from '@/components/dialogHost';
 import { Card } from '@/components/Page';
 import { ErrorNotice, Loading } from '@/components/states';
-import { command, safeUrl, sentence } from '@/lib/format';
-
-const RESULTS = {
-  Passed: { icon: CircleCheck, tone: 'success' },
-  Warning: { icon: TriangleAlert, tone: 'warning' },
-  Failed: { icon: CircleX, tone: 'danger' },
-} as const;
+import { command, safeUrl } from '@/lib/format';
 
 interface TestResult {
   succeeded: boolean;
-  checks: { check: string; result: keyof typeof RESULTS; message: string }[];
+  checks: Check[];
   loginURL?: string;
 }
 
@@ -48,13 +42,7 @@ function TestDialog({ name, close }: { name: string; close: () => void }) {
                 : 'Signing in does not work with these settings. Correct what failed, and test again.'}
             </Text>
             <Card flush>
-              <Feed>
-                {data.checks.map(({ check, result, message }) => (
-                  <FeedItem key={check + message} {...RESULTS[result]} title={sentence(check)} note={result}>
-                    {sentence(message)}
-                  </FeedItem>
-                ))}
-              </Feed>
+              <Checks checks={data.checks} />
             </Card>
           </>
         )}

@@ -17,6 +17,7 @@ import { ClaimTable } from '../ClaimTable';
 import { LIVE_TYPE_COLUMNS } from '../columns';
 import { NODE_CLAIMS, NODE_PROVIDERS, NODE_TYPES, type NodeProvider } from '../kinds';
 import { Phase } from '../Phase';
+import { ConnectionTest } from './ConnectionTest';
 import { DeleteProvider } from './DeleteProvider';
 import { kindLabel, providerPath, providerPhase, providerProblem, whatIsMissing } from './provider';
 import { ProviderFields } from './ProviderFields';
@@ -49,7 +50,7 @@ export default function ProviderPage() {
         >
           {providerProblem(provider) && (
             <Notice tone="warning" title="This provider needs attention">
-              {sentence(providerProblem(provider) ?? '')}. After a change under Settings, it is checked again.
+              {sentence(providerProblem(provider) ?? '')}. You can change the provider under Settings.
             </Notice>
           )}
           <PageTabs
@@ -66,10 +67,12 @@ export default function ProviderPage() {
   );
 }
 
-function Overview({ provider: { metadata, status } }: { provider: NodeProvider }) {
+function Overview({ provider }: { provider: NodeProvider }) {
+  const { metadata, status } = provider;
   const types = useList(NODE_TYPES);
   return (
     <>
+      <ConnectionTest provider={provider} />
       <Card title="Conditions" flush>
         <Conditions conditions={status?.conditions} />
       </Card>
