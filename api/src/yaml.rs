@@ -1,6 +1,7 @@
 //! Bounded parsing of YAML that users supply.
 
 use crate::json::{Verbatim, check_shape};
+use crate::quantity::format_bytes;
 use serde_json::Value;
 use serde_saphyr::granit_parser::{Event, Parser};
 use std::collections::HashMap;
@@ -35,7 +36,10 @@ pub(crate) fn parse_within(text: &str, max_bytes: usize, nodes: &mut usize) -> R
         return Ok(Vec::new());
     }
     if text.len() > max_bytes {
-        return Err(InvalidYaml(format!("must have at most {max_bytes} bytes")));
+        return Err(InvalidYaml(format!(
+            "must have at most {}",
+            format_bytes(max_bytes as u64)
+        )));
     }
     let available = std::mem::take(nodes);
     check_merges(text)?;

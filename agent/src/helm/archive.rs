@@ -7,6 +7,7 @@
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
+use hanse_api::quantity::format_bytes;
 use serde_json::Value;
 use std::io::{self, Read as _};
 
@@ -59,7 +60,8 @@ fn repack(chart: &[u8], nesting: u8, budget: &mut u64) -> io::Result<Vec<u8>> {
     let size = io::copy(&mut GzDecoder::new(chart).take(*budget + 1), &mut io::sink())?;
     if size > *budget || nesting == 0 {
         return Err(io::Error::other(format!(
-            "it has more than {MAX_UNPACKED_BYTES} bytes or {MAX_NESTING} levels of archives"
+            "it has more than {} or {MAX_NESTING} levels of archives",
+            format_bytes(MAX_UNPACKED_BYTES)
         )));
     }
     *budget -= size;

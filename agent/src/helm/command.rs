@@ -3,6 +3,7 @@
 use super::Helm;
 use super::endpoint::{Destination, Endpoint};
 use super::error::HelmError;
+use hanse_api::quantity::format_bytes;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::process::{self, Group, MAX_STDOUT_BYTES};
 use hanse_runtime::sandbox::JobAccess;
@@ -144,7 +145,8 @@ impl Invocation {
         let output = finished.map_err(|elapsed| HelmError::Timeout(elapsed.0))??;
         match output.status.code() {
             Some(0) if output.is_cut => Err(HelmError::ChartInvalid(format!(
-                "its output exceeds {MAX_STDOUT_BYTES} bytes"
+                "its output exceeds {}",
+                format_bytes(MAX_STDOUT_BYTES)
             ))),
             Some(0) => Ok(output.stdout),
             Some(_) => Err(HelmError::from_output(&output.stderr)),

@@ -3,6 +3,7 @@
 
 use crate::access::{AccessEntry, Owner};
 use crate::meta::{Object, is_default};
+use crate::quantity::format_bytes;
 use crate::status::Cause;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -85,7 +86,10 @@ pub fn validate(spec: &SecretSpec) -> Vec<Cause> {
         }
     }
     if bytes > MAX_SECRET_BYTES {
-        let message = format!("Too long: may not be more than {MAX_SECRET_BYTES} bytes");
+        let message = format!(
+            "Too long: may not be more than {}",
+            format_bytes(MAX_SECRET_BYTES as u64)
+        );
         errors.push(Cause::too_long("spec.data", message));
     }
     errors

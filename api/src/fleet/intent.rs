@@ -386,6 +386,9 @@ pub struct TenantReport {
     /// requests, a component other than the API server keeps failing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_config: Option<ApplyResult>,
+    /// True if the controller manager or the scheduler keeps exiting. A rollback hides that from `failedConfig`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub crashing: bool,
     /// [`EncryptionKeys::version`] of the desired keys once every API server has them, or else the obstacle.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption: Option<ApplyResult>,

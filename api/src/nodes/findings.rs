@@ -6,6 +6,7 @@ use super::scheduling::{Operator, Requirement, Taint};
 use super::{Labels, ResourceList};
 use crate::name::{check_label, check_subdomain, label_value_errors, qualified_name_errors};
 use crate::quantity::Quantity;
+use crate::quantity::format_bytes;
 use crate::status::Cause;
 
 /// Maximum number of entries in a map or list of a node's description.
@@ -105,7 +106,7 @@ impl Findings {
     pub(crate) fn provider_properties(&mut self, field: &str, map: &Labels) {
         self.map(field, map, |findings, field, _, value| {
             if value.len() > MAX_SETTING_BYTES {
-                let message = format!("Too long: must have at most {MAX_SETTING_BYTES} bytes");
+                let message = format!("Too long: must have at most {}", format_bytes(MAX_SETTING_BYTES as u64));
                 findings.0.push(Cause::too_long(field, message));
             }
         });

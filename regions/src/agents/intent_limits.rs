@@ -49,8 +49,9 @@ pub(crate) fn fit(mut desired: TenantIntent, current: Option<&TenantIntent>) -> 
 /// Returns the `VirtualClusterSynced` condition of a tenant cluster whose `desired` intent is too large.
 pub(crate) fn condition(desired: &TenantIntent) -> Option<Condition> {
     let (size, limit) = excess(desired)?;
+    let [size, limit] = [size, limit].map(|bytes| hanse_api::quantity::format_bytes(bytes as u64));
     let message = format!(
-        "the configuration is not applied in full, because it has {size} bytes and the limit is {limit}; name fewer or \
+        "the configuration is not applied in full, because it has {size} and the limit is {limit}; name fewer or \
          shorter roles in the access rules, or shorten the values"
     );
     Some(Condition::no(SYNCED, "ConfigurationTooLarge", message))

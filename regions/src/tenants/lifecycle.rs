@@ -399,7 +399,7 @@ fn synced_condition(
         );
         return Condition::no(SYNCED, "ClusterFull", message);
     }
-    Condition::no(SYNCED, "IntentPending", "preparing the agent's configuration")
+    Condition::no(SYNCED, "Configuring", "preparing the agent's configuration")
 }
 
 #[cfg(test)]
@@ -541,7 +541,7 @@ mod tests {
             .clone();
         moved.spec.epoch = 2;
         fixture.put(TENANT_STORES, &tenant_ref("demo"), &moved);
-        assert_eq!(observed(&fixture).status.reason, "IntentPending");
+        assert_eq!(observed(&fixture).status.reason, "Configuring");
     }
 
     #[test]

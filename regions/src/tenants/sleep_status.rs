@@ -86,7 +86,7 @@ pub(crate) fn explain(host: &HostState<'_>, tenant: &mut VirtualClusterInstance,
     for condition in observed {
         if [DEPLOYED, READY, ONLINE].contains(&condition.kind.as_str()) {
             *condition = Condition::no(&condition.kind, reason, &message);
-        } else if condition.kind == SYNCED && (condition.is_true() || condition.reason == "IntentPending") {
+        } else if condition.kind == SYNCED && (condition.is_true() || condition.reason == "Configuring") {
             *condition = Condition::yes(SYNCED, "Asleep", "the spec is applied when the tenant cluster wakes");
             tenant.status.observed_generation = tenant.metadata.generation;
         }

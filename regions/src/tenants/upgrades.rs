@@ -146,6 +146,9 @@ pub(crate) fn observe(
     )
     .to_owned();
     set_target_version(status, desired.kubernetes_version);
+    if condition.as_ref().is_some_and(|found| found.reason == COMPONENT_FAILED) {
+        return condition;
+    }
     let Some(error) = error else {
         return awaited_download(cache, status, store).or(condition);
     };
@@ -229,6 +232,10 @@ fn condition(status: &VciStatus, desired: &TenantIntent, report: Option<&TenantR
             let remedy = "it is restarted; if its version or arguments are the cause, change them with `hanse upgrade`";
             let message = format!("the API server has the requested configuration, but {error}; {remedy}");
             return no(COMPONENT_FAILED, message);
+        }
+        if report.crashing {
+            let problem = "its controller manager or scheduler keeps exiting, and the latest change was rolled back";
+            return no(COMPONENT_FAILED, format!("{problem}: {error}; {REMEDY}"));
         }
         return rolled_back(error);
     }
@@ -346,6 +353,7 @@ mod tests {
             ("old", Some(Starting), None, UPGRADING),
             ("old", None, Some("earlier"), UPGRADING),
             ("old", None, Some("new"), "RolledBack"),
+            ("old", None, Some("new"), "ComponentFailed"),
             ("new", Some(Draining), None, UPGRADING),
             ("new", Some(Verifying), None, UPGRADING),
             ("new", None, Some("new"), "ComponentFailed"),
@@ -370,6 +378,7 @@ mod tests {
                     TenantState::Starting
                 },
                 config_digest: digest(serving),
+                crashing: reason == COMPONENT_FAILED,
                 upgrade,
                 failed_config: failed.map(|name| ApplyResult {
                     digest: digest(name),
@@ -383,6 +392,25 @@ mod tests {
             let after = intent(&tenant);
             assert_eq!(after.previous.is_none(), reason == APPLIED, "{report:?}");
             assert!(is_same_apart_from_config(&before, &after));
+        }
+    }
+
+    #[test]
+    fn invalid_version_does_not_hide_a_failing_component() {
+        let (fixture, mut tenant, store) = hosted("v1.34.3", "1.20");
+        let digest = tenant_intent(&fixture.cache, &tenant_ref("a"), &tenant, &store).config_digest();
+        let mut report = TenantReport {
+            config_digest: digest.clone(),
+            ..TenantReport::default()
+        };
+        let failure = ApplyResult {
+            digest,
+            ..ApplyResult::default()
+        };
+        for (failed, reason) in [(None, "InvalidVersion"), (Some(failure), COMPONENT_FAILED)] {
+            report.failed_config = failed;
+            let condition = observe(&fixture.cache, &tenant_ref("a"), &mut tenant, &store, Some(&report));
+            assert_eq!(condition.unwrap().reason, reason);
         }
     }
 

@@ -358,6 +358,7 @@ impl<'a, H: Harness> Suite<'a, H> {
             .wait("the reconfiguration", |report| report.is_some_and(has_ended))
             .await;
         writes.await;
+        assert!(report.crashing);
         let failed = report.failed_config.unwrap();
         assert!(
             failed.digest == digest && failed.error.contains("scheduler"),

@@ -14,6 +14,7 @@ use crate::compatibility::{Finding, Impact};
 use crate::fleet::intent::{ChartRef, HelmConfig};
 use crate::kinds::ANNOTATION_CHART_VERSION;
 use crate::name::check_label;
+use crate::quantity::format_bytes;
 use crate::status::Cause;
 use crate::tenants::VirtualClusterInstance;
 use crate::tenants::definition::{Definition, HelmChart};
@@ -130,8 +131,10 @@ impl HelmSettings {
     fn errors(&self, is_template: bool) -> Vec<Cause> {
         let mut errors = Vec::new();
         if self.is_too_large {
-            let message =
-                format!("Too long: the chart's values must have at most {MAX_CHART_VALUES_BYTES} bytes as JSON");
+            let message = format!(
+                "Too long: the chart's values must have at most {} as JSON",
+                format_bytes(MAX_CHART_VALUES_BYTES as u64)
+            );
             errors.push(Cause::invalid("helmRelease.values", message));
         }
         let ChartRef { repo, name, .. } = &self.chart;

@@ -97,8 +97,8 @@ fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) 
     let Some(intent) = cache.intents.get_by_name(&spec.cluster) else {
         return Some(Condition::no(
             CLEANED_UP,
-            "IntentPending",
-            "preparing the agent's configuration",
+            "Removing",
+            "the tenant cluster is being removed from its host",
         ));
     };
     if intent
@@ -110,7 +110,7 @@ fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) 
     {
         return Some(Condition::no(
             CLEANED_UP,
-            "IntentPending",
+            "Removing",
             "the tenant cluster is being removed from its host",
         ));
     }
@@ -334,7 +334,7 @@ mod tests {
         delete(&mut fixture);
         assert_eq!(
             observed(&fixture).status.reason,
-            "IntentPending",
+            "Removing",
             "the intent still lists the tenant"
         );
         let without = fixture.intent(EU, &[]);
@@ -374,7 +374,7 @@ mod tests {
         let mut store = cached.object.as_ref().clone();
         store.spec.force_deletion = true;
         fixture.put(TENANT_STORES, &tenant_ref("demo"), &store);
-        assert_eq!(observed(&fixture).status.reason, "IntentPending");
+        assert_eq!(observed(&fixture).status.reason, "Removing");
         fixture.intent(EU, &[]);
         let steps = plan(&fixture);
         assert!(

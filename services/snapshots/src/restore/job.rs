@@ -266,8 +266,12 @@ impl Job<'_> {
             ("keys", usage.live_keys, limits.keys),
         ] {
             if limit != 0 && used > limit {
+                let [used, limit] = [used, limit].map(|amount| match unit {
+                    "bytes" => hanse_api::quantity::format_bytes(amount),
+                    _ => format!("{amount} {unit}"),
+                });
                 return Err(Failure::Fatal(format!(
-                    "the snapshot has {used} {unit}, but the limit is {limit}; raise the annotation \
+                    "the snapshot has {used}, but the limit is {limit}; ask an administrator to raise the annotation \
                      hanse.dev/store-{unit}"
                 )));
             }

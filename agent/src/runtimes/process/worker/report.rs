@@ -50,6 +50,7 @@ impl Worker {
             config_digest: config_digest.unwrap_or_default(),
             upgrade: desired.and_then(|_| self.upgrade_stage()),
             failed_config: self.failed_config().or(start_failure),
+            crashing: self.failing_component().is_some(),
             encryption: desired.and_then(|intent| self.encryption(intent)),
             ..TenantReport::default()
         });

@@ -7,6 +7,7 @@ use crate::kinds::access::project::require_active_project;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{PLATFORM_NAMESPACE, VIRTUAL_CLUSTER_INSTANCES, WEBHOOKS};
+use hanse_api::quantity::format_bytes;
 use hanse_api::services::webhook::{self, MAX_WEBHOOK_BYTES, MAX_WEBHOOKS, Webhook};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
@@ -65,7 +66,10 @@ impl TypedKind for Webhooks {
 
     fn validate_written(written: Written<'_>) -> Vec<Cause> {
         let bytes = object::meta(written.new).to_string().len() + object::spec(written.new).to_string().len();
-        let message = format!("Too long: must have at most {MAX_WEBHOOK_BYTES} bytes, including the metadata");
+        let message = format!(
+            "Too long: must have at most {}, including the metadata",
+            format_bytes(MAX_WEBHOOK_BYTES as u64)
+        );
         Vec::from_iter((bytes > MAX_WEBHOOK_BYTES).then(|| Cause::invalid("spec", message)))
     }
 
