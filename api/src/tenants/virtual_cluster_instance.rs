@@ -366,11 +366,20 @@ fn parse_count_annotation(meta: &ObjectMeta, key: &str, max: u32) -> Result<Opti
     };
     match text.parse() {
         Ok(n) if n <= max => Ok(Some(n)),
-        Ok(_) | Err(_) => Err(Cause::invalid(
-            format!("metadata.annotations[{key}]"),
-            format!("Invalid value: {text:?}: must be a whole number from 0 to {max}"),
-        )),
+        Ok(_) | Err(_) => Err(out_of_range(key, text, 0, max.into())),
     }
+}
+
+/// Names only the bound that `text` violates, because the project's ceiling is usually far below `max`.
+fn out_of_range(key: &str, text: &str, min: u64, max: u64) -> Cause {
+    let rule = match text.parse::<u64>() {
+        Ok(number) if number > max => format!("must be at most {max}"),
+        _ => format!("must be a whole number of at least {min}"),
+    };
+    Cause::invalid(
+        format!("metadata.annotations[{key}]"),
+        format!("Invalid value: {text:?}: {rule}"),
+    )
 }
 
 /// Allowed ranges of a tenant cluster's store limits. A control plane cannot start below the minimum.
@@ -412,17 +421,14 @@ pub fn store_limits(meta: &ObjectMeta) -> Result<StoreLimits, Vec<Cause>> {
 
 fn parse_limit_annotation<N>(meta: &ObjectMeta, key: &str, default: N, (min, max): (N, N)) -> Result<N, Cause>
 where
-    N: Copy + Default + PartialOrd + std::str::FromStr + std::fmt::Display,
+    N: Copy + Default + PartialOrd + std::str::FromStr + Into<u64>,
 {
     let Some(text) = meta.annotations.get(key) else {
         return Ok(default);
     };
     match text.parse() {
         Ok(n) if n == N::default() || (min..=max).contains(&n) => Ok(n),
-        Ok(_) | Err(_) => Err(Cause::invalid(
-            format!("metadata.annotations[{key}]"),
-            format!("Invalid value: {text:?}: must be a whole number from {min} to {max}, or 0 for no limit"),
-        )),
+        Ok(_) | Err(_) => Err(out_of_range(key, text, min.into(), max.into())),
     }
 }
 
@@ -538,7 +544,7 @@ mod tests {
         for bad in ["1001", "-1", "x", "", "1.5"] {
             let error = simulated_nodes(&with(bad)).unwrap_err();
             assert!(
-                error.field.contains("simulated-nodes") && error.message.contains("0 to 1000"),
+                error.field.contains("simulated-nodes") && error.message.contains("1000") == (bad == "1001"),
                 "{bad}: {error:?}"
             );
         }
@@ -597,7 +603,7 @@ mod tests {
         ]);
         let errors = validate(&bad);
         assert_eq!(errors.len(), 3);
-        assert!(errors[0].field.contains("store-bytes") && errors[0].message.contains("16777216 to 1099511627776"));
+        assert!(errors[0].field.contains("store-bytes") && errors[0].message.contains("at least 16777216"));
     }
 
     #[test]

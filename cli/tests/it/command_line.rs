@@ -96,7 +96,7 @@ fn usage_errors_go_to_stderr_with_exit_code_2() {
         &["craete", "x"][..],
         &["create"],
         &["create", "a", "--region", "eu", "--cluster", "c"],
-        &["create", "a", "--gpus", "65"],
+        &["create", "a", "--gpus", "many"],
         &["connect"],
         &["list", "-o", "xml"],
         &["login", "http://plain"],

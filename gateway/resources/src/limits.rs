@@ -9,10 +9,10 @@ use hanse_api::kinds::{
     VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{check_subdomain, project_of_namespace};
-use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
-use hanse_api::tenants::virtual_cluster_instance::{simulated_gpus, simulated_nodes};
+use hanse_api::tenants::virtual_cluster_instance::{simulated_gpus, simulated_nodes, store_limits};
 use hanse_apiserver::errors;
 use hanse_apiserver::object::{self, finalizers, meta_str};
 use hanse_state::objects::{Api, ObjectError, Objects};
@@ -120,16 +120,31 @@ pub(crate) async fn admit_change(authz: AuthzContext<'_>, kind: &KindName, writt
     errors::require_valid(kind, object::name(new), errors)
 }
 
-/// Rejects an invalid size of a new tenant cluster with the project's ceiling, if that applies to the caller.
-pub(crate) async fn admit_sizes(authz: AuthzContext<'_>, new: &VirtualClusterInstance) -> ApiResult<()> {
-    if simulated_nodes(&new.metadata).is_ok() && simulated_gpus(&new.metadata).is_ok() {
+/// Returns the errors of the annotations for which a project has a ceiling.
+pub(crate) fn size_errors(VirtualClusterInstance { metadata, .. }: &VirtualClusterInstance) -> Vec<Cause> {
+    let mut errors = store_limits(metadata).err().unwrap_or_default();
+    errors.extend(simulated_nodes(metadata).err());
+    errors.extend(simulated_gpus(metadata).err());
+    errors
+}
+
+/// Rejects the [`size_errors`] that a write adds. It names the project's ceiling, if that applies to the caller.
+pub(crate) async fn admit_sizes(
+    authz: AuthzContext<'_>,
+    old: Option<&VirtualClusterInstance>,
+    new: &VirtualClusterInstance,
+) -> ApiResult<()> {
+    let (known, mut errors) = (old.map(size_errors).unwrap_or_default(), size_errors(new));
+    errors.retain(|error| !known.contains(error));
+    if errors.is_empty() {
         return Ok(());
     }
     let project = load_project_of(&authz.backend.objects, new.namespace()).await?;
-    match tenant::check_sizes(&project, &new.metadata.annotations) {
-        Ok(()) => Ok(()),
-        Err(tenant::RestrictedAction(action)) => require_permission(authz, &action).await,
+    let before = old.map(|old| &old.metadata.annotations);
+    if let Err(tenant::RestrictedAction(action)) = tenant::check_sizes(&project, before, &new.metadata.annotations) {
+        require_permission(authz, &action).await?;
     }
+    errors::require_valid(&VIRTUAL_CLUSTER_INSTANCES, new.name(), errors)
 }
 
 /// Admits a change of the annotations that a template sets on its tenant clusters. A rollout applies them without

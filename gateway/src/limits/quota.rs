@@ -247,6 +247,7 @@ impl QuotaHook {
             requested,
         } = exceeded;
         self.limiter.count_rejection(limit.name);
+        let [requested, used, max] = [requested, used, max].map(|amount| limit.format(amount));
         let remedy = match limit == MAX_OBJECT_SIZE {
             true => "make the object smaller",
             false => "delete or shrink objects that are no longer needed",

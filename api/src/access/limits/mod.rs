@@ -103,6 +103,14 @@ impl Limit {
         format!("{ANNOTATION_PREFIX}{}", self.name)
     }
 
+    /// Formats an amount of what this limit counts, for a message.
+    pub fn format(&self, amount: u64) -> String {
+        match self.name.ends_with("-bytes") || self.name.ends_with("-size") {
+            true => crate::quantity::format_bytes(amount),
+            false => amount.to_string(),
+        }
+    }
+
     /// Parses a whole number with an optional suffix `Ki`, `Mi` or `Gi`, or `unlimited`.
     fn parse(&self, text: &str) -> Result<u64, String> {
         if text == "unlimited" && self.allows_unlimited {

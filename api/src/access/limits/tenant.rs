@@ -115,7 +115,8 @@ impl Setting {
             Some(old) if value <= self.value(old) => Ok(()),
             _ if value <= ceiling => Ok(()),
             _ => Err(RestrictedAction(format!(
-                "set the annotation {key} beyond {ceiling}, which is the project's {}",
+                "set the annotation {key} beyond {}, which is the project's {}",
+                self.ceiling.format(ceiling),
                 self.ceiling.annotation()
             ))),
         }
@@ -144,19 +145,19 @@ pub fn default_simulated_nodes(project: &LimitValues) -> u32 {
 #[derive(Debug, PartialEq, Eq)]
 pub struct RestrictedAction(pub String);
 
-/// Checks the sizes that a new tenant cluster asks for, for a caller who may not change limits. Validation would name
+/// Checks the sizes and store limits of a tenant cluster, for a caller who may not change limits. Validation would name
 /// the maximum of the installation, which such a caller cannot use.
 ///
 /// # Errors
 ///
 /// Returns the action that needs the permission.
-pub fn check_sizes(project: &LimitValues, new: &StringMap) -> Result<(), RestrictedAction> {
+pub fn check_sizes(project: &LimitValues, old: Option<&StringMap>, new: &StringMap) -> Result<(), RestrictedAction> {
     let is_number = |setting: &&Setting| {
         new.get(setting.annotation)
             .is_some_and(|text| text.parse::<u64>().is_ok())
     };
-    let mut sizes = SETTINGS.iter().filter(|setting| !setting.is_limit).filter(is_number);
-    sizes.try_for_each(|setting| setting.check(project, None, new))
+    let mut sizes = SETTINGS.iter().filter(is_number);
+    sizes.try_for_each(|setting| setting.check(project, old, new))
 }
 
 /// Checks the annotations of a new or updated tenant cluster, for a caller who may not change limits.

@@ -7,6 +7,8 @@ use crate::kind::type_check::type_errors;
 use crate::kind::{decode_cause, schema};
 use crate::{errors, object};
 use bytes::Bytes;
+use hanse_api::access::limits::MAX_OBJECT_SIZE;
+use hanse_api::quantity::format_bytes;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::{json, stored};
 use hanse_state::mvcc::MAX_REQUEST_BYTES;
@@ -52,8 +54,11 @@ pub(super) fn encode(
     let bytes = backend.encode(call.kind, object)?;
     if bytes.len() > MAX_OBJECT_BYTES.max(previous_bytes) {
         let message = format!(
-            "Request entity too large: the stored object would have {} bytes, and the limit is {MAX_OBJECT_BYTES}",
-            bytes.len()
+            "Request entity too large: the stored object would have {}; no object can exceed {}, and your \
+             {} may be lower",
+            format_bytes(bytes.len() as u64),
+            format_bytes(MAX_OBJECT_BYTES as u64),
+            MAX_OBJECT_SIZE.annotation()
         );
         return Err(Box::new(Status::new(Reason::RequestEntityTooLarge, message)));
     }

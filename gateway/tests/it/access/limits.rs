@@ -136,6 +136,22 @@ async fn only_administrators_set_defaults_and_ceilings() {
     let large = json!({ "spec": { "description": "x".repeat(300_000) } });
     let response = bob.merge(&format!("{API}/users/bob"), &large).await;
     assert_fails(&response, 403, "max-object-size");
+    assert_fails(&response, 403, "limited: 256 KiB");
+}
+
+#[tokio::test]
+async fn rejected_size_names_the_limit_of_the_caller() {
+    let fixture = start(|_| {}).await;
+    let (admin, bob, tenant) = (fixture.admin(), fixture.bob(), format!("{TENANTS}/a"));
+    let mut huge = annotation("hanse.dev/store-bytes", "9000000000000");
+    huge["metadata"]["name"] = json!("a");
+    assert_fails(&bob.post(TENANTS, &huge).await, 403, "beyond 1 GiB");
+    admin.post(TENANTS, &huge).await.fails(422);
+    bob.post(TENANTS, &named("a")).await.ok();
+    let nodes = |text: &str| annotation("hanse.dev/simulated-nodes", text);
+    assert_fails(&bob.merge(&tenant, &nodes("5000")).await, 403, "beyond 50,");
+    assert_fails(&bob.merge(&tenant, &nodes("many")).await, 422, "of at least 0");
+    assert_fails(&admin.merge(&tenant, &nodes("5000")).await, 422, "at most 1000");
 }
 
 #[tokio::test]

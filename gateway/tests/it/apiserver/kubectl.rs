@@ -209,7 +209,7 @@ async fn objects_through_kubectl() {
         kubectl
             .fails(&["apply", "-f", &bad])
             .await
-            .contains("must be a whole number from 0 to 1000")
+            .contains("must be a whole number of at least 0")
     );
     assert!(kubectl.fails(&["get", "project", "none"]).await.contains("(NotFound)"));
     let dry = kubectl.ok(&["delete", "project", "default", "--dry-run=server"]).await;

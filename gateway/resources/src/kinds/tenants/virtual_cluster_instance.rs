@@ -135,22 +135,16 @@ impl TypedKind for VirtualClusterInstances {
     }
 
     fn validate(old: Option<&Self::Object>, new: &Self::Object) -> Vec<Cause> {
-        [
-            old.map_or_else(|| rules::validate(new), |old| rules::validate_update(old, new)),
-            external::validate(new),
-            old.map_or_else(Vec::new, |old| external::validate_change(old, new)),
-            config_rules::validate(old, new),
-            old.map_or_else(Vec::new, |old| validate_placement(old, new)),
-            validate_rotation(old, new),
-        ]
-        .concat()
+        let mut errors = validate_all(old, new);
+        // An update is validated before `mutate`, which reports these with the limit that applies to the caller.
+        let sizes = old.map(|_| crate::limits::size_errors(new)).unwrap_or_default();
+        errors.retain(|error| !sizes.contains(error));
+        errors
     }
 
     async fn mutate(authz: AuthzContext<'_>, old: Option<&Self::Object>, new: &mut Self::Object) -> ApiResult<()> {
-        if old.is_none() {
-            crate::limits::admit_sizes(authz, new).await?;
-        }
-        Box::pin(template_admission::admit(authz, old, new, Self::validate)).await?;
+        crate::limits::admit_sizes(authz, old, new).await?;
+        Box::pin(template_admission::admit(authz, old, new, validate_all)).await?;
         if old.is_none() {
             crate::limits::set_defaults(&authz.backend.objects, new).await?;
         }
@@ -243,6 +237,18 @@ impl TypedKind for VirtualClusterInstances {
             status.entry("online").or_insert(false.into());
         }
     }
+}
+
+fn validate_all(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstance) -> Vec<Cause> {
+    [
+        old.map_or_else(|| rules::validate(new), |old| rules::validate_update(old, new)),
+        external::validate(new),
+        old.map_or_else(Vec::new, |old| external::validate_change(old, new)),
+        config_rules::validate(old, new),
+        old.map_or_else(Vec::new, |old| validate_placement(old, new)),
+        validate_rotation(old, new),
+    ]
+    .concat()
 }
 
 /// Returns a warning for each property of a pool that its provider does not permit.
