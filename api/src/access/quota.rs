@@ -58,6 +58,14 @@ impl Quotas {
         errors
     }
 
+    /// Returns a warning for each limit on memory or storage that is below 1 MB, and so probably lacks its unit.
+    pub fn warnings(&self) -> Vec<String> {
+        let Limits { project, user } = self.limits(|name| name.ends_with("memory") || name.ends_with("storage"));
+        let is_tiny = |(_, limit): &(String, Quantity)| *limit > Quantity::ZERO && *limit < Quantity::whole(1_000_000);
+        let warn = |(name, limit)| format!("the quota {name} is only {limit} bytes; add a unit, as in 64Gi");
+        project.into_iter().chain(user).filter(is_tiny).map(warn).collect()
+    }
+
     /// Returns the limits on the number of tenant clusters.
     pub fn instance_limits(&self) -> Limits {
         self.limits(names::is_instance_count)
@@ -255,6 +263,22 @@ impl Account {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn size_without_a_unit_gets_a_warning() {
+        for (name, limit, warnings) in [
+            ("requests.memory", "64", 1),
+            ("requests.memory", "64Gi", 0),
+            ("requests.storage", "0", 0),
+            ("requests.cpu", "64", 0),
+        ] {
+            let quotas = Quotas {
+                user: [(name.to_owned(), limit.to_owned())].into(),
+                ..Quotas::default()
+            };
+            assert_eq!(quotas.warnings().len(), warnings, "{name}={limit}");
+        }
+    }
 
     #[test]
     fn count_prefix_names_the_same_limit() {

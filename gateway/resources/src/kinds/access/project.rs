@@ -143,14 +143,16 @@ impl TypedKind for Projects {
     async fn warnings(backend: &Backend, old: Option<&Project>, new: &Project) -> Vec<String> {
         let members = old.iter().flat_map(|old| &old.spec.members);
         let changed: Vec<_> = members.filter(|member| !new.spec.members.contains(member)).collect();
+        let mut warnings = new.spec.quotas.warnings();
         if changed.is_empty() {
-            return Vec::new();
+            return warnings;
         }
         // Any user may have been a member through a team.
         let is_affected = |_: &str, by: &Owner| {
             (changed.iter()).any(|member| member.kind != "User" || member.name == "*" || member.name == by.user)
         };
-        Vec::from_iter(super::grants::suspension_warning(backend, &project_namespace(new.name()), is_affected).await)
+        warnings.extend(super::grants::suspension_warning(backend, &project_namespace(new.name()), is_affected).await);
+        warnings
     }
 
     async fn admit_delete(
