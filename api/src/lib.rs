@@ -20,7 +20,7 @@
 //! - [`event`], [`audit_event`], [`audit_search`]: Kubernetes events, audit events, and searches for those.
 //! - [`ownership`]: owner references and cascading deletion.
 //! - [`schema`]: the schemas of the types. [`compatibility`]: the fields of vCluster Platform that have no effect.
-//! - [`duration`], [`quantity`], [`yaml`]: parsers. [`suggest`]: corrections of misspelled names.
+//! - [`duration`], [`quantity`], [`semver`], [`yaml`]: parsers. [`suggest`]: corrections of misspelled names.
 //! - [`meta`], [`status`], [`time`], [`name`], [`audit`]: basic types, re-exported from `hanse-meta`.
 
 pub mod access;
@@ -39,6 +39,7 @@ pub mod quantity;
 mod registry;
 pub mod requests;
 pub mod schema;
+pub mod semver;
 pub mod services;
 pub mod stored;
 pub mod suggest;

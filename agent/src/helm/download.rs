@@ -9,6 +9,7 @@ use crate::proxy::egress::{self, Rule};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use data_encoding::HEXLOWER;
+use hanse_api::semver::{highest, is_range};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::http_client::{Client, FailureStage, TransportError, Trust, Url};
 use http::header::{ACCEPT, AUTHORIZATION, LOCATION, USER_AGENT, WWW_AUTHENTICATE};
@@ -40,7 +41,7 @@ pub struct RemoteChart {
     pub repo: String,
     /// Name of the chart.
     pub name: String,
-    /// Exact version. Empty for the latest version that is not a pre-release.
+    /// Version or range of versions. Empty for the latest version that is not a pre-release.
     pub version: String,
     /// User name for the repository, if it needs one.
     pub username: String,
@@ -48,6 +49,16 @@ pub struct RemoteChart {
     pub password: String,
     /// Skips the verification of certificates, and allows registries and credentials without TLS.
     pub insecure: bool,
+}
+
+impl RemoteChart {
+    /// Returns the range from which the highest version is chosen, unless the version is exact.
+    fn range(&self) -> Option<&str> {
+        match self.version.as_str() {
+            "" => Some("*"),
+            version => is_range(version).then_some(version),
+        }
+    }
 }
 
 impl fmt::Debug for RemoteChart {
@@ -105,8 +116,8 @@ fn base_url(chart: &RemoteChart) -> Result<Url, HelmError> {
     if !is_word(&chart.name) {
         return invalid("the chart's name must consist of letters, digits, '.', '_' and '-'");
     }
-    if !(chart.version.is_empty() || is_word(&chart.version)) {
-        return invalid("the chart's version must be exact, such as 1.2.3, or empty for the latest");
+    if !(chart.range().is_some() || is_word(&chart.version)) {
+        return invalid("the chart's version must be exact, a range such as ^1.2, or empty for the latest");
     }
     let repo = chart.repo.trim_end_matches('/');
     let text = repo
@@ -146,12 +157,14 @@ impl Download<'_> {
         let repository = format!("{}{}", self.base.path().trim_start_matches('/'), self.chart.name);
         self.log_in(&repository).await?;
         let mut tag = self.chart.version.replace('+', "_");
-        if tag.is_empty() {
+        if let Some(range) = self.chart.range() {
             let list = self.json(&format!("/v2/{repository}/tags/list?n=1000")).await?;
             let tags = list["tags"].as_array().map_or(&[][..], Vec::as_slice);
-            let latest = latest(tags.iter().filter_map(Value::as_str)).filter(|_| tags.len() < 1000);
-            latest
-                .ok_or_else(|| unavailable("its latest version is not known"))?
+            let tags = Vec::from_iter(tags.iter().filter_map(Value::as_str));
+            let exact = tags.iter().copied().find(|tag| *tag == range);
+            exact
+                .or_else(|| highest(range, tags.iter().copied()).filter(|_| tags.len() < 1000))
+                .ok_or_else(|| unavailable(format!("its latest version in the range {range} is not known")))?
                 .clone_into(&mut tag);
         }
         let manifest = self.json(&format!("/v2/{repository}/manifests/{tag}")).await?;
@@ -311,11 +324,14 @@ fn find_entry(index: &[u8], chart: &RemoteChart) -> Result<IndexEntry, HelmError
         .map_err(|_| unavailable("the repository's index.yaml is invalid or too large"))?;
     let entries = index.entries.get(&chart.name);
     let entries = entries.ok_or_else(|| unavailable(format!("the repository has no chart {}", chart.name)))?;
-    let newest = latest(entries.iter().map(|entry| entry.version.as_str())).unwrap_or("unknown");
-    let wanted = if chart.version.is_empty() {
-        newest
-    } else {
-        &chart.version
+    let versions = || entries.iter().map(|entry| entry.version.as_str());
+    let newest = highest("*", versions()).unwrap_or("unknown");
+    let wanted = match chart
+        .range()
+        .filter(|range| versions().all(|version| version != *range))
+    {
+        Some(range) => highest(range, versions()).unwrap_or(range),
+        None => &chart.version,
     };
     let entry = entries
         .iter()
@@ -327,16 +343,6 @@ fn find_entry(index: &[u8], chart: &RemoteChart) -> Result<IndexEntry, HelmError
         ))
     };
     entry.cloned().ok_or_else(missing)
-}
-
-/// Returns the highest version that is not a pre-release.
-fn latest<'a>(versions: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let numbers = |version: &str| -> Option<Vec<u64>> {
-        let core = version.trim_start_matches('v').split(['+', '_']).next()?;
-        core.split('.').map(|part| part.parse().ok()).collect()
-    };
-    let parsed = versions.filter_map(|version| Some((numbers(version)?, version)));
-    parsed.max().map(|(_, version)| version)
 }
 
 #[cfg(test)]

@@ -138,6 +138,8 @@ async fn chart_from_a_repository_is_verified_and_its_schema_is_checked() {
     assert_eq!(error.reason(), "ValuesInvalid", "{error}");
     for (version, expected) in [
         ("1.9.0", "digest"),
+        ("< 1.10", "digest"),
+        ("^2", "has no version ^2"),
         ("3.0.0", "its latest is 1.10.0"),
         ("../x", "exact"),
     ] {
@@ -167,7 +169,7 @@ async fn registry_is_read_with_the_token_that_it_issues() {
     })
     .await;
     let (helm, _dir) = client();
-    helm.fetch(&server.source("oci", ""), &Reach::Any).await.unwrap();
+    helm.fetch(&server.source("oci", "^1.9"), &Reach::Any).await.unwrap();
     let requests = server.requests.lock();
     assert!(requests.contains("/token?service=r&scope=repository%3Acharts%2Fweb%3Apull"));
     assert_eq!(

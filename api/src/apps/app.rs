@@ -121,10 +121,10 @@ impl ReleaseConfig {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AppChart {
-    /// Name of the chart.
+    /// Name of the chart, or its `oci://` URL if `repoURL` is empty.
     #[serde(skip_serializing_if = "is_default")]
     pub name: String,
-    /// Exact version of the chart. If it is empty, each deployment uses the latest.
+    /// Version of the chart, or a range such as `^1.2`. Each deployment uses the latest that matches.
     #[serde(skip_serializing_if = "is_default")]
     pub version: String,
     /// URL of the repository or registry, with the scheme `https`, `http` or `oci`.
@@ -148,6 +148,19 @@ pub struct AppChart {
 }
 
 impl AppChart {
+    /// Returns it with a repository and a plain name, if its name is the URL of a chart in a registry.
+    #[must_use]
+    pub fn normalized(&self) -> Self {
+        let mut chart = self.clone();
+        if self.repo_url.is_empty()
+            && self.name.starts_with("oci://")
+            && let Some((registry, name)) = self.name.rsplit_once('/')
+        {
+            (chart.repo_url, chart.name) = (registry.to_owned(), name.to_owned());
+        }
+        chart
+    }
+
     /// Returns the secrets that the chart refers to.
     pub fn secrets(&self) -> impl Iterator<Item = &ProjectSecretRef> {
         self.username_ref

@@ -102,11 +102,12 @@ fn from_chart(entry: ChartEntry, check: &mut Checker<'_>, nodes: &mut usize) -> 
     if let Some(field) = entry.other.keys().next() {
         check.require(false, field, "is not a known field");
     }
+    let chart = entry.chart.normalized();
     let spec = AppInstanceSpec {
-        release_name: or_default(entry.release_name, &entry.chart.name),
+        release_name: or_default(entry.release_name, &chart.name),
         template: Some(Box::new(AppDefinition {
             config: ReleaseConfig {
-                chart: entry.chart,
+                chart,
                 manifests: String::new(),
                 values: entry.values,
                 bash: None,

@@ -2,8 +2,10 @@
 
 use super::app::{AppChart, AppDefinition, AppSpec, ReleaseConfig};
 use super::app_instance::{AppInstance, DestinationKind, release_name};
+use crate::compatibility::{Finding, Impact};
 use crate::duration::parse_duration;
 use crate::name::{check_label, check_subdomain};
+use crate::semver::is_range;
 use crate::status::Cause;
 use std::time::Duration;
 
@@ -20,6 +22,12 @@ pub fn timeout(definition: &AppDefinition) -> Duration {
     parse_duration(&definition.timeout)
         .unwrap_or(DEFAULT_TIMEOUT)
         .min(MAX_TIMEOUT)
+}
+
+/// Reports the timeout `text` in `field` if it is above the maximum.
+pub(crate) fn long_timeout(field: String, text: &str) -> Option<Finding> {
+    let reason = "an attempt waits for at most 15m, and is then retried";
+    (parse_duration(text)? > MAX_TIMEOUT).then(|| Finding::new(field, Impact::Lost, reason))
 }
 
 /// Collects the errors of the fields below one path.
@@ -48,15 +56,16 @@ impl Checker<'_> {
     }
 
     pub(super) fn timeout(&mut self, text: &str) {
-        let in_range = parse_duration(text).is_some_and(|time| time.as_secs() > 0 && time <= MAX_TIMEOUT);
+        let in_range = parse_duration(text).is_some_and(|time| time.as_secs() > 0);
         self.require(
             text.is_empty() || in_range,
             "timeout",
-            "must be a duration from 1s to 15m",
+            "must be a duration of at least 1s, such as 5m",
         );
     }
 
     pub(super) fn chart(&mut self, chart: &AppChart) {
+        let chart = &chart.normalized();
         let is_word = |text: &str| {
             text.starts_with(|c: char| c.is_ascii_alphanumeric())
                 && text.chars().all(|c| c.is_ascii_alphanumeric() || "._+-".contains(c))
@@ -66,11 +75,11 @@ impl Checker<'_> {
             "name",
             "must be the name of a chart, not a path or URL",
         );
-        let is_exact = chart.version.is_empty() || is_word(&chart.version);
+        let is_version = chart.version.is_empty() || is_word(&chart.version) || is_range(&chart.version);
         self.require(
-            is_exact,
+            is_version,
             "version",
-            "must be an exact version such as 1.2.3, or empty for the latest",
+            "must be a version such as 1.2.3, a range such as ^1.2, or empty for the latest",
         );
         let is_url = matches!(
             chart.repo_url.split_once("://"),

@@ -5,6 +5,7 @@
 
 use super::finding::{Finding, Impact};
 use crate::access::project::WORKSPACE_TEMPLATE;
+use crate::apps::validation::long_timeout;
 use crate::kinds::{self, KindName};
 use crate::meta::preserved_field;
 use crate::nodes::properties::SETTINGS;
@@ -476,6 +477,16 @@ static SECTIONS: &[Section] = &[
     },
 ];
 
+/// The timeouts of Helm releases. Those in the definition of a tenant cluster are reported with its other settings.
+const TIMEOUTS: [(&KindName, &str); 6] = [
+    (&kinds::APPS, "spec.timeout"),
+    (&kinds::APPS, "spec.versions[].timeout"),
+    (&kinds::APP_INSTANCES, "spec.template.timeout"),
+    (&kinds::SPACE_INSTANCES, "spec.template.charts[].timeout"),
+    (&kinds::SPACE_TEMPLATES, "spec.template.charts[].timeout"),
+    (&kinds::SPACE_TEMPLATES, "spec.versions[].template.charts[].timeout"),
+];
+
 /// Property with which vCluster Platform selects the credentials of a module.
 const CREDENTIALS_PROPERTY: &str = "terraform.vcluster.com/credentials";
 
@@ -519,6 +530,10 @@ pub fn findings(kind: &KindName, object: &Value) -> Vec<Finding> {
             findings
                 .extend(set.map(|field| Finding::new(format!("{path}.{}", field.name), field.impact, field.reason)));
         }
+    }
+    for (_, pattern) in TIMEOUTS.iter().filter(|(own, _)| *own == kind) {
+        let timeouts = select(object, pattern).into_iter();
+        findings.extend(timeouts.filter_map(|(path, value)| long_timeout(path, value.as_str()?)));
     }
     if *kind == kinds::NODE_PROVIDERS {
         findings.extend(property_findings(object));
@@ -607,6 +622,11 @@ mod tests {
                 &kinds::PROJECTS,
                 json!({ "allowedTemplates": [{ "name": "a" }, { "kind": WORKSPACE_TEMPLATE, "name": "*" }] }),
                 vec![("spec.allowedTemplates[1]", Harmless)],
+            ),
+            (
+                &kinds::APPS,
+                json!({ "timeout": "15m", "versions": [{ "timeout": "1h" }] }),
+                vec![("spec.versions[0].timeout", Lost)],
             ),
             (&kinds::APPS, json!({ "clusters": ["*"] }), vec![]),
             (

@@ -129,6 +129,7 @@ impl TenantConfig {
             }
         }
         config.deploy = Arc::new(deploy);
+        unsupported::reject_unenforced(&mut values);
         config.helm = helm::HelmSettings::read(definition, &values, &config);
         let in_definition = unsupported::in_definition(definition, &config.sleep);
         config.unsupported = unsupported::most_serious([in_definition, unsupported::in_values(&mut values)].concat());

@@ -40,7 +40,7 @@ pub fn validate(spec: &TemplateSpec) -> Vec<Cause> {
         let path = format!("spec.versions[{index}]");
         let field = format!("{path}.version");
         match parse_version(&version.version).map(|numbers| seen.insert(numbers)) {
-            None => causes.push(Cause::invalid(field, "must be three numbers, such as 1.2.0")),
+            None => causes.push(Cause::invalid(field, "must be a version such as 1.2.0 or 2.0.0-rc.1")),
             Some(false) => causes.push(Cause::invalid(field, "duplicates an earlier version")),
             Some(true) => {}
         }

@@ -3,11 +3,14 @@
 use crate::error::TemplateError;
 use data_encoding::HEXLOWER;
 use hanse_api::Cause;
+use hanse_api::semver::identifiers;
 use hanse_api::tenants::{Definition, Parameter, TemplateSpec};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
 const FIELD: &str = "spec.templateRef.version";
+/// Maximum length of a version in bytes.
+const MAX_VERSION_BYTES: usize = 64;
 
 /// The version of a template that a reference selects.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -41,14 +44,33 @@ fn parse_pattern(text: &str) -> Option<[Option<u64>; 3]> {
     parts.next().is_none().then_some(pattern)
 }
 
-/// Parses a version such as `1.2.0`.
-pub(crate) fn parse_version(text: &str) -> Option<[u64; 3]> {
-    let [major, minor, patch] = parse_pattern(text)?;
-    Some([major?, minor?, patch?])
+/// A version, ordered by precedence.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Version<'a> {
+    numbers: [u64; 3],
+    is_release: bool,
+    prerelease: Vec<(u64, &'a str)>,
+}
+
+/// Parses a version such as `1.2.0` or `2.0.0-rc.1`.
+pub(crate) fn parse_version(text: &str) -> Option<Version<'_>> {
+    let is_word = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric());
+    if text.len() > MAX_VERSION_BYTES || !text.split(['.', '-', '+']).all(is_word) {
+        return None;
+    }
+    let text = text.split('+').next()?;
+    let (numbers, prerelease) = text.split_once('-').unwrap_or((text, ""));
+    let [major, minor, patch] = parse_pattern(numbers)?;
+    Some(Version {
+        numbers: [major?, minor?, patch?],
+        is_release: prerelease.is_empty(),
+        prerelease: identifiers(prerelease).collect(),
+    })
 }
 
 /// Selects the highest version that matches `pattern`. An empty pattern selects the latest version. An unversioned
-/// template matches only the empty pattern and `x.x.x` in either case.
+/// template matches only the empty pattern and `x.x.x` in either case. A pre-release is selected only by its name, or
+/// by the empty pattern if there is no release.
 ///
 /// # Errors
 ///
@@ -56,7 +78,12 @@ pub(crate) fn parse_version(text: &str) -> Option<[u64; 3]> {
 pub fn select<'a>(spec: &'a TemplateSpec, pattern: &str) -> Result<Selected<'a>, TemplateError> {
     let error =
         |reason: &'static str, message: String| TemplateError::new(reason, vec![Cause::invalid(FIELD, message)]);
-    let Some(wanted) = parse_pattern(if pattern.is_empty() { "x.x.x" } else { pattern }) else {
+    let exact = parse_version(pattern);
+    let wanted = match &exact {
+        Some(version) => Some(version.numbers.map(Some)),
+        None => parse_pattern(if pattern.is_empty() { "x.x.x" } else { pattern }),
+    };
+    let Some(wanted) = wanted else {
         let message = format!("{pattern:?} is not a version; use three numbers or wildcards, such as 1.2.0 or 1.x.x");
         return Err(error("VersionError", message));
     };
@@ -76,9 +103,18 @@ pub fn select<'a>(spec: &'a TemplateSpec, pattern: &str) -> Result<Selected<'a>,
         .iter()
         .filter_map(|v| Some((parse_version(&v.version)?, v)));
     let mut versions: Vec<_> = parsed.collect();
-    versions.sort_by_key(|(numbers, _)| std::cmp::Reverse(*numbers));
-    let matches = |numbers: &[u64; 3]| wanted.iter().zip(numbers).all(|(want, n)| want.is_none_or(|w| w == *n));
-    match versions.iter().find(|(numbers, _)| matches(numbers)) {
+    versions.sort_by(|a, b| b.0.cmp(&a.0));
+    let found = versions.iter().find(|(version, _)| match &exact {
+        Some(exact) => version == exact,
+        None => {
+            version.is_release
+                && wanted
+                    .iter()
+                    .zip(version.numbers)
+                    .all(|(want, n)| want.is_none_or(|w| w == n))
+        }
+    });
+    match found.or_else(|| versions.first().filter(|_| pattern.is_empty())) {
         Some(&(_, found)) => Ok(Selected {
             version: &found.version,
             definition: &found.template,

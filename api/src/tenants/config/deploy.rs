@@ -9,6 +9,7 @@ use super::unsupported::report_remaining;
 use crate::apps::app::AppChart;
 use crate::apps::app_instance::DestinationKind;
 use crate::apps::embedded::{self, Entries};
+use crate::apps::validation::long_timeout;
 use crate::status::Cause;
 use crate::tenants::definition::{ChartEntry, Definition};
 use serde_json::Value;
@@ -119,13 +120,10 @@ fn document(values: &mut Reader, path: &str) -> String {
 }
 
 fn chart(item: &mut Reader) -> ChartEntry {
-    let [mut name, version, mut repo_url, release_name, release_namespace] =
+    let [name, version, repo_url, release_name, release_namespace] =
         CHART_FIELDS.map(|(_, path)| item.string(path).unwrap_or_default());
-    if repo_url.is_empty()
-        && let Some((registry, last)) = name.rsplit_once('/').filter(|_| name.starts_with("oci://"))
-    {
-        (repo_url, name) = (registry.to_owned(), last.to_owned());
-    }
+    let timeout = item.string("timeout").unwrap_or_default();
+    item.unsupported.extend(long_timeout(item.field("timeout"), &timeout));
     ChartEntry {
         chart: AppChart {
             name,
@@ -138,7 +136,7 @@ fn chart(item: &mut Reader) -> ChartEntry {
         release_name,
         release_namespace,
         values: document(item, "values"),
-        timeout: item.string("timeout").unwrap_or_default(),
+        timeout,
         ..ChartEntry::default()
     }
 }
@@ -212,7 +210,7 @@ mod tests {
 
     #[test]
     fn manifests_and_charts_join_those_of_the_definition() {
-        let chart = json!({ "chart": { "name": "oci://example.com/db" }, "release": { "namespace": "data" } });
+        let chart = json!({ "chart": { "name": "oci://example.com/db", "version": "^1.2" }, "release": { "namespace": "data" } });
         let definition =
             definition(json!({ "manifests": secret("a"), "manifestsTemplate": secret("b"), "helm": [chart] }));
         let config = TenantConfig::parse(&definition);

@@ -78,6 +78,7 @@ const KEYS: &[(&str, &str)] = &[
         "policies",
         "centralAdmission limitRange networkPolicy podSecurityStandard resourceQuota",
     ),
+    ("policies.centralAdmission", "mutatingWebhooks validatingWebhooks"),
     (
         "policies.limitRange",
         "annotations default defaultRequest enabled labels max min",
@@ -172,8 +173,7 @@ const RULES: &[(Impact, &str, &str)] = &[
     (
         Lost,
         "it is not enforced; put a webhook or an admission policy into objects",
-        "experimental.denyProxyRequests policies.centralAdmission policies.networkPolicy.workload \
-         sync.toHost.pods.enforceTolerations sync.toHost.pods.patches sync.toHost.pods.priorityClassName \
+        "sync.toHost.pods.enforceTolerations sync.toHost.pods.patches sync.toHost.pods.priorityClassName \
          sync.toHost.pods.runtimeClassName sync.toHost.pods.translateImage",
     ),
     (
@@ -195,6 +195,11 @@ const RULES: &[(Impact, &str, &str)] = &[
         Lost,
         "the default entries of the chart are not added; list the entries that you need",
         "policies.limitRange.enabled policies.resourceQuota.enabled",
+    ),
+    (
+        Lost,
+        "it is not enforced; restrict the network of the nodes",
+        "policies.networkPolicy.workload",
     ),
     (Lost, "there is no syncer to load plugins", "plugin plugins"),
     (

@@ -292,8 +292,8 @@ fn setting_without_effect_is_harmless_lost_or_unknown() {
             "nothing is synced",
         ),
         (
-            "policies.centralAdmission.mutatingWebhooks",
-            "policies.centralAdmission",
+            "sync.toHost.pods.patches",
+            "sync.toHost.pods.patches",
             Lost,
             "not enforced",
         ),
@@ -305,6 +305,23 @@ fn setting_without_effect_is_harmless_lost_or_unknown() {
         assert_eq!((&finding.field, finding.impact), (&reader::field(named), impact));
         assert!(finding.message.contains(text), "{finding}");
     }
+}
+
+#[test]
+fn restrictions_are_never_dropped_silently() {
+    for path in [
+        "experimental.denyProxyRequests",
+        "policies.centralAdmission.validatingWebhooks",
+    ] {
+        let errors = |value| parse(&setting(path, value)).errors;
+        assert_eq!(error_fields(&errors(json!([{}]))), [reader::field(path)]);
+        assert_eq!(errors(json!([])), []);
+    }
+    let path = "policies.networkPolicy.workload.publicEgress.enabled";
+    assert_eq!(
+        fields(&parse(&setting(path, json!(false))).unsupported),
+        [reader::field(path)]
+    );
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use super::MAX_FINDINGS;
 use super::reader::{Reader, printable};
 use super::settings;
+use crate::apps::validation::long_timeout;
 use crate::compatibility::{Finding, Impact};
 use crate::name::project_of_namespace;
 use crate::tenants::sleep::AutoSleep;
@@ -50,12 +51,13 @@ const DEFINITION_FACTS: [(&str, &str); 3] = [
     ("helmRelease.chart.repo", "https://charts.loft.sh"),
 ];
 /// Settings, each with the value that describes what Hanse does anyway. Any other value is unsupported, even `false`.
-const VALUES_FACTS: [(&str, &str); 5] = [
+const VALUES_FACTS: [(&str, &str); 6] = [
     ("controlPlane.distro.k8s.apiServer.enabled", "true"),
     ("controlPlane.distro.k8s.controllerManager.enabled", "true"),
     ("controlPlane.distro.k8s.image.registry", "ghcr.io"),
     ("controlPlane.distro.k8s.image.repository", "loft-sh/kubernetes"),
     ("controlPlane.distro.k8s.scheduler.enabled", "true"),
+    ("policies.networkPolicy.workload.publicEgress.enabled", "true"),
 ];
 /// Settings that ask for nothing. vCluster uses the `k8s` distribution even if it is not enabled, and the `vcluster`
 /// CLI adds identifiers for telemetry, which Hanse never sends.
@@ -68,6 +70,23 @@ pub(super) const WITHOUT_REQUEST: [&str; 5] = [
 ];
 /// Setting that separates the pods of tenants. Those of the `process` runtime share no network, so it is always met.
 pub(super) const NETWORK_POLICY: &str = "policies.networkPolicy.enabled";
+/// Settings that restrict even a tenant cluster's administrator. The open-source vCluster silently ignores them.
+const UNENFORCED: [&str; 3] = [
+    "experimental.denyProxyRequests",
+    "policies.centralAdmission.mutatingWebhooks",
+    "policies.centralAdmission.validatingWebhooks",
+];
+
+/// Rejects the restrictions that no runtime enforces.
+pub(super) fn reject_unenforced(values: &mut Reader) {
+    for path in UNENFORCED {
+        if values.take(path).is_some_and(|value| !asks_nothing(&value, path)) {
+            let reason = "it would not be enforced; remove it, put a webhook or an admission policy into objects, and \
+                          give users a role below cluster-admin";
+            values.reject::<()>(path, reason);
+        }
+    }
+}
 
 /// Returns the [`MAX_FINDINGS`] most serious findings.
 pub(super) fn most_serious(mut findings: Vec<Finding>) -> Vec<Finding> {
@@ -106,6 +125,9 @@ pub(super) fn in_spec(vci: &VirtualClusterInstance) -> Vec<Finding> {
 pub(super) fn in_definition(definition: &Definition, sleep: &AutoSleep) -> Vec<Finding> {
     let mut findings = Vec::new();
     collect_fields(&definition.to_value(), "", &mut findings);
+    for (index, chart) in definition.charts.iter().enumerate() {
+        findings.extend(long_timeout(format!("charts[{index}].timeout"), &chart.timeout));
+    }
     for key in sleep.overridden_annotations(definition) {
         let field = format!("metadata.annotations[{key}]");
         findings.push(Finding::new(field, Impact::Harmless, "vcluster.yaml takes precedence"));

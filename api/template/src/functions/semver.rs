@@ -1,115 +1,12 @@
 //! `semverCompare`, with the constraint syntax of Sprig.
 
 use super::{Function, function};
-use crate::budget::{Result, STEP};
+use crate::budget::STEP;
 use crate::value::Value;
-use std::cmp::Ordering;
-
-/// Maximum length of a constraint or version in bytes.
-const MAX_BYTES: usize = 512;
+use hanse_api::semver::satisfies;
 
 pub(super) const FUNCTIONS: &[Function] = &[function("semverCompare", 2, 2, |cx, a| {
     let (constraint, version) = (cx.str(&a[0])?, cx.str(&a[1])?);
     cx.budget.charge((constraint.len() + version.len()) * STEP)?;
-    satisfies(&constraint, &version).map(Value::Bool)
+    Ok(Value::Bool(satisfies(&constraint, &version)?))
 })];
-
-struct Version<'a> {
-    numbers: [u64; 3],
-    /// How many of the numbers were written, and not as a wildcard.
-    given: usize,
-    prerelease: &'a str,
-}
-
-impl<'a> Version<'a> {
-    fn parse(text: &'a str) -> Option<Self> {
-        let text = text.strip_prefix('v').unwrap_or(text);
-        let text = text.split_once('+').map_or(text, |(version, _)| version);
-        let (core, prerelease) = text.split_once('-').unwrap_or((text, ""));
-        let (mut numbers, mut given) = ([0u64; 3], 0);
-        for (index, part) in core.split('.').enumerate() {
-            let slot = numbers.get_mut(index)?;
-            if !matches!(part, "x" | "X" | "*") && given == index {
-                *slot = part.parse::<u64>().ok()?;
-                given += 1;
-            }
-        }
-        Some(Self {
-            numbers,
-            given,
-            prerelease,
-        })
-    }
-
-    /// Compares by precedence (Semantic Versioning 2.0.0, section 11).
-    fn compare(&self, other: &Self) -> Ordering {
-        let release = |version: &Self| (version.numbers, version.prerelease.is_empty());
-        let by_release = release(self).cmp(&release(other));
-        by_release.then_with(|| identifiers(self.prerelease).cmp(identifiers(other.prerelease)))
-    }
-}
-
-/// Returns the parts of a prerelease in a form that sorts numbers before words.
-fn identifiers(prerelease: &str) -> impl Iterator<Item = (u64, &str)> {
-    prerelease
-        .split('.')
-        .map(|part| (part.parse::<u64>().unwrap_or(u64::MAX), part))
-}
-
-fn satisfies(constraint: &str, version: &str) -> Result<bool> {
-    if constraint.len().max(version.len()) > MAX_BYTES {
-        return Err(format!("a constraint or version is longer than {MAX_BYTES} bytes").into());
-    }
-    let version = Version::parse(version).filter(|version| version.given > 0);
-    let version = version.ok_or("invalid semantic version")?;
-    let mut is_satisfied = false;
-    for alternative in constraint.split("||") {
-        let terms = parse_terms(alternative).ok_or("invalid version constraint")?;
-        let admits_prereleases = terms.iter().any(|(_, bound)| !bound.prerelease.is_empty());
-        let mut all_hold = admits_prereleases || version.prerelease.is_empty();
-        for (operator, bound) in &terms {
-            all_hold &= holds(&version, operator, bound).ok_or("invalid version constraint")?;
-        }
-        is_satisfied |= all_hold;
-    }
-    Ok(is_satisfied)
-}
-
-/// Parses terms that must all hold, such as `>= 1.2, < 2` or `1.2 - 1.4`.
-fn parse_terms(text: &str) -> Option<Vec<(&str, Version<'_>)>> {
-    let mut terms: Vec<(&str, Version<'_>)> = Vec::new();
-    let mut pending = "";
-    for word in text.split([' ', ',']).filter(|word| !word.is_empty()) {
-        if word == "-" {
-            terms.last_mut()?.0 = ">=";
-            pending = "<=";
-            continue;
-        }
-        let bound = word.trim_start_matches(['<', '>', '=', '!', '~', '^']);
-        if bound.len() < word.len() {
-            pending = &word[..word.len() - bound.len()];
-        }
-        if !bound.is_empty() {
-            terms.push((std::mem::take(&mut pending), Version::parse(bound)?));
-        }
-    }
-    (pending.is_empty() && !terms.is_empty()).then_some(terms)
-}
-
-fn holds<'a>(version: &Version<'a>, operator: &str, bound: &Version<'a>) -> Option<bool> {
-    let exact = version.compare(bound);
-    let leading = |count: usize| version.numbers[..count].cmp(&bound.numbers[..count]);
-    let loose = if bound.given < 3 { leading(bound.given) } else { exact };
-    let zeros = bound.numbers.iter().take_while(|number| **number == 0).count();
-    Some(match operator {
-        "" | "=" => loose.is_eq(),
-        "!=" => loose.is_ne(),
-        ">" => loose.is_gt(),
-        "<=" | "=<" => loose.is_le(),
-        "<" => exact.is_lt(),
-        ">=" | "=>" => exact.is_ge(),
-        "~" | "~>" => exact.is_ge() && leading(bound.given.min(2)).is_eq(),
-        "^" => exact.is_ge() && leading(bound.given.min(zeros + 1)).is_eq(),
-        _ => return None,
-    })
-}

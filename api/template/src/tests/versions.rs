@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 #[test]
 fn pattern_selects_the_highest_matching_version() {
-    let versions = ["1.0.0", "1.10.0", "2.0.0", "1.0.1", "1.9.0"].map(|version| json!({ "version": version }));
+    let versions =
+        ["1.0.0", "1.10.0", "2.0.0", "1.0.1", "1.9.0", "3.0.0-rc.1"].map(|version| json!({ "version": version }));
     let template = spec(json!({ "versions": versions }));
     for (pattern, expected) in [
         ("1.x.x", Ok("1.10.0")),
@@ -14,6 +15,8 @@ fn pattern_selects_the_highest_matching_version() {
         ("1.0.0", Ok("1.0.0")),
         ("x.x.1", Ok("1.0.1")),
         ("", Ok("2.0.0")),
+        ("v3.0.0-rc.1", Ok("3.0.0-rc.1")),
+        ("3.0.0", Err("VersionNotFound")),
         ("3.x.x", Err("VersionNotFound")),
         ("1.x", Err("VersionError")),
         ("1.0.0.0", Err("VersionError")),
@@ -23,6 +26,13 @@ fn pattern_selects_the_highest_matching_version() {
         let actual = select(&template, pattern).map(|selected| selected.version);
         assert_eq!(actual.map_err(|error| error.reason), expected, "{pattern}");
     }
+}
+
+#[test]
+fn pre_release_is_the_latest_if_there_is_no_release() {
+    let template = spec(json!({ "versions": [{ "version": "1.0.0-rc.9" }, { "version": "1.0.0-rc.10+b1" }] }));
+    assert_eq!(crate::validate(&template), []);
+    assert_eq!(select(&template, "").unwrap().version, "1.0.0-rc.10+b1");
 }
 
 #[test]

@@ -6,18 +6,24 @@ export interface Versioned {
 }
 
 const collator = new Intl.Collator('en', { numeric: true });
-const components = (version: string) => version.replace(/^v/, '').split('.');
+const components = (version: string) => version.replace(/^v|\+.*/g, '').split('.');
+const isPrerelease = (version: string) => /^[^+]*-/.test(version);
 
-/** Returns a template's versions, the highest first. */
+/** Returns a template's versions, the highest first. Pre-releases come after all releases. */
 export function versionsOf(template: Versioned): string[] {
   const versions = (template.spec?.versions ?? []).map(({ version = '' }) => version);
-  return versions.sort((a, b) => collator.compare(b.replace(/^v/, ''), a.replace(/^v/, '')));
+  versions.sort((a, b) => collator.compare(b.replace(/^v/, ''), a.replace(/^v/, '')));
+  return versions.sort((a, b) => Number(isPrerelease(a)) - Number(isPrerelease(b)));
 }
 
 /** Returns the highest version that matches a pattern such as `1.x.x`. Without a pattern, it is the latest. */
 export function resolveVersion(template: Versioned, pattern: string | undefined): string | undefined {
-  const wanted = components((pattern || 'x.x.x').toLowerCase());
-  const matches = (version: string) => components(version).every((part, i) => [part, 'x'].includes(wanted[i] ?? ''));
+  if (!pattern) return versionsOf(template)[0];
+  const wanted = components(pattern.toLowerCase());
+  const matches = (version: string) =>
+    isPrerelease(version)
+      ? components(version).join('.') === components(pattern).join('.')
+      : components(version).every((part, i) => [part, 'x'].includes(wanted[i] ?? ''));
   return versionsOf(template).find(matches);
 }
 
@@ -31,7 +37,8 @@ export function parametersOf(template: Versioned, pattern: string | undefined): 
 /** Returns the options of a `Select` for `spec.templateRef.version`: the versions, and patterns to follow. */
 export function versionChoices(template: Versioned) {
   const versions = versionsOf(template);
-  const majors = [...new Set(versions.map((version) => components(version)[0]))];
+  const releases = versions.filter((version) => !isPrerelease(version));
+  const majors = [...new Set(releases.map((version) => components(version)[0]))];
   const fixed = versions.map((value, index) => ({ value, label: index === 0 ? `${value} (latest)` : value }));
   const patterns = majors.map((major) => ({ value: `${major}.x.x`, label: `Follow ${major}.x.x` }));
   return [

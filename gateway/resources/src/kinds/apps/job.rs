@@ -164,7 +164,7 @@ pub(super) fn render(instance: &AppInstance, app: Option<&App>) -> Result<Option
         ..BuiltIns::default()
     };
     Ok(Some(AppContent {
-        chart: definition.config.chart.clone(),
+        chart: definition.config.chart.normalized(),
         trusted_source: spec.template.is_none(),
         manifests: definition.config.manifests.clone(),
         values: hanse_template::app::values(definition, &spec.parameters, built_ins)?,
