@@ -32,7 +32,7 @@ for kubernetes in "$@"; do
   tag=$("$kubernetes/kube-apiserver" --version | cut -d' ' -f2)
   add_busybox "$work/kubernetes-$tag"
   install -D -t "$work/kubernetes-$tag/kubernetes" "$kubernetes"/kube-{apiserver,controller-manager} \
-    "$etcd" "$work/kine"
+    "$etcd" "$helm" "$work/kine"
   image "kubernetes-$tag" '["sh"]' "ghcr.io/loft-sh/kubernetes:$tag" "${aliases[@]}"
   aliases=()
 done

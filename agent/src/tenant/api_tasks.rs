@@ -20,7 +20,7 @@ pub(crate) struct ApiTasks {
     /// The client certificate from the intent.
     admin: KeyPair,
     target: Arc<ApiTarget>,
-    client: kube::Client,
+    pub(crate) client: kube::Client,
     client_without_retries: kube::Client,
     pub(crate) health: watch::Receiver<Health>,
     nodes: watch::Sender<DesiredNodes>,

@@ -57,6 +57,11 @@ pub(super) enum Error {
     WrongRuntime,
     #[error("its control plane pod has not started")]
     NoPod,
+    #[error(
+        "vCluster could uninstall what it has installed from experimental.deploy; leave that setting unchanged until \
+         the tenant cluster is ready"
+    )]
+    WouldUninstall,
 }
 
 impl From<kube::Error> for Error {
@@ -96,7 +101,9 @@ impl Error {
             Self::Helm(error) => error.retryable(),
             Self::Agent(error) => error.retryable(),
             Self::Namespace(error) => error.retryable(),
-            Self::Api(_) | Self::Limits(_) | Self::Timeout(_) | Self::NoEffect | Self::NoPod => true,
+            Self::Api(_) | Self::Limits(_) | Self::Timeout(_) | Self::NoEffect | Self::NoPod | Self::WouldUninstall => {
+                true
+            }
             Self::Check(_) | Self::Refused(_) | Self::Version(..) => false,
             Self::NotVcluster | Self::NoStoreService | Self::WrongRuntime => false,
         }

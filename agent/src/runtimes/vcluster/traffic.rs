@@ -151,6 +151,11 @@ impl<'a> Traffic<'a> {
         })
     }
 
+    /// Returns the agent's client for the serving pod.
+    pub(super) fn client(&self) -> Option<kube::Client> {
+        self.serving.as_ref().map(|serving| serving.tasks.client.clone())
+    }
+
     pub(super) fn is_draining(&self) -> bool {
         self.draining.is_some()
     }

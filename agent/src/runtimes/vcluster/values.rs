@@ -57,6 +57,12 @@ impl Config {
         self.chart == other.chart && self.values == other.values
     }
 
+    /// Returns true if vCluster has installed something for `previous` that this configuration may not list.
+    pub(super) fn may_uninstall_after(&self, previous: &Self) -> bool {
+        let [before, after] = [previous, self].map(|config| &config.values["experimental"]["deploy"]["vcluster"]);
+        !before.is_null() && before != after
+    }
+
     /// Adds the values for the store and the keys, and the fingerprint.
     pub(super) fn render(&self, state: &StateValues) -> Rendered {
         let mut values = self.values.clone();
@@ -248,6 +254,14 @@ pub(super) mod tests {
         let values = defaults("").resolve(&with_version(""), None).unwrap().values;
         let except = &values["policies"]["networkPolicy"]["workload"]["publicEgress"]["except"];
         assert!(except.to_string().contains("169.254.0.0/16"));
+    }
+
+    #[test]
+    fn only_a_change_of_what_vcluster_has_installed_may_uninstall() {
+        let [without, with] = ["", "experimental: {deploy: {vcluster: {manifests: a}}}"]
+            .map(|values| defaults(values).resolve(&with_version(""), None).unwrap());
+        assert!(without.may_uninstall_after(&with));
+        assert!(!with.may_uninstall_after(&with) && !with.may_uninstall_after(&without));
     }
 
     #[test]

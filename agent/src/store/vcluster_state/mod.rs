@@ -9,7 +9,7 @@ mod relocation;
 mod secrets;
 mod values;
 
-pub use relocation::{is_restored, prepare_install, prepare_wake};
+pub use relocation::{forget_deployed, is_restored, prepare_install, prepare_wake};
 pub use values::StateValues;
 
 use super::service::StoreGrant;

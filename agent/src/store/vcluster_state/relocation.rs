@@ -42,8 +42,21 @@ pub async fn prepare_install(grant: &StoreGrant) -> Result<(), AgentError> {
         keys.delete_all("/registry/ipaddresses"),
         keys.edit_all("/registry/services/specs", release_cluster_ip),
         prepare_wake(grant),
+        forget_deployed(grant),
     )?;
     keys.delete(RESTORED_KEY).await
+}
+
+/// Deletes vCluster's record of what it has installed from `experimental.deploy`. When it starts, it uninstalls
+/// whatever is in that record and not in its values, even if Hanse now installs it.
+///
+/// # Errors
+///
+/// Returns an error if the store is unavailable or rejects the epoch of `grant`.
+pub async fn forget_deployed(grant: &StoreGrant) -> Result<(), AgentError> {
+    KeySpace(grant)
+        .delete("/registry/configmaps/kube-system/vcluster-deploy")
+        .await
 }
 
 /// Returns true if the state was restored from a snapshot after the last [`prepare_install`].

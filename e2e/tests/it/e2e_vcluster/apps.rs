@@ -34,8 +34,23 @@ apiVersion: management.loft.sh/v1
 kind: VirtualClusterTemplate
 metadata: {name: NAME}
 spec:
-  parameters: [{variable: greeting}]
+  parameters: [{variable: greeting}, {variable: byHanse, type: boolean}]
   template:
+    # Hanse leaves an action and a bundle to vCluster.
+    helmRelease:
+      values: |
+        experimental:
+          deploy:
+            vcluster:
+              manifestsTemplate: |
+                apiVersion: v1
+                kind: ConfigMap
+                metadata: {name: deployed, namespace: default}
+                data: {by: '{{ if .Values.byHanse }}hanse{{ else }}{{ "{{ 1 }}" }}{{ end }}'}
+              helm:
+                - chart: {name: web, repo: "REPOSITORY/NAME"}
+                  release: {name: bundled}
+                  bundle: "{{ if not .Values.byHanse }}BUNDLE{{ end }}"
     access: {defaultClusterRole: edit}
     apps: [{name: hello, namespace: base, parameters: "greeting: {{ .Values.greeting | quote }}"}]
     charts: [{name: web, repoURL: "http://127.0.0.1:1"}]
@@ -66,6 +81,9 @@ END
 for version in 1.0.0 1.1.0; do helm package web --version $version --destination "$CHARTS/NAME"; done
 helm repo index "$CHARTS/NAME"
 "#;
+
+/// Reads vCluster's record of what it has installed from `experimental.deploy`.
+const RECORD: &str = "kubectl -n kube-system get configmap vcluster-deploy";
 
 /// A user who works in the project NAME.
 struct User {
@@ -115,7 +133,12 @@ fn start(name: &'static str) -> Result<(User, User)> {
          app/NAME spacetemplate/NAME virtualclustertemplate/NAME",
     ));
     admin.run(PUBLISH)?;
-    admin.fixture.apply(MANAGEMENT, admin.expand(SETUP))?;
+    let bundle = admin
+        .fixture
+        .run(&admin.expand("base64 -w 0 \"$CHARTS/NAME/web-1.0.0.tgz\""))?;
+    admin
+        .fixture
+        .apply(MANAGEMENT, admin.expand(SETUP).replace("BUNDLE", &bundle))?;
     let key = admin.fixture.hanse(&["key", "create", "--user", name])?;
     let fixture = admin.fixture.as_user(key.trim())?;
     Ok((admin, User { fixture, name }))
@@ -246,13 +269,29 @@ fn interrupted_installation_and_upgrade_are_recovered_in_a_cluster() -> Result<(
 }
 
 fn check_tenant(name: &'static str, cluster: &str) -> Result<()> {
-    let (_admin, member) = start(name)?;
+    let (admin, member) = start(name)?;
     member.run(&format!(
         "hanse create shop -p NAME -t NAME --cluster {cluster} --set greeting=Moin; hanse connect shop -p NAME"
     ))?;
     member.wait_for("kubectl -n base get configmap hello -o yaml | grep Moin")?;
     member.wait_for("hanse app list | grep -E 'chart/web.*ChartUnavailable'")?;
-    member.run("hanse update shop -p NAME --set greeting=Ahoi")?;
+    let uids = "kubectl get configmap deployed bundled -o jsonpath={..uid}";
+    if cluster == CLUSTER {
+        member.wait_for(&format!("{uids} > uids; {RECORD} -o yaml | grep bundled"))?;
+    }
+    member.run("hanse update shop -p NAME --set greeting=Ahoi --set byHanse=true --yes")?;
+    member.wait_for("kubectl get configmap deployed -o yaml | grep 'by: hanse'")?;
+    if cluster == CLUSTER {
+        // The next control plane no longer has the manifest and the chart in its values, and must not uninstall them.
+        member.wait_for(&format!(
+            "{RECORD} --ignore-not-found > record; test ! -s record
+             hanse app list | grep -E 'bundled.*ReleaseExists'"
+        ))?;
+        admin.wait_for(&format!(
+            "kubectl --context {MANAGEMENT} -n p-NAME wait vci/shop --for condition=ConfigurationApplied"
+        ))?;
+        member.run(&format!("{uids} | cmp uids"))?;
+    }
     member.wait_for("kubectl -n base get configmap hello -o yaml | grep Ahoi")?;
     member.run(
         "hanse app create hello -p NAME --tenant shop; kubectl get configmap hello -o yaml | grep 'project: NAME'",

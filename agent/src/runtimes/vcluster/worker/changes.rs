@@ -3,13 +3,16 @@
 use super::{MAX_ATTEMPTS, Next, Worker};
 use crate::helm::{Reach, UpgradeOptions};
 use crate::runtimes::vcluster::cluster::Cluster;
-use crate::runtimes::vcluster::error::Error;
+use crate::runtimes::vcluster::error::{Error, REQUEST_TIMEOUT};
 use crate::runtimes::vcluster::observed::Workload;
 use crate::runtimes::vcluster::plan::Change;
 use crate::runtimes::vcluster::shared::desired_limits;
 use crate::runtimes::vcluster::values::Rendered;
 use crate::store::vcluster_state;
 use hanse_api::fleet::intent::TenantIntent;
+use hanse_runtime::clock::timeout;
+use http::{Method, Request, StatusCode, Uri};
+use kube::client::Body;
 use std::time::Duration;
 
 /// Interval at which the certificates in the Secrets of a release are checked for renewal.
@@ -103,6 +106,8 @@ impl Worker<'_> {
         let is_new = self.observed.control_plane().is_none() && self.observed.pods.is_empty();
         if let Some(grant) = self.grant.as_ref().filter(|_| is_new) {
             Box::pin(vcluster_state::prepare_install(grant)).await?;
+        } else if !is_new {
+            Box::pin(self.forget_deployed()).await?;
         }
         self.record.applied = None;
         self.save()?;
@@ -121,6 +126,25 @@ impl Worker<'_> {
         self.record.applied = Some(target.fingerprint.clone());
         self.attempt.started = self.host.clock.mono();
         self.save()
+    }
+
+    /// Keeps the next control plane from uninstalling anything; see [`vcluster_state::forget_deployed`].
+    async fn forget_deployed(&mut self) -> Result<(), Error> {
+        if let Some(grant) = &self.grant {
+            return Ok(vcluster_state::forget_deployed(grant).await?);
+        }
+        let upgrade = self.record.active.as_ref().zip(self.record.candidate.as_ref());
+        if !upgrade.is_some_and(|(active, next)| next.may_uninstall_after(active)) {
+            return Ok(());
+        }
+        let client = self.traffic.client().ok_or(Error::WouldUninstall)?;
+        let mut request = Request::new(Body::empty());
+        *request.method_mut() = Method::DELETE;
+        *request.uri_mut() = Uri::from_static("/api/v1/namespaces/kube-system/configmaps/vcluster-deploy");
+        match timeout(&*self.host.clock, REQUEST_TIMEOUT, client.send(request)).await {
+            Ok(Ok(response)) if matches!(response.status(), StatusCode::OK | StatusCode::NOT_FOUND) => Ok(()),
+            _ => Err(Error::WouldUninstall),
+        }
     }
 
     async fn wake(&mut self, cluster: &Cluster<'_>, workload: &Workload) -> Result<(), Error> {
