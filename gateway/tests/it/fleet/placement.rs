@@ -242,6 +242,26 @@ async fn unschedulable_tenant_cluster_can_be_moved() {
 }
 
 #[tokio::test]
+async fn move_of_an_unschedulable_tenant_cluster_keeps_the_region_of_its_template() {
+    let fixture = start(|_| {}).await;
+    let (bob, region) = (fixture.bob(), hanse_api::kinds::ANNOTATION_REQUESTED_REGION);
+    fixture.remove(&TENANT_STORES, "p-default", "demo").await;
+    edit(&fixture, &VIRTUAL_CLUSTER_INSTANCES, "demo", |tenant| {
+        tenant["metadata"]["annotations"] = json!({ region: "us" });
+        tenant["spec"]["templateRef"] = json!({ "name": "regional" });
+        tenant["status"] = json!({
+            "reason": "NoClusterFits", "conditions": [{ "type": "Scheduled", "status": "False" }],
+            "virtualCluster": { "metadata": { "annotations": { region: "us" } } },
+        });
+    })
+    .await;
+    assert_rejected(&move_to(&bob, "eu").await, 422, "the template requests region");
+    move_to(&bob, "us").await.ok();
+    let tenant = bob.get(&format!("{TENANTS}/demo")).await.ok();
+    assert_eq!(tenant["metadata"]["annotations"][region], "us");
+}
+
+#[tokio::test]
 async fn move_to_an_unfit_cluster_is_rejected_without_revealing_others() {
     let fixture = start(|_| {}).await;
     let (admin, bob) = (fixture.admin(), fixture.bob());

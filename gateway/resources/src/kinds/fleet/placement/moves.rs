@@ -10,9 +10,9 @@ use hanse_api::fleet::{HostChange, HostChangeReason, MoveRequest, TenantStore};
 use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
-use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::loss::{FIELD_CONFIRM, Operation};
-use hanse_api::tenants::virtual_cluster_instance::host;
+use hanse_api::tenants::virtual_cluster_instance::{definition, host, template_name};
+use hanse_api::tenants::{VirtualClusterInstance, instance_metadata};
 use hanse_api::{Conditions as _, Timestamp};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::kind::Subresource;
@@ -79,10 +79,19 @@ async fn request_move(
     Ok(host(&tenant).to_owned())
 }
 
+/// Returns the requested region, if it is the one that the template of `tenant` sets.
+fn template_region(tenant: &VirtualClusterInstance) -> Option<&String> {
+    let defined = instance_metadata::of(definition(tenant)).annotations;
+    let requested = template_name(tenant).and(tenant.metadata.annotations.get(ANNOTATION_REQUESTED_REGION));
+    requested.filter(|region| !region.is_empty() && defined.get(ANNOTATION_REQUESTED_REGION) == Some(region))
+}
+
 /// Replaces the placement that an unschedulable tenant cluster asks for, and removes the outdated reason.
 fn request_first_host(tenant: &mut VirtualClusterInstance, cluster: &str) {
     cluster.clone_into(&mut tenant.spec.cluster_ref.cluster);
-    tenant.metadata.annotations.remove(ANNOTATION_REQUESTED_REGION);
+    if template_region(tenant).is_none() {
+        tenant.metadata.annotations.remove(ANNOTATION_REQUESTED_REGION);
+    }
     tenant.metadata.generation += 1;
     tenant.status.conditions.unset("Scheduled");
     tenant.status.reason.clear();
@@ -153,8 +162,14 @@ async fn target_problem(
     }
     let inventory = Inventory::read_for_target(&backend.objects, cluster).await?;
     let candidates = inventory.candidates(&project, tenant);
-    let checked = candidates.and_then(|all| check_target(cluster, &all).map(drop));
-    Ok(checked.err().map(|error| error.0))
+    let checked = candidates.and_then(|all| check_target(cluster, &all).map(|target| target.region.clone()));
+    Ok(match (checked, template_region(tenant)) {
+        (Err(error), _) => Some(error.0),
+        (Ok(region), Some(required)) if !has_host && region != *required => Some(format!(
+            "the template requests region {required:?}; choose a cluster there, or another template"
+        )),
+        (Ok(_), _) => None,
+    })
 }
 
 #[cfg(test)]
