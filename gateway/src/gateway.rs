@@ -206,6 +206,7 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
         passwords: Arc::new(Passwords::new(deps.limits.logins, login_metrics, subject_index)),
         inspector: inspector(deps),
         oidc: deps.oidc.clone(),
+        admission_warnings: Arc::default(),
         templates: TemplateMetrics::new(&deps.metrics),
         cluster_status: Arc::clone(&deps.cluster_status),
         ca_sha256: deps.ca_sha256.as_str().into(),

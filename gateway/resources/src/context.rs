@@ -12,7 +12,7 @@ use hanse_auth::passwords::Passwords;
 use hanse_oidc::config::Oidc;
 use hanse_runtime::http_client::Guard;
 use hanse_state::objects::{Api, AuditAuthor};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 pub use hanse_nodes::Inspector;
 
@@ -47,6 +47,8 @@ pub struct Context {
     pub public_names: PublicNames,
     /// Decides which destinations URLs from project members may reach.
     pub outbound: Guard,
+    /// Warnings from the admission of the current write. [`Self::with_author`] gives each request its own.
+    pub admission_warnings: Arc<Mutex<Vec<String>>>,
 }
 
 /// Returns true if the gateway serves a public certificate for a host name.
@@ -58,11 +60,18 @@ impl Context {
         self.backend.objects.api()
     }
 
+    /// Replaces the warnings from admission, and returns the previous ones.
+    pub(crate) fn replace_warnings(&self, warnings: Vec<String>) -> Vec<String> {
+        let mut current = self.admission_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut current, warnings)
+    }
+
     /// Returns a context whose writes carry audit events from `author`.
     #[must_use]
     pub fn with_author(&self, author: Arc<dyn AuditAuthor>) -> Self {
         Self {
             backend: self.backend.with_author(author),
+            admission_warnings: Arc::default(),
             ..self.clone()
         }
     }

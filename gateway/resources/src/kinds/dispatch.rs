@@ -79,7 +79,11 @@ impl Hooks for Context {
 
     async fn warnings(&self, kind: &dyn Kind, old: Option<&Value>, new: &Value) -> Vec<String> {
         let Ok(hooks) = hooks(kind) else { return Vec::new() };
-        hooks.warnings(&self.backend, old, new).await
+        [
+            hooks.warnings(&self.backend, old, new).await,
+            self.replace_warnings(Vec::new()),
+        ]
+        .concat()
     }
 
     async fn admit_delete(

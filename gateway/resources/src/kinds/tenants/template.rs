@@ -69,20 +69,17 @@ impl TypedKind for VirtualClusterTemplates {
         if old.is_some_and(|old| old.spec == new.spec) {
             return Vec::new();
         }
-        let mut warnings = Vec::from_iter(super::kubernetes_version::template_warning(backend, &new.spec).await);
-        let findings = try_out(&VIRTUAL_CLUSTER_TEMPLATES, old.map(|old| &old.spec), &new.spec);
-        warnings.extend(compatibility::warnings(findings));
-        warnings
+        Vec::from_iter(super::kubernetes_version::template_warning(backend, &new.spec).await)
     }
 }
 
 /// Renders the versions that a write adds or changes, with their defaults.
-fn try_out(kind: &KindName, old: Option<&TemplateSpec>, new: &TemplateSpec) -> Vec<Finding> {
+fn try_out(kind: &KindName, old: &TemplateSpec, new: &TemplateSpec) -> Vec<Finding> {
     let kind = match *kind == VIRTUAL_CLUSTER_TEMPLATES {
         true => InstanceKind::Tenant,
         false => InstanceKind::Space,
     };
-    trial::check(old, new, Audience { kind, runtime: None })
+    trial::check(Some(old), new, Audience { kind, runtime: None })
 }
 
 /// Admits a change of a template of tenant clusters or spaces.
@@ -100,8 +97,10 @@ pub(crate) async fn admit_template(
         return Ok(());
     }
     errors::require_valid(kind, new.name(), hanse_template::validate(&new.spec))?;
-    let findings = try_out(kind, Some(&old.spec), &new.spec).into_iter();
-    errors::require_valid(kind, new.name(), findings.filter_map(Finding::into_error).collect())?;
+    let findings = try_out(kind, &old.spec, &new.spec);
+    let rejected = findings.iter().cloned().filter_map(Finding::into_error).collect();
+    errors::require_valid(kind, new.name(), rejected)?;
+    authz.context.replace_warnings(compatibility::warnings(findings));
     let annotations = |spec: &TemplateSpec| -> BTreeSet<_> {
         let all = spec.definitions().map(instance_metadata::of);
         all.map(|metadata| metadata.annotations).collect()
