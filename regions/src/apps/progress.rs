@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use hanse_api::apps::app::AppDefinition;
 use hanse_api::apps::app_instance::{
-    ANNOTATION_REDEPLOY, AppInstanceStatus, AppOperation, AppPhase, AppResult, release_name,
+    ANNOTATION_REDEPLOY, AppInstanceStatus, AppOperation, AppPhase, AppResult, is_retained, release_name,
 };
 use hanse_api::apps::{App, AppInstance, digest};
 use hanse_api::meta::Condition;
+use hanse_api::services::restore::RestorePhase;
 use hanse_api::{Conditions, Timestamp};
 use hanse_runtime::backoff::Backoff;
 use serde_json::json;
@@ -64,9 +65,16 @@ pub(super) fn deploy(
         definition.wait,
         definition.timeout
     ]);
-    progress.set_inputs(&digest(
-        &json!([content, spec.parameters, spec.owner(), redeploy]).to_string(),
-    ));
+    let inputs = |has_owner: bool| {
+        digest(&json!([content, spec.parameters, has_owner.then(|| spec.owner()), redeploy]).to_string())
+    };
+    // Earlier versions always included the owner. Their digest stays valid, or upgrading Hanse would upgrade charts.
+    if instance.status.input_digest != inputs(true) {
+        progress.set_inputs(&inputs(depends_on_owner(instance)));
+    }
+    if is_undone_by_restore(instance, destination) {
+        (progress.status.result, progress.status.deploy_attempts) = (None, 0);
+    }
     let retry_time = progress.retry_time();
     match progress.status.result.clone() {
         Some(result) if result.is_success() => return progress.report(AppPhase::Ready, "", &result.message, None),
@@ -92,6 +100,25 @@ pub(super) fn deploy(
     }
     let message = progress.request(destination, false);
     progress.report(AppPhase::Deploying, "Deploying", &message, None)
+}
+
+/// Returns false for a chart of a definition that needs no secret. Deploying it for a new owner could only upgrade it.
+fn depends_on_owner(instance: &AppInstance) -> bool {
+    let inline = instance
+        .spec
+        .template
+        .as_ref()
+        .filter(|_| instance.status.from_template);
+    inline.is_none_or(|definition| definition.config.chart.secrets().next().is_some())
+}
+
+/// Returns true for an entry of a definition if a snapshot has replaced the data since it was deployed.
+fn is_undone_by_restore(instance: &AppInstance, destination: &Destination<'_>) -> bool {
+    let restore = destination.instance.and_then(|tenant| tenant.status.restore.as_ref());
+    let is_later = restore.is_some_and(|restore| {
+        restore.phase == RestorePhase::Completed && restore.finished_at > instance.status.last_deploy_time
+    });
+    is_later && instance.status.from_template && !is_retained(instance)
 }
 
 /// Plans an instance that was deleted at `deleted`.

@@ -258,3 +258,41 @@ fn chart_in_vcluster_yaml_becomes_an_instance() {
     });
     assert!(world.first().is_some_and(|instance| instance.status.from_template));
 }
+
+#[test]
+fn chart_of_a_definition_is_deployed_again_after_a_restore_but_not_for_a_new_owner() {
+    let mut world = World::new();
+    for (owner, restore, is_deployed) in [
+        ("ann", "Failed", true),
+        ("bob", "Failed", false),
+        ("bob", "Completed", true),
+    ] {
+        world.advance(Duration::from_secs(60));
+        let restore = json!({ "phase": restore, "finishedAt": world.now });
+        world.tenant("p-a", "shop", |tenant| {
+            tenant["spec"]["template"]["charts"] = json!([{ "name": "oci://r/db" }]);
+            tenant["spec"]["owner"]["user"] = owner.into();
+            tenant["status"]["restore"] = restore;
+        });
+        if is_deployed {
+            world.report(AppResult::default());
+        }
+        assert_eq!(world.phase(), Some(AppPhase::Ready));
+    }
+}
+
+#[test]
+fn chart_that_an_earlier_version_deployed_is_not_deployed_again() {
+    let mut world = World::new();
+    world.tenant("p-a", "shop", |tenant| {
+        tenant["spec"]["template"]["charts"] = json!([{ "name": "oci://r/db" }]);
+    });
+    world.report(AppResult::default());
+    world.edit(|AppInstance { spec, status, .. }, _| {
+        let app = spec.template.as_ref().unwrap();
+        let content = json!(["", app.config, app.parameters, app.wait, app.timeout]);
+        let inputs = json!([content, spec.parameters, spec.owner(), null]);
+        status.input_digest = hanse_api::apps::digest(&inputs.to_string());
+    });
+    assert_eq!(world.phase(), Some(AppPhase::Ready));
+}
