@@ -10,7 +10,7 @@ import { plural } from '@/lib/format';
 import { COMMON_KINDS, EVENTS, fieldEquals, PODS, resourceOf } from './kinds';
 import { ObjectTable } from './ObjectTable';
 import type { Subject } from './subject';
-import { annotations, conditions, containers, facts, owners, podQuery } from './summary';
+import { annotations, conditions, containers, facts, owners, plainMessage, podQuery } from './summary';
 import { health } from './table';
 import { at, count, pairs, text, timestamp } from './untrusted';
 import { useDrawer } from './useDrawer';
@@ -138,7 +138,7 @@ export function ObjectEvents({ subject: { api, kind, namespace, name } }: { subj
               note={count(event, 'count') > 1 && `${count(event, 'count')} times`}
               time={time}
             >
-              {text(event, 'message')}
+              {plainMessage(text(event, 'message'))}
             </FeedItem>
           ))}
       </Feed>

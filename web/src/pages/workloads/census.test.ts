@@ -40,6 +40,21 @@ test('a workload whose pods are rejected has the reason, for as long as it lacks
   ]);
 });
 
+test('a Deployment has the rejection of its newest ReplicaSet, not the one that the user has corrected', () => {
+  const conditions = [
+    { type: 'ReplicaFailure', status: 'True', message: 'must specify requests.cpu' },
+    { type: 'Progressing', status: 'True', message: 'ReplicaSet "web-2" is progressing.' },
+  ];
+  const events = [
+    ['a', 'web-2', '(combined from similar events): Error creating: exceeded quota'],
+    ['a', 'web-1', 'must specify requests.cpu'],
+    ['b', 'web-2', 'violates PodSecurity'],
+  ].map(([namespace, name, message]) => ({ involvedObject: { kind: 'ReplicaSet', namespace, name }, message }));
+  expect(problems({ 'deployments.apps': [{ metadata: metadata('web'), status: { conditions } }], events })).toEqual([
+    '1 Deployment web cannot create pods: Exceeded quota',
+  ]);
+});
+
 test('pods of one controller share a problem, and one that has just started has none', () => {
   const pod = (name: string, status: object, more = {}) => ({ metadata: metadata(name, more), status });
   const waiting = (reason: string, more = {}) => ({

@@ -95,7 +95,7 @@ function problem(kindId: string, object: unknown, title: string, message: string
   const [namespace, name] = [text(object, 'metadata', 'namespace'), text(object, 'metadata', 'name')];
   // The store rejects a write that exceeds a quota, and the API server wraps that error.
   const plain = message
-    .replace(/^Error creating: /, '')
+    .replace(/^(\(combined from similar events\): )?Error creating: /, '')
     .replace(/^.*?rpc error: code = \w+ desc = (hanse quota: )?/, '');
   return {
     link: { kind: kindId, object: formatReference({ kindId, namespace, name }) },
@@ -127,11 +127,24 @@ function lacksPods(kindId: string, object: unknown): boolean {
 
 const isActiveJob = (job: unknown) => !['Complete', 'Failed', 'Suspended'].some((type) => holds(job, type));
 
-/** `rejections` has the message of the latest `FailedCreate` event, by the UID of its object. */
+/** Returns the key of an event's object. A Deployment refers to its ReplicaSet only by name. */
+function eventKey(event: unknown): string {
+  const field = (name: string) => text(event, 'involvedObject', name);
+  return field('kind') === 'ReplicaSet' ? `${field('namespace')}/${field('name')}` : field('uid');
+}
+
+/** Returns why the newest ReplicaSet is rejected. `ReplicaFailure` keeps its first message across rollouts. */
+function deploymentRejection(object: unknown, rejections: Map<string, string>): string | undefined {
+  const newest = condition(object, 'Progressing')?.message?.split('"', 2)[1] ?? '';
+  const latest = rejections.get(`${text(object, 'metadata', 'namespace')}/${newest}`);
+  return latest ?? condition(object, 'ReplicaFailure')?.message;
+}
+
+/** `rejections` has the message of the latest `FailedCreate` event, by its `eventKey`. */
 function workloadProblem(kindId: string, object: unknown, rejections: Map<string, string>): Problem | undefined {
   const found = (title: string, message = '') => problem(kindId, object, title, message, 'danger');
   const rejection = holds(object, 'ReplicaFailure')
-    ? condition(object, 'ReplicaFailure')?.message
+    ? deploymentRejection(object, rejections)
     : lacksPods(kindId, object) && rejections.get(text(object, 'metadata', 'uid'));
   if (rejection) return found('cannot create pods', rejection);
   if (holds(object, 'Failed')) return found('has failed', condition(object, 'Failed')?.message);
@@ -188,7 +201,7 @@ function podProblems(pods: unknown[], now: number): Problem[] {
 export function takeCensus(lists: Lists, now: number): Census {
   const { pods, nodes, events = [] } = lists;
   const inOrder = events.toSorted((a, b) => text(a, 'lastTimestamp').localeCompare(text(b, 'lastTimestamp')));
-  const rejections = new Map(inOrder.map((event) => [text(event, 'involvedObject', 'uid'), text(event, 'message')]));
+  const rejections = new Map(inOrder.map((event) => [eventKey(event), text(event, 'message')]));
   const workloads = WORKLOAD_KINDS.flatMap((id) => (lists[id] ?? []).map((object) => [id, object] as const));
   const active = workloads.filter(([id, object]) => id !== 'jobs.batch' || isActiveJob(object));
   const unfinished = pods?.filter((pod) => !['Succeeded', 'Failed'].includes(text(pod, 'status', 'phase')));

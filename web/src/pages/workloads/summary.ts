@@ -7,6 +7,9 @@ import { at, count, list, pairs, text, timestamp } from './untrusted';
 
 export type Fact = [label: string, value: string];
 
+/** Removes what the API server puts before the error of a write that exceeds a quota. */
+export const plainMessage = (message: string) => message.replace(/rpc error: code = \w+ desc = hanse quota: /, '');
+
 const joined = (entries: [string, string][]) => entries.map(([name, value]) => `${name}=${value}`).join(', ');
 const texts = (values: unknown[]) => values.map((value) => text(value)).join(', ');
 
@@ -135,7 +138,7 @@ export function conditions(object: unknown) {
     status: text(condition, 'status'),
     problem: [bad(text(condition, 'type')), 'Unknown'].includes(text(condition, 'status')),
     reason: text(condition, 'reason'),
-    message: text(condition, 'message'),
+    message: plainMessage(text(condition, 'message')),
     lastTransitionTime: timestamp(condition, 'lastTransitionTime'),
   }));
 }

@@ -119,3 +119,8 @@ test.each([
 ])('the condition %s=%s is a problem: %s', (type, status, problem) => {
   expect(conditions({ status: { conditions: [{ type, status }] } })).toMatchObject([{ problem }]);
 });
+
+test('a condition has the message of a quota without its wrapping', () => {
+  const message = 'rpc error: code = FailedPrecondition desc = hanse quota: exceeded quota';
+  expect(conditions({ status: { conditions: [{ message }] } })).toMatchObject([{ message: 'exceeded quota' }]);
+});
