@@ -111,11 +111,15 @@ fn candidates(kind: &KindName, is_qualified: bool) -> Vec<CompletionCandidate> {
 /// Returns the names in the current project. If `is_qualified`, adds the tenant clusters and spaces of other projects.
 async fn names(app: &App, kind: &KindName, is_qualified: bool) -> Result<Vec<String>> {
     let (management, is_template) = (app.management()?, *kind == kinds::VIRTUAL_CLUSTER_TEMPLATES);
+    let is_host = [kinds::CLUSTERS, kinds::REGIONS].contains(kind);
     let named = flag_value(&["-p", "--project"]);
     let project = match &named {
-        None if kind.namespaced || is_template => current_project::current(app).await.ok(),
+        None if kind.namespaced || is_template || is_host => current_project::current(app).await.ok(),
         named => named.clone(),
     };
+    if is_host {
+        return super::tenants::hosts::names(&management, project.as_deref(), kind).await;
+    }
     if let Some(project) = project.as_ref().filter(|_| is_template) {
         let allowed = super::tenants::template::allowed_in(&management, project).await?;
         return Ok(Vec::from_iter(

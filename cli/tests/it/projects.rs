@@ -1,6 +1,7 @@
 //! Tests of the current project, of completion, and of the commands on several objects, against a fake server.
 
 use crate::support::{Server, User, finish, status_body};
+use hanse_api::kinds::ANNOTATION_REGION;
 use serde_json::json;
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
@@ -17,6 +18,10 @@ fn member_of(projects: &'static [&'static str]) -> (User, Server) {
             ("GET", ["projects"]) => Some(json!({ "items": Vec::from_iter(projects.iter().map(named)) })),
             ("GET", ["projects", name]) => own(name).map(named),
             ("GET", ["projects", _, "templates"]) => Some(json!({ "virtualClusterTemplates": [named(&"small")] })),
+            ("GET", ["projects", _, "clusters"]) => {
+                let metadata = json!({ "name": "paris", "annotations": { ANNOTATION_REGION: "eu" } });
+                Some(json!({ "clusters": [{ "metadata": metadata, "spec": {} }] }))
+            }
             ("GET", ["virtualclusterinstances"]) => {
                 Some(json!({ "items": Vec::from_iter(projects.iter().map(tenant)) }))
             }
@@ -59,6 +64,19 @@ fn only_project_is_the_current_one_and_errors_name_the_choices() {
     ] {
         let run = user.run(args);
         assert!(run.code == 4 && run.err.contains(hint), "{run:?}");
+    }
+}
+
+#[test]
+fn member_who_mistypes_a_host_gets_those_of_the_project() {
+    let (user, _server) = member_of(&["shop"]);
+    for (args, hint) in [
+        (["create", "new", "--region", "europe"], "the regions are: eu"),
+        (["create", "new", "--cluster", "eu"], "the clusters are: paris"),
+        (["move", "dev", "--to", "eu"], "the clusters are: paris"),
+    ] {
+        let run = user.run(&args);
+        assert!(run.code == 3 && run.err.contains(hint), "{run:?}");
     }
 }
 

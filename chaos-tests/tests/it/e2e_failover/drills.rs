@@ -17,7 +17,7 @@ fn check_bad_input(installation: &Installation) -> Result<()> {
         ("region drain mars", "the regions are: ap, eu, us"),
         ("drill region-loss --region mars", "the regions are: ap, eu, us"),
         ("drill region-loss --region us --for 1s", "must be between"),
-        ("move work --to mars", "no connected cluster is named"),
+        ("move work --to mars", "there is no cluster"),
         (
             "placement-policy create far --allowed-regions mars",
             "spec.allowedRegions",

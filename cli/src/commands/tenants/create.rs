@@ -2,8 +2,9 @@
 
 use super::definition::{DefinitionArgs, explain_refusal};
 use super::deletion::DeletionArgs;
+use super::hosts;
 use crate::app::App;
-use crate::client::{AnyObject, ManagementClient};
+use crate::client::ManagementClient;
 use crate::commands::fleet::placement_policy::PlacementPolicyArgs;
 use crate::flags::{self, ProjectArgs, TimeoutArgs};
 use crate::output::progress::Step;
@@ -11,7 +12,7 @@ use crate::tenant::{self, Instance};
 use clap::Args;
 use hanse_api::kinds::{
     ANNOTATION_KUBERNETES_VERSION, ANNOTATION_REQUESTED_REGION, ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES,
-    ANNOTATION_STORE_BYTES, ANNOTATION_STORE_KEYS, ANNOTATION_STORE_WRITES, CLUSTERS, KindName, REGIONS,
+    ANNOTATION_STORE_BYTES, ANNOTATION_STORE_KEYS, ANNOTATION_STORE_WRITES, CLUSTERS, REGIONS,
     VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::meta::Object;
@@ -41,10 +42,10 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "VERSION", value_parser = super::upgrade::parse_version)]
     pub(crate) kubernetes: Option<String>,
     /// Number of simulated nodes, which run no containers [default: the project's, unless it gets real nodes]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1000))]
+    #[arg(long, value_name = "N")]
     pub(crate) simulated_nodes: Option<u32>,
     /// Number of GPUs per simulated node [default: 0]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=64))]
+    #[arg(long, value_name = "N")]
     pub(crate) gpus: Option<u32>,
     #[command(flatten)]
     deletion: DeletionArgs,
@@ -133,10 +134,10 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
 pub(crate) async fn create_instance(management: &ManagementClient, new_tenant: &NewTenant) -> Result<()> {
     tenant::require_project(management, &new_tenant.project).await?;
     if let Some(region) = &new_tenant.region {
-        require_named(management, &REGIONS, "region", region).await?;
+        hosts::require(management, &new_tenant.project, &REGIONS, region).await?;
     }
     if let Some(cluster) = &new_tenant.cluster {
-        require_named(management, &CLUSTERS, "cluster", cluster).await?;
+        hosts::require(management, &new_tenant.project, &CLUSTERS, cluster).await?;
     }
     new_tenant.placement.check_name(management).await?;
     let mut body = body(new_tenant);
@@ -173,25 +174,6 @@ async fn name_taken(management: &ManagementClient, NewTenant { name, project, ..
     Error::new(ErrorClass::Conflict, message).with_hint(format!(
         "choose another name, or connect to it with `hanse connect {project}/{name}`"
     ))
-}
-
-/// Checks that a region or cluster exists. If the caller may not list them, the check is left to the server.
-async fn require_named(management: &ManagementClient, kind: &KindName, noun: &str, name: &str) -> Result<()> {
-    let api = management.api_of::<AnyObject>(kind);
-    if !kind.traits.access.has_rules() && api.is_denied("list", None).await {
-        return Ok(());
-    }
-    let all = match api.list().await {
-        Err(error) if error.kind() == ErrorClass::Denied => return Ok(()),
-        listed => listed?,
-    };
-    // A filtered list is empty for a member who can use the objects but cannot see them.
-    if all.is_empty() || all.iter().any(|o| o.name() == name) {
-        return Ok(());
-    }
-    let names: Vec<&str> = all.iter().map(|object| object.name()).collect();
-    Err(Error::not_found(format!("there is no {noun} {name:?}"))
-        .with_hint(format!("the {noun}s are: {}", names.join(", "))))
 }
 
 fn body(new_tenant: &NewTenant) -> VirtualClusterInstance {

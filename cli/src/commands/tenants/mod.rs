@@ -6,6 +6,7 @@ pub(crate) mod definition;
 pub(crate) mod delete;
 mod deletion;
 pub(crate) mod encryption;
+pub(crate) mod hosts;
 pub(crate) mod list;
 pub(crate) mod logs;
 pub(crate) mod migrate;

@@ -10,6 +10,7 @@ use crate::wait::{Progress, Wait};
 use clap::Args;
 use hanse_api::Conditions as _;
 use hanse_api::fleet::MoveRequest;
+use hanse_api::kinds::CLUSTERS;
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::tenants::{InstanceKind, VirtualClusterInstance};
 use hanse_local::error::{Error, Result};
@@ -20,7 +21,7 @@ pub(crate) struct MoveArgs {
     /// Name of the tenant cluster
     #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
     name: String,
-    /// Connected cluster to move it to, as `hanse status` lists it
+    /// Connected cluster to move it to
     #[arg(long, value_name = "CLUSTER")]
     to: String,
     #[command(flatten)]
@@ -63,6 +64,9 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
         && placement.requested_cluster.is_empty()
     {
         return app.output.line(&format!("{name} is already on {to}"));
+    }
+    if !to.is_empty() {
+        super::hosts::require(&management, project, &CLUSTERS, to).await?;
     }
     let object = Instance::tenant(&management, project, name).path();
     let query = if args.dry_run { "?dryRun=All" } else { "" };

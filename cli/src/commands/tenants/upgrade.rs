@@ -1,7 +1,6 @@
 //! `hanse upgrade` and `hanse tenant versions`.
 
 use crate::app::App;
-use crate::client::management::path;
 use crate::confirm::ConfirmArgs;
 use crate::flags::{self, OutputArgs, ProjectArgs, TimeoutArgs};
 use crate::objects;
@@ -13,7 +12,7 @@ use clap::{ArgGroup, Args};
 use hanse_api::Conditions as _;
 use hanse_api::fleet::Cluster;
 use hanse_api::fleet::intent::Runtime;
-use hanse_api::kinds::{ANNOTATION_CHART_VERSION, ANNOTATION_KUBERNETES_VERSION, ANNOTATION_REGION, PROJECTS};
+use hanse_api::kinds::{ANNOTATION_CHART_VERSION, ANNOTATION_KUBERNETES_VERSION, ANNOTATION_REGION};
 use hanse_api::tenants::config::{TenantConfig, helm};
 use hanse_api::tenants::kubernetes_version::{Selector, Version, not_offered};
 use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
@@ -22,7 +21,7 @@ use hanse_api::tenants::virtual_cluster_instance::template_name;
 use hanse_api::tenants::{Definition, InstanceKind, VirtualClusterInstance};
 use hanse_local::error::{Error, Result};
 use hanse_local::files;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -275,17 +274,12 @@ struct Offer {
 
 /// Runs `hanse tenant versions`.
 pub(crate) async fn versions(app: &App, args: &VersionsArgs) -> Result<()> {
-    #[derive(Deserialize)]
-    struct ProjectClusters {
-        clusters: Vec<Cluster>,
-    }
     let (management, project) = (app.management()?, &args.project.project);
     tenant::require_project(&management, project).await?;
-    let clusters = format!("{}/clusters", path(&PROJECTS, None, Some(project)));
-    let allowed: ProjectClusters = management.fetch(&clusters).await?;
+    let allowed = super::hosts::allowed_in(&management, project).await?;
     let catalog = management.api::<KubernetesVersion>().list().await?;
     let mut offers = Vec::new();
-    for Cluster { metadata, status, .. } in &allowed.clusters {
+    for Cluster { metadata, status, .. } in &allowed {
         for version in Version::parse_all(&status.kubernetes_versions) {
             let entry = end_of_life(catalog.iter().map(|entry| &**entry), version);
             offers.push(Offer {
