@@ -183,7 +183,7 @@ pub(crate) fn status_error(server: &str, reply: &HttpResponse) -> Error {
         409 => Error::new(ErrorClass::Conflict, message),
         400 | 413 | 415 | 422 => {
             let status = serde_json::from_slice(&reply.body).ok();
-            Error::usage(message).with_refusal(status.as_ref().and_then(Refusal::from_status))
+            Error::usage(with_plain_kind(message)).with_refusal(status.as_ref().and_then(Refusal::from_status))
         }
         429 | 502..=504 => Error::new(
             ErrorClass::Unreachable,
@@ -191,6 +191,15 @@ pub(crate) fn status_error(server: &str, reply: &HttpResponse) -> Error {
         )
         .with_hint("try again, or run `hanse status` to see which regions are available"),
         _ => Error::failed(format!("{server}: {message}")),
+    }
+}
+
+/// Replaces the API's name of a tenant cluster or space at the start of a validation error.
+fn with_plain_kind(message: String) -> String {
+    match message.split_once(".management.loft.sh ") {
+        Some(("VirtualClusterInstance", rest)) => format!("tenant cluster {rest}"),
+        Some(("SpaceInstance", rest)) => format!("space {rest}"),
+        _ => message,
     }
 }
 
@@ -263,6 +272,13 @@ mod tests {
         let has_hint = |body: &str| status_error("https://a", &reply(403, body)).hint().is_some();
         assert!(has_hint("ann cannot list users"));
         assert!(!has_hint("use `hanse member invite`"));
+    }
+
+    #[test]
+    fn invalid_tenant_cluster_is_named_as_in_commands() {
+        let body = r#"{"message": "VirtualClusterInstance.management.loft.sh \"a\" is invalid: b"}"#;
+        let error = status_error("https://a", &reply(422, body));
+        assert_eq!(error.to_string(), "tenant cluster \"a\" is invalid: b");
     }
 
     #[test]

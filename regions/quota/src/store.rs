@@ -167,7 +167,7 @@ impl QuotaStore {
                 .map_err(undecodable)?
                 .join(",");
             if !missing.is_empty() {
-                let message = format!("failed quota: must specify {missing} for every container");
+                let message = format!("failed quota: must specify {missing} for every container; see `hanse quota`");
                 return Err(self.deny(write, "unspecified", &message));
             }
         }

@@ -12,7 +12,12 @@ const HOUR: u64 = 3600;
 const CSV_DECIMALS: u32 = 6;
 /// Each resource, with the header of its column, and the name and the unit of its line items.
 const RESOURCES: [(MeteredResource, &str, &str, &str); 5] = [
-    (MeteredResource::ControlPlane, "AWAKE-HOURS", "control plane", "hours"),
+    (
+        MeteredResource::ControlPlane,
+        "CONTROL-PLANE-HOURS",
+        "control plane",
+        "hours",
+    ),
     (MeteredResource::Node, "NODE-HOURS", "node", "hours"),
     (MeteredResource::Gpu, "GPU-HOURS", "gpu", "hours"),
     (MeteredResource::Cpu, "CPU-HOURS", "cpu", "hours"),
