@@ -546,8 +546,35 @@ async fn invalid_size_is_rejected_with_the_limit_that_applies_to_the_caller() {
     let fixture = start().await;
     let mut manifest = from_template("versioned");
     manifest["metadata"]["annotations"] = json!({ NODES: "2000" });
-    for (client, limit) in [(fixture.bob(), "beyond 50"), (fixture.admin(), "0 to 1000")] {
+    for (client, limit) in [(fixture.bob(), "beyond 50"), (fixture.admin(), "at most 1000")] {
         let response = client.post(VCIS, &manifest).await;
         assert!(response.text.contains(limit), "{}", response.text);
+    }
+}
+
+#[tokio::test]
+async fn parameter_that_changes_what_is_installed_needs_the_permission_to_grant_access() {
+    let fixture = start().await;
+    allow(&fixture, json!([{ "name": "*" }])).await;
+    let (bob, sam) = (fixture.bob(), user(&fixture, "sam").await);
+    let secret = "{apiVersion: v1, kind: Secret, metadata: {name: '{{ .Values.lead }}'}}";
+    let deploy = format!("experimental:\n  deploy:\n    vcluster:\n      manifests: |\n        {secret}\n");
+    let chart = json!({ "name": "a", "repoURL": "https://example.com", "values": "lead: {{ .Values.lead }}" });
+    let parameters = json!([{ "variable": "lead", "defaultValue": "bob" }, { "variable": "note" }]);
+    let set = |text: &str| json!({ "spec": { "parameters": text } });
+    for (name, template) in [
+        ("objects", json!({ "objects": secret })),
+        ("charts", json!({ "charts": [chart] })),
+        ("deploy", values(&deploy)),
+    ] {
+        let spec = json!({ "template": template, "parameters": parameters });
+        fixture.admin().post(TEMPLATES, &object(name, spec)).await.ok();
+        let access = json!([{ "users": ["sam"], "verbs": ["get", "patch", "update"] }]);
+        let spec = json!({ "templateRef": { "name": name }, "access": access });
+        bob.post(VCIS, &object(name, spec)).await.ok();
+        let path = format!("{VCIS}/{name}");
+        sam.merge(&path, &set("note: a")).await.ok();
+        sam.merge(&path, &set("lead: sam")).await.fails(403);
+        bob.merge(&path, &set("lead: sam")).await.ok();
     }
 }

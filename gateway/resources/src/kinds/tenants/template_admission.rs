@@ -15,7 +15,7 @@ use hanse_api::fleet::Cluster;
 use hanse_api::kinds::{ANNOTATION_NON_DELETABLE, KindName};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
-use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::config::{TenantConfig, deploy};
 use hanse_api::tenants::definition::Metadata;
 use hanse_api::tenants::deletion::auto;
 use hanse_api::tenants::instance_metadata::{self, DefinitionChange};
@@ -307,7 +307,7 @@ impl Admission<'_> {
     /// Admits what the request does to the roles inside the tenant cluster.
     async fn check_roles(&self, is_redefined: bool) -> ApiResult<()> {
         let access = &definition(&self.tenant).access;
-        if is_redefined && !self.is_create && definition(self.before).access != *access {
+        if is_redefined && !self.is_create && changes_grants(definition(self.before), definition(&self.tenant)) {
             let (namespace, name) = (self.tenant.namespace(), Some(self.tenant.name()));
             self.authz
                 .require("update", self.names(), Some("access"), namespace, name)
@@ -414,6 +414,15 @@ impl Admission<'_> {
         status.details.get_or_insert_default().causes = vec![Cause::forbidden(field, reason)];
         status
     }
+}
+
+/// Returns true if two definitions differ in their roles, or in what they install, which may include role bindings.
+fn changes_grants(old: &Definition, new: &Definition) -> bool {
+    old.access != new.access
+        || old.objects != new.objects
+        || old.charts != new.charts
+        || old.apps != new.apps
+        || deploy::differs(&old.helm_release.values, &new.helm_release.values)
 }
 
 /// Returns true if a tenant cluster's own annotation protects it from the automatic deletion that its template sets.
