@@ -427,3 +427,16 @@ async fn project_that_has_only_members_can_be_restored() {
     admin.post(&format!("{DELETED_PROJECT}/restore"), &json!({})).await.ok();
     fixture.bob().wait_for_code(PROJECT, 200).await;
 }
+
+#[tokio::test]
+async fn setting_that_an_earlier_version_accepted_blocks_neither_restore_nor_deletion() {
+    let fixture = start().await;
+    let (bob, tenant) = (fixture.bob(), create(&fixture, "dev", &["get"]).await);
+    let path = retain_with(&fixture, "dev", DAY, |record| {
+        record.instance["spec"]["template"]["helmRelease"]["values"] = "experimental: {denyProxyRequests: [{}]}".into();
+    })
+    .await;
+    bob.post(&format!("{path}/restore"), &json!({})).await.ok();
+    bob.merge(&tenant, &annotate("note", "a")).await.ok();
+    bob.delete(&tenant).await.ok();
+}

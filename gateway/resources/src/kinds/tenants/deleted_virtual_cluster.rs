@@ -20,6 +20,7 @@ use hanse_api::kinds::{
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_api::tenants::DeletedVirtualCluster;
+use hanse_api::tenants::config::admission as config_rules;
 use hanse_api::tenants::deletion::retention;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{DeletePlan, Hooks};
@@ -150,7 +151,11 @@ async fn try_undelete(
         Status::new(Reason::InternalError, message)
     };
     let tenant = retention::restored(&record, name, backend.clock.wall()).map_err(unreadable)?;
-    errors::require_valid(TENANTS, name, VirtualClusterInstances::validate(None, &tenant))?;
+    // A record cannot be edited, so a setting that has become invalid since it was accepted must not block the restore.
+    let accepted = config_rules::validate(None, &tenant);
+    let mut causes = VirtualClusterInstances::validate(None, &tenant);
+    causes.retain(|cause| !accepted.contains(cause));
+    errors::require_valid(TENANTS, name, causes)?;
     template_admission::admit_restore(context, principal, &tenant).await?;
     let kind = served::<VirtualClusterInstances>();
     let tenant = encode_over(&record.spec.instance, &tenant).map_err(unreadable)?;
