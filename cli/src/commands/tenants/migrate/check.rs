@@ -52,7 +52,7 @@ impl Document {
                         && (is_values_file || VALUES_KEYS.iter().any(|key| object.pointer(key).is_some()))
                 }
             },
-            Err(_) => is_values_file || text.contains(".loft.sh/v1"),
+            Err(_) => is_values_file || text.len() > max_bytes || text.contains(".loft.sh/v1"),
         };
         let document = |content| Self {
             file: file.to_owned(),

@@ -13,6 +13,7 @@ use hanse_api::compatibility::Impact;
 use hanse_api::fleet::intent::Runtime;
 use hanse_local::error::{Error, Result};
 use std::fs;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// Maximum size of a file in bytes.
@@ -58,9 +59,8 @@ fn runtime_named(name: String) -> Runtime {
 pub(crate) fn run(app: &App, MigrateCommand::Check(args): &MigrateCommand) -> Result<()> {
     let mut documents = Vec::new();
     for path in files(&args.paths)? {
-        let bytes = fs::read(&path).map_err(|error| Error::io("read", &path, &error))?;
-        let (file, text) = (path.display().to_string(), String::from_utf8_lossy(&bytes));
-        documents.extend(Document::parse(&file, &text, MAX_FILE_BYTES));
+        let found = fs::File::open(&path).and_then(|file| read(&path, file));
+        documents.extend(found.map_err(|error| Error::io("read", &path, &error))?);
     }
     let checked = check::check(&documents, args.runtime);
     if checked.is_empty() {
@@ -85,6 +85,14 @@ pub(crate) fn run(app: &App, MigrateCommand::Check(args): &MigrateCommand) -> Re
     }
     app.output.note(&summary);
     Ok(())
+}
+
+/// Returns the documents in a file. It stops reading once the file is too large.
+fn read(path: &Path, file: impl Read) -> std::io::Result<Vec<Document>> {
+    let mut bytes = Vec::new();
+    file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+    let text = String::from_utf8_lossy(&bytes);
+    Ok(Document::parse(&path.display().to_string(), &text, MAX_FILE_BYTES))
 }
 
 /// Returns the files at and below `paths`. Hidden entries and links to directories are skipped.
@@ -136,4 +144,16 @@ fn table(checked: &[Checked], is_wide: bool) -> Table {
         }
     }
     table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endless_file_is_rejected() {
+        let documents = read(Path::new("a.yaml"), std::io::repeat(b' ')).unwrap();
+        let checked = check::check(&documents, Runtime::Process);
+        assert_eq!(checked[0].impact, Some(Impact::Rejected));
+    }
 }
