@@ -278,7 +278,7 @@ impl HttpClient {
         }
         let message = format!("the response from {} was interrupted: {failure}", self.base);
         Error::new(ErrorClass::Unreachable, message)
-            .with_hint("try again, or run `hanse status` to see which regions are available")
+            .with_hint("try again, or ask an administrator to check `hanse status`")
     }
 
     /// Converts a transport error into a user-facing error with a hint.
@@ -296,9 +296,7 @@ impl HttpClient {
                      verification with --insecure",
                 ),
             FailureStage::Connect => Error::new(ErrorClass::Unreachable, format!("cannot reach {url}: {reason}"))
-                .with_hint(
-                    "check the address and your network, or run `hanse status` to see which regions are available",
-                ),
+                .with_hint("check the address and your network, or ask an administrator to check `hanse status`"),
             // Typically, a load balancer accepted the connection but has no backend for it.
             FailureStage::Handshake => Error::new(
                 ErrorClass::Unreachable,
@@ -309,7 +307,7 @@ impl HttpClient {
                 ErrorClass::Unreachable,
                 format!("incomplete response from {url}: {reason}"),
             )
-            .with_hint("try again, or run `hanse status` to see which regions are available"),
+            .with_hint("try again, or ask an administrator to check `hanse status`"),
         }
     }
 }

@@ -189,7 +189,7 @@ pub(crate) fn status_error(server: &str, reply: &HttpResponse) -> Error {
             ErrorClass::Unreachable,
             format!("{server} is temporarily unavailable: {message}"),
         )
-        .with_hint("try again, or run `hanse status` to see which regions are available"),
+        .with_hint("try again, or ask an administrator to check `hanse status`"),
         _ => Error::failed(format!("{server}: {message}")),
     }
 }
