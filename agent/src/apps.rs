@@ -11,7 +11,7 @@ use crate::host_namespace::owner_uid;
 use crate::proxy::api_proxy::check_policy;
 use crate::tenant::Host;
 use futures::future::{BoxFuture, FutureExt as _, join_all};
-use hanse_api::apps::app_instance::AppResult;
+use hanse_api::apps::app_instance::{AppResult, LABEL_INSTANCE};
 use hanse_api::apps::digest;
 use hanse_api::apps::protocol::{APP_CALL_PATH, AppCall, AppContent, AppJob, MAX_JOB_BYTES, MAX_TASKS};
 use hanse_api::fleet::intent::AppTask;
@@ -27,8 +27,6 @@ use k8s_openapi::api::core::v1::Namespace;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Label of a release that identifies its instance. Any other release is neither changed nor removed.
-pub const LABEL_INSTANCE: &str = "hanse.dev/app-instance";
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds of the backoff after a failed call.
 const RETRY_MIN: Duration = Duration::from_millis(250);
@@ -74,6 +72,16 @@ impl From<HelmError> for AppResult {
             ..Self::failure(error.reason(), error.to_string())
         }
     }
+}
+
+/// Returns the label that an instance gives its release, and the one that earlier agents gave it.
+///
+/// The name of an entry of a definition starts with its destination and a dot. Its label leaves that out, so that it
+/// also owns the release in a clone, and in a tenant cluster that is undeleted under another name.
+fn labels_of(namespace: &str, name: &str) -> [String; 2] {
+    let full = format!("{namespace}/{name}");
+    let own = name.split_once('.').map_or(full.as_str(), |(_, entry)| entry);
+    [digest(own), digest(&full)]
 }
 
 struct Runner {
@@ -156,11 +164,12 @@ impl Runner {
             return if job.content.is_some() { Err(refusal) } else { Ok(0) };
         }
         release.destination.guard = job.content.is_some().then(|| Arc::clone(guard));
-        let instance = digest(&format!("{}/{}", task.namespace, task.name));
-        let is_own = helm
-            .labels(&release)
-            .await?
-            .map(|labels| labels.get(LABEL_INSTANCE) == Some(&instance));
+        let [instance, earlier] = labels_of(&task.namespace, &task.name);
+        let is_own = helm.labels(&release).await?.map(|labels| {
+            labels
+                .get(LABEL_INSTANCE)
+                .is_some_and(|label| [&instance, &earlier].contains(&label))
+        });
         match (job.content, is_own) {
             (None, Some(true)) => helm.uninstall(&release).await?,
             (None, Some(false) | None) => {}
@@ -255,5 +264,18 @@ impl Runner {
             result => result?,
         }
         Ok(helm.status(release).await?.map_or(0, |latest| latest.revision))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entry_of_a_definition_owns_its_release_in_a_clone() {
+        let [label, _] = labels_of("p-a", "shop.db.t-123456");
+        assert!(labels_of("p-a", "copy.db.t-123456").contains(&label));
+        assert!(!labels_of("p-a", "db").contains(&label));
+        assert_ne!(labels_of("p-a", "db")[0], labels_of("p-b", "db")[0]);
     }
 }

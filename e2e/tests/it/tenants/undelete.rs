@@ -6,6 +6,15 @@ use hanse_e2e::{Installation, ensure_fails};
 use hanse_testkit::blocking::eventually;
 use serde_json::{Value, json};
 
+const DEFINITION: &str = r#"
+spec:
+  template:
+    apps: [{name: hello, namespace: default}]
+    helmRelease:
+      values: |
+        experimental: {deploy: {vcluster: {manifests: "{apiVersion: v1, kind: ConfigMap, metadata: {name: deployed}}"}}}
+"#;
+
 #[test]
 fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged() -> Result<()> {
     let installation = Installation::shared("undelete")?;
@@ -13,6 +22,15 @@ fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged(
     installation.kubectl(&context, "create configmap kept --from-literal=answer=42")?;
     installation.kubectl(&context, "create serviceaccount robot")?;
     let token = installation.kubectl(&context, "create token robot")?;
+    installation.write("definition.yaml", DEFINITION)?;
+    installation.management("patch vci work --type merge --patch-file definition.yaml")?;
+    let installed = |name: &str| {
+        installation.wait_for(&format!(
+            "hanse app list -p undelete | grep -E '{name}[.]hello.* Ready' >&2
+             kubectl --context hanse_{name}_undelete get configmap deployed hello -o jsonpath={{..uid}}"
+        ))
+    };
+    let uids = installed("work")?;
     let url = issuer::of(&installation, "work")?;
 
     let work = uid(&installation, "work")?;
@@ -33,6 +51,7 @@ fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged(
     let context = "hanse_again_undelete";
     let answer = installation.kubectl(context, "get configmap kept -o=jsonpath={.data.answer}")?;
     ensure!(answer == "42", "{answer}");
+    ensure!(installed("again")? == uids);
     installation.kubectl(context, "create configmap new")?;
     let body =
         json!({ "apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": { "token": token.trim() } });
