@@ -103,7 +103,7 @@ export interface components {
                     chart?: {
                         /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
                         insecureSkipTlsVerify?: boolean;
-                        /** @description Name of the chart. */
+                        /** @description Name of the chart, or its `oci://` URL if `repoURL` is empty. */
                         name?: string;
                         /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
                         password?: string;
@@ -135,7 +135,7 @@ export interface components {
                                 project?: string;
                             };
                         };
-                        /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                        /** @description Version of the chart, or a range such as `^1.2`. Each deployment uses the latest that matches. */
                         version?: string;
                     };
                     /** @description Kubernetes manifests. They are rendered as the template of a Helm chart. */
@@ -219,7 +219,7 @@ export interface components {
                         chart?: {
                             /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
                             insecureSkipTlsVerify?: boolean;
-                            /** @description Name of the chart. */
+                            /** @description Name of the chart, or its `oci://` URL if `repoURL` is empty. */
                             name?: string;
                             /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
                             password?: string;
@@ -251,7 +251,7 @@ export interface components {
                                     project?: string;
                                 };
                             };
-                            /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                            /** @description Version of the chart, or a range such as `^1.2`. Each deployment uses the latest that matches. */
                             version?: string;
                         };
                         /** @description Kubernetes manifests. They are rendered as the template of a Helm chart. */
@@ -397,7 +397,7 @@ export interface components {
                         chart?: {
                             /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
                             insecureSkipTlsVerify?: boolean;
-                            /** @description Name of the chart. */
+                            /** @description Name of the chart, or its `oci://` URL if `repoURL` is empty. */
                             name?: string;
                             /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
                             password?: string;
@@ -429,7 +429,7 @@ export interface components {
                                     project?: string;
                                 };
                             };
-                            /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                            /** @description Version of the chart, or a range such as `^1.2`. Each deployment uses the latest that matches. */
                             version?: string;
                         };
                         /** @description Kubernetes manifests. They are rendered as the template of a Helm chart. */
@@ -1630,6 +1630,35 @@ export interface components {
                     /** @description Type of the condition, in CamelCase. */
                     type: string;
                 }[];
+                /** @description The latest connection test. A new value of the annotation `hanse.dev/test-request` starts one. */
+                lastTest?: {
+                    /** @description What was and was not checked. The test ends at the first failure. */
+                    checks?: {
+                        /** @description Its subject. */
+                        check?: string;
+                        /** @description What it found. */
+                        message?: string;
+                        /**
+                         * @description Its result.
+                         * @enum {string}
+                         */
+                        result?: "Passed" | "Warning" | "Failed" | "Skipped";
+                    }[];
+                    /** @description The last lines that OpenTofu and Git printed in a failed check, without credentials. */
+                    log?: string[];
+                    /**
+                     * Format: int64
+                     * @description Generation of the provider that was tested.
+                     */
+                    observedGeneration?: number;
+                    /** @description Value of the annotation that requested it. */
+                    request?: string;
+                    /**
+                     * Format: date-time
+                     * @description Time at which it ended.
+                     */
+                    time?: string;
+                };
                 /** @description `Pending`, `Available` or `Failed`. */
                 phase?: string;
             };
@@ -2291,7 +2320,7 @@ export interface components {
                     charts?: {
                         /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
                         insecureSkipTlsVerify?: boolean;
-                        /** @description Name of the chart. */
+                        /** @description Name of the chart, or its `oci://` URL if `repoURL` is empty. */
                         name?: string;
                         /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
                         password?: string;
@@ -2331,7 +2360,7 @@ export interface components {
                         };
                         /** @description Helm values, as YAML. */
                         values?: string;
-                        /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                        /** @description Version of the chart, or a range such as `^1.2`. Each deployment uses the latest that matches. */
                         version?: string;
                         /** @description If true, a deployment waits until the workloads are ready. */
                         wait?: boolean;
@@ -2663,7 +2692,7 @@ export interface components {
                     charts?: {
                         /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
                         insecureSkipTlsVerify?: boolean;
-                        /** @description Name of the chart. */
+                        /** @description Name of the chart, or its `oci://` URL if `repoURL` is empty. */
                         name?: string;
                         /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
                         password?: string;
@@ -2703,7 +2732,7 @@ export interface components {
                         };
                         /** @description Helm values, as YAML. */
                         values?: string;
-                        /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                        /** @description Version of the chart, or a range such as `^1.2`. Each deployment uses the latest that matches. */
                         version?: string;
                         /** @description If true, a deployment waits until the workloads are ready. */
                         wait?: boolean;
@@ -2842,7 +2871,7 @@ export interface components {
                     charts?: {
                         /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
                         insecureSkipTlsVerify?: boolean;
-                        /** @description Name of the chart. */
+                        /** @description Name of the chart, or its `oci://` URL if `repoURL` is empty. */
                         name?: string;
                         /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
                         password?: string;
@@ -2882,7 +2911,7 @@ export interface components {
                         };
                         /** @description Helm values, as YAML. */
                         values?: string;
-                        /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                        /** @description Version of the chart, or a range such as `^1.2`. Each deployment uses the latest that matches. */
                         version?: string;
                         /** @description If true, a deployment waits until the workloads are ready. */
                         wait?: boolean;
@@ -2987,7 +3016,7 @@ export interface components {
                         charts?: {
                             /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
                             insecureSkipTlsVerify?: boolean;
-                            /** @description Name of the chart. */
+                            /** @description Name of the chart, or its `oci://` URL if `repoURL` is empty. */
                             name?: string;
                             /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
                             password?: string;
@@ -3027,7 +3056,7 @@ export interface components {
                             };
                             /** @description Helm values, as YAML. */
                             values?: string;
-                            /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                            /** @description Version of the chart, or a range such as `^1.2`. Each deployment uses the latest that matches. */
                             version?: string;
                             /** @description If true, a deployment waits until the workloads are ready. */
                             wait?: boolean;
@@ -3285,7 +3314,7 @@ export interface components {
                     charts?: {
                         /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
                         insecureSkipTlsVerify?: boolean;
-                        /** @description Name of the chart. */
+                        /** @description Name of the chart, or its `oci://` URL if `repoURL` is empty. */
                         name?: string;
                         /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
                         password?: string;
@@ -3325,7 +3354,7 @@ export interface components {
                         };
                         /** @description Helm values, as YAML. */
                         values?: string;
-                        /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                        /** @description Version of the chart, or a range such as `^1.2`. Each deployment uses the latest that matches. */
                         version?: string;
                         /** @description If true, a deployment waits until the workloads are ready. */
                         wait?: boolean;
@@ -3884,7 +3913,7 @@ export interface components {
                     charts?: {
                         /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
                         insecureSkipTlsVerify?: boolean;
-                        /** @description Name of the chart. */
+                        /** @description Name of the chart, or its `oci://` URL if `repoURL` is empty. */
                         name?: string;
                         /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
                         password?: string;
@@ -3924,7 +3953,7 @@ export interface components {
                         };
                         /** @description Helm values, as YAML. */
                         values?: string;
-                        /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                        /** @description Version of the chart, or a range such as `^1.2`. Each deployment uses the latest that matches. */
                         version?: string;
                         /** @description If true, a deployment waits until the workloads are ready. */
                         wait?: boolean;
@@ -4097,7 +4126,7 @@ export interface components {
                     charts?: {
                         /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
                         insecureSkipTlsVerify?: boolean;
-                        /** @description Name of the chart. */
+                        /** @description Name of the chart, or its `oci://` URL if `repoURL` is empty. */
                         name?: string;
                         /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
                         password?: string;
@@ -4137,7 +4166,7 @@ export interface components {
                         };
                         /** @description Helm values, as YAML. */
                         values?: string;
-                        /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                        /** @description Version of the chart, or a range such as `^1.2`. Each deployment uses the latest that matches. */
                         version?: string;
                         /** @description If true, a deployment waits until the workloads are ready. */
                         wait?: boolean;
@@ -4272,7 +4301,7 @@ export interface components {
                         charts?: {
                             /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
                             insecureSkipTlsVerify?: boolean;
-                            /** @description Name of the chart. */
+                            /** @description Name of the chart, or its `oci://` URL if `repoURL` is empty. */
                             name?: string;
                             /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
                             password?: string;
@@ -4312,7 +4341,7 @@ export interface components {
                             };
                             /** @description Helm values, as YAML. */
                             values?: string;
-                            /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                            /** @description Version of the chart, or a range such as `^1.2`. Each deployment uses the latest that matches. */
                             version?: string;
                             /** @description If true, a deployment waits until the workloads are ready. */
                             wait?: boolean;
