@@ -242,7 +242,7 @@ impl Layout {
     }
 
     /// Returns the path of a key or certificate.
-    pub(crate) fn pki(&self, file: &str) -> PathBuf {
+    pub fn pki(&self, file: &str) -> PathBuf {
         self.home.join("pki").join(file)
     }
 
