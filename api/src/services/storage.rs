@@ -1,5 +1,7 @@
 //! Bucket URLs, and references to the files in which snapshots and backups are stored.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -116,6 +118,12 @@ impl BucketUrl {
                 }
                 self.endpoint = Some(endpoint.to_owned());
             }
+            // These two are vCluster's. Requests always use the path style.
+            Some(("force-path-style", "true")) if self.service == Service::S3 => {}
+            Some(("url", encoded)) if self.service == Service::S3 => {
+                let endpoint = STANDARD.decode(encoded).unwrap_or_default();
+                return self.set(&format!("endpoint={}", String::from_utf8_lossy(&endpoint).trim()));
+            }
             _ => {
                 return Err(
                     "may have only the parameters endpoint and (for S3) region, each once; credentials belong \
@@ -151,6 +159,8 @@ mod tests {
             BucketUrl::parse("https://a.blob.core.windows.net/c").unwrap().account,
             "a"
         );
+        let url = BucketUrl::parse("s3://b?url=aHR0cDovL2E=&force-path-style=true").unwrap();
+        assert_eq!(url.endpoint.as_deref(), Some("http://a"));
         for invalid in [
             "/var/lib",
             "file:///var/lib",
