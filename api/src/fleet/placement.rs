@@ -310,7 +310,7 @@ pub fn choose<'a>(request: &PlacementRequest, candidates: &'a [Candidate]) -> Re
 pub fn check_target<'a>(cluster: &str, candidates: &'a [Candidate]) -> Result<&'a Candidate, PlacementError> {
     let Some(target) = candidates.iter().find(|c| c.cluster == cluster) else {
         return Err(PlacementError(format!(
-            "no connected cluster is named {cluster:?}; choose one that `hanse status` lists"
+            "no connected cluster is named {cluster:?}; choose one that the project allows"
         )));
     };
     match target.problem() {

@@ -33,7 +33,7 @@ pub struct NodeTypeSpec {
     /// Resources that pods cannot use.
     #[serde(skip_serializing_if = "is_default")]
     pub overhead: Overhead,
-    /// Cost of one machine, by convention in thousandths of a US dollar per hour.
+    /// Cost of one machine, in thousandths of the price list's currency per hour.
     #[serde(skip_serializing_if = "is_default")]
     pub cost: u64,
     /// Maximum number of machines. Unset means no limit.

@@ -79,7 +79,7 @@ pub struct ProviderNodeType {
     /// Resources that pods cannot use.
     #[serde(skip_serializing_if = "is_default")]
     pub overhead: Overhead,
-    /// Cost of one machine. The cheapest type that fits is chosen. By convention it is in thousandths of a US dollar
+    /// Cost of one machine. The cheapest type that fits is chosen. It is in thousandths of the price list's currency
     /// per hour. The default is 10 per CPU, 2 per GB of memory and 10,000 per unit of any other resource.
     #[serde(skip_serializing_if = "is_default")]
     pub cost: Option<u64>,
