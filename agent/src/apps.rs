@@ -5,7 +5,8 @@
 
 use crate::helm::data_guard::DataGuard;
 use crate::helm::{
-    ChartSource, Destination, HelmError, MAX_CONCURRENT_RUNS, Reach, Release, RemoteChart, UpgradeOptions,
+    ChartSource, Destination, HelmError, MAX_CONCURRENT_RUNS, Reach, Release, ReleaseStatus, RemoteChart,
+    UpgradeOptions,
 };
 use crate::host_namespace::owner_uid;
 use crate::proxy::api_proxy::check_policy;
@@ -27,6 +28,8 @@ use k8s_openapi::api::core::v1::Namespace;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Label of a release with its [`AppContent::digest`].
+const LABEL_DIGEST: &str = "hanse.dev/app-digest";
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds of the backoff after a failed call.
 const RETRY_MIN: Duration = Duration::from_millis(250);
@@ -165,11 +168,20 @@ impl Runner {
         }
         release.destination.guard = job.content.is_some().then(|| Arc::clone(guard));
         let [instance, earlier] = labels_of(&task.namespace, &task.name);
-        let is_own = helm.labels(&release).await?.map(|labels| {
+        let labels = helm.labels(&release).await?;
+        let is_own = labels.as_ref().map(|labels| {
             labels
                 .get(LABEL_INSTANCE)
                 .is_some_and(|label| [&instance, &earlier].contains(&label))
         });
+        if let (Some(content), Some(labels), Some(true)) = (&job.content, &labels, is_own)
+            && content.adopt
+            && labels.get(LABEL_DIGEST) == Some(&content.digest)
+            && let Some(latest) = helm.status(&release).await?
+            && latest.status == ReleaseStatus::Deployed
+        {
+            return Ok(latest.revision);
+        }
         match (job.content, is_own) {
             (None, Some(true)) => helm.uninstall(&release).await?,
             (None, Some(false) | None) => {}
@@ -251,7 +263,11 @@ impl Runner {
         let mut options = UpgradeOptions {
             wait: content.wait,
             timeout: Duration::from_secs(content.timeout_seconds),
-            labels: [(LABEL_INSTANCE.to_owned(), instance)].into(),
+            labels: [
+                (LABEL_INSTANCE.to_owned(), instance),
+                (LABEL_DIGEST.to_owned(), content.digest),
+            ]
+            .into(),
             ..UpgradeOptions::default()
         };
         // `--create-namespace` needs the permission even if the namespace exists, so it is not the first choice.

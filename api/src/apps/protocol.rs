@@ -63,6 +63,13 @@ pub struct AppContent {
     pub wait: bool,
     /// Time to wait for hooks and objects.
     pub timeout_seconds: u64,
+    /// Digest of the chart, its configuration and the parameters. It does not depend on the destination or the owner.
+    #[serde(default)]
+    pub digest: String,
+    /// True if a deployed release with the same digest stays as it is. It has come back with restored data, and an
+    /// upgrade could change its version or replace a generated password.
+    #[serde(default)]
+    pub adopt: bool,
 }
 
 /// Ends the current operation with `result`, whose texts are cut because the agent is not trusted.

@@ -74,6 +74,8 @@ pub(super) fn deploy(
     }
     if is_undone_by_restore(instance, destination) {
         (progress.status.result, progress.status.deploy_attempts) = (None, 0);
+        // Without a revision, the agent adopts the restored release if it matches.
+        progress.status.revision = 0;
     }
     let retry_time = progress.retry_time();
     match progress.status.result.clone() {

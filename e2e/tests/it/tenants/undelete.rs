@@ -52,6 +52,8 @@ fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged(
     let answer = installation.kubectl(context, "get configmap kept -o=jsonpath={.data.answer}")?;
     ensure!(answer == "42", "{answer}");
     ensure!(installed("again")? == uids);
+    let revisions = installation.kubectl(context, "get secrets -l owner=helm -o=name")?;
+    ensure!(revisions.lines().count() == 1, "the app was upgraded: {revisions}");
     installation.kubectl(context, "create configmap new")?;
     let body =
         json!({ "apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": { "token": token.trim() } });

@@ -9,6 +9,7 @@ use hanse_api::access::{
 };
 use hanse_api::apps::app::{App, ProjectSecretRef};
 use hanse_api::apps::app_instance::{AppInstance, AppResult, release_name};
+use hanse_api::apps::digest;
 use hanse_api::apps::protocol::{AppContent, AppJob};
 use hanse_api::apps::validation::timeout;
 use hanse_api::kinds::{APPS, PROJECT_SECRETS};
@@ -17,7 +18,7 @@ use hanse_api::name::project_namespace;
 use hanse_api::status::{Reason, Status};
 use hanse_api::tenants::space;
 use hanse_template::{BuiltIns, TemplateError};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The user that installs the `charts` and `apps` of a definition.
 const TEMPLATE_USER: &str = "hanse:template";
@@ -163,7 +164,12 @@ pub(super) fn render(instance: &AppInstance, app: Option<&App>) -> Result<Option
         team: &owner.team,
         ..BuiltIns::default()
     };
+    // The digest becomes a label that the tenant can read.
+    let mut config = definition.config.clone();
+    config.chart.password.clear();
     Ok(Some(AppContent {
+        digest: digest(&json!([config, definition.parameters, spec.parameters]).to_string()),
+        adopt: status.from_template && status.revision == 0,
         chart: definition.config.chart.normalized(),
         trusted_source: spec.template.is_none(),
         manifests: definition.config.manifests.clone(),
