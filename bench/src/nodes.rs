@@ -56,11 +56,15 @@ pub fn run(options: &Options) -> Result<()> {
     println!("{}", machine());
     let mut rng = StdRng::seed_from_u64(1);
     for shapes in [10, 100, 1000] {
-        time_plan(&mut rng, options, shapes)?;
+        time_plan(&mut rng, options, shapes, false)?;
     }
     // The planner packs up to 10 different pods exactly, so only the larger cases measure its heuristic.
     for pods in [6, 10, 12, 14] {
         compare_costs(&mut rng, options.cases, pods)?;
+    }
+    // Each replica needs a node of its own, so fewer shapes would exceed the limit on nodes.
+    for shapes in [50, 200, 1000] {
+        time_plan(&mut rng, options, shapes, true)?;
     }
     if options.launches > 0 {
         tokio::runtime::Runtime::new()?.block_on(time_launches(options.launches))?;
@@ -96,7 +100,7 @@ fn random_shape(rng: &mut StdRng, max_cpus: u32) -> PodShape {
     shape(cpus, memory, random_gpus(rng))
 }
 
-fn time_plan(rng: &mut StdRng, options: &Options, shapes: u32) -> Result<()> {
+fn time_plan(rng: &mut StdRng, options: &Options, shapes: u32, has_rules: bool) -> Result<()> {
     let mut scenario = Scenario::new(random_types(rng, options.types));
     for (index, node_type) in scenario.types.iter_mut().enumerate().skip(2) {
         node_type
@@ -110,7 +114,7 @@ fn time_plan(rng: &mut StdRng, options: &Options, shapes: u32) -> Result<()> {
         if index % 10 != 0 {
             pod.requests.remove("nvidia.com/gpu");
         }
-        if index % 4 == 0 {
+        if index % 4 == 0 && !has_rules {
             pod.terms.push(vec![Requirement {
                 key: ZONE.to_owned(),
                 operator: Operator::In,
@@ -118,7 +122,10 @@ fn time_plan(rng: &mut StdRng, options: &Options, shapes: u32) -> Result<()> {
             }]);
         }
         let count = options.pods / shapes + u32::from(index < options.pods % shapes);
-        scenario.set_pending(&format!("s{index}"), pod, count);
+        match has_rules {
+            true => scenario.set_replicas(index, pod, count),
+            false => scenario.set_pending(&format!("s{index}"), pod, count),
+        }
     }
     let mut times = Vec::new();
     for _ in 0..RUNS {
@@ -129,8 +136,14 @@ fn time_plan(rng: &mut StdRng, options: &Options, shapes: u32) -> Result<()> {
     let plan = scenario.plan();
     let blocked = plan.status.waiting.iter().filter(|pods| pods.is_blocked);
     let blocked: u32 = blocked.map(|pods| pods.count).sum();
+    let rules = if has_rules {
+        " with spread and anti-affinity"
+    } else {
+        ""
+    };
     println!(
-        "{} pods of {shapes} shapes on {} types: median {:.1?} (target 1s), {} nodes, {blocked} pods without a node",
+        "{} pods of {shapes} shapes{rules} on {} types: median {:.1?} (target 1s), {} nodes, \
+         {blocked} pods without a node",
         options.pods,
         scenario.types.len(),
         median(times)?,

@@ -95,6 +95,9 @@ pub struct NodeClaimStatus {
     /// The gang that it was created for, as `namespace/name`.
     #[serde(skip_serializing_if = "is_default")]
     pub gang: String,
+    /// Name of the claim whose node it was created to replace.
+    #[serde(skip_serializing_if = "is_default")]
+    pub replaces: String,
     /// Number of the pending pods that it was created for, by the ID of their shape.
     #[serde(skip_serializing_if = "is_default")]
     pub nominated: BTreeMap<String, u32>,

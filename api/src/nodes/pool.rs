@@ -72,7 +72,7 @@ pub enum ConsolidationPolicy {
     /// Nodes that run nothing but DaemonSets. It never interrupts a job.
     #[default]
     WhenEmpty,
-    /// Also nodes whose pods fit on other nodes.
+    /// Also nodes whose pods fit on other nodes, or on a cheaper one.
     WhenEmptyOrUnderutilized,
 }
 

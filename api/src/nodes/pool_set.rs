@@ -109,7 +109,7 @@ pub struct WaitingPods {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Backoff {
-    /// What is paused: `pool/<name>`, `gang/<namespace>/<name>` or `shape/<id>/<pods>`.
+    /// What is paused: `pool/<name>`, `replace/<node>`, `gang/<namespace>/<name>` or `shape/<id>/<pods>`.
     #[serde(skip_serializing_if = "is_default")]
     pub key: String,
     /// Number of consecutive failures.

@@ -14,6 +14,13 @@ pub const REPORT_PATH: &str = "/hanse.Nodes/Report";
 pub const MAX_REPORT_BYTES: usize = 1 << 20;
 /// Maximum number of shapes in a report. Pods of further shapes wait for a later one.
 pub const MAX_SHAPES: usize = 1000;
+/// Maximum number of each of a shape's rules, groups and exclusive keys.
+pub const MAX_CONSTRAINTS: usize = 32;
+/// Prefix of the resource that counts the volumes of a CSI driver. A node that does not report it has no limit.
+pub const ATTACHMENTS_PREFIX: &str = "attachable-volumes-";
+
+/// A node selector: a node must meet all requirements of any one term. Without terms, it selects every node.
+pub type Terms = Vec<Vec<Requirement>>;
 
 /// The latest report of a tenant cluster, under the tenant cluster's name. It is never served.
 pub type NodeObservation = Object<NodesReport, ()>;
@@ -43,6 +50,9 @@ pub struct NodesReport {
     /// The nodes of claims, sorted by name.
     #[serde(skip_serializing_if = "is_default")]
     pub nodes: Vec<NodeReport>,
+    /// The labels, taints and `other_pods` of the nodes without a claim, if any shape has rules.
+    #[serde(skip_serializing_if = "is_default")]
+    pub other_nodes: Vec<NodeReport>,
 }
 
 /// What decides where a pod can run. Pods of one shape are interchangeable.
@@ -52,22 +62,77 @@ pub struct PodShape {
     /// Effective requests, including init containers and overhead, and `pods: 1`.
     #[serde(skip_serializing_if = "is_default")]
     pub requests: ResourceList,
-    /// Node selector and required node affinity: a node must meet all requirements of any one term. Empty if there are
-    /// none.
+    /// Node selector and required node affinity.
     #[serde(skip_serializing_if = "is_default")]
-    pub terms: Vec<Vec<Requirement>>,
+    pub terms: Terms,
+    /// The nodes that reach each of its volumes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub volumes: Vec<Terms>,
+    /// Its priority.
+    #[serde(skip_serializing_if = "is_default")]
+    pub priority: i32,
+    /// IDs of the groups that it belongs to. A group is the set of pods that a rule selects.
+    #[serde(skip_serializing_if = "is_default")]
+    pub groups: Vec<u64>,
+    /// Its required relations to other pods, including the anti-affinity of other pods to it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub rules: Vec<TopologyRule>,
     /// Tolerations.
     #[serde(skip_serializing_if = "is_default")]
     pub tolerations: Vec<Toleration>,
-    /// Keys that at most one pod per node can have: host ports, and required anti-affinity to its own kind by hostname.
+    /// Keys that at most one pod per node can have, such as host ports.
     #[serde(skip_serializing_if = "is_default")]
     pub exclusive: Vec<String>,
     /// Its gang.
     #[serde(skip_serializing_if = "is_default")]
     pub gang: Option<Gang>,
-    /// Why no node can be planned for it, such as required pod affinity or an invalid gang annotation. Usually empty.
+    /// Why no node can be planned for it, such as a missing volume claim or an invalid gang annotation. Usually empty.
     #[serde(skip_serializing_if = "is_default")]
     pub unsupported: String,
+    /// True if `unsupported` is about a volume claim.
+    #[serde(skip_serializing_if = "is_default")]
+    pub lacks_volume: bool,
+}
+
+/// A required relation between a pod and a group of pods.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TopologyRule {
+    /// What the pod requires of its domain.
+    pub relation: Relation,
+    /// ID of the group.
+    pub group: u64,
+    /// The node label whose values are the domains.
+    pub key: String,
+}
+
+/// What a pod requires of the pods of a group in its topology domain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Relation {
+    /// There is one, unless the pod is the first of the group.
+    Affinity,
+    /// There is none.
+    AntiAffinity,
+    /// There are not many more than in any other domain.
+    Spread(Spread),
+}
+
+/// The settings of a topology spread constraint (KEP-895, KEP-3022 and KEP-3094).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Spread {
+    /// Maximum difference to the domain with the fewest pods.
+    #[serde(skip_serializing_if = "is_default")]
+    pub max_skew: u32,
+    /// Number of domains below which the fewest pods count as zero.
+    #[serde(skip_serializing_if = "is_default")]
+    pub min_domains: u32,
+    /// True if nodes count that the pod does not select.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ignores_node_affinity: bool,
+    /// True if only nodes count whose taints the pod tolerates.
+    #[serde(skip_serializing_if = "is_default")]
+    pub honors_taints: bool,
 }
 
 /// Pods that get all of their nodes, or none.
@@ -128,6 +193,9 @@ pub struct NodeReport {
     /// Number of its unfinished pods by shape, without DaemonSets and static pods.
     #[serde(skip_serializing_if = "is_default")]
     pub pods: BTreeMap<String, u32>,
+    /// Number of the pods that need no other node but restrict their neighbours, such as those of DaemonSets, by shape.
+    #[serde(skip_serializing_if = "is_default")]
+    pub other_pods: BTreeMap<String, u32>,
     /// Time at which `pods` last changed, or at which the agent first saw the node.
     #[serde(skip_serializing_if = "is_default")]
     pub pods_changed_at: Option<Timestamp>,
@@ -138,6 +206,10 @@ pub struct NodeReport {
     /// Why one of its pods may not run on another node that has space for it. Usually empty.
     #[serde(skip_serializing_if = "is_default")]
     pub immovable: String,
+    /// True if the shapes describe all causes of `immovable`, so that the pods may move to nodes that meet them. The
+    /// node therefore stays if the agent or a server does not know this field.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_modelled: bool,
     /// True if the data of a PersistentVolume may be on its machine.
     #[serde(skip_serializing_if = "is_default")]
     pub has_local_volumes: bool,

@@ -41,7 +41,11 @@ pub struct Requirement {
 impl Requirement {
     /// Returns true if `labels` meet the requirement.
     pub fn matches(&self, labels: &Labels) -> bool {
-        let value = labels.get(&self.key);
+        self.admits(labels.get(&self.key))
+    }
+
+    /// Returns true if the value of the label, or its absence, meets the requirement.
+    pub fn admits(&self, value: Option<&String>) -> bool {
         let integer = |text: Option<&String>| text?.parse::<i64>().ok();
         let order = || Some(integer(value)?.cmp(&integer(self.values.first())?));
         match self.operator {

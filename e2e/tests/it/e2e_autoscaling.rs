@@ -221,12 +221,24 @@ fn consolidation_removes_only_the_node_whose_pod_can_move() -> Result<()> {
 
     let term = json!({ "topologyKey": HOSTNAME, "labelSelector": { "matchLabels": { "app": "db" } } });
     let anti_affinity = json!({ "requiredDuringSchedulingIgnoredDuringExecution": [term] });
-    let spread = json!({ "topologyKey": HOSTNAME, "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule" });
+    let selector = json!({ "matchExpressions": [{ "key": "app", "operator": "In", "values": ["db", "spread"] }] });
+    let spread = json!({
+        "topologyKey": HOSTNAME, "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule", "labelSelector": selector,
+    });
+    // Each of these pods selects one other node, which only its relation to the pod there rules out.
+    let on_db_or = |other: usize, mut spec: Value| {
+        let terms = json!({ "nodeSelectorTerms": [node_term(nodes[1]), node_term(nodes[other])] });
+        spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] = terms;
+        spec
+    };
     let pods = [
         ("plain", json!({})),
-        ("db", json!({})),
-        ("web", json!({ "affinity": { "podAntiAffinity": anti_affinity } })),
-        ("spread", json!({ "topologySpreadConstraints": [spread] })),
+        ("db", on_db_or(2, json!({}))),
+        (
+            "web",
+            on_db_or(2, json!({ "affinity": { "podAntiAffinity": anti_affinity } })),
+        ),
+        ("spread", on_db_or(3, json!({ "topologySpreadConstraints": [spread] }))),
         ("named", json!({ "nodeName": nodes[4] })),
     ];
     for ((name, spec), node) in pods.into_iter().zip(&nodes) {

@@ -185,7 +185,7 @@ fn decode(caller: &Caller, body: &[u8]) -> Result<NodesReport, CallError> {
     }
     let mut report: NodesReport = serde_json::from_slice(body).map_err(CallError::Malformed)?;
     let shapes = report.shapes.len().max(report.pending.len());
-    if shapes > MAX_SHAPES || report.nodes.len() > MAX_NODES {
+    if shapes > MAX_SHAPES || report.nodes.len().max(report.other_nodes.len()) > MAX_NODES {
         return Err(CallError::TooLarge);
     }
     (report.tenant, report.epoch) = (caller.tenant.clone(), caller.epoch);

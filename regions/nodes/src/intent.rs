@@ -134,8 +134,11 @@ fn simulated_node(claim: &NodeClaim, provider: &SimulatedProvider) -> Option<Sim
     let held = claim.status.allocation.as_ref()?;
     let delay = Duration::from_secs(provider.gpu_startup_seconds.into());
     let is_starting = !delay.is_zero() && !claim.status.conditions.is_true(INITIALIZED);
+    // Ephemeral storage is allocatable even if the type does not declare it.
+    let mut capacity = held.allocatable.clone();
+    capacity.extend(held.resources.clone());
     Some(SimulatedNode {
-        capacity: held.resources.clone(),
+        capacity,
         allocatable: held.allocatable.clone(),
         extended_resources_at: is_starting.then(|| launched.last_transition_time.plus(delay)),
     })

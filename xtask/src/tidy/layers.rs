@@ -77,7 +77,9 @@ const LAYERS: &[(&str, &str)] = &[
 
 /// Additional edges that only tests may use. The gateway's tests of deletion and expiry need the controllers, and
 /// end-to-end tests use the workloads and faults of the chaos tests. The installer's tests load its server files.
+/// The agent's tests compare the planner with kube-scheduler.
 const DEV_EDGES: &[(&str, &str)] = &[
+    ("agent", "autoscaler"),
     ("gateway", "controller"),
     ("gateway", "regions"),
     ("regions", "k8s"),

@@ -119,6 +119,11 @@ fn build(session: &Session, reporter: &mut Reporter) -> Option<(NodesReport, boo
     if !(pods.is_synced && nodes.is_synced && daemon_sets.is_synced && budgets.is_synced && volumes.is_synced) {
         return None;
     }
+    let (namespaces, claims) = (session.namespaces.borrow(), session.claims.borrow());
+    let (classes, attach_limits) = (session.classes.borrow(), session.attach_limits.borrow());
+    if !(namespaces.is_synced && claims.is_synced && classes.is_synced && attach_limits.is_synced) {
+        return None;
+    }
     let observed = Observed {
         intent: &intent,
         pods: &pods,
@@ -126,6 +131,10 @@ fn build(session: &Session, reporter: &mut Reporter) -> Option<(NodesReport, boo
         daemon_sets: &daemon_sets,
         budgets: &budgets,
         volumes: &volumes,
+        namespaces: &namespaces,
+        claims: &claims,
+        classes: &classes,
+        attach_limits: &attach_limits,
         attachments: &attachments,
         refusals: &refusals,
         now: session.clock.wall(),
@@ -150,6 +159,8 @@ pub(super) async fn send_reports(session: &Session) {
     let (mut intent, mut connections) = (session.intent.subscribe(), session.connections.subscribe());
     let (mut applied, mut refusals) = (session.applied_revision.subscribe(), session.refusals.subscribe());
     let mut volumes = session.volumes.subscribe();
+    let (mut namespaces, mut claims) = (session.namespaces.subscribe(), session.claims.subscribe());
+    let (mut classes, mut attach_limits) = (session.classes.subscribe(), session.attach_limits.subscribe());
     let (mut reporter, mut backoff) = (Reporter::default(), session::backoff());
     let mut sent: Option<(u64, NodesReport)> = None;
     loop {
@@ -158,11 +169,16 @@ pub(super) async fn send_reports(session: &Session) {
         daemon_sets.mark_unchanged();
         budgets.mark_unchanged();
         volumes.mark_unchanged();
+        namespaces.mark_unchanged();
+        claims.mark_unchanged();
+        classes.mark_unchanged();
+        attach_limits.mark_unchanged();
         intent.mark_unchanged();
         applied.mark_unchanged();
         refusals.mark_unchanged();
         let connection = *connections.borrow_and_update();
         let (built, mut pause) = session.measure(|| build(session, &mut reporter));
+        session::publish(&session.pending_shapes, std::mem::take(&mut reporter.pending_shapes));
         let is_draining = built.as_ref().is_some_and(|(_, is_draining)| *is_draining);
         let current = built.map(|(report, _)| (connection, report));
         if let Some(current) = current.filter(|current| sent.as_ref() != Some(current)) {
@@ -188,6 +204,10 @@ pub(super) async fn send_reports(session: &Session) {
             _ = daemon_sets.changed() => {}
             _ = budgets.changed() => {}
             _ = volumes.changed() => {}
+            _ = namespaces.changed() => {}
+            _ = claims.changed() => {}
+            _ = classes.changed() => {}
+            _ = attach_limits.changed() => {}
             _ = intent.changed() => {}
             _ = connections.changed() => {}
             _ = applied.changed() => {}

@@ -44,13 +44,19 @@ impl Recorded {
 struct Recorder(BTreeMap<String, Recorded>);
 
 impl Recorder {
-    /// Returns the events of one round, and remembers them.
-    fn round(&mut self, notices: &[PodNotice], pods: &Table<Pod>, now: Timestamp) -> Vec<Event> {
+    /// Returns the events of one round, and remembers them. `ids` has the reported shape of each pod.
+    fn round(
+        &mut self,
+        notices: &[PodNotice],
+        pods: &Table<Pod>,
+        ids: &BTreeMap<String, String>,
+        now: Timestamp,
+    ) -> Vec<Event> {
         let mut shapes = BTreeMap::from_iter(notices.iter().map(|notice| (&notice.shape, (notice, Vec::new()))));
         let mut previous = std::mem::take(&mut self.0);
         for (key, pod) in pods.entries().iter().filter(|(_, pod)| pod.node.is_empty()) {
             self.0.extend(previous.remove_entry(&pod.uid));
-            if let Some((_, pods)) = shapes.get_mut(&pod.shape.id) {
+            if let Some((_, pods)) = ids.get(&pod.uid).and_then(|id| shapes.get_mut(id)) {
                 pods.push((pod.created_at, key, &pod.uid));
             }
         }
@@ -103,15 +109,21 @@ async fn create(api: ApiClient, event: Event) -> Option<(String, ApiError)> {
 
 /// Records events until the future is dropped.
 pub(super) async fn run(session: &Session) {
-    let (mut intents, mut pods) = (session.intent.subscribe(), session.pods.subscribe());
+    let (mut intents, mut ids) = (session.intent.subscribe(), session.pending_shapes.subscribe());
     let mut recorder = Recorder::default();
     loop {
         let intent = intents.borrow_and_update().clone();
         let intent = intent.filter(|intent| !intent.notices.is_empty());
         let mut is_limited = false;
         if let Some(intent) = &intent {
-            let (events, pause) =
-                session.measure(|| recorder.round(&intent.notices, &pods.borrow_and_update(), session.clock.wall()));
+            let (events, pause) = session.measure(|| {
+                recorder.round(
+                    &intent.notices,
+                    &session.pods.borrow(),
+                    &ids.borrow_and_update(),
+                    session.clock.wall(),
+                )
+            });
             is_limited = events.len() == MAX_EVENTS;
             let requests = futures::stream::iter(events).map(|event| create(session.api.clone(), event));
             let failures: Vec<_> = requests.buffer_unordered(CONCURRENCY).collect().await;
@@ -127,7 +139,7 @@ pub(super) async fn run(session: &Session) {
         if !is_limited {
             tokio::select! {
                 _ = intents.changed() => {}
-                _ = pods.changed(), if intent.is_some() => {}
+                _ = ids.changed(), if intent.is_some() => {}
                 () = session.clock.sleep(UPDATE_AFTER), if intent.is_some() => {}
             }
         }
@@ -139,9 +151,16 @@ mod tests {
     use super::*;
     use crate::tenant::nodes::fixtures::{at, pending, running, table};
 
-    fn notice(pods: &Table<Pod>, reason: &str, message: &str) -> [PodNotice; 1] {
+    fn ids(pods: &Table<Pod>) -> BTreeMap<String, String> {
+        pods.entries()
+            .values()
+            .map(|pod| (pod.uid.clone(), "shape".to_owned()))
+            .collect()
+    }
+
+    fn notice(reason: &str, message: &str) -> [PodNotice; 1] {
         [PodNotice {
-            shape: pods.entries().values().next().unwrap().shape.id.clone(),
+            shape: "shape".to_owned(),
             is_warning: true,
             reason: reason.to_owned(),
             message: message.to_owned(),
@@ -160,17 +179,17 @@ mod tests {
             (630, "B", "two", 0),
             (631, "B", "two", 1),
         ] {
-            let events = recorder.round(&notice(&pods, reason, message), &pods, at(now));
+            let events = recorder.round(&notice(reason, message), &pods, &ids(&pods), at(now));
             assert_eq!(events.len(), expected, "at {now}");
         }
-        recorder.round(&[], &table([running("p", "n")]), at(700));
+        recorder.round(&[], &table([running("p", "n")]), &ids(&pods), at(700));
         assert!(recorder.0.is_empty());
     }
 
     #[test]
     fn large_job_gets_a_bounded_number_of_events() {
         let (pods, mut recorder) = (table((0..100).map(|n| pending(&format!("p{n}")))), Recorder::default());
-        let counts = [0, 1, 2].map(|now| recorder.round(&notice(&pods, "A", ""), &pods, at(now)).len());
+        let counts = [0, 1, 2].map(|now| recorder.round(&notice("A", ""), &pods, &ids(&pods), at(now)).len());
         assert_eq!(counts, [MAX_EVENTS, MAX_PODS_PER_SHAPE - MAX_EVENTS, 0]);
     }
 }

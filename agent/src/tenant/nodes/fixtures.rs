@@ -1,12 +1,17 @@
 //! Objects for the tests of this module.
 
-use super::summary::MANAGED_ANNOTATION;
+use super::relations::Namespace;
+use super::report::{Observed, Reporter};
+use super::summary::{Attachment, BlockingBudget, DaemonSet, MANAGED_ANNOTATION, Node, Pod};
 use super::table::{Summary, Table};
+use super::volumes::{AttachLimits, Claim, Class, Volume};
 use super::wire::Object;
 use hanse_api::Timestamp;
 use hanse_api::nodes::intent::NodesIntent;
 use hanse_api::nodes::labels;
+use hanse_api::nodes::report::NodesReport;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 /// Returns a time in seconds. Pods are created at 0.
 pub(super) const fn at(seconds: i64) -> Timestamp {
@@ -92,4 +97,58 @@ pub(super) fn table<T: Summary>(objects: impl IntoIterator<Item = Value>) -> Tab
 /// Returns an intent at revision 10.
 pub(super) fn intent(nodes: Value) -> NodesIntent {
     serde_json::from_value(json!({ "revision": 10, "nodes": nodes })).unwrap()
+}
+
+/// Everything that a report depends on.
+pub(super) struct Cluster {
+    pub(super) intent: NodesIntent,
+    pub(super) pods: Table<Pod>,
+    pub(super) nodes: Table<Node>,
+    pub(super) namespaces: Table<Namespace>,
+    pub(super) claims: Table<Claim>,
+    pub(super) classes: Table<Class>,
+    pub(super) attach_limits: Table<AttachLimits>,
+    pub(super) daemon_sets: Table<DaemonSet>,
+    pub(super) budgets: Table<BlockingBudget>,
+    pub(super) volumes: Table<Volume>,
+    pub(super) attachments: Table<Attachment>,
+    pub(super) reporter: Reporter,
+}
+
+impl Cluster {
+    /// Returns a cluster with the claim `n`.
+    pub(super) fn new(node: Value, pods: Vec<Value>) -> Self {
+        Self {
+            intent: intent(json!([{ "name": "n", "labels": { "pool": "a" } }])),
+            pods: table(pods),
+            nodes: table([node]),
+            namespaces: table([]),
+            claims: table([]),
+            classes: table([]),
+            attach_limits: table([]),
+            daemon_sets: table([]),
+            budgets: table([]),
+            volumes: table([]),
+            attachments: table([]),
+            reporter: Reporter::default(),
+        }
+    }
+
+    pub(super) fn report(&mut self, now: i64) -> NodesReport {
+        self.reporter.report(&Observed {
+            intent: &self.intent,
+            pods: &self.pods,
+            nodes: &self.nodes,
+            namespaces: &self.namespaces,
+            claims: &self.claims,
+            classes: &self.classes,
+            attach_limits: &self.attach_limits,
+            daemon_sets: &self.daemon_sets,
+            budgets: &self.budgets,
+            volumes: &self.volumes,
+            attachments: &self.attachments,
+            refusals: &BTreeMap::new(),
+            now: at(now),
+        })
+    }
 }

@@ -1,12 +1,13 @@
 //! Decides which pods and volumes tie a node down. Whatever is not known to be movable stays.
 
-use super::shape::{anti_affinity_key, host_ports};
-use super::summary::{Node, Pod, Selector, hash};
-use super::table::{ENTRY_BYTES, Summary, Table};
-use super::wire::{Metadata, Object, PodAffinityTerm, PodSpec, VolumeSpec};
+use super::resolve::Resolved;
+use super::summary::{Node, hash};
+use super::table::Table;
+use super::volumes::Volume;
+use super::wire::{Metadata, PodSpec, PodVolume, VolumeSpec};
+use hanse_api::nodes::report::MAX_CONSTRAINTS;
 use hanse_api::nodes::scheduling::Operator;
-use serde::de::IgnoredAny;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The fields of a pod that are not decoded, and that do not restrict its nodes. Admission adds what a runtime class
 /// requires to other fields.
@@ -37,31 +38,17 @@ const NEUTRAL_FIELDS: [&str; 25] = [
     "subdomain",
     "terminationGracePeriodSeconds",
 ];
-/// Maximum number of comparisons between pods and anti-affinity terms per report. Beyond it, no pod can move.
-const MAX_COMPARISONS: usize = 1_000_000;
 /// Fingerprint of a volume that may be on any node.
 const ANY_NODE: u64 = 0;
+const TIED_BY_VOLUME: &str = "has a volume that other nodes may not reach";
 
 /// Returns what a pod depends on, or would lose by an eviction, beyond what its shape says.
 pub(super) fn unmodelled(metadata: &Metadata, spec: &PodSpec) -> Option<&'static str> {
-    let (spreads, terms) = (
-        &spec.topology_spread_constraints,
-        &spec.affinity.pod_anti_affinity.required,
-    );
-    let is_modelled = |term| is_within_namespace(term) && anti_affinity_key(term, metadata).is_some();
+    let is_modelled = |volume: &PodVolume| volume.portable_source.is_some() || volume.persistent_volume_claim.is_some();
     let reason = if !["", "Always"].contains(&spec.restart_policy.as_str()) {
         "has not run to completion"
-    } else if spec.volumes.iter().any(|volume| volume.portable_source.is_none()) {
-        "has a volume that other nodes may not reach"
-    } else if spreads
-        .iter()
-        .any(|spread| spread.when_unsatisfiable != "ScheduleAnyway")
-    {
-        "has a required topology spread constraint"
-    } else if !terms.iter().all(is_modelled) {
-        "has required anti-affinity to other pods"
-    } else if !host_ports(spec).is_empty() {
-        "has a host port"
+    } else if !spec.volumes.iter().all(is_modelled) {
+        TIED_BY_VOLUME
     } else if !["", "default-scheduler"].contains(&spec.scheduler_name.as_str()) {
         "has a scheduler of its own"
     } else if metadata
@@ -78,147 +65,68 @@ pub(super) fn unmodelled(metadata: &Metadata, spec: &PodSpec) -> Option<&'static
     Some(reason)
 }
 
-fn is_within_namespace(term: &PodAffinityTerm) -> bool {
-    term.namespaces.is_empty() && term.namespace_selector.is_none()
+/// Returns why a pod must not be evicted voluntarily, and true if it may be once a node is known to meet its shape.
+/// `are_relations_known` is false if a limit hides a relation between any pods.
+pub(super) fn immovable(resolved: &Resolved<'_>, are_relations_known: bool) -> Option<(&'static str, bool)> {
+    let spec = &resolved.shape.spec;
+    Some(match resolved.pod.immovable {
+        Some(reason) => (reason, false),
+        None if resolved.is_tied => (TIED_BY_VOLUME, false),
+        None if spec.gang.is_some() => ("belongs to a gang", false),
+        None if !spec.unsupported.is_empty() => ("has a constraint for which no node can be planned", false),
+        None if !are_relations_known => ("cannot be compared with the cluster's many affinity terms", false),
+        None if spec.exclusive.len() > MAX_CONSTRAINTS => ("has too many host ports", false),
+        None if !resolved.pod.claims.is_empty() => ("has a volume claim", true),
+        None if !spec.rules.is_empty() => ("is subject to pod affinity, anti-affinity or topology spread", true),
+        None if !spec.exclusive.is_empty() => ("has a host port", true),
+        None => return None,
+    })
 }
 
-/// A required anti-affinity term. It also keeps the pods that it selects away from the pod that has it.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct AntiAffinity {
-    /// Beginning of the keys of the pods that it may select. Empty for all namespaces.
-    prefix: String,
-    topology: u64,
-    selector: Selector,
-}
-
-impl AntiAffinity {
-    /// Returns the terms of a pod, sorted.
-    pub(super) fn all_of(metadata: &Metadata, spec: &PodSpec) -> Box<[Self]> {
-        let terms = spec.affinity.pod_anti_affinity.required.iter().filter_map(|term| {
-            Some(Self {
-                prefix: match is_within_namespace(term) {
-                    true => format!("{}/", metadata.namespace),
-                    false => String::new(),
-                },
-                topology: hash(&term.topology_key),
-                selector: Selector::of(term.label_selector.as_ref()?),
-            })
-        });
-        BTreeSet::from_iter(terms).into_iter().collect()
+/// Returns fingerprints of the names and labels of the nodes whose disks may hold the data of a volume.
+pub(super) fn holders(spec: &VolumeSpec) -> Box<[u64]> {
+    // A provisioner offers empty disks in this way.
+    if spec.claim_ref.is_none() && spec.persistent_volume_reclaim_policy == "Delete" {
+        return Box::default();
     }
-
-    pub(super) fn bytes(&self) -> usize {
-        ENTRY_BYTES + self.prefix.len() + self.selector.heap_bytes()
-    }
-}
-
-/// Returns the pods that anti-affinity restricts in a way that their shapes do not show, or `None` if there are too
-/// many terms. A shape shows a term only if all pods that it selects have it too.
-fn repelled(pods: &Table<Pod>) -> Option<BTreeSet<&str>> {
-    let (mut repelled, mut comparisons) = (BTreeSet::new(), MAX_COMPARISONS);
-    // True for a term that some pod has without being exclusive through it.
-    let mut terms = BTreeMap::<&AntiAffinity, bool>::new();
-    for pod in pods.entries().values() {
-        for term in &pod.anti_affinity {
-            *terms.entry(term).or_default() |= pod.shape.spec.exclusive.is_empty() || !term.selector.matches(pod);
-        }
-    }
-    for (term, mut is_hidden) in terms {
-        let (mut selected, cost) = (Vec::new(), term.selector.cost());
-        let candidates = pods.entries().range(term.prefix.clone()..);
-        for (key, pod) in candidates.take_while(|(key, _)| key.starts_with(&term.prefix)) {
-            comparisons = comparisons.checked_sub(cost)?;
-            if term.selector.matches(pod) {
-                is_hidden |= pod.anti_affinity.binary_search(term).is_err();
-                selected.push(key.as_str());
+    let (mut holders, is_local) = (Vec::new(), spec.local.is_some() || spec.host_path.is_some());
+    for term in spec
+        .node_affinity
+        .required
+        .iter()
+        .flat_map(|required| &required.node_selector_terms)
+    {
+        let all = term.match_expressions.iter().chain(&term.match_fields);
+        let lists = all.filter(|required| required.operator == Operator::In);
+        // A CSI driver for local disks has a label of its own, such as `topology.topolvm.io/node`.
+        let names_node = |key: &str| ["node", "host"].iter().any(|word| key.contains(word));
+        let is_vague = is_local && !lists.clone().any(|required| names_node(&required.key));
+        holders.extend((is_vague && lists.clone().next().is_none()).then_some(ANY_NODE));
+        for required in lists {
+            holders.extend(required.values.iter().map(hash));
+            if is_vague || names_node(&required.key) {
+                holders.extend(required.values.iter().map(|value| hash((&required.key, value))));
             }
         }
-        if is_hidden {
-            repelled.extend(selected);
-        }
     }
-    Some(repelled)
+    holders.into()
 }
 
-/// A PersistentVolume that may have data, and that only some nodes can reach.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Volume {
-    /// Fingerprints of the names and labels of the nodes that may hold it.
-    holders: Box<[u64]>,
-}
+/// The name of a volume for each fingerprint of a node. `None` if the cluster is too large to tell.
+pub(super) struct LocalVolumes<'a>(Option<BTreeMap<u64, &'a str>>);
 
-impl Summary for Volume {
-    type Spec = VolumeSpec;
-    type Status = IgnoredAny;
-    const PATH: &'static str = "/api/v1/persistentvolumes";
-    /// Enough for about 20,000 volumes.
-    const MAX_BYTES: usize = 4 << 20;
-
-    fn of(Object { spec, .. }: Object<Self::Spec, Self::Status>) -> Option<Self> {
-        // A provisioner offers empty disks in this way.
-        if spec.claim_ref.is_none() && spec.persistent_volume_reclaim_policy == "Delete" {
-            return None;
-        }
-        let (mut holders, is_local) = (Vec::new(), spec.local.is_some() || spec.host_path.is_some());
-        for term in &spec.node_affinity.required.node_selector_terms {
-            let all = term.match_expressions.iter().chain(&term.match_fields);
-            let lists = all.filter(|required| required.operator == Operator::In);
-            // A CSI driver for local disks has a label of its own, such as `topology.topolvm.io/node`.
-            let names_node = |key: &str| ["node", "host"].iter().any(|word| key.contains(word));
-            let is_vague = is_local && !lists.clone().any(|required| names_node(&required.key));
-            holders.extend((is_vague && lists.clone().next().is_none()).then_some(ANY_NODE));
-            for required in lists {
-                holders.extend(required.values.iter().map(hash));
-                if is_vague || names_node(&required.key) {
-                    holders.extend(required.values.iter().map(|value| hash((&required.key, value))));
-                }
-            }
-        }
-        (!holders.is_empty()).then(|| Self {
-            holders: holders.into(),
-        })
-    }
-
-    fn heap_bytes(&self) -> usize {
-        size_of_val(&*self.holders)
-    }
-}
-
-/// What ties down the nodes of one cluster. A part is `None` if the cluster is too large to tell.
-pub(super) struct Mobility<'a> {
-    repelled: Option<BTreeSet<&'a str>>,
-    /// The name of a volume for each fingerprint of a node.
-    volumes: Option<BTreeMap<u64, &'a str>>,
-}
-
-impl<'a> Mobility<'a> {
-    pub(super) fn new(pods: &'a Table<Pod>, volumes: &'a Table<Volume>) -> Self {
+impl<'a> LocalVolumes<'a> {
+    pub(super) fn new(volumes: &'a Table<Volume>) -> Self {
         let mut by_holder = BTreeMap::new();
         for (name, volume) in volumes.entries() {
             by_holder.extend(volume.holders.iter().map(|holder| (*holder, name.as_str())));
         }
-        Self {
-            repelled: repelled(pods),
-            volumes: volumes.is_complete.then_some(by_holder),
-        }
-    }
-
-    /// Returns the reason if a pod must not be evicted voluntarily, whatever space other nodes have.
-    pub(super) fn immovable(&self, key: &str, pod: &Pod) -> Option<String> {
-        let reason = match (pod.immovable, &self.repelled) {
-            (Some(reason), _) => reason,
-            _ if pod.shape.spec.gang.is_some() => "belongs to a gang",
-            _ if !pod.shape.spec.unsupported.is_empty() => "has a constraint for which no node can be planned",
-            (None, None) => "cannot be compared with the cluster's many anti-affinity terms",
-            (None, Some(repelled)) if repelled.contains(key) => "is subject to anti-affinity with other pods",
-            (None, Some(_)) => return None,
-        };
-        Some(format!("pod {key} {reason}"))
+        Self(volumes.is_complete.then_some(by_holder))
     }
 
     /// Returns the reason if a volume may be lost with a node.
-    pub(super) fn local_volume(&self, name: &str, node: &Node) -> Option<String> {
-        let Some(volumes) = &self.volumes else {
+    pub(super) fn on(&self, name: &str, node: &Node) -> Option<String> {
+        let Some(volumes) = &self.0 else {
             return Some("the cluster has more PersistentVolumes than the agent tracks".to_owned());
         };
         let mut fingerprints = node.labels.iter().map(hash).chain([hash(name), ANY_NODE]);
@@ -230,7 +138,7 @@ impl<'a> Mobility<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tenant::nodes::fixtures::{daemon, node, running, summary, table, with};
+    use crate::tenant::nodes::fixtures::{Cluster, daemon, node, running, summary, table, with};
     use crate::tenant::nodes::shape::HOSTNAME;
     use serde_json::{Value, json};
 
@@ -239,13 +147,14 @@ mod tests {
         json!({ "affinity": { "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [term] } } })
     }
 
-    /// Returns true if a pod with `spec` can move, beside another pod with the patch `other`.
-    fn is_movable(spec: &Value, other: Value) -> bool {
-        let pod = with(running("p", "n"), json!({ "spec": spec }));
-        let (pods, volumes) = (table([pod, with(running("q", "m"), other)]), Table::new());
-        Mobility::new(&pods, &volumes)
-            .immovable("ml/p", &pods.entries()["ml/p"])
-            .is_none()
+    /// Returns `None` if a pod with `spec` is free to move, and otherwise whether its shape says where it can.
+    fn is_modelled(spec: &Value, other: Value) -> Option<bool> {
+        let pods = vec![
+            with(running("p", "n"), json!({ "spec": spec })),
+            with(running("q", "m"), other),
+        ];
+        let node = Cluster::new(node("n"), pods).report(0).nodes.remove(0);
+        (!node.immovable.is_empty()).then_some(node.is_modelled)
     }
 
     #[test]
@@ -253,35 +162,35 @@ mod tests {
         let spread = |action: &str| json!({ "topologySpreadConstraints": [{ "whenUnsatisfiable": action }] });
         let volume = |source: &str| json!({ "volumes": [{ "name": "v", source: {} }] });
         for (spec, expected) in [
-            (json!({ "dnsPolicy": "Default", "nodeSelector": { "a": "b" } }), true),
-            (volume("projected"), true),
-            (volume("persistentVolumeClaim"), false),
-            (volume("hostPath"), false),
-            (spread("ScheduleAnyway"), true),
-            (spread("DoNotSchedule"), false),
-            (avoids("db"), false),
-            (json!({ "restartPolicy": "Never" }), false),
-            (json!({ "schedulerName": "volcano" }), false),
-            (json!({ "resourceClaims": [{}] }), false),
-            (json!({ "fieldOfTheFuture": {} }), false),
+            (json!({ "dnsPolicy": "Default", "nodeSelector": { "a": "b" } }), None),
+            (volume("projected"), None),
+            (volume("persistentVolumeClaim"), Some(false)),
+            (volume("hostPath"), Some(false)),
+            (spread("ScheduleAnyway"), None),
+            (spread("DoNotSchedule"), Some(true)),
+            (avoids("db"), Some(true)),
+            (json!({ "restartPolicy": "Never" }), Some(false)),
+            (json!({ "schedulerName": "volcano" }), Some(false)),
+            (json!({ "resourceClaims": [{}] }), Some(false)),
+            (json!({ "fieldOfTheFuture": {} }), Some(false)),
         ] {
-            assert_eq!(is_movable(&spec, json!({})), expected, "{spec}");
+            assert_eq!(is_modelled(&spec, json!({})), expected, "{spec}");
         }
     }
 
     #[test]
     fn anti_affinity_of_other_pods_counts() {
-        let replica = json!({ "spec": avoids("a") });
-        let other = |metadata: Value| with(replica.clone(), json!({ "metadata": metadata }));
-        for (spec, other, expected) in [
-            (json!({}), other(json!({ "labels": { "app": "db" } })), false),
-            (json!({}), other(json!({ "namespace": "ml2" })), true),
-            (avoids("a"), replica.clone(), true),
-            (avoids("a"), other(json!({ "labels": { "app": "db" } })), false),
-            (avoids("a"), with(replica.clone(), daemon()), false),
-            (avoids("a"), json!({}), false),
+        let too_large = json!({ "spec": { "nodeSelector": { "key": "v".repeat(20_000) } } });
+        for (change, expected) in [
+            (json!({ "metadata": { "labels": { "app": "db" } } }), Some(true)),
+            (json!({ "metadata": { "namespace": "ml2" } }), None),
+            (daemon(), Some(true)),
+            (too_large, Some(false)),
         ] {
-            assert_eq!(is_movable(&spec, other.clone()), expected, "{spec} {other}");
+            assert_eq!(
+                is_modelled(&json!({}), with(json!({ "spec": avoids("a") }), change)),
+                expected
+            );
         }
     }
 
@@ -301,12 +210,8 @@ mod tests {
             let terms = json!([{ "matchExpressions": [{ "key": key, "operator": "In", "values": [value] }] }]);
             let affinity = json!({ "required": { "nodeSelectorTerms": terms } });
             let spec = json!({ source: {}, "persistentVolumeReclaimPolicy": policy, "nodeAffinity": affinity });
-            let (pods, volumes) = (Table::new(), table([json!({ "spec": spec })]));
-            assert_eq!(
-                Mobility::new(&pods, &volumes).local_volume("n", &node).is_some(),
-                expected,
-                "{spec}"
-            );
+            let volumes = table([json!({ "spec": spec })]);
+            assert_eq!(LocalVolumes::new(&volumes).on("n", &node).is_some(), expected, "{spec}");
         }
     }
 }

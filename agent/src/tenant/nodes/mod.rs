@@ -5,6 +5,7 @@
 //! summaries are kept, within a memory budget, and every loop pauses in proportion to its work.
 //!
 //! - `wire`, `shape`, `summary`: the fields that are decoded, and what is kept of them.
+//! - `relations`, `volumes`, `resolve`: what other pods and volume claims add to the shape of a pod.
 //! - `mobility`: the pods and volumes that tie a node down.
 //! - `table`, `reflector`: the summaries of one resource, and the list and watch that maintain them.
 //! - `session`: the state that the tasks share.
@@ -22,11 +23,16 @@ mod mobility;
 mod orphans;
 mod real;
 mod reflector;
+mod relations;
 mod report;
+mod resolve;
 mod session;
 mod shape;
 mod summary;
 mod table;
+#[cfg(test)]
+mod tests;
+mod volumes;
 mod wire;
 
 pub(crate) use self::shape::PodRequests;
@@ -103,6 +109,10 @@ impl NodeSyncer {
             Box::pin(reflector::run(session, &session.daemon_sets)),
             Box::pin(reflector::run(session, &session.budgets)),
             Box::pin(reflector::run(session, &session.volumes)),
+            Box::pin(reflector::run(session, &session.namespaces)),
+            Box::pin(reflector::run(session, &session.claims)),
+            Box::pin(reflector::run(session, &session.classes)),
+            Box::pin(reflector::run(session, &session.attach_limits)),
             Box::pin(reflector::run(session, &session.attachments)),
             Box::pin(calls::watch_intent(session)),
             Box::pin(calls::send_reports(session)),

@@ -2,13 +2,17 @@
 //! appear empty or drained.
 
 use super::drain::{DETACH_TIMEOUT, delays_drain, has_settled};
-use super::mobility::{Mobility, Volume};
+use super::mobility::{LocalVolumes, immovable};
+use super::relations::Namespace;
+use super::resolve::{Resolved, Workloads};
 use super::shape::{Amounts, ID_DIGITS, Shape, add_amounts, format_amounts, json_bytes, limit_resources};
 use super::summary::{Attachment, BlockingBudget, DaemonSet, Node, Owner, Pod, hash};
 use super::table::Table;
+use super::volumes::{AttachLimits, Claim, Class, Volume};
 use hanse_api::Timestamp;
 use hanse_api::nodes::intent::{NodeIntent, NodesIntent};
 use hanse_api::nodes::labels::DO_NOT_DISRUPT;
+use hanse_api::nodes::pool::MAX_NODES;
 use hanse_api::nodes::report::{MAX_REPORT_BYTES, MAX_SHAPES, NodeReport, NodesReport, PendingPods};
 use hanse_api::nodes::scheduling::Taint;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,8 +23,8 @@ const MAX_NODES_BYTES: usize = MAX_REPORT_BYTES / 8 * 7;
 const ENVELOPE_BYTES: usize = 1024;
 /// Upper bound of the bytes of one reference to a shape, with its count.
 const REFERENCE_BYTES: usize = ID_DIGITS + 16;
-/// Maximum number of DaemonSets in a report.
-const MAX_DAEMON_SETS: usize = 100;
+/// Part of the report that the nodes without a claim may take up, in bytes.
+const MAX_OTHER_NODES_BYTES: usize = MAX_REPORT_BYTES / 16;
 /// Numbers of resources, and of taints and problems, that are kept of a node if the report would be too large.
 const COMPACT_RESOURCES: usize = 6;
 const COMPACT_ITEMS: usize = 2;
@@ -37,13 +41,17 @@ pub(super) struct Observed<'a> {
     pub(super) daemon_sets: &'a Table<DaemonSet>,
     pub(super) budgets: &'a Table<BlockingBudget>,
     pub(super) volumes: &'a Table<Volume>,
+    pub(super) namespaces: &'a Table<Namespace>,
+    pub(super) claims: &'a Table<Claim>,
+    pub(super) classes: &'a Table<Class>,
+    pub(super) attach_limits: &'a Table<AttachLimits>,
     pub(super) attachments: &'a Table<Attachment>,
     pub(super) refusals: &'a BTreeMap<String, String>,
     pub(super) now: Timestamp,
 }
 
-/// A pod with its `namespace/name`.
-type Named<'a> = (&'a str, &'a Pod);
+/// The pods of one node.
+type Pods<'a> = [&'a Resolved<'a>];
 
 /// Returns true if the planner must find another node for `pod` before it removes the current one.
 fn is_workload(pod: &Pod) -> bool {
@@ -73,12 +81,12 @@ impl<'a> Usages<'a> {
         })
     }
 
-    fn add_pending(&mut self, key: &str, pod: &'a Pod) {
-        let pending = self.of(&pod.shape).pending.get_or_insert_default();
+    fn add_pending(&mut self, Resolved { key, pod, shape, .. }: &'a Resolved<'a>) {
+        let pending = self.of(shape).pending.get_or_insert_default();
         pending.count += 1;
         if pending.since.is_none_or(|since| pod.created_at < since) {
             pending.since = Some(pod.created_at);
-            key.clone_into(&mut pending.example);
+            (*key).clone_into(&mut pending.example);
         }
     }
 
@@ -87,7 +95,9 @@ impl<'a> Usages<'a> {
         let mut keys = BTreeSet::new();
         for usage in self.0.values() {
             let shape: &'a Shape = usage.shape;
-            keys.extend(shape.spec.terms.iter().flatten().map(|required| required.key.as_str()));
+            let terms = shape.spec.terms.iter().chain(shape.spec.volumes.iter().flatten());
+            keys.extend(shape.spec.rules.iter().map(|rule| rule.key.as_str()));
+            keys.extend(terms.flatten().map(|required| required.key.as_str()));
             keys.extend(shape.spec.gang.iter().map(|gang| gang.topology_key.as_str()));
         }
         keys
@@ -103,73 +113,103 @@ pub(super) struct Reporter {
     cordons: BTreeMap<String, Timestamp>,
     /// Time since which a cordoned node has no pod left to evict, by its UID.
     emptied: BTreeMap<String, Timestamp>,
+    /// The ID of the shape of each pending pod in the latest report, by the UID of the pod.
+    pub(super) pending_shapes: BTreeMap<String, String>,
 }
 
 impl Reporter {
     pub(super) fn report(&mut self, observed: &Observed<'_>) -> NodesReport {
-        let mut claimed = BTreeMap::from_iter(observed.intent.nodes.iter().filter_map(|claim| {
+        let workloads = Workloads::new(observed);
+        let claims = BTreeMap::from_iter(observed.intent.nodes.iter().filter_map(|claim| {
             let node = observed.nodes.entries().get(&claim.name)?;
-            let entry = (claim.name.as_str(), (claim, node, Vec::<Named<'_>>::new()));
-            node.belongs_to(&claim.claim_uid).then_some(entry)
+            node.belongs_to(&claim.claim_uid)
+                .then_some((claim.name.as_str(), claim))
         }));
-        let mut usages = Usages::default();
-        for daemon_set in observed.daemon_sets.entries().values().take(MAX_DAEMON_SETS) {
-            usages.of(&daemon_set.shape).daemon_sets += 1;
+        let (previous, mut usages) = (std::mem::take(self), Usages::default());
+        for shape in &workloads.daemon_sets {
+            usages.of(shape).daemon_sets += 1;
         }
-        for (key, pod) in observed.pods.entries() {
+        let mut by_node = BTreeMap::<&str, Vec<_>>::new();
+        for resolved @ Resolved { pod, shape, .. } in &workloads.pods {
             if pod.node.is_empty() {
-                usages.add_pending(key, pod);
-            } else if let Some((_, _, pods)) = claimed.get_mut(pod.node.as_str()) {
-                pods.push((key.as_str(), pod));
-                if is_workload(pod) {
-                    usages.of(&pod.shape);
-                }
+                usages.add_pending(resolved);
+                self.pending_shapes.insert(pod.uid.clone(), shape.id.clone());
+                continue;
+            }
+            by_node.entry(&pod.node).or_default().push(resolved);
+            if shape.affects_neighbours() || (is_workload(pod) && claims.contains_key(pod.node.as_str())) {
+                usages.of(shape);
             }
         }
-        let (label_keys, previous) = (usages.label_keys(), std::mem::take(&mut self.changes));
-        let (mut nodes, mut comparisons) = (Vec::new(), MAX_COMPARISONS);
-        let (mobility, cordons) = (
-            Mobility::new(observed.pods, observed.volumes),
-            std::mem::take(&mut self.cordons),
-        );
-        let emptied = std::mem::take(&mut self.emptied);
-        for (claim, node, pods) in claimed.into_values() {
-            let mut report = node_report(claim, node, &pods, &label_keys);
-            let workload = pods.iter().filter(|(_, pod)| is_workload(pod));
-            let immovable = workload.clone().find_map(|(key, pod)| mobility.immovable(key, pod));
-            report.immovable = immovable.unwrap_or_default();
-            let digest = hash(Vec::from_iter(workload.map(|(_, pod)| &pod.uid)));
-            let unchanged = previous.get(&node.uid).filter(|(old, _)| *old == digest);
-            let changed_at = unchanged.map_or(whole_seconds(observed.now), |(_, at)| *at);
-            self.changes.insert(node.uid.clone(), (digest, changed_at));
-            report.pods_changed_at = Some(changed_at);
-            let volume = mobility.local_volume(&claim.name, node);
+        let (label_keys, volumes) = (usages.label_keys(), LocalVolumes::new(observed.volumes));
+        let has_rules = usages.0.values().any(|usage| !usage.shape.spec.rules.is_empty());
+        let (mut nodes, mut others, mut comparisons) = (Vec::new(), Vec::new(), MAX_COMPARISONS);
+        for (name, node) in observed.nodes.entries() {
+            let pods = by_node.remove(name.as_str()).unwrap_or_default();
+            let Some(claim) = claims.get(name.as_str()) else {
+                others.extend(has_rules.then(|| surroundings(node, pods.iter().copied(), &label_keys)));
+                continue;
+            };
+            let mut report = node_report(
+                claim,
+                node,
+                observed.attach_limits.entries().get(name),
+                &pods,
+                &label_keys,
+            );
+            let workload = pods.iter().filter(|resolved| is_workload(resolved.pod));
+            let causes = workload.filter_map(|pod| Some((pod.key, immovable(pod, workloads.is_complete)?)));
+            if let Some((key, (cause, is_modelled))) = causes.min_by_key(|(_, (_, is_modelled))| *is_modelled) {
+                report.immovable = format!("pod {key} {cause}");
+                report.is_modelled = is_modelled && observed.nodes.is_complete && observed.attach_limits.is_complete;
+            }
+            let volume = volumes.on(name, node);
             report.has_local_volumes = volume.is_some();
             let blocked = volume
                 .filter(|_| !is_forced(claim))
                 .or_else(|| blocked(observed, claim, node, &pods, &mut comparisons));
             report.blocked = blocked.unwrap_or_default();
-            if claim.is_cordoned() && node.draining_since().is_some() {
-                let seen_at = cordons.get(&node.uid).copied().unwrap_or(whole_seconds(observed.now));
-                self.cordons.insert(node.uid.clone(), seen_at);
-                report.cordon = claim.cordon.filter(|_| has_settled(seen_at, observed.now));
-                if is_emptied(observed, node, &pods) {
-                    let since = emptied.get(&node.uid).copied().unwrap_or(observed.now);
-                    self.emptied.insert(node.uid.clone(), since);
-                    let attachment = awaited_attachment(observed, &claim.name, node, since);
-                    report.drained = attachment.is_none();
-                    // Before the drain has begun, an obstacle would cancel the removal.
-                    report.blocked = attachment.filter(|_| claim.drain.is_some()).unwrap_or(report.blocked);
-                }
-            }
-            for id in report.pods.keys() {
-                if let Some(usage) = usages.0.get_mut(id.as_str()) {
-                    usage.nodes += 1;
-                }
-            }
+            self.add_progress(&previous, observed, claim, node, &pods, &mut report);
             nodes.push(report);
         }
-        assemble(nodes, usages)
+        assemble(nodes, others, usages)
+    }
+
+    /// Adds to the report of a node what depends on earlier reports.
+    fn add_progress(
+        &mut self,
+        previous: &Self,
+        observed: &Observed<'_>,
+        claim: &NodeIntent,
+        node: &Node,
+        pods: &Pods<'_>,
+        report: &mut NodeReport,
+    ) {
+        let workload = pods.iter().map(|resolved| resolved.pod).filter(|pod| is_workload(pod));
+        let digest = hash(Vec::from_iter(workload.map(|pod| &pod.uid)));
+        let unchanged = previous.changes.get(&node.uid).filter(|(old, _)| *old == digest);
+        let changed_at = unchanged.map_or(whole_seconds(observed.now), |(_, at)| *at);
+        self.changes.insert(node.uid.clone(), (digest, changed_at));
+        report.pods_changed_at = Some(changed_at);
+        if claim.is_cordoned() && node.draining_since().is_some() {
+            let seen_at = previous
+                .cordons
+                .get(&node.uid)
+                .copied()
+                .unwrap_or(whole_seconds(observed.now));
+            self.cordons.insert(node.uid.clone(), seen_at);
+            report.cordon = claim.cordon.filter(|_| has_settled(seen_at, observed.now));
+            if is_emptied(observed, node, pods) {
+                let since = previous.emptied.get(&node.uid).copied().unwrap_or(observed.now);
+                self.emptied.insert(node.uid.clone(), since);
+                let attachment = awaited_attachment(observed, &claim.name, node, since);
+                report.drained = attachment.is_none();
+                // Before the drain has begun, an obstacle would cancel the removal.
+                if let Some(attachment) = attachment.filter(|_| claim.drain.is_some()) {
+                    report.blocked = attachment;
+                }
+            }
+        }
     }
 }
 
@@ -178,36 +218,65 @@ fn whole_seconds(time: Timestamp) -> Timestamp {
     Timestamp::from_millis(time.as_millis() / 1000 * 1000)
 }
 
-fn node_report(claim: &NodeIntent, node: &Node, pods: &[Named<'_>], label_keys: &BTreeSet<&str>) -> NodeReport {
-    let (mut requested, mut counts) = (Amounts::new(), BTreeMap::<&str, u32>::new());
-    for (_, pod) in pods {
-        add_amounts(&mut requested, &pod.shape.requests);
-        if is_workload(pod) {
-            *counts.entry(&pod.shape.id).or_default() += 1;
-        }
+fn count_by_shape<'a>(pods: impl Iterator<Item = &'a Resolved<'a>>) -> BTreeMap<String, u32> {
+    let mut counts = BTreeMap::<&str, u32>::new();
+    for resolved in pods {
+        *counts.entry(&resolved.shape.id).or_default() += 1;
     }
-    // A pod that is bound by name can request anything.
-    requested.retain(|name, _| node.allocatable.contains_key(name));
-    let labels = node.labels.iter();
-    let labels =
-        labels.filter(|(key, value)| label_keys.contains(key.as_str()) && claim.labels.get(*key) != Some(*value));
+    counts.into_iter().map(|(id, count)| (id.to_owned(), count)).collect()
+}
+
+/// Returns what a node, and those of its pods that are never moved, mean for other pods.
+fn surroundings<'a>(
+    node: &Node,
+    pods: impl Iterator<Item = &'a Resolved<'a>>,
+    label_keys: &BTreeSet<&str>,
+) -> NodeReport {
+    let labels = node.labels.iter().filter(|(key, _)| label_keys.contains(key.as_str()));
     let taints = node.taints.iter().map(|taint| Taint {
         key: taint.key.clone(),
         value: taint.value.clone(),
         effect: taint.effect,
     });
+    NodeReport {
+        labels: labels.map(|(key, value)| (key.clone(), value.clone())).collect(),
+        taints: taints.collect(),
+        other_pods: count_by_shape(pods.filter(|resolved| resolved.shape.affects_neighbours())),
+        ..NodeReport::default()
+    }
+}
+
+fn node_report(
+    claim: &NodeIntent,
+    node: &Node,
+    limits: Option<&AttachLimits>,
+    pods: &Pods<'_>,
+    label_keys: &BTreeSet<&str>,
+) -> NodeReport {
+    let (mut requested, mut allocatable) = (Amounts::new(), format_amounts(&node.allocatable));
+    let limits = limits.into_iter().flat_map(|limits| &limits.0);
+    allocatable.extend(limits.map(|(name, count)| (name.clone(), count.to_string())));
+    for resolved in pods {
+        add_amounts(&mut requested, &resolved.shape.requests);
+    }
+    // A pod that is bound by name can request anything.
+    requested.retain(|name, _| node.allocatable.contains_key(name) || allocatable.contains_key(name));
+    let mut report = surroundings(
+        node,
+        pods.iter().copied().filter(|resolved| !is_workload(resolved.pod)),
+        label_keys,
+    );
+    report.labels.retain(|key, value| claim.labels.get(key) != Some(value));
     let is_tentative = claim.drain.is_none() && node.managed.as_ref().is_some_and(|managed| managed.cordoned);
     NodeReport {
         name: claim.name.clone(),
         ready: node.is_ready,
         unschedulable: node.unschedulable && !is_tentative,
-        labels: labels.map(|(key, value)| (key.clone(), value.clone())).collect(),
-        taints: taints.collect(),
-        allocatable: format_amounts(&node.allocatable),
+        allocatable,
         requested: format_amounts(&requested),
-        pods: counts.into_iter().map(|(id, count)| (id.to_owned(), count)).collect(),
+        pods: count_by_shape(pods.iter().copied().filter(|resolved| is_workload(resolved.pod))),
         problems: node.problems.clone(),
-        ..NodeReport::default()
+        ..report
     }
 }
 
@@ -230,12 +299,12 @@ fn awaited_attachment(observed: &Observed<'_>, name: &str, node: &Node, since: T
     Some(format!("VolumeAttachment {key} is not detached yet"))
 }
 
-fn is_emptied(observed: &Observed<'_>, node: &Node, pods: &[Named<'_>]) -> bool {
+fn is_emptied(observed: &Observed<'_>, node: &Node, pods: &Pods<'_>) -> bool {
     // The pods of add-ons are evicted so that they start elsewhere, but nothing is lost if they have not ended.
     let is_empty = |since| {
         !pods
             .iter()
-            .any(|(_, pod)| pod.owner.needs_node() && delays_drain(pod, since, observed.now))
+            .any(|Resolved { pod, .. }| pod.owner.needs_node() && delays_drain(pod, since, observed.now))
     };
     let since = node.draining_since().filter(|since| has_settled(*since, observed.now));
     observed.pods.is_complete && since.is_some_and(is_empty)
@@ -246,10 +315,14 @@ fn blocked(
     observed: &Observed<'_>,
     claim: &NodeIntent,
     node: &Node,
-    pods: &[Named<'_>],
+    pods: &Pods<'_>,
     comparisons: &mut usize,
 ) -> Option<String> {
-    let workload = || pods.iter().filter(|(_, pod)| is_workload(pod));
+    let workload = || {
+        pods.iter()
+            .map(|resolved| (resolved.key, resolved.pod))
+            .filter(|(_, pod)| is_workload(pod))
+    };
     if !observed.pods.is_complete {
         return Some(TOO_MANY_PODS.to_owned());
     }
@@ -296,9 +369,9 @@ fn budget_of(budgets: &Table<BlockingBudget>, key: &str, pod: &Pod, comparisons:
 
 /// Returns an upper bound of a node's size in the report, if it refers to a single shape.
 fn node_bytes(node: &mut NodeReport) -> usize {
-    let pods = std::mem::take(&mut node.pods);
+    let pods = (std::mem::take(&mut node.pods), std::mem::take(&mut node.other_pods));
     let bytes = json_bytes(&*node) + 2 * REFERENCE_BYTES;
-    node.pods = pods;
+    (node.pods, node.other_pods) = pods;
     bytes
 }
 
@@ -313,42 +386,64 @@ fn compact(node: &mut NodeReport) {
     node.requested.retain(|name, _| node.allocatable.contains_key(name));
 }
 
-/// Makes the nodes fit their part of the report, at the expense of the largest. Returns their size.
-fn fit_nodes(nodes: &mut Vec<NodeReport>) -> usize {
+/// Makes the nodes fit `limit` bytes, at the expense of the largest. Returns their size, and true if nothing was cut.
+fn fit_nodes(nodes: &mut Vec<NodeReport>, limit: usize) -> (usize, bool) {
     let total: usize = nodes.iter_mut().map(node_bytes).sum();
-    if total <= MAX_NODES_BYTES {
-        return total;
+    if total <= limit && nodes.len() <= MAX_NODES {
+        return (total, true);
     }
-    let (share, mut total) = (MAX_NODES_BYTES / nodes.len(), 0);
+    nodes.truncate(MAX_NODES);
+    let (share, mut total) = (limit / nodes.len(), 0);
     nodes.retain_mut(|node| {
         if node_bytes(node) > share {
             compact(node);
         }
         let with_node = total + node_bytes(node);
-        if with_node <= MAX_NODES_BYTES {
+        if with_node <= limit {
             total = with_node;
         }
-        with_node <= MAX_NODES_BYTES
+        with_node <= limit
     });
-    total
+    (total, false)
 }
 
-/// Builds the report from the nodes and from as many shapes as fit.
-fn assemble(mut nodes: Vec<NodeReport>, usages: Usages<'_>) -> NodesReport {
-    let mut free = MAX_REPORT_BYTES - ENVELOPE_BYTES - fit_nodes(&mut nodes);
+/// Builds the report from the nodes with and without a claim, and from as many shapes as fit.
+fn assemble(mut nodes: Vec<NodeReport>, mut others: Vec<NodeReport>, mut usages: Usages<'_>) -> NodesReport {
+    let (mut free, mut is_complete) = (MAX_REPORT_BYTES - ENVELOPE_BYTES, true);
+    for (nodes, limit) in [(&mut nodes, MAX_NODES_BYTES), (&mut others, MAX_OTHER_NODES_BYTES)] {
+        let (bytes, fits) = fit_nodes(nodes, limit);
+        free -= bytes;
+        is_complete &= fits;
+        for id in nodes
+            .iter()
+            .flat_map(|node| node.pods.keys().chain(node.other_pods.keys()))
+        {
+            if let Some(usage) = usages.0.get_mut(id.as_str()) {
+                usage.nodes += 1;
+            }
+        }
+    }
     let mut usages = Vec::from_iter(usages.0.into_values());
     // DaemonSets come first, then the bound members of gangs, without which the planner would wait for a gang forever,
-    // then pending pods from the oldest, and then all other pods.
+    // then pending pods from the oldest, and then all other pods. Each unusable volume claim makes a shape of its own,
+    // so those come last.
     usages.sort_by_key(|usage| {
         let is_bound_gang = usage.nodes > 0 && usage.shape.spec.gang.is_some();
         let since = usage.pending.as_ref().map(|pending| pending.since);
-        (usage.daemon_sets == 0, !is_bound_gang, since.is_none(), since)
+        (
+            usage.daemon_sets == 0,
+            !is_bound_gang,
+            usage.shape.spec.lacks_volume,
+            since.is_none(),
+            since,
+        )
     });
     let mut report = NodesReport::default();
     for usage in usages {
         let references = 2 + usage.daemon_sets + usage.nodes;
         let bytes = usage.shape.bytes + references * REFERENCE_BYTES + json_bytes(&usage.pending);
         if bytes > free || report.shapes.len() + 1 >= MAX_SHAPES {
+            is_complete &= !usage.shape.affects_neighbours();
             continue;
         }
         free -= bytes;
@@ -365,7 +460,9 @@ fn assemble(mut nodes: Vec<NodeReport>, usages: Usages<'_>) -> NodesReport {
         Amounts::new(),
         "the cluster has too many different pods to report all of them",
     );
-    for node in &mut nodes {
+    for node in nodes.iter_mut().chain(&mut others) {
+        node.is_modelled &= is_complete;
+        node.other_pods.retain(|id, _| report.shapes.contains_key(id));
         let unreported = node.pods.extract_if(.., |id, _| !report.shapes.contains_key(id));
         let count: u32 = unreported.map(|(_, count)| count).sum();
         if count > 0 {
@@ -373,7 +470,7 @@ fn assemble(mut nodes: Vec<NodeReport>, usages: Usages<'_>) -> NodesReport {
             report.shapes.insert(other.id.clone(), other.spec.clone());
         }
     }
-    report.nodes = nodes;
+    (report.nodes, report.other_nodes) = (nodes, others);
     report
 }
 
@@ -381,49 +478,10 @@ fn assemble(mut nodes: Vec<NodeReport>, usages: Usages<'_>) -> NodesReport {
 mod tests {
     use super::*;
     use crate::tenant::nodes::fixtures::{
-        at, cordoned, daemon, do_not_disrupt, intent, node, pending, running, table, with,
+        Cluster, at, cordoned, daemon, do_not_disrupt, intent, node, pending, running, table, with,
     };
     use hanse_api::nodes::labels;
-    use serde_json::{Value, json};
-
-    struct Cluster {
-        intent: NodesIntent,
-        pods: Table<Pod>,
-        nodes: Table<Node>,
-        daemon_sets: Table<DaemonSet>,
-        budgets: Table<BlockingBudget>,
-        attachments: Table<Attachment>,
-        reporter: Reporter,
-    }
-
-    impl Cluster {
-        /// Returns a cluster with the claim `n`.
-        fn new(node: Value, pods: Vec<Value>) -> Self {
-            Self {
-                intent: intent(json!([{ "name": "n", "labels": { "pool": "a" } }])),
-                pods: table(pods),
-                nodes: table([node]),
-                daemon_sets: Table::new(),
-                budgets: Table::new(),
-                attachments: table([]),
-                reporter: Reporter::default(),
-            }
-        }
-
-        fn report(&mut self, now: i64) -> NodesReport {
-            self.reporter.report(&Observed {
-                intent: &self.intent,
-                pods: &self.pods,
-                nodes: &self.nodes,
-                daemon_sets: &self.daemon_sets,
-                budgets: &self.budgets,
-                volumes: &Table::new(),
-                attachments: &self.attachments,
-                refusals: &BTreeMap::new(),
-                now: at(now),
-            })
-        }
-    }
+    use serde_json::json;
 
     #[test]
     fn empty_node_waits_a_limited_time_for_its_volumes_to_be_detached() {
@@ -554,6 +612,28 @@ mod tests {
             [160, 162].map(|now| cluster.report(now).nodes[0].cordon),
             [None, Some(at(99))]
         );
+    }
+
+    #[test]
+    fn related_pods_stay_if_the_report_leaves_out_a_relation() {
+        let avoiding = |pod, selector| {
+            let terms = json!([{ "topologyKey": "zone", "labelSelector": selector }]);
+            let anti_affinity = json!({ "requiredDuringSchedulingIgnoredDuringExecution": terms });
+            with(
+                pod,
+                json!({ "spec": { "affinity": { "podAntiAffinity": anti_affinity } } }),
+            )
+        };
+        for (count, operator, expected) in [(10, "In", true), (1100, "In", false), (40, "NotIn", false)] {
+            let selector = |n| json!({ "matchExpressions": [{ "key": "app", "operator": operator, "values": [n] }] });
+            let mut pods = vec![avoiding(running("a", "n"), selector("x".to_owned()))];
+            pods.extend((0..count).map(|n| avoiding(running(&format!("p{n}"), "unclaimed"), selector(n.to_string()))));
+            let mut cluster = Cluster::new(node("n"), pods);
+            cluster.nodes = table([node("n"), node("unclaimed")]);
+            let report = cluster.report(0);
+            assert!(!report.nodes[0].immovable.is_empty() && !report.other_nodes[0].other_pods.is_empty());
+            assert_eq!(report.nodes[0].is_modelled, expected, "{count} {operator}");
+        }
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! The state that the tasks of one tenant share during one host epoch. Each channel has one task that writes to it.
 
-use super::mobility::Volume;
+use super::relations::Namespace;
 use super::summary::{Attachment, BlockingBudget, DaemonSet, Node, Pod};
 use super::table::Table;
+use super::volumes::{AttachLimits, Claim, Class, Volume};
 use crate::tenant::Host;
 use hanse_api::nodes::intent::NodesIntent;
 use hanse_k8s::{ApiClient, ApiError};
@@ -40,11 +41,17 @@ pub(super) struct Session {
     pub(super) applied_revision: watch::Sender<i64>,
     /// The API server's reason for refusing an eviction, by the name of the node that is being drained.
     pub(super) refusals: watch::Sender<BTreeMap<String, String>>,
+    /// The ID under which the shape of each pending pod is reported, by the UID of the pod.
+    pub(super) pending_shapes: watch::Sender<BTreeMap<String, String>>,
     pub(super) pods: watch::Sender<Table<Pod>>,
     pub(super) nodes: watch::Sender<Table<Node>>,
     pub(super) daemon_sets: watch::Sender<Table<DaemonSet>>,
     pub(super) budgets: watch::Sender<Table<BlockingBudget>>,
     pub(super) volumes: watch::Sender<Table<Volume>>,
+    pub(super) namespaces: watch::Sender<Table<Namespace>>,
+    pub(super) claims: watch::Sender<Table<Claim>>,
+    pub(super) classes: watch::Sender<Table<Class>>,
+    pub(super) attach_limits: watch::Sender<Table<AttachLimits>>,
     pub(super) attachments: watch::Sender<Table<Attachment>>,
 }
 
@@ -66,6 +73,11 @@ impl Session {
             daemon_sets: watch::Sender::new(Table::new()),
             attachments: watch::Sender::new(Table::new()),
             volumes: watch::Sender::new(Table::new()),
+            namespaces: watch::Sender::new(Table::new()),
+            claims: watch::Sender::new(Table::new()),
+            classes: watch::Sender::new(Table::new()),
+            attach_limits: watch::Sender::new(Table::new()),
+            pending_shapes: watch::Sender::new(BTreeMap::new()),
             budgets: watch::Sender::new(Table::new()),
         }
     }

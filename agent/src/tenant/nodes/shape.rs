@@ -1,7 +1,8 @@
 //! Converts a pod to its shape: everything that decides on which nodes it can run.
 
-use super::wire::{Container, LabelSelector, Metadata, PodAffinityTerm, PodSpec, Resources};
-use hanse_api::nodes::report::{Gang, PodShape};
+use super::relations::{Group, Relations};
+use super::wire::{Container, LabelSelector, Metadata, NodeSelector, PodSpec, Resources};
+use hanse_api::nodes::report::{Gang, MAX_CONSTRAINTS, PodShape, Terms};
 use hanse_api::nodes::scheduling::{Operator, Requirement, Toleration};
 use hanse_api::nodes::{Labels, ResourceList, gpus, labels};
 use hanse_api::quantity::Quantity;
@@ -14,14 +15,14 @@ pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Number of hexadecimal digits of a shape's ID.
 pub(super) const ID_DIGITS: usize = 16;
 /// Maximum size of a shape as JSON, in bytes. A larger one is unsupported.
-const MAX_SHAPE_BYTES: usize = 16 << 10;
+pub(super) const MAX_SHAPE_BYTES: usize = 16 << 10;
 /// Maximum number of resources that a pod requests.
 const MAX_RESOURCES: usize = 32;
 /// Maximum number of pods in a gang.
 const MAX_GANG_SIZE: u32 = 10_000;
 /// Maximum length of a gang's name in bytes.
 const MAX_GANG_NAME_BYTES: usize = 253;
-const TOO_LARGE: &str = "it has too many resources, node selectors, tolerations or host ports; remove some of them";
+const TOO_LARGE: &str = "it has too many resources, selectors, affinity terms, tolerations or host ports";
 
 /// Amounts by resource name.
 pub(super) type Amounts = BTreeMap<String, Quantity>;
@@ -35,31 +36,49 @@ pub(super) struct Shape {
     pub(super) bytes: usize,
     pub(super) requests: Amounts,
     pub(super) spec: PodShape,
+    /// The groups that the pod's own rules select.
+    pub(super) selected: Vec<Group>,
 }
 
 impl Shape {
-    /// Returns the shape of a pod, or of a pod template.
+    /// Returns the shape of a pod, or of a pod template, without what other objects add to it.
     pub(super) fn of(metadata: &Metadata, spec: &PodSpec) -> Self {
-        let requests = effective_requests(spec);
-        if requests.len() > MAX_RESOURCES {
-            return Self::unsupported(requests, TOO_LARGE);
-        }
         let mut shape = PodShape {
             tolerations: tolerations(spec),
             ..PodShape::default()
         };
         shape.unsupported = add_constraints(&mut shape, metadata, spec).err().unwrap_or_default();
-        let shape = Self::new(requests, shape);
-        if shape.bytes > MAX_SHAPE_BYTES {
+        Self::with_relations(shape, spec, Relations::of(metadata, spec))
+    }
+
+    /// Returns a shape with only what a pod takes from its neighbours. The pods of a DaemonSet then share one, although
+    /// each selects its own node.
+    pub(super) fn of_neighbour(metadata: &Metadata, spec: &PodSpec) -> Self {
+        Self::with_relations(PodShape::default(), spec, Relations::of_neighbour(metadata, spec))
+    }
+
+    fn with_relations(mut shape: PodShape, spec: &PodSpec, relations: Relations) -> Self {
+        let requests = effective_requests(spec);
+        let has_too_many = requests.len() > MAX_RESOURCES;
+        shape.exclusive = host_ports(spec).into_iter().collect();
+        (shape.groups, shape.rules) = (relations.own_groups(), relations.rules);
+        let shape = Self {
+            selected: relations.selected,
+            ..Self::new(requests, shape)
+        };
+        if has_too_many || !shape.is_within_limits() {
             return Self::unsupported(shape.requests, TOO_LARGE);
         }
         shape
     }
 
-    /// Returns a shape with only the requests of a pod. The pods of a DaemonSet then share one, although each selects
-    /// its own node.
-    pub(super) fn of_requests(spec: &PodSpec) -> Self {
-        Self::new(effective_requests(spec), PodShape::default())
+    pub(super) fn is_within_limits(&self) -> bool {
+        self.bytes <= MAX_SHAPE_BYTES && self.spec.rules.len().max(self.spec.groups.len()) <= MAX_CONSTRAINTS
+    }
+
+    /// Returns true if it takes more than resources from other pods, or if they depend on it.
+    pub(super) fn affects_neighbours(&self) -> bool {
+        !(self.spec.groups.is_empty() && self.spec.exclusive.is_empty())
     }
 
     /// Returns a shape for which no node is planned.
@@ -71,7 +90,7 @@ impl Shape {
         Self::new(requests, spec)
     }
 
-    fn new(requests: Amounts, mut spec: PodShape) -> Self {
+    pub(super) fn new(requests: Amounts, mut spec: PodShape) -> Self {
         let requests = limit_resources(requests, MAX_RESOURCES);
         spec.requests = format_amounts(&requests);
         let json = serde_json::json!(spec).to_string();
@@ -80,6 +99,7 @@ impl Shape {
             bytes: json.len(),
             requests,
             spec,
+            selected: Vec::new(),
         }
     }
 }
@@ -209,36 +229,30 @@ pub(super) fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
     tolerations.collect()
 }
 
-/// Sets the gang, the exclusive keys and the terms. Returns the reason if no node can be planned for the pod.
+/// Sets the gang and the terms. Returns the reason if no node can be planned for the pod.
 fn add_constraints(shape: &mut PodShape, metadata: &Metadata, spec: &PodSpec) -> Result<(), String> {
-    let anti_affinity = &spec.affinity.pod_anti_affinity.required;
-    let mut exclusive = host_ports(spec);
-    exclusive.extend(
-        anti_affinity
-            .iter()
-            .filter_map(|term| anti_affinity_key(term, metadata)),
-    );
-    shape.exclusive = exclusive.into_iter().collect();
     shape.gang = gang(metadata)?;
-    shape.terms = terms(spec)?;
-    let reason = if !spec.affinity.pod_affinity.required.is_empty() {
-        "spec.affinity.podAffinity has required terms; make them preferred, or declare a gang"
-    } else if anti_affinity.iter().any(|term| term.topology_key != HOSTNAME) {
-        "spec.affinity.podAntiAffinity requires a topology other than kubernetes.io/hostname; make it preferred"
-    } else if !spec.resource_claims.is_empty() {
-        "it has spec.resourceClaims; request an extended resource, such as nvidia.com/gpu, or use a static pool"
-    } else {
-        return Ok(());
-    };
-    Err(reason.to_owned())
+    shape.terms = node_terms(
+        equalities(&spec.node_selector).collect(),
+        spec.affinity.node_affinity.required.as_ref(),
+    )?;
+    if !spec.resource_claims.is_empty() {
+        return Err("it has spec.resourceClaims instead of an extended resource, such as nvidia.com/gpu".to_owned());
+    }
+    Ok(())
+}
+
+/// Returns the requirement that a label has one of `values`.
+pub(super) fn one_of<'a>(key: &str, values: impl IntoIterator<Item = &'a str>) -> Requirement {
+    Requirement {
+        key: key.to_owned(),
+        operator: Operator::In,
+        values: values.into_iter().map(str::to_owned).collect(),
+    }
 }
 
 fn equalities(labels: &Labels) -> impl Iterator<Item = Requirement> {
-    labels.iter().map(|(key, value)| Requirement {
-        key: key.clone(),
-        operator: Operator::In,
-        values: vec![value.clone()],
-    })
+    labels.iter().map(|(key, value)| one_of(key, [value.as_str()]))
 }
 
 /// Returns the requirements that a pod's labels must all meet.
@@ -247,9 +261,9 @@ pub(super) fn requirements(selector: &LabelSelector) -> Vec<Requirement> {
     equalities(&selector.match_labels).chain(expressions).collect()
 }
 
-fn terms(spec: &PodSpec) -> Result<Vec<Vec<Requirement>>, String> {
-    let selector = Vec::from_iter(equalities(&spec.node_selector));
-    let Some(affinity) = &spec.affinity.node_affinity.required else {
+/// Returns the terms for the nodes that meet both `selector` and `affinity`.
+pub(super) fn node_terms(selector: Vec<Requirement>, affinity: Option<&NodeSelector>) -> Result<Terms, String> {
+    let Some(affinity) = affinity else {
         return Ok(Vec::from_iter((!selector.is_empty()).then_some(selector)));
     };
     // Each term repeats the selector, so the size is checked before the terms are built.
@@ -275,7 +289,7 @@ fn terms(spec: &PodSpec) -> Result<Vec<Vec<Requirement>>, String> {
 }
 
 /// Returns a key for each host port. Addresses are ignored, which at worst adds a node.
-pub(super) fn host_ports(spec: &PodSpec) -> BTreeSet<String> {
+fn host_ports(spec: &PodSpec) -> BTreeSet<String> {
     let sidecars = spec.init_containers.iter().filter(|container| is_sidecar(container));
     let ports = sidecars.chain(&spec.containers).flat_map(|container| &container.ports);
     let keys = ports.filter_map(|port| {
@@ -287,19 +301,6 @@ pub(super) fn host_ports(spec: &PodSpec) -> BTreeSet<String> {
         (number > 0).then(|| format!("port/{}/{number}", port.protocol.as_deref().unwrap_or("TCP")))
     });
     keys.collect()
-}
-
-/// Returns a key if `term` keeps the pod away from the nodes of pods like itself.
-pub(super) fn anti_affinity_key(term: &PodAffinityTerm, metadata: &Metadata) -> Option<String> {
-    let selector = requirements(term.label_selector.as_ref()?);
-    let covers_namespace = term.namespace_selector.is_some()
-        || term.namespaces.is_empty()
-        || term.namespaces.contains(&metadata.namespace);
-    let selects_itself = covers_namespace && selector.iter().all(|required| required.matches(&metadata.labels));
-    (term.topology_key == HOSTNAME && selects_itself).then(|| {
-        let identity = serde_json::json!([metadata.namespace, selector]).to_string();
-        format!("anti-affinity/{}", digest(&identity))
-    })
 }
 
 fn gang(metadata: &Metadata) -> Result<Option<Gang>, String> {
@@ -449,19 +450,6 @@ mod tests {
     }
 
     #[test]
-    fn only_anti_affinity_to_its_own_kind_is_exclusive() {
-        for (app, namespaces, keys) in [("a", json!([]), 1), ("b", json!([]), 0), ("a", json!(["other"]), 0)] {
-            let selector = json!({ "matchLabels": { "app": app } });
-            let term = json!({ "topologyKey": HOSTNAME, "labelSelector": selector, "namespaces": namespaces });
-            let shape = shape(
-                json!({}),
-                json!({ "affinity": { "podAntiAffinity": { REQUIRED: [term] } } }),
-            );
-            assert_eq!(shape.spec.exclusive.len(), keys, "{term}");
-        }
-    }
-
-    #[test]
     fn gang_is_scoped_to_its_namespace() {
         let annotations = json!({ labels::GANG_NAME: "g", labels::GANG_SIZE: "4", labels::GANG_TOPOLOGY: "nvlink" });
         assert_eq!(
@@ -480,11 +468,10 @@ mod tests {
             (json!({ name: "g", size: "0" }), json!({}), size),
             (json!({ size: "2" }), json!({}), name),
             (json!({ name: "g", size: "2", topology: "rack" }), json!({}), topology),
-            (json!({}), affinity("podAffinity", json!([{}])), "podAffinity"),
             (
                 json!({}),
-                affinity("podAntiAffinity", json!([{ "topologyKey": "zone" }])),
-                "podAntiAffinity",
+                affinity("podAffinity", json!(vec![json!({}); 33])),
+                "too many",
             ),
             (
                 json!({}),

@@ -1,6 +1,6 @@
 //! What is kept of pods, nodes, DaemonSets, VolumeAttachments and PodDisruptionBudgets.
 
-use super::mobility::{self, AntiAffinity};
+use super::mobility;
 use super::shape::{self, Amounts, Shape};
 use super::table::{ENTRY_BYTES, Summary};
 use super::wire::{self, Condition, Metadata, NodeTaint, Object};
@@ -13,6 +13,7 @@ use hanse_api::nodes::{Labels, labels};
 use ipnet::IpNet;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -50,10 +51,14 @@ pub(super) fn hash(value: impl Hash) -> u64 {
 pub(super) struct Fingerprints(Box<[u64]>);
 
 impl Fingerprints {
-    fn of(labels: &Labels) -> Self {
+    pub(super) fn of(labels: &Labels) -> Self {
         let mut hashes = Vec::from_iter(labels.iter().flat_map(|(key, value)| [hash(key), hash((key, value))]));
         hashes.sort_unstable();
         Self(hashes.into())
+    }
+
+    pub(super) fn hashes(&self) -> &[u64] {
+        &self.0
     }
 
     fn contains(&self, hash: u64) -> bool {
@@ -66,7 +71,7 @@ impl Fingerprints {
 }
 
 /// A label selector: for each requirement, whether a pod must have any of the fingerprints, or none of them.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct Selector(Vec<(bool, Vec<u64>)>);
 
 impl Selector {
@@ -84,8 +89,25 @@ impl Selector {
         Self(requirements.collect())
     }
 
-    pub(super) fn matches(&self, pod: &Pod) -> bool {
-        let has_any = |hashes: &[u64]| hashes.iter().any(|hash| pod.labels.contains(*hash));
+    pub(super) fn require(&mut self, key: &str, value: &str) {
+        self.0.push((true, vec![hash((key, value))]));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns fingerprints of which every match has one.
+    pub(super) fn one_of(&self) -> Option<&[u64]> {
+        self.0
+            .iter()
+            .rev()
+            .find(|(expected, _)| *expected)
+            .map(|(_, hashes)| hashes.as_slice())
+    }
+
+    pub(super) fn matches(&self, labels: &Fingerprints) -> bool {
+        let has_any = |hashes: &[u64]| hashes.iter().any(|hash| labels.contains(*hash));
         self.0.iter().all(|(expected, hashes)| has_any(hashes) == *expected)
     }
 
@@ -175,7 +197,10 @@ pub(super) struct Pod {
     pub(super) tolerates_drain: bool,
     /// Why it may not run on another node that fits its shape.
     pub(super) immovable: Option<&'static str>,
-    pub(super) anti_affinity: Box<[AntiAffinity]>,
+    /// True if its shape is too large to show its anti-affinity.
+    pub(super) has_hidden_terms: bool,
+    /// Its PersistentVolumeClaims, as `namespace/name`.
+    pub(super) claims: Box<[String]>,
     pub(super) fault: Option<Box<Fault>>,
 }
 
@@ -201,6 +226,17 @@ fn owner(metadata: &Metadata) -> Owner {
     }
 }
 
+fn claims(metadata: &Metadata, spec: &wire::PodSpec) -> Box<[String]> {
+    let keys = spec
+        .volumes
+        .iter()
+        .filter_map(|volume| match &volume.persistent_volume_claim {
+            Some(source) => Some(format!("{}/{}", metadata.namespace, source.claim_name)),
+            None => volume.ephemeral.map(|_| format!("{}-{}", metadata.key(), volume.name)),
+        });
+    BTreeSet::from_iter(keys).into_iter().collect()
+}
+
 impl Summary for Pod {
     type Spec = wire::PodSpec;
     type Status = wire::PodStatus;
@@ -209,7 +245,11 @@ impl Summary for Pod {
     /// Enough for about 50,000 pods.
     const MAX_BYTES: usize = 24 << 20;
 
-    fn of(Object { metadata, spec, status }: Object<Self::Spec, Self::Status>) -> Option<Self> {
+    fn of(
+        Object {
+            metadata, spec, status, ..
+        }: Object<Self::Spec, Self::Status>,
+    ) -> Option<Self> {
         let owner = owner(&metadata);
         let scheduled = find(&status.conditions, "PodScheduled");
         // A nominated pod waits for the pods that it has preempted, and needs no new node.
@@ -228,11 +268,14 @@ impl Summary for Pod {
             };
             tolerations.iter().any(|toleration| toleration.tolerates(&taint))
         });
+        let shape = match owner {
+            Owner::Node | Owner::Addon => Shape::of_neighbour(&metadata, &spec),
+            Owner::Controller | Owner::None => Shape::of(&metadata, &spec),
+        };
+        let mut avoided = spec.affinity.pod_anti_affinity.required.iter();
         Some(Self {
-            shape: Arc::new(match owner {
-                Owner::Node | Owner::Addon => Shape::of_requests(&spec),
-                Owner::Controller | Owner::None => Shape::of(&metadata, &spec),
-            }),
+            has_hidden_terms: shape.selected.is_empty() && avoided.any(|term| term.label_selector.is_some()),
+            shape: Arc::new(shape),
             labels: Fingerprints::of(&metadata.labels),
             owner,
             created_at: metadata.creation_timestamp.unwrap_or_default(),
@@ -243,7 +286,7 @@ impl Summary for Pod {
             forbids_disruption: forbids_disruption(&metadata),
             tolerates_drain,
             immovable: mobility::unmodelled(&metadata, &spec),
-            anti_affinity: AntiAffinity::all_of(&metadata, &spec),
+            claims: claims(&metadata, &spec),
             fault: fault(&status).filter(|_| is_addon(&metadata)),
             uid: metadata.uid,
             node: spec.node_name,
@@ -251,14 +294,14 @@ impl Summary for Pod {
     }
 
     fn heap_bytes(&self) -> usize {
-        let terms: usize = self.anti_affinity.iter().map(AntiAffinity::bytes).sum();
+        let claims: usize = self.claims.iter().map(|key| ENTRY_BYTES + key.len()).sum();
         let fault = self
             .fault
             .as_deref()
             .map_or(0, |(Fault::Image(text) | Fault::Container(text))| {
                 ENTRY_BYTES + text.len()
             });
-        terms + fault + self.uid.len() + self.node.len() + size_of_val(&*self.labels.0)
+        claims + fault + self.uid.len() + self.node.len() + size_of_val(&*self.labels.0)
     }
 
     fn shape_mut(&mut self) -> Option<&mut Arc<Shape>> {
@@ -339,7 +382,11 @@ impl Summary for Node {
     /// Enough for 1,000 nodes with 150 labels each.
     const MAX_BYTES: usize = 24 << 20;
 
-    fn of(Object { metadata, spec, status }: Object<Self::Spec, Self::Status>) -> Option<Self> {
+    fn of(
+        Object {
+            metadata, spec, status, ..
+        }: Object<Self::Spec, Self::Status>,
+    ) -> Option<Self> {
         // A malformed annotation is written again.
         let managed = metadata.annotations.get(MANAGED_ANNOTATION);
         let addresses = status
@@ -392,6 +439,8 @@ impl Summary for Node {
 /// A DaemonSet.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct DaemonSet {
+    /// The labels of its pods.
+    pub(super) labels: Fingerprints,
     pub(super) shape: Arc<Shape>,
 }
 
@@ -405,12 +454,13 @@ impl Summary for DaemonSet {
         let mut template = object.spec.template;
         template.metadata.namespace = object.metadata.namespace;
         object.metadata.deletion_timestamp.is_none().then(|| Self {
+            labels: Fingerprints::of(&template.metadata.labels),
             shape: Arc::new(Shape::of(&template.metadata, &template.spec)),
         })
     }
 
     fn heap_bytes(&self) -> usize {
-        0
+        size_of_val(self.labels.hashes())
     }
 
     fn shape_mut(&mut self) -> Option<&mut Arc<Shape>> {
@@ -450,7 +500,7 @@ pub(super) struct BlockingBudget {
 impl BlockingBudget {
     /// Returns true if it forbids the eviction of `pod`, which must be in its namespace.
     pub(super) fn protects(&self, pod: &Pod) -> bool {
-        pod.has_started && (pod.is_ready || !self.allows_unready) && self.selector.matches(pod)
+        pod.has_started && (pod.is_ready || !self.allows_unready) && self.selector.matches(&pod.labels)
     }
 }
 

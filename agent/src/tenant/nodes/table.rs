@@ -1,5 +1,6 @@
 //! The summaries of all objects of one resource, within a memory budget.
 
+use super::relations::Group;
 use super::shape::Shape;
 use super::wire::Object;
 use serde::de::DeserializeOwned;
@@ -57,7 +58,7 @@ fn entry_bytes<T: Summary>(key: &str, entry: &T) -> usize {
 
 /// Estimates the memory of a shape. Short strings take up several times the size of their JSON.
 fn shape_bytes(shape: &Shape) -> usize {
-    2048 + 8 * shape.bytes
+    2048 + 8 * shape.bytes + shape.selected.iter().map(Group::bytes).sum::<usize>()
 }
 
 impl<T: Summary> Table<T> {
@@ -74,6 +75,10 @@ impl<T: Summary> Table<T> {
 
     pub(super) const fn entries(&self) -> &BTreeMap<String, T> {
         &self.entries
+    }
+
+    pub(super) fn shapes(&self) -> impl Iterator<Item = &Shape> {
+        self.shapes.values().map(|(shape, _)| &**shape)
     }
 
     /// Stores or removes the entry for `key`. Returns true if the table has changed.

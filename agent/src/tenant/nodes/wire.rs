@@ -15,11 +15,15 @@ fn lenient_time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Tim
 }
 
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 pub(super) struct Object<Spec: Default, Status: Default> {
     pub(super) metadata: Metadata,
     pub(super) spec: Spec,
     pub(super) status: Status,
+    /// This and the next fields are those of a StorageClass, which has no spec.
+    pub(super) provisioner: String,
+    pub(super) volume_binding_mode: String,
+    pub(super) allowed_topologies: Vec<TopologyTerm>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -116,11 +120,21 @@ pub(super) struct PodSpec {
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct SpreadConstraint {
     pub(super) when_unsatisfiable: String,
+    pub(super) topology_key: String,
+    pub(super) max_skew: u32,
+    pub(super) min_domains: u32,
+    pub(super) label_selector: Option<LabelSelector>,
+    pub(super) match_label_keys: Vec<String>,
+    pub(super) node_affinity_policy: String,
+    pub(super) node_taints_policy: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 pub(super) struct PodVolume {
+    pub(super) name: String,
+    pub(super) persistent_volume_claim: Option<ClaimSource>,
+    pub(super) ephemeral: Option<IgnoredAny>,
     /// Its source, if every node can provide it. A volume has exactly one source.
     #[serde(rename = "configMap", alias = "downwardAPI", alias = "emptyDir")]
     #[serde(alias = "image", alias = "projected", alias = "secret")]
@@ -130,6 +144,9 @@ pub(super) struct PodVolume {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct VolumeSpec {
+    pub(super) storage_class_name: String,
+    pub(super) csi: Option<CsiSource>,
+    pub(super) nfs: Option<IgnoredAny>,
     pub(super) local: Option<IgnoredAny>,
     pub(super) host_path: Option<IgnoredAny>,
     pub(super) claim_ref: Option<IgnoredAny>,
@@ -140,7 +157,52 @@ pub(super) struct VolumeSpec {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct VolumeAffinity {
-    pub(super) required: NodeSelector,
+    pub(super) required: Option<NodeSelector>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct CsiSource {
+    pub(super) driver: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct ClaimSource {
+    pub(super) claim_name: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct ClaimSpec {
+    pub(super) volume_name: String,
+    pub(super) storage_class_name: String,
+    pub(super) access_modes: Vec<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct TopologyTerm {
+    pub(super) match_label_expressions: Vec<Requirement>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct CsiNodeSpec {
+    pub(super) drivers: Option<Vec<CsiDriver>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct CsiDriver {
+    pub(super) name: String,
+    pub(super) allocatable: VolumeCount,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct VolumeCount {
+    pub(super) count: Option<u64>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -207,7 +269,7 @@ pub(super) struct Port {
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Affinity {
     pub(super) node_affinity: Required<Option<NodeSelector>>,
-    pub(super) pod_affinity: Required<Vec<IgnoredAny>>,
+    pub(super) pod_affinity: Required<Vec<PodAffinityTerm>>,
     pub(super) pod_anti_affinity: Required<Vec<PodAffinityTerm>>,
 }
 
@@ -236,7 +298,7 @@ pub(super) struct NodeSelectorTerm {
 pub(super) struct PodAffinityTerm {
     pub(super) label_selector: Option<LabelSelector>,
     pub(super) namespaces: Vec<String>,
-    pub(super) namespace_selector: Option<IgnoredAny>,
+    pub(super) namespace_selector: Option<LabelSelector>,
     pub(super) topology_key: String,
 }
 

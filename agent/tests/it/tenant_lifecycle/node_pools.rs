@@ -212,7 +212,7 @@ async fn drain_gang(server: &Server, kubectl: &Kubectl) {
     assert_eq!(report.nodes.len(), 1, "only the nodes of claims are reported");
     assert!(report.pending.keys().eq(report.nodes[0].pods.keys()));
     let shape = report.shapes.values().next().unwrap();
-    assert_eq!((shape.gang.as_ref().unwrap().size, shape.exclusive.len()), (2, 1));
+    assert_eq!((shape.gang.as_ref().unwrap().size, shape.rules.len()), (2, 2));
 
     // Without the job, an eviction does not end the other member, and no pod completes.
     server.set_nodes(5, json!([claim("a"), claim("b")]));

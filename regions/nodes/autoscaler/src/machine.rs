@@ -12,6 +12,9 @@ use std::collections::BTreeMap;
 
 /// Model of the GPUs of a type that names none. They are counted, so that a quota can limit them.
 const UNKNOWN_MODEL: &str = "unknown";
+/// Allocatable ephemeral storage of a type that declares none. Every node has some.
+const DEFAULT_STORAGE: &str = "20Gi";
+pub(crate) const STORAGE: &str = "ephemeral-storage";
 
 /// Returns what a claim of `node_type` holds. `region` applies if the type has none.
 pub fn allocation(node_type: &NodeType, region: &str) -> Allocation {
@@ -25,11 +28,13 @@ pub fn allocation(node_type: &NodeType, region: &str) -> Allocation {
     };
     let gpus = gpus::physical(&spec.properties, &spec.resources);
     let model = spec.properties.get(GPU_MODEL).map_or(UNKNOWN_MODEL, String::as_str);
+    let mut allocatable = BTreeMap::from([(STORAGE.to_owned(), DEFAULT_STORAGE.to_owned())]);
+    allocatable.extend(spec.resources.iter().map(without_overhead));
     Allocation {
         node_type: node_type.metadata.name.clone(),
         properties: spec.properties.clone(),
         resources: spec.resources.clone(),
-        allocatable: spec.resources.iter().map(without_overhead).collect(),
+        allocatable,
         cost: spec.cost,
         region: spec.properties.get(REGION).map_or(region, String::as_str).to_owned(),
         gpu_model: if gpus > 0 { model.to_owned() } else { String::new() },

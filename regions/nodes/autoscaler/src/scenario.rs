@@ -8,7 +8,7 @@ use hanse_api::name::project_namespace;
 use hanse_api::nodes::labels::{GPU_MODEL, NODE_TYPE, ZONE};
 use hanse_api::nodes::pool::{Disruption, Pool};
 use hanse_api::nodes::pool_set::NodePoolSetStatus;
-use hanse_api::nodes::report::{NodesReport, PendingPods, PodShape};
+use hanse_api::nodes::report::{NodesReport, PendingPods, PodShape, Relation, Spread, TopologyRule};
 use hanse_api::nodes::{GpuReservation, Labels, NodeClaim, NodeProfile, NodeType, amount};
 use hanse_api::{ObjectMeta, Timestamp};
 use std::time::Duration;
@@ -76,6 +76,18 @@ impl Scenario {
         };
         self.report.shapes.insert(id.to_owned(), shape);
         self.report.pending.insert(id.to_owned(), pods);
+    }
+
+    /// Sets the pending replicas of workload `index`, which spread over three zones and do not share a node.
+    pub fn set_replicas(&mut self, index: u32, mut shape: PodShape, count: u32) {
+        // An agent reports anti-affinity in both directions.
+        let groups @ [counted, avoided, avoiding] = [0, 1, 2].map(|offset| 3 * u64::from(index) + offset);
+        shape.groups.extend(groups);
+        shape
+            .rules
+            .extend([avoided, avoiding].map(|group| rule(Relation::AntiAffinity, group, "kubernetes.io/hostname")));
+        shape.rules.push(rule(spread(3), counted, ZONE));
+        self.set_pending(&format!("s{index}"), shape, count);
     }
 
     /// Returns the ledger of all claims.
@@ -233,4 +245,22 @@ pub fn shape(cpus: u32, memory_gib: u32, gpus: u32) -> PodShape {
         requests,
         ..PodShape::default()
     }
+}
+
+/// Returns a rule about the pods of `group` in the domains of the label `key`.
+pub fn rule(relation: Relation, group: u64, key: &str) -> TopologyRule {
+    TopologyRule {
+        relation,
+        group,
+        key: key.to_owned(),
+    }
+}
+
+/// Returns a spread with a maximum skew of one.
+pub fn spread(min_domains: u32) -> Relation {
+    Relation::Spread(Spread {
+        max_skew: 1,
+        min_domains,
+        ..Spread::default()
+    })
 }

@@ -60,7 +60,11 @@ impl Summary for Pending {
     /// Enough for several requests of each of 1,000 nodes.
     const MAX_BYTES: usize = 4 << 20;
 
-    fn of(Object { metadata, spec, status }: Object<Spec, Status>) -> Option<Self> {
+    fn of(
+        Object {
+            metadata, spec, status, ..
+        }: Object<Spec, Status>,
+    ) -> Option<Self> {
         let is_kubelet = spec.username.starts_with(NODE_USER) || spec.username.starts_with(BOOTSTRAP_USER);
         let is_serving = spec.signer_name == SERVING_SIGNER;
         if !is_kubelet || !(is_serving || spec.signer_name == CLIENT_SIGNER) || !status.conditions.is_empty() {

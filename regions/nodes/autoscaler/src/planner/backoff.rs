@@ -24,6 +24,10 @@ pub(super) fn gang_key(gang: &str) -> String {
     format!("gang/{gang}")
 }
 
+pub(super) fn replacement_key(node: &str) -> String {
+    format!("replace/{node}")
+}
+
 /// The key includes the number of pods, so that one rejected pod does not hold up others of its shape that come later.
 pub(super) fn shape_key(id: &str, pods: u32) -> String {
     format!("shape/{id}/{pods}")

@@ -4,11 +4,13 @@ use super::Planner;
 use super::catalog::find_profile;
 use super::members::Member;
 use super::packing::Packing;
+use super::rules::Site;
 use super::shapes::{Pods, Space};
 use crate::machine::{node_labels, node_taints};
 use hanse_api::nodes::Labels;
 use hanse_api::nodes::gpus::includes_gpu;
 use hanse_api::nodes::labels::DISRUPTED_TAINT;
+use hanse_api::nodes::pool::MAX_NODES;
 use hanse_api::nodes::scheduling::Taint;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,6 +38,7 @@ pub(super) struct Bin {
     pub(super) labels: Labels,
     pub(super) taints: Vec<Taint>,
     pub(super) space: Space,
+    pub(super) site: Site,
     pub(super) is_initialized: bool,
     /// True if it counts as what its type promised, and not as what it reports.
     pub(super) is_expected: bool,
@@ -43,6 +46,13 @@ pub(super) struct Bin {
     pub(super) is_for_gpu_pods: bool,
     /// The pods that this plan expects on it, by shape. A node that has any is not removed.
     pub(super) placed: BTreeMap<usize, u32>,
+}
+
+impl Bin {
+    /// Returns true if pods that request no GPU are planned on it.
+    pub(super) fn takes_any_pod(&self, purpose: Purpose) -> bool {
+        !self.is_for_gpu_pods || (self.is_initialized && purpose == Purpose::Pending)
+    }
 }
 
 /// Why pods are fitted onto nodes.
@@ -61,12 +71,38 @@ pub(super) struct Placement {
 }
 
 impl Planner<'_> {
-    /// Returns the bins of the claims, initialized ones first.
-    pub(super) fn existing_bins(&self) -> Vec<Bin> {
-        let mut bins = Vec::from_iter((0..self.members.len()).filter_map(|index| self.bin_of(index)));
+    /// Adds the bins of the claims, initialized ones first, and counts the pods of all nodes. The scheduler also counts
+    /// nodes that take no pods.
+    pub(super) fn add_existing_nodes(&mut self) {
+        for index in 0..self.members.len() {
+            let member = self.members[index];
+            let bin = self.bin_of(index, self.is_expected(&member));
+            let site = match (&bin, member.node) {
+                (Some(bin), _) => bin.site.clone(),
+                (None, Some(node)) if !(member.is_leaving && member.is_empty()) => {
+                    self.topology
+                        .rules
+                        .site(&self.shapes, &self.labels_of(&member), &node.taints, &[])
+                }
+                (None, _) => continue,
+            };
+            // The site of an expected node already has its DaemonSets.
+            let pods = member
+                .node
+                .map(|node| match bin.as_ref().is_some_and(|bin| bin.is_expected) {
+                    true => self.shapes.pods_of(node),
+                    false => self.shapes.all_pods_of(node),
+                });
+            let site = self.topology.add_node(&site, &pods.unwrap_or_default());
+            self.sites.insert(index, site.clone());
+            self.bins.extend(bin.map(|bin| Bin { site, ..bin }));
+        }
+        for node in self.report.other_nodes.iter().take(MAX_NODES) {
+            let site = self.topology.rules.site(&self.shapes, &node.labels, &node.taints, &[]);
+            self.topology.add_node(&site, &self.shapes.all_pods_of(node));
+        }
         let is_empty = |bin: &Bin| bin.member.is_some_and(|index| self.members[index].is_empty());
-        bins.sort_by_key(|bin| (!bin.is_initialized, is_empty(bin)));
-        bins
+        self.bins.sort_by_key(|bin| (!bin.is_initialized, is_empty(bin)));
     }
 
     /// Returns the labels of a claim's node.
@@ -89,7 +125,8 @@ impl Planner<'_> {
         self.input.now < initialized_at.plus(PROBATION) && (member.node.is_none() || is_unused)
     }
 
-    fn bin_of(&self, index: usize) -> Option<Bin> {
+    /// Returns the bin of a claim, as its type promises or as its node reports.
+    pub(super) fn bin_of(&self, index: usize, is_expected: bool) -> Option<Bin> {
         let member = &self.members[index];
         let (claim, is_initialized) = (member.claim, member.initialized_at.is_some());
         let is_cordoned = is_initialized && member.node.is_some_and(|node| node.unschedulable);
@@ -98,24 +135,26 @@ impl Planner<'_> {
             return None;
         }
         let machine = claim.status.allocation.as_ref();
-        let (labels, is_expected) = (self.labels_of(member), self.is_expected(member));
-        let (taints, space) = if is_expected {
+        let mut labels = self.labels_of(member);
+        let (taints, space, daemons) = if is_expected {
             let taints = node_taints(&claim.spec, find_profile(&self.input, &claim.spec.profile_ref));
-            let mut space = self.shapes.new_space(&machine?.allocatable, &labels, &taints);
+            let (mut space, daemons) = self.shapes.new_space(&machine?.allocatable, &labels, &taints);
             for (shape, count) in member.node.iter().flat_map(|node| self.shapes.pods_of(node)) {
                 space.take(&self.shapes.all[shape], count);
             }
-            (taints, space)
+            (taints, space, daemons)
         } else {
             let node = member.node.filter(|node| node.ready)?;
             let expected = machine.map(|machine| &machine.allocatable);
             let mut taints = node.taints.clone();
             taints.retain(|taint| !LINGERING_TAINTS.contains(&taint.key.as_str()));
-            (taints, self.shapes.reported_space(node, expected))
+            labels.extend(node.labels.clone());
+            (taints, self.shapes.reported_space(node, expected), Vec::new())
         };
         Some(Bin {
             member: Some(index),
             new_claim: None,
+            site: self.topology.rules.site(&self.shapes, &labels, &taints, &daemons),
             labels,
             taints,
             space,
@@ -126,31 +165,11 @@ impl Planner<'_> {
         })
     }
 
-    /// Fits `demand` onto `bins` in their order, and subtracts what fits. Only [`Self::place`] changes the bins.
-    pub(super) fn fit(&self, bins: &[usize], demand: &mut [Pods], purpose: Purpose) -> Vec<Placement> {
-        let mut placements = Vec::new();
-        for &index in bins {
-            let bin = &self.bins[index];
-            let takes_any_pod = !bin.is_for_gpu_pods || (bin.is_initialized && purpose == Purpose::Pending);
-            let mut space = bin.space.clone();
-            for (shape_index, left) in demand.iter_mut().filter(|(_, left)| *left > 0) {
-                let shape = &self.shapes.all[*shape_index];
-                let count = space.fits(shape, *left);
-                if count > 0 && (takes_any_pod || shape.wants_gpu) && shape.accepts(&bin.labels, &bin.taints) {
-                    space.take(shape, count);
-                    *left -= count;
-                    let pods = (*shape_index, count);
-                    placements.push(Placement { bin: index, pods });
-                }
-            }
-        }
-        placements
-    }
-
     pub(super) fn place(&mut self, placements: &[Placement]) {
         for placement in placements {
             let (bin, (shape, count)) = (&mut self.bins[placement.bin], placement.pods);
             bin.space.take(&self.shapes.all[shape], count);
+            self.topology.add_pods(&bin.site, placement.pods);
             let placed = bin.placed.entry(shape).or_default();
             *placed = placed.saturating_add(count);
         }
@@ -161,8 +180,9 @@ impl Planner<'_> {
         self.bins.iter().map(|bin| 1 + bin.taints.len()).sum()
     }
 
-    /// Claims the nodes of a packing. Those of a gang form one transaction.
+    /// Places the pods of a packing, and claims its nodes. Those of a gang form one transaction.
     pub(super) fn claim_all(&mut self, packing: &Packing, gang: Option<&str>) {
+        self.place(&packing.placements);
         self.catalog.headroom = packing.headroom.clone();
         for (position, node) in packing.nodes.iter().enumerate() {
             if gang.is_none() || position == 0 {
@@ -178,6 +198,7 @@ impl Planner<'_> {
                 labels: offering.labels.clone(),
                 taints: offering.taints.clone(),
                 space: offering.space.clone(),
+                site: self.topology.add_node(&offering.site, &[]),
                 is_initialized: false,
                 is_expected: true,
                 is_for_gpu_pods: offering.has_gpu && offering.pool.quantity.is_none(),

@@ -2,7 +2,8 @@
 
 use super::backoff::{Backoffs, pool_key};
 use super::bins::HOSTNAME;
-use super::shapes::{Shapes, Space};
+use super::rules::{Rules, Site};
+use super::shapes::{Pods, Shapes, Space};
 use crate::blocker::{Blocker, clip};
 use crate::ledger::Limit;
 use crate::machine::{allocation, node_labels, node_taints, pool_amounts, whole_units};
@@ -30,12 +31,21 @@ pub(super) struct Offering<'a> {
     pub(super) labels: Labels,
     pub(super) taints: Vec<Taint>,
     pub(super) space: Space,
+    pub(super) site: Site,
     pub(super) cost: u64,
     pub(super) has_gpu: bool,
     /// False if the project may not use the type.
     pub(super) is_allowed: bool,
     /// What one machine takes, by the index of the limit.
     needs: Vec<(usize, u64)>,
+}
+
+impl Offering<'_> {
+    /// Returns true if one machine may be claimed for all of `pods`, apart from their rules.
+    pub(super) fn holds(&self, shapes: &Shapes<'_>, pods: &[Pods]) -> bool {
+        (!self.has_gpu || pods.iter().all(|(shape, _)| shapes.all[*shape].wants_gpu))
+            && shapes.holds(&self.space, &self.labels, &self.taints, pods)
+    }
 }
 
 /// What is left of each limit.
@@ -63,6 +73,13 @@ impl Headroom {
         is_permitted
     }
 
+    /// Reverts [`Self::take`].
+    pub(super) fn give_back(&mut self, offering: &Offering<'_>) {
+        for (limit, need) in &offering.needs {
+            self.0[*limit] += need;
+        }
+    }
+
     pub(super) fn size(&self) -> usize {
         self.0.len()
     }
@@ -82,7 +99,7 @@ pub(super) struct Catalog<'a> {
 }
 
 impl<'a> Catalog<'a> {
-    pub(super) fn new(input: &Input<'a>, shapes: &Shapes<'_>, backoffs: &Backoffs) -> Self {
+    pub(super) fn new(input: &Input<'a>, shapes: &Shapes<'_>, rules: &Rules, backoffs: &Backoffs) -> Self {
         let mut catalog = Self::default();
         let mut types = input.types.to_vec();
         types.sort_by_key(|&node_type| &node_type.metadata.name);
@@ -105,7 +122,7 @@ impl<'a> Catalog<'a> {
                 limits.extend(input.ledger.limits(input.project, node_type, &machine));
                 limits.push(tenant_limit(input));
                 let own_reservation = input.ledger.own_reservation(&input.project.metadata.name, &machine);
-                let mut offering = offering(input, shapes, pool, profile, machine);
+                let mut offering = offering(input, shapes, rules, pool, profile, machine);
                 offering.needs = limits.into_iter().map(|limit| catalog.add_limit(limit)).collect();
                 if let Some(limit) = own_reservation {
                     let mut reserved = offering.clone();
@@ -183,6 +200,7 @@ pub(super) fn total_capacity<'c>(claims: impl Iterator<Item = &'c NodeClaimStatu
 fn offering<'a>(
     input: &Input<'a>,
     shapes: &Shapes<'_>,
+    rules: &Rules,
     pool: &'a Pool,
     profile: Option<&NodeProfileSpec>,
     machine: Allocation,
@@ -209,9 +227,11 @@ fn offering<'a>(
     let (mut labels, taints) = (node_labels(&spec, &status, profile), node_taints(&spec, profile));
     // The name is not known yet, and no pod can select it.
     labels.insert(HOSTNAME.to_owned(), String::new());
+    let (space, daemons) = shapes.new_space(&machine.allocatable, &labels, &taints);
     Offering {
         pool,
-        space: shapes.new_space(&machine.allocatable, &labels, &taints),
+        space,
+        site: rules.site(shapes, &labels, &taints, &daemons),
         claim: NewClaim { spec, status },
         labels,
         taints,

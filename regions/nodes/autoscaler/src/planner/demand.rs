@@ -2,14 +2,16 @@
 
 use super::backoff::shape_key;
 use super::bins::{Placement, Purpose};
+use super::catalog::Offering;
 use super::gangs::Gangs;
-use super::packing::pack;
+use super::packing::{Packing, pack};
 use super::shapes::Pods;
 use super::{Effort, Planner};
 use crate::blocker::{Blocker, clip};
 use hanse_api::nodes::labels::{NODE_POOL, NODE_TYPE};
 use hanse_api::nodes::pool_set::WaitingPods;
 use hanse_api::nodes::report::PendingPods;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -23,6 +25,8 @@ const CONTINUE_AFTER: Duration = Duration::from_secs(10);
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// First pause of rejected pods for which an empty node was kept.
 const REJECTION_BACKOFF: Duration = Duration::from_secs(10 * 60);
+/// Time that the scheduler has to bind the pods that a new node was claimed for, before their rules are checked again.
+const BINDING_TIME: Duration = Duration::from_secs(30);
 const REJECTED: &str = "SchedulerRejected";
 
 /// The pending pods of one shape.
@@ -42,8 +46,9 @@ impl<'a> Planner<'a> {
     pub(super) fn provision(&mut self, gangs: &Gangs<'a>) {
         let mut demand = self.admit();
         self.place_nominated(&mut demand);
-        self.provision_gangs(gangs, &mut demand);
-        self.provision_others(&mut demand);
+        let mut effort = Effort(PACKING_STEPS);
+        self.provision_gangs(gangs, &mut demand, &mut effort);
+        self.provision_others(&mut demand, None, &mut effort);
         let mut bins_by_shape = BTreeMap::<usize, Vec<usize>>::new();
         for (index, bin) in self.bins.iter().enumerate() {
             for shape in bin.placed.keys() {
@@ -51,6 +56,7 @@ impl<'a> Planner<'a> {
             }
         }
         for (shape, waiting) in demand {
+            self.contended.extend(self.topology.rules.contended_by(shape));
             let status = self.describe(shape, waiting, &bins_by_shape.remove(&shape).unwrap_or_default());
             self.plan.status.waiting.push(status);
         }
@@ -61,14 +67,24 @@ impl<'a> Planner<'a> {
         let report = self.report;
         let pending = report.pending.iter().filter(|(_, pods)| pods.count > 0);
         let mut pending = Vec::from_iter(pending.filter_map(|(id, pods)| Some((self.shapes.index_of(id)?, pods))));
-        pending.sort_by_key(|(_, pods)| pods.since);
+        pending.sort_by_key(|(shape, pods)| (Reverse(self.shapes.all[*shape].spec.priority), pods.since));
         let offerings = self.catalog.offerings.iter();
         let targets = self.bin_steps() + offerings.map(|offering| 1 + offering.taints.len()).sum::<usize>();
         let (mut effort, mut demand, mut keys) = (Effort(MATCHING_STEPS), Demand::new(), BTreeSet::new());
         for (index, pods) in pending {
             let shape = &self.shapes.all[index];
             let key = shape_key(shape.id, pods.count);
-            let blocker = if !shape.spec.unsupported.is_empty() {
+            let blocker = if shape.spec.lacks_volume {
+                let message = format!(
+                    "no node would help, because {}; correct the pod's claimName, or see `kubectl describe pvc`",
+                    clip(&shape.spec.unsupported)
+                );
+                Some(Blocker::new("VolumeUnavailable", message))
+            } else if !self.topology.rules.is_known(index) {
+                let message = "the cluster has too many different affinity terms and topology spread constraints; \
+                               remove some, or use a static pool";
+                Some(Blocker::new("UnsupportedConstraint", message.to_owned()))
+            } else if !shape.spec.unsupported.is_empty() {
                 let message = format!(
                     "no node can be planned for the pod: {}; change the pod, or use a static pool",
                     clip(&shape.spec.unsupported)
@@ -76,7 +92,7 @@ impl<'a> Planner<'a> {
                 Some(Blocker::new("UnsupportedConstraint", message))
             } else if let Some(backoff) = self.backoffs.active(&key) {
                 Some(Blocker::new(REJECTED, backoff.message.clone()))
-            } else if effort.spend(shape.complexity.saturating_mul(targets)) {
+            } else if effort.spend((shape.complexity + shape.spec.rules.len()).saturating_mul(targets)) {
                 None
             } else {
                 Some(deferred())
@@ -97,52 +113,81 @@ impl<'a> Planner<'a> {
             let Some(member) = self.bins[bin].member.filter(|_| self.bins[bin].is_expected) else {
                 continue;
             };
-            let nominated = self.members[member].claim.status.nominated.iter();
-            let mut pods = Vec::from_iter(nominated.filter_map(|(id, count)| {
-                let shape = self.shapes.index_of(id)?;
-                let waiting = demand.get(&shape).filter(|waiting| waiting.blocker.is_none())?;
-                Some((shape, waiting.left.min(*count)))
-            }));
-            let placements = self.fit(&[bin], &mut pods, Purpose::Pending);
-            self.place_pending(&placements, demand);
+            let member = self.members[member];
+            for (id, count) in &member.claim.status.nominated {
+                let Some(index) = self.shapes.index_of(id) else {
+                    continue;
+                };
+                let Some(waiting) = demand.get_mut(&index).filter(|waiting| waiting.blocker.is_none()) else {
+                    continue;
+                };
+                // The rules held in the order in which the pods were packed, which is not known any more.
+                let has_rules = !self.shapes.all[index].spec.rules.is_empty();
+                if has_rules
+                    && member
+                        .initialized_at
+                        .is_some_and(|time| self.is_due(time.plus(BINDING_TIME)))
+                {
+                    continue;
+                }
+                let (shape, node) = (&self.shapes.all[index], &self.bins[bin]);
+                let count = node.space.fits(shape, waiting.left.min(*count));
+                if count > 0 && shape.accepts(&node.labels, &node.taints) {
+                    waiting.left -= count;
+                    let pods = (index, count);
+                    self.place(&[Placement { bin, pods }]);
+                }
+            }
         }
     }
 
-    fn place_pending(&mut self, placements: &[Placement], demand: &mut Demand<'a>) {
-        self.place(placements);
-        for &Placement {
-            pods: (shape, count), ..
-        } in placements
-        {
-            demand.entry(shape).and_modify(|waiting| waiting.left -= count);
-        }
-    }
-
-    fn provision_others(&mut self, demand: &mut Demand<'a>) {
-        let is_open = |shape: usize, waiting: &Waiting<'_>| {
-            waiting.left > 0 && waiting.blocker.is_none() && self.shapes.all[shape].spec.gang.is_none()
+    /// Finds nodes for the pods that are in no gang, and whose priority is higher than `above`.
+    pub(super) fn provision_others(&mut self, demand: &mut Demand<'a>, above: Option<i32>, effort: &mut Effort) {
+        let spec = |shape: usize| self.shapes.all[shape].spec;
+        let open = demand
+            .iter()
+            .filter(|(_, waiting)| waiting.left > 0 && waiting.blocker.is_none());
+        let open = open.filter(|(shape, _)| spec(**shape).gang.is_none() && Some(spec(**shape).priority) > above);
+        let pods: Vec<Pods> = open.map(|(shape, waiting)| (*shape, waiting.left)).collect();
+        let by_priority = Vec::from_iter(pods.chunk_by(|a, b| spec(a.0).priority == spec(b.0).priority));
+        let Some(lowest) = by_priority.last() else { return };
+        let (together, offerings) = (self.pack_pending(&pods, effort), self.catalog.dynamic());
+        let is_limited = |&(shape, left): &Pods| {
+            let is_exhausted = |offering: &&Offering<'_>| !together.headroom.permits(offering);
+            left > 0
+                && self
+                    .suitable(shape, &offerings)
+                    .is_ok_and(|suitable| suitable.iter().any(is_exhausted))
         };
-        let open = demand.iter().filter(|(shape, waiting)| is_open(**shape, waiting));
-        let mut pods: Vec<Pods> = open.map(|(shape, waiting)| (*shape, waiting.left)).collect();
-        let existing = self.bins.len();
-        let placements = self.fit(&Vec::from_iter(0..existing), &mut pods, Purpose::Pending);
-        self.place(&placements);
+        if together.is_cut_short || !together.left[..pods.len() - lowest.len()].iter().any(is_limited) {
+            return self.claim_for_pending(&together, demand, effort);
+        }
+        // Packing all pods together is cheaper, but a limit must hold back those of the lowest priority.
+        for pods in by_priority {
+            let packing = self.pack_pending(pods, effort);
+            self.claim_for_pending(&packing, demand, effort);
+        }
+    }
 
-        let (offerings, mut effort) = (self.catalog.dynamic(), Effort(PACKING_STEPS));
-        let mut packing = pack(&self.shapes, &self.catalog, &offerings, &pods, &mut effort);
-        self.claim_all(&packing, None);
+    fn pack_pending(&self, pods: &[Pods], effort: &mut Effort) -> Packing {
+        let layout = self.layout(&Vec::from_iter(0..self.bins.len()), pods, Purpose::Pending, effort);
+        pack(layout, &self.catalog, &self.catalog.dynamic(), effort)
+    }
+
+    fn claim_for_pending(&mut self, packing: &Packing, demand: &mut Demand<'a>, effort: &mut Effort) {
+        let (existing, offerings) = (self.bins.len(), self.catalog.dynamic());
+        self.claim_all(packing, None);
+        // Pods that a limit has left without a node may fit beside the others.
         let new = Vec::from_iter(existing..self.bins.len());
-        let placements = self.fit(&new, &mut packing.left, Purpose::Pending);
-        self.place(&placements);
-        if packing.is_cut_short {
+        let layout = self.layout(&new, &packing.left, Purpose::Pending, effort);
+        let mut rest = pack(layout, &self.catalog, &[], effort);
+        self.place(&rest.placements);
+        rest.is_cut_short |= packing.is_cut_short;
+        if rest.is_cut_short {
             self.continue_later();
         }
-        for (shape, left) in packing.left {
-            let explain = || {
-                self.explain(shape, &offerings, &self.catalog.headroom)
-                    .unwrap_or_else(deferred)
-            };
-            let blocker = (left > 0).then(explain);
+        for &(shape, left) in &rest.left {
+            let blocker = (left > 0).then(|| self.explain(shape, &offerings, &rest).unwrap_or_else(deferred));
             if let Some(waiting) = demand.get_mut(&shape) {
                 (waiting.left, waiting.blocker) = (left, blocker);
             }
@@ -175,8 +220,7 @@ impl<'a> Planner<'a> {
                 (waiting.pods.count, false, Blocker::new("Provisioning", message))
             }
             (None, None) => {
-                let message = "a node has space for the pod; if it stays pending, `kubectl describe pod` shows the \
-                    cause, such as a volume on a released node";
+                let message = "a node has space for the pod; if it stays pending, `kubectl describe pod` shows why";
                 (
                     waiting.pods.count,
                     false,
@@ -209,16 +253,22 @@ impl<'a> Planner<'a> {
                 return None;
             }
         }
+        // Rules may hold only once the related pods have their nodes too.
+        let mut pending_since = pods.since.unwrap_or_default();
+        if !spec.rules.is_empty() {
+            for bin in self.bins.iter().filter(|bin| !bin.placed.is_empty()) {
+                pending_since = pending_since.max(self.members[bin.member?].initialized_at?);
+            }
+        }
         let mut rejection = None;
         for member in members.into_iter().flatten().filter(|m| m.initialized_at.is_some()) {
-            let since = member.unchanged_since().max(pods.since.unwrap_or_default());
+            let since = member.unchanged_since().max(pending_since);
             if !self.is_due(since.plus(REJECTION_TIMEOUT)) {
                 continue;
             }
             let message = format!(
                 "the scheduler did not bind the pod to node {}, which should fit it, so no further node is claimed; \
-                 the pod's FailedScheduling event names the cause, such as a volume, a topology spread constraint, or \
-                 a node that is smaller than its type",
+                 the pod's FailedScheduling event names the cause, such as a node that is smaller than its type",
                 member.name()
             );
             if member.is_dynamic() && member.is_empty() {

@@ -1,11 +1,9 @@
 //! The voluntary removal of empty, drifted and underutilized nodes, within the pools' disruption budgets.
 
-use super::bins::Purpose;
 use super::catalog::{profile_name, selects};
 use super::members::Member;
-use super::packing::pack;
+use super::relocation::Replacement;
 use super::removal::SCALE_DOWN_BLOCKED;
-use super::shapes::Pods;
 use super::{Effort, Planner};
 use crate::blocker::Blocker;
 use crate::machine::true_since;
@@ -30,21 +28,20 @@ impl<'a> Planner<'a> {
             effort = Effort(0);
         }
         let pools = self.input.pools.iter().filter(|pool| pool.quantity.is_none());
-        // Drift comes first, because a replacement is empty until the node that it replaces is drained.
+        // Replacements come first, because each is empty until the node that it replaces is drained.
         for pool in pools.clone() {
             self.replace_drifted(pool, &mut effort);
+            self.consolidate(pool, true, &mut effort);
         }
         for pool in pools.clone() {
             self.release_empty(pool);
         }
         for pool in pools {
-            if pool.disruption.consolidation_policy == ConsolidationPolicy::WhenEmptyOrUnderutilized {
-                self.release_underutilized(pool, &mut effort);
-            }
+            self.consolidate(pool, false, &mut effort);
         }
         for index in 0..self.members.len() {
             let member = self.members[index];
-            if member.is_leaving || member.obstacle().is_none() {
+            if member.is_leaving || member.awaits_replacement || member.node.is_none() || self.may_remove(index) {
                 continue;
             }
             if self.drift(&member).is_some() {
@@ -66,8 +63,8 @@ impl<'a> Planner<'a> {
             // Removing an empty node disrupts no pod, so unhealthy nodes do not keep it running.
             None if reason == EMPTY => (members.count(), leaving),
             None => {
-                let unhealthy = staying.filter(|m| m.initialized_at.is_some() && !m.is_ready());
-                (members.count(), leaving + unhealthy.count())
+                let others = staying.filter(|m| m.awaits_replacement || (m.initialized_at.is_some() && !m.is_ready()));
+                (members.count(), leaving + others.count())
             }
         };
         let budgets = pool.disruption.budgets.iter();
@@ -122,46 +119,32 @@ impl<'a> Planner<'a> {
         ))
     }
 
-    /// Keeps space for the pods that drains are about to evict. Returns false if the effort ran out.
-    fn keep_space_for_drains(&mut self, effort: &mut Effort) -> bool {
-        let draining = self
-            .members
-            .iter()
-            .filter(|m| m.is_leaving && m.initialized_at.is_some());
-        let draining = Vec::from_iter(draining.filter_map(|member| member.node));
-        let mut pods = Vec::from_iter(draining.into_iter().flat_map(|node| self.shapes.pods_of(node)));
-        pods.sort_unstable();
-        pods.dedup_by(|next, first| {
-            let is_same = next.0 == first.0;
-            first.1 = first.1.saturating_add(if is_same { next.1 } else { 0 });
-            is_same
-        });
-        let is_affordable = effort.spend(self.steps_to_move(&pods));
-        if is_affordable {
-            let placements = self.fit(&Vec::from_iter(0..self.bins.len()), &mut pods, Purpose::Move);
-            self.place(&placements);
-        }
-        is_affordable
-    }
-
-    fn steps_to_move(&self, pods: &[Pods]) -> usize {
-        let complexity: usize = pods.iter().map(|(shape, _)| self.shapes.all[*shape].complexity).sum();
-        complexity.saturating_mul(self.bin_steps())
-    }
-
-    /// Returns the nodes of a pool that nothing forbids to remove, the cordoned ones first.
+    /// Returns the nodes of a pool that nothing forbids to remove, the cordoned ones first, and then those that have a
+    /// replacement.
     fn candidates(&self, pool: &Pool) -> Vec<usize> {
         let mut candidates = self.staying(pool);
-        candidates.retain(|&index| self.members[index].is_disruptable());
-        candidates.sort_by_key(|&index| self.members[index].removal.is_none());
+        candidates.retain(|&index| self.members[index].is_disruptable() && !self.members[index].awaits_replacement);
+        candidates.sort_by_cached_key(|&index| {
+            (
+                self.members[index].removal.is_none(),
+                self.replacements(index).next().is_none(),
+            )
+        });
         candidates
     }
 
-    /// Returns true if this plan expects pods on a node.
+    /// Returns true if this plan expects pods on a node, or if the node that it replaces is being drained. An evicted
+    /// pod may be recreated only after it has ended.
     fn is_needed(&self, member: usize) -> bool {
+        let replaces = &self.members[member].claim.status.replaces;
+        let is_draining = |old: &Member<'_>| old.is_leaving && true_since(old.claim, TERMINATING).is_none();
         self.bins
             .iter()
             .any(|bin| bin.member == Some(member) && !bin.placed.is_empty())
+            || self
+                .members
+                .iter()
+                .any(|old| old.name() == replaces && is_draining(old))
     }
 
     /// Returns true if a node's pods have been unchanged for the pool's `consolidateAfter`.
@@ -171,78 +154,26 @@ impl<'a> Planner<'a> {
         after.is_some_and(|seconds| self.is_due(since.plus(Duration::from_secs(seconds))))
     }
 
-    /// Returns the pods of a node if all of them can be planned elsewhere. Evicting one pod of a gang would stop it.
-    fn movable_pods(&self, member: usize, effort: &mut Effort) -> Option<Vec<Pods>> {
-        let node = self.members[member].node?;
-        let pods = self.shapes.pods_of(node);
-        let mut specs = pods.iter().map(|(shape, _)| self.shapes.all[*shape].spec);
-        let is_movable = specs.all(|spec| spec.gang.is_none() && spec.unsupported.is_empty());
-        let are_all_known = pods.len() == node.pods.values().filter(|count| **count > 0).count();
-        (is_movable && are_all_known && effort.spend(self.steps_to_move(&pods))).then_some(pods)
-    }
-
-    /// Returns the bins, other than that of `source`, whose claims stay and pass `test`.
-    fn targets(&self, source: usize, test: impl Fn(&Member<'a>) -> bool) -> Vec<usize> {
-        let is_target = |index: usize| {
-            let member = &self.members[index];
-            index != source && !member.is_leaving && test(member)
-        };
-        let bins = 0..self.bins.len();
-        bins.filter(|bin| self.bins[*bin].member.is_none_or(is_target))
-            .collect()
-    }
-
     /// Releases each drifted node whose pods fit on ready nodes, and otherwise claims nodes for them first.
     fn replace_drifted(&mut self, pool: &'a Pool, effort: &mut Effort) {
         let drifts = Vec::from_iter(self.members.iter().map(|member| self.drift(member)));
         let mut budget = self.budget(pool, DRIFTED);
-        // Waiting for all earlier claims ensures that no node is replaced twice.
-        let may_claim = self.bins.iter().all(|bin| bin.is_initialized);
         for index in self.candidates(pool) {
             let Some(message) = drifts[index].clone().filter(|_| !self.is_needed(index)) else {
                 continue;
             };
-            let Some(mut pods) = self.movable_pods(index, effort) else {
-                continue;
-            };
-            if !self.spend_budget(pool, &mut budget) {
-                return;
-            }
             let mut targets = self.targets(index, |member| member.is_ready() || member.initialized_at.is_none());
             targets.retain(|bin| self.bins[*bin].member.is_none_or(|member| drifts[member].is_none()));
-            let placements = self.fit(&targets, &mut pods, Purpose::Move);
-            if pods.iter().all(|(_, left)| *left == 0) {
-                if placements
-                    .iter()
-                    .all(|placement| self.bins[placement.bin].is_initialized)
-                {
-                    self.remove(index, DRIFTED, message);
+            match self.plan_relocation(index, &targets, Replacement::Any, effort) {
+                Ok(packing) if self.spend_budget(pool, &mut budget) => self.relocate(index, &packing, DRIFTED, message),
+                Ok(_) => return,
+                Err(Some(cause)) => {
+                    let message = format!("a drifted node stays until its pods have finished or can move: {cause}");
+                    self.note(pool, Blocker::new("DriftBlocked", message));
                 }
-            } else if may_claim && !self.claim_replacement(pool, &pods, effort) {
-                budget += 1;
-                continue;
+                Err(None) => {}
             }
-            self.place(&placements);
         }
-    }
-
-    /// Claims nodes for all of `pods` and returns true, or claims none.
-    fn claim_replacement(&mut self, pool: &'a Pool, pods: &[Pods], effort: &mut Effort) -> bool {
-        let offerings = self.catalog.dynamic();
-        let complexity: usize = pods.iter().map(|(shape, _)| self.shapes.all[*shape].complexity).sum();
-        if !effort.spend(complexity.saturating_mul(offerings.len())) {
-            return false;
-        }
-        let packing = pack(&self.shapes, &self.catalog, &offerings, pods, effort);
-        let Some(&(shape, _)) = packing.left.iter().find(|(_, left)| *left > 0) else {
-            self.claim_all(&packing, None);
-            return true;
-        };
-        if let Some(cause) = self.explain(shape, &offerings, &packing.headroom) {
-            let message = format!("a drifted node stays until its pods have finished or can move: {cause}");
-            self.note(pool, Blocker::new("DriftBlocked", message));
-        }
-        false
     }
 
     /// Releases empty nodes, the most expensive first.
@@ -257,28 +188,40 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Releases nodes whose pods fit on other nodes that are in use, the most expensive first.
-    fn release_underutilized(&mut self, pool: &'a Pool, effort: &mut Effort) {
+    /// Releases nodes whose pods fit on other nodes that are in use, or on a cheaper node, the most expensive first. It
+    /// considers either the nodes that have a replacement, or the others.
+    fn consolidate(&mut self, pool: &'a Pool, has_replacement: bool, effort: &mut Effort) {
+        if pool.disruption.consolidation_policy != ConsolidationPolicy::WhenEmptyOrUnderutilized {
+            return;
+        }
         let mut budget = self.budget(pool, UNDERUTILIZED);
         for index in self.by_cost(pool) {
-            if self.members[index].is_empty() || self.is_needed(index) || !self.is_settled(pool, index) {
+            let member = self.members[index];
+            if member.is_empty() || self.replacements(index).next().is_some() != has_replacement {
                 continue;
             }
-            let Some(mut pods) = self.movable_pods(index, effort) else {
+            if self.is_needed(index) || !(has_replacement || self.is_settled(pool, index)) {
+                continue;
+            }
+            let mut targets = self.targets(index, |m| m.is_ready() && !(m.is_dynamic() && m.is_empty()));
+            targets.retain(|bin| self.bins[*bin].member.is_some());
+            let Ok(packing) = self.plan_relocation(index, &targets, Replacement::Cheaper, effort) else {
                 continue;
             };
-            let mut targets = self.targets(index, |m| m.is_ready() && !(m.is_dynamic() && m.is_empty()));
-            targets.retain(|bin| self.bins[*bin].is_initialized);
-            let placements = self.fit(&targets, &mut pods, Purpose::Move);
-            if pods.iter().any(|(_, left)| *left > 0) {
-                continue;
-            }
             if !self.spend_budget(pool, &mut budget) {
                 return;
             }
-            self.place(&placements);
-            let message = "the pods of the node fit on other nodes".to_owned();
-            self.remove(index, UNDERUTILIZED, message);
+            let others = if has_replacement {
+                "a cheaper node"
+            } else {
+                "other nodes"
+            };
+            self.relocate(
+                index,
+                &packing,
+                UNDERUTILIZED,
+                format!("the pods of the node fit on {others}"),
+            );
         }
     }
 

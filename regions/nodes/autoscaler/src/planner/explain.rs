@@ -1,20 +1,29 @@
 //! Why a pod gets no new node, and what would help.
 
 use super::Planner;
-use super::catalog::{Headroom, Offering};
-use super::shapes::Shape;
+use super::catalog::Offering;
+use super::packing::Packing;
+use super::shapes::{Shape, meets_volume};
 use crate::blocker::{Blocker, clip};
 use crate::machine::format_amount;
 use hanse_api::nodes::amount;
+use hanse_api::nodes::report::{Relation, TopologyRule};
+use hanse_api::nodes::scheduling::Requirement;
 use hanse_api::quantity::Quantity;
 
 impl<'a> Planner<'a> {
-    /// Returns why none of `offerings` can be claimed for a pod, or `None` if one can.
-    pub(super) fn explain(&self, shape: usize, offerings: &[usize], headroom: &Headroom) -> Option<Blocker> {
-        match self.suitable(shape, offerings) {
-            Ok(suitable) if suitable.iter().any(|offering| headroom.permits(offering)) => None,
-            Ok(suitable) => self.catalog.blocker(&suitable, headroom),
-            Err(blocker) => Some(blocker),
+    /// Returns why none of `offerings` can be claimed for a pod that `packing` has left, or `None` if one can.
+    pub(super) fn explain(&self, shape: usize, offerings: &[usize], packing: &Packing) -> Option<Blocker> {
+        let suitable = match self.suitable(shape, offerings) {
+            Ok(suitable) => suitable,
+            Err(blocker) => return Some(blocker),
+        };
+        let violated = |offering: &Offering<'_>| packing.topology.violated(shape, &offering.site);
+        match narrow(&suitable, |offering| violated(offering).is_none()) {
+            Some(helpful) if helpful.iter().any(|offering| packing.headroom.permits(offering)) => None,
+            Some(helpful) => self.catalog.blocker(&helpful, &packing.headroom),
+            None if packing.is_cut_short => None,
+            None => Some(conflict(&self.shapes.all[shape].spec.rules[violated(suitable[0])?])),
         }
     }
 
@@ -26,6 +35,8 @@ impl<'a> Planner<'a> {
             return Err(self.no_offerings());
         }
         let selected = narrow(&all, |o| shape.selects(&o.labels)).ok_or_else(|| no_match(shape, &all))?;
+        let reaching = narrow(&selected, |o| shape.reaches_volumes(&o.labels));
+        let selected = reaching.ok_or_else(|| unreachable_volume(shape, &selected))?;
         let fitting = narrow(&selected, |o| o.space.fits(shape, 1) > 0);
         let fitting = fitting.ok_or_else(|| self.no_fit(shape, &selected))?;
         let tolerated = narrow(&fitting, |o| shape.untolerated(&o.taints).is_none());
@@ -80,21 +91,46 @@ fn narrow<'o, 'a>(
     Some(passed).filter(|passed| !passed.is_empty())
 }
 
+fn describe(unmet: Option<&Requirement>) -> String {
+    let Some(Requirement { key, operator, values }) = unmet else {
+        return "all requirements of the pod together".to_owned();
+    };
+    clip(&format!("the requirement {key} {operator:?} [{}]", values.join(", "))).to_owned()
+}
+
+fn unreachable_volume(shape: &Shape<'_>, offerings: &[&Offering<'_>]) -> Blocker {
+    let mut requirements = shape.spec.volumes.iter().flatten().flatten();
+    let what = describe(requirements.find(|r| !offerings.iter().any(|offering| meets_volume(r, &offering.labels))));
+    let message = format!(
+        "no new node would reach the pod's volumes, because no node type that the pod selects meets {what}; allow such \
+         a type in a dynamic pool, or make space on a node that reaches them"
+    );
+    Blocker::new("VolumeUnreachable", message)
+}
+
+fn conflict(rule: &TopologyRule) -> Blocker {
+    let key = clip(&rule.key);
+    let message = match rule.relation {
+        Relation::Affinity => format!(
+            "no new node would share its {key} with a pod that the pod's podAffinity selects; start such a pod, make \
+             space beside it, or make the term preferred"
+        ),
+        Relation::AntiAffinity => format!(
+            "the podAntiAffinity of this pod or of another one excludes every {key} in which a node can be added; \
+             allow node types with other values of that label, or make the term preferred"
+        ),
+        Relation::Spread(_) => format!(
+            "no new node would meet the pod's topology spread constraint on {key}; allow node types with other values \
+             of that label, lower minDomains, or use ScheduleAnyway"
+        ),
+    };
+    Blocker::new("TopologyConflict", message)
+}
+
 fn no_match(shape: &Shape<'_>, offerings: &[&Offering<'_>]) -> Blocker {
     let mut requirements = shape.spec.terms.iter().flatten();
     let unmet = requirements.find(|r| !offerings.iter().any(|offering| r.matches(&offering.labels)));
-    let what = unmet.map_or_else(
-        || "all requirements of the pod together".to_owned(),
-        |r| {
-            clip(&format!(
-                "the requirement {} {:?} [{}]",
-                r.key,
-                r.operator,
-                r.values.join(", ")
-            ))
-            .to_owned()
-        },
-    );
+    let what = describe(unmet);
     let message = format!(
         "no node type of a dynamic pool meets {what}; correct the pod's nodeSelector or node affinity, or add a pool \
          with such nodes"

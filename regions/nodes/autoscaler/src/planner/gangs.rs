@@ -1,7 +1,7 @@
 //! Gangs: pods that get all of their nodes in one topology domain, or none.
 
 use super::backoff::gang_key;
-use super::bins::{Placement, Purpose};
+use super::bins::Purpose;
 use super::demand::{Demand, deferred};
 use super::failures::forced_grace;
 use super::packing::{Packing, pack};
@@ -11,6 +11,7 @@ use crate::blocker::{Blocker, clip};
 use hanse_api::Timestamp;
 use hanse_api::nodes::labels::{GANG_NAME, GANG_SIZE, GANG_TOPOLOGY};
 use hanse_api::nodes::report::Gang;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -146,12 +147,15 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Finds nodes for the gangs, oldest first. Each of their pods either gets a node or a blocker.
-    pub(super) fn provision_gangs(&mut self, gangs: &Gangs<'a>, demand: &mut Demand<'a>) {
-        let mut gangs = Vec::from_iter(gangs.values());
-        gangs.sort_by_key(|gang| gang.since);
+    /// Finds nodes for the gangs, by priority and then oldest first. Each of their pods either gets a node or a
+    /// blocker. Other pods of a higher priority come first, at the expense of `others`.
+    pub(super) fn provision_gangs(&mut self, gangs: &Gangs<'a>, demand: &mut Demand<'a>, others: &mut Effort) {
+        let priority = |gang: &GangPods<'_>| Some(self.shapes.all[*gang.shapes.first()?].spec.priority);
+        let mut gangs = Vec::from_iter(gangs.values().filter_map(|gang| Some((priority(gang)?, gang))));
+        gangs.sort_by_key(|(priority, gang)| (Reverse(*priority), gang.since));
         let mut effort = Effort(GANG_STEPS);
-        for gang in gangs {
+        for (priority, gang) in gangs {
+            self.provision_others(demand, Some(priority), others);
             let waiting = gang
                 .shapes
                 .iter()
@@ -165,8 +169,7 @@ impl<'a> Planner<'a> {
                 Some(blocker) => Err(blocker),
                 None => self.choose_domain(gang, &pods, &mut effort),
             };
-            if let Ok((placements, packing)) = &outcome {
-                self.place(placements);
+            if let Ok(packing) = &outcome {
                 self.claim_all(packing, Some(&gang.spec.name));
             }
             for shape in &gang.shapes {
@@ -220,16 +223,11 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns the cheapest way to place all of `pods` in one domain.
-    fn choose_domain(
-        &self,
-        gang: &GangPods<'_>,
-        pods: &[Pods],
-        effort: &mut Effort,
-    ) -> Result<(Vec<Placement>, Packing), Blocker> {
+    fn choose_domain(&self, gang: &GangPods<'_>, pods: &[Pods], effort: &mut Effort) -> Result<Packing, Blocker> {
         if !effort.spend(LOOKUP_STEPS * (self.bins.len() + self.catalog.offerings.len())) {
             return Err(deferred());
         }
-        let mut best: Option<(Vec<Placement>, Packing)> = None;
+        let mut best: Option<Packing> = None;
         // The domain that comes closest explains a failure.
         let mut closest: Option<(Packing, Vec<usize>)> = None;
         let mut least_distance = (true, u64::MAX);
@@ -237,13 +235,15 @@ impl<'a> Planner<'a> {
             if !effort.spend(LOOKUP_STEPS * pods.len() + self.catalog.headroom.size()) {
                 return Err(deferred());
             }
-            let mut left = pods.to_vec();
-            let placements = self.fit(&domain.bins, &mut left, Purpose::Pending);
-            let packing = pack(&self.shapes, &self.catalog, &domain.offerings, &left, effort);
+            let layout = self.layout(&domain.bins, pods, Purpose::Pending, effort);
+            if layout.is_cut_short {
+                return Err(deferred());
+            }
+            let packing = pack(layout, &self.catalog, &domain.offerings, effort);
             let size = |packing: &Packing| (packing.cost, packing.nodes.len());
             if packing.pods_left() == 0 && packing.nodes.len() <= MAX_GANG_NODES {
-                if best.as_ref().is_none_or(|(_, best)| size(&packing) < size(best)) {
-                    best = Some((placements, packing));
+                if best.as_ref().is_none_or(|best| size(&packing) < size(best)) {
+                    best = Some(packing);
                 }
             } else if !domain.offerings.is_empty() {
                 let first = packing.left.iter().find(|(_, left)| *left > 0);
@@ -274,9 +274,7 @@ impl<'a> Planner<'a> {
             let message = format!("gang {name} needs more than {MAX_GANG_NODES} nodes; use larger types, or split it");
             return Blocker::new("GangTooLarge", message);
         };
-        let cause = self
-            .explain(shape, &offerings, &packing.headroom)
-            .unwrap_or_else(deferred);
+        let cause = self.explain(shape, &offerings, &packing).unwrap_or_else(deferred);
         let message = format!("gang {name} cannot get all of its nodes in one {key}: {cause}");
         Blocker::new(cause.reason, message)
     }

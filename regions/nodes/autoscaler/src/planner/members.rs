@@ -22,6 +22,8 @@ pub(super) struct Member<'a> {
     pub(super) is_leaving: bool,
     /// True if it is leaving, but a plan after its cordon must confirm that.
     pub(super) is_undecided: bool,
+    /// True if this plan would remove it, but waits for new nodes for its pods.
+    pub(super) awaits_replacement: bool,
     /// Its removal in the previous plan.
     pub(super) removal: Option<&'a Removal>,
 }
@@ -37,6 +39,7 @@ pub(super) fn list<'a>(input: &Input<'a>, report: &'a NodesReport) -> Vec<Member
         initialized_at: true_since(claim, INITIALIZED),
         is_leaving: is_deleted(claim),
         is_undecided: false,
+        awaits_replacement: false,
         removal: removals.get(&claim.metadata.name).copied(),
     }));
     members.sort_by_key(|member| (member.claim.metadata.creation_timestamp, member.name()));
@@ -81,7 +84,8 @@ impl<'a> Member<'a> {
     /// Returns what forbids the voluntary removal of the node.
     pub(super) fn obstacle(&self) -> Option<&'a str> {
         let node = self.node?;
-        [node.blocked.as_str(), node.immovable.as_str()]
+        let immovable = if node.is_modelled { "" } else { &node.immovable };
+        [node.blocked.as_str(), immovable]
             .into_iter()
             .find(|cause| !cause.is_empty())
     }

@@ -1,9 +1,10 @@
 //! The decisions for one tenant cluster.
 //!
 //! - `members`, `shapes`, `bins`, `catalog`: the claims, the pods, the free space, and what can be claimed.
+//! - `rules`, `topology`, `layout`: the relations between pods, their counts by domain, and trial placements.
 //! - `failures`, `backoff`: claims that failed, repair, and the pauses after failures.
-//! - `static_pools`, `demand`, `gangs`, `packing`: new claims.
-//! - `disruption`, `removal`: empty, drifted and underutilized nodes, and the steps of their removal.
+//! - `static_pools`, `demand`, `gangs`, `packing`, `related`: new claims.
+//! - `disruption`, `relocation`, `removal`: which nodes go, where their pods go, and the steps of a removal.
 //! - `explain`: why pods get no node.
 
 mod backoff;
@@ -14,11 +15,16 @@ mod disruption;
 mod explain;
 mod failures;
 mod gangs;
+mod layout;
 mod members;
 mod packing;
+mod related;
+mod relocation;
 mod removal;
+mod rules;
 mod shapes;
 mod static_pools;
+mod topology;
 
 use crate::blocker::Blocker;
 use crate::machine::{format_amount, is_deleted};
@@ -32,9 +38,11 @@ use hanse_api::nodes::pool::Pool;
 use hanse_api::nodes::pool_set::PoolStatus;
 use hanse_api::nodes::report::NodesReport;
 use members::Member;
+use rules::{Rules, Site};
 use shapes::Shapes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use topology::Topology;
 
 /// Returns the claims to create and to release for one tenant cluster, and the status of its pools.
 ///
@@ -61,6 +69,12 @@ struct Planner<'a> {
     catalog: Catalog<'a>,
     /// The nodes that can take pods, including those that this plan claims.
     bins: Vec<Bin>,
+    /// The pods of all nodes, including those that this plan expects.
+    topology: Topology,
+    /// The place of each claim's node in the topology, by the index of the claim.
+    sites: BTreeMap<usize, Site>,
+    /// The counters of the topology that pending or moving pods depend on or change.
+    contended: BTreeSet<usize>,
     backoffs: Backoffs,
     /// Why each pool is not at its target.
     notes: BTreeMap<&'a str, Blocker>,
@@ -69,10 +83,14 @@ struct Planner<'a> {
 
 impl<'a> Planner<'a> {
     fn new(input: Input<'a>, report: &'a NodesReport) -> Self {
+        let shapes = Shapes::new(&input, report);
         Self {
             input,
             report,
-            shapes: Shapes::new(&input, report),
+            topology: Topology::new(Rules::new(&shapes, report)),
+            sites: BTreeMap::new(),
+            contended: BTreeSet::new(),
+            shapes,
             members: members::list(&input, report),
             catalog: Catalog::default(),
             bins: Vec::new(),
@@ -90,12 +108,12 @@ impl<'a> Planner<'a> {
         self.pause_failing_pools();
         let gangs = self.gangs();
         self.release_partial_gangs(&gangs);
-        self.catalog = Catalog::new(&self.input, &self.shapes, &self.backoffs);
+        self.catalog = Catalog::new(&self.input, &self.shapes, &self.topology.rules, &self.backoffs);
         for pool in pools {
             self.repair(pool);
             self.shrink_static(pool);
         }
-        self.bins = self.existing_bins();
+        self.add_existing_nodes();
         for pool in pools {
             self.grow_static(pool);
         }

@@ -1,11 +1,15 @@
 //! The cheapest new nodes for a set of pods: vector bin packing with bins of several sizes and costs.
 //!
 //! Each pod is valued at the least that its share of any node costs. The packer repeatedly opens the node that holds
-//! the most value for its cost. That rule is at its worst for the last few pods, so those are packed exactly.
+//! the most value for its cost. That rule is at its worst for the last few pods, so those are packed exactly. Pods
+//! that are related to others get their nodes before that, in `related`.
 
 use super::Effort;
+use super::bins::Placement;
 use super::catalog::{Catalog, Headroom, Offering};
+use super::layout::Layout;
 use super::shapes::{Pods, Shapes};
+use super::topology::Topology;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
@@ -20,8 +24,12 @@ pub(super) struct NewNode {
     pub(super) pods: Vec<Pods>,
 }
 
-/// New nodes for a set of pods.
+/// Nodes for a set of pods.
 pub(super) struct Packing {
+    /// The pods that need no new node.
+    pub(super) placements: Vec<Placement>,
+    /// The topology with the related pods and their nodes.
+    pub(super) topology: Topology,
     pub(super) nodes: Vec<NewNode>,
     /// The demand, in its order, without the pods that got a node.
     pub(super) left: Vec<Pods>,
@@ -33,27 +41,68 @@ pub(super) struct Packing {
 }
 
 impl Packing {
+    pub(super) const fn new(headroom: Headroom, topology: Topology) -> Self {
+        Self {
+            placements: Vec::new(),
+            topology,
+            nodes: Vec::new(),
+            left: Vec::new(),
+            headroom,
+            cost: 0,
+            is_cut_short: false,
+        }
+    }
+
     pub(super) fn pods_left(&self) -> u64 {
         self.left.iter().map(|(_, count)| u64::from(*count)).sum()
     }
 }
 
-/// Returns the cheapest nodes from `offerings` for as much of `demand` as the limits permit. The offerings must be in
-/// the order of the catalog.
-pub(super) fn pack(
-    shapes: &Shapes<'_>,
-    catalog: &Catalog<'_>,
+/// Places the pods of `layout` on its nodes, and as many of the rest as the limits permit on the cheapest nodes from
+/// `offerings`. The offerings must be in the order of the catalog.
+pub(super) fn pack<'p>(
+    mut layout: Layout<'p>,
+    catalog: &'p Catalog<'p>,
     offerings: &[usize],
-    demand: &[Pods],
     effort: &mut Effort,
 ) -> Packing {
-    let packer = Packer::new(shapes, catalog, offerings, demand);
-    let cheapest = packer.run(Goal::Cheapest, effort);
+    let is_spread = layout
+        .left
+        .iter()
+        .any(|(shape, _)| layout.topology.rules.is_spread(*shape));
+    if !is_spread || offerings.is_empty() {
+        return pack_once(layout, catalog, offerings, effort);
+    }
+    let first = pack_once(layout.clone(), catalog, offerings, effort);
+    // The nodes start together, so a zone that the last of them adds also counts for the pods of the first.
+    let mut has_new_domain = false;
+    for node in &first.nodes {
+        has_new_domain |= layout.topology.expect_domains(&catalog.offerings[node.offering].site);
+    }
+    let second = has_new_domain.then(|| pack_once(layout, catalog, offerings, effort));
+    second
+        .filter(|second| second.pods_left() <= first.pods_left())
+        .unwrap_or(first)
+}
+
+fn pack_once<'p>(
+    mut layout: Layout<'p>,
+    catalog: &'p Catalog<'p>,
+    offerings: &[usize],
+    effort: &mut Effort,
+) -> Packing {
+    layout.fill(effort);
+    let demand = layout.left.clone();
+    let packer = Packer::new(layout.shapes, catalog, offerings, &demand);
+    if packer.candidates.is_empty() {
+        return layout.into_packing(catalog, catalog.headroom.clone());
+    }
+    let cheapest = packer.run(layout.clone(), Goal::Cheapest, effort);
     if cheapest.is_cut_short || packer.candidates.iter().all(|c| cheapest.headroom.permits(c.offering)) {
         return cheapest;
     }
     // A limit was reached. If it counts nodes, larger ones may hold more pods, or cost less than the fallback did.
-    let densest = packer.run(Goal::Densest, effort);
+    let densest = packer.run(layout, Goal::Densest, effort);
     match (densest.pods_left(), densest.cost) < (cheapest.pods_left(), cheapest.cost) {
         true => densest,
         false => cheapest,
@@ -61,7 +110,7 @@ pub(super) fn pack(
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Goal {
+pub(super) enum Goal {
     /// The most value for the cost.
     Cheapest,
     /// The most pods per node.
@@ -72,30 +121,32 @@ enum Goal {
 type Load = Vec<(usize, u32)>;
 
 /// An offering that can hold some of the pods.
-struct Candidate<'p> {
-    index: usize,
-    offering: &'p Offering<'p>,
+pub(super) struct Candidate<'p> {
+    pub(super) index: usize,
+    pub(super) offering: &'p Offering<'p>,
     /// The positions in the demand that it accepts, most valuable first.
     items: Vec<usize>,
+    /// Whether it accepts each position in the demand.
+    pub(super) accepts: Vec<bool>,
 }
 
 impl Candidate<'_> {
     /// Returns the cost, raised a little so that fewer nodes win a tie and nothing is free.
-    fn weight(&self) -> u64 {
+    pub(super) fn weight(&self) -> u64 {
         self.offering.cost.saturating_mul(1024).saturating_add(1)
     }
 }
 
-struct Packer<'p> {
-    shapes: &'p Shapes<'p>,
-    headroom: &'p Headroom,
+pub(super) struct Packer<'p> {
+    pub(super) shapes: &'p Shapes<'p>,
+    pub(super) catalog: &'p Catalog<'p>,
     demand: &'p [Pods],
     /// Cheapest first.
-    candidates: Vec<Candidate<'p>>,
+    pub(super) candidates: Vec<Candidate<'p>>,
     /// The positions in the demand that any candidate accepts.
-    items: Vec<usize>,
+    pub(super) items: Vec<usize>,
     /// The value of one pod at each position in the demand.
-    values: Vec<f64>,
+    pub(super) values: Vec<f64>,
 }
 
 impl<'p> Packer<'p> {
@@ -107,14 +158,20 @@ impl<'p> Packer<'p> {
             if !catalog.headroom.permits(offering) {
                 continue;
             }
-            let items = Vec::new();
-            let mut candidate = Candidate { index, offering, items };
+            let (items, accepts) = (Vec::new(), vec![false; demand.len()]);
+            let mut candidate = Candidate {
+                index,
+                offering,
+                items,
+                accepts,
+            };
             for (item, &(shape, count)) in demand.iter().enumerate() {
                 let shape = &shapes.all[shape];
                 let fits = offering.space.fits(shape, count) > 0 && (shape.wants_gpu || !offering.has_gpu);
                 if fits && shape.accepts(&offering.labels, &offering.taints) {
                     values[item] = values[item].min(candidate.weight() as f64 * offering.space.share(shape));
                     candidate.items.push(item);
+                    candidate.accepts[item] = true;
                 }
             }
             candidates.push(candidate);
@@ -125,7 +182,7 @@ impl<'p> Packer<'p> {
         }
         Self {
             shapes,
-            headroom: &catalog.headroom,
+            catalog,
             demand,
             candidates,
             items: (0..demand.len()).filter(|item| values[*item].is_finite()).collect(),
@@ -133,14 +190,12 @@ impl<'p> Packer<'p> {
         }
     }
 
-    fn run(&self, goal: Goal, effort: &mut Effort) -> Packing {
-        let mut packing = Packing {
-            nodes: Vec::new(),
-            left: self.demand.to_vec(),
-            headroom: self.headroom.clone(),
-            cost: 0,
-            is_cut_short: false,
-        };
+    fn run(&self, layout: Layout<'p>, goal: Goal, effort: &mut Effort) -> Packing {
+        let mut packing = self.pack_related(layout, goal, effort);
+        // The related pods that are left can get no node, so they are set aside.
+        let related = packing.left.iter_mut().enumerate();
+        let related = related.filter(|(_, (shape, _))| packing.topology.rules.is_related(*shape));
+        let related = Vec::from_iter(related.map(|(item, (_, left))| (item, std::mem::take(left))));
         // Scores tend to fall as pods run out, so only the best entry is refreshed when its pods are gone.
         let unscored = (0..self.candidates.len()).map(|position| (u64::MAX, Reverse(position), Load::new()));
         let mut queue = BinaryHeap::from_iter(unscored);
@@ -173,6 +228,9 @@ impl<'p> Packer<'p> {
                 // The bits of positive floating-point numbers are in the same order as the numbers.
                 queue.push((score.to_bits(), Reverse(position), load));
             }
+        }
+        for (item, left) in related {
+            packing.left[item].1 = left;
         }
         packing
     }
@@ -226,7 +284,7 @@ impl<'p> Packer<'p> {
         let candidates = self.candidates.iter();
         let candidates = Vec::from_iter(candidates.filter(|c| packing.headroom.permits(c.offering)));
         let all = self.items.iter().map(|item| (*item, packing.left[*item].1));
-        let all = all.filter(|(item, count)| *count > 0 && candidates.iter().any(|c| c.items.contains(item)));
+        let all = all.filter(|(item, count)| *count > 0 && candidates.iter().any(|c| c.accepts[*item]));
         let subsets = Subsets::new(all.collect());
         let splits = subsets.count.pow(2).min(MAX_EXACT_STEPS);
         if !effort.spend(splits + subsets.count * subsets.all.len() * candidates.len()) {
@@ -236,10 +294,8 @@ impl<'p> Packer<'p> {
         // The cheapest node that holds each subset.
         let mut holders: Vec<Option<&Candidate<'_>>> = vec![None; subsets.count];
         for &candidate in &candidates {
-            let refused = subsets.all.iter().map(|(item, _)| *item);
-            let refused = Vec::from_iter(refused.filter(|item| !candidate.items.contains(item)));
             for (holder, load) in holders.iter_mut().zip(&loads).filter(|(holder, _)| holder.is_none()) {
-                if load.iter().all(|(item, _)| !refused.contains(item)) && self.holds(candidate, load) {
+                if load.iter().all(|(item, _)| candidate.accepts[*item]) && self.holds(candidate, load) {
                     *holder = Some(candidate);
                 }
             }

@@ -3,12 +3,15 @@
 //! Only the last step is final. A cordon lasts while each plan comes to the same decision, and an eviction until its
 //! timeout.
 
+use super::rules::is_met_by_new_node;
+use super::shapes::Pods;
 use super::{Planner, grace_of};
 use crate::blocker::{Blocker, clip};
 use crate::model::TenantState;
 use hanse_api::Timestamp;
 use hanse_api::nodes::pool::DEFAULT_DRAIN_TIMEOUT;
 use hanse_api::nodes::pool_set::Removal;
+use hanse_api::nodes::report::MAX_CONSTRAINTS;
 
 pub(super) const SCALED_DOWN: &str = "ScaledDown";
 pub(super) const SCALE_DOWN_BLOCKED: &str = "ScaleDownBlocked";
@@ -88,11 +91,16 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns true if a claim is known to have nothing on its machine that must stay.
+    /// Returns true if a claim is known to have nothing on its machine that must stay. No other node is planned for
+    /// its pods, so they must not depend on where it is.
     pub(super) fn may_remove(&self, index: usize) -> bool {
         let member = &self.members[index];
+        let is_free = |&(shape, _): &Pods| {
+            let spec = self.shapes.all[shape].spec;
+            spec.volumes.is_empty() && spec.rules.len() <= MAX_CONSTRAINTS && spec.rules.iter().all(is_met_by_new_node)
+        };
         match member.node {
-            Some(_) => member.obstacle().is_none(),
+            Some(node) => member.obstacle().is_none() && self.shapes.pods_of(node).iter().all(is_free),
             None => member.initialized_at.is_none(),
         }
     }
@@ -100,7 +108,14 @@ impl Planner<'_> {
     /// Shows in the status of its pool why a node stays.
     pub(super) fn note_kept(&mut self, index: usize, reason: &'static str) {
         let (member, claim) = (self.members[index], self.members[index].claim);
-        let (name, cause) = (member.name(), clip(member.obstacle().unwrap_or("its state is unknown")));
+        let constraint = member
+            .node
+            .map(|node| node.immovable.as_str())
+            .filter(|cause| !cause.is_empty());
+        let (name, cause) = (
+            member.name(),
+            clip(member.obstacle().or(constraint).unwrap_or("its state is unknown")),
+        );
         let message =
             format!("node {name} stays, because {cause}; to remove it anyway, run `hanse node delete {name}`");
         self.notes

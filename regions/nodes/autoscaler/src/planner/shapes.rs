@@ -1,10 +1,12 @@
 //! The shapes of a report in a form that is quick to compare with nodes.
 
 use super::Effort;
+use crate::machine::STORAGE;
 use crate::model::Input;
 use hanse_api::nodes::gpus::{self, includes_gpu};
-use hanse_api::nodes::report::{MAX_SHAPES, NodeReport, NodesReport, PodShape};
-use hanse_api::nodes::scheduling::{Taint, TaintEffect};
+use hanse_api::nodes::labels::ZONE;
+use hanse_api::nodes::report::{ATTACHMENTS_PREFIX, MAX_CONSTRAINTS, MAX_SHAPES, NodeReport, NodesReport, PodShape};
+use hanse_api::nodes::scheduling::{Requirement, Taint, TaintEffect};
 use hanse_api::nodes::{Labels, ResourceList, amount};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,8 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 const MAX_RESOURCES: usize = 24;
 /// Maximum length of a shape's ID, in bytes. A shape with a longer one is ignored.
 const MAX_ID_BYTES: usize = 64;
-/// Maximum number of a shape's exclusive keys. Further ones are ignored.
-const MAX_EXCLUSIVE_KEYS: usize = 32;
 /// Maximum number of DaemonSets, and of their total complexity. The overhead of further ones is ignored.
 const MAX_DAEMON_SETS: usize = 100;
 const MAX_DAEMON_COMPLEXITY: usize = 4000;
@@ -39,8 +39,15 @@ pub(super) struct Shape<'a> {
 
 impl Shape<'_> {
     pub(super) fn selects(&self, labels: &Labels) -> bool {
-        let terms = &self.spec.terms;
-        terms.is_empty() || terms.iter().any(|term| term.iter().all(|r| r.matches(labels)))
+        meets(&self.spec.terms, |r| r.matches(labels))
+    }
+
+    /// Returns true if a node reaches all volumes of the pod.
+    pub(super) fn reaches_volumes(&self, labels: &Labels) -> bool {
+        self.spec
+            .volumes
+            .iter()
+            .all(|terms| meets(terms, |r| meets_volume(r, labels)))
     }
 
     /// Returns a taint that keeps the pod off a node.
@@ -52,8 +59,20 @@ impl Shape<'_> {
     }
 
     pub(super) fn accepts(&self, labels: &Labels, taints: &[Taint]) -> bool {
-        self.selects(labels) && self.untolerated(taints).is_none()
+        self.selects(labels) && self.reaches_volumes(labels) && self.untolerated(taints).is_none()
     }
+}
+
+/// Returns true if there are no terms, or if all requirements of one pass `test`.
+pub(super) fn meets(terms: &[Vec<Requirement>], test: impl Fn(&Requirement) -> bool) -> bool {
+    terms.is_empty() || terms.iter().any(|term| term.iter().all(&test))
+}
+
+/// Returns true if a node meets a requirement of a volume. A CSI driver's own zone label, such as
+/// `topology.ebs.csi.aws.com/zone`, appears only once the driver runs, so the standard label stands in for it.
+pub(super) fn meets_volume(requirement: &Requirement, labels: &Labels) -> bool {
+    let zone = || labels.get(ZONE).filter(|_| requirement.key.ends_with("/zone"));
+    requirement.admits(labels.get(&requirement.key).or_else(zone))
 }
 
 /// What is free on a node.
@@ -102,13 +121,13 @@ impl Space {
     }
 }
 
-/// The shapes of a report, largest first. Packing in the order of their indices is first-fit decreasing.
+/// The shapes of a report, by priority and then largest first. Packing in this order is first-fit decreasing.
 pub(super) struct Shapes<'a> {
     pub(super) all: Vec<Shape<'a>>,
     by_id: BTreeMap<&'a str, usize>,
     /// The resources that pods request and that some node or type has.
     resources: Vec<&'a str>,
-    daemon_sets: Vec<usize>,
+    pub(super) daemon_sets: Vec<usize>,
 }
 
 impl<'a> Shapes<'a> {
@@ -117,7 +136,7 @@ impl<'a> Shapes<'a> {
         let mut specs = Vec::from_iter(specs.take(MAX_SHAPES));
         specs.sort_by_cached_key(|(_, spec)| {
             let size = ["cpu", "memory"].map(|name| amount(&spec.requests, name));
-            Reverse((gpus::total(&spec.requests), size))
+            Reverse((spec.priority, gpus::total(&spec.requests), size))
         });
         let resources = packed_resources(input, report, &specs);
         let with_gpus = specs.iter().filter(|(_, spec)| includes_gpu(&spec.requests));
@@ -142,7 +161,7 @@ impl<'a> Shapes<'a> {
                     (None, _) => shape.is_unsatisfiable = true,
                 }
             }
-            for key in spec.exclusive.iter().take(MAX_EXCLUSIVE_KEYS) {
+            for key in spec.exclusive.iter().take(MAX_CONSTRAINTS) {
                 let next = keys.len();
                 shape.exclusive.push(*keys.entry(key).or_insert(next));
             }
@@ -170,7 +189,32 @@ impl<'a> Shapes<'a> {
 
     /// Returns the pods of a node whose shapes are known, largest first.
     pub(super) fn pods_of(&self, node: &NodeReport) -> Vec<Pods> {
-        let pods = node.pods.iter().filter(|(_, count)| **count > 0);
+        self.known(&node.pods)
+    }
+
+    /// Returns the pods of a node together with those that only restrict their neighbours.
+    pub(super) fn all_pods_of(&self, node: &NodeReport) -> Vec<Pods> {
+        [self.known(&node.pods), self.known(&node.other_pods)].concat()
+    }
+
+    /// Returns true if one node has space for all of `pods`, and if they accept it.
+    pub(super) fn holds(&self, space: &Space, labels: &Labels, taints: &[Taint], pods: &[Pods]) -> bool {
+        let mut space = space.clone();
+        pods.iter().all(|&(shape, count)| {
+            let shape = &self.all[shape];
+            let fits = space.fits(shape, count) == count;
+            space.take(shape, count);
+            fits && shape.accepts(labels, taints)
+        })
+    }
+
+    /// Returns the steps of comparing `pods` with one node that has no taints.
+    pub(super) fn complexity(&self, pods: &[Pods]) -> usize {
+        pods.iter().map(|(shape, _)| self.all[*shape].complexity).sum()
+    }
+
+    fn known(&self, pods: &BTreeMap<String, u32>) -> Vec<Pods> {
+        let pods = pods.iter().filter(|(_, count)| **count > 0);
         let mut pods = Vec::from_iter(pods.filter_map(|(id, count)| Some((self.index_of(id)?, *count))));
         pods.sort_unstable();
         pods
@@ -182,18 +226,25 @@ impl<'a> Shapes<'a> {
         index.map_or(0, |index| space.free[index])
     }
 
-    /// Returns the space of a new node, once the DaemonSets that select it run.
-    pub(super) fn new_space(&self, allocatable: &ResourceList, labels: &Labels, taints: &[Taint]) -> Space {
-        let mut space = Space::default();
+    /// Returns the space of a new node once the DaemonSets that select it run, and their shapes.
+    pub(super) fn new_space(
+        &self,
+        allocatable: &ResourceList,
+        labels: &Labels,
+        taints: &[Taint],
+    ) -> (Space, Vec<usize>) {
+        let (mut space, mut daemons) = (Space::default(), Vec::new());
         for (free, name) in space.free.iter_mut().zip(&self.resources) {
-            *free = amount(allocatable, name).as_millis();
+            *free = capacity(allocatable, name);
         }
-        for shape in self.daemon_sets.iter().map(|index| &self.all[*index]) {
+        for &index in &self.daemon_sets {
+            let shape = &self.all[index];
             if space.fits(shape, 1) == 1 && shape.accepts(labels, taints) {
                 space.take(shape, 1);
+                daemons.push(index);
             }
         }
-        space
+        (space, daemons)
     }
 
     /// Returns the space that a node reports. A resource that it does not advertise, as while its device plugin
@@ -201,21 +252,29 @@ impl<'a> Shapes<'a> {
     pub(super) fn reported_space(&self, node: &NodeReport, expected: Option<&ResourceList>) -> Space {
         let mut space = Space::default();
         for (free, name) in space.free.iter_mut().zip(&self.resources) {
-            let total = match (amount(&node.allocatable, name).as_millis(), expected) {
+            let total = match (capacity(&node.allocatable, name), expected) {
                 (0, Some(expected)) => amount(expected, name).as_millis(),
                 (total, _) => total,
             };
             *free = total.saturating_sub(amount(&node.requested, name).as_millis());
         }
-        for (shape, _) in self.pods_of(node) {
+        for (shape, _) in self.all_pods_of(node) {
             space.exclusive.extend(&self.all[shape].exclusive);
         }
         space
     }
 }
 
+/// Returns the amount of a node's resource, in thousandths.
+fn capacity(allocatable: &ResourceList, name: &str) -> u64 {
+    match name.starts_with(ATTACHMENTS_PREFIX) && !allocatable.contains_key(name) {
+        true => u64::MAX,
+        false => amount(allocatable, name).as_millis(),
+    }
+}
+
 /// Returns the resources to pack by. Those of node types come first, so that a report cannot displace them.
-fn packed_resources<'a>(input: &Input<'a>, report: &'a NodesReport, specs: &[(&String, &PodShape)]) -> Vec<&'a str> {
+fn packed_resources<'a>(input: &Input<'a>, report: &'a NodesReport, specs: &[(&String, &'a PodShape)]) -> Vec<&'a str> {
     let requested = specs.iter().flat_map(|(_, spec)| spec.requests.keys());
     let mut requested = BTreeSet::from_iter(requested.map(String::as_str));
     let types = input.types.iter().map(|&node_type| &node_type.spec.resources);
@@ -226,14 +285,24 @@ fn packed_resources<'a>(input: &Input<'a>, report: &'a NodesReport, specs: &[(&S
     let lists = types.chain(machines.map(|machine| &machine.resources));
     let lists = lists.chain(report.nodes.iter().map(|node| &node.allocatable));
     let names = lists.flat_map(|list| list.keys()).map(String::as_str);
+    let attachments = Vec::from_iter(
+        requested
+            .iter()
+            .copied()
+            .filter(|name| name.starts_with(ATTACHMENTS_PREFIX)),
+    );
     names
+        .chain([STORAGE])
+        .chain(attachments)
         .filter(|name| requested.remove(*name))
         .take(MAX_RESOURCES)
         .collect()
 }
 
 fn complexity(spec: &PodShape) -> usize {
-    let requirements = spec.terms.iter().flatten().map(|r| 1 + r.values.len());
-    let lists = spec.terms.len() + spec.tolerations.len() + spec.exclusive.len() + spec.requests.len();
+    let terms = spec.terms.iter().chain(spec.volumes.iter().flatten());
+    let requirements = terms.clone().flatten().map(|r| 1 + r.values.len());
+    let lists =
+        terms.count() + spec.volumes.len() + spec.tolerations.len() + spec.exclusive.len() + spec.requests.len();
     1 + lists + requirements.sum::<usize>()
 }

@@ -48,13 +48,7 @@ impl<'a> Planner<'a> {
         let Some(quantity) = pool.quantity else { return };
         let undecided = self.members.iter().filter(|m| m.is_in(pool) && m.is_undecided).count();
         let missing = (quantity as usize).saturating_sub(self.staying(pool).len() + undecided);
-        let mut packing = Packing {
-            nodes: Vec::new(),
-            left: Vec::new(),
-            headroom: self.catalog.headroom.clone(),
-            cost: 0,
-            is_cut_short: false,
-        };
+        let mut packing = Packing::new(self.catalog.headroom.clone(), self.topology.clone());
         let offerings = self.catalog.offerings.iter().enumerate();
         let offerings = Vec::from_iter(offerings.filter(|(_, offering)| offering.pool.name == pool.name));
         // A pool that admits types without GPUs has not asked for any, so it does not fall back to GPUs.

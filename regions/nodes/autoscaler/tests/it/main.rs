@@ -7,3 +7,4 @@ mod ledger;
 mod properties;
 mod provisioning;
 mod support;
+mod topology;

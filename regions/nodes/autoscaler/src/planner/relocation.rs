@@ -1,0 +1,246 @@
+//! Other nodes for the pods of a node that should go, whatever the reason. New nodes are ready before it is cordoned.
+//!
+//! The only record of a replacement is `status.replaces` of the new claim, and each plan decides again. If the old node
+//! stays after all, the new one is empty, and is released like any other.
+
+use super::backoff::replacement_key;
+use super::bins::{Placement, Purpose};
+use super::layout::Layout;
+use super::members::Member;
+use super::packing::{Packing, pack};
+use super::shapes::{Pods, meets};
+use super::{Effort, Planner};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// First pause in the replacement of a node, after a new node has turned out not to hold its pods.
+const REPLACEMENT_BACKOFF: Duration = Duration::from_secs(10 * 60);
+
+/// What may be claimed if the pods of a node do not fit on the others.
+#[derive(Clone, Copy)]
+pub(super) enum Replacement {
+    /// Any nodes, for the pods that do not fit.
+    Any,
+    /// One node that costs less, and holds all of the pods.
+    Cheaper,
+}
+
+impl<'a> Planner<'a> {
+    /// Keeps space for the pods that drains are about to evict. Returns false if the effort ran out.
+    pub(super) fn keep_space_for_drains(&mut self, effort: &mut Effort) -> bool {
+        let mut totals = BTreeMap::<usize, u32>::new();
+        for index in 0..self.members.len() {
+            let member = self.members[index];
+            if let Some(node) = member
+                .node
+                .filter(|_| member.is_leaving && member.initialized_at.is_some())
+            {
+                self.vacate(index);
+                for (shape, count) in self.shapes.pods_of(node) {
+                    let total = totals.entry(shape).or_default();
+                    *total = total.saturating_add(count);
+                }
+            }
+        }
+        let pods = Vec::from_iter(totals);
+        if !effort.spend(self.shapes.complexity(&pods).saturating_mul(self.bin_steps())) {
+            return false;
+        }
+        let layout = self.layout(&Vec::from_iter(0..self.bins.len()), &pods, Purpose::Move, effort);
+        let packing = pack(layout, &self.catalog, &[], effort);
+        self.place(&packing.placements);
+        !packing.is_cut_short
+    }
+
+    fn vacate(&mut self, index: usize) {
+        if let (Some(node), Some(site)) = (self.members[index].node, self.sites.get(&index)) {
+            let pods = self.shapes.all_pods_of(node);
+            self.topology.vacate(site, &pods);
+            self.contended.extend(
+                pods.iter()
+                    .flat_map(|(shape, _)| self.topology.rules.contended_by(*shape)),
+            );
+        }
+    }
+
+    /// Returns the claims that were created to replace a node, and that stay.
+    pub(super) fn replacements(&self, index: usize) -> impl Iterator<Item = &Member<'a>> {
+        let name = self.members[index].name();
+        self.members
+            .iter()
+            .filter(move |member| !member.is_leaving && member.claim.status.replaces == name)
+    }
+
+    /// Returns the bins that may get the pods of `source`: its replacements, and then those that stay and pass `test`.
+    pub(super) fn targets(&self, source: usize, test: impl Fn(&Member<'a>) -> bool) -> Vec<usize> {
+        let is_replacement = |index: usize| {
+            let member = &self.members[index];
+            member.claim.status.replaces == self.members[source].name()
+                && (member.is_ready() || member.initialized_at.is_none())
+        };
+        let is_target = |index: usize| {
+            let member = &self.members[index];
+            index != source
+                && !member.is_leaving
+                && !member.awaits_replacement
+                && (is_replacement(index) || test(member))
+        };
+        let mut bins = Vec::from_iter((0..self.bins.len()).filter(|bin| self.bins[*bin].member.is_none_or(is_target)));
+        bins.sort_by_key(|bin| !self.bins[*bin].member.is_some_and(is_replacement));
+        bins
+    }
+
+    /// Returns true if a pod can be evicted once the plan has a place for it.
+    ///
+    /// Evicting one pod of a gang would stop it. The scheduler does not follow the plan, so a pod also stays if others
+    /// could take a place that no new node can make up for.
+    fn is_movable(&self, shape: usize) -> bool {
+        let (spec, rules) = (self.shapes.all[shape].spec, &self.topology.rules);
+        spec.gang.is_none()
+            && spec.unsupported.is_empty()
+            && rules.is_known(shape)
+            && rules.companions(shape).next().is_none()
+            && rules
+                .contended_by(shape)
+                .all(|counter| !self.contended.contains(&counter))
+    }
+
+    /// Returns a layout for moving the pods of a node to `targets`, or `None` if one of them must stay.
+    fn moving_layout(&self, index: usize, targets: &[usize], effort: &mut Effort) -> Option<Layout<'_>> {
+        let node = self.members[index].node?;
+        let (pods, all) = (self.shapes.pods_of(node), self.shapes.all_pods_of(node));
+        let are_all_known = pods.len() == node.pods.values().filter(|count| **count > 0).count();
+        if !are_all_known || !pods.iter().all(|(shape, _)| self.is_movable(*shape)) {
+            return None;
+        }
+        let steps: usize = targets.iter().map(|bin| 1 + self.bins[*bin].taints.len()).sum();
+        let steps = self.shapes.complexity(&pods).saturating_mul(steps);
+        if !effort.spend(steps.saturating_add(self.topology.steps_to_copy(&all))) {
+            return None;
+        }
+        let mut layout = self.layout(targets, &pods, Purpose::Move, effort);
+        layout.topology.vacate(self.sites.get(&index)?, &all);
+        Some(layout)
+    }
+
+    /// Returns a place for each pod of a node, on `targets` or else on new nodes. An error may have the cause.
+    pub(super) fn plan_relocation(
+        &mut self,
+        index: usize,
+        targets: &[usize],
+        replacement: Replacement,
+        effort: &mut Effort,
+    ) -> Result<Packing, Option<String>> {
+        let layout = self.moving_layout(index, targets, effort).ok_or(None)?;
+        let pods = layout.left.clone();
+        let packing = pack(layout, &self.catalog, &[], effort);
+        if self.is_complete(&packing) {
+            return Ok(packing);
+        }
+        if packing.is_cut_short || self.replacements(index).any(|member| member.initialized_at.is_none()) {
+            return Err(None);
+        }
+        let key = replacement_key(self.members[index].name());
+        // Pods may be fitted less tightly than they were packed. Further nodes then make up for that.
+        let may_add = matches!(replacement, Replacement::Any) && packing.pods_left() > 0;
+        let used = packing
+            .placements
+            .iter()
+            .filter_map(|placement| self.bins[placement.bin].member);
+        let used = BTreeSet::from_iter(used.filter(|_| may_add).map(|member| self.members[member].name()));
+        let unused = self
+            .replacements(index)
+            .find(|member| member.is_empty() && !used.contains(member.name()));
+        if let Some(name) = unused.map(Member::name) {
+            let message = format!("they did not fit on the new node {name}; compare that node with its node type");
+            self.backoffs.fail(key.clone(), REPLACEMENT_BACKOFF, message);
+        }
+        if let Some(backoff) = self.backoffs.active(&key) {
+            return Err(Some(backoff.message.clone()));
+        }
+        let offerings = self.catalog.dynamic();
+        if !effort.spend(self.shapes.complexity(&pods).saturating_mul(offerings.len())) {
+            return Err(None);
+        }
+        if let Replacement::Cheaper = replacement {
+            return self.cheaper_node(index, &pods, &offerings, effort).ok_or(None);
+        }
+        let packing = pack(
+            self.moving_layout(index, targets, effort).ok_or(None)?,
+            &self.catalog,
+            &offerings,
+            effort,
+        );
+        if self.is_complete(&packing) {
+            return Ok(packing);
+        }
+        let left = packing.left.iter().find(|(_, left)| *left > 0);
+        Err(left.and_then(|(shape, _)| Some(self.explain(*shape, &offerings, &packing)?.message)))
+    }
+
+    /// Returns true if all pods have a place. A new node counts as what its type promised, but no pod is evicted for it
+    /// unless it also reports that much. An older node must have the very labels that volumes require, or their driver
+    /// does not run there.
+    fn is_complete(&self, packing: &Packing) -> bool {
+        let holds = |placements: &[Placement]| {
+            let bin = &self.bins[placements[0].bin];
+            let Some(member) = bin.member.filter(|_| bin.is_expected && bin.is_initialized) else {
+                let mut volumes = placements
+                    .iter()
+                    .flat_map(|placement| &self.shapes.all[placement.pods.0].spec.volumes);
+                return bin.is_expected || volumes.all(|terms| meets(terms, |r| r.matches(&bin.labels)));
+            };
+            let earlier = bin.placed.iter().map(|(shape, count)| (*shape, *count));
+            let pods = Vec::from_iter(earlier.chain(placements.iter().map(|placement| placement.pods)));
+            self.bin_of(member, false)
+                .is_some_and(|real| self.shapes.holds(&real.space, &real.labels, &real.taints, &pods))
+        };
+        packing.pods_left() == 0 && packing.placements.chunk_by(|a, b| a.bin == b.bin).all(holds)
+    }
+
+    /// Returns the cheapest new node for all pods of a node, if it costs less. Reserved GPUs are not given up.
+    fn cheaper_node(&self, index: usize, pods: &[Pods], offerings: &[usize], effort: &mut Effort) -> Option<Packing> {
+        let old = self.members[index].claim.status.allocation.as_ref()?;
+        let mut holds = self.input.ledger.holds();
+        let is_reserved =
+            holds.any(|(model, project, _)| model == old.gpu_model && project == self.input.project.metadata.name);
+        for &position in offerings {
+            let offering = &self.catalog.offerings[position];
+            let new = offering.claim.status.allocation.as_ref()?;
+            let is_discounted = offering.cost < new.cost;
+            let saves = new.cost < old.cost && new.node_type != old.node_type && (is_discounted || !is_reserved);
+            if saves && self.catalog.headroom.permits(offering) && offering.holds(&self.shapes, pods) {
+                let packing = pack(
+                    self.moving_layout(index, &[], effort)?,
+                    &self.catalog,
+                    &[position],
+                    effort,
+                );
+                if packing.pods_left() == 0 && packing.nodes.len() == 1 {
+                    return Some(packing);
+                }
+            }
+        }
+        None
+    }
+
+    /// Claims the new nodes for the pods of a node, and removes it if all of its pods can move now.
+    pub(super) fn relocate(&mut self, index: usize, packing: &Packing, reason: &str, message: String) {
+        let earlier = self.plan.create.len();
+        self.vacate(index);
+        self.claim_all(packing, None);
+        for claim in self.plan.create[earlier..].iter_mut().flatten() {
+            self.members[index].name().clone_into(&mut claim.status.replaces);
+        }
+        if packing.nodes.is_empty()
+            && packing
+                .placements
+                .iter()
+                .all(|placement| self.bins[placement.bin].is_initialized)
+        {
+            self.remove(index, reason, message);
+        } else {
+            self.members[index].awaits_replacement = true;
+        }
+    }
+}
