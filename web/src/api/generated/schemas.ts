@@ -1057,6 +1057,8 @@ export interface components {
                      */
                     reason?: string;
                 };
+                /** @description Name of the claim whose node it was created to replace. */
+                replaces?: string;
                 /** @description Physical GPUs that the pods on its node request, rounded up. */
                 requested?: {
                     [key: string]: string;
@@ -1230,7 +1232,7 @@ export interface components {
                             };
                         };
                         /**
-                         * @description Cost of one machine. The cheapest type that fits is chosen. By convention it is in thousandths of a US dollar
+                         * @description Cost of one machine. The cheapest type that fits is chosen. It is in thousandths of the price list's currency
                          *     per hour. The default is 10 per CPU, 2 per GB of memory and 10,000 per unit of any other resource.
                          */
                         cost?: number;
@@ -1317,7 +1319,7 @@ export interface components {
                             };
                         };
                         /**
-                         * @description Cost of one machine. The cheapest type that fits is chosen. By convention it is in thousandths of a US dollar
+                         * @description Cost of one machine. The cheapest type that fits is chosen. It is in thousandths of the price list's currency
                          *     per hour. The default is 10 per CPU, 2 per GB of memory and 10,000 per unit of any other resource.
                          */
                         cost?: number;
@@ -1395,7 +1397,7 @@ export interface components {
                             };
                         };
                         /**
-                         * @description Cost of one machine. The cheapest type that fits is chosen. By convention it is in thousandths of a US dollar
+                         * @description Cost of one machine. The cheapest type that fits is chosen. It is in thousandths of the price list's currency
                          *     per hour. The default is 10 per CPU, 2 per GB of memory and 10,000 per unit of any other resource.
                          */
                         cost?: number;
@@ -1545,7 +1547,7 @@ export interface components {
                             };
                         };
                         /**
-                         * @description Cost of one machine. The cheapest type that fits is chosen. By convention it is in thousandths of a US dollar
+                         * @description Cost of one machine. The cheapest type that fits is chosen. It is in thousandths of the price list's currency
                          *     per hour. The default is 10 per CPU, 2 per GB of memory and 10,000 per unit of any other resource.
                          */
                         cost?: number;
@@ -1673,7 +1675,7 @@ export interface components {
             metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
             /** @description Description of a node type, with all defaults applied. */
             spec?: {
-                /** @description Cost of one machine, by convention in thousandths of a US dollar per hour. */
+                /** @description Cost of one machine, in thousandths of the price list's currency per hour. */
                 cost?: number;
                 /** @description Human-readable name. */
                 displayName?: string;
@@ -4814,7 +4816,7 @@ export interface components {
                 backoffs?: {
                     /** @description Number of consecutive failures. */
                     failures?: number;
-                    /** @description What is paused: `pool/<name>`, `gang/<namespace>/<name>` or `shape/<id>/<pods>`. */
+                    /** @description What is paused: `pool/<name>`, `replace/<node>`, `gang/<namespace>/<name>` or `shape/<id>/<pods>`. */
                     key?: string;
                     /** @description The latest failure. */
                     message?: string;
