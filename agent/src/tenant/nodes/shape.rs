@@ -44,6 +44,7 @@ impl Shape {
     /// Returns the shape of a pod, or of a pod template, without what other objects add to it.
     pub(super) fn of(metadata: &Metadata, spec: &PodSpec) -> Self {
         let mut shape = PodShape {
+            priority: spec.priority,
             tolerations: tolerations(spec),
             ..PodShape::default()
         };
@@ -342,6 +343,11 @@ mod tests {
             &serde_json::from_value(metadata).unwrap(),
             &serde_json::from_value(spec).unwrap(),
         )
+    }
+
+    #[test]
+    fn shape_has_the_priority_of_its_pod() {
+        assert_eq!(shape(json!({}), json!({ "priority": 100 })).spec.priority, 100);
     }
 
     #[test]
