@@ -12,6 +12,9 @@ use std::hash::Hash;
 
 /// Maximum number of comparisons between pods and selectors per report.
 const MAX_COMPARISONS: usize = 5_000_000;
+/// Maximum number of labels by which a group is indexed. One with more is compared with every pod, because an entry of
+/// the index takes many times the memory that the table of pods has counted for it.
+const MAX_INDEXED_LABELS: usize = 16;
 
 /// The labels of a namespace.
 #[derive(Debug, PartialEq, Eq)]
@@ -199,6 +202,7 @@ impl<'a> Groups<'a> {
         for group in groups.into_values() {
             let cost = group.terms.iter().flat_map(Term::selectors).map(Selector::cost).sum();
             let required = group.terms.iter().find_map(|term| term.selector.one_of());
+            let required = required.filter(|labels| labels.len() <= MAX_INDEXED_LABELS);
             for label in required.map_or(vec![None], |labels| labels.iter().copied().map(Some).collect()) {
                 by_label.entry(label).or_default().push((group, cost));
             }
@@ -234,5 +238,26 @@ impl<'a> Groups<'a> {
             found.extend(is_member.then_some((group.id, group.reverse.as_ref())));
         }
         (found.len() <= MAX_CONSTRAINTS).then_some(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn long_selector_matches_without_growing_the_index() {
+        let values = Vec::from_iter((0..10_000).map(|value| format!("v{value}")));
+        let selector = json!({ "matchExpressions": [{ "key": "app", "operator": "In", "values": values }] });
+        let spec = json!({ "topologySpreadConstraints": [{ "topologyKey": "zone", "labelSelector": selector }] });
+        let shape = Shape::of(&Metadata::default(), &serde_json::from_value(spec).unwrap());
+        let namespaces = Table::new();
+        let mut groups = Groups::new(std::iter::once(&shape), &namespaces);
+        for (value, expected) in [("v7", 1), ("other", 0)] {
+            let labels = Fingerprints::of(&[("app".to_owned(), value.to_owned())].into());
+            assert_eq!(groups.of("", &labels, false).unwrap().len(), expected);
+        }
+        assert_eq!(groups.by_label.len(), 1);
     }
 }
