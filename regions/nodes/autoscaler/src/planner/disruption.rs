@@ -184,6 +184,7 @@ impl<'a> Planner<'a> {
             if is_idle && self.is_settled(pool, index) && self.spend_budget(pool, &mut budget) {
                 let message = "the node runs nothing but DaemonSets".to_owned();
                 self.remove(index, EMPTY, message);
+                self.abandon_replacement(index);
             }
         }
     }

@@ -10,10 +10,11 @@ use super::members::Member;
 use super::packing::{Packing, pack};
 use super::shapes::{Pods, meets};
 use super::{Effort, Planner};
+use crate::machine::is_spot;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// First pause in the replacement of a node, after a new node has turned out not to hold its pods.
+/// First pause in the replacement of a node, after a new node has not got its pods.
 const REPLACEMENT_BACKOFF: Duration = Duration::from_secs(10 * 60);
 
 /// What may be claimed if the pods of a node do not fit on the others.
@@ -148,9 +149,14 @@ impl<'a> Planner<'a> {
             .iter()
             .filter_map(|placement| self.bins[placement.bin].member);
         let used = BTreeSet::from_iter(used.filter(|_| may_add).map(|member| self.members[member].name()));
+        // The scheduler prefers empty nodes, so other pods could take one cheaper node after another.
+        let is_taken = |member: &Member<'_>| {
+            matches!(replacement, Replacement::Cheaper)
+                && member.claim.metadata.creation_timestamp >= self.backoffs.until(&key)
+        };
         let unused = self
             .replacements(index)
-            .find(|member| member.is_empty() && !used.contains(member.name()));
+            .find(|member| is_taken(member) || (member.is_empty() && !used.contains(member.name())));
         if let Some(name) = unused.map(Member::name) {
             let message = format!("they did not fit on the new node {name}; compare that node with its node type");
             self.backoffs.fail(key.clone(), REPLACEMENT_BACKOFF, message);
@@ -176,6 +182,20 @@ impl<'a> Planner<'a> {
         }
         let left = packing.left.iter().find(|(_, left)| *left > 0);
         Err(left.and_then(|(shape, _)| Some(self.explain(*shape, &offerings, &packing)?.message)))
+    }
+
+    /// Pauses the replacement of a node that stays while the one that was claimed for it, `index`, is removed. A node
+    /// that is protected only now and then would otherwise get a new one each time.
+    pub(super) fn abandon_replacement(&mut self, index: usize) {
+        let new = self.members[index];
+        let old = &new.claim.status.replaces;
+        if self.members.iter().any(|m| m.name() == old && !m.is_leaving) {
+            let message = format!(
+                "they could not move while the new node {} was ready; wait for the next attempt",
+                new.name()
+            );
+            self.backoffs.fail(replacement_key(old), REPLACEMENT_BACKOFF, message);
+        }
     }
 
     /// Returns true if all pods have a place. A new node counts as what its type promised, but no pod is evicted for it
@@ -209,7 +229,9 @@ impl<'a> Planner<'a> {
             let new = offering.claim.status.allocation.as_ref()?;
             let is_discounted = offering.cost < new.cost;
             let saves = new.cost < old.cost && new.node_type != old.node_type && (is_discounted || !is_reserved);
-            if saves && self.catalog.headroom.permits(offering) && offering.holds(&self.shapes, pods) {
+            // The pool of the node may be all that keeps its pods off spot machines.
+            let is_permitted = !is_spot(&new.properties) || self.members[index].is_in(offering.pool);
+            if saves && is_permitted && self.catalog.headroom.permits(offering) && offering.holds(&self.shapes, pods) {
                 let packing = pack(
                     self.moving_layout(index, &[], effort)?,
                     &self.catalog,

@@ -1,10 +1,11 @@
 //! Relations between pods, volumes and priority. The agent's tests compare these rules with the real scheduler.
 
 use crate::support::*;
-use hanse_api::nodes::labels::ZONE;
+use hanse_api::nodes::labels::{CAPACITY_TYPE, SPOT, ZONE};
 use hanse_api::nodes::pool::{Budget, ConsolidationPolicy};
 use hanse_api::nodes::report::{Gang, PodShape, Relation, Spread};
-use hanse_autoscaler::scenario::{Scenario, map, node_type, rule, shape, spread};
+use hanse_api::nodes::scheduling::{Operator, Requirement};
+use hanse_autoscaler::scenario::{Scenario, map, node_type, pool, rule, shape, spread};
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
@@ -273,7 +274,7 @@ fn cheaper_node_needs_the_policy_a_budget_and_a_quota() {
 }
 
 #[test]
-fn useless_replacement_is_released_and_not_claimed_again() {
+fn useless_replacement_is_released_and_not_claimed_again_at_once() {
     let changes: [fn(&mut Scenario); 2] = [
         |s| node(s, 0).blocked = "do-not-disrupt".into(),
         |s| node(s, 2).allocatable.extend(map(&[("cpu", "500m")])),
@@ -287,8 +288,41 @@ fn useless_replacement_is_released_and_not_claimed_again() {
         wait(&mut s, 60);
         assert_eq!(released(&confirm(&mut s)), ["Empty"]);
         remove_released(&mut s);
+        node(&mut s, 0).blocked.clear();
         assert!(is_idle(&s.plan()));
+        wait(&mut s, 600);
+        assert_eq!(created(&s.plan()), ["small"]);
     }
+}
+
+#[test]
+fn replacement_that_other_pods_take_is_claimed_again_only_after_a_pause() {
+    let mut s = oversized();
+    node(&mut s, 1).is_modelled = false;
+    s.report.shapes.insert("job".into(), shape(4, 1, 0));
+    s.step();
+    for (claim, pause) in [(2, 600), (3, 1200)] {
+        initialize(&mut s, claim);
+        bind(&mut s, claim, "job");
+        node(&mut s, claim).immovable = "it has not run to completion".into();
+        assert!(is_idle(&s.step()));
+        wait(&mut s, pause - 2);
+        assert!(is_idle(&s.step()));
+        assert_eq!(created(&s.step()), ["small"]);
+    }
+}
+
+#[test]
+fn spot_machine_replaces_only_a_node_of_its_own_pool() {
+    let mut s = oversized();
+    s.types[0].spec.properties.extend(map(&[(CAPACITY_TYPE, SPOT)]));
+    assert_eq!(created(&s.plan()), ["small"]);
+    s.pools[0].node_type_selector.push(Requirement {
+        operator: Operator::NotIn,
+        ..requirement(CAPACITY_TYPE, SPOT)
+    });
+    s.pools.push(pool("batch"));
+    assert!(is_idle(&s.plan()));
 }
 
 #[test]
