@@ -192,7 +192,9 @@ impl<'a> Planner<'a> {
     /// Releases nodes whose pods fit on other nodes that are in use, or on a cheaper node, the most expensive first. It
     /// considers either the nodes that have a replacement, or the others.
     fn consolidate(&mut self, pool: &'a Pool, has_replacement: bool, effort: &mut Effort) {
-        if pool.disruption.consolidation_policy != ConsolidationPolicy::WhenEmptyOrUnderutilized {
+        if pool.disruption.consolidation_policy != ConsolidationPolicy::WhenEmptyOrUnderutilized
+            || pool.disruption.consolidate_after_seconds.is_none()
+        {
             return;
         }
         let mut budget = self.budget(pool, UNDERUTILIZED);

@@ -231,7 +231,14 @@ impl<'a> Planner<'a> {
             let saves = new.cost < old.cost && new.node_type != old.node_type && (is_discounted || !is_reserved);
             // The pool of the node may be all that keeps its pods off spot machines.
             let is_permitted = !is_spot(&new.properties) || self.members[index].is_in(offering.pool);
-            if saves && is_permitted && self.catalog.headroom.permits(offering) && offering.holds(&self.shapes, pods) {
+            // A request for GPUs does not say how much of their memory a pod needs.
+            let keeps_model = new.gpu_model.is_empty() || new.gpu_model == old.gpu_model;
+            if saves
+                && is_permitted
+                && keeps_model
+                && self.catalog.headroom.permits(offering)
+                && offering.holds(&self.shapes, pods)
+            {
                 let packing = pack(
                     self.moving_layout(index, &[], effort)?,
                     &self.catalog,

@@ -1,7 +1,7 @@
 //! Relations between pods, volumes and priority. The agent's tests compare these rules with the real scheduler.
 
 use crate::support::*;
-use hanse_api::nodes::labels::{CAPACITY_TYPE, SPOT, ZONE};
+use hanse_api::nodes::labels::{CAPACITY_TYPE, GPU_MODEL, SPOT, ZONE};
 use hanse_api::nodes::pool::{Budget, ConsolidationPolicy};
 use hanse_api::nodes::report::{Gang, PodShape, Relation, Spread};
 use hanse_api::nodes::scheduling::{Operator, Requirement};
@@ -309,6 +309,27 @@ fn replacement_that_other_pods_take_is_claimed_again_only_after_a_pause() {
         wait(&mut s, pause - 2);
         assert!(is_idle(&s.step()));
         assert_eq!(created(&s.step()), ["small"]);
+    }
+}
+
+#[test]
+fn switching_consolidation_off_stops_a_replacement() {
+    let mut s = oversized();
+    s.step();
+    initialize(&mut s, 2);
+    wait(&mut s, 60);
+    s.pools[0].disruption.consolidate_after_seconds = None;
+    assert!(s.plan().status.removals.is_empty());
+}
+
+#[test]
+fn cheaper_node_has_the_same_gpu_model() {
+    for (model, claims) in [("h100", 1), ("l4", 0)] {
+        let mut s = scenario();
+        s.types = vec![node_type("one", 4, 16, 1, 100), node_type("eight", 16, 64, 8, 800)];
+        s.types[0].spec.properties.extend(map(&[(GPU_MODEL, model)]));
+        run_on(&mut s, 1, "serve", shape(1, 1, 1));
+        assert_eq!(created(&s.plan()).len(), claims, "{model}");
     }
 }
 
