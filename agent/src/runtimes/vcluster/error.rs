@@ -58,10 +58,15 @@ pub(super) enum Error {
     #[error("its control plane pod has not started")]
     NoPod,
     #[error(
-        "vCluster could uninstall what it has installed from experimental.deploy; leave that setting unchanged until \
-         the tenant cluster is ready"
+        "vCluster could uninstall what it has installed from experimental.deploy; undo the change, and repeat it \
+         when the tenant cluster is ready and no other change is in progress"
     )]
     WouldUninstall,
+    #[error(
+        "vCluster has not installed all charts of experimental.deploy, and could uninstall the release {0}; put that \
+         entry back, and first correct or remove the chart that fails"
+    )]
+    StillDeploying(String),
 }
 
 impl From<kube::Error> for Error {
@@ -104,7 +109,7 @@ impl Error {
             Self::Api(_) | Self::Limits(_) | Self::Timeout(_) | Self::NoEffect | Self::NoPod | Self::WouldUninstall => {
                 true
             }
-            Self::Check(_) | Self::Refused(_) | Self::Version(..) => false,
+            Self::Check(_) | Self::Refused(_) | Self::Version(..) | Self::StillDeploying(_) => false,
             Self::NotVcluster | Self::NoStoreService | Self::WrongRuntime => false,
         }
     }

@@ -14,9 +14,11 @@
 //! - `shared`: the state of all workers.
 //! - `cluster`: requests to the connected cluster, and watches.
 //! - `traffic`: connections to control plane pods.
+//! - `deployed`: protects what vCluster itself has installed in the tenant.
 //! - `error`: failures and their remedies.
 
 mod cluster;
+mod deployed;
 mod error;
 mod observed;
 mod plan;

@@ -57,9 +57,14 @@ impl Config {
         self.chart == other.chart && self.values == other.values
     }
 
+    /// Returns what vCluster itself installs in the tenant.
+    pub(super) fn deployed(&self) -> &Value {
+        &self.values["experimental"]["deploy"]["vcluster"]
+    }
+
     /// Returns true if vCluster has installed something for `previous` that this configuration may not list.
     pub(super) fn may_uninstall_after(&self, previous: &Self) -> bool {
-        let [before, after] = [previous, self].map(|config| &config.values["experimental"]["deploy"]["vcluster"]);
+        let [before, after] = [previous, self].map(Self::deployed);
         !before.is_null() && before != after
     }
 

@@ -34,7 +34,10 @@ apiVersion: management.loft.sh/v1
 kind: VirtualClusterTemplate
 metadata: {name: NAME}
 spec:
-  parameters: [{variable: greeting}, {variable: byHanse, type: boolean}]
+  parameters:
+    - {variable: greeting}
+    - {variable: byHanse, type: boolean}
+    - {variable: fault, defaultValue: none, options: [none, chart, rename]}
   template:
     # Hanse leaves an action and a bundle to vCluster.
     helmRelease:
@@ -49,8 +52,11 @@ spec:
                 data: {by: '{{ if .Values.byHanse }}hanse{{ else }}{{ "{{ 1 }}" }}{{ end }}'}
               helm:
                 - chart: {name: web, repo: "REPOSITORY/NAME"}
-                  release: {name: bundled}
+                  release: {name: {{ if eq .Values.fault "rename" }}renamed{{ else }}bundled{{ end }} }
                   bundle: "{{ if not .Values.byHanse }}BUNDLE{{ end }}"
+                {{- if ne .Values.fault "none" }}
+                - {chart: {name: broken}, release: {name: broken}, bundle: AAAA}
+                {{- end }}
     access: {defaultClusterRole: edit}
     apps: [{name: hello, namespace: base, parameters: "greeting: {{ .Values.greeting | quote }}"}]
     charts: [{name: web, repoURL: "http://127.0.0.1:1"}]
@@ -275,9 +281,19 @@ fn check_tenant(name: &'static str, cluster: &str) -> Result<()> {
     ))?;
     member.wait_for("kubectl -n base get configmap hello -o yaml | grep Moin")?;
     member.wait_for("hanse app list | grep -E 'chart/web.*ChartUnavailable'")?;
+    let applied =
+        format!("kubectl --context {MANAGEMENT} -n p-NAME wait vci/shop --for condition=ConfigurationApplied");
     let uids = "kubectl get configmap deployed bundled -o jsonpath={..uid}";
     if cluster == CLUSTER {
         member.wait_for(&format!("{uids} > uids; {RECORD} -o yaml | grep bundled"))?;
+        member.run("hanse update shop -p NAME --set fault=chart --yes")?;
+        member.wait_for(&format!("{RECORD} -o yaml | grep broken"))?;
+        admin.wait_for(&applied)?;
+        member.run("hanse update shop -p NAME --set fault=rename --yes --no-wait")?;
+        member.wait_for("hanse get shop -p NAME | grep 'could uninstall the release bundled'")?;
+        member.run("hanse update shop -p NAME --set fault=none --yes")?;
+        admin.wait_for(&applied)?;
+        member.wait_for(&format!("{RECORD} -o yaml | grep bundled"))?;
     }
     member.run("hanse update shop -p NAME --set greeting=Ahoi --set byHanse=true --yes")?;
     member.wait_for("kubectl get configmap deployed -o yaml | grep 'by: hanse'")?;
@@ -287,9 +303,7 @@ fn check_tenant(name: &'static str, cluster: &str) -> Result<()> {
             "{RECORD} --ignore-not-found > record; test ! -s record
              hanse app list | grep -E 'bundled.*ReleaseExists'"
         ))?;
-        admin.wait_for(&format!(
-            "kubectl --context {MANAGEMENT} -n p-NAME wait vci/shop --for condition=ConfigurationApplied"
-        ))?;
+        admin.wait_for(&applied)?;
         member.run(&format!("{uids} | cmp uids"))?;
     }
     member.wait_for("kubectl -n base get configmap hello -o yaml | grep Ahoi")?;

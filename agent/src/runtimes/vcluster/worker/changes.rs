@@ -3,16 +3,15 @@
 use super::{MAX_ATTEMPTS, Next, Worker};
 use crate::helm::{Reach, UpgradeOptions};
 use crate::runtimes::vcluster::cluster::Cluster;
-use crate::runtimes::vcluster::error::{Error, REQUEST_TIMEOUT};
-use crate::runtimes::vcluster::observed::Workload;
+use crate::runtimes::vcluster::deployed;
+use crate::runtimes::vcluster::error::Error;
+use crate::runtimes::vcluster::observed::{Pod, Workload};
 use crate::runtimes::vcluster::plan::Change;
 use crate::runtimes::vcluster::shared::desired_limits;
 use crate::runtimes::vcluster::values::Rendered;
 use crate::store::vcluster_state;
 use hanse_api::fleet::intent::TenantIntent;
-use hanse_runtime::clock::timeout;
-use http::{Method, Request, StatusCode, Uri};
-use kube::client::Body;
+use hanse_k8s::ApiClient;
 use std::time::Duration;
 
 /// Interval at which the certificates in the Secrets of a release are checked for renewal.
@@ -107,7 +106,7 @@ impl Worker<'_> {
         if let Some(grant) = self.grant.as_ref().filter(|_| is_new) {
             Box::pin(vcluster_state::prepare_install(grant)).await?;
         } else if !is_new {
-            Box::pin(self.forget_deployed()).await?;
+            Box::pin(self.forget_deployed(target)).await?;
         }
         self.record.applied = None;
         self.save()?;
@@ -128,22 +127,26 @@ impl Worker<'_> {
         self.save()
     }
 
-    /// Keeps the next control plane from uninstalling anything; see [`vcluster_state::forget_deployed`].
-    async fn forget_deployed(&mut self) -> Result<(), Error> {
-        if let Some(grant) = &self.grant {
-            return Ok(vcluster_state::forget_deployed(grant).await?);
-        }
+    /// Keeps the next control plane from uninstalling anything.
+    async fn forget_deployed(&mut self, target: &Rendered) -> Result<(), Error> {
         let upgrade = self.record.active.as_ref().zip(self.record.candidate.as_ref());
-        if !upgrade.is_some_and(|(active, next)| next.may_uninstall_after(active)) {
-            return Ok(());
-        }
-        let client = self.traffic.client().ok_or(Error::WouldUninstall)?;
-        let mut request = Request::new(Body::empty());
-        *request.method_mut() = Method::DELETE;
-        *request.uri_mut() = Uri::from_static("/api/v1/namespaces/kube-system/configmaps/vcluster-deploy");
-        match timeout(&*self.host.clock, REQUEST_TIMEOUT, client.send(request)).await {
-            Ok(Ok(response)) if matches!(response.status(), StatusCode::OK | StatusCode::NOT_FOUND) => Ok(()),
-            _ => Err(Error::WouldUninstall),
+        match (upgrade, self.traffic.client(), &self.grant) {
+            // Without its record, vCluster would upgrade every chart.
+            (Some((active, next)), ..) if !next.may_uninstall_after(active) => Ok(()),
+            (Some((active, next)), Some(client), _) => {
+                let known = [
+                    self.traffic.serving().map(|pod| pod.fingerprint),
+                    Some(&target.fingerprint),
+                ];
+                let is_other = |pod: &Pod| !pod.is_terminating && !known.contains(&Some(&pod.instance.fingerprint));
+                let has_other_pod = self.observed.pods.iter().any(is_other);
+                let api = ApiClient::new(client, self.host.clock.clone());
+                let forget = deployed::forget(&api, active.deployed(), next.deployed(), has_other_pod);
+                self.runtime.bounded("read what vCluster has installed", forget).await
+            }
+            (.., Some(grant)) => Ok(vcluster_state::forget_deployed(grant).await?),
+            (Some(_), None, None) => Err(Error::WouldUninstall),
+            (None, _, None) => Ok(()),
         }
     }
 
