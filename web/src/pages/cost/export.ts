@@ -16,7 +16,7 @@ export function reportCsv({ groupBy, rows, currency, start, end, meteredUntil }:
   return toCsv<Row>(
     {
       ...NAMES[groupBy],
-      awake_hours: hours('controlPlane'),
+      control_plane_hours: hours('controlPlane'),
       node_hours: hours('node'),
       gpu_hours: hours('gpu'),
       cpu_hours: hours('cpu'),
