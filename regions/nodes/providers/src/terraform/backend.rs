@@ -5,7 +5,7 @@
 
 use super::lock::Lock;
 use super::state::{self, MAX_STATE_BYTES};
-use super::tenant_api::{TenantApi, read_body, respond};
+use super::tenant_api::{TenantApi, respond};
 use crate::deps::ProviderDeps;
 use crate::provider::{ProviderError, Records};
 use base64::Engine as _;
@@ -17,7 +17,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use hanse_runtime::clock::{SharedClock, timeout};
 use http::header::AUTHORIZATION;
 use http::{Request, Response, StatusCode};
-use http_body_util::Full;
+use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -172,7 +172,8 @@ impl Handler {
         let (parts, body) = request.into_parts();
         let (status, body) = if !self.is_authorized(&parts.headers) {
             (StatusCode::UNAUTHORIZED, Vec::new())
-        } else if let Some(body) = read_body(body, MAX_STATE_BYTES).await {
+        } else if let Ok(body) = Limited::new(body, MAX_STATE_BYTES).collect().await {
+            let body = body.to_bytes();
             if let Some(tenant) = self.tenant.as_ref().filter(|_| parts.uri.path() != "/state") {
                 return Ok(tenant.relay(parts, body).await);
             }

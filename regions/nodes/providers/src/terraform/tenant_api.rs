@@ -9,8 +9,7 @@ use hanse_tunnel::{Target, retain_headers};
 use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt as _, Full};
-use hyper::body::Body;
+use http_body_util::{BodyExt as _, Collected, Full, Limited};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -58,15 +57,16 @@ impl TenantApi {
     }
 
     /// Relays a request. The tenant never gets the run's password, and cannot redirect the module.
-    pub(super) async fn relay(&self, mut head: Parts, body: Vec<u8>) -> Response<Full<Bytes>> {
+    pub(super) async fn relay(&self, mut head: Parts, body: Bytes) -> Response<Full<Bytes>> {
         let may_hide = self.note(&head);
         head.headers = retain_headers(head.headers, |name| [ACCEPT, CONTENT_TYPE, USER_AGENT].contains(name));
-        let request = Request::from_parts(head, Bytes::from(body));
+        let request = Request::from_parts(head, body);
         let Some(response) = self.clusters.send(&self.recipient, request).await.ok() else {
             return respond(StatusCode::BAD_GATEWAY, "the tenant cluster cannot be reached");
         };
         let (head, body) = response.into_parts();
-        let Some(body) = read_body(body, MAX_RESPONSE_BYTES).await else {
+        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
+        let Ok(body) = body.map(Collected::to_bytes) else {
             return respond(StatusCode::BAD_GATEWAY, "the response is incomplete or too large");
         };
         if may_hide && is_applied_by_module(&body) {
@@ -114,18 +114,4 @@ pub(super) fn respond(status: StatusCode, body: impl Into<Bytes>) -> Response<Fu
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
     response
-}
-
-/// Returns a body, unless it is incomplete or has more than `max_bytes`.
-pub(super) async fn read_body(mut body: impl Body<Data = Bytes> + Unpin, max_bytes: usize) -> Option<Vec<u8>> {
-    let mut bytes = Vec::new();
-    while let Some(frame) = body.frame().await {
-        if let Ok(data) = frame.ok()?.into_data() {
-            bytes.extend_from_slice(&data);
-        }
-        if bytes.len() > max_bytes {
-            return None;
-        }
-    }
-    Some(bytes)
 }
