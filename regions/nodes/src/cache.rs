@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hanse_api::access::Project;
+use hanse_api::access::quota::{Amounts, Holding, QuotaAccount, parse_compute_limits, raise};
 use hanse_api::fleet::{Cluster, Region, TenantStore};
 use hanse_api::kinds::{
     ANNOTATION_REGION, CLUSTERS, GPU_RESERVATIONS, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS, NODE_LEDGERS,
-    NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROFILES, NODE_PROVIDERS, NODE_TYPES, PRICE_LISTS, PROJECTS, REGIONS,
-    TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+    NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROFILES, NODE_PROVIDERS, NODE_TYPES, PRICE_LISTS, PROJECTS,
+    QUOTA_ACCOUNTS, REGIONS, SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::catalog::split_type_name;
@@ -70,6 +71,9 @@ pub(crate) struct Tenant {
     pub(crate) has_valid_pools: bool,
     /// What it determines of a new machine.
     pub(crate) settings: Labels,
+    pub(crate) owner: hanse_api::access::Owner,
+    /// Its own compute quota.
+    pub(crate) pod_limits: Amounts,
 }
 
 impl Tenant {
@@ -87,6 +91,8 @@ impl Tenant {
             is_deleted: vci.metadata.deletion_timestamp.is_some(),
             is_asleep: vci.status.sleep.sleeping_since.is_some(),
             is_online: vci.status.online,
+            owner: vci.spec.owner.clone().unwrap_or_default(),
+            pod_limits: parse_compute_limits(&config.resource_quota),
             private_nodes: crate::withheld::subtract(vci, config).filter(|_| !is_helm),
             has_valid_pools: is_valid || is_helm,
             settings: config
@@ -149,6 +155,9 @@ pub struct NodesCache {
     pub(crate) ledgers: KindCache<NodeLedger>,
     pub(crate) reservations: KindCache<GpuReservation>,
     pub(crate) prices: KindCache<PriceList>,
+    /// What tenant clusters and spaces use of the compute quotas. It changes too often to cause plans.
+    pub(crate) accounts: KindCache<Holding>,
+    pub(crate) spaces: KindCache<Holding>,
 }
 
 /// Returns all objects of a kind.
@@ -160,6 +169,13 @@ pub(crate) fn all<T>(cache: &KindCache<T>) -> Vec<&T> {
 pub(crate) fn tenant_of(claim: &NodeClaim) -> Option<ObjectRef> {
     let (namespace, name) = (claim.metadata.namespace.as_ref()?, &claim.spec.v_cluster_ref);
     (!name.is_empty()).then(|| ObjectRef::new(namespace, name))
+}
+
+fn holding_of_space(space: &VirtualClusterInstance) -> Holding {
+    let mut amounts = space.status.reserved_quota.clone();
+    raise(&mut amounts, &space.status.host_quota.held);
+    let owner = space.spec.owner.clone().unwrap_or_default();
+    Holding { owner, amounts }
 }
 
 fn accepts_claims(provider: &NodeProvider) -> bool {
@@ -393,6 +409,14 @@ impl Cache for NodesCache {
             .on(NODE_CREDENTIALS, Self::apply_credential)
             .on(PRICE_LISTS, |c, delta| {
                 c.prices.apply(delta);
+                None
+            })
+            .on(QUOTA_ACCOUNTS, |c, delta| {
+                c.accounts.summarize(delta, |one: &QuotaAccount| one.spec.holding());
+                None
+            })
+            .on(SPACE_INSTANCES, |c, delta| {
+                c.spaces.summarize(delta, holding_of_space);
                 None
             })
             .on(NODE_LEDGERS, |c, delta| {

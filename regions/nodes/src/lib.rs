@@ -5,6 +5,7 @@
 //! - `cache`: the objects that everything else decides from.
 //! - `pools`, `claims`, `environments`: the controllers of each region. `release` is how they ask for a release.
 //! - `catalog`, `connection_test`, `reservations`, `sweep`: the controllers of the fleet.
+//! - `pod_quota`: what the compute quotas leave for the pods of a request.
 //! - `quarantine`: the machines that were released with a fault.
 //! - `operations`: runs the calls to providers, which `calls` describes.
 //! - `records`, `log`: the storage and the provisioning log of a provider.
@@ -31,6 +32,7 @@ mod log;
 mod metrics;
 mod operations;
 mod pacing;
+mod pod_quota;
 mod pools;
 mod quarantine;
 mod records;

@@ -173,6 +173,7 @@ fn plan_pools(cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Option<Pla
         types: &cache.launchable_types(),
         profiles: &all(&cache.profiles),
         ledger: &cache.ledger(now),
+        pod_quota: &crate::pod_quota::of_tenant(cache, key).unwrap_or_default(),
     });
     let mut plan = Plan::converged().with_requeue(planned.replan_at);
     // Compare as stored, where times have no fractions of seconds.

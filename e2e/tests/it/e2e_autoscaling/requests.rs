@@ -46,7 +46,15 @@ fn provisioning_request_gets_all_of_its_nodes_or_none() -> Result<()> {
     wait("huge", "Failed=True Unsatisfiable: more nodes would exceed the limit")?;
     wait_for_claims(0, 0)?;
 
+    // A pod that no node can take still uses the quota.
+    installation.hanse("quota set requests.nvidia.com/gpu=4")?;
+    let mut other = gpu_pod("other", 3);
+    other["spec"]["nodeSelector"] = json!({ "missing": "label" });
+    apply(&installation, TRAIN, &other)?;
     request("job", ATOMIC, 2)?;
+    wait("job", "leave only requests.nvidia.com/gpu=1 of the quota")?;
+    wait_for_claims(0, 0)?;
+    installation.kubectl(TRAIN, "delete pod other")?;
     wait("job", "Provisioned=True")?;
     let gpus = installation.kubectl(TRAIN, r"get nodes -o=jsonpath={..allocatable.nvidia\.com/gpu}")?;
     ensure!(gpus.trim() == "1 1", "{gpus}");

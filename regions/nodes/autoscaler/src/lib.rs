@@ -22,6 +22,6 @@ pub use capacity::capacity_report;
 pub use choose::choose_type;
 pub use ledger::{Ledger, Reclaim};
 pub use machine::{allocation, node_labels, node_taints};
-pub use model::{Input, NewClaim, Plan, Reboot, ReleasedClaim, TenantState};
+pub use model::{Input, NewClaim, Plan, PodQuota, Reboot, ReleasedClaim, TenantState, quota_usage};
 pub use planner::plan;
 pub use reservation::{Overbooked, RESERVATION_LEAD, check_reservation};

@@ -3,11 +3,13 @@
 use crate::ledger::Ledger;
 use hanse_api::Timestamp;
 use hanse_api::access::Project;
+use hanse_api::access::quota::{Amounts, base_name};
 use hanse_api::nodes::claim::{NodeClaimSpec, NodeClaimStatus, Release};
 use hanse_api::nodes::pool::Pool;
 use hanse_api::nodes::pool_set::NodePoolSetStatus;
-use hanse_api::nodes::report::NodesReport;
+use hanse_api::nodes::report::{NodesReport, PodShape};
 use hanse_api::nodes::{Labels, NodeClaim, NodeProfile, NodeType};
+use hanse_api::quantity::Quantity;
 
 /// Whether a tenant cluster needs nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +56,24 @@ pub struct Input<'a> {
     pub profiles: &'a [&'a NodeProfile],
     /// The allocations of all projects, including `claims`.
     pub ledger: &'a Ledger,
+    /// The quotas on its pods.
+    pub pod_quota: &'a PodQuota,
+}
+
+/// The compute quotas of a tenant cluster, its owner and its project together.
+#[derive(Clone, Debug, Default)]
+pub struct PodQuota {
+    /// The lowest limits.
+    pub limits: Amounts,
+    /// What is left of each.
+    pub free: Amounts,
+}
+
+/// Returns how much these numbers of pods use of the quota `name`, at least. A limit is never below its request.
+pub fn quota_usage<'a>(name: &str, pods: impl Iterator<Item = (&'a PodShape, u32)>) -> Quantity {
+    let resource = base_name(name.strip_prefix("count/").unwrap_or(name));
+    let each = pods.map(|(shape, count)| hanse_api::nodes::amount(&shape.requests, resource).times(count.into()));
+    each.fold(Quantity::ZERO, Quantity::plus)
 }
 
 /// What to do for one tenant cluster.

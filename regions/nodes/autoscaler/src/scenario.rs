@@ -1,7 +1,7 @@
 //! One tenant cluster and its surroundings as plain values, for tests and benchmarks.
 
 use crate::ledger::Ledger;
-use crate::model::{Input, Plan, TenantState};
+use crate::model::{Input, Plan, PodQuota, TenantState};
 use hanse_api::access::Project;
 use hanse_api::meta::Object;
 use hanse_api::name::project_namespace;
@@ -47,6 +47,8 @@ pub struct Scenario {
     pub other_claims: Vec<NodeClaim>,
     /// All reservations.
     pub reservations: Vec<GpuReservation>,
+    /// The quotas on its pods.
+    pub pod_quota: PodQuota,
 }
 
 impl Scenario {
@@ -67,6 +69,7 @@ impl Scenario {
             profiles: Vec::new(),
             other_claims: Vec::new(),
             reservations: Vec::new(),
+            pod_quota: PodQuota::default(),
         }
     }
 
@@ -118,6 +121,7 @@ impl Scenario {
             types: &Vec::from_iter(&self.types),
             profiles: &Vec::from_iter(&self.profiles),
             ledger: &self.ledger(),
+            pod_quota: &self.pod_quota,
         })
     }
 

@@ -2,7 +2,7 @@
 
 use super::backoff::gang_key;
 use super::bins::Purpose;
-use super::demand::{Demand, deferred};
+use super::demand::{Demand, Waiting, deferred};
 use super::failures::forced_grace;
 use super::packing::{Packing, pack};
 use super::shapes::Pods;
@@ -167,7 +167,7 @@ impl<'a> Planner<'a> {
         };
         let mut gangs = Vec::from_iter(gangs.values().filter_map(|gang| Some((priority(gang)?, gang))));
         gangs.sort_by_key(|(priority, gang)| (Reverse(*priority), gang.since));
-        let mut effort = Effort(GANG_STEPS);
+        let (mut effort, mut quota) = (Effort(GANG_STEPS), self.input.pod_quota.free.clone());
         for (priority, gang) in gangs {
             self.provision_others(demand, Some(priority), others);
             let waiting = gang
@@ -175,11 +175,20 @@ impl<'a> Planner<'a> {
                 .iter()
                 .filter_map(|shape| Some((*shape, demand.get(shape)?)));
             let pods: Vec<Pods> = waiting.clone().map(|(shape, waiting)| (shape, waiting.left)).collect();
-            if pods.iter().all(|(_, left)| *left == 0) {
+            let all = Vec::from_iter(waiting.clone().map(|(shape, waiting)| (shape, waiting.pods.count)));
+            let blocker = waiting.filter_map(|(_, waiting)| waiting.blocker.clone()).next();
+            // Other pods may have used up the quota while its nodes started.
+            if let Some(blocker) = self.pod_quota_problem(gang, &all, &quota) {
+                for (shape, count) in all {
+                    let block = |one: &mut Waiting<'_>| (one.left, one.blocker) = (count, Some(blocker.clone()));
+                    demand.entry(shape).and_modify(block);
+                }
                 continue;
             }
-            let blocker = waiting.filter_map(|(_, waiting)| waiting.blocker.clone()).next();
-            let blocker = blocker.or_else(|| self.pod_quota_problem(gang, &pods));
+            if pods.iter().all(|(_, left)| *left == 0) {
+                self.take_pod_quota(gang, &all, &mut quota);
+                continue;
+            }
             let outcome = match blocker.or_else(|| self.gang_problem(gang)) {
                 Some(blocker) => Err(blocker),
                 None => self
@@ -188,6 +197,7 @@ impl<'a> Planner<'a> {
             };
             if let Ok(packing) = &outcome {
                 self.claim_all(packing, Some(&gang.spec.name));
+                self.take_pod_quota(gang, &all, &mut quota);
             }
             for shape in &gang.shapes {
                 demand.entry(*shape).and_modify(|waiting| match &outcome {

@@ -8,12 +8,16 @@ use super::packing::pack;
 use super::shapes::Pods;
 use super::{Effort, Planner};
 use crate::blocker::Blocker;
-use hanse_api::access::quota::format_amount;
-use hanse_api::nodes::amount;
+use crate::model::quota_usage;
+use hanse_api::access::quota::{Amounts, format_amount};
 use hanse_api::nodes::pool_set::{CAPACITY_BOOKED, CAPACITY_LOST, CAPACITY_NOT_FOUND, UNSATISFIABLE};
 use hanse_api::nodes::report::RequestStage;
 use hanse_api::quantity::Quantity;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Interval between plans while a request waits for a quota on pods.
+const QUOTA_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl<'a> Planner<'a> {
     /// Returns true if a request has been told that it has its capacity, even if the report does not show that yet.
@@ -42,28 +46,43 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Fails a new request whose `pods` alone exceed a quota on pods. Only some of them could ever be created.
-    pub(super) fn pod_quota_problem(&self, gang: &GangPods<'_>, pods: &[Pods]) -> Option<Blocker> {
-        if gang.request.is_none() || self.has_booking(gang) {
-            return None;
+    fn quota_usage(&self, name: &str, pods: &[Pods]) -> Quantity {
+        let shapes = pods.iter().map(|&(shape, count)| (self.shapes.all[shape].spec, count));
+        quota_usage(name, shapes)
+    }
+
+    /// Holds back a new request if the quotas on pods, of which `free` is left, would admit only some of its `pods`.
+    pub(super) fn pod_quota_problem(&mut self, gang: &GangPods<'_>, pods: &[Pods], free: &Amounts) -> Option<Blocker> {
+        let stage = gang.request.filter(|_| !self.has_booking(gang))?;
+        let exceeded = |amounts: &Amounts| {
+            let (name, most) = amounts
+                .iter()
+                .find(|(name, most)| self.quota_usage(name, pods) > **most)?;
+            Some(format!("{name}={}", format_amount(name, *most)))
+        };
+        if let Some(limit) = exceeded(&self.input.pod_quota.limits) {
+            let message = format!(
+                "the pods would exceed the quota {limit}, even if no other pod runs; request fewer pods, or ask an \
+                 administrator to raise it"
+            );
+            return Some(Blocker::new(UNSATISFIABLE, message));
         }
-        let project = self.input.project;
-        let limits = project.spec.quotas.compute_limits();
-        limits.project.iter().chain(&limits.user).find_map(|(name, limit)| {
-            let resource = name.strip_prefix("requests.").unwrap_or(name);
-            let needed = pods.iter().fold(Quantity::ZERO, |sum, &(shape, count)| {
-                sum.plus(amount(&self.shapes.all[shape].spec.requests, resource).times(count.into()))
-            });
-            (needed > *limit).then(|| {
-                let message = format!(
-                    "the pods would exceed the quota {name}={} in project {}, even if no other pod runs; request \
-                     fewer pods, or ask an administrator to raise it",
-                    format_amount(name, *limit),
-                    project.metadata.name
-                );
-                Blocker::new(UNSATISFIABLE, message)
-            })
+        let message = format!(
+            "other pods and requests leave only {} of the quota; wait for them to finish, or see `hanse quota`",
+            exceeded(free)?
+        );
+        self.replan_at(self.input.now.plus(QUOTA_CHECK_INTERVAL));
+        Some(match stage {
+            RequestStage::Check => Blocker::new(CAPACITY_NOT_FOUND, message),
+            _ => Blocker::new("PodQuotaExceeded", message),
         })
+    }
+
+    /// Subtracts the `pods` of a request from the quotas that are `free` for later requests.
+    pub(super) fn take_pod_quota(&self, gang: &GangPods<'_>, pods: &[Pods], free: &mut Amounts) {
+        for (name, left) in free.iter_mut().filter(|_| gang.request.is_some()) {
+            *left = left.minus(self.quota_usage(name, pods));
+        }
     }
 
     /// Handles the `pods` of a gang that got no nodes because of `blocker`, and returns the reason to show.

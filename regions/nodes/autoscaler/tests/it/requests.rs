@@ -2,6 +2,7 @@ use crate::support::*;
 use hanse_api::nodes::power::PowerState;
 use hanse_api::nodes::report::Gang;
 use hanse_api::nodes::report::RequestStage::{self, Booked, Check, Consuming, ScaleUp};
+use hanse_api::quantity::Quantity;
 use hanse_autoscaler::scenario::{Scenario, map, shape};
 
 /// Sets a request for pods with one GPU each.
@@ -108,19 +109,35 @@ fn request_fails_only_if_waiting_cannot_help() {
 
 #[test]
 fn request_beyond_a_quota_on_pods_gets_no_machine() {
-    for name in ["requests.nvidia.com/gpu", "cpu", "pods"] {
+    for name in ["requests.nvidia.com/gpu", "cpu", "limits.cpu", "pods", "count/pods"] {
         let mut s = busy(0);
-        s.project.spec.quotas.project = map(&[(name, "2")]);
+        s.pod_quota.limits = [(name.to_owned(), Quantity::whole(2))].into();
         request(&mut s, "a", ScaleUp, 2);
         assert_eq!(waiting(&s.plan()), ["Provisioning"]);
         request(&mut s, "a", ScaleUp, 3);
         assert_eq!(waiting(&s.plan()), ["Unsatisfiable"]);
         assert!(is_idle(&s.plan()));
-        s.project.spec.quotas.user = std::mem::take(&mut s.project.spec.quotas.project);
-        assert_eq!(waiting(&s.plan()), ["Unsatisfiable"]);
         // Pods that exist have already passed the quota.
         request(&mut s, "a", Consuming, 3);
         assert_eq!(waiting(&s.plan()), ["Provisioning"]);
+    }
+}
+
+#[test]
+fn request_waits_until_the_quota_on_pods_has_capacity_for_all_of_them() {
+    let mut s = provisioned();
+    request(&mut s, "c", ScaleUp, 2);
+    for (free, expected) in [
+        (1, ["PodQuotaExceeded", "PodQuotaExceeded"]),
+        (3, ["CapacityBooked", "PodQuotaExceeded"]),
+        (4, ["CapacityBooked", "Provisioning"]),
+    ] {
+        s.pod_quota.free = [("pods".to_owned(), Quantity::whole(free))].into();
+        let plan = s.plan();
+        let mut reasons = waiting(&plan);
+        reasons.sort_unstable();
+        assert_eq!(reasons, expected);
+        assert_eq!(plan.create.is_empty(), free < 4);
     }
 }
 
