@@ -73,7 +73,10 @@ pub(super) fn deploy<'a>(
     };
     // Earlier versions always included the owner. Their digest stays valid, or upgrading Hanse would upgrade charts.
     if instance.status.input_digest != inputs(true) {
-        progress.set_inputs(&inputs(depends_on_owner(instance)));
+        progress.set_inputs(&inputs(depends_on_owner(instance, definition)));
+    }
+    if may_succeed_for_new_owner(instance) {
+        (progress.status.result, progress.status.deploy_attempts) = (None, 0);
     }
     if is_undone_by_restore(instance, destination) {
         (progress.status.result, progress.status.deploy_attempts) = (None, 0);
@@ -104,6 +107,13 @@ pub(super) fn deploy<'a>(
     }
     let message = progress.request(destination, false);
     progress.report(AppPhase::Deploying, "Deploying", &message, None)
+}
+
+/// Returns true if a definition's app has changed since it failed. A new owner may have access that the old one lacked.
+fn may_succeed_for_new_owner(instance: &AppInstance) -> bool {
+    let status = &instance.status;
+    let has_failed = status.result.as_ref().is_some_and(|result| !result.is_success());
+    has_failed && status.from_template && status.observed_generation != instance.metadata.generation
 }
 
 fn release_namespace(instance: &AppInstance, definition: &AppDefinition, destination: &Destination<'_>) -> String {
@@ -141,14 +151,17 @@ fn unmet_dependency<'a>(
     })
 }
 
-/// Returns false for a chart of a definition that needs no secret. Deploying it for a new owner could only upgrade it.
-fn depends_on_owner(instance: &AppInstance) -> bool {
-    let inline = instance
-        .spec
-        .template
-        .as_ref()
-        .filter(|_| instance.status.from_template);
-    inline.is_none_or(|definition| definition.config.chart.secrets().next().is_some())
+/// Returns true if a new owner must deploy the release again. That could replace a generated password, so an entry of a
+/// definition does it only if the app may name its owner, for example in a RoleBinding.
+fn depends_on_owner(instance: &AppInstance, definition: &AppDefinition) -> bool {
+    let may_name_owner = |text: &str| {
+        let fields = [".project", ".cluster", ".name"];
+        let mut uses = text.split(".Values.loft").skip(1);
+        uses.any(|rest| !fields.iter().any(|field| rest.starts_with(field)))
+    };
+    // Without parameters, the values are not a template.
+    let is_in_values = !definition.parameters.is_empty() && may_name_owner(&definition.config.values);
+    !instance.status.from_template || is_in_values || may_name_owner(&definition.config.manifests)
 }
 
 /// Returns true for an entry of a definition if a snapshot has replaced the data since it was deployed.

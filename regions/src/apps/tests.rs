@@ -320,6 +320,30 @@ fn chart_of_a_definition_is_deployed_again_after_a_restore_but_not_for_a_new_own
 }
 
 #[test]
+fn new_owner_deploys_an_app_of_a_definition_only_if_it_names_the_owner_or_has_failed() {
+    for (field, result, expected) in [
+        (".project", AppResult::default(), AppPhase::Ready),
+        (".user", AppResult::default(), AppPhase::Deploying),
+        (" | toJson", AppResult::default(), AppPhase::Deploying),
+        (".project", AppResult::failure("Forbidden", "403"), AppPhase::Deploying),
+    ] {
+        let mut world = World::new();
+        let spec = json!({ "config": { "manifests": format!("a: {{{{ .Values.loft{field} }}}}") } });
+        world.put(APPS, &json!({ "metadata": { "name": "web" }, "spec": spec }));
+        let owned_by = |owner: &'static str| {
+            move |tenant: &mut Value| {
+                tenant["spec"]["template"]["apps"] = json!([{ "name": "web" }]);
+                tenant["spec"]["owner"]["user"] = owner.into();
+            }
+        };
+        world.tenant("p-a", "shop", owned_by("ann"));
+        world.report(result);
+        world.tenant("p-a", "shop", owned_by("bob"));
+        assert_eq!(world.phase(), Some(expected), "{field}");
+    }
+}
+
+#[test]
 fn chart_that_an_earlier_version_deployed_is_not_deployed_again() {
     let mut world = World::new();
     world.tenant("p-a", "shop", |tenant| {
