@@ -31,6 +31,7 @@ const MAX_MESSAGE_CHARS: usize = 160;
 struct Status {
     conditions: Vec<Condition>,
     ready: u32,
+    reason: String,
     message: String,
     init_container_statuses: Vec<Container>,
     container_statuses: Vec<Container>,
@@ -90,10 +91,18 @@ async fn pass(session: &Session, intent: &NodesIntent) -> Result<usize, ApiError
             .entries()
             .get(&node.name)
             .and_then(|node| node.validation.clone());
-        let (job, state) = (request.job.clone(), jobs.remove(&request.job).map(|(_, state)| state));
+        let (uid, state) = jobs.remove(&request.job).unzip();
+        let (job, uid) = (request.job.clone(), uid.unwrap_or_default());
         let message = match state {
             Some(state) if noted.as_ref().is_some_and(|old| old.job == job && old.state == state) => continue,
-            Some(ValidationState::Failed) => failure(api, &job).await?,
+            Some(ValidationState::Failed) => {
+                let Some(cause) = failure(api, &uid).await? else {
+                    // The next pass creates it again.
+                    ignore_race(api.delete(&format!("{JOBS}/{job}"), &uid).await)?;
+                    continue;
+                };
+                cause
+            }
             Some(_) => String::new(),
             None => {
                 let created = api
@@ -143,21 +152,29 @@ fn tail(text: &str) -> String {
         .collect()
 }
 
-/// Returns why the pod of a Job has failed. Its log is lost when the machine is released.
-async fn failure(api: &ApiClient, job: &str) -> Result<String, ApiError> {
-    let mut cause = "its pod is gone".to_owned();
+/// Returns true if the kubelet has rejected a pod for a lack of resources, and not for an error of a device plugin.
+///
+/// After a reboot, a Node advertises its former GPUs until the kubelet reports that their plugin is still missing.
+fn was_too_early(pod: &Status) -> bool {
+    pod.reason.starts_with("OutOf") || (pod.reason == "UnexpectedAdmissionError" && !pod.message.contains("rpc error"))
+}
+
+/// Returns why the pod of a Job has failed, or `None` if it must be repeated. Its log is lost with the machine.
+async fn failure(api: &ApiClient, job_uid: &str) -> Result<Option<String>, ApiError> {
+    let mut cause = Some("its pod is gone".to_owned());
     let read = |Object { status, .. }: Object<IgnoredAny, Status>| {
         let containers = status.init_container_statuses.iter().chain(&status.container_statuses);
         let mut exits = containers.flat_map(|container| container.state.values());
         cause = match exits.find(|exit| exit.exit_code != 0) {
-            Some(exit) => format!("{} (exit code {})", tail(&exit.message), exit.exit_code),
-            None => tail(&status.message),
+            _ if was_too_early(&status) => None,
+            Some(exit) => Some(format!("{} (exit code {})", tail(&exit.message), exit.exit_code)),
+            None => Some(tail(&status.message)),
         };
         ControlFlow::Break(())
     };
-    let selection = Selection::at(PODS).labels(&format!("batch.kubernetes.io/job-name={job}"));
+    let selection = Selection::at(PODS).labels(&format!("batch.kubernetes.io/controller-uid={job_uid}"));
     api.for_each(&selection, read).await?;
-    Ok(cause.trim().to_owned())
+    Ok(cause.map(|cause| cause.trim().to_owned()))
 }
 
 fn manifest(node: &str, request: &ValidationRequest) -> Value {

@@ -48,7 +48,7 @@ fn faulty_node_is_rebooted_and_then_quarantined() -> Result<()> {
     };
     let work = || kubectl("get pods -l app=work -o jsonpath={.items[*].status.phase}");
     // Ends the next validation, and returns its node.
-    let validate = |phase: &str| -> Result<String> {
+    let validate = |phase: &str, reason: &str| -> Result<String> {
         let running = "get pods -n kube-system -l hanse.dev/validates --field-selector=status.phase=Running";
         let field = |path: &str| kubectl(&format!("{running} -o jsonpath={{.items[*].{path}}}"));
         wait_for_text(r#""nvidia.com/gpu":"4""#, || {
@@ -57,7 +57,8 @@ fn faulty_node_is_rebooted_and_then_quarantined() -> Result<()> {
         wait_for_output("Pending", work)?;
         let (node, pod) = (field("spec.nodeName")?, field("metadata.name")?);
         let exit = json!({ "terminated": { "exitCode": i32::from(phase == "Failed"), "message": "GPU 2 is slow" } });
-        let status = json!({ "phase": phase, "containerStatuses": [{ "name": "check", "state": exit }] });
+        let container = json!({ "name": "check", "state": exit });
+        let status = json!({ "phase": phase, "reason": reason, "containerStatuses": [container] });
         set_status(&format!("pod -n kube-system {pod}"), status).map(|_| node)
     };
     let xid = format!("ErrorCode:79 {} Recommended Action=RESTART_BM;", "NVRM ".repeat(40));
@@ -68,25 +69,27 @@ fn faulty_node_is_rebooted_and_then_quarantined() -> Result<()> {
     ))?;
     hanse("connect train")?;
     kubectl("create deployment work --image=work")?;
-    let first = validate("Succeeded")?;
+    let first = validate("Succeeded", "")?;
     wait_for_output("Running", work)?;
     ensure_fails(hanse(&format!("node power {first} off")), "only a standalone machine")?;
 
     set_condition(&first, "SysLogsXIDError", "True", &xid)?;
     wait_for_text("was rebooted", || hanse("node list train"))?;
     set_condition(&first, "SysLogsXIDError", "False", "")?;
-    ensure!(validate("Succeeded")? == first);
+    // The kubelet is back before the device plugin.
+    validate("Failed", "UnexpectedAdmissionError")?;
+    ensure!(validate("Succeeded", "")? == first);
     wait_for_output("Running", work)?;
     wait_for_output("", || kubectl("get jobs -n kube-system -o name"))?;
     ensure!(hanse(&format!("node logs {first}"))?.matches("is off").count() == 1);
 
     set_condition(&first, "FabricDown", "True", "")?;
     wait_for_text("FabricDown", || hanse("provider quarantined"))?;
-    validate("Failed")?;
+    validate("Failed", "")?;
     wait_for_text("PoolBackoff", || hanse("node list train"))?;
     wait_for_text("GPU 2 is slow (exit code 1)", || hanse("provider quarantined"))?;
 
-    let last = validate("Succeeded")?;
+    let last = validate("Succeeded", "")?;
     wait_for_output("Running", work)?;
     set_condition(&last, "SysLogsXIDError", "True", &xid)?;
     wait_for_text("Rebooting", || hanse("node list train"))?;
