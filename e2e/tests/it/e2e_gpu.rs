@@ -8,7 +8,7 @@ use hanse_testkit::blocking::eventually_within;
 use hanse_testkit::{TIMEOUT, local_node_dir, repo_path, require_root};
 use std::process::Command;
 
-/// An installation with the catalog, the template `gpu-training`, and the node types `local.cpu` and `local.gpu`.
+/// An installation with the catalog, the template `gpu-training`, and the node types `cpu`, `gpu` and `dra`.
 struct GpuCloud {
     installation: Installation,
     /// URL of the Helm repository in the directory `charts`.
@@ -17,7 +17,7 @@ struct GpuCloud {
 }
 
 impl GpuCloud {
-    fn start() -> Result<Self> {
+    fn start(regions: &str) -> Result<Self> {
         require_root();
         let (installation, tools) = (Installation::new()?, local_node_dir().with_file_name("gpu"));
         installation.add_tools(&["helm", "tofu"])?;
@@ -32,7 +32,7 @@ impl GpuCloud {
             charts: format!("http://{address}"),
             _chart_server: Background(server.spawn()?),
         };
-        cloud.step(&format!("add_provider '{}' {block}", tools.display()))?;
+        cloud.step(&format!("add_provider '{}' {block} {regions}", tools.display()))?;
         cloud.follow("Offer the template")?;
         cloud.step(&format!("replace_sources '{}' {}", tools.display(), cloud.charts))?;
         Ok(cloud)
@@ -69,7 +69,7 @@ impl GpuCloud {
 }
 
 fn train(cloud: &GpuCloud) -> Result<()> {
-    cloud.step("require_validation")?;
+    cloud.step("extend_template")?;
     cloud.follow("Create a tenant cluster")?;
     cloud.step("apps_were_installed_in_order")?;
 
@@ -92,13 +92,25 @@ fn train(cloud: &GpuCloud) -> Result<()> {
     cloud.follow("Run a job")?;
     cloud.wait_until("workers_have_new_nodes")?;
 
+    cloud.step("workers >before; claim_devices")?;
+    cloud.wait_until("pod_has_its_devices")?;
+    cloud.step("devices_have_one_node_and_count_in_quotas; submit_next_job")?;
+
+    cloud.step("kill_region_while_a_machine_starts")?;
+    cloud.wait_until("next_job_runs_after_the_failover")?;
+    cloud.wait_until("each_machine_has_a_node")?;
+
+    cloud.step("report_gpu_fault")?;
+    cloud.wait_until("next_job_has_resumed")?;
+    cloud.step("node_was_rebooted_and_validated; workers | diff before - >&2")?;
+
     cloud.follow("Clean up")?;
     cloud.wait_until("no_machine_remains")
 }
 
 #[test]
-fn queued_job_starts_on_all_nodes_together_and_survives_an_upgrade() -> Result<()> {
-    let cloud = GpuCloud::start()?;
+fn queued_job_starts_on_all_nodes_together_and_survives_an_upgrade_and_faults() -> Result<()> {
+    let cloud = GpuCloud::start("eu,us,ap")?;
     let result = train(&cloud);
     cloud.finish(result)
 }

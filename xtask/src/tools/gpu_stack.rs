@@ -1,5 +1,6 @@
 //! Builds Kueue, a stand-in for NVIDIA's device plugin and exporter, and their images for local nodes.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Result;
@@ -11,12 +12,18 @@ use crate::cargo;
 
 const BUILDER: &str = "e2e/tests/it/e2e_gpu/images.sh";
 
+/// Builds the device plugin and exporter of fake GPUs.
+pub(crate) fn fake_gpu() -> Result<PathBuf> {
+    let source = local_node::cache_key("deploy/kube-tools/gpu/fake-gpu/main.go", &Versions::read()?.go.kueue)?;
+    from_go("fake-gpu", &source, "gpu", "./fake-gpu", "")
+}
+
 /// Installs the files of the nodes, and points `local-node/gpu` in the cache at them.
 pub(crate) fn ensure() -> Result<()> {
     let version = Versions::read()?.go.kueue;
     let inputs = [
         local_node::ensure_with_addons()?,
-        from_go("fake-gpu", &version, "gpu", "./fake-gpu", "")?,
+        fake_gpu()?,
         from_go("kueue", &version, "gpu", "sigs.k8s.io/kueue/cmd/kueue", "")?,
     ];
     let parent = cache::root()?.join("local-node");

@@ -32,6 +32,9 @@ wait_for() {
 # The node's processes inherit the lock, so it is free once the last one has ended.
 is_stopped() { flock --nonblock "$dir/lock" true; }
 
+# A run that was killed during the launch leaves a node that would wait for its network in vain.
+needs_launch() { [ -e "$dir/launching" ] || is_stopped; }
+
 has_pid() { [ -s "$dir/pid" ]; }
 
 # Prints the ID of the node's first process, unless another process has got that ID.
@@ -92,6 +95,7 @@ launch() {
   local tools
   tools=$(realpath "$dir/tools")
   command -v hanse >/dev/null || fail "hanse is not on PATH"
+  touch "$dir/launching"
   rm -f "$dir/pid" "$dir/log/joined"
   printf '%s\n' "$1" >"$dir/user-data"
   # The node gets a session and an environment of its own, so it outlives OpenTofu and sees none of its secrets.
@@ -102,6 +106,7 @@ launch() {
   ) 9>"$dir/lock" </dev/null >"$dir/log/init.log" 2>&1
   wait_for has_pid
   with_network_lock connect "$(<"$dir/pid")"
+  rm "$dir/launching"
 }
 
 wait_for_user_data() {
@@ -114,7 +119,7 @@ start() {
   local user_data
   user_data=$(cat)
   [ -x "${LOCAL_NODE_TOOLS:-}/bin/kubelet" ] || fail "set LOCAL_NODE_TOOLS to the directory that install.sh has filled"
-  if [ ! -d "$dir" ] || is_stopped; then
+  if [ ! -d "$dir" ] || needs_launch; then
     stop
     mkdir -p "$state"
     mkdir -m 700 "$dir" "$dir/log"
@@ -127,7 +132,7 @@ start() {
 
 boot() {
   [ -d "$dir" ] || fail "there is no node $id in $state"
-  if is_stopped; then
+  if needs_launch; then
     halt
     launch 'hanse node run >>/var/lib/hanse-node/node.log 2>&1 &'
   fi
@@ -216,6 +221,7 @@ version = 2
 sandbox_image = "localhost/pause:local"
 restrict_oom_score_adj = true
 disable_apparmor = true
+enable_cdi = true
 netns_mounts_under_state_dir = true
 [plugins."io.containerd.grpc.v1.cri".cni]
 bin_dir = "$LOCAL_NODE_TOOLS/cni"

@@ -33,6 +33,16 @@ resource "terraform_data" "node" {
   }
 }
 
+# Hanse applies this resource alone to switch the node on or off.
+resource "terraform_data" "power" {
+  triggers_replace = [terraform_data.node.id, var.vcluster.power]
+
+  provisioner "local-exec" {
+    command     = "\"$LOCAL_NODE_SCRIPT\" ${var.vcluster.power == "off" ? "halt" : "boot"} \"$LOCAL_NODE_ID\""
+    environment = local.node
+  }
+}
+
 output "providerID" {
   value = "local://${var.vcluster.nodeClaim.metadata.uid}"
 }

@@ -1,4 +1,5 @@
-// Stands in for NVIDIA's device plugin and DCGM exporter in `cargo xtask e2e gpu`.
+// Stands in for NVIDIA's device plugin and DCGM exporter in `cargo xtask e2e gpu`, or with the argument `dra` for its
+// DRA driver.
 //
 // Each GPU is a harmless device of the machine, which a container gets as /dev/nvidiaN. It is busy while a process has
 // that file open. The pod needs the node's process IDs and /var/lib/kubelet.
@@ -16,12 +17,19 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
+	resourceapi "k8s.io/api/resource/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/kubernetes"
+	"k8s.io/client-go/rest"
+	dra "k8s.io/dynamic-resource-allocation/kubeletplugin"
+	"k8s.io/dynamic-resource-allocation/resourceslice"
 	api "k8s.io/kubelet/pkg/apis/deviceplugin/v1beta1"
 	podresources "k8s.io/kubelet/pkg/apis/podresources/v1"
 )
 
 const (
 	resource  = "nvidia.com/gpu"
+	driver    = "gpu.nvidia.com"
 	socket    = api.DevicePluginPath + "fake-gpu.sock"
 	memoryMiB = 16384
 )
@@ -58,6 +66,54 @@ func (plugin) Allocate(_ context.Context, request *api.AllocateRequest) (*api.Al
 		response.ContainerResponses = append(response.ContainerResponses, own)
 	}
 	return response, nil
+}
+
+func (plugin) PrepareResourceClaims(
+	_ context.Context, claims []*resourceapi.ResourceClaim,
+) (map[types.UID]dra.PrepareResult, error) {
+	results := map[types.UID]dra.PrepareResult{}
+	for _, claim := range claims {
+		var prepared []dra.Device
+		for _, own := range claim.Status.Allocation.Devices.Results {
+			ids := []string{resource + "=" + own.Device}
+			prepared = append(prepared, dra.Device{PoolName: own.Pool, DeviceName: own.Device, CDIDeviceIDs: ids})
+		}
+		results[claim.UID] = dra.PrepareResult{Devices: prepared}
+	}
+	return results, nil
+}
+
+func (plugin) UnprepareResourceClaims(_ context.Context, claims []dra.NamespacedObject) (map[types.UID]error, error) {
+	results := map[types.UID]error{}
+	for _, claim := range claims {
+		results[claim.UID] = nil
+	}
+	return results, nil
+}
+
+func (plugin) HandleError(_ context.Context, err error, message string) { log.Println(message, err) }
+
+// Describes the GPUs to the container runtime in a CDI file, and to the scheduler in a ResourceSlice.
+func serveDRA() error {
+	ctx, node, slice := context.Background(), os.Getenv("NODE_NAME"), resourceslice.Slice{}
+	attributes := map[resourceapi.QualifiedName]resourceapi.DeviceAttribute{"type": {StringValue: new("gpu")}}
+	cdi := "cdiVersion: 0.5.0\nkind: " + resource + "\ndevices:\n"
+	for id, file := range devices {
+		const entry = "- {name: gpu-%s, containerEdits: {deviceNodes: [{path: /dev/nvidia%[1]s, hostPath: %s}]}}\n"
+		cdi += fmt.Sprintf(entry, id, file)
+		slice.Devices = append(slice.Devices, resourceapi.Device{Name: "gpu-" + id, Attributes: attributes})
+	}
+	if err := os.WriteFile("/run/cdi/fake-gpu.yaml", []byte(cdi), 0o644); err != nil {
+		return err
+	}
+	client := kubernetes.NewForConfigOrDie(must(rest.InClusterConfig()))
+	helper := must(dra.Start(ctx, plugin{}, dra.DriverName(driver), dra.NodeName(node), dra.KubeClient(client),
+		dra.PluginDataDirectoryPath(dra.KubeletPluginsDir)))
+	pools := map[string]resourceslice.Pool{node: {Slices: []resourceslice.Slice{slice}}}
+	if err := helper.PublishResources(ctx, resourceslice.DriverResources{Pools: pools}); err != nil {
+		return err
+	}
+	select {}
 }
 
 // Returns the labels that name the container of each allocated GPU.
@@ -114,6 +170,9 @@ func must[T any](value T, err error) T {
 }
 
 func main() {
+	if len(os.Args) > 1 && os.Args[1] == "dra" {
+		log.Fatal(serveDRA())
+	}
 	http.HandleFunc("/metrics", metrics)
 	go func() { log.Fatal(http.ListenAndServe(":9400", nil)) }()
 

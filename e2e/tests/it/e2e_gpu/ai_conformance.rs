@@ -34,7 +34,7 @@ fn check(installation: &Installation) -> Result<()> {
 
 #[test]
 fn ai_workloads_are_isolated_routed_measured_and_scaled() -> Result<()> {
-    let cloud = GpuCloud::start()?;
+    let cloud = GpuCloud::start("eu")?;
     let result = check(&cloud.installation);
     cloud.finish(result)
 }

@@ -1,14 +1,17 @@
 # The steps of e2e_gpu.rs that are not in the guide. They run with `set -euo pipefail`.
 
-# add_provider TOOLS ADDRESS_BLOCK
+# add_provider TOOLS ADDRESS_BLOCK REGIONS
 add_provider() {
-  deploy/examples/nodes/local/setup.sh "$1" --regions=eu --address-block="$2"
+  deploy/examples/nodes/local/setup.sh "$1" --regions="$3" --address-block="$2"
   hanse connect --management
   kubectl patch nodeprovider local --type=merge --patch "spec: {terraform: {nodeTypes: [
     {name: cpu, cost: 100, maxCapacity: 4, resources: {cpu: '2', memory: 6Gi},
       properties: {local.hanse.dev/tools: '$1/cpu'}},
     {name: gpu, cost: 4000, maxCapacity: 3, resources: {cpu: '2', memory: 6Gi, nvidia.com/gpu: '4'},
-      properties: {hanse.dev/gpu-model: fake}}]}}"
+      properties: {hanse.dev/gpu-model: fake}},
+    {name: dra, cost: 4000, maxCapacity: 2, resources: {cpu: '2', memory: 6Gi},
+      devices: [{driver: gpu.nvidia.com, count: 4, attributes: {type: {string: gpu}}}],
+      properties: {hanse.dev/gpu-model: dra, local.hanse.dev/tools: '$1/dra'}}]}}"
 }
 
 # replace_sources TOOLS CHARTS_URL
@@ -33,7 +36,10 @@ print_state() {
   true
 }
 
-require_validation() {
+# Adds a validation to the pool `gpu`, and a pool for DRA.
+extend_template() {
+  local pool='{name: dra, nodeTypeSelector: [{property: hanse.dev/gpu-model, value: dra}],'
+  pool+=' taints: [{key: dra, effect: NoSchedule}], disruption: {consolidateAfter: 10s}}'
   management apply -f - <<'EOF'
 apiVersion: management.loft.sh/v1
 kind: NodeProfile
@@ -45,8 +51,8 @@ spec:
       spec:
         containers: [{name: check, image: "localhost/busybox:local", command: [ls, /dev/nvidia0, /dev/nvidia3]}]
 EOF
-  sed -E 's/PROVIDER/local/; s/^( *)- name: gpu$/&\n\1  profile: validated/' deploy/examples/gpu-training.yaml |
-    management apply -f -
+  sed -E "s/PROVIDER/local/; s|^( *)- name: gpu$|\1- $pool\n&\n\1  profile: validated|" \
+    deploy/examples/gpu-training.yaml | management apply -f -
 }
 
 # The queue is usable as soon as `hanse create` returns, and did not need a second attempt.
@@ -127,4 +133,88 @@ workers_have_new_nodes() {
   expect 'gpu v1.34.3 gpu v1.34.3 system v1.34.3' "$(nodes)"
 }
 
-no_machine_remains() { expect '' "$(ls "$HANSE_HOME/nodes/state")"; }
+machines() { ls "$HANSE_HOME/nodes/state"; }
+
+# The workers have eight of these GPUs.
+claim_devices() {
+  hanse quota set requests.nvidia.com/gpu=11 gpu.hanse.dev/dra=8
+  kubectl apply -f "$(dirname "${BASH_SOURCE[0]}")/dra.yaml"
+}
+
+pod_has_its_devices() {
+  local allocated
+  allocated=$(kubectl get resourceclaims -o jsonpath='{..results[*].device}' | xargs -n1 | sort | xargs)
+  expect 2 "$(wc -w <<<"$allocated")"
+  expect "${allocated//gpu-//dev/nvidia}" "$(kubectl logs inference)"
+}
+
+devices_have_one_node_and_count_in_quotas() {
+  expect 1 "$(management get events -o jsonpath='{..involvedObject.name}' | xargs -n1 | sort -u | grep -c train-dra-)"
+  hanse quota | grep -E 'gpu.hanse.dev/dra +4 '
+  hanse quota | grep -E 'requests.nvidia.com/gpu +10 '
+  kubectl delete pod inference --wait=false
+  hanse quota set requests.nvidia.com/gpu=16
+}
+
+# It has one worker, for the provider's last machine, and may be disrupted.
+submit_next_job() {
+  machines >old-machines
+  sed -E '/queue-name/!s/training/next/g; s/(completions|parallelism): 2/\1: 1/; s/backoffLimit: 0/backoffLimit: 1/
+    s/disrupt: "true"/disrupt: "false"/; s/^( *)restartPolicy.*/&\n\1terminationGracePeriodSeconds: 1/' \
+    deploy/examples/training-job.yaml | kubectl apply -f -
+}
+
+region() { management get virtualclusterinstance train -o jsonpath='{.status.placement.region}'; }
+
+# The region has the control plane, its coordinator, and the run of OpenTofu.
+kill_region_while_a_machine_starts() {
+  region >old-region
+  timeout 3m sh -c 'until ls "$HANSE_HOME/nodes/state" | grep -vxFf old-machines; do sleep 0.1; done'
+  hanse kill "$(<old-region)"
+}
+
+next_job_runs_after_the_failover() {
+  region | grep -vxFf old-region
+  kubectl logs -l app=next | grep 'is training'
+}
+
+# The node for DRA has been released meanwhile.
+each_machine_has_a_node() {
+  expect 'gpu v1.34.3 gpu v1.34.3 gpu v1.34.3 system v1.34.3' "$(nodes && kubectl get resourceslices -o name)"
+  expect "$(management get nodeclaims -o jsonpath='{.items[*].metadata.uid}' | xargs -n1 | sort)" "$(machines)"
+  expect 4 "$(machines | wc -l)"
+}
+
+next_worker() { kubectl get pods -l app=next --field-selector status.phase=Running -o jsonpath="{.items[0].$1}"; }
+
+# set_xid_condition STATUS MESSAGE
+set_xid_condition() {
+  kubectl patch node "$(<faulty)" --subresource status \
+    --patch "status: {conditions: [{type: SysLogsXIDError, status: '$1', reason: Xid, message: '$2'}]}"
+}
+
+# The fault ends early, so the validation is scheduled while the Node still has its status from before the reboot.
+report_gpu_fault() {
+  next_worker spec.nodeName >faulty
+  next_worker metadata.uid >evicted
+  cat "$HANSE_HOME"/nodes/state/*/pid >old-pids
+  set_xid_condition True 'ErrorCode:79 GPU has fallen off the bus Recommended Action=RESTART_BM;'
+  management wait "nodeclaim/$(<faulty)" --for jsonpath='{.status.phase}'=Rebooting --timeout 2m
+  set_xid_condition False 'No Health Failures'
+}
+
+next_job_has_resumed() {
+  next_worker metadata.uid | grep -vxFf evicted
+  kubectl logs "$(next_worker metadata.name)" | grep 'is training'
+}
+
+node_was_rebooted_and_validated() {
+  local times='{.status.rebootedAt} {..conditions[?(@.type=="Validated")].lastTransitionTime}'
+  expect "$(<faulty)" "$(next_worker spec.nodeName)"
+  expect 1 "$(cat "$HANSE_HOME"/nodes/state/*/pid | grep -cvxFf old-pids)"
+  times="$(management get "nodeclaim/$(<faulty)" -o jsonpath="$times") $(next_worker status.startTime)"
+  expect 3 "$(wc -w <<<"$times")"
+  xargs -n1 <<<"$times" | sort --check
+}
+
+no_machine_remains() { expect '' "$(machines)"; }

@@ -19,6 +19,10 @@ EOF
 
 stop() { "$node" stop "$id"; }
 
+# The module calls these to switch the power. This machine is always on.
+boot() { true; }
+halt() { false; }
+
 run() {
   local dir=$LOCAL_NODE_STATE/$id
   nsenter --target "$(<"$dir/pid")" --mount --pid nsenter --target "$(<"$dir/lib/pid")" --all env -i sh -le
@@ -36,7 +40,7 @@ power_on() {
   echo 0 >/proc/sys/net/ipv4/ip_forward
   # The servers listen on loopback addresses, all of which systemd makes local again.
   for range in 127.{0,128}.0.0/9; do ip route add "$range" via 198.18.0.1 table local; done
-  exec unshare --mount --pid --cgroup --fork bash "$self" boot "$id"
+  exec unshare --mount --pid --cgroup --fork bash "$self" start_systemd "$id"
 }
 
 # Only the settings of the network namespace are writable. The kubelet finds the values that the outer node pretends.
@@ -61,7 +65,7 @@ mount_kernel() {
 }
 
 # See https://systemd.io/CONTAINER_INTERFACE/.
-boot() {
+start_systemd() {
   local pid units=etc/systemd/system
   cd /var/lib
   read -r pid _ </proc/self/stat

@@ -1,7 +1,8 @@
 //! Evaluates the CEL selectors of DeviceClasses and requests for the devices that a node type declares.
 //!
 //! Tenants write the expressions. The subset has no loops and builds no longer strings, and it is evaluated while it is
-//! parsed, so time and memory are linear in the length of an expression.
+//! parsed, so time and memory are linear in the length of an expression. The crate `cel` is not used because it bounds
+//! neither: it evaluates nested comprehensions, and short inputs have exhausted the stack and the memory of its parser.
 
 use hanse_api::nodes::devices::{DeviceAttribute, Devices, parse_version};
 use hanse_api::quantity::Quantity;

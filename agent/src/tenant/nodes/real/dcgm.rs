@@ -1,4 +1,6 @@
 //! Reduces the metrics of NVIDIA's DCGM exporter to one sample. The tenant controls every byte of them.
+//!
+//! Crates such as `prometheus-parse` copy every series and its labels, whereas this parser allocates only per device.
 
 use hanse_api::nodes::capacity::{GpuSample, MAX_GPU_MEMORY_MIB};
 use std::collections::BTreeMap;
