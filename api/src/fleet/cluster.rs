@@ -1,5 +1,6 @@
 //! `management.loft.sh/v1` Cluster: a connected cluster, where one agent runs tenant control planes.
 
+use super::intent::{PodOffer, Runtime};
 use crate::access::{AccessEntry, Owner};
 use crate::kinds::ANNOTATION_REGION;
 use crate::meta::{Condition, Object, is_default};
@@ -75,7 +76,10 @@ pub struct ClusterStatus {
     pub agent_upgrade: Option<AgentUpgrade>,
     /// Runtime of the tenant clusters here. Absent if the agent has not reported that it can run any.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub runtime: Option<super::intent::Runtime>,
+    pub runtime: Option<Runtime>,
+    /// Present if tenant clusters with private nodes can run here under the `pod` runtime, besides those of `runtime`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod: Option<PodOffer>,
     /// Version of the vCluster chart for new tenant clusters that request none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub default_chart_version: String,
@@ -98,6 +102,30 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
+    /// Iterates over the runtimes that the agent offers.
+    pub fn runtimes(&self) -> impl Iterator<Item = Runtime> {
+        let has_both = self.runtime == Some(Runtime::Helm) && self.pod.is_some();
+        self.runtime.into_iter().chain(has_both.then_some(Runtime::Pod))
+    }
+
+    /// Returns the runtime that a tenant cluster would have here. `current` is the one that it has had so far.
+    pub fn runtime_for(&self, current: Option<Runtime>, has_private_nodes: bool) -> Runtime {
+        match (self.runtime.unwrap_or_default(), current) {
+            (Runtime::Helm, Some(Runtime::Process | Runtime::Pod)) => Runtime::Pod,
+            (Runtime::Helm, None) if has_private_nodes && self.pod.is_some() => Runtime::Pod,
+            (own, _) => own,
+        }
+    }
+
+    /// Returns the Kubernetes versions of `runtime`, and the default among them.
+    pub fn versions_of(&self, runtime: Runtime) -> (&[String], &str) {
+        match (runtime, &self.pod) {
+            (Runtime::Pod, Some(pod)) => (&pod.kubernetes_versions, &pod.default_kubernetes_version),
+            (Runtime::Pod, None) if self.runtime != Some(runtime) => (&[], ""),
+            _ => (&self.kubernetes_versions, &self.default_kubernetes_version),
+        }
+    }
+
     /// Returns the condition that compares the agent's version with that of the servers.
     pub fn agent_up_to_date(&self) -> Option<&Condition> {
         self.conditions.find(AGENT_UP_TO_DATE)

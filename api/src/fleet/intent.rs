@@ -2,6 +2,7 @@
 //! sent as JSON on the control stream.
 
 mod helm;
+mod pod;
 mod registration;
 mod space;
 
@@ -16,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use hanse_meta::KeyPair;
 pub use helm::{BackingStore, ChartRef, HelmConfig, HelmIntent, Runtime};
+pub use pod::{ControlPlaneSize, PodOffer};
 pub use registration::{ExternalRelease, Registration, TokenProof};
 pub use space::{MAX_SPACES, SpaceIntent, SpaceReport, SpaceState};
 
@@ -93,9 +95,12 @@ pub struct TenantIntent {
     /// True if it has private nodes. The agent then watches their [intent](crate::nodes::intent), and reports them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub private_nodes: bool,
-    /// Its [public service account issuer](crate::tenants::issuer), under the `process` runtime.
+    /// Its [public service account issuer](crate::tenants::issuer), except under the `helm` runtime.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub issuer: String,
+    /// Its [host name](crate::tenants::host_name), for the API server's certificate. A release has it in its values.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub host_name: String,
     /// Roles that its access rules refer to, in addition to those that every tenant cluster binds.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub roles: BTreeSet<String>,
@@ -105,6 +110,9 @@ pub struct TenantIntent {
     /// Settings of the control plane's processes.
     #[serde(skip_serializing_if = "ControlPlaneConfig::is_default")]
     pub control_plane: ControlPlaneConfig,
+    /// Replicas and resources, under the `pod` runtime. They are no part of [`Self::config_digest`].
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub size: ControlPlaneSize,
     /// The version and settings that last worked, if they are not the desired ones. A control plane that is not running
     /// starts with them, and is then upgraded.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -279,6 +287,9 @@ pub struct AgentReport {
     /// Runtime of the agent.
     #[serde(skip_serializing_if = "crate::meta::is_default")]
     pub runtime: Runtime,
+    /// Present if the agent has the `pod` runtime besides `helm`. It runs the tenants that have no release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod: Option<PodOffer>,
     /// Version of the vCluster chart for tenant clusters that request none, under the `helm` runtime.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub default_chart_version: String,
@@ -373,6 +384,12 @@ pub struct TenantReport {
     pub kubernetes_version: String,
     /// Number of process restarts since the agent started managing the tenant.
     pub restarts: u32,
+    /// Number of ready replicas that have the desired size, under the `pod` runtime. `message` says why one is missing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ready_replicas: Option<u32>,
+    /// The desired size that `ready_replicas` refers to.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub size: ControlPlaneSize,
     /// Isolation of the tenant's processes. `None` until the agent has set it up, and from agents that predate it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub isolation: Option<TenantIsolation>,

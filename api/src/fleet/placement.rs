@@ -4,7 +4,7 @@
 
 mod runtime;
 
-pub use runtime::{lacks_nodes, runtime_problem};
+pub use runtime::{lacks_nodes, runtime_on, runtime_problem};
 
 use super::Cluster;
 use super::intent::{BackingStore, Runtime};
@@ -146,9 +146,15 @@ pub struct HostFacts<'a> {
     pub runtime_problem: Option<(&'static str, &'static str)>,
     /// Result of [`lacks_nodes`].
     pub lacks_nodes: bool,
-    /// Number of tenant clusters that count against the capacity.
+    /// Result of [`runtime_on`].
+    pub runtime: Runtime,
+    /// Number of replicas that the tenant requests.
+    pub replicas: u32,
+    /// Slots that the tenant needs. A control plane of the default size needs one.
+    pub slots: usize,
+    /// Slots that the cluster's tenants use.
     pub tenants: usize,
-    /// Maximum number of tenant clusters. It is `usize::MAX` for a sleeping tenant, which needs no capacity.
+    /// Maximum number of slots.
     pub capacity: usize,
 }
 
@@ -185,9 +191,13 @@ pub struct Candidate {
     pub runtime_problem: Option<(&'static str, &'static str)>,
     /// True if the tenant expects nodes from its host, and would at best get simulated ones here.
     pub lacks_nodes: bool,
-    /// Number of tenant clusters that it hosts.
+    /// True if the tenant requests several replicas, and would get one here.
+    pub lacks_replicas: bool,
+    /// Slots that the tenant needs here.
+    pub slots: usize,
+    /// Slots that its tenants use.
     pub tenants: usize,
-    /// Maximum number of tenant clusters that it may host.
+    /// Maximum number of slots.
     pub capacity: usize,
 }
 
@@ -197,7 +207,8 @@ impl Candidate {
         let meta = &cluster.metadata;
         let region = meta.annotations.get(ANNOTATION_REGION).cloned().unwrap_or_default();
         let preference = rules.preferred_regions.iter().position(|name| *name == region);
-        let available = Version::parse_all(&cluster.status.kubernetes_versions);
+        let (versions, _) = cluster.status.versions_of(facts.runtime);
+        let available = Version::parse_all(versions);
         let downloads = &cluster.status.kubernetes_downloads;
         let offered = facts.version.filter(|_| !available.is_empty());
         let has_minor = offered.is_some_and(|version| kubernetes_version::resolve(version, None, &available).is_ok());
@@ -212,7 +223,7 @@ impl Candidate {
             allowed: project.spec.allows_cluster(&meta.name),
             region_allowed: rules.allows_region(&region),
             preference: preference.unwrap_or(usize::MAX),
-            runs_tenants: !cluster.status.kubernetes_versions.is_empty(),
+            runs_tenants: !versions.is_empty(),
             has_version: is_exact || facts.running.is_none() && has_minor,
             replaces_patch: !is_exact,
             must_download: facts
@@ -220,6 +231,8 @@ impl Candidate {
                 .is_some_and(|running| Download::find(downloads, running).is_some()),
             runtime_problem: facts.runtime_problem,
             lacks_nodes: facts.lacks_nodes,
+            lacks_replicas: facts.replicas > 1 && facts.runtime == Runtime::Process,
+            slots: facts.slots,
             tenants: facts.tenants,
             capacity: facts.capacity,
             region,
@@ -256,10 +269,14 @@ impl Candidate {
                 "it does not have the requested Kubernetes version",
                 "offer it with a KubernetesVersion, or in the agent's configuration",
             ),
-            (self.tenants >= self.capacity, "it is full", "raise its tenant limit"),
+            (self.is_full(), "it is full", "raise its tenant limit"),
         ];
         let failed = checks.into_iter().find(|(fails, ..)| *fails);
         failed.map(|(_, reason, remedy)| (reason, remedy))
+    }
+
+    const fn is_full(&self) -> bool {
+        self.slots > self.capacity.saturating_sub(self.tenants)
     }
 
     const fn is_open(&self) -> bool {
@@ -281,7 +298,7 @@ pub struct PlacementRequest {
 }
 
 /// Returns the eligible cluster with free capacity in the most preferred region. Ties are broken by the requested
-/// patch, the number of tenants, and the name. A cluster that would keep the tenant down for a download comes last.
+/// replicas and patch, the load, and the name. A cluster that would keep the tenant down for a download comes last.
 ///
 /// # Errors
 ///
@@ -294,6 +311,7 @@ pub fn choose<'a>(request: &PlacementRequest, candidates: &'a [Candidate]) -> Re
             (
                 c.must_download,
                 c.preference,
+                c.lacks_replicas,
                 c.replaces_patch,
                 c.tenants,
                 c.cluster.as_str(),
@@ -355,7 +373,7 @@ pub fn remedy_for_no_nodes(request: &PlacementRequest, candidates: &[Candidate])
 /// Returns the clusters that would be eligible if they were not full.
 pub fn full_clusters<'a>(request: &PlacementRequest, candidates: &'a [Candidate]) -> Vec<&'a Candidate> {
     let mut full = matching(request, candidates);
-    full.retain(|c| c.is_eligible() && c.tenants >= c.capacity);
+    full.retain(|c| c.is_eligible() && c.is_full());
     full
 }
 
@@ -397,6 +415,8 @@ mod tests {
             must_download: false,
             runtime_problem: None,
             lacks_nodes: false,
+            lacks_replicas: false,
+            slots: 1,
             tenants,
             capacity: 100,
         }
@@ -486,6 +506,7 @@ mod tests {
                         &config,
                         &Project::default(),
                         &Rules::default(),
+                        false,
                     ),
                     lacks_nodes: lacks_nodes(&cluster, &tenant, &config),
                     ..candidate(&runtime.to_string(), 0)

@@ -32,7 +32,7 @@ pub struct PlacementPolicySpec {
     /// Regions to try first, in this order.
     #[serde(skip_serializing_if = "is_default")]
     pub preferred_regions: Vec<String>,
-    /// What happens when the host becomes unreachable.
+    /// What happens when the host becomes unreachable, or cannot run the control plane.
     #[serde(skip_serializing_if = "is_default")]
     pub failover: FailoverPolicy,
     /// True if a failover or a drain may move a vCluster that has volume claims, which deletes its volumes. The default
@@ -53,7 +53,7 @@ pub struct FailoverPolicy {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
     /// Seconds for which the host must be unreachable first, from 5 to 86400. The default is 10, or 60 under the
-    /// `helm` runtime.
+    /// `helm` runtime. A control plane that fails on a reachable host gets this time too, but at least 60 seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after_seconds: Option<u32>,
 }

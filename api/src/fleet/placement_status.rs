@@ -7,6 +7,10 @@ use serde::{Deserialize, Serialize};
 
 /// Number of host changes that a tenant cluster's status keeps.
 pub const MAX_HOST_CHANGES: usize = 10;
+/// Reason of the `Relocated` condition if a tenant cluster is back in a drained region, because it failed elsewhere.
+pub const DRAIN_UNDONE: &str = "DrainUndone";
+/// Message with which agents of all versions report a control plane that waits for its turn. That is not a failure.
+pub const STARTUP_QUEUE_MESSAGE: &str = "waiting for other tenants on this host to start";
 
 /// Current host of a tenant cluster, and its latest changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -27,6 +31,9 @@ pub struct PlacementStatus {
     /// True if that user has confirmed what the requested move loses.
     #[serde(skip_serializing_if = "is_default")]
     pub loss_confirmed: bool,
+    /// Time since which the host has been trying to make the control plane ready. If that lasts, it fails over.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failing_since: Option<Timestamp>,
     /// Latest changes of host, oldest first.
     #[serde(skip_serializing_if = "is_default")]
     pub history: Vec<HostChange>,
@@ -55,7 +62,7 @@ pub struct HostChange {
     pub to_region: String,
     /// Host epoch that began with this change.
     pub epoch: u64,
-    /// Time at which the previous host was last heard from. It is set only for a failover.
+    /// Time at which the previous host was last heard from, or began to fail. It is set only for a failover.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_at: Option<Timestamp>,
     /// Time of the change.
@@ -67,12 +74,18 @@ pub struct HostChange {
     /// True if the tenant cluster was asleep, so that it was only reassigned.
     #[serde(skip_serializing_if = "is_default")]
     pub asleep: bool,
+    /// Reason why the previous host could not run the control plane, although its agent was connected.
+    #[serde(skip_serializing_if = "is_default")]
+    pub failure: String,
+    /// True if this failover undid a move or a drain.
+    #[serde(skip_serializing_if = "is_default")]
+    pub rollback: bool,
 }
 
 /// Cause of a change of host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum HostChangeReason {
-    /// The previous host was unreachable.
+    /// The previous host was unreachable, or could not run the control plane.
     #[default]
     Failover,
     /// A user asked for the move.

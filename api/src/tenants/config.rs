@@ -4,7 +4,8 @@
 //! unsupported, so no setting can be ignored silently.
 //!
 //! - `reader`: typed access to settings. `shared`: parses each definition once per process.
-//! - `control_plane`, `arguments`, `policies`, `lifecycle`, `private_nodes`, `snapshots`: one section each.
+//! - `control_plane`, `arguments`, `policies`, `lifecycle`, `private_nodes`, `size`, `snapshots`: one section each.
+//! - `host_name`: whether clients may bypass the proxy, and from which addresses.
 //! - `network`, `addons`: the address ranges and the domain, and what is installed for real nodes.
 //! - [`objects`]: the manifests that are applied inside the tenant cluster, and the call that delivers them.
 //! - [`helm`], `helm_policy`: the chart and the values under the `helm` runtime, and who may set them.
@@ -18,6 +19,7 @@ mod control_plane;
 pub mod deploy;
 pub mod helm;
 mod helm_policy;
+mod host_name;
 mod lifecycle;
 mod network;
 pub mod objects;
@@ -26,6 +28,7 @@ mod private_nodes;
 mod reader;
 mod settings;
 mod shared;
+mod size;
 mod snapshots;
 mod unsupported;
 
@@ -42,7 +45,7 @@ use super::virtual_cluster_instance::{definition, template_name};
 use super::{Definition, VirtualClusterInstance};
 use crate::apps::embedded;
 use crate::compatibility::{Finding, Impact};
-use crate::fleet::intent::ControlPlaneConfig;
+use crate::fleet::intent::{ControlPlaneConfig, ControlPlaneSize, Runtime};
 use crate::status::Cause;
 use crate::yaml;
 use serde_json::Value;
@@ -62,6 +65,8 @@ pub struct TenantConfig {
     pub kubernetes_version: Option<String>,
     /// Settings of the control plane's processes.
     pub control_plane: ControlPlaneConfig,
+    /// Replicas and resources, as they are written. [`Self::size_of`] returns those that apply.
+    pub size: ControlPlaneSize,
     /// SHA-256 of everything that is applied inside the tenant cluster. Empty if there is nothing.
     pub objects_digest: String,
     /// JSON manifest of the LimitRange that every namespace has. Empty if there is none.
@@ -70,6 +75,8 @@ pub struct TenantConfig {
     pub resource_quota: BTreeMap<String, String>,
     /// Private nodes and their pools. `None` unless `privateNodes.enabled` is true.
     pub private_nodes: Option<crate::nodes::pool::PrivateNodes>,
+    /// Settings of its host name. `None` unless `controlPlane.hostName` is enabled and valid.
+    pub host_name: Option<super::host_name::HostNameSettings>,
     /// Automatic sleep.
     pub sleep: AutoSleep,
     /// Schedule and storage of snapshots.
@@ -88,7 +95,7 @@ pub struct TenantConfig {
     pub has_invalid_apps: bool,
     /// Invalid settings. The fields are relative to the definition, such as `helmRelease.values[sleep.auto.schedule]`.
     pub errors: Vec<Cause>,
-    /// The settings that the `process` runtime cannot honour, in the same form. The most serious ones come first.
+    /// The settings that `process` and `pod` cannot honour, in the same form. The most serious ones come first.
     pub unsupported: Vec<Finding>,
 }
 
@@ -103,6 +110,7 @@ impl TenantConfig {
         let mut config = Self {
             kubernetes_version: control_plane::version(&mut values),
             control_plane: control_plane::settings(&mut values),
+            host_name: host_name::read(&mut values),
             sleep: lifecycle::sleep(&mut values),
             snapshots: snapshots::read(&mut values),
             prevent_deletion: values.boolean("deletion.prevent").unwrap_or_default(),
@@ -131,6 +139,10 @@ impl TenantConfig {
         config.deploy = Arc::new(deploy);
         unsupported::reject_unenforced(&mut values);
         config.helm = helm::HelmSettings::read(definition, &values, &config);
+        // The chart interprets the same settings, with other bounds.
+        if config.private_nodes.is_some() {
+            config.size = size::read(&mut values);
+        }
         let in_definition = unsupported::in_definition(definition, &config.sleep);
         config.unsupported = unsupported::most_serious([in_definition, unsupported::in_values(&mut values)].concat());
         errors.append(&mut values.errors);
@@ -165,9 +177,29 @@ impl TenantConfig {
         config
     }
 
-    /// Returns the field of a feature gate or API version that only a template may switch, and that `other` does not
-    /// switch in the same way.
+    /// Returns the size that the control plane of `vci` has under the `pod` runtime.
+    pub fn size_of(&self, vci: &VirtualClusterInstance) -> ControlPlaneSize {
+        match template_name(vci) {
+            None if size::is_privileged(&self.size) => ControlPlaneSize::default(),
+            _ => self.size,
+        }
+    }
+
+    /// Returns how much of a host's capacity `vci` needs under `runtime`.
+    pub fn slots(&self, vci: &VirtualClusterInstance, runtime: Runtime) -> usize {
+        match runtime {
+            Runtime::Process | Runtime::Pod if vci.status.is_asleep() => 0,
+            Runtime::Process | Runtime::Helm => 1,
+            Runtime::Pod => self.size_of(vci).slots(),
+        }
+    }
+
+    /// Returns the field of a size, feature gate or API version that only a template may set, and that `other` does not
+    /// set in the same way.
     pub fn switches_beyond(&self, other: &Self) -> Option<String> {
+        if size::is_privileged(&self.size) && self.size != other.size {
+            return Some(reader::field(size::SECTION));
+        }
         let known = arguments::privileged_switches(&other.control_plane);
         let mut own = arguments::privileged_switches(&self.control_plane).into_iter();
         own.find(|switch| !known.contains(switch)).map(|(field, _)| field)
@@ -197,6 +229,11 @@ impl TenantConfig {
         for [path, ..] in network::changes(&vci.status, &self.control_plane) {
             let reason = "it cannot change once it is in use";
             findings.push(Finding::new(reader::field(path), Impact::Lost, reason).below(prefix));
+        }
+        if vci.status.runtime == Some(Runtime::Process) {
+            findings.extend(size::lost_under_process(self.size).map(|finding| finding.below(prefix)));
+        } else if self.size_of(vci) != self.size {
+            findings.push(Finding::new(reader::field(size::SECTION), Impact::Lost, size::NEEDS_TEMPLATE).below(prefix));
         }
         findings.extend(self.unsupported.iter().map(|finding| finding.below(prefix)));
         findings

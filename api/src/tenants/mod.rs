@@ -7,6 +7,7 @@ pub mod deletion;
 pub mod encryption;
 pub mod external;
 pub mod helm_status;
+pub mod host_name;
 pub(crate) mod instance_kind;
 pub mod instance_metadata;
 pub mod issuer;

@@ -19,6 +19,11 @@ pub enum NodeKind {
 }
 
 impl NodeKind {
+    /// Returns true if any node is simulated.
+    pub const fn has_simulated(self) -> bool {
+        matches!(self, Self::Simulated | Self::PartlySimulated)
+    }
+
     /// Returns what a user must know in order not to mistake the state of pods.
     pub const fn warning(self) -> Option<&'static str> {
         match self {

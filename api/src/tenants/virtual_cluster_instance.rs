@@ -150,9 +150,15 @@ pub struct VciStatus {
     pub message: String,
     /// Generation of `spec` that the status was computed for.
     pub observed_generation: i64,
-    /// Runtime of the control plane. It is that of the first host, and never changes.
+    /// Runtime of the control plane. A move can change it between `process` and `pod`, but `helm` is for life.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runtime: Option<Runtime>,
+    /// Requested number of replicas of the control plane, while it is awake under the `pod` runtime.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<u32>,
+    /// Number of those replicas that are ready.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ready_replicas: Option<u32>,
     /// Kind of nodes that its pods run on. Absent until it has a host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nodes: Option<super::NodeKind>,
@@ -191,6 +197,9 @@ pub struct VciStatus {
     /// Issuer of its service account tokens, for OpenID Connect discovery. Empty for a vCluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub service_account_issuer: String,
+    /// URL at which its API server itself authenticates clients. Empty unless `controlPlane.hostName` is enabled.
+    #[serde(rename = "directURL", skip_serializing_if = "String::is_empty")]
+    pub direct_url: String,
     /// True if the cluster's API is reachable through its agent.
     pub online: bool,
     /// Definition that was rendered from the template.

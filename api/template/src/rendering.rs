@@ -346,7 +346,8 @@ pub fn render(
     } else if errors.is_empty() {
         errors.extend(admission::check_network(tenant, &config));
     }
-    let runtime = tenant.status.runtime.or_else(|| cluster?.status.runtime);
+    let on_host = cluster.map(|cluster| hanse_api::fleet::placement::runtime_on(cluster, tenant, &config));
+    let runtime = tenant.status.runtime.or(on_host);
     if errors.is_empty() {
         let message = "it can affect the host cluster, so it must not depend on a free-text parameter; use the \
                        default, or ask an administrator to give the parameter options or a validation";

@@ -14,6 +14,8 @@ pub enum Runtime {
     Process,
     /// Releases of the vCluster chart in the agent's Kubernetes cluster.
     Helm,
+    /// Deployments of the upstream Kubernetes images in the agent's Kubernetes cluster.
+    Pod,
 }
 
 impl std::fmt::Display for Runtime {
@@ -21,6 +23,7 @@ impl std::fmt::Display for Runtime {
         f.write_str(match self {
             Self::Process => "process",
             Self::Helm => "helm",
+            Self::Pod => "pod",
         })
     }
 }

@@ -8,6 +8,8 @@ use crate::tenants::VirtualClusterInstance;
 use crate::tenants::config::{TenantConfig, helm};
 use crate::tenants::virtual_cluster_instance::{simulated_gpus, simulated_nodes};
 
+const ENABLE_POD: &str = "set pod.enabled in the chart of its agent";
+
 /// The problem of a host that could run the control plane, but none of its pods.
 pub(super) const NO_NODES: (&str, &str) = (
     "it has no nodes for pods",
@@ -15,9 +17,16 @@ pub(super) const NO_NODES: (&str, &str) = (
      request simulated nodes with --simulated-nodes or the annotation hanse.dev/simulated-nodes (0 for no nodes)",
 );
 
+/// Returns the runtime that `tenant` would have on `cluster`. [`runtime_problem`] says whether it can run there.
+pub fn runtime_on(cluster: &Cluster, tenant: &VirtualClusterInstance, config: &TenantConfig) -> Runtime {
+    let has_private_nodes = config.private_nodes.is_some();
+    cluster.status.runtime_for(tenant.status.runtime, has_private_nodes)
+}
+
 /// Returns true if a new `tenant` expects nodes from its host, and `cluster` has no real ones.
 pub fn lacks_nodes(cluster: &Cluster, tenant: &VirtualClusterInstance, config: &TenantConfig) -> bool {
-    (tenant.status.runtime, cluster.status.runtime) == (None, Some(Runtime::Process))
+    tenant.status.runtime.is_none()
+        && matches!(cluster.status.runtime, Some(Runtime::Process | Runtime::Pod))
         && config.private_nodes.is_none()
         && matches!(simulated_nodes(&tenant.metadata), Ok(None))
 }
@@ -29,6 +38,7 @@ pub fn runtime_problem(
     config: &TenantConfig,
     project: &Project,
     rules: &Rules,
+    has_simulated_nodes: bool,
 ) -> Option<(&'static str, &'static str)> {
     const RECREATE: &str = "create a new tenant cluster there";
     if tenant.status.has_state_in_cluster() {
@@ -45,14 +55,20 @@ pub fn runtime_problem(
     if tenant.status.encryption.is_some() && cluster.status.runtime.is_some() && !cluster.status.encrypts_secrets {
         return Some(("its agent is too old to read encrypted Secrets", "upgrade the agent"));
     }
-    match (tenant.status.runtime, cluster.status.runtime.unwrap_or_default()) {
-        (Some(Runtime::Helm), Runtime::Process) => {
+    match (tenant.status.runtime, runtime_on(cluster, tenant, config)) {
+        (Some(Runtime::Helm), Runtime::Process | Runtime::Pod) => {
             Some(("it does not have the tenant cluster's runtime, helm", RECREATE))
         }
-        (Some(Runtime::Process), Runtime::Helm) => {
-            Some(("it does not have the tenant cluster's runtime, process", RECREATE))
-        }
-        (None, Runtime::Process)
+        (_, Runtime::Pod) if cluster.status.runtimes().all(|offered| offered != Runtime::Pod) => Some((
+            "it does not have the tenant cluster's runtime, process or pod",
+            ENABLE_POD,
+        )),
+        // A tenant that already has this runtime loses nothing, and must still be able to fail over.
+        (None | Some(Runtime::Process), Runtime::Pod) if has_simulated_nodes => Some((
+            "its pod runtime cannot simulate nodes, which needs an agent on a machine",
+            "use only providers of real machines, without the annotation hanse.dev/simulated-nodes",
+        )),
+        (None, Runtime::Process | Runtime::Pod)
             if lacks_nodes(cluster, tenant, config) && tenant.status.default_simulated_nodes == 0 =>
         {
             Some(NO_NODES)
@@ -81,11 +97,14 @@ fn definition_problem(
     tenant: &VirtualClusterInstance,
     config: &TenantConfig,
 ) -> Option<(&'static str, &'static str)> {
-    if config.private_nodes.is_some() || simulated_gpus(&tenant.metadata).is_ok_and(|gpus| gpus > 0) {
+    if config.private_nodes.is_some() {
         return Some((
-            "its helm runtime has no private nodes or simulated GPUs",
-            "remove those settings",
+            "its helm runtime has no private nodes, and its agent does not offer the pod runtime",
+            ENABLE_POD,
         ));
+    }
+    if simulated_gpus(&tenant.metadata).is_ok_and(|gpus| gpus > 0) {
+        return Some(("its helm runtime has no simulated GPUs", "remove that setting"));
     }
     let reason = "its helm runtime does not allow this chart or these values (name the cluster to see the fields)";
     let result = helm::resolve(tenant, config, &cluster.status.default_chart_version);

@@ -1,7 +1,7 @@
 //! The errors and warnings with which the API answers a change of a tenant cluster's definition.
 
 use super::helm::{self, CHART_VERSION};
-use super::{MAX_FINDINGS, TenantConfig, arguments, network, reader, unsupported};
+use super::{MAX_FINDINGS, TenantConfig, arguments, network, reader, size, unsupported};
 use crate::compatibility::{self, Finding, Impact};
 use crate::nodes::{NodeProvider, properties};
 use crate::status::Cause;
@@ -48,6 +48,10 @@ pub fn validate(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstan
         let message = format!("Forbidden: only a template may set {switch}; ask an administrator for one that does");
         Cause::forbidden(field, message)
     }));
+    if new.status.helm.is_none() && size::is_privileged(&config.size) {
+        let message = format!("Forbidden: {}", size::NEEDS_TEMPLATE);
+        errors.push(Cause::forbidden(reader::field(size::SECTION), message));
+    }
     for error in &mut errors {
         error.field = format!("{INLINE}.{}", error.field);
     }

@@ -14,8 +14,8 @@ const KEYS: &[(&str, &str)] = &[
     ),
     (
         "controlPlane",
-        "advanced audit backingStore coredns distro endpoint hostPathMapper ingress proxy publicIssuer service \
-         serviceMonitor standalone statefulSet tlsRoute",
+        "advanced audit backingStore coredns distro endpoint hostName hostPathMapper ingress proxy publicIssuer \
+         service serviceMonitor standalone statefulSet tlsRoute",
     ),
     (
         "controlPlane.advanced",
@@ -126,7 +126,7 @@ const KEYS: &[(&str, &str)] = &[
 const RULES: &[(Impact, &str, &str)] = &[
     (
         Harmless,
-        "the process runtime installs no chart",
+        "only the helm runtime installs a chart",
         "controlPlane.advanced.globalMetadata controlPlane.advanced.headlessService \
          controlPlane.advanced.podDisruptionBudget controlPlane.advanced.serviceAccount controlPlane.distro.k8s.image \
          controlPlane.distro.k8s.imagePullPolicy controlPlane.distro.k8s.resources \
@@ -180,13 +180,18 @@ const RULES: &[(Impact, &str, &str)] = &[
     ),
     (
         Lost,
-        "clients connect through Hanse's gateway; use `hanse connect`",
+        "clients connect through Hanse's gateway; use `hanse connect` or controlPlane.hostName",
         "controlPlane.endpoint controlPlane.ingress controlPlane.tlsRoute exportKubeConfig",
     ),
     (
         Lost,
         "control planes run on connected clusters, with upstream Kubernetes",
         "controlPlane.distro.eks controlPlane.distro.k0s controlPlane.distro.k3s controlPlane.standalone",
+    ),
+    (
+        Lost,
+        "a control plane without private nodes has one replica",
+        "controlPlane.statefulSet.highAvailability.replicas",
     ),
     (
         Lost,

@@ -1,4 +1,4 @@
-//! Finds the fields that the `process` runtime cannot honour.
+//! Finds the fields that the `process` and `pod` runtimes cannot honour.
 
 use super::MAX_FINDINGS;
 use super::reader::{Reader, printable};
@@ -13,13 +13,13 @@ use serde_json::Value;
 /// Maximum number of settings that are examined, of which the most serious ones are kept.
 const MAX_EXAMINED: usize = 4 * MAX_FINDINGS;
 /// Reason why the fields of the chart are not needed.
-pub(super) const NO_CHART: &str = "the process runtime installs no chart";
+pub(super) const NO_CHART: &str = "only the helm runtime installs a chart";
 /// Prefixes of the other fields of a definition, each with what it means that they have no effect.
 const DEFINITION_RULES: [(&str, Impact, &str); 5] = [
     (
         "accessPoint.",
         Impact::Lost,
-        "clients connect through Hanse's gateway; use `hanse connect`",
+        "clients connect through Hanse's gateway; use `hanse connect` or controlPlane.hostName",
     ),
     (
         "forwardToken",
@@ -51,7 +51,8 @@ const DEFINITION_FACTS: [(&str, &str); 3] = [
     ("helmRelease.chart.repo", "https://charts.loft.sh"),
 ];
 /// Settings, each with the value that describes what Hanse does anyway. Any other value is unsupported, even `false`.
-const VALUES_FACTS: [(&str, &str); 6] = [
+const VALUES_FACTS: [(&str, &str); 7] = [
+    (super::size::REPLICAS, "1"),
     ("controlPlane.distro.k8s.apiServer.enabled", "true"),
     ("controlPlane.distro.k8s.controllerManager.enabled", "true"),
     ("controlPlane.distro.k8s.image.registry", "ghcr.io"),
@@ -114,7 +115,7 @@ pub(super) fn in_spec(vci: &VirtualClusterInstance) -> Vec<Finding> {
     if !namespace.is_empty() && namespace != actual {
         let (impact, reason) = match vci.status.helm {
             Some(_) => (Impact::Lost, "Hanse chooses the namespace"),
-            None => (Impact::Harmless, "the process runtime uses no namespace"),
+            None => (Impact::Harmless, "no workload runs in a namespace of the host"),
         };
         findings.push(Finding::new("spec.clusterRef.namespace", impact, reason));
     }

@@ -699,13 +699,20 @@ export interface components {
                 online?: boolean;
                 /** @description Lifecycle phase: empty (no agent yet), `Initialized` or `Failed`. */
                 phase?: string;
+                /** @description Present if tenant clusters with private nodes can run here under the `pod` runtime, besides those of `runtime`. */
+                pod?: {
+                    /** @description Kubernetes version of new tenant clusters that request none. */
+                    defaultKubernetesVersion?: string;
+                    /** @description Kubernetes versions that tenant clusters can run. */
+                    kubernetesVersions?: string[];
+                };
                 /** @description Machine-readable reason for the phase. */
                 reason?: string;
                 /**
                  * @description Runtime of the tenant clusters here. Absent if the agent has not reported that it can run any.
                  * @enum {string}
                  */
-                runtime?: "process" | "helm";
+                runtime?: "process" | "helm" | "pod";
             };
         };
         /** @description Grants users and teams direct access to connected clusters, as opposed to the tenant clusters that run there. Granting access requires the `bind` permission on each cluster. */
@@ -3823,6 +3830,8 @@ export interface components {
                 };
                 /** @description Hash of the deployed configuration. */
                 deployHash?: string;
+                /** @description URL at which its API server itself authenticates clients. Empty unless `controlPlane.hostName` is enabled. */
+                directURL?: string;
                 /** @description Encryption of its Secrets. Absent if Hanse does not encrypt them. */
                 encryption?: {
                     /** @description Name of that key. */
@@ -3906,19 +3915,26 @@ export interface components {
                     cluster?: string;
                     /** @description Host epoch. It increases with each change of host. */
                     epoch?: number;
+                    /**
+                     * Format: date-time
+                     * @description Time since which the host has been trying to make the control plane ready. If that lasts, it fails over.
+                     */
+                    failingSince?: string;
                     /** @description Latest changes of host, oldest first. */
                     history?: {
                         /** @description True if the tenant cluster was asleep, so that it was only reassigned. */
                         asleep?: boolean;
                         /** @description Host epoch that began with this change. */
                         epoch?: number;
+                        /** @description Reason why the previous host could not run the control plane, although its agent was connected. */
+                        failure?: string;
                         /** @description Previous connected cluster. */
                         from?: string;
                         /** @description Region of the previous cluster. */
                         fromRegion?: string;
                         /**
                          * Format: date-time
-                         * @description Time at which the previous host was last heard from. It is set only for a failover.
+                         * @description Time at which the previous host was last heard from, or began to fail. It is set only for a failover.
                          */
                         lostAt?: string;
                         /**
@@ -3936,6 +3952,8 @@ export interface components {
                          * @enum {string}
                          */
                         reason?: "Failover" | "Move" | "Drain";
+                        /** @description True if this failover undid a move or a drain. */
+                        rollback?: boolean;
                         /** @description New connected cluster. */
                         to?: string;
                         /** @description Region of the new cluster. */
@@ -3950,10 +3968,14 @@ export interface components {
                 };
                 /** @description Address range of pods. It is recorded once private nodes are enabled, and never changes. */
                 podCIDR?: string;
+                /** @description Number of those replicas that are ready. */
+                readyReplicas?: number;
                 /** @description Reason of the first failing condition. */
                 reason?: string;
                 /** @description Hash of the latest registration token of an external tenant cluster, until an agent has found its vCluster. */
                 registrationHash?: string;
+                /** @description Requested number of replicas of the control plane, while it is awake under the `pod` runtime. */
+                replicas?: number;
                 /** @description The latest restore from a snapshot. */
                 restore?: {
                     /** @description Name of the tenant cluster that the snapshot was taken of, if this one is a clone of it. */
@@ -3994,10 +4016,10 @@ export interface components {
                     startedAt?: string;
                 };
                 /**
-                 * @description Runtime of the control plane. It is that of the first host, and never changes.
+                 * @description Runtime of the control plane. A move can change it between `process` and `pod`, but `helm` is for life.
                  * @enum {string}
                  */
-                runtime?: "process" | "helm";
+                runtime?: "process" | "helm" | "pod";
                 /** @description Issuer of its service account tokens, for OpenID Connect discovery. Empty for a vCluster. */
                 serviceAccountIssuer?: string;
                 /** @description Address range of Services. It is recorded when the control plane is first deployed, and never changes. */
@@ -5334,11 +5356,11 @@ export interface components {
                  *     is false.
                  */
                 discardVolumes?: boolean;
-                /** @description What happens when the host becomes unreachable. */
+                /** @description What happens when the host becomes unreachable, or cannot run the control plane. */
                 failover?: {
                     /**
                      * @description Seconds for which the host must be unreachable first, from 5 to 86400. The default is 10, or 60 under the
-                     *     `helm` runtime.
+                     *     `helm` runtime. A control plane that fails on a reachable host gets this time too, but at least 60 seconds.
                      */
                     afterSeconds?: number;
                     /** @description True if the tenant cluster restarts on another connected cluster. The default is true. */
@@ -5594,7 +5616,7 @@ export interface components {
                  * @description Runtime of the tenant cluster.
                  * @enum {string}
                  */
-                runtime?: "process" | "helm";
+                runtime?: "process" | "helm" | "pod";
                 /**
                  * Format: int64
                  * @description Number that orders finished snapshots by the time at which they were taken.
