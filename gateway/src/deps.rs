@@ -24,10 +24,11 @@ use hanse_runtime::supervisor::Supervisor;
 use hanse_state::StoreError;
 use hanse_state::backup::{BackupError, RestoredSpace};
 use hanse_state::objects::Objects;
-use hanse_tunnel::AgentHub;
 use hanse_tunnel::assertion::Signer;
+use hanse_tunnel::{AgentHub, TunnelIo};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,6 +73,19 @@ pub trait PreparedRestore: Send {
     ///
     /// Returns an error if reading the backup or writing to the store fails.
     async fn run(self: Box<Self>, progress: ProgressFn) -> Result<RestoredSpace, BackupError>;
+}
+
+/// Serves the TLS connections that a tenant cluster's API server terminates.
+#[async_trait]
+pub trait Passthrough: Send + Sync + 'static {
+    /// Returns the UID of the tenant cluster that `server_name` stands for, or `None` if the gateway serves that name.
+    fn tenant<'a>(&self, server_name: &'a str) -> Option<&'a str>;
+    /// Rejects the connection `io` from `client`, or relays it until it ends.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the connection to the client or to the API server fails.
+    async fn serve(&self, tenant: &str, client: IpAddr, io: TunnelIo) -> std::io::Result<()>;
 }
 
 /// Limits and timeouts. The defaults suit production; tests lower some of them.

@@ -1,6 +1,6 @@
 //! The gateway of one server: wires its parts together and starts their background tasks.
 
-use crate::deps::GatewayDeps;
+use crate::deps::{GatewayDeps, Passthrough};
 use crate::error::GatewayError;
 use crate::flow_control::FlowController;
 use crate::gzip::Gzip;
@@ -81,6 +81,7 @@ impl Gateway {
             )),
             context,
             tenant_names: OnceLock::new(),
+            passthrough: OnceLock::new(),
             hosts: LookupCache::default(),
             sleep: SleepTracker::start(&deps),
             requests: Arc::new(Semaphore::new(deps.limits.requests)),
@@ -115,6 +116,11 @@ impl Gateway {
     /// UID. It must be cheap, because anonymous clients choose the UID.
     pub fn serve_issuers(&self, find_name: impl Fn(&str) -> Option<(String, String)> + Send + Sync + 'static) {
         self.state.tenant_names.get_or_init(|| Box::new(find_name));
+    }
+
+    /// Starts to hand connections for the host names of tenant clusters to `passthrough`.
+    pub fn serve_passthrough(&self, passthrough: impl Passthrough) {
+        self.state.passthrough.get_or_init(|| Box::new(passthrough));
     }
 
     /// Returns the authorizer, for controllers that act with a user's permissions.

@@ -48,7 +48,9 @@ mod state;
 mod web_ui;
 
 pub use client_address::{Network, TrustedProxies};
-pub use deps::{BackupScope, BackupStream, Backups, GatewayDeps, Limits, PreparedRestore, ProgressFn, WebFiles};
+pub use deps::{
+    BackupScope, BackupStream, Backups, GatewayDeps, Limits, Passthrough, PreparedRestore, ProgressFn, WebFiles,
+};
 pub use error::GatewayError;
 pub use gateway::Gateway;
 pub use hanse_audit::policy::{AuditLevel, AuditPolicy, AuditResources, AuditRule, AuditStage, AuditTarget};
@@ -57,7 +59,7 @@ pub use hanse_audit::sinks::{AuditSinkFiles, AuditSinks, SinkConfigError};
 pub use hanse_auth::authn::{ACCESS_KEY_PREFIX, ENROLMENT_TOKEN_PREFIX, access_key, enrolment_token};
 pub use hanse_auth::authz::Authorizer;
 pub use hanse_auth::freshness::DEFAULT_MAX_STALENESS;
-pub use hanse_auth::throttle::{LoginLimits, Rate};
+pub use hanse_auth::throttle::{LoginLimits, Rate, network as client_network};
 pub use hanse_oidc::config::{Oidc, OidcFiles};
 pub use hanse_oidc::error::ProviderConfigError;
 pub use hanse_oidc::relying_party::settings::OidcIssuer;

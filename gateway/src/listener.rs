@@ -1,5 +1,6 @@
 //! TLS listener. Serves HTTP/1.1 (with upgrades) and HTTP/2 on one port, selected by ALPN, with limits and graceful
-//! shutdown. Connections of the tunnel arrive on the same port, and are passed to the hub.
+//! shutdown. Connections of the tunnel arrive on the same port, and are passed to the hub. Those for the host name
+//! of a tenant cluster are passed on without a handshake.
 
 use crate::client_address::proxy_protocol;
 use crate::error::GatewayError;
@@ -15,7 +16,7 @@ use hanse_runtime::cork::Cork;
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
-use hanse_tunnel::TCP_ALPN;
+use hanse_tunnel::{ClientHello, TCP_ALPN, TcpHandshake, TunnelIo};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -24,9 +25,9 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tower::ServiceExt as _;
 
@@ -140,7 +141,7 @@ async fn serve_connection(
     peer: IpAddr,
     connection: Arc<Connection>,
 ) -> Result<(), String> {
-    let accepted = Box::pin(accept_tls(&state, tls, stream, peer)).await;
+    let accepted = Box::pin(accept_tls(&state, tls, stream, peer, &connection)).await;
     let Some((stream, peer)) = accepted.map_err(|e| e.to_string())? else {
         return Ok(());
     };
@@ -196,22 +197,40 @@ async fn serve_connection(
 /// Performs the TLS handshake, and returns the stream and the client's address.
 ///
 /// Returns `None` for a connection of the tunnel, but only once the hub has accepted or closed it. Until then it counts
-/// against the gateway's limit, like any other anonymous connection.
+/// against the gateway's limit, like any other anonymous connection. Also returns `None` when a connection for a
+/// tenant cluster's host name has ended.
 async fn accept_tls(
     state: &GatewayState,
     tls: Arc<ServerConfig>,
     mut stream: TcpStream,
     peer: IpAddr,
+    connection: &Connection,
 ) -> std::io::Result<Option<(TlsStream<TcpStream>, IpAddr)>> {
     stream.set_nodelay(true)?;
     let (clock, limit) = (state.deps.clock.as_ref(), state.deps.limits.handshake);
     let deadline = clock.mono() + limit;
     let hello = timeout(clock, limit, async {
         let peer = read_proxy_header(state, &mut stream, peer).await?;
-        let acceptor = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream);
-        acceptor.await.map(|handshake| (handshake, peer))
+        ClientHello::read(&mut stream).await.map(|hello| (hello, peer))
     });
-    let (handshake, peer) = hello.await.map_err(std::io::Error::other)??;
+    let (hello, peer) = hello.await.map_err(std::io::Error::other)??;
+    if let Some(passthrough) = state.passthrough.get()
+        && let Some(name) = hello.server_name()
+        && let Some(tenant) = passthrough.tenant(&name)
+    {
+        connection.set_holder(&format!("host name {tenant}"));
+        let (read, write) = stream.into_split();
+        let io = TunnelIo::new(tokio::io::join(std::io::Cursor::new(hello.bytes).chain(read), write));
+        return tokio::select! {
+            result = passthrough.serve(tenant, peer, io) => result.map(|()| None),
+            () = state.drain().then(|()| clock.sleep(state.deps.limits.drain)) => Ok(None),
+        };
+    }
+    let Some(accepted) = hello.accepted else {
+        stream.write_all(&hello.alert).await?;
+        return Err(std::io::Error::other("the client sent no valid TLS ClientHello"));
+    };
+    let handshake = TcpHandshake::from_parts(accepted, stream);
     let is_tunnel = handshake
         .client_hello()
         .alpn()

@@ -1,6 +1,6 @@
 //! The state that all requests share.
 
-use crate::deps::GatewayDeps;
+use crate::deps::{GatewayDeps, Passthrough};
 use crate::flow_control::{FlowController, FlowPermit};
 use crate::gzip::Gzip;
 use crate::limits::{Account, Limiter, QuotaHook, RequestHooks, Reservation};
@@ -35,6 +35,7 @@ pub(crate) struct GatewayState {
     pub(crate) context: Context,
     pub(crate) service_accounts: ServiceAccountVerifier,
     pub(crate) tenant_names: OnceLock<TenantNames>,
+    pub(crate) passthrough: OnceLock<Box<dyn Passthrough>>,
     /// Cache from a tenant cluster's project and name to its host cluster and its ID.
     pub(crate) hosts: LookupCache<(String, String)>,
     /// Sleep state and activity of the tenant clusters that are in use.

@@ -165,6 +165,9 @@ pub struct GatewaySection {
     pub listen: SocketAddr,
     /// HTTPS base URL that clients use, for example that of the load balancer.
     pub external_url: String,
+    /// Domain in which tenant clusters may have host names. All of its subdomains must resolve to the gateways.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant_domain: Option<hanse_api::tenants::host_name::TenantDomain>,
     /// Default values of the agent chart for newly connected clusters. Every user can read them.
     #[serde(default, skip_serializing_if = "serde_json::Map::is_empty")]
     pub agent_values: serde_json::Map<String, serde_json::Value>,

@@ -318,6 +318,7 @@ impl Startup<'_> {
         let mut manager = register_services(self.context, &gateway, argocd, files);
         let deps = RegionsDeps {
             external_url: self.config.gateway.external_url.clone(),
+            tenant_domain: self.config.gateway.tenant_domain.clone(),
             server: self.config.name.clone(),
             objects: self.objects.clone(),
             tenants: self.node.tenants(),
@@ -333,6 +334,7 @@ impl Startup<'_> {
             metrics: self.metrics.clone(),
         };
         let regions = Regions::start(deps, manager);
+        crate::relay::host_names::start(&gateway, &hub, &regions, self.clock, self.metrics);
         self.spawn_drills(hub, signer, &regions);
         install(&handlers, regions, gateway);
         crate::metrics::start(self.config, self.node, self.metrics, self.clock, self.supervisor).await?;

@@ -9,6 +9,7 @@
 //! - [`mod@enrol`], [`identity`], [`assertion`]: obtaining certificates, verifying peers, and signed caller identities.
 //! - [`ca_bundle`]: the trusted CAs, which change when the CA is rotated.
 //! - [`relay`]: TCP connections between nodes and agents, through a server.
+//! - `client_hello`: the server name of a TLS connection that may be relayed.
 //! - `exchange`, [`wire`], [`frame`]: one HTTP exchange, its protobuf messages and their framing.
 //! - [`stream`], `quic`, [`settings`]: the byte stream abstraction, its QUIC implementation and transport settings.
 //! - `packet_stream`, [`address`]: QUIC over TCP where UDP is blocked, and addresses.
@@ -20,6 +21,7 @@ pub mod address;
 pub mod assertion;
 mod backlog;
 pub mod ca_bundle;
+mod client_hello;
 pub mod dialer;
 pub mod enrol;
 pub mod error;
@@ -39,6 +41,7 @@ pub mod stream;
 pub mod testing;
 pub mod wire;
 
+pub use client_hello::ClientHello;
 pub use dialer::{ConnectionInfo, Dialer, DialerConfig, ServerAddress, Servers};
 pub use enrol::{EnrolmentToken, JoiningServer, enrol, enrol_node, join};
 pub use error::{Delivery, DialError, TunnelError};

@@ -193,9 +193,11 @@ fn server_toml(layout: &Layout, plan: &Plan, region: &Region, admin_sha256: &str
         path(&layout.pki("seal.key")),
     ));
     text.push_str(&format!(
-        "\n[gateway]\nlisten = \"{}\"\nexternal_url = \"{}\"\n\n[raft]\nlisten = \"{}\"\n\n[tunnel]\nlisten = \"{}\"\n\n[store]\nlisten = \"{}\"\n",
+        "\n[gateway]\nlisten = \"{}\"\nexternal_url = \"{}\"\ntenant_domain = \"tenants.localhost:{}\"\n\
+         \n[raft]\nlisten = \"{}\"\n\n[tunnel]\nlisten = \"{}\"\n\n[store]\nlisten = \"{}\"\n",
         region.gateway(),
         plan.url(),
+        plan.load_balancer().port(),
         region.raft(),
         region.tunnel(),
         region.store(),

@@ -149,6 +149,24 @@ pub(crate) fn connect(config: &Value, access: &ConnectionInfo, target: &ContextT
     changes
 }
 
+/// Returns a cluster, a user without credentials and a context, all called `name`, for an API server with its own CA.
+pub(crate) fn direct(name: &str, server: &str, ca: &str) -> Changes {
+    let cluster = json!({ "server": server, "certificate-authority-data": STANDARD.encode(ca) });
+    Changes {
+        set: vec![
+            (Section::Clusters, name.to_owned(), cluster),
+            (Section::Users, name.to_owned(), json!({})),
+            (
+                Section::Contexts,
+                name.to_owned(),
+                json!({ "cluster": name, "user": name }),
+            ),
+        ],
+        current: Some(name.to_owned()),
+        ..Changes::default()
+    }
+}
+
 fn host(url: &str) -> Option<String> {
     Some(url.parse::<http::Uri>().ok()?.host()?.to_owned())
 }

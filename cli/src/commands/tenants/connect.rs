@@ -13,6 +13,7 @@ use crate::tenant::{self, Instance};
 use clap::Args;
 use hanse_api::fleet::Cluster;
 use hanse_local::error::{Error, ErrorClass, Result};
+use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
@@ -44,6 +45,9 @@ pub(crate) struct ConnectArgs {
     /// Print a kubeconfig instead of modifying the kubeconfig file
     #[arg(long, conflicts_with_all = ["no_switch", "kubeconfig"])]
     pub(crate) print: bool,
+    /// Print a kubeconfig for the tenant cluster's own host name, to which you add a client certificate or a token
+    #[arg(long, conflicts_with_all = ["management", "cluster", "no_switch", "no_key", "kubeconfig"])]
+    pub(crate) direct: bool,
     #[command(flatten)]
     pub(crate) kubeconfig: KubeconfigArgs,
     #[command(flatten)]
@@ -70,6 +74,11 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
             step.done("ready");
             vci = Instance::tenant(&management, project, name).require().await?;
         }
+        if args.direct {
+            return app
+                .output
+                .print(&direct_kubeconfig(&management, target, name, &vci.status.direct_url).await?);
+        }
         if let Some(warning) = tenant::nodes_warning(&vci) {
             app.output.note(&warning);
         }
@@ -86,6 +95,30 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
         kubeconfig: args.kubeconfig.path(),
     };
     add_context(app, &management, target, &options).await
+}
+
+/// Returns a kubeconfig with the `url` of a tenant cluster's host name and its CA, but no credentials.
+async fn direct_kubeconfig(
+    management: &ManagementClient,
+    target: &ContextTarget,
+    name: &str,
+    url: &str,
+) -> Result<String> {
+    if url.is_empty() {
+        return Err(
+            Error::failed(format!("tenant cluster {name} has no host name")).with_hint(
+                "set controlPlane.hostName.enabled in its vcluster.yaml; the servers also need gateway.tenant_domain",
+            ),
+        );
+    }
+    let path = format!(
+        "{}/api/v1/namespaces/default/configmaps/kube-root-ca.crt",
+        target.path()
+    );
+    let published: ConfigMap = management.fetch(&path).await?;
+    let ca = published.data.unwrap_or_default().remove("ca.crt");
+    let ca = ca.ok_or_else(|| Error::failed(format!("tenant cluster {name} has not published its CA; try again")))?;
+    edit::apply("", &entries::direct(name, url, &ca))
 }
 
 /// The ways to write a context. [`ConnectArgs`] describes the fields.

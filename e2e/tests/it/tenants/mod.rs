@@ -2,6 +2,7 @@
 
 mod config;
 mod forced_deletion;
+mod host_names;
 mod isolation;
 mod issuer;
 pub(crate) mod rollouts;

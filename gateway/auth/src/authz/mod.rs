@@ -40,6 +40,8 @@ pub struct Authorizer {
     changes: PermissionChanges,
     /// For each service account token, the reason if it may not reach its tenant cluster.
     tenant_tokens: LookupCache<Result<(), String>>,
+    /// Results of [`Self::allows_passthrough`].
+    passthrough: LookupCache<bool>,
 }
 
 impl Authorizer {
@@ -59,6 +61,7 @@ impl Authorizer {
             authenticator,
             changes,
             tenant_tokens: LookupCache::default(),
+            passthrough: LookupCache::default(),
         }
     }
 

@@ -39,6 +39,24 @@ impl Authorizer {
         result.map_err(|message| Box::new(Status::new(Reason::Forbidden, message)))
     }
 
+    /// Returns true if connections with credentials that the gateway cannot see may reach a tenant cluster: its owner
+    /// belongs to `project`, and the replica is recent enough to tell.
+    pub async fn allows_passthrough(&self, project: &str, name: &str) -> bool {
+        if self.authenticator.freshness().is_expired() {
+            return false;
+        }
+        let (cache_key, version) = (format!("{project}/{name}").into_bytes(), self.rbac.version());
+        if let Some(is_allowed) = self.passthrough.get(&cache_key, version) {
+            return is_allowed;
+        }
+        let Some(object) = Box::pin(load_object_access(self, &Target::Tenant { project, name })).await else {
+            return false;
+        };
+        let is_allowed = Box::pin(owner_belongs_to_project(self, &object, project)).await;
+        self.passthrough.put(cache_key, version, is_allowed);
+        is_allowed
+    }
+
     /// Returns the claim of the machine that may have requested `token` for one of its pods.
     ///
     /// # Errors

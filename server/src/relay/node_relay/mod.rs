@@ -3,14 +3,13 @@
 //! A node's tenant comes from its credential, and a tenant's host from this server's cache. Neither end names the
 //! other's identity, so a node reaches only its own API server, and an agent only the nodes of its own tenants.
 
-mod budget;
 #[cfg(test)]
 mod tests;
 
 use super::agent_sync::{list_local, server_list};
+use super::connection_budget::{Budget, NODES};
 use super::tunnel_handlers::TunnelHandlers;
 use async_trait::async_trait;
-use budget::Budget;
 use hanse_api::fleet::intent::ControlPlaneConfig;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_CREDENTIALS, REVOKED_KEYS, SERVERS};
 use hanse_api::nodes::NodeClaim;
@@ -115,7 +114,7 @@ struct Direction {
 
 impl Direction {
     fn new(label: &'static str) -> Self {
-        let budget = Budget::default();
+        let budget = Budget::new(NODES);
         Self { label, budget }
     }
 }

@@ -1,0 +1,54 @@
+//! Follows docs/guides/host-names.md, through the load balancer.
+
+use super::{status, uid};
+use crate::deploy::read;
+use anyhow::{Result, ensure};
+use hanse_e2e::{Installation, ensure_fails, guide};
+use hanse_testkit::blocking::eventually;
+
+#[test]
+fn client_certificate_works_at_the_host_name_only_while_it_is_allowed() -> Result<()> {
+    let admin = Installation::shared("host-names")?;
+    let owner = admin.add_user("host-names-owner", "user")?;
+    for block in guide::blocks(&read("docs/guides/host-names.md")) {
+        owner.run(&block.script)?;
+    }
+    let name = format!("{}.tenants.localhost", uid(&owner, "ci")?);
+    owner.run(&format!("grep -F https://{name}:8443 ci.kubeconfig"))?;
+    let kubectl = format!("kubectl --kubeconfig ci.kubeconfig --server $HANSE_URL --tls-server-name {name}");
+    let list = format!("{kubectl} get --raw /api/v1/namespaces/default/configmaps");
+    let rejected = |error: &str| eventually(error, || ensure_fails(owner.run(&list), error));
+    let configure = |section: &str| {
+        owner.write("vcluster.yaml", format!("controlPlane:\n  hostName: {section}"))?;
+        owner.hanse("update ci -f vcluster.yaml")
+    };
+    owner.wait_for(&list)?;
+    ensure_fails(owner.run(&format!("{kubectl} get secrets")), r#"User "robot" cannot"#)?;
+
+    // This is the load balancer's own address, which must not stand in for the client's.
+    let balancer = owner.url().replace("https://", "").replace(".1:8443", ".2");
+    let watch = format!("{list}?watch=true > events || true; touch ended");
+    owner.run(&format!("({watch}) > /dev/null 2>&1 &"))?;
+    owner.wait_for("test -s events -a ! -e ended")?;
+    configure(&format!("{{enabled: true, allowedSources: [{balancer}]}}"))?;
+    owner.wait_for("test -e ended")?;
+    rejected("tls: access denied")?;
+    owner.run("kubectl get configmaps")?;
+
+    configure("{enabled: false}")?;
+    rejected("tls: unrecognized name")?;
+    eventually("no URL", || {
+        ensure_fails(owner.hanse("connect ci --direct"), "has no host name")
+    })?;
+    configure("{enabled: true}")?;
+    owner.wait_for(&list)?;
+
+    owner.hanse("sleep ci")?;
+    rejected("tls: internal error")?;
+    ensure!(status(&owner, "ci")?["phase"] == "Sleeping");
+    admin.hanse("member remove --user host-names-owner")?;
+    rejected("tls: access denied")?;
+    admin.hanse("delete ci --yes")?;
+    rejected("tls: unrecognized name")?;
+    admin.finish()
+}

@@ -1,0 +1,203 @@
+//! Passes TLS connections for a tenant cluster's host name to its API server, on the path that its nodes use.
+//!
+//! The server cannot tell whether such a client ever authenticates. Its connection therefore has a budget apart from
+//! those of nodes, never wakes a tenant cluster, and does not count as activity.
+
+#[cfg(test)]
+mod tests;
+
+use super::connection_budget::{Budget, Limits, Permit};
+use async_trait::async_trait;
+use hanse_api::name::project_of_namespace;
+use hanse_api::tenants::host_name::{HostNameSettings, TenantDomain};
+use hanse_gateway::{Authorizer, Gateway, Passthrough, client_network};
+use hanse_regions::Regions;
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::metrics::{self, GaugeGuard, IntCounterVec, IntGauge, Registry};
+use hanse_tunnel::{DialError, Hub, TunnelIo, splice};
+use rustls::AlertDescription;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt as _;
+
+/// Limits for the tenant clusters of one host. With those of nodes, they leave streams for the gateway's requests.
+const TENANTS_OF_HOST: Limits = Limits {
+    per_member: 256,
+    shared: 768,
+    reserved: 16,
+    total: 1536,
+};
+/// Limits for the clients of one tenant cluster.
+const CLIENTS_OF_TENANT: Limits = Limits {
+    per_member: 64,
+    shared: 192,
+    reserved: 4,
+    total: TENANTS_OF_HOST.per_member,
+};
+/// Minimum time for which a connection counts against the limits, so that they also bound the rate of handshakes.
+const MIN_CHARGE: Duration = Duration::from_secs(1);
+/// Interval at which an open connection is checked again.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The state of a tenant cluster that has a host name.
+#[derive(Clone, Default)]
+struct Route {
+    /// Host cluster and host epoch.
+    host: (String, u64),
+    settings: HostNameSettings,
+    is_asleep: bool,
+    is_suspended: bool,
+}
+
+/// What the relay needs from the rest of the server.
+#[async_trait]
+trait Tenants: Send + Sync {
+    /// Returns `None` if `tenant` has no host name, or is being deleted.
+    async fn route(&self, tenant: &str) -> Option<Route>;
+    async fn dial(&self, cluster: &str, tenant: &str) -> Result<TunnelIo, DialError>;
+}
+
+struct LiveTenants {
+    regions: Regions,
+    authorizer: Arc<Authorizer>,
+    hub: Hub,
+}
+
+#[async_trait]
+impl Tenants for LiveTenants {
+    async fn route(&self, tenant: &str) -> Option<Route> {
+        let (key, mut route) = self.regions.cache().read(|cache| {
+            let key = cache.tenant_ref(tenant).filter(|key| cache.domain_of(key).is_some())?;
+            let (vci, store) = cache.placed(key)?;
+            let route = Route {
+                host: (store.spec.cluster.clone(), store.spec.epoch),
+                settings: cache.config(key).host_name.clone()?,
+                is_asleep: vci.object.status.is_asleep(),
+                is_suspended: false,
+            };
+            Some((key.clone(), route))
+        })?;
+        let project = project_of_namespace(&key.namespace)?;
+        route.is_suspended = !self.authorizer.allows_passthrough(project, &key.name).await;
+        Some(route)
+    }
+
+    async fn dial(&self, cluster: &str, tenant: &str) -> Result<TunnelIo, DialError> {
+        self.hub.dial_api_server(cluster, tenant).await
+    }
+}
+
+/// Reason for rejecting a connection: its label in metrics, and the alert that the client receives.
+#[derive(Clone, Copy)]
+struct Rejection(&'static str, AlertDescription);
+
+const UNKNOWN: Rejection = Rejection("unknown", AlertDescription::UnrecognisedName);
+const DENIED: Rejection = Rejection("denied", AlertDescription::AccessDenied);
+const SUSPENDED: Rejection = Rejection("suspended", AlertDescription::AccessDenied);
+const ASLEEP: Rejection = Rejection("asleep", AlertDescription::InternalError);
+const LIMITED: Rejection = Rejection("limited", AlertDescription::InternalError);
+const UNAVAILABLE: Rejection = Rejection("unavailable", AlertDescription::InternalError);
+
+struct HostNames {
+    domain: TenantDomain,
+    tenants: Arc<dyn Tenants>,
+    clock: SharedClock,
+    by_tenant: Budget,
+    by_client: Budget,
+    attempts: IntCounterVec,
+    open: IntGauge,
+}
+
+/// Lets `gateway` serve the host names of tenant clusters, if the installation has a domain for them.
+pub(crate) fn start(gateway: &Gateway, hub: &Hub, regions: &Regions, clock: &SharedClock, registry: &Registry) {
+    let Some(domain) = regions.cache().read(|cache| cache.tenant_domain.clone()) else {
+        return;
+    };
+    let tenants = Arc::new(LiveTenants {
+        regions: regions.clone(),
+        authorizer: gateway.authorizer(),
+        hub: hub.clone(),
+    });
+    gateway.serve_passthrough(HostNames::new(domain, tenants, Arc::clone(clock), registry));
+}
+
+impl HostNames {
+    fn new(domain: TenantDomain, tenants: Arc<dyn Tenants>, clock: SharedClock, registry: &Registry) -> Self {
+        let help = "Number of attempts to connect to the host name of a tenant cluster.";
+        let attempts = metrics::counter_vec("hanse_gateway_passthrough_attempts_total", help, &["result"]);
+        let help = "Number of open connections to the host names of tenant clusters.";
+        let open = metrics::gauge("hanse_gateway_passthrough_connections", help);
+        Self {
+            domain,
+            tenants,
+            clock,
+            by_tenant: Budget::new(TENANTS_OF_HOST),
+            by_client: Budget::new(CLIENTS_OF_TENANT),
+            attempts: metrics::register(registry, attempts),
+            open: metrics::register(registry, open),
+        }
+    }
+
+    /// Returns the host of `tenant` if `client` may be connected to it now.
+    async fn check(&self, tenant: &str, client: IpAddr) -> Result<(String, u64), Rejection> {
+        match self.tenants.route(tenant).await.ok_or(UNKNOWN)? {
+            route if !route.settings.allows(client) => Err(DENIED),
+            route if route.is_suspended => Err(SUSPENDED),
+            route if route.is_asleep => Err(ASLEEP),
+            route => Ok(route.host),
+        }
+    }
+
+    fn acquire(&self, cluster: &str, tenant: &str, client: IpAddr) -> Option<[Permit; 2]> {
+        let of_client = self
+            .by_client
+            .acquire(tenant, &format!("{tenant} {}", client_network(client)))?;
+        Some([of_client, self.by_tenant.acquire(cluster, tenant)?])
+    }
+
+    async fn reject(&self, mut io: TunnelIo, Rejection(result, alert): Rejection) -> io::Result<()> {
+        self.attempts.with_label_values(&[result]).inc();
+        // A record with one fatal alert (RFC 8446, sections 5.1 and 6).
+        io.write_all(&[21, 3, 3, 0, 2, 2, alert.into()]).await
+    }
+
+    /// Copies bytes until the connection ends, is no longer allowed, or leads to a previous host.
+    async fn relay(&self, host: &(String, u64), tenant: &str, client: IpAddr, io: TunnelIo) -> io::Result<()> {
+        let upstream = match self.tenants.dial(&host.0, tenant).await {
+            Ok(upstream) => upstream,
+            Err(error) => return self.reject(io, UNAVAILABLE).await.and(Err(io::Error::other(error))),
+        };
+        self.attempts.with_label_values(&["connected"]).inc();
+        let _counted = GaugeGuard::new(&self.open);
+        let revoked = async {
+            while self.check(tenant, client).await.is_ok_and(|current| current == *host) {
+                self.clock.sleep(CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            result = splice(io, upstream, &*self.clock) => result.map_err(io::Error::other),
+            () = revoked => Ok(()),
+        }
+    }
+}
+
+#[async_trait]
+impl Passthrough for HostNames {
+    fn tenant<'a>(&self, server_name: &'a str) -> Option<&'a str> {
+        self.domain.tenant(server_name)
+    }
+
+    async fn serve(&self, tenant: &str, client: IpAddr, io: TunnelIo) -> io::Result<()> {
+        let host = match self.check(tenant, client).await {
+            Ok(host) => host,
+            Err(rejection) => return self.reject(io, rejection).await,
+        };
+        let Some(_permits) = self.acquire(&host.0, tenant, client) else {
+            return self.reject(io, LIMITED).await;
+        };
+        let (result, ()) = tokio::join!(self.relay(&host, tenant, client, io), self.clock.sleep(MIN_CHARGE));
+        result
+    }
+}
