@@ -15,6 +15,7 @@ use crate::proxy::api_proxy::{ApiProxy, Targets, status_response};
 use crate::proxy::{cluster_api, egress, node_relay};
 use crate::re_enrolment::ReEnrolment;
 use crate::runtimes::TenantRuntime;
+use crate::runtimes::combined::CombinedRuntime;
 use crate::runtimes::disabled::DisabledRuntime;
 use crate::runtimes::process::{ProcessRuntime, Releases};
 use crate::runtimes::vcluster::HelmRuntime;
@@ -443,6 +444,7 @@ impl Agent {
                     encrypts_secrets: true,
                     upgrade_error: host.self_upgrade.error(),
                     runtime: chart_version.as_ref().map_or(Runtime::Process, |_| Runtime::Helm),
+                    pod: runtime.pod_offer(),
                     default_chart_version: chart_version.clone().unwrap_or_default(),
                     kubernetes_versions: available.map(Version::to_string).collect(),
                     default_kubernetes_version: versions
@@ -555,7 +557,10 @@ fn choose_runtime(
     releases: Option<Releases>,
 ) -> Result<Arc<dyn TenantRuntime>, AgentError> {
     Ok(match (&config.helm, releases) {
-        (Some(settings), _) => Arc::new(HelmRuntime::new(host, config, settings)?),
+        (Some(settings), _) => {
+            let helm = HelmRuntime::new(host, config, settings)?;
+            Arc::new(CombinedRuntime::new(helm, config.pod.as_ref()))
+        }
         (None, Some(releases)) => Arc::new(ProcessRuntime::new(host, releases)),
         (None, None) => Arc::new(DisabledRuntime(host)),
     })
@@ -581,7 +586,15 @@ async fn load_releases(
         restricts_ports: status.read_only && hanse_runtime::sandbox::can_restrict_ports(),
     };
     if config.is_in_cluster() || config.helm.is_some() {
-        return Ok((host, None));
+        // Under `pod`, a NetworkPolicy does this, and the egress proxy checks it for each tenant.
+        let restricts_ports = true;
+        return Ok((
+            HostInfo {
+                restricts_ports,
+                ..host
+            },
+            None,
+        ));
     }
     let releases = Releases::load(&host, tools, isolation, clock).await?;
     Ok((releases.local_default().cloned().unwrap_or(host), Some(releases)))

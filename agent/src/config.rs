@@ -3,9 +3,11 @@
 
 mod helm;
 mod limits;
+mod pod;
 
 pub use helm::HelmConfig;
 pub use limits::{AllowList, Feature, LimitsConfig};
+pub use pod::PodConfig;
 
 use crate::paths::{ISOLATION_DIR_MAX, Layout, SOCKET_PATH_MAX};
 use crate::proxy::egress::EgressConfig;
@@ -67,6 +69,9 @@ pub struct AgentConfig {
     /// Runs tenants as vClusters in the connected cluster, instead of as processes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub helm: Option<HelmConfig>,
+    /// Also runs tenants as Deployments of the upstream images in the connected cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod: Option<PodConfig>,
     /// Endpoint for Prometheus. Disabled if the section is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics: Option<MetricsConfig>,
@@ -312,6 +317,10 @@ impl Validate for AgentConfig {
         if let Some(helm) = &self.helm {
             errors.require(self.kubernetes.is_some(), "helm", "needs the section [kubernetes]");
             helm.validate(errors);
+        }
+        if let Some(pod) = &self.pod {
+            errors.require(self.helm.is_some(), "pod", "needs the section [helm]");
+            pod.validate(errors);
         }
         self.isolation.validate(&self.simulation, errors);
         if let Some(metrics) = &self.metrics {

@@ -1,4 +1,4 @@
-//! Namespaces that the agent creates in its connected cluster, for vClusters and spaces.
+//! Namespaces that the agent creates in its connected cluster, for control planes and spaces.
 //!
 //! The request that creates a namespace also labels it with its owner. A namespace without those labels is never
 //! changed or deleted.
@@ -21,8 +21,10 @@ const MAX_LABEL_BYTES: usize = 63;
 /// The kind of object for which a namespace exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnerKind {
-    /// A tenant cluster.
+    /// A vCluster.
     Tenant,
+    /// A control plane of the `pod` runtime.
+    ControlPlane,
     /// A space.
     Space,
 }
@@ -32,6 +34,14 @@ impl OwnerKind {
         match self {
             Self::Tenant => "tenant",
             Self::Space => "space",
+            Self::ControlPlane => "control-plane",
+        }
+    }
+
+    fn pod_security(self) -> &'static str {
+        match self {
+            Self::Tenant | Self::Space => BASELINE,
+            Self::ControlPlane => "restricted",
         }
     }
 }
@@ -164,7 +174,8 @@ pub async fn ensure(client: &Client, name: &str, owner: Owner<'_>) -> Result<Nam
     if enforces_pod_security(&existing) {
         return Ok(existing);
     }
-    let metadata = json!({"resourceVersion": existing.resource_version(), "labels": {LABEL_POD_SECURITY: BASELINE}});
+    let labels = json!({LABEL_POD_SECURITY: owner.kind.pod_security()});
+    let metadata = json!({"resourceVersion": existing.resource_version(), "labels": labels});
     let patch = Patch::Merge(json!({"metadata": metadata}));
     api.patch(name, &PatchParams::default(), &patch).await.map_err(failed)
 }
@@ -173,7 +184,7 @@ fn new_namespace(name: &str, owner: Owner<'_>) -> Namespace {
     let labels = owner
         .labels()
         .into_iter()
-        .chain([(LABEL_POD_SECURITY, BASELINE.to_owned())]);
+        .chain([(LABEL_POD_SECURITY, owner.kind.pod_security().to_owned())]);
     Namespace {
         metadata: ObjectMeta {
             name: Some(name.to_owned()),

@@ -217,6 +217,15 @@ pub struct TenantDir {
 }
 
 impl TenantDir {
+    /// Returns the directory as a container sees it at `root`.
+    pub(crate) fn mounted(root: &Path) -> Self {
+        Self {
+            root: root.to_owned(),
+            readable: root.to_owned(),
+            slot: Slot::default(),
+        }
+    }
+
     /// Returns the directory with the configuration files of `slot`.
     #[must_use]
     pub fn with_slot(self, slot: Slot) -> Self {

@@ -240,7 +240,7 @@ impl<'a> NamespaceLimits<'a> {
     ) -> Result<Amounts, LimitsError> {
         let names: &[&str] = match self.owner.kind {
             OwnerKind::Space => &["hanse-space-quota"],
-            OwnerKind::Tenant => &["hanse-objects", "hanse-pods"],
+            OwnerKind::Tenant | OwnerKind::ControlPlane => &["hanse-objects", "hanse-pods"],
         };
         let (mut quotas, mut used) = (Vec::new(), Amounts::new());
         for name in names {
@@ -279,7 +279,7 @@ impl<'a> NamespaceLimits<'a> {
     fn workloads(&self, namespace: &str, query: &str) -> String {
         let labels = match self.owner.kind {
             OwnerKind::Space => "",
-            OwnerKind::Tenant => "vcluster.loft.sh/managed-by",
+            OwnerKind::Tenant | OwnerKind::ControlPlane => "vcluster.loft.sh/managed-by",
         };
         format!("/api/v1/namespaces/{namespace}/pods?{query}&labelSelector={labels}")
     }

@@ -1,6 +1,6 @@
 //! The agent's end of the connections between a tenant's API server and its real nodes.
 
-use super::api_proxy::Targets;
+use super::api_proxy::{TargetError, Targets};
 use futures::FutureExt;
 use hanse_runtime::clock::{Clock, timeout};
 use hanse_tunnel::relay::CONNECT_TIMEOUT;
@@ -44,6 +44,7 @@ pub(crate) async fn dial_api_server(targets: &Targets, tenant: &str, clock: &dyn
             io: TunnelIo::new(stream),
             until: closed.cancelled_owned().boxed(),
         }),
+        Ok(Err(TargetError::Connect { source, .. })) => Err(not_accepting(&source)),
         Ok(Err(error)) => Err(not_accepting(&error)),
         Err(elapsed) => Err(not_accepting(&elapsed)),
     }

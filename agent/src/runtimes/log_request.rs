@@ -12,6 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+/// Message for a request for an audit log that does not exist.
+pub(super) const NO_AUDIT_LOG: &str = "the tenant cluster has no audit log on its current host; to turn it on, set \
+    controlPlane.audit.level in its vcluster.yaml or its template";
 /// Maximum number of concurrent readers per tenant.
 const MAX_READERS: usize = 20;
 /// The permits of the tenants whose logs are being read.
@@ -29,7 +32,7 @@ pub(super) fn acquire_reader_permit(tenant: &str) -> Option<OwnedSemaphorePermit
 
 /// Options parsed from the query string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct LogOptions {
+pub(crate) struct LogOptions {
     /// `None` for the audit log of the API server.
     pub(super) component: Option<Component>,
     /// Number of lines to return from the end of the log.

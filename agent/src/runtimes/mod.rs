@@ -3,19 +3,29 @@
 //! - [`TenantRuntime`]: the interface that the executor uses. `tests/it/conformance` checks its contract.
 //! - [`process`]: control planes as processes on the agent's host.
 //! - [`vcluster`]: the `helm` runtime, with control planes as vClusters in the connected cluster.
+//! - `pod`: control planes as Deployments of the upstream images in the connected cluster.
+//! - `hosted`: what those two runtimes share; `combined`: both of them in one agent.
+//! - `configs`: which configuration of a tenant is active, and which one to try next.
 //! - `disabled`: no control planes, for an agent in a pod that lacks the rights for vClusters.
+//! - `traffic`: connections to control plane pods; `canary`: whether their NetworkPolicy is enforced.
 //! - `failure`, `log_request`: the retries of failed configurations and the log options, which runtimes share.
 
+mod canary;
+pub(crate) mod combined;
+mod configs;
 pub(crate) mod disabled;
 mod failure;
+mod hosted;
 mod log_request;
+mod pod;
 pub mod process;
+mod traffic;
 pub mod vcluster;
 
 use crate::error::AgentError;
 use async_trait::async_trait;
 use hanse_api::ApiResult;
-use hanse_api::fleet::intent::{Intent, TenantIntent};
+use hanse_api::fleet::intent::{Intent, PodOffer, TenantIntent};
 use hanse_api::tenants::kubernetes_version::Version;
 use hanse_api::tenants::version_catalog::Download;
 use hanse_tunnel::{Body, RequestHead};
@@ -53,6 +63,11 @@ pub trait TenantRuntime: std::fmt::Debug + Send + Sync + 'static {
 
     /// Returns the chart version of tenants that request none, if the runtime installs the vCluster chart.
     fn default_chart_version(&self) -> Option<&str> {
+        None
+    }
+
+    /// Returns the versions of the `pod` runtime, if the agent has it besides `helm`.
+    fn pod_offer(&self) -> Option<PodOffer> {
         None
     }
 

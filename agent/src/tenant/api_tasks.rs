@@ -19,12 +19,13 @@ pub(crate) struct ApiTasks {
     address: SocketAddr,
     /// The client certificate from the intent.
     admin: KeyPair,
-    target: Arc<ApiTarget>,
+    pub(crate) target: Arc<ApiTarget>,
     pub(crate) client: kube::Client,
     client_without_retries: kube::Client,
     pub(crate) health: watch::Receiver<Health>,
     nodes: watch::Sender<DesiredNodes>,
     stop: CancellationToken,
+    stop_reconcilers: CancellationToken,
 }
 
 pub(crate) fn keys(intent: &TenantIntent) -> Result<&TenantPki, AgentError> {
@@ -49,15 +50,21 @@ impl ApiTasks {
         address: SocketAddr,
         origin: Origin,
     ) -> Result<Self, AgentError> {
+        let (clock, supervisor) = (host.clock.clone(), host.supervisor.clone());
+        let target = ApiTarget::new(&intent.tenant, address, keys(intent)?, clock, supervisor)?;
+        Self::start_with(host, intent, renewed, address, origin, Arc::new(target))
+    }
+
+    /// Does the same for an existing `target`.
+    pub(crate) fn start_with(
+        host: &Host,
+        intent: &TenantIntent,
+        renewed: Option<&KeyPair>,
+        address: SocketAddr,
+        origin: Origin,
+        target: Arc<ApiTarget>,
+    ) -> Result<Self, AgentError> {
         let pki = keys(intent)?;
-        let target = ApiTarget::new(
-            &intent.tenant,
-            address,
-            pki,
-            host.clock.clone(),
-            host.supervisor.clone(),
-        )?;
-        let target = Arc::new(target);
         let (nodes, nodes_rx) = watch::channel(desired_nodes(intent));
         let (health_tx, health) = watch::channel(Health::default());
         let probe = Probe {
@@ -77,6 +84,7 @@ impl ApiTasks {
             health,
             nodes,
             stop: CancellationToken::new(),
+            stop_reconcilers: CancellationToken::new(),
         };
         tasks.update(intent, renewed)?;
         tasks.spawn(host, "probe", probe.run(health_tx));
@@ -131,7 +139,7 @@ impl ApiTasks {
             clock: host.clock.clone(),
             rng: host.rng.clone(),
         };
-        self.spawn(host, "roles", role_reconciler.run(self.client.clone()));
+        self.reconcile(host, "roles", role_reconciler.run(self.client.clone()));
         // An external tenant gets nothing else. Its administrators need not be members of the project.
         if desired
             .borrow()
@@ -141,15 +149,31 @@ impl ApiTasks {
             return host.targets.switch(self.target.clone());
         }
         let object_syncer = objects::ObjectSyncer::new(host, tenant, desired, &self.health);
-        self.spawn(host, "objects", object_syncer.run(self.client.clone()));
-        self.spawn(host, "secrets", secret_syncer.run(self.client.clone()));
+        self.reconcile(host, "objects", object_syncer.run(self.client.clone()));
+        self.reconcile(host, "secrets", secret_syncer.run(self.client.clone()));
         let node_syncer = NodeSyncer::new(host, tenant, desired, &self.health);
-        self.spawn(host, "nodes", node_syncer.run(self.client_without_retries.clone()));
+        self.reconcile(host, "nodes", node_syncer.run(self.client_without_retries.clone()));
         host.targets.switch(self.target.clone())
     }
 
+    /// Stops the reconcilers, so that they can run against another replica.
+    pub(crate) fn stop_reconcilers(&mut self) {
+        std::mem::take(&mut self.stop_reconcilers).cancel();
+    }
+
+    fn reconcile(&self, host: &Host, what: &str, work: impl Future<Output = Result<(), AgentError>> + Send + 'static) {
+        let (stop, work) = (self.stop_reconcilers.clone(), Box::pin(work));
+        let work = async move { stop.run_until_cancelled(work).await.unwrap_or(Ok(())) };
+        self.spawn(host, what, work);
+    }
+
     /// Spawns `work`. It is dropped together with the tasks, or when the agent shuts down.
-    fn spawn(&self, host: &Host, what: &str, work: impl Future<Output = Result<(), AgentError>> + Send + 'static) {
+    pub(crate) fn spawn(
+        &self,
+        host: &Host,
+        what: &str,
+        work: impl Future<Output = Result<(), AgentError>> + Send + 'static,
+    ) {
         let (stopped, shutdown) = (self.stop.clone(), host.supervisor.shutdown_token());
         let name = format!("{what} of {}", self.target.tenant());
         host.supervisor.spawn(TaskKind::BestEffort, name, async move {

@@ -6,6 +6,7 @@
 use crate::error::AgentError;
 use crate::files;
 use crate::paths::Layout;
+use futures::stream::{self, Stream, TryStreamExt as _};
 use hanse_api::Timestamp;
 use hanse_api::tenants::kubernetes_version::Version;
 use hanse_runtime::metrics::IntCounter;
@@ -30,6 +31,10 @@ const MAX_HEAD_BYTES: usize = 16 << 10;
 const MAX_STRING_CHARS: usize = 1024;
 /// Maximum length of a list in a shortened event.
 const MAX_LIST_ITEMS: usize = 32;
+/// Start of an event.
+const EVENT_START: &str = r#"{"kind":"Event","#;
+/// Start of the first field after the bodies.
+const TAIL_FIELD: &str = r#","requestReceivedTimestamp":"#;
 /// Start of the status in an event.
 const STATUS_FIELD: &str = r#","responseStatus":{"#;
 /// Time for which the log of a tenant that does not run here is kept after its last event.
@@ -77,17 +82,10 @@ pub(crate) fn previous(log: &Path) -> PathBuf {
 
 /// Appends the events in `output` to `log`, until the API server exits. `lost` counts those that cannot be written.
 pub(crate) async fn collect(output: impl AsyncRead + Unpin, log: &Path, lost: &IntCounter) -> io::Result<()> {
-    let (mut output, mut is_line_start, mut is_failing) = (BufReader::new(output), true, false);
-    loop {
-        let mut line = Vec::new();
-        if (&mut output).take(MAX_EVENT_BYTES).read_until(b'\n', &mut line).await? == 0 {
-            return Ok(());
-        }
-        if !std::mem::replace(&mut is_line_start, line.ends_with(b"\n")) {
-            continue;
-        }
+    let (mut lines, mut is_failing) = (std::pin::pin!(lines(output)), false);
+    while let Some(line) = lines.try_next().await? {
         let path = log.to_owned();
-        let write = move || redact(&String::from_utf8_lossy(&line)).map_or(Ok(()), |event| append(&path, &event));
+        let write = move || redact(&line).map_or(Ok(()), |event| append(&path, &event));
         let result = tokio::task::spawn_blocking(write).await?;
         if let (Err(error), false) = (&result, is_failing) {
             tracing::error!(path = %log.display(), %error, "cannot write an audit log, so its events are lost");
@@ -95,12 +93,49 @@ pub(crate) async fn collect(output: impl AsyncRead + Unpin, log: &Path, lost: &I
         is_failing = result.is_err();
         lost.inc_by(is_failing.into());
     }
+    Ok(())
+}
+
+/// Returns the lines of `output`, cut at [`MAX_EVENT_BYTES`].
+fn lines(output: impl AsyncRead + Unpin) -> impl Stream<Item = io::Result<String>> {
+    stream::try_unfold(
+        (BufReader::new(output), true),
+        |(mut output, mut is_line_start)| async move {
+            loop {
+                let mut line = Vec::new();
+                if (&mut output).take(MAX_EVENT_BYTES).read_until(b'\n', &mut line).await? == 0 {
+                    return Ok(None);
+                }
+                if std::mem::replace(&mut is_line_start, line.ends_with(b"\n")) {
+                    return Ok(Some((
+                        String::from_utf8_lossy(&line).into_owned(),
+                        (output, is_line_start),
+                    )));
+                }
+            }
+        },
+    )
+}
+
+/// Returns true if `line` of a container's log is an event, or the end of one.
+pub(crate) fn is_event(line: &str) -> bool {
+    line.starts_with(EVENT_START) || line.contains(TAIL_FIELD)
+}
+
+/// Returns either the redacted events or the other lines of a container's log, which mixes both.
+pub(crate) fn separate(log: impl AsyncRead + Unpin, wants_events: bool) -> impl Stream<Item = io::Result<String>> {
+    lines(log).try_filter_map(move |line| {
+        std::future::ready(Ok(match wants_events {
+            true => redact(&line),
+            false => (!is_event(&line)).then_some(line),
+        }))
+    })
 }
 
 /// Returns the line to log for a line of the API server, which lacks its newline if it was cut.
 fn redact(line: &str) -> Option<String> {
     // An earlier agent may have read the start of the line.
-    line.strip_prefix(r#"{"kind":"Event","#)?;
+    line.strip_prefix(EVENT_START)?;
     let has_long_head = line.find(STATUS_FIELD).is_some_and(|length| length > MAX_HEAD_BYTES);
     // Readers such as jq stop at an event that is nested too deeply. This parser accepts 128 levels.
     let is_too_deep = || line.matches(['{', '[']).count() > 128 && serde_json::from_str::<Value>(line).is_err();
@@ -123,7 +158,7 @@ fn shorten(line: &str) -> Option<String> {
     let (head, rest) = line
         .split_once(STATUS_FIELD)
         .or_else(|| line.split_once(r#","objectRef":{"#))?;
-    let tail = match rest.rfind(r#","requestReceivedTimestamp":"#) {
+    let tail = match rest.rfind(TAIL_FIELD) {
         Some(start) if line.ends_with('\n') => rest.get(start..)?,
         _ => "}",
     };
@@ -187,6 +222,21 @@ pub(crate) fn prune(layout: &Layout, now: Timestamp) -> Result<(), AgentError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn container_log_reveals_events_only_redacted_and_only_on_request() {
+        let event = r#"{"kind":"Event","level":"Metadata","responseStatus":{"status":"Failure","message":"secret"}}"#;
+        let log = format!("secret{TAIL_FIELD}1}}\nstarted\n{event}\n");
+        let read = async |wants_events| {
+            separate(log.as_bytes(), wants_events)
+                .try_collect::<String>()
+                .await
+                .unwrap()
+        };
+        assert_eq!(read(false).await, "started\n");
+        let events = read(true).await;
+        assert!(events.lines().count() == 1 && !events.contains("secret"), "{events}");
+    }
     use hanse_runtime::clock::SystemClock;
 
     #[tokio::test]

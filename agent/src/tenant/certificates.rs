@@ -1,4 +1,4 @@
-//! Host-specific certificates of a tenant. They are issued locally from the tenant's CA and stored on disk.
+//! Host-specific certificates of a tenant. They are issued locally from the tenant's CA, into a [`KeyStore`].
 //! [`super::renewal`] then keeps them valid.
 
 use crate::error::AgentError;
@@ -6,11 +6,12 @@ use crate::files;
 use crate::paths::TenantDir;
 use crate::proxy::egress::front_proxy;
 use hanse_api::Timestamp;
-use hanse_api::fleet::intent::{ControlPlaneConfig, TenantPki};
+use hanse_api::fleet::intent::{TenantIntent, TenantPki};
 use hanse_api::nodes::join::API_SERVER_ADDRESS;
 use hanse_runtime::pki::{Ca, LeafSpec, sha256_hex};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
 
 /// Lifetime of the API server's certificate, in days, until it is first renewed.
 const API_SERVER_CERT_DAYS: u32 = 365;
@@ -24,83 +25,111 @@ const NODE_LOCAL_IP: IpAddr = IpAddr::V4(*API_SERVER_ADDRESS.ip());
 /// Name of the file with the [`IssuanceRecord`].
 const RECORD_FILE: &str = "issued.json";
 
-/// Inputs from which the certificates on disk were issued.
+/// The place of a tenant's keys and certificates: a directory or a Secret.
+pub(crate) trait KeyStore {
+    /// Returns the file `name`, if it exists.
+    fn read(&self, name: &str) -> Result<Option<Vec<u8>>, AgentError>;
+    /// Creates or replaces the file `name`.
+    fn write(&self, name: &str, content: &str) -> Result<(), AgentError>;
+}
+
+fn path_in(dir: &TenantDir, name: &str) -> PathBuf {
+    let parent = if name == RECORD_FILE { dir.conf() } else { dir.pki() };
+    parent.join(name)
+}
+
+impl KeyStore for TenantDir {
+    fn read(&self, name: &str) -> Result<Option<Vec<u8>>, AgentError> {
+        files::read_optional(&path_in(self, name))
+    }
+
+    fn write(&self, name: &str, content: &str) -> Result<(), AgentError> {
+        files::write_atomic(&path_in(self, name), content.as_bytes())
+    }
+}
+
+/// Inputs from which the stored certificates were issued.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct IssuanceRecord {
     authority: String,
     address: IpAddr,
     service_ip: IpAddr,
     domain: String,
+    #[serde(default)]
+    host_name: String,
 }
 
-/// Issues the certificates of `tenant` unless those on disk are current. kube-apiserver reloads its certificate when it
+/// Issues the certificates of `tenant` unless those stored are current. kube-apiserver reloads its certificate when it
 /// changes.
 pub(crate) fn ensure(
-    tenant: &str,
-    dir: &TenantDir,
+    intent: &TenantIntent,
+    dir: &impl KeyStore,
     pki: &TenantPki,
     address: IpAddr,
-    config: &ControlPlaneConfig,
     now: Timestamp,
 ) -> Result<(), AgentError> {
+    let (tenant, config) = (&intent.tenant, &intent.control_plane);
     let (service_ip, domain) = (super::settings::kubernetes_service_ip(config), config.cluster_domain());
-    let state = dir.conf().join(RECORD_FILE);
+    let exists = |name: &str| matches!(dir.read(name), Ok(Some(_)));
     let authority = sha256_hex(pki.ca.cert.as_bytes());
     let from_intent = [
         ("controller-manager.crt", &pki.controller_manager.cert),
         ("scheduler.crt", &pki.scheduler.cert),
         ("kubelet-client.crt", &pki.kubelet_client.cert),
     ];
-    if let Some(bytes) = files::read_optional(&state)?
+    if let Some(bytes) = dir.read(RECORD_FILE)?
         && let Ok(issued) = serde_json::from_slice::<IssuanceRecord>(&bytes)
         && issued.authority == authority
         && (issued.address, issued.service_ip) == (address, service_ip)
         && issued.domain == domain
-        && dir.pki().join("front-proxy-client.crt").exists()
-        && from_intent.iter().all(|(name, _)| dir.pki().join(name).exists())
+        && issued.host_name == intent.host_name
+        && exists("front-proxy-client.crt")
+        && from_intent.iter().all(|(name, _)| exists(name))
     {
         return Ok(());
     }
     let owner = format!("tenant {tenant}");
     let ca = Ca::load(&pki.ca.cert, &pki.ca.key).map_err(AgentError::keys(&owner))?;
     let front_proxy_ca = front_proxy::derive_ca(&pki.ca).map_err(AgentError::keys(&owner))?;
-    files::write_atomic(
-        &dir.pki().join("front-proxy-ca.crt"),
-        front_proxy_ca.cert_pem().as_bytes(),
-    )?;
+    dir.write("front-proxy-ca.crt", front_proxy_ca.cert_pem())?;
     for (name, ca, spec) in [
-        ("apiserver", &ca, apiserver(address, service_ip, domain)),
+        (
+            "apiserver",
+            &ca,
+            apiserver(address, service_ip, domain, &intent.host_name),
+        ),
         ("kubelet", &ca, kubelet(address)),
         ("kwok", &ca, kwok()),
         ("front-proxy-client", &front_proxy_ca, front_proxy_client()),
     ] {
         let pair = ca.issue(&spec, now).map_err(AgentError::keys(&owner))?;
-        files::write_atomic(&dir.pki().join(format!("{name}.key")), pair.key.as_bytes())?;
-        files::write_atomic(&dir.pki().join(format!("{name}.crt")), pair.cert.as_bytes())?;
+        dir.write(&format!("{name}.key"), &pair.key)?;
+        dir.write(&format!("{name}.crt"), &pair.cert)?;
     }
     for (name, cert) in from_intent {
-        files::write_atomic(&dir.pki().join(name), cert.as_bytes())?;
+        dir.write(name, cert)?;
     }
     let issued = IssuanceRecord {
         authority,
         address,
         service_ip,
         domain: domain.to_owned(),
+        host_name: intent.host_name.clone(),
     };
-    let text = serde_json::to_vec(&issued).map_err(|error| AgentError::Malformed {
+    let text = serde_json::to_string(&issued).map_err(|error| AgentError::Malformed {
         what: "certificate issuance record",
         reason: error.to_string(),
     })?;
     // Written last, so that a crash before this point causes everything to be reissued.
-    files::write_atomic(&state, &text)
+    dir.write(RECORD_FILE, &text)
 }
 
 /// Makes the next call of [`ensure`] issue all certificates again.
-pub(super) fn invalidate(dir: &TenantDir) -> Result<(), AgentError> {
-    files::remove_file(&dir.conf().join(RECORD_FILE))
+pub(super) fn invalidate(dir: &impl KeyStore) -> Result<(), AgentError> {
+    dir.write(RECORD_FILE, "")
 }
 
-fn apiserver(address: IpAddr, service_ip: IpAddr, domain: &str) -> LeafSpec {
+fn apiserver(address: IpAddr, service_ip: IpAddr, domain: &str, host_name: &str) -> LeafSpec {
     let qualified = format!("kubernetes.default.svc.{domain}");
     let names = [
         "kubernetes",
@@ -108,12 +137,17 @@ fn apiserver(address: IpAddr, service_ip: IpAddr, domain: &str) -> LeafSpec {
         "kubernetes.default.svc",
         qualified.as_str(),
         "localhost",
+        host_name,
     ];
     let mut ips = vec![address, IpAddr::V4(Ipv4Addr::LOCALHOST), service_ip, NODE_LOCAL_IP];
     ips.dedup();
     LeafSpec {
         common_name: "kube-apiserver".into(),
-        dns: names.map(str::to_owned).to_vec(),
+        dns: names
+            .into_iter()
+            .filter(|name| !name.is_empty())
+            .map(str::to_owned)
+            .collect(),
         ips,
         server: true,
         days: API_SERVER_CERT_DAYS,
@@ -172,12 +206,12 @@ mod tests {
             let dir = Layout::new(&root.path().join(host)).tenant("t");
             dir.all().iter().for_each(|dir| files::private_dir(dir).unwrap());
             let address = IpAddr::from([127, 0, 0, 1]);
-            ensure("t", &dir, pki, address, &ControlPlaneConfig::default(), now).unwrap();
+            ensure(&TenantIntent::default(), &dir, pki, address, now).unwrap();
             // Lost files are issued again.
             for name in ["front-proxy-ca.crt", "front-proxy-client.crt", "front-proxy-client.key"] {
                 std::fs::remove_file(dir.pki().join(name)).unwrap();
             }
-            ensure("t", &dir, pki, address, &ControlPlaneConfig::default(), now).unwrap();
+            ensure(&TenantIntent::default(), &dir, pki, address, now).unwrap();
             std::fs::read_to_string(dir.pki().join("front-proxy-ca.crt")).unwrap()
         };
         let first = issue("a", &one, NOW);
@@ -197,21 +231,20 @@ mod tests {
         let cert = || std::fs::read_to_string(dir.pki().join("apiserver.crt")).unwrap();
         let one = pki("one");
         let (here, there) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([127, 0, 0, 2]));
-        ensure("t", &dir, &one, here, &ControlPlaneConfig::default(), NOW).unwrap();
+        ensure(&TenantIntent::default(), &dir, &one, here, NOW).unwrap();
         let first = cert();
         ensure(
-            "t",
+            &TenantIntent::default(),
             &dir,
             &one,
             here,
-            &ControlPlaneConfig::default(),
             NOW.plus(Duration::from_secs(86_400)),
         )
         .unwrap();
         assert_eq!(cert(), first);
         let mut last = first;
         for (pki, address, at) in [(&one, there, NOW), (&pki("two"), there, NOW), (&one, here, NOW)] {
-            ensure("t", &dir, pki, address, &ControlPlaneConfig::default(), at).unwrap();
+            ensure(&TenantIntent::default(), &dir, pki, address, at).unwrap();
             assert_ne!(cert(), last);
             last = cert();
         }

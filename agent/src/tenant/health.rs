@@ -160,6 +160,7 @@ impl Probe {
             tokio::select! {
                 () = self.clock.sleep(interval) => {}
                 Ok(()) = self.nodes.changed() => {}
+                () = self.target.gate_closed() => {}
             }
         }
     }
@@ -267,8 +268,9 @@ pub(super) fn renewing_client(
     pki: &TenantPki,
     read_timeout: Option<Duration>,
 ) -> Result<Client, AgentError> {
+    let name = target.server_name();
     renewing(target, pki, move |tenant, pki| {
-        client(tenant, address, pki, read_timeout)
+        build_client(tenant, address, name, pki, read_timeout, true)
     })
 }
 
@@ -279,8 +281,9 @@ pub(super) fn client_without_retries(
     address: SocketAddr,
     pki: &TenantPki,
 ) -> Result<Client, AgentError> {
+    let name = target.server_name();
     renewing(target, pki, move |tenant, pki| {
-        build_client(tenant, address, pki, None, false)
+        build_client(tenant, address, name, pki, None, false)
     })
 }
 
@@ -319,12 +322,13 @@ pub fn client(
     pki: &TenantPki,
     read_timeout: Option<Duration>,
 ) -> Result<Client, AgentError> {
-    build_client(tenant, address, pki, read_timeout, true)
+    build_client(tenant, address, None, pki, read_timeout, true)
 }
 
 fn build_client(
     tenant: &str,
     address: SocketAddr,
+    server_name: Option<&str>,
     pki: &TenantPki,
     read_timeout: Option<Duration>,
     retries: bool,
@@ -340,6 +344,7 @@ fn build_client(
     let roots = load_certs(&pki.ca.cert).map_err(AgentError::keys(&format!("tenant {tenant}")))?;
     config.root_cert = Some(roots.iter().map(|cert| cert.to_vec()).collect());
     config.connect_timeout = Some(PROBE_TIMEOUT);
+    config.tls_server_name = server_name.map(str::to_owned);
     config.default_retry = retries;
     config.read_timeout = read_timeout;
     config.write_timeout = Some(BOOTSTRAP_TIMEOUT);

@@ -6,7 +6,7 @@ use super::render::RenderedTenant;
 use crate::error::AgentError;
 use crate::files;
 use crate::plan::Component;
-use crate::proxy::egress::{Egress, NodeAccess, Selector, SimulatedKubelet, TenantInfo};
+use crate::proxy::egress::{Egress, NodeAccess, Selector, SimulatedKubelet, TenantInfo, UNSUPPORTED_HOST};
 use crate::proxy::simulated_pods;
 use crate::store::socket;
 use hanse_api::fleet::intent::TenantIntent;
@@ -66,21 +66,8 @@ impl Network {
             address: SocketAddr::new(host.info.address, *port),
             exec_on_host: host.info.exec_on_host,
         });
-        let ca = intent.pki.as_ref().map(|pki| pki.ca.clone()).unwrap_or_default();
-        let services = Some(super::settings::service_cidr(&intent.control_plane));
-        let nodes = intent.private_nodes.then(|| NodeAccess {
-            nodes: host.real_nodes.of(&intent.tenant),
-            ranges: super::settings::ranges(&intent.control_plane),
-            uplink: host.uplink.clone(),
-            epoch: intent.epoch,
-            is_confined: host.info.restricts_ports,
-        });
-        self.egress.set_info(TenantInfo {
-            ca,
-            kubelet,
-            services,
-            nodes,
-        });
+        let info = egress_info(host, intent, (!host.info.restricts_ports).then_some(UNSUPPORTED_HOST));
+        self.egress.set_info(TenantInfo { kubelet, ..info });
     }
 
     fn spawn(&self, host: &Host, name: String, serve: impl Future<Output = ()> + Send + 'static) {
@@ -100,6 +87,22 @@ impl Drop for Network {
                 tracing::warn!(%error, "failed to remove an egress socket");
             }
         }
+    }
+}
+
+/// Returns what the egress proxy knows about a tenant without simulated nodes. `refusal` denies it its real nodes.
+pub(crate) fn egress_info(host: &Host, intent: &TenantIntent, refusal: Option<&'static str>) -> TenantInfo {
+    TenantInfo {
+        ca: intent.pki.as_ref().map(|pki| pki.ca.clone()).unwrap_or_default(),
+        kubelet: None,
+        services: Some(super::settings::service_cidr(&intent.control_plane)),
+        nodes: intent.private_nodes.then(|| NodeAccess {
+            nodes: host.real_nodes.of(&intent.tenant),
+            ranges: super::settings::ranges(&intent.control_plane),
+            uplink: host.uplink.clone(),
+            epoch: intent.epoch,
+            refusal,
+        }),
     }
 }
 

@@ -39,7 +39,7 @@ impl ReadinessGate {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.target.is_open()
+        self.target.has_passed_gate()
     }
 
     /// Opens the gate if the latest probe result allows it.

@@ -108,6 +108,39 @@ pub fn check_tenant(tenant: &str) -> Result<(), AgentError> {
 ///
 /// Returns an error if the tenant ID is invalid, the intent has no keys, or it needs kwok and kwok is not installed.
 pub fn render(intent: &TenantIntent, host_info: &HostInfo, ports: TenantPorts) -> Result<RenderedTenant, AgentError> {
+    let socket = host_info.layout.socket(&intent.tenant);
+    let wiring = Wiring {
+        dir: host_info.layout.tenant(&intent.tenant),
+        store_url: format!("unix://{}", socket.display()),
+        egress_config: egress::selector_config(&socket),
+        bind_address: host_info.address,
+        scheduler_port: 0,
+        leader_elect: false,
+    };
+    render_with(intent, host_info, ports, wiring)
+}
+
+/// What differs between a control plane in processes and one in pods.
+pub(crate) struct Wiring {
+    /// The directory in which the programs find their files.
+    pub(crate) dir: TenantDir,
+    pub(crate) store_url: String,
+    /// Content of the API server's egress selector configuration.
+    pub(crate) egress_config: String,
+    pub(crate) bind_address: IpAddr,
+    /// Zero if the scheduler does not listen.
+    pub(crate) scheduler_port: u16,
+    /// True if several controller managers and schedulers can run at once.
+    pub(crate) leader_elect: bool,
+}
+
+/// Same as [`render`], with the given wiring.
+pub(crate) fn render_with(
+    intent: &TenantIntent,
+    host_info: &HostInfo,
+    ports: TenantPorts,
+    wiring: Wiring,
+) -> Result<RenderedTenant, AgentError> {
     check_tenant(&intent.tenant)?;
     let pki = intent.pki.as_ref().ok_or_else(|| AgentError::NoKeys {
         tenant: intent.tenant.clone(),
@@ -128,10 +161,11 @@ pub fn render(intent: &TenantIntent, host_info: &HostInfo, ports: TenantPorts) -
         intent,
         host_info,
         ports,
-        dir: host_info.layout.tenant(&intent.tenant),
+        wiring,
     };
     let files = context.files(pki);
-    let digest = digest(&files);
+    // The certificates are written with the files, and one has the host name.
+    let digest = digest(&files) + intent.host_name.as_str();
     let mut specs = BTreeMap::from([
         (Component::ApiServer, context.apiserver()),
         (Component::ControllerManager, context.controller_manager()),
@@ -171,7 +205,7 @@ struct RenderContext<'a> {
     intent: &'a TenantIntent,
     host_info: &'a HostInfo,
     ports: TenantPorts,
-    dir: TenantDir,
+    wiring: Wiring,
 }
 
 impl RenderContext<'_> {
@@ -187,16 +221,15 @@ impl RenderContext<'_> {
         ];
         let mut files: BTreeMap<PathBuf, String> = key_files
             .into_iter()
-            .map(|(name, text)| (self.dir.pki().join(name), text.clone()))
+            .map(|(name, text)| (self.wiring.dir.pki().join(name), text.clone()))
             .collect();
         for user in ["controller-manager", "scheduler", "kwok"] {
             files.insert(self.kubeconfig_path(user), self.kubeconfig(user));
         }
-        let store_socket = self.host_info.layout.socket(&self.intent.tenant);
-        files.insert(self.egress_config_path(), egress::selector_config(&store_socket));
-        files.extend(settings::admission_file(&self.intent.control_plane, &self.dir));
-        files.extend(settings::audit_policy_file(self.intent, &self.dir));
-        files.extend(settings::encryption_file(self.intent, &self.dir));
+        files.insert(self.egress_config_path(), self.wiring.egress_config.clone());
+        files.extend(settings::admission_file(&self.intent.control_plane, &self.wiring.dir));
+        files.extend(settings::audit_policy_file(self.intent, &self.wiring.dir));
+        files.extend(settings::encryption_file(self.intent, &self.wiring.dir));
         if self.host_info.tools.kwok.is_some() {
             files.insert(self.kwok_config_path(), self.kwok_config());
             files.insert(self.pod_log_path(), pod_log());
@@ -227,23 +260,23 @@ impl RenderContext<'_> {
     }
 
     fn pki_path(&self, name: &str) -> String {
-        self.dir.pki().join(name).display().to_string()
+        self.wiring.dir.pki().join(name).display().to_string()
     }
 
     fn kubeconfig_path(&self, user: &str) -> PathBuf {
-        self.dir.conf().join(format!("{user}.kubeconfig"))
+        self.wiring.dir.conf().join(format!("{user}.kubeconfig"))
     }
 
     fn kwok_config_path(&self) -> PathBuf {
-        self.dir.conf().join("kwok.yaml")
+        self.wiring.dir.conf().join("kwok.yaml")
     }
 
     fn egress_config_path(&self) -> PathBuf {
-        self.dir.conf().join("egress.json")
+        self.wiring.dir.conf().join("egress.json")
     }
 
     fn pod_log_path(&self) -> PathBuf {
-        self.dir.conf().join("pods.log")
+        self.wiring.dir.conf().join("pods.log")
     }
 
     /// Builds a kubeconfig as JSON, which is valid YAML. It refers to key files and so contains no secrets.
@@ -316,7 +349,7 @@ impl RenderContext<'_> {
     fn spec(&self, component: Component, program: &Path, args: Vec<String>, ports: Vec<u16>) -> ProcessSpec {
         let env = vec![
             ("PATH".to_owned(), "/usr/local/bin:/usr/bin:/bin".to_owned()),
-            ("HOME".to_owned(), self.dir.home().display().to_string()),
+            ("HOME".to_owned(), self.wiring.dir.home().display().to_string()),
             (GOGC_ENV.0.to_owned(), GOGC_ENV.1.to_owned()),
         ];
         ProcessSpec {
@@ -324,7 +357,7 @@ impl RenderContext<'_> {
             program: program.to_owned(),
             args,
             env,
-            dir: self.dir.home(),
+            dir: self.wiring.dir.home(),
             inputs: String::new(),
             ports,
             pipes_output: component == Component::ApiServer && !self.intent.control_plane.audit_level.is_empty(),
@@ -339,21 +372,20 @@ impl RenderContext<'_> {
     }
 
     fn apiserver(&self) -> ProcessSpec {
-        let socket = self.host_info.layout.socket(&self.intent.tenant);
         let address = self.host_info.address;
         let config = &self.intent.control_plane;
         let mut args = vec![
-            format!("--etcd-servers=unix://{}", socket.display()),
+            format!("--etcd-servers={}", self.wiring.store_url),
             // Polling object counts every minute would cross regions, for metrics that are not collected here.
             "--etcd-count-metric-poll-period=0".to_owned(),
-            format!("--bind-address={address}"),
+            format!("--bind-address={}", self.wiring.bind_address),
             format!("--advertise-address={address}"),
             // Otherwise `/api` shows the address on the host.
             "--external-hostname=kubernetes.default.svc:443".to_owned(),
             format!("--secure-port={}", self.ports.api),
             // Nodes cannot reach a loopback address, and the default reconciler's lease costs a write every 10 s.
             "--endpoint-reconciler-type=none".to_owned(),
-            // Each tenant has one API server, and its identity lease would also cost a write every 10 s. The second
+            // Only one version serves at a time, and an identity lease would also cost a write every 10 s. The second
             // feature gate depends on the first.
             "--feature-gates=APIServerIdentity=false,UnknownVersionInteroperabilityProxy=false".to_owned(),
             format!("--tls-cert-file={}", self.pki_path("apiserver.crt")),
@@ -384,7 +416,7 @@ impl RenderContext<'_> {
         if self.intent.private_nodes {
             args.push("--enable-bootstrap-token-auth=true".to_owned());
         }
-        args.extend(settings::api_server_args(self.intent, &self.dir));
+        args.extend(settings::api_server_args(self.intent, &self.wiring.dir));
         self.spec(
             Component::ApiServer,
             &self.host_info.tools.apiserver,
@@ -401,7 +433,7 @@ impl RenderContext<'_> {
             format!("--cluster-signing-cert-file={}", self.pki_path("ca.crt")),
             format!("--cluster-signing-key-file={}", self.pki_path("ca.key")),
             "--use-service-account-credentials=true".to_owned(),
-            "--leader-elect=false".to_owned(),
+            format!("--leader-elect={}", self.wiring.leader_elect),
             // Disabling the port saves a listener and the memory of a metrics server.
             "--secure-port=0".to_owned(),
             "--profiling=false".to_owned(),
@@ -436,8 +468,8 @@ impl RenderContext<'_> {
     fn scheduler(&self) -> ProcessSpec {
         let mut args = vec![
             format!("--kubeconfig={}", self.kubeconfig_path("scheduler").display()),
-            "--leader-elect=false".to_owned(),
-            "--secure-port=0".to_owned(),
+            format!("--leader-elect={}", self.wiring.leader_elect),
+            format!("--secure-port={}", self.wiring.scheduler_port),
         ];
         args.extend_from_slice(&self.intent.control_plane.scheduler_args);
         self.spec(Component::Scheduler, &self.host_info.tools.scheduler, args, Vec::new())

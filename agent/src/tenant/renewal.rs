@@ -2,10 +2,8 @@
 //!
 //! Only certificates change, never keys. A process that reloads its files therefore cannot read a mismatched pair.
 
-use super::certificates;
+use super::certificates::{self, KeyStore};
 use crate::error::AgentError;
-use crate::files;
-use crate::paths::TenantDir;
 use crate::proxy::egress::front_proxy;
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::{KeyPair, TenantPki};
@@ -25,10 +23,10 @@ pub(crate) struct Renewed {
     pub(crate) next: Duration,
 }
 
-/// Renews the certificates on disk that are due, and issues the agent's own.
+/// Renews the stored certificates that are due, and issues the agent's own.
 pub(crate) fn renew(
     tenant: &str,
-    dir: &TenantDir,
+    dir: &impl KeyStore,
     pki: &TenantPki,
     lifetime: Duration,
     now: Timestamp,
@@ -47,8 +45,7 @@ pub(crate) fn renew(
         ("kwok.crt", &ca, client_go),
         ("front-proxy-client.crt", &front_proxy_ca, client_go),
     ] {
-        let path = dir.pki().join(name);
-        let pem = files::read_optional(&path)?.unwrap_or_default();
+        let pem = dir.read(name)?.unwrap_or_default();
         let cert = load_certs(&String::from_utf8_lossy(&pem)).map(|mut chain| chain.swap_remove(0));
         let parsed = cert.and_then(|cert| Ok((cert_expiry(&cert)?, cert)));
         if parsed.is_err() {
@@ -57,7 +54,7 @@ pub(crate) fn renew(
         }
         let (expires, cert) = parsed.map_err(keys())?;
         match time_until_renewal(expires, lifetime, now) {
-            Duration::ZERO => files::write_atomic(&path, ca.renew(&cert, lifetime, now).map_err(keys())?.as_bytes())?,
+            Duration::ZERO => dir.write(name, &ca.renew(&cert, lifetime, now).map_err(keys())?)?,
             wait => next = next.min(wait),
         }
     }
@@ -112,11 +109,10 @@ mod tests {
         for downtime in [0, 0, 0, 0, 400, 400] {
             now = now.plus(DAY * downtime);
             certificates::ensure(
-                "t",
+                &hanse_api::fleet::intent::TenantIntent::default(),
                 &dir,
                 &pki,
                 [127, 0, 0, 1].into(),
-                &hanse_api::fleet::intent::ControlPlaneConfig::default(),
                 now,
             )
             .unwrap();

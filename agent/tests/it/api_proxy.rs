@@ -2,7 +2,7 @@
 
 use crate::support::keys::tenant_keys;
 use bytes::Bytes;
-use hanse_agent::proxy::api_proxy::{ApiProxy, ApiTarget, Targets};
+use hanse_agent::proxy::api_proxy::{ApiProxy, ApiTarget, Replicas, Targets};
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
 use hanse_api::fleet::intent::TenantPki;
@@ -21,7 +21,7 @@ use hyper_util::rt::TokioIo;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -37,6 +37,9 @@ struct Recorded {
     client: Mutex<String>,
     /// Number of connections that presented a client certificate.
     certified: AtomicUsize,
+    is_stopping: AtomicBool,
+    is_silent: AtomicBool,
+    heartbeats: AtomicUsize,
 }
 
 /// Starts a fake API server that uses the tenant's certificates.
@@ -44,6 +47,7 @@ async fn api_server(pki: &TenantPki, ca: &Ca) -> (SocketAddr, Arc<Recorded>) {
     let now = SystemClock::new().wall();
     let spec = LeafSpec {
         common_name: "kube-apiserver".into(),
+        dns: vec!["kubernetes".into()],
         ips: vec![Ipv4Addr::LOCALHOST.into()],
         server: true,
         days: 1,
@@ -100,6 +104,18 @@ async fn api_server(pki: &TenantPki, ca: &Ca) -> (SocketAddr, Arc<Recorded>) {
 
 async fn serve(mut request: Request<Incoming>, recorded: Arc<Recorded>) -> Result<Response<Body>, Infallible> {
     let path = request.uri().to_string();
+    if path == "/readyz/shutdown" {
+        recorded.heartbeats.fetch_add(1, Ordering::SeqCst);
+        if recorded.is_silent.load(Ordering::SeqCst) {
+            return std::future::pending().await;
+        }
+        let status = if recorded.is_stopping.load(Ordering::SeqCst) {
+            500
+        } else {
+            200
+        };
+        return Ok(Response::builder().status(status).body(empty_body()).unwrap());
+    }
     if path.starts_with("/switch") {
         let upgrade = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {
@@ -567,4 +583,71 @@ async fn connection_is_spliced_only_after_a_valid_101() {
         StatusCode::FORBIDDEN
     );
     assert_eq!(setup.connections(), before);
+}
+
+/// Registers a replica that refuses connections, and starts two more. Returns all three, and the servers of those two.
+async fn replicas(setup: &Fixture, all: &Arc<Replicas>) -> ([Arc<ApiTarget>; 3], [Arc<Recorded>; 2]) {
+    let (ca, pki) = tenant_keys(setup.now);
+    let (a, b) = (api_server(&pki, &ca).await, api_server(&pki, &ca).await);
+    let targets = [(Ipv4Addr::LOCALHOST, lease_port()).into(), a.0, b.0]
+        .map(|at| ApiTarget::replica(TENANT, at, &pki, SystemClock::shared(), Supervisor::default(), all).unwrap());
+    setup.targets.switch(targets[0].clone());
+    (targets, [a.1, b.1])
+}
+
+/// Sends six writes, which must succeed. Returns how many of them each server has received.
+async fn spread(setup: &Fixture, servers: &[Arc<Recorded>; 2], target: Target) -> [usize; 2] {
+    for _ in 0..6 {
+        let mut head = setup.head(ann(), target.clone(), "/a", &[("authorization", "Bearer own")]);
+        head.method = Method::POST;
+        assert_eq!(text(setup.proxy.request(head, full_body("{}")).await).await, "hello");
+    }
+    servers.each_ref().map(|server| {
+        let requests = std::mem::take(&mut *server.requests.lock().unwrap());
+        requests.iter().filter(|request| request.3 == "{}").count()
+    })
+}
+
+#[tokio::test]
+async fn requests_are_spread_over_ready_replicas_and_retried_if_unsent() {
+    let setup = setup().await;
+    let ([dead, a, b], servers) = replicas(&setup, &Arc::default()).await;
+    a.open();
+    let with_token = Target::TenantWithToken { id: TENANT.into() };
+    assert_eq!(spread(&setup, &servers, with_token).await, [6, 0]);
+    assert_eq!(servers[0].certified.load(Ordering::SeqCst), 0);
+    b.open();
+    assert_eq!(spread(&setup, &servers, tenant()).await, [3, 3]);
+    a.set_readiness(true, false);
+    dead.open();
+    assert_eq!(spread(&setup, &servers, tenant()).await, [0, 6]);
+    b.close();
+    assert_eq!(spread(&setup, &servers, tenant()).await, [6, 0]);
+    let upgrade = setup.proxy.upgrade(setup.head(ann(), tenant(), "/switch", &SPDY)).await;
+    assert!(matches!(upgrade, UpgradeOutcome::Switched { .. }));
+}
+
+#[tokio::test]
+async fn heartbeats_eject_any_replica_but_the_last() {
+    let (setup, all) = (setup().await, Arc::default());
+    let ([dead, a, b], servers) = replicas(&setup, &all).await;
+    for target in [&dead, &a, &b] {
+        target.open();
+        tokio::spawn(all.clone().monitor(target.clone()));
+    }
+    eventually("a closed gate", async || !dead.has_passed_gate())
+        .await
+        .unwrap();
+    for (is_stopping, expected) in [(true, [0, 6]), (false, [3, 3])] {
+        servers[0].is_stopping.store(is_stopping, Ordering::SeqCst);
+        let has_moved = async || spread(&setup, &servers, tenant()).await == expected;
+        eventually("requests to move", has_moved).await.unwrap();
+    }
+    servers[0].is_silent.store(true, Ordering::SeqCst);
+    eventually("aborted connections", async || a.is_closed()).await.unwrap();
+    servers[1].is_silent.store(true, Ordering::SeqCst);
+    servers[1].heartbeats.store(0, Ordering::SeqCst);
+    let is_monitored = async || servers[1].heartbeats.load(Ordering::SeqCst) > 4;
+    eventually("further heartbeats", is_monitored).await.unwrap();
+    assert_eq!(spread(&setup, &servers, tenant()).await, [0, 6]);
 }

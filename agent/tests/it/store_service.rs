@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_agent::proxy::api_proxy::client_tls;
+use hanse_agent::proxy::egress::{Policy, Selector};
 use hanse_agent::store::service::{StoreGrant, StoreService};
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::KeyPair;
@@ -17,8 +18,10 @@ use http_body_util::{BodyExt, Empty};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::sync::Arc;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 /// Answers each call with its tenant and epoch.
 struct EchoCaller;
@@ -53,12 +56,16 @@ async fn start_with_metrics(ca: &KeyPair, registry: &Registry) -> StoreService {
 }
 
 /// Connects to the Service of `grant`, with any client certificate.
-async fn connect(grant: &StoreGrant, client: Option<&KeyPair>) -> Result<SendRequest<Empty<Bytes>>, BoxError> {
+async fn dial(grant: &StoreGrant, client: Option<&KeyPair>) -> Result<TlsStream<TcpStream>, BoxError> {
     let identity = client.map(|pair| (load_certs(&pair.cert).unwrap(), load_key(&pair.key).unwrap()));
     let mut tls = client_tls("store", load_certs(grant.ca_certificate())?, identity)?;
     tls.alpn_protocols = vec![b"h2".to_vec()];
     let (stream, name) = (TcpStream::connect(grant.address()).await?, grant.address().ip().into());
-    let stream = TlsConnector::from(Arc::new(tls)).connect(name, stream).await?;
+    Ok(TlsConnector::from(Arc::new(tls)).connect(name, stream).await?)
+}
+
+async fn connect(grant: &StoreGrant, client: Option<&KeyPair>) -> Result<SendRequest<Empty<Bytes>>, BoxError> {
+    let stream = dial(grant, client).await?;
     let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
     tokio::spawn(connection);
     Ok(sender)
@@ -118,4 +125,45 @@ async fn open_and_rejected_connections_are_counted() {
     for series in ["service_connections 1\n", "{reason=\"unauthenticated\"} 1\n"] {
         assert!(text.contains(series), "{text}");
     }
+}
+
+#[tokio::test]
+async fn egress_certificate_reaches_only_allowed_servers_while_it_is_granted() {
+    let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let allowed = server.local_addr().unwrap().to_string();
+    let service = start(&new_ca()).await;
+    let grant = service.grant("t1", 1);
+    let client = grant.issue_egress(Selector::ControlPlane, now()).unwrap();
+    caller(&grant, Some(&client)).await.unwrap_err();
+    grant.egress(&Arc::new(Policy {
+        allow: vec![allowed.parse().unwrap(), "0.0.0.0/0:443".parse().unwrap()],
+        tenant_ports: 0..=0,
+        cluster_networks: Vec::new(),
+    }));
+    caller(&grant, Some(&client)).await.unwrap_err();
+    let request = async |target: &str, status: &str| {
+        let (mut stream, mut line) = (
+            BufReader::new(dial(&grant, Some(&client)).await.unwrap()),
+            String::new(),
+        );
+        let head = format!("CONNECT {target} HTTP/1.1\r\n\r\n");
+        stream.write_all(head.as_bytes()).await.unwrap();
+        stream.read_line(&mut line).await.unwrap();
+        assert!(line.contains(status), "{target}: {line}");
+        stream
+    };
+    for denied in [
+        "10.43.0.1:443",
+        "100.64.0.1:443",
+        "169.254.169.254:443",
+        "127.0.0.1:443",
+    ] {
+        request(denied, "403 egress denied").await;
+    }
+    let mut stream = request(&allowed, "200 OK").await;
+    stream.write_u8(7).await.unwrap();
+    let (mut accepted, _) = server.accept().await.unwrap();
+    assert_eq!(accepted.read_u8().await.unwrap(), 7);
+    drop(grant);
+    accepted.read_u8().await.unwrap_err();
 }

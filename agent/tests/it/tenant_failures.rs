@@ -100,6 +100,7 @@ impl Fixture {
             egress: hanse_agent::proxy::egress::EgressConfig::default(),
             kubernetes: None,
             helm: None,
+            pod: None,
             metrics: None,
             simulation: SimulationConfig::default(),
             isolation: self.isolation.clone(),

@@ -101,6 +101,7 @@ impl Fixture {
             egress: EgressConfig::default(),
             kubernetes: None,
             helm: None,
+            pod: None,
             metrics: None,
             simulation: SimulationConfig { exec_on_host: true },
             isolation: hanse_agent::IsolationConfig::default(),

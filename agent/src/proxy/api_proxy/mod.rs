@@ -16,7 +16,7 @@ mod token;
 
 pub use headers::{ForwardError, request_headers, response_headers, upgrade_protocol};
 pub use policy::check as check_policy;
-pub use target::{ApiEndpoint, ApiTarget, ClientIdentity, DeferredTarget, TargetError, Targets, client_tls};
+pub use target::{ApiEndpoint, ApiTarget, ClientIdentity, DeferredTarget, Replicas, TargetError, Targets, client_tls};
 pub use token::Token;
 
 use bytes::Bytes;

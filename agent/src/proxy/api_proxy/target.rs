@@ -4,6 +4,10 @@
 //! so watches never block short requests. (An HTTP/2 connection would carry 100 streams, and request 101 would wait for
 //! a watch to end.) On loopback, a new connection costs a TLS handshake of about a millisecond.
 
+mod replicas;
+
+pub use replicas::Replicas;
+
 use super::token::Token;
 use super::unavailable;
 use crate::error::AgentError;
@@ -27,7 +31,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
@@ -138,7 +142,15 @@ pub struct ApiTarget {
     /// Shared with each [`InFlight`].
     in_flight: Arc<()>,
     closed: CancellationToken,
+    /// All API servers of the tenant, if this is one of several.
+    replicas: Option<Arc<Replicas>>,
+    /// Shared with `anonymous`.
+    faults: watch::Sender<replicas::Faults>,
+    gate_closed: Notify,
 }
+
+/// An error, and the request if none of it was sent.
+type SendError = (TargetError, Option<Box<Request<Body>>>);
 
 impl fmt::Debug for ApiTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -236,6 +248,37 @@ impl ApiTarget {
         clock: SharedClock,
         supervisor: Supervisor,
     ) -> Result<Self, AgentError> {
+        Self::for_tenant(tenant, address, pki, clock, supervisor, None)
+    }
+
+    /// Creates a target like [`Self::new`], and adds it to `replicas`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a key or certificate in `pki` is invalid.
+    pub fn replica(
+        tenant: &str,
+        address: SocketAddr,
+        pki: &TenantPki,
+        clock: SharedClock,
+        supervisor: Supervisor,
+        replicas: &Arc<Replicas>,
+    ) -> Result<Arc<Self>, AgentError> {
+        let target = Self::for_tenant(tenant, address, pki, clock, supervisor, Some(replicas)).map(Arc::new)?;
+        replicas.add(&target);
+        Ok(target)
+    }
+
+    fn for_tenant(
+        tenant: &str,
+        address: SocketAddr,
+        pki: &TenantPki,
+        clock: SharedClock,
+        supervisor: Supervisor,
+        replicas: Option<&Arc<Replicas>>,
+    ) -> Result<Self, AgentError> {
+        let name = replicas.and_then(|_| ServerName::try_from(replicas::SERVER_NAME).ok());
+        let faults = watch::Sender::<replicas::Faults>::default();
         let display_name = super::tenant_display_name(tenant);
         let keys = || AgentError::keys(&display_name);
         let identity = (
@@ -246,12 +289,16 @@ impl ApiTarget {
             let endpoint = ApiEndpoint {
                 address: (address.ip().to_string(), address.port()),
                 proxy: None,
-                server_name: ServerName::from(address.ip()),
+                server_name: name.clone().unwrap_or_else(|| address.ip().into()),
                 tls: client_tls(&display_name, load_certs(&pki.ca.cert).map_err(keys())?, identity)?,
                 token: None,
                 display_name: display_name.clone(),
             };
-            Self::from_endpoint(tenant, endpoint, clock.clone(), supervisor.clone())
+            Self::from_endpoint(tenant, endpoint, clock.clone(), supervisor.clone()).map(|target| Self {
+                replicas: replicas.cloned(),
+                faults: faults.clone(),
+                ..target
+            })
         };
         Ok(Self {
             anonymous: Some(Arc::new(target(None)?)),
@@ -301,6 +348,9 @@ impl ApiTarget {
             admitting: AtomicBool::new(false),
             in_flight: Arc::default(),
             closed: CancellationToken::new(),
+            replicas: None,
+            faults: watch::Sender::default(),
+            gate_closed: Notify::new(),
         })
     }
 
@@ -371,8 +421,23 @@ impl ApiTarget {
         self.admitting.store(true, Ordering::Release);
     }
 
-    /// Returns true if requests are admitted.
+    /// Returns true if requests are admitted, by this API server or by another replica.
     pub fn is_open(&self) -> bool {
+        self.has_passed_gate() || self.replicas.as_ref().is_some_and(|all| !all.open().is_empty())
+    }
+
+    /// Returns the name that the API server's certificate must have, if that is not its address.
+    pub(crate) fn server_name(&self) -> Option<&'static str> {
+        self.replicas.as_ref().map(|_| replicas::SERVER_NAME)
+    }
+
+    /// Returns true after [`Self::close`].
+    pub fn is_closed(&self) -> bool {
+        self.closed.is_cancelled()
+    }
+
+    /// Returns true if this API server itself admits requests.
+    pub fn has_passed_gate(&self) -> bool {
         self.admitting.load(Ordering::Acquire)
     }
 
@@ -396,10 +461,16 @@ impl ApiTarget {
     }
 
     /// Opens a TCP connection to a tenant's API server. The token is cancelled when the target is closed.
-    pub(crate) async fn connect_tcp(&self) -> io::Result<(TcpStream, CancellationToken)> {
-        let stream = TcpStream::connect((self.address.0.as_str(), self.address.1)).await?;
-        stream.set_nodelay(true)?;
-        Ok((stream, self.closed.clone()))
+    pub(crate) async fn connect_tcp(&self) -> Result<(TcpStream, CancellationToken), TargetError> {
+        let connect = |target: Arc<Self>| async move { target.connect_tcp_here().await };
+        match &self.replicas {
+            Some(replicas) => replicas.connect(self, connect).await,
+            None => self.connect_tcp_here().await,
+        }
+    }
+
+    async fn connect_tcp_here(&self) -> Result<(TcpStream, CancellationToken), TargetError> {
+        Ok((self.bounded(Box::pin(self.dial())).await?, self.closed.clone()))
     }
 
     fn pool(&self) -> MutexGuard<'_, Vec<SendRequest<Body>>> {
@@ -420,7 +491,14 @@ impl ApiTarget {
     }
 
     /// Sends a request over an idle or a new connection.
-    pub(super) async fn send(&self, mut request: Request<Body>) -> Result<Response<Incoming>, TargetError> {
+    pub(super) async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, TargetError> {
+        match &self.replicas {
+            Some(replicas) => replicas.send(self, request).await,
+            None => self.send_here(request).await.map_err(|(error, _)| error),
+        }
+    }
+
+    async fn send_here(&self, mut request: Request<Body>) -> Result<Response<Incoming>, SendError> {
         let generation = self.generation.load(Ordering::Acquire);
         while let Some(mut connection) = self.take_idle() {
             match connection.try_send_request(request).await {
@@ -431,27 +509,34 @@ impl ApiTarget {
                 // The API server closed the connection before anything was sent, so try the next one.
                 Err(mut failed) => match failed.take_message() {
                     Some(unsent) => request = unsent,
-                    None => return Err(TargetError::Lost(failed.into_error())),
+                    None => return Err((TargetError::Lost(failed.into_error()), None)),
                 },
             }
         }
         // Boxed because connecting is rare, and the handshake state would otherwise enlarge every request's future.
-        let mut connection = Box::pin(self.connect()).await?;
+        let mut connection = match Box::pin(self.connect()).await {
+            Ok(connection) => connection,
+            Err(error) => return Err((error, Some(Box::new(request)))),
+        };
         match connection.try_send_request(request).await {
             Ok(response) => {
                 self.release(connection, generation);
                 Ok(response)
             }
             Err(mut failed) => Err(match failed.take_message() {
-                Some(_unsent) => TargetError::Unsent(failed.into_error()),
-                None => TargetError::Lost(failed.into_error()),
+                Some(unsent) => (TargetError::Unsent(failed.into_error()), Some(Box::new(unsent))),
+                None => (TargetError::Lost(failed.into_error()), None),
             }),
         }
     }
 
     /// Sends a request over a dedicated connection that is never reused.
     pub(super) async fn send_dedicated(&self, request: Request<Body>) -> Result<Response<Incoming>, TargetError> {
-        let mut connection = self.connect().await?;
+        let connect = |target: Arc<Self>| async move { target.connect().await };
+        let mut connection = match &self.replicas {
+            Some(replicas) => replicas.connect(self, connect).await?,
+            None => self.connect().await?,
+        };
         connection.send_request(request).await.map_err(TargetError::Lost)
     }
 
@@ -462,14 +547,7 @@ impl ApiTarget {
         if self.connections() >= MAX_CONNECTIONS {
             return Err(TargetError::Busy);
         }
-        let connect_error = |source| TargetError::Connect {
-            address: format_address(&self.address),
-            source,
-        };
-        let stream = match timeout(&*self.clock, CONNECT_TIMEOUT, self.dial()).await {
-            Ok(dialed) => dialed.map_err(connect_error)?,
-            Err(elapsed) => return Err(connect_error(io::Error::new(io::ErrorKind::TimedOut, elapsed))),
-        };
+        let stream = self.bounded(Box::pin(self.dial_tls())).await?;
         let (sender, connection) = http1::Builder::new()
             .max_headers(MAX_HEADERS)
             .handshake(TokioIo::new(stream))
@@ -497,7 +575,20 @@ impl ApiTarget {
         Ok(sender)
     }
 
-    async fn dial(&self) -> io::Result<TlsStream<TcpStream>> {
+    /// Waits for `dial` until the timeout, or until this replica is ejected.
+    async fn bounded<T>(&self, dial: impl Future<Output = io::Result<T>>) -> Result<T, TargetError> {
+        let dialed = tokio::select! {
+            dialed = timeout(&*self.clock, CONNECT_TIMEOUT, dial) => dialed.ok(),
+            () = self.ejected() => None,
+        };
+        let dialed = dialed.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
+        dialed.map_err(|source| TargetError::Connect {
+            address: format_address(&self.address),
+            source,
+        })
+    }
+
+    async fn dial(&self) -> io::Result<TcpStream> {
         let stream = match &self.proxy {
             Some(proxy) => {
                 let server = http::Uri::builder().scheme("https").authority(self.host.as_bytes());
@@ -507,6 +598,11 @@ impl ApiTarget {
             None => TcpStream::connect((self.address.0.as_str(), self.address.1)).await?,
         };
         stream.set_nodelay(true)?;
+        Ok(stream)
+    }
+
+    async fn dial_tls(&self) -> io::Result<TlsStream<TcpStream>> {
+        let stream = self.dial().await?;
         let tls = self.tls.lock().clone();
         tls.connect(self.server_name.clone(), stream).await
     }

@@ -10,12 +10,13 @@ use hanse_api::fleet::intent::KeyPair;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{Clock, timeout};
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
+use hanse_tunnel::TunnelIo;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::io::{AsyncWriteExt, BufReader};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -39,7 +40,7 @@ impl SimulatedKubelet {
     /// Responds to the CONNECT request of `client`, and serves the connection. `ca` is the tenant's CA.
     pub(super) async fn serve(
         &self,
-        mut client: BufReader<UnixStream>,
+        mut client: BufReader<TunnelIo>,
         ca: &KeyPair,
         clock: &dyn Clock,
     ) -> Result<(), BoxError> {

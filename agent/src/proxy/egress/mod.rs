@@ -2,7 +2,8 @@
 //!
 //! A tenant's administrator chooses the addresses of webhooks, aggregated APIs, pods and nodes. The API server's egress
 //! selector (KEP-1281) sends those connections as HTTP CONNECT requests to Unix sockets of that tenant, and the agent
-//! connects only to the tenant's own nodes and to the operator's allow-list.
+//! connects only to the tenant's own nodes and to the operator's allow-list. An API server in a pod sends them to the
+//! store Service instead, with a client certificate that names its tenant and the selector.
 //!
 //! - `route`: the routing decision, which is pure.
 //! - `download`: the same rules for the charts that users ask the agent to download.
@@ -21,15 +22,17 @@ mod stream;
 pub(crate) use download::resolve_download;
 pub use hanse_runtime::address::Rule;
 pub(crate) use kubelet::SimulatedKubelet;
-pub(crate) use nodes::{ClusterRanges, NodeAccess, NodeRegistry, RealNode, UNSUPPORTED_HOST};
+pub(crate) use nodes::{ClusterRanges, NodeAccess, NodeRegistry, RealNode, UNENFORCED_POLICY, UNSUPPORTED_HOST};
 pub use route::{EgressConfig, Policy};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hanse_api::fleet::intent::KeyPair;
 use hanse_runtime::BoxError;
-use hanse_runtime::address::{Host, Target, is_on_host};
+use hanse_runtime::address::{Host, Scope, Target, is_on_host};
 use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_tunnel::ClientHello;
+use hanse_tunnel::TunnelIo;
 use parking_lot::Mutex;
 use route::{Destination, Resolved, is_service_call};
 use serde_json::json;
@@ -38,12 +41,12 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use stream::{read_head, read_hello, reject, relay, request_line};
+use stream::{read_head, reject, relay, request_line};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpStream, UnixListener};
 use tokio::sync::Semaphore;
 
-/// Maximum number of connections on one socket of one tenant. Further connections get a 503.
+/// Maximum number of connections for one selector of one tenant. Further connections get a 503.
 const MAX_CONNECTIONS: usize = 256;
 /// Maximum number of concurrent DNS lookups per tenant. Each occupies a thread, even after its caller has given up.
 const MAX_LOOKUPS: usize = 4;
@@ -61,9 +64,9 @@ const TLS_HANDSHAKE: u8 = 22;
 const TOO_MANY: &str = "this tenant cluster has too many open connections to nodes and webhooks; close some and retry";
 const ONLY_SERVICES: &str = "egress denied: the allow-list applies only to webhooks and aggregated APIs";
 
-/// A class of traffic, as the API server's egress selector names it. Each has its own socket.
+/// A class of traffic, as the API server's egress selector names it. Each has its own socket or certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Selector {
+pub enum Selector {
     /// Kubelets, the proxy subresources, aggregated APIs, and webhooks behind a Service.
     Cluster,
     /// Webhooks with a URL.
@@ -73,7 +76,7 @@ pub(crate) enum Selector {
 impl Selector {
     pub(crate) const ALL: [Self; 2] = [Self::Cluster, Self::ControlPlane];
 
-    const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Cluster => "cluster",
             Self::ControlPlane => "controlplane",
@@ -91,8 +94,21 @@ impl Selector {
 
 /// Returns the API server's `EgressSelectorConfiguration`. Store traffic is not listed, and so goes to its own socket.
 pub(crate) fn selector_config(store_socket: &Path) -> String {
+    config(|selector| json!({ "uds": { "udsName": selector.socket(store_socket).display().to_string() } }))
+}
+
+/// Returns the same for an API server in a pod. `cert_dir` has `egress-SELECTOR.crt` and `egress-SELECTOR.key`.
+pub(crate) fn tcp_selector_config(address: SocketAddr, ca_file: &Path, cert_dir: &Path) -> String {
+    config(|selector| {
+        let [cert, key] = ["crt", "key"].map(|end| format!("{}/egress-{}.{end}", cert_dir.display(), selector.name()));
+        let tls = json!({ "caBundle": ca_file.display().to_string(), "clientCert": cert, "clientKey": key });
+        json!({ "tcp": { "url": format!("https://{address}"), "tlsConfig": tls } })
+    })
+}
+
+fn config(transport: impl Fn(Selector) -> serde_json::Value) -> String {
     let selections = Selector::ALL.map(|selector| {
-        let transport = json!({ "uds": { "udsName": selector.socket(store_socket).display().to_string() } });
+        let transport = transport(selector);
         json!({ "name": selector.name(), "connection": { "proxyProtocol": "HTTPConnect", "transport": transport } })
     });
     let config = json!({
@@ -117,12 +133,22 @@ pub(crate) struct TenantInfo {
 }
 
 /// The egress proxy of one tenant.
-pub(crate) struct Egress {
+pub struct Egress {
     tenant: String,
     policy: Arc<Policy>,
     info: Mutex<Arc<TenantInfo>>,
     lookups: Arc<Semaphore>,
+    /// The free connections of each selector.
+    connections: [Semaphore; 2],
+    /// True if the agent runs in a Kubernetes cluster.
+    is_in_cluster: bool,
     clock: SharedClock,
+}
+
+impl std::fmt::Debug for Egress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Egress").finish_non_exhaustive()
+    }
 }
 
 impl Egress {
@@ -132,8 +158,17 @@ impl Egress {
             policy,
             info: Mutex::default(),
             lookups: Arc::new(Semaphore::new(MAX_LOOKUPS)),
+            connections: Selector::ALL.map(|_| Semaphore::new(MAX_CONNECTIONS)),
+            is_in_cluster: false,
             clock,
         }
+    }
+
+    /// Treats every private address like one of the agent's host, which only an exact rule opens. The agent does not
+    /// know which of them are the nodes, pods and Services of its cluster.
+    pub(crate) fn in_cluster(mut self) -> Self {
+        self.is_in_cluster = true;
+        self
     }
 
     /// Sets the tenant's information for subsequent connections.
@@ -146,17 +181,12 @@ impl Egress {
         let mut connections = FuturesUnordered::new();
         loop {
             let accepted = tokio::select! {
+                biased;
                 Some(()) = connections.next() => continue,
                 accepted = listener.accept() => accepted,
             };
             match accepted {
-                Ok((stream, _)) if connections.len() < MAX_CONNECTIONS => {
-                    connections.push(self.serve_connection(stream, selector));
-                }
-                // This does not wait, because the socket's buffer is empty.
-                Ok((mut stream, _)) => {
-                    let _sent = reject(&mut stream, 503, TOO_MANY).await.is_ok();
-                }
+                Ok((stream, _)) => connections.push(self.serve_connection(TunnelIo::new(stream), selector)),
                 Err(error) => {
                     tracing::warn!(tenant = self.tenant, %error, "failed to accept an egress connection");
                     self.clock.sleep(ACCEPT_RETRY).await;
@@ -165,13 +195,18 @@ impl Egress {
         }
     }
 
-    async fn serve_connection(&self, stream: UnixStream, selector: Selector) {
+    /// Serves one connection of the tenant's API server.
+    pub(crate) async fn serve_connection(&self, stream: TunnelIo, selector: Selector) {
         if let Err(error) = Box::pin(self.connect(BufReader::new(stream), selector)).await {
             tracing::debug!(tenant = self.tenant, %error, "an egress connection failed");
         }
     }
 
-    async fn connect(&self, mut client: BufReader<UnixStream>, selector: Selector) -> Result<(), BoxError> {
+    async fn connect(&self, mut client: BufReader<TunnelIo>, selector: Selector) -> Result<(), BoxError> {
+        let Ok(_permit) = self.connections[selector as usize].try_acquire() else {
+            // This does not wait, because the socket's buffer is empty.
+            return Ok(reject(&mut client, 503, TOO_MANY).await?);
+        };
         let head = timeout(&*self.clock, SETUP_TIMEOUT, read_head(&mut client, MAX_CONNECT_BYTES)).await??;
         let target = request_line(&head).filter(|(method, _)| *method == "CONNECT");
         let Some(target) = target.and_then(|(_, target)| Target::parse(target)) else {
@@ -192,7 +227,10 @@ impl Egress {
         {
             return Box::pin(nodes.serve(client, &self.tenant, route, &*self.clock)).await;
         }
-        let addresses = self.resolve(&target).await;
+        let mut addresses = self.resolve(&target).await;
+        for address in &mut addresses {
+            address.on_host |= self.is_in_cluster && Scope::of(address.ip.to_canonical()) == Scope::Private;
+        }
         if addresses.is_empty() && self.policy.lists_name(&target) {
             return Ok(reject(&mut client, 502, "the agent cannot resolve the destination's name").await?);
         }
@@ -237,7 +275,7 @@ impl Egress {
 
     async fn serve_allowed(
         &self,
-        mut client: BufReader<UnixStream>,
+        mut client: BufReader<TunnelIo>,
         selector: Selector,
         target: &Target,
         addresses: &[SocketAddr],
@@ -256,7 +294,8 @@ impl Egress {
         // selector and follows redirects, so a proxied server could send it anywhere. The aggregator passes on no
         // redirects.
         if selector == Selector::Cluster {
-            let (hello, server_name) = timeout(&*self.clock, SETUP_TIMEOUT, read_hello(&mut client)).await??;
+            let hello = timeout(&*self.clock, SETUP_TIMEOUT, ClientHello::read(&mut client)).await??;
+            let (server_name, hello) = (hello.server_name(), hello.bytes);
             if hello.first() != Some(&TLS_HANDSHAKE) {
                 return Ok(reject(&mut client, 403, ONLY_SERVICES).await?);
             }
@@ -296,7 +335,7 @@ mod tests {
     use hanse_runtime::clock::SystemClock;
     use hanse_testkit::eventually;
     use rustix::process::{Resource, getrlimit, setrlimit};
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, UnixStream};
 
     /// Starts the proxy of a tenant that may connect to `allowed`, and returns its socket.
     fn start(dir: &Path, tenant: &str, allowed: SocketAddr, selector: Selector) -> PathBuf {

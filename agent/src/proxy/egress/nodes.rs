@@ -9,20 +9,22 @@ use crate::proxy::node_relay::dial_from_node;
 use hanse_runtime::BoxError;
 use hanse_runtime::address::{Host, Scope, Target};
 use hanse_runtime::clock::Clock;
-use hanse_tunnel::Uplink;
+use hanse_tunnel::{TunnelIo, Uplink};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 use tokio::io::{AsyncWriteExt, BufReader};
-use tokio::net::UnixStream;
 
 /// Maximum number of nodes that are tried for one connection.
 const MAX_ATTEMPTS: usize = 3;
 /// Why a host refuses real nodes (docs/design/0031-tenant-egress.md).
 pub(crate) const UNSUPPORTED_HOST: &str = "the host of this tenant cluster cannot confine its API server, so it \
      refuses real nodes; ask the operator to run the agent on Linux 6.7 or later, with Landlock enabled";
+/// The same for a control plane in pods.
+pub(crate) const UNENFORCED_POLICY: &str = "the host cluster of this tenant cluster does not enforce NetworkPolicies, \
+     so its API server may not connect to nodes; ask the operator to turn them on in the cluster's network plugin";
 
 /// A registered node whose claim has a machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,8 +123,8 @@ pub(crate) struct NodeAccess {
     pub(crate) uplink: Arc<dyn Uplink>,
     /// The host epoch under which this agent hosts the tenant.
     pub(crate) epoch: u64,
-    /// True if the API server cannot connect to other TCP ports than its own.
-    pub(crate) is_confined: bool,
+    /// The reason to deny all connections, if nothing keeps the API server from bypassing the proxy.
+    pub(crate) refusal: Option<&'static str>,
 }
 
 /// A connection that belongs to real nodes.
@@ -146,13 +148,13 @@ impl NodeAccess {
     /// itself verifies the certificate of a kubelet or a webhook.
     pub(super) async fn serve(
         &self,
-        mut client: BufReader<UnixStream>,
+        mut client: BufReader<TunnelIo>,
         tenant: &str,
         route: NodeRoute,
         clock: &dyn Clock,
     ) -> Result<(), BoxError> {
-        if !self.is_confined {
-            return Ok(reject(&mut client, 403, UNSUPPORTED_HOST).await?);
+        if let Some(refusal) = self.refusal {
+            return Ok(reject(&mut client, 403, refusal).await?);
         }
         let nodes = match route.nodes {
             Ok(nodes) => nodes,
@@ -178,7 +180,7 @@ mod tests {
     use super::super::stream::read_head;
     use super::*;
     use hanse_runtime::clock::SystemClock;
-    use hanse_tunnel::{Body, DialError, DialHead, StoreHead, TunnelError, TunnelIo};
+    use hanse_tunnel::{Body, DialError, DialHead, StoreHead, TunnelError};
 
     fn ranges() -> ClusterRanges {
         ClusterRanges {
@@ -257,10 +259,11 @@ mod tests {
                 ranges: ranges(),
                 uplink: recorder.clone(),
                 epoch: 7,
-                is_confined,
+                refusal: (!is_confined).then_some(UNSUPPORTED_HOST),
             };
             let route = access.route(&Target::parse("10.96.0.9:443").unwrap()).unwrap();
-            let (client, proxy) = UnixStream::pair().unwrap();
+            let (client, proxy) = tokio::io::duplex(4096);
+            let proxy = TunnelIo::new(proxy);
             let clock = SystemClock::shared();
             let read = async move { read_head(&mut BufReader::new(client), 4096).await.unwrap() };
             let (served, head) = tokio::join!(access.serve(BufReader::new(proxy), "t", route, &*clock), read);

@@ -1,14 +1,11 @@
 //! Reading the start of a connection, rejecting it, and relaying it.
 
 use hanse_runtime::clock::{Clock, timeout};
-use rustls::server::Acceptor;
 use serde_json::json;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Maximum size of a TLS ClientHello. Go sends about 1.5 KiB.
-const MAX_HELLO_BYTES: usize = 16 << 10;
 /// Time that one side has to finish after the other has closed. Without it, a server that never closes would hold one
 /// of the tenant's connections forever.
 const LINGER: Duration = Duration::from_secs(5);
@@ -28,23 +25,6 @@ pub(super) async fn read_head(stream: &mut (impl AsyncBufRead + Unpin), limit: u
 pub(super) fn request_line(head: &[u8]) -> Option<(&str, &str)> {
     let line = std::str::from_utf8(head.split(|byte| *byte == b'\r').next()?).ok()?;
     line.strip_suffix(" HTTP/1.1")?.split_once(' ')
-}
-
-/// Reads a TLS ClientHello. Returns the bytes read, and the server name if they are a ClientHello that has one.
-pub(super) async fn read_hello(stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<(Vec<u8>, Option<String>)> {
-    let (mut acceptor, mut bytes) = (Acceptor::default(), Vec::new());
-    while bytes.len() < MAX_HELLO_BYTES {
-        let available = stream.fill_buf().await?;
-        let read = acceptor.read_tls(&mut &*available)?;
-        bytes.extend(available.iter().take(read));
-        stream.consume(read);
-        match acceptor.accept() {
-            Ok(Some(accepted)) => return Ok((bytes, accepted.client_hello().server_name().map(str::to_owned))),
-            Ok(None) if read > 0 => {}
-            Ok(None) | Err(_) => break,
-        }
-    }
-    Ok((bytes, None))
 }
 
 /// Sends a Kubernetes `Status`. `message` is also the reason phrase, because that is all that kube-apiserver reports of

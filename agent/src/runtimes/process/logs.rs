@@ -1,9 +1,9 @@
 //! Serves the logs of a tenant's control plane components, for the management API's `virtualclusterinstances/log`
 //! subresource.
 
-use super::configs::Configs;
 use crate::plan::Component;
 use crate::proxy::api_proxy::{self, unavailable};
+use crate::runtimes::configs::Configs;
 use crate::runtimes::log_request;
 use crate::tenant::{Host, audit};
 use bytes::Bytes;
@@ -47,9 +47,7 @@ pub(super) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> ApiRe
     let (file, offset) = match opened {
         Ok(Ok(opened)) => opened,
         Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound && successor.is_some() => {
-            let message = "the tenant cluster has no audit log on its current host; to turn it on, set \
-                controlPlane.audit.level in its vcluster.yaml or its template";
-            return Err(reject(Reason::BadRequest, message.to_owned()));
+            return Err(reject(Reason::BadRequest, log_request::NO_AUDIT_LOG.to_owned()));
         }
         Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {
             return Err(unavailable(

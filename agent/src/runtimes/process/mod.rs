@@ -2,11 +2,9 @@
 //!
 //! - `releases`: the Kubernetes versions of the host.
 //! - `downloads`: the task that downloads and removes them.
-//! - `configs`: which configuration of a tenant is active, and which one to try next.
 //! - `worker`: the task that executes the [plans](crate::plan) of one tenant.
 //! - `logs`: the logs of the processes.
 
-mod configs;
 mod downloads;
 mod logs;
 mod releases;

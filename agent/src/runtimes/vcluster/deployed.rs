@@ -3,7 +3,7 @@
 //! When it starts, vCluster uninstalls whatever is in its record and not in its values. Deleting the record prevents
 //! that, unless the old pod is still retrying a chart, because each attempt writes the record again.
 
-use super::error::Error;
+use crate::runtimes::hosted::error::Error;
 use hanse_api::name::check_subdomain;
 use hanse_k8s::{ApiClient, optional};
 use k8s_openapi::api::core::v1::ConfigMap;

@@ -5,22 +5,18 @@
 //!
 //! - `values`: the chart and the values of a tenant.
 //! - `record`: which configuration of a tenant is active, and which one is being tried.
-//! - `observed`: a summary of the tenant's objects in the cluster.
 //! - `plan`: the next step.
 //!
 //! These modules act:
 //!
 //! - `worker`: the task that executes the steps of one tenant, and reports its state.
 //! - `shared`: the state of all workers.
-//! - `cluster`: requests to the connected cluster, and watches.
-//! - `traffic`: connections to control plane pods.
+//! - `cluster`: requests to the connected cluster.
+//! - `traffic`: switches requests from one control plane pod to the next.
 //! - `deployed`: protects what vCluster itself has installed in the tenant.
-//! - `error`: failures and their remedies.
 
 mod cluster;
 mod deployed;
-mod error;
-mod observed;
 mod plan;
 mod record;
 mod shared;
@@ -30,6 +26,7 @@ mod worker;
 
 pub use shared::HelmRuntime;
 
+use super::hosted::error::Error;
 use super::{KubernetesVersions, TenantRuntime, log_request};
 use crate::error::AgentError;
 use crate::host_limits::NamespaceLimits;
@@ -38,7 +35,6 @@ use crate::plan::Component;
 use crate::proxy::api_proxy::{tenant_display_name, unavailable};
 use async_trait::async_trait;
 use cluster::Cluster;
-use error::Error;
 use hanse_api::fleet::intent::TenantIntent;
 use hanse_api::{ApiResult, Reason, Status};
 use hanse_tunnel::{Body, RequestHead, TunnelError};
@@ -60,17 +56,17 @@ impl TenantRuntime for HelmRuntime {
     }
 
     async fn list(&self) -> Result<Vec<String>, AgentError> {
-        Record::list(&self.host.info.layout)
+        Record::list(&self.connected.host.info.layout)
     }
 
     async fn run(&self, tenant: &str, desired: watch::Receiver<Option<TenantIntent>>) {
-        let shutdown = self.host.supervisor.shutdown_token();
+        let shutdown = self.connected.host.supervisor.shutdown_token();
         let owner = Owner {
             kind: OwnerKind::Tenant,
             uid: tenant,
-            cluster: &self.cluster,
+            cluster: &self.connected.name,
         };
-        let limits = NamespaceLimits::new(&self.host, owner);
+        let limits = NamespaceLimits::new(&self.connected.host, owner);
         // Any step may be interrupted. The next agent continues from the record.
         tokio::select! {
             () = shutdown.cancelled() => {}
@@ -87,9 +83,9 @@ impl TenantRuntime for HelmRuntime {
             return Err(Box::new(Status::new(Reason::BadRequest, message)));
         }
         let open = async {
-            let record = Record::load(&self.host.info.layout, tenant)?.ok_or(Error::NoPod)?;
+            let record = Record::load(&self.connected.host.info.layout, tenant)?.ok_or(Error::NoPod)?;
             let cluster = Cluster::connect(self, tenant, &record).await?;
-            cluster.stream_log(options.lines, options.follow).await
+            cluster.stream_log(options).await
         };
         let log = open
             .await

@@ -2,7 +2,7 @@
 //!
 //! The worker observes again after each step, so a plan never depends on the outcome of an earlier one.
 
-use super::observed::{Instance, NamespaceState, Observed, Problem, Workload};
+use crate::runtimes::hosted::observed::{Instance, NamespaceState, Observed, Problem, Workload};
 use std::net::IpAddr;
 
 /// A change in the connected cluster.
@@ -85,7 +85,8 @@ pub(super) fn run(progress: &Progress<'_>, observed: &Observed) -> Step {
         return step;
     }
     let problem = observed.problem(progress.target());
-    let is_failing = progress.is_stuck || problem.is_some_and(|problem| !matches!(problem, Problem::Waiting(_)));
+    let is_failing = progress.is_stuck
+        || problem.is_some_and(|problem| !matches!(problem, Problem::Waiting(_) | Problem::Unschedulable(_)));
     if progress.candidate.is_some() && is_failing {
         return Step::RollBack;
     }
@@ -167,8 +168,8 @@ pub(super) fn remove(observed: &Observed, is_uninstalled: bool) -> Stop {
 
 #[cfg(test)]
 mod tests {
-    use super::super::observed::Pod;
     use super::*;
+    use crate::runtimes::hosted::observed::Pod;
     use std::net::Ipv4Addr;
 
     fn cluster(template: &str, is_held: bool, ready_pods: &[&str]) -> Observed {

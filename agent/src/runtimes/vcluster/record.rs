@@ -3,12 +3,12 @@
 //! The record is saved before each change in the cluster, so the next agent can finish or undo that change. It is in
 //! the agent's data directory, because the tenant can write Secrets in its host namespace.
 
-use super::error::Error;
 use super::values::{Config, Defaults};
 use crate::error::AgentError;
 use crate::files;
 use crate::paths::Layout;
 use crate::runtimes::failure::Failure;
+use crate::runtimes::hosted::error::Error;
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::HelmIntent;
 use serde::{Deserialize, Serialize};

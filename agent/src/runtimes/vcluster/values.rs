@@ -3,13 +3,13 @@
 //! Later layers win: the built-in defaults, the administrator's defaults, the tenant's values, and the values that
 //! connect the vCluster to its store and keys.
 
-use super::error::Error;
-use super::observed::ANNOTATION_FINGERPRINT;
 use crate::error::AgentError;
 use crate::helm::{ChartSource, RemoteChart};
 use crate::host_limits::CONTROL_PLANE_CLASS;
 use crate::paths::short_hash;
 use crate::runtimes::KubernetesVersions;
+use crate::runtimes::hosted::error::Error;
+use crate::runtimes::hosted::observed::ANNOTATION_FINGERPRINT;
 use crate::store::vcluster_state::StateValues;
 use crate::{config, files};
 use hanse_api::fleet::intent::{ChartRef, HelmConfig};

@@ -3,6 +3,8 @@
 //!
 //! A client certificate names one key space and one host epoch. It is accepted only while the runtime holds the
 //! matching [`StoreGrant`], so certificates need no revocation. Calls are forwarded as by [`super::socket`].
+//!
+//! A certificate that also names an egress selector leads to the tenant's egress proxy, and not to its key space.
 
 mod handshakes;
 mod in_cluster;
@@ -10,6 +12,7 @@ mod in_cluster;
 use super::socket::Forwarder;
 use crate::error::AgentError;
 use crate::metrics::StoreServiceMetrics;
+use crate::proxy::egress::{Egress, Policy, Selector};
 use handshakes::{HandshakePermit, Handshakes};
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::KeyPair;
@@ -18,15 +21,16 @@ use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::pki::{Ca, LeafSpec, cert_spec, load_certs, load_key};
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
-use hanse_tunnel::Uplink;
+use hanse_tunnel::{TunnelIo, Uplink};
 use parking_lot::Mutex;
+use rustix::net::sockopt;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -127,6 +131,7 @@ impl StoreService {
             tenant: tenant.to_owned(),
             epoch,
             forwarder: Forwarder::new(tenant, epoch, service.uplink.clone(), &service.supervisor),
+            egress: OnceLock::new(),
             service: service.clone(),
             revoked: CancellationToken::new(),
         });
@@ -144,6 +149,7 @@ struct Grant {
     tenant: String,
     epoch: u64,
     forwarder: Arc<Forwarder>,
+    egress: OnceLock<Arc<Egress>>,
     service: Arc<Shared>,
     revoked: CancellationToken,
 }
@@ -186,9 +192,29 @@ impl StoreGrant {
     ///
     /// Returns an error if signing fails.
     pub fn issue(&self, now: Timestamp) -> Result<KeyPair, AgentError> {
+        self.issue_for(client_uri(self.tenant(), self.epoch()), now)
+    }
+
+    /// Issues a client certificate for the connections of `selector` to the egress proxy.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if signing fails.
+    pub fn issue_egress(&self, selector: Selector, now: Timestamp) -> Result<KeyPair, AgentError> {
+        let uri = client_uri(self.tenant(), self.epoch());
+        self.issue_for(format!("{uri}#{}", selector.name()), now)
+    }
+
+    /// Returns the tenant's egress proxy. The first call starts it, with `policy`.
+    pub fn egress(&self, policy: &Arc<Policy>) -> &Egress {
+        let start = || Egress::new(self.tenant(), policy.clone(), self.clock().clone()).in_cluster();
+        self.0.egress.get_or_init(|| Arc::new(start()))
+    }
+
+    fn issue_for(&self, uri: String, now: Timestamp) -> Result<KeyPair, AgentError> {
         let spec = LeafSpec {
             common_name: "hanse store client".into(),
-            uris: vec![client_uri(self.tenant(), self.epoch())],
+            uris: vec![uri],
             client: true,
             days: CERTIFICATE_DAYS,
             ..LeafSpec::default()
@@ -258,10 +284,16 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     }
 }
 
+/// What a client certificate gives access to.
+enum Access {
+    Store(Arc<Forwarder>),
+    Egress(Arc<Egress>, Selector),
+}
+
 async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr, permit: HandshakePermit) {
     // The connection must not keep the grant alive.
-    let (stream, forwarder, revoked) = match Box::pin(shared.authenticate(stream)).await {
-        Ok((stream, grant)) => (stream, grant.forwarder.clone(), grant.revoked.clone()),
+    let (stream, access, revoked) = match Box::pin(shared.authenticate(stream)).await {
+        Ok((stream, grant, access)) => (stream, access, grant.revoked.clone()),
         Err(error) => {
             shared.metrics.unauthenticated.inc();
             // Any pod can cause this, so a higher level would let it flood the log.
@@ -270,6 +302,13 @@ async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr, permit:
         }
     };
     drop(permit);
+    let forwarder = match access {
+        Access::Store(forwarder) => forwarder,
+        Access::Egress(egress, selector) => {
+            let serve = egress.serve_connection(TunnelIo::new(stream), selector);
+            return revoked.run_until_cancelled(serve).await.unwrap_or_default();
+        }
+    };
     if let Some(connection) = forwarder.admit() {
         let _open = GaugeGuard::new(&shared.metrics.connections);
         tokio::select! {
@@ -292,14 +331,28 @@ impl Shared {
         });
     }
 
-    async fn authenticate(&self, stream: TcpStream) -> Result<(Box<TlsStream<TcpStream>>, Arc<Grant>), BoxError> {
+    async fn authenticate(
+        &self,
+        stream: TcpStream,
+    ) -> Result<(Box<TlsStream<TcpStream>>, Arc<Grant>, Access), BoxError> {
         stream.set_nodelay(true)?;
+        // Egress connections have no pings.
+        sockopt::set_socket_keepalive(&stream, true)?;
+        sockopt::set_tcp_keepidle(&stream, KEEP_ALIVE)?;
+        sockopt::set_tcp_keepintvl(&stream, HANDSHAKE_TIMEOUT)?;
         let stream = timeout(&*self.clock, HANDSHAKE_TIMEOUT, Box::pin(self.tls.accept(stream))).await??;
         let cert = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let spec = cert_spec(cert.ok_or("the client has no certificate")?)?;
         let uri = spec.uris.first().ok_or("the certificate names no key space")?;
+        let (uri, name) = uri.split_once('#').unwrap_or((uri.as_str(), ""));
         let grant = self.grants.lock().get(uri).and_then(Weak::upgrade);
         let grant = grant.ok_or_else(|| format!("this cluster does not host {uri}"))?;
-        Ok((Box::new(stream), grant))
+        let selector = Selector::ALL.into_iter().find(|selector| selector.name() == name);
+        let access = match grant.egress.get().zip(selector) {
+            Some((egress, selector)) => Access::Egress(egress.clone(), selector),
+            None if name.is_empty() => Access::Store(grant.forwarder.clone()),
+            None => return Err(format!("{uri} has no egress proxy for {name}").into()),
+        };
+        Ok((Box::new(stream), grant, access))
     }
 }

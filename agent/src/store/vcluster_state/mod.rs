@@ -6,7 +6,7 @@
 
 mod key_space;
 mod relocation;
-mod secrets;
+pub(crate) mod secrets;
 mod values;
 
 pub use relocation::{forget_deployed, is_restored, prepare_install, prepare_wake};

@@ -21,10 +21,10 @@ const CERTIFICATE_DAYS: u32 = 3650;
 const ROTATION_GENERATIONS: u64 = 3;
 
 /// The content of a Secret.
-pub(super) type Files = BTreeMap<String, String>;
+pub(crate) type Files = BTreeMap<String, String>;
 
 /// Replaces the content of the Secret `name` with what `update` makes of it, unless that is the same.
-pub(super) async fn ensure(
+pub(crate) async fn ensure(
     api: &Api<Secret>,
     name: &str,
     update: impl FnOnce(Files) -> Result<Files, AgentError>,
@@ -52,7 +52,7 @@ pub(super) async fn ensure(
 }
 
 /// Returns the credentials for the store Service: `current` if they are those of `grant`, or else new ones.
-pub(super) fn store_files(current: Files, grant: &StoreGrant, now: Timestamp) -> Result<Files, AgentError> {
+pub(crate) fn store_files(current: Files, grant: &StoreGrant, now: Timestamp) -> Result<Files, AgentError> {
     if current.get("ca.crt").is_some_and(|ca| ca == grant.ca_certificate())
         && current.get("tls.crt").is_some_and(|cert| grant.is_named_by(cert))
     {
@@ -134,7 +134,7 @@ fn issue_all(pki: &TenantPki, namespace: &str, release: &str, now: Timestamp) ->
     Ok(files)
 }
 
-fn add_pair(files: &mut Files, name: &str, pair: KeyPair) {
+pub(crate) fn add_pair(files: &mut Files, name: &str, pair: KeyPair) {
     files.insert(format!("{name}.crt"), pair.cert);
     files.insert(format!("{name}.key"), pair.key);
 }

@@ -184,6 +184,12 @@ impl<'a, H: Harness> Suite<'a, H> {
         self.wait(what, |report| report.is_some_and(has_failed)).await
     }
 
+    async fn wait_reported(&self, state: TenantState, cause: &str, remedy: &str) {
+        let is_reported = |report: &TenantReport| report.state == state && report.message.contains(cause);
+        let message = self.wait(cause, |report| report.is_some_and(is_reported)).await.message;
+        assert!(message.contains(remedy) && message.len() <= 256, "{message}");
+    }
+
     async fn restart_agent(self) -> Self {
         let Self {
             harness,

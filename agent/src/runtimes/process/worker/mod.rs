@@ -3,7 +3,6 @@
 mod report;
 mod upgrade;
 
-use super::configs::Configs;
 use super::{ProcessRuntime, Releases};
 use crate::error::AgentError;
 use crate::files;
@@ -11,6 +10,7 @@ use crate::isolation::Sandbox;
 use crate::paths::TenantDir;
 use crate::plan::{Component, ComponentState, ObservedState, Step, plan};
 use crate::process::{self, Process, ProcessError, ProcessRecord, ProcessSpec};
+use crate::runtimes::configs::Configs;
 use crate::store::socket::StoreSocket;
 use crate::tenant::api_tasks::ApiTasks;
 use crate::tenant::health::{Health, Origin};
@@ -414,7 +414,7 @@ impl Worker {
         let (pki, address) = (intent.pki.clone().unwrap_or_default(), self.host.info.address);
         let (host, now) = (self.host.clone(), self.host.clock.wall());
         let running = Vec::from_iter(self.running.values().map(|running| running.record.clone()));
-        let config = intent.control_plane.clone();
+        let intent = intent.clone();
         let conf = self.dir.clone().with_slot(self.slot()).conf();
         // Even a failed attempt may leave something to remove.
         self.observed.removed = false;
@@ -426,7 +426,7 @@ impl Worker {
             for (path, content) in &files {
                 files::write_if_changed(path, content.as_bytes())?;
             }
-            certificates::ensure(&tenant, &dir, &pki, address, &config, now)?;
+            certificates::ensure(&intent, &dir, &pki, address, now)?;
             renewal::renew(&tenant, &dir, &pki, host.certificate_lifetime, now).map(|renewed| (sandbox, renewed))
         });
         let (sandbox, renewed) = written.await.unwrap_or_else(|error| {

@@ -6,6 +6,7 @@ use crate::plan::{Component, ComponentState};
 use crate::store::socket::StoreSocket;
 use crate::tenant::health::Health;
 use hanse_api::fleet::intent::{ApplyResult, TenantIntent, TenantReport, TenantState};
+use hanse_api::fleet::placement_status::STARTUP_QUEUE_MESSAGE;
 use hanse_api::tenants::kubernetes_version::Version;
 use hanse_api::tenants::version_catalog::DownloadState;
 use hanse_runtime::backoff::Backoff;
@@ -58,18 +59,10 @@ impl Worker {
 
     /// Confirms the keys of `intent` once the only API server has them.
     fn encryption(&self, intent: &TenantIntent) -> Option<ApplyResult> {
-        let configs = self.configs.as_ref()?;
-        if let Some(failure) = &configs.key_failure {
-            return Some(ApplyResult {
-                error: format!("retrying at {}: {}", failure.retry_at, failure.error),
-                ..ApplyResult::default()
-            });
-        }
-        let is_active = self.api_spec.as_ref() == Some(&self.running.get(&Component::ApiServer)?.record.spec);
-        let has_keys = is_active && configs.active.keys == intent.encryption_keys();
-        intent
-            .confirm_encryption_keys()
-            .filter(|_| has_keys && self.was_ready && self.standby.is_none())
+        let api_server = self.running.get(&Component::ApiServer);
+        let is_active = api_server.is_some_and(|running| self.api_spec.as_ref() == Some(&running.record.spec));
+        let is_alone = is_active && self.was_ready && self.standby.is_none();
+        self.configs.as_ref()?.encryption(intent, is_alone)
     }
 
     fn failed_config(&self) -> Option<ApplyResult> {
@@ -171,7 +164,7 @@ impl Worker {
             && exit_message.is_empty();
         let message = match (exit_message.is_empty(), queued, health.message.is_empty()) {
             (false, _, _) => exit_message,
-            (true, true, _) => "waiting for other tenants on this host to start".into(),
+            (true, true, _) => STARTUP_QUEUE_MESSAGE.into(),
             (true, false, true) => "its API server is being started".into(),
             (true, false, false) => health.message.clone(),
         };

@@ -8,7 +8,7 @@ use crate::plan::{Component, ComponentState, Standby};
 use crate::process::{self, Process};
 use crate::proxy::api_proxy::ApiTarget;
 use crate::runtimes::KubernetesVersions;
-use crate::runtimes::process::configs::{Config, Configs};
+use crate::runtimes::configs::{Config, Configs};
 use crate::tenant::api_tasks::{ApiTasks, keys};
 use crate::tenant::health::Origin;
 use crate::tenant::network::POD_PORT;
@@ -131,11 +131,7 @@ impl Worker {
 
     /// Returns the offered versions. Without any, a tenant keeps the one that it has.
     fn versions(&self) -> Result<KubernetesVersions, AgentError> {
-        let kept = self.configs.as_ref().map(|configs| KubernetesVersions {
-            available: vec![configs.active.version],
-            default: configs.active.version,
-            downloads: Vec::new(),
-        });
+        let kept = self.configs.as_ref().map(Configs::kept_versions);
         self.releases.versions().or(kept).ok_or(AgentError::NoVersions)
     }
 

@@ -2,10 +2,10 @@
 
 use super::{MAX_ATTEMPTS, Next, Worker};
 use crate::helm::{Reach, UpgradeOptions};
+use crate::runtimes::hosted::error::Error;
+use crate::runtimes::hosted::observed::{Pod, Workload};
 use crate::runtimes::vcluster::cluster::Cluster;
 use crate::runtimes::vcluster::deployed;
-use crate::runtimes::vcluster::error::Error;
-use crate::runtimes::vcluster::observed::{Pod, Workload};
 use crate::runtimes::vcluster::plan::Change;
 use crate::runtimes::vcluster::shared::desired_limits;
 use crate::runtimes::vcluster::values::Rendered;
@@ -86,8 +86,18 @@ impl Worker<'_> {
             .ensure(&desired_limits(intent).ok_or(Error::WrongRuntime)?)
             .await?;
         let (release, grant, now) = (&cluster.release, self.grant.as_ref(), self.host.clock.wall());
-        let secrets = vcluster_state::apply(&cluster.client, &release.namespace, &release.name, intent, grant, now);
-        self.runtime.bounded("write the tenant's certificates", secrets).await?;
+        let secrets = vcluster_state::apply(
+            &cluster.reader.client,
+            &release.namespace,
+            &release.name,
+            intent,
+            grant,
+            now,
+        );
+        self.runtime
+            .connected
+            .bounded("write the tenant's certificates", secrets)
+            .await?;
         self.attempt.prepare_at = self.host.clock.mono() + PREPARE_INTERVAL;
         Ok(())
     }
@@ -142,7 +152,10 @@ impl Worker<'_> {
                 let has_other_pod = self.observed.pods.iter().any(is_other);
                 let api = ApiClient::new(client, self.host.clock.clone());
                 let forget = deployed::forget(&api, active.deployed(), next.deployed(), has_other_pod);
-                self.runtime.bounded("read what vCluster has installed", forget).await
+                self.runtime
+                    .connected
+                    .bounded("read what vCluster has installed", forget)
+                    .await
             }
             (.., Some(grant)) => Ok(vcluster_state::forget_deployed(grant).await?),
             (Some(_), None, None) => Err(Error::WouldUninstall),
@@ -152,7 +165,7 @@ impl Worker<'_> {
 
     async fn wake(&mut self, cluster: &Cluster<'_>, workload: &Workload) -> Result<(), Error> {
         if let Some(grant) = &self.grant {
-            let observed = cluster.observe(true).await?;
+            let observed = cluster.reader.observe(true).await?;
             if observed.pods.is_empty() && !observed.has_synced_pods {
                 if vcluster_state::is_restored(grant).await? {
                     Box::pin(cluster.delete_synced_settings()).await?;

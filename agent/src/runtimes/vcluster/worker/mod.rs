@@ -4,8 +4,6 @@ mod changes;
 mod report;
 
 use super::cluster::Cluster;
-use super::error::Error;
-use super::observed::{Instance, NamespaceState, Observed};
 use super::plan::{self, Change, Progress, Step, Stop};
 use super::record::Record;
 use super::shared::HelmRuntime;
@@ -15,6 +13,8 @@ use crate::files;
 use crate::host_limits::NamespaceLimits;
 use crate::host_namespace::NamespaceError;
 use crate::intent_store::forgotten_marker;
+use crate::runtimes::hosted::error::Error;
+use crate::runtimes::hosted::observed::{Instance, NamespaceState, Observed};
 use crate::store::service::StoreGrant;
 use crate::store::vcluster_state::StateValues;
 use crate::tenant::Host;
@@ -108,10 +108,10 @@ impl<'a> Worker<'a> {
     ) -> Self {
         Self {
             runtime,
-            host: &runtime.host,
+            host: &runtime.connected.host,
             tenant,
             limits,
-            traffic: Traffic::new(&runtime.host, tenant, desired.clone()),
+            traffic: Traffic::new(&runtime.connected.host, tenant, desired.clone()),
             desired,
             record: Record::default(),
             saved: None,
@@ -214,8 +214,9 @@ impl<'a> Worker<'a> {
 
     async fn observe(&mut self, cluster: &Cluster<'_>) -> Result<(), Error> {
         let with_synced_pods = self.attempt.goal == Goal::Sleep;
-        self.watches.get_or_insert_with(|| cluster.watch(with_synced_pods));
-        self.observed = cluster.observe(with_synced_pods).await?;
+        self.watches
+            .get_or_insert_with(|| cluster.reader.watch(with_synced_pods));
+        self.observed = cluster.reader.observe(with_synced_pods).await?;
         Ok(())
     }
 
@@ -297,7 +298,7 @@ impl<'a> Worker<'a> {
         }
         self.grant.take_if(|grant| grant.epoch() != intent.epoch);
         if self.grant.is_none() && helm.backing_store == BackingStore::Platform {
-            self.grant = Some(self.runtime.store().await?.grant(self.tenant, intent.epoch));
+            self.grant = Some(self.runtime.connected.store().await?.grant(self.tenant, intent.epoch));
         }
         Ok(())
     }
@@ -337,7 +338,8 @@ impl<'a> Worker<'a> {
             self.upgrade_permit = None;
         }
         self.attempt.encryption = self.encryption(intent, target);
-        self.read_last_exit(cluster).await;
+        let problem = self.observed.problem(&self.attempt.target);
+        cluster.reader.read_last_exit(problem, &mut self.last_exit).await;
         let step = plan::run(&self.progress(&active, candidate.as_ref()), &self.observed);
         let next = self.take(cluster, step, intent, target).await?;
         self.save()?;
@@ -449,7 +451,9 @@ impl<'a> Worker<'a> {
             Some(Some(())) = OptionFuture::from(self.watches.as_mut().map(StreamExt::next)) => {}
             () = self.traffic.changed() => {}
             Some(()) = OptionFuture::from(timer) => {}
-            Ok(permit) = runtime.upgrade_permits.acquire(), if needs_permit => self.upgrade_permit = Some(permit),
+            Ok(permit) = runtime.connected.upgrade_permits.acquire(), if needs_permit => {
+                self.upgrade_permit = Some(permit);
+            }
         }
     }
 }

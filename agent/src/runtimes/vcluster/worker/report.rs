@@ -1,9 +1,8 @@
 //! The worker's reports: the state of a tenant, and the reason why it is not ready.
 
 use super::{Goal, Worker};
-use crate::runtimes::vcluster::cluster::Cluster;
-use crate::runtimes::vcluster::error::{Error, with_remedy};
-use crate::runtimes::vcluster::observed::{NamespaceState, Problem};
+use crate::runtimes::hosted::error::{Error, with_remedy};
+use crate::runtimes::hosted::observed::{NamespaceState, Problem};
 use crate::runtimes::vcluster::values::Rendered;
 use crate::store::service::StoreGrant;
 use hanse_api::fleet::intent::{ApplyResult, TenantIntent, TenantReport, TenantState, UpgradeStage};
@@ -39,6 +38,11 @@ impl Worker<'_> {
                 .unwrap_or(0),
             config_digest: working.map(|config| config.digest.clone()).unwrap_or_default(),
             upgrade: self.upgrade_stage().filter(|_| self.attempt.goal == Goal::Run),
+            crashing: state == TenantState::Unhealthy
+                && matches!(
+                    self.observed.problem(&self.attempt.target),
+                    Some(Problem::Crashing { .. })
+                ),
             failed_config: rolled_back.or(start_failure),
             encryption: self.attempt.encryption.clone(),
             ..TenantReport::default()
@@ -126,7 +130,7 @@ impl Worker<'_> {
                 let problem = format!("its control plane keeps exiting ({exit}){cause}");
                 return (with_remedy(&problem, "check its values and `hanse logs`"), true);
             }
-            Some(Problem::Waiting(message)) => message,
+            Some(Problem::Waiting(message) | Problem::Unschedulable(message)) => message,
             None if !probe.is_empty() => probe,
             None if self.record.applied.is_none() => "its chart is being installed".to_owned(),
             None => "its control plane pod is starting".to_owned(),
@@ -137,15 +141,5 @@ impl Worker<'_> {
         let problem = format!("not ready after {} s: {progress}", self.runtime.ready_timeout.as_secs());
         let remedy = format!("check the events in namespace {}", self.record.namespace);
         (with_remedy(&problem, &remedy), true)
-    }
-
-    /// Reads the cause from the log of a failing pod, once for each of its exits.
-    pub(super) async fn read_last_exit(&mut self, cluster: &Cluster<'_>) {
-        if let Some(Problem::Crashing { pod, container, .. }) = self.observed.problem(&self.attempt.target)
-            && self.last_exit.as_ref().is_none_or(|(known, _)| *known != pod)
-            && let Some(cause) = cluster.exit_cause(&pod, &container).await
-        {
-            self.last_exit = Some((pod, cause));
-        }
     }
 }

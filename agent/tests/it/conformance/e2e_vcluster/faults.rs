@@ -3,8 +3,8 @@
 use super::webhook::{self, Fault};
 use super::{CHART_VERSION, NAME, Vcluster, host, kubectl, on_node};
 use crate::conformance::{Harness, NEW_VERSION, STEP_TIMEOUT, Suite, create_config_map};
-use hanse_api::fleet::intent::TenantState::{self, Failed, Sleeping, Starting};
-use hanse_api::fleet::intent::{BackingStore, HelmIntent, TenantReport};
+use hanse_api::fleet::intent::TenantState::{Failed, Sleeping, Starting};
+use hanse_api::fleet::intent::{BackingStore, HelmIntent};
 use hanse_testkit::eventually_within;
 use serde_json::{Value, json};
 
@@ -15,12 +15,6 @@ impl Suite<'_, Vcluster> {
 
     fn request_values(&mut self, values: Value) {
         self.request_helm(|helm| helm.config.values = serde_json::from_value(values).unwrap());
-    }
-
-    async fn wait_reported(&self, state: TenantState, cause: &str, remedy: &str) {
-        let is_reported = |report: &TenantReport| report.state == state && report.message.contains(cause);
-        let message = self.wait(cause, |report| report.is_some_and(is_reported)).await.message;
-        assert!(message.contains(remedy) && message.len() <= 256, "{message}");
     }
 }
 

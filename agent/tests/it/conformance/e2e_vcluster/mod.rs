@@ -2,11 +2,12 @@
 
 mod faults;
 mod killed_agent;
+mod pod;
 mod webhook;
 
 use super::Harness;
 use crate::tenant_lifecycle::{Fixture, kill};
-use hanse_agent::config::HelmConfig as Settings;
+use hanse_agent::config::{HelmConfig as Settings, PodConfig};
 use hanse_agent::{Agent, AgentConfig};
 use hanse_api::fleet::intent::{ControlPlaneConfig, HelmConfig, HelmIntent, TenantIntent};
 use hanse_runtime::supervisor::Supervisor;
@@ -69,6 +70,16 @@ fn host(program: &str, args: &str) -> String {
 
 fn kubectl(args: &str) -> String {
     host("kubectl", args)
+}
+
+/// Returns the ID of the first container of each selected pod.
+fn first_containers(selection: &str) -> BTreeMap<String, String> {
+    // The suite calls this in a tight loop, and each kubectl takes CPU time from the cluster.
+    std::thread::sleep(std::time::Duration::from_millis(500));
+    let columns = "custom-columns=:metadata.name,:status.containerStatuses[0].containerID";
+    let pods = kubectl(&format!("get {selection} --no-headers -o {columns}"));
+    let pods = pods.lines().filter_map(|line| line.split_once(' '));
+    pods.map(|(name, id)| (name.to_owned(), id.trim().to_owned())).collect()
 }
 
 fn apply(namespace: &str, object: &Value) {
@@ -171,6 +182,11 @@ impl Harness for Vcluster {
                 kubernetes_versions: vec!["1.34.3".into(), "1.33.4".into()],
                 ..Settings::default()
             });
+            config.pod = Some(PodConfig {
+                // The last version has no images.
+                kubernetes_versions: ["1.34.3", "1.33.4", "1.35.0"].map(String::from).into(),
+                ..PodConfig::default()
+            });
             std::fs::write(self.config_file(), json!(config).to_string()).unwrap();
         };
         self.fixture.agent_with(configure).await
@@ -181,12 +197,7 @@ impl Harness for Vcluster {
     }
 
     fn instances(&self) -> BTreeMap<String, String> {
-        // The suite calls this in a tight loop, and each kubectl takes CPU time from the cluster.
-        std::thread::sleep(std::time::Duration::from_millis(500));
-        let columns = "custom-columns=:metadata.name,:status.containerStatuses[0].containerID";
-        let pods = kubectl(&format!("get pods --no-headers --selector app=vcluster -o {columns}"));
-        let pods = pods.lines().filter_map(|line| line.split_once(' '));
-        pods.map(|(name, id)| (name.to_owned(), id.trim().to_owned())).collect()
+        first_containers("pods --selector app=vcluster")
     }
 
     fn crash_api_server(&self) {

@@ -2,16 +2,20 @@
 
 use super::error::with_remedy;
 use crate::host_namespace::{self, Owner};
+use crate::plan::Component;
+use crate::tenant::audit;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{self as core, ContainerStatus, Namespace};
 use kube::api::ObjectMeta;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Annotation of control plane pods with the fingerprint of their chart and values.
-pub(super) const ANNOTATION_FINGERPRINT: &str = "hanse.dev/config";
+/// Annotation of control plane pods with the fingerprint of their configuration.
+pub(crate) const ANNOTATION_FINGERPRINT: &str = "hanse.dev/config";
 /// Annotation of a sleeping workload with the number of replicas that it had.
-pub(super) const ANNOTATION_AWAKE_REPLICAS: &str = "hanse.dev/awake-replicas";
+pub(crate) const ANNOTATION_AWAKE_REPLICAS: &str = "hanse.dev/awake-replicas";
+/// Description of the exit of a container that has reached its memory limit.
+pub(crate) const OUT_OF_MEMORY: &str = "out of memory";
 /// Number of exits after which a container that is not ready counts as failing.
 const MAX_EXITS: i32 = 2;
 /// Reasons for which a container waits that need a change of the values or the cluster.
@@ -24,21 +28,21 @@ const FATAL_REASONS: [&str; 4] = [
 
 /// The objects of one tenant.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Observed {
-    pub(super) namespace: NamespaceState,
+pub(crate) struct Observed {
+    pub(crate) namespace: NamespaceState,
     /// The control plane, and its etcd if the chart deploys one.
-    pub(super) workloads: Vec<Workload>,
+    pub(crate) workloads: Vec<Workload>,
     /// The control plane pods.
-    pub(super) pods: Vec<Pod>,
+    pub(crate) pods: Vec<Pod>,
     /// The reasons why admission rejects control plane pods, by fingerprint.
-    pub(super) rejections: BTreeMap<String, String>,
+    pub(crate) rejections: BTreeMap<String, String>,
     /// True if pods that the vCluster has synced exist. Observed only while the tenant goes to sleep.
-    pub(super) has_synced_pods: bool,
+    pub(crate) has_synced_pods: bool,
 }
 
 /// The state of the host namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) enum NamespaceState {
+pub(crate) enum NamespaceState {
     #[default]
     Missing,
     /// It was not created for this tenant.
@@ -51,7 +55,7 @@ pub(super) enum NamespaceState {
 }
 
 impl NamespaceState {
-    pub(super) fn of(namespace: Option<&Namespace>, owner: Owner<'_>) -> Self {
+    pub(crate) fn of(namespace: Option<&Namespace>, owner: Owner<'_>) -> Self {
         match namespace {
             None => Self::Missing,
             Some(namespace) if !owner.owns(namespace) => Self::Foreign,
@@ -64,23 +68,23 @@ impl NamespaceState {
     }
 
     /// Returns true if the agent may change the objects in the namespace.
-    pub(super) fn is_usable(&self) -> bool {
+    pub(crate) fn is_usable(&self) -> bool {
         matches!(self, Self::Owned | Self::Unprotected)
     }
 }
 
 /// A Deployment or StatefulSet of the release.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Workload {
-    pub(super) name: String,
-    pub(super) is_stateful: bool,
-    pub(super) replicas: i32,
+pub(crate) struct Workload {
+    pub(crate) name: String,
+    pub(crate) is_stateful: bool,
+    pub(crate) replicas: i32,
     /// Number of replicas to restore, if the agent has scaled it to zero.
-    pub(super) awake_replicas: Option<i32>,
+    pub(crate) awake_replicas: Option<i32>,
     /// Fingerprint in the pod template. Only the control plane has one.
-    pub(super) fingerprint: Option<String>,
+    pub(crate) fingerprint: Option<String>,
     /// True if a rollout keeps the old pod after the new one is ready.
-    pub(super) is_held: bool,
+    pub(crate) is_held: bool,
 }
 
 fn annotation(meta: &ObjectMeta, key: &str) -> Option<String> {
@@ -125,7 +129,7 @@ impl From<StatefulSet> for Workload {
 /// Returns the fingerprint of the pods of `set` and the reason, if admission rejects them.
 ///
 /// The Deployment has a copy of this condition, but keeps its message when another ReplicaSet fails differently.
-pub(super) fn rejection(set: ReplicaSet) -> Option<(String, String)> {
+pub(crate) fn rejection(set: ReplicaSet) -> Option<(String, String)> {
     let fingerprint = annotation(&set.spec?.template?.metadata?, ANNOTATION_FINGERPRINT)?;
     let mut conditions = set.status?.conditions?.into_iter();
     let message = conditions.find(|found| found.type_ == "ReplicaFailure")?.message?;
@@ -134,28 +138,42 @@ pub(super) fn rejection(set: ReplicaSet) -> Option<(String, String)> {
 
 /// One run of a control plane pod. A restart of its container begins another run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Instance {
-    pub(super) name: String,
-    pub(super) uid: String,
-    pub(super) restarts: u32,
-    pub(super) fingerprint: String,
+pub(crate) struct Instance {
+    pub(crate) name: String,
+    pub(crate) uid: String,
+    pub(crate) restarts: u32,
+    pub(crate) fingerprint: String,
 }
 
 /// A control plane pod.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Pod {
-    pub(super) instance: Instance,
+pub(crate) struct Pod {
+    pub(crate) instance: Instance,
     /// Its address, if it is ready and not terminating.
-    pub(super) ready_address: Option<IpAddr>,
-    pub(super) is_terminating: bool,
-    pub(super) problem: Option<Problem>,
+    pub(crate) ready_address: Option<IpAddr>,
+    pub(crate) is_terminating: bool,
+    pub(crate) problem: Option<Problem>,
+    pub(crate) address: Option<IpAddr>,
+    /// Its kube-apiserver, if that runs in a container of its own.
+    pub(crate) api_server: Option<Container>,
+    /// The restart count of its kube-scheduler, while that is ready and not terminating.
+    pub(crate) scheduler_run: Option<i32>,
+}
+
+/// A running container.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Container {
+    pub(crate) restarts: i32,
+    pub(crate) is_ready: bool,
 }
 
 /// A reason why a control plane is not ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Problem {
+pub(crate) enum Problem {
     /// Something that may pass by itself.
     Waiting(String),
+    /// No node has capacity for the pod, which may also pass.
+    Unschedulable(String),
     /// Something that needs a change, with its remedy.
     Fatal(String),
     /// A container keeps exiting. Its log has the cause.
@@ -187,14 +205,27 @@ impl From<core::Pod> for Pod {
                 .fold(0, u32::saturating_add),
         };
         let unscheduled = condition("PodScheduled").and_then(|scheduled| scheduled.message.as_ref());
-        let unscheduled = unscheduled.map(|reason| Problem::Waiting(format!("its pod cannot be scheduled: {reason}")));
+        let unscheduled =
+            unscheduled.map(|reason| Problem::Unschedulable(format!("its pod cannot be scheduled: {reason}")));
+        let api_server = containers.clone().find(|found| {
+            found.name == Component::ApiServer.name() && found.state.iter().any(|state| state.running.is_some())
+        });
+        // Nothing updates the containers of a lost node. Only the pod's condition changes.
+        let is_lost = !is_ready && containers.clone().all(|container| container.ready);
+        let address = status.pod_ip.as_ref().and_then(|ip| ip.parse().ok());
+        let scheduler = containers
+            .clone()
+            .find(|found| found.name == Component::Scheduler.name());
+        let scheduler = scheduler.filter(|found| found.ready && !is_lost && !is_terminating);
         let mut unready = containers.filter(|container| !container.ready);
         Self {
-            ready_address: status
-                .pod_ip
-                .as_ref()
-                .filter(|_| is_ready)
-                .and_then(|ip| ip.parse().ok()),
+            address,
+            ready_address: address.filter(|_| is_ready),
+            api_server: api_server.map(|container| Container {
+                restarts: container.restart_count,
+                is_ready: container.ready && !is_lost,
+            }),
+            scheduler_run: scheduler.map(|container| container.restart_count),
             is_terminating,
             problem: unready
                 .find_map(|container| container_problem(&instance, container))
@@ -215,7 +246,7 @@ fn container_problem(pod: &Instance, container: &ContainerStatus) -> Option<Prob
             pod: pod.clone(),
             container: container.name.clone(),
             exit: match exit.reason.as_deref() {
-                Some("OOMKilled") => "out of memory".to_owned(),
+                Some("OOMKilled") => OUT_OF_MEMORY.to_owned(),
                 _ => format!("exit code {}", exit.exit_code),
             },
         });
@@ -226,7 +257,7 @@ fn container_problem(pod: &Instance, container: &ContainerStatus) -> Option<Prob
     Some(match FATAL_REASONS.contains(&reason) {
         true => Problem::Fatal(with_remedy(
             &message,
-            "check the chart version, the values and the image registry",
+            "check the version, the values and the image registry",
         )),
         false => Problem::Waiting(message),
     })
@@ -234,19 +265,19 @@ fn container_problem(pod: &Instance, container: &ContainerStatus) -> Option<Prob
 
 impl Observed {
     /// Returns the workload of the control plane.
-    pub(super) fn control_plane(&self) -> Option<&Workload> {
+    pub(crate) fn control_plane(&self) -> Option<&Workload> {
         self.workloads.iter().find(|workload| workload.fingerprint.is_some())
     }
 
     /// Returns the ready pods and their addresses.
-    pub(super) fn ready(&self) -> impl Iterator<Item = (&Instance, IpAddr)> {
+    pub(crate) fn ready(&self) -> impl Iterator<Item = (&Instance, IpAddr)> {
         self.pods
             .iter()
             .filter_map(|pod| Some((&pod.instance, pod.ready_address?)))
     }
 
     /// Returns what is known to keep the pods with `fingerprint` from becoming ready.
-    pub(super) fn problem(&self, fingerprint: &str) -> Option<Problem> {
+    pub(crate) fn problem(&self, fingerprint: &str) -> Option<Problem> {
         let is_current = |pod: &&Pod| pod.instance.fingerprint == fingerprint && !pod.is_terminating;
         let mut pods = self.pods.iter().filter(is_current).peekable();
         if pods.peek().is_some() {
@@ -257,16 +288,17 @@ impl Observed {
     }
 }
 
-/// Returns the part of a vCluster's log that most likely explains why it exited.
-pub(super) fn exit_cause(log: &str) -> Option<&str> {
+/// Returns the part of a container's log that most likely explains why it exited.
+pub(crate) fn exit_cause(log: &str) -> Option<&str> {
+    let lines = log.lines().filter(|line| !audit::is_event(line));
     // A Kubernetes component prints its error first. The vCluster then logs only that the component has ended.
-    let after = |marker: &str| log.lines().rev().find_map(|line| Some(line.split_once(marker)?.1));
-    let cause = ["Error: ", "\"err\": ", "err=", "\"error\": "]
+    let after = |marker: &str| lines.clone().rev().find_map(|line| Some(line.split_once(marker)?.1));
+    let cause = ["Error: ", "\"err\": ", "err=", "\"error\": ", "\"err\":"]
         .into_iter()
         .find_map(after);
     // A tab separates the message from its structured fields.
     let cause = cause.and_then(|cause| cause.split('\t').next());
-    cause.or_else(|| log.lines().rfind(|line| !line.trim().is_empty()))
+    cause.or_else(|| lines.clone().rfind(|line| !line.trim().is_empty()))
 }
 
 #[cfg(test)]

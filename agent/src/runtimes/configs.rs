@@ -1,6 +1,6 @@
 //! The configurations of one tenant: the active one, and the desired one if it has failed.
 //!
-//! The intent has only the desired configuration. The active one is stored in the tenant's directory, so that it is
+//! The intent has only the desired configuration. The active one is stored on the tenant's host, so that it is
 //! restarted as it was after a rollback, even by another agent.
 
 use crate::error::AgentError;
@@ -9,7 +9,7 @@ use crate::paths::{Slot, TenantDir};
 use crate::runtimes::KubernetesVersions;
 use crate::runtimes::failure::Failure;
 use hanse_api::Timestamp;
-use hanse_api::fleet::intent::{ControlPlaneConfig, TenantIntent};
+use hanse_api::fleet::intent::{ApplyResult, ControlPlaneConfig, TenantIntent};
 use hanse_api::tenants::encryption::EncryptionKeys;
 use hanse_api::tenants::kubernetes_version::{Version, choose};
 use hanse_api::tenants::version_catalog::Download;
@@ -62,7 +62,7 @@ impl Config {
 /// The configurations of one tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Configs {
-    /// Slot of the API server that receives requests.
+    /// Slot of the API server that receives requests, under the `process` runtime.
     pub(super) slot: Slot,
     pub(super) active: Config,
     /// True if the active configuration has worked. Otherwise there is nothing to preserve, and it is simply replaced.
@@ -160,6 +160,27 @@ impl Configs {
             proven: true,
             key_failure: None,
         }
+    }
+
+    /// Returns the versions of a tenant whose host no longer offers any.
+    pub(super) fn kept_versions(&self) -> KubernetesVersions {
+        KubernetesVersions {
+            available: vec![self.active.version],
+            default: self.active.version,
+            downloads: Vec::new(),
+        }
+    }
+
+    /// Returns the report on the keys of `intent`. `is_alone` says that only the active configuration runs.
+    pub(super) fn encryption(&self, intent: &TenantIntent, is_alone: bool) -> Option<ApplyResult> {
+        if let Some(failure) = &self.key_failure {
+            return Some(ApplyResult {
+                error: format!("retrying at {}: {}", failure.retry_at, failure.error),
+                ..ApplyResult::default()
+            });
+        }
+        let has_keys = is_alone && self.active.keys == intent.encryption_keys();
+        intent.confirm_encryption_keys().filter(|_| has_keys)
     }
 
     /// Reads the stored configurations. A corrupt file is ignored, because the intent has what last worked.

@@ -1,4 +1,4 @@
-//! Failures of the `helm` runtime, and the messages that users see for them.
+//! Failures of the `helm` and `pod` runtimes, and the messages that users see for them.
 
 use crate::error::AgentError;
 use crate::helm::HelmError;
@@ -9,9 +9,9 @@ use hanse_runtime::supervisor::error_chain;
 use std::time::Duration;
 
 /// Timeout of the requests of one step. It is longer than the default timeout of an admission webhook.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Group of the users as which helm runs. It has no rights unless the cluster's administrator grants some.
-pub(super) const INSTALLER_GROUP: &str = "hanse:vcluster-installers";
+pub(crate) const INSTALLER_GROUP: &str = "hanse:vcluster-installers";
 
 /// Length of the longest message that the servers keep whole.
 const MAX_MESSAGE_BYTES: usize = 256;
@@ -20,7 +20,7 @@ const WEBHOOK_DENIAL: &str = "admission webhook \"";
 
 /// Error of a step.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub(crate) enum Error {
     /// The chart or the values were rejected before anything changed.
     #[error(transparent)]
     Check(HelmError),
@@ -99,7 +99,7 @@ impl From<AgentError> for Error {
 
 impl Error {
     /// Returns true if the step may succeed on retry, without manual intervention.
-    pub(super) fn retryable(&self) -> bool {
+    pub(crate) fn retryable(&self) -> bool {
         match self {
             // helm reads its Secrets first, which fails until its new RoleBinding has taken effect.
             Self::Helm(HelmError::Forbidden(message)) => message.contains("cannot list resource \"secrets\""),
@@ -115,7 +115,7 @@ impl Error {
     }
 
     /// Returns the message for the tenant's status.
-    pub(super) fn message(&self) -> String {
+    pub(crate) fn message(&self) -> String {
         let text = error_chain(self);
         if let Self::Helm(_) = self
             && let Some((start, _)) = text.split_once(" at the cluster scope")
@@ -131,7 +131,7 @@ impl Error {
 }
 
 /// Joins a problem and its remedy on one line. The problem is shortened so that the servers keep the remedy.
-pub(super) fn with_remedy(problem: &str, remedy: &str) -> String {
+pub(crate) fn with_remedy(problem: &str, remedy: &str) -> String {
     let (problem, remedy) = match problem.find(WEBHOOK_DENIAL) {
         Some(start) => (
             &problem[start..],

@@ -1,0 +1,54 @@
+//! The `[pod]` section, which makes the agent run tenants as Deployments in its connected cluster.
+
+use hanse_api::tenants::kubernetes_version::{MAX_VERSIONS, Version};
+use hanse_runtime::config::ConfigErrors;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Settings of the `pod` runtime.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct PodConfig {
+    /// Prefix of the images, as in `REPOSITORY/kube-apiserver:vVERSION`.
+    pub image_repository: String,
+    /// Kubernetes versions that tenants can run, the default first. Empty for those of the catalog.
+    pub kubernetes_versions: Vec<String>,
+    /// Time in seconds that a control plane has to become ready. An upgrade that takes longer is rolled back.
+    pub ready_timeout_seconds: u64,
+    /// PriorityClass of the pods. Empty for the cluster's default.
+    pub priority_class_name: String,
+    /// Labels of the nodes on which the pods may run.
+    pub node_selector: BTreeMap<String, String>,
+}
+
+impl Default for PodConfig {
+    fn default() -> Self {
+        Self {
+            image_repository: "registry.k8s.io".into(),
+            kubernetes_versions: Vec::new(),
+            ready_timeout_seconds: 300,
+            priority_class_name: String::new(),
+            node_selector: BTreeMap::new(),
+        }
+    }
+}
+
+impl PodConfig {
+    pub(super) fn validate(&self, errors: &mut ConfigErrors) {
+        errors.require(
+            !self.image_repository.split('/').any(str::is_empty),
+            "pod.image_repository",
+            "must be a registry with an optional path, such as registry.example.com/kubernetes",
+        );
+        let versions = &self.kubernetes_versions;
+        if versions.len() > MAX_VERSIONS || Version::parse_all(versions).len() != versions.len() {
+            let message = format!("must list at most {MAX_VERSIONS} different, complete versions such as 1.36.0");
+            errors.add("pod.kubernetes_versions", message);
+        }
+        errors.require(
+            (10..=3600).contains(&self.ready_timeout_seconds),
+            "pod.ready_timeout_seconds",
+            "must be between 10 and 3600",
+        );
+    }
+}

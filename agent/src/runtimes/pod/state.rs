@@ -1,0 +1,115 @@
+//! The state of one tenant's rollout, which is stored in its namespace, and the choice of the pods that serve.
+
+use crate::paths::short_hash;
+use crate::runtimes::configs::{Config, Configs};
+use crate::runtimes::hosted::observed::Pod;
+use crate::runtimes::traffic::Replica;
+use hanse_api::fleet::intent::ControlPlaneSize;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+/// What the next agent needs to know about a tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct State {
+    /// Digest of the host epoch, the CAs and the agent's address. If one of them changes, the pods are of no use.
+    pub(super) access: String,
+    pub(super) configs: Configs,
+    /// The size with which failed configurations were tried.
+    pub(super) size: ControlPlaneSize,
+    /// The configuration that one additional pod is trying.
+    pub(super) candidate: Option<Config>,
+    /// Revision of the previous active configuration, while it has pods.
+    pub(super) retired: Option<String>,
+}
+
+/// Returns the digest of the version, the settings and the encryption keys. Pods that share it are interchangeable.
+pub(super) fn revision(config: &Config) -> String {
+    short_hash(&json!([config.version, config.control_plane, config.keys]).to_string())
+}
+
+/// Returns a name for the current run of the API server of `pod`.
+fn replica_id(pod: &Pod) -> String {
+    format!("{}/{}", pod.instance.uid, pod.api_server.unwrap_or_default().restarts)
+}
+
+fn is_api_ready(pod: &Pod) -> bool {
+    !pod.is_terminating && pod.api_server.is_some_and(|container| container.is_ready)
+}
+
+impl State {
+    pub(super) fn is_active(&self, pod: &Pod) -> bool {
+        pod.instance.fingerprint.starts_with(&revision(&self.configs.active))
+    }
+
+    pub(super) fn is_retired(&self, pod: &Pod) -> bool {
+        self.retired
+            .iter()
+            .any(|retired| pod.instance.fingerprint.starts_with(retired))
+    }
+
+    /// Returns true if the retired configuration has to serve, because no pod of the active one does.
+    pub(super) fn needs_retired(&self, pods: &[Pod], is_serving: impl Fn(&str) -> bool) -> bool {
+        let serves = |pod: &Pod| self.is_active(pod) && is_api_ready(pod) && is_serving(&replica_id(pod));
+        !pods.iter().any(serves) && pods.iter().any(|pod| self.is_retired(pod) && is_api_ready(pod))
+    }
+
+    /// Returns the pods except those of candidates, and marks those that may receive new requests.
+    ///
+    /// Only the API server counts, so a restarting scheduler fails no request. While the kubelets call none ready, the
+    /// agent's own probe decides. It is faster, and does not wait for default roles that already exist.
+    pub(super) fn replicas(&self, pods: &[Pod], needs_retired: bool) -> Vec<Replica> {
+        let is_eligible = |pod: &Pod| self.is_active(pod) || needs_retired && self.is_retired(pod);
+        let has_ready = pods.iter().any(|pod| is_eligible(pod) && is_api_ready(pod));
+        let pods = pods.iter().filter(|pod| self.is_active(pod) || self.is_retired(pod));
+        Vec::from_iter(pods.filter_map(|pod| {
+            let is_running = !pod.is_terminating && pod.api_server.is_some();
+            Some(Replica {
+                uid: replica_id(pod),
+                ip: pod.address?,
+                scheduler_run: pod.scheduler_run,
+                is_ready: is_eligible(pod) && (is_api_ready(pod) || is_running && !has_ready),
+            })
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtimes::hosted::observed::{Container, Instance};
+
+    #[test]
+    fn requests_go_to_the_active_configuration_and_never_to_a_candidate() {
+        let active = json!({"digest": "", "version": hanse_api::tenants::kubernetes_version::Version::parse("1.34.3"),
+            "control_plane": {}});
+        let configs = json!({"slot": "A", "proven": true, "active": active});
+        let state = json!({"access": "", "size": {}, "retired": "old", "configs": configs});
+        let state: State = serde_json::from_value(state).unwrap();
+        let pod = |name: &str| Pod {
+            instance: Instance {
+                uid: name.into(),
+                fingerprint: name.replace("active", &revision(&state.configs.active)),
+                ..Instance::default()
+            },
+            address: Some([10, 0, 0, 1].into()),
+            is_terminating: name.contains("deleted"),
+            api_server: Some(Container {
+                restarts: 0,
+                is_ready: !name.contains("starting"),
+            }),
+            ..Pod::default()
+        };
+        for (names, expected) in [
+            (["active-starting", "candidate"], [true, false]),
+            (["active-starting", "active-probed"], [false, true]),
+            (["active", "old"], [true, true]),
+            (["active-probed", "old"], [true, false]),
+            (["active-probed-deleted", "old"], [false, true]),
+        ] {
+            let pods = names.map(pod);
+            let replicas = state.replicas(&pods, state.needs_retired(&pods, |id| id.contains("probed")));
+            let is_ready = |index: usize| replicas.get(index).is_some_and(|replica| replica.is_ready);
+            assert_eq!([0, 1].map(is_ready), expected, "{names:?}");
+        }
+    }
+}
