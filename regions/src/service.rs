@@ -22,6 +22,7 @@ use crate::agents::{AgentHealth, AgentUpgrades, IntentCompiler};
 use crate::cache::ManagementCache;
 use crate::coordinator::{ControllerStatus, CoordinatorDeps, Coordinators, SharedTenures};
 use crate::metrics::{LifecycleMetrics, controller_families, fleet_families};
+use crate::placement::failover::probe_store;
 use crate::placement::hosts::Hosts;
 use crate::placement::{Failover, FailoverMetrics, Placement};
 use crate::servers::KeyRotation;
@@ -36,6 +37,8 @@ pub struct RegionsDeps {
     pub server: String,
     /// URL at which clients reach the installation.
     pub external_url: String,
+    /// Domain of the tenant clusters' host names.
+    pub tenant_domain: Option<hanse_api::tenants::host_name::TenantDomain>,
     /// Object store of the management group.
     pub objects: Objects,
     /// Store of the tenant group.
@@ -85,7 +88,9 @@ impl Regions {
     /// sender. They all stop when the supervisor shuts down.
     pub fn start(deps: RegionsDeps, mut manager: Manager) -> Self {
         let (objects, clock, rng, supervisor) = (&deps.objects, &deps.clock, &deps.rng, &deps.supervisor);
-        let cache = manager.cache(ManagementCache::new(clock.wall()));
+        let mut cache = ManagementCache::new(clock.wall());
+        cache.tenant_domain.clone_from(&deps.tenant_domain);
+        let cache = manager.cache(cache);
         register_regional_controllers(&deps, &mut manager, &cache);
         register_fleet_controllers(&deps, &mut manager, &cache);
         register_deletion_controllers(&deps, &mut manager, &cache);
@@ -285,6 +290,12 @@ fn spawn_agent_tasks(deps: &RegionsDeps, cache: &Arc<SharedCache<ManagementCache
     };
     let supervisor = &deps.supervisor;
     let stop = supervisor.shutdown_token().phase(Phase::Agents);
+    let probe = probe_store(Arc::clone(&cache), Arc::clone(&deps.tenants), Arc::clone(&clock));
+    let probe = stop.clone().run_until_cancelled_owned(probe);
+    supervisor.spawn(TaskKind::Apply, "tenant store probe", async move {
+        probe.await;
+        Ok(())
+    });
     let stop_tracking = stop.clone();
     supervisor.spawn(TaskKind::Apply, "agent session tracker", async move {
         track_sessions(&cache, hub.as_ref(), &clock, stop_tracking).await;

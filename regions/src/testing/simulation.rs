@@ -59,6 +59,8 @@ pub(crate) enum AgentBehaviour {
     Normal,
     /// Reports all tenants as still starting.
     Slow,
+    /// Reports that it cannot run any tenant.
+    Failing,
     /// Never stops a tenant.
     NeverStops,
     /// Keeps reporting the result for a tenant's previous objects.
@@ -107,10 +109,10 @@ impl Agent {
             running.retain(|tenant, _| intent.tenants.iter().any(|t| t.tenant == *tenant));
         }
         running.extend(intent.tenants.iter().map(|t| (t.tenant.clone(), t.epoch)));
-        let state = if behaviour == AgentBehaviour::Slow {
-            TenantState::Starting
-        } else {
-            TenantState::Ready
+        let state = match behaviour {
+            AgentBehaviour::Slow => TenantState::Starting,
+            AgentBehaviour::Failing => TenantState::Failed,
+            _ => TenantState::Ready,
         };
         let desired = |tenant: &str| intent.tenants.iter().find(|t| t.tenant == tenant);
         let objects = |tenant: &str| {
@@ -264,6 +266,7 @@ impl Simulation {
         let audited = objects.with_author(crate::audit::server_author(&server, &self.shared, &self.rng));
         let deps = RegionsDeps {
             external_url: "https://hanse.example".into(),
+            tenant_domain: None,
             inspector: hanse_nodes::Inspector {
                 objects: objects.clone(),
                 tenants: Arc::clone(&tenants) as Arc<dyn Store>,

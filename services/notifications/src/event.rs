@@ -65,7 +65,12 @@ fn of_tenant(before: &VciStatus, tenant: &VirtualClusterInstance) -> Vec<Event> 
         && change.reason == HostChangeReason::Failover
         && Some(change.epoch) != last_epoch
     {
-        let message = format!("cluster {} was lost; failed over to cluster {}", change.from, change.to);
+        let cause = if change.failure.is_empty() {
+            "was lost"
+        } else {
+            "could not run it"
+        };
+        let message = format!("cluster {} {cause}; failed over to cluster {}", change.from, change.to);
         let data = json!({ "message": message, "fromCluster": change.from, "fromRegion": change.from_region });
         add(WebhookEventType::TenantFailedOver, data);
     }

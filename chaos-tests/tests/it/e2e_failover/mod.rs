@@ -4,3 +4,4 @@ mod agent_loss;
 mod drills;
 mod server_partition;
 mod staleness;
+mod tenant_health;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use hanse_api::access::Project;
 use hanse_api::fleet::placement::{Candidate, PlacementError, PlacementRequest, Rules, check_target, choose};
+use hanse_api::fleet::placement_status::DRAIN_UNDONE;
 use hanse_api::fleet::{HostChangeReason, TenantStore};
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::external::is_external;
@@ -12,10 +13,10 @@ use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
 use hanse_api::{Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef};
 
-use super::{MOVE_REJECTED, announced_epoch, refusal};
+use super::{MOVE_REJECTED, announced_epoch, health, refusal};
 use crate::cache::ManagementCache;
 use crate::placement::status::{self, INVALID_POLICY};
-use crate::tenants::conditions::CONFIGURATION_APPLIED;
+use crate::tenants::conditions::{CONFIGURATION_APPLIED, READY};
 use crate::tenants::upgrades::UPGRADING;
 
 /// Number of moved control planes that are starting on one host at which the next move waits for one of them.
@@ -84,6 +85,12 @@ impl<'a> Subject<'a> {
         self.rules(cache).is_ok_and(|(_, rules)| rules.discard_volumes)
     }
 
+    /// Returns why the connected host cannot run the control plane, once the wait for that is over.
+    pub(super) fn failure(&self, cache: &ManagementCache, now: Timestamp) -> Option<&'a str> {
+        let is_due = cache.session_state(self.host()).connected && failover_due_at(cache, self)? <= now;
+        is_due.then_some(self.status().conditions.unmet(READY)?.message.as_str())
+    }
+
     fn status(&self) -> &'a VciStatus {
         &self.tenant.object.status
     }
@@ -144,6 +151,12 @@ pub(super) fn decide(cache: &ManagementCache, subject: &Subject<'_>, now: Timest
         // The status shows a loss only after a grace period.
         candidate.online &= cache.session_state(&candidate.cluster).connected;
     }
+    if reason == HostChangeReason::Failover
+        && subject.failure(cache, now).is_some()
+        && let Err(message) = narrow_after_failure(subject, &mut candidates, now)
+    {
+        return blocked("FailoverStopped", message);
+    }
     let best = match target(subject, reason, &candidates) {
         Ok(best) => best.clone(),
         Err(message) if reason == HostChangeReason::Drain => return blocked("DrainBlocked", message),
@@ -159,6 +172,34 @@ pub(super) fn decide(cache: &ManagementCache, subject: &Subject<'_>, now: Timest
     })
 }
 
+/// Keeps the `candidates` that a failing tenant cluster may try next. The error says why it stops, with the remedy.
+fn narrow_after_failure(subject: &Subject<'_>, candidates: &mut Vec<Candidate>, now: Timestamp) -> Result<(), String> {
+    let fits = |candidates: &[Candidate]| choose(&PlacementRequest::default(), candidates).is_ok();
+    let history = &subject.status().placement.history;
+    let (failures, undoable) = (health::failures(history, now), health::undoable(history));
+    let is_drain = undoable.is_some_and(|change| change.reason == HostChangeReason::Drain);
+    let mut origin = candidates.clone();
+    origin.retain_mut(|candidate| {
+        candidate.draining &= !is_drain;
+        undoable.is_some_and(|change| change.from == candidate.cluster)
+    });
+    candidates.retain(|c| failures.len() < health::MAX_FAILED_HOSTS && failures.iter().all(|f| f.from != c.cluster));
+    // A drained region is the last resort.
+    if fits(&origin) && !(is_drain && fits(candidates)) {
+        *candidates = origin;
+    }
+    if failures.is_empty() || fits(candidates) {
+        return Ok(());
+    }
+    let tried = Vec::from_iter(failures.iter().take(health::MAX_FAILED_HOSTS).map(|f| f.from.as_str()));
+    Err(format!(
+        "the control plane fails on cluster {} and has also failed on {}, so it stays; find the cause with `hanse get` \
+         and `hanse logs`, then correct its settings or repair this host, or run `hanse move` to a host that works",
+        subject.host(),
+        tried.join(", ")
+    ))
+}
+
 /// Returns why a tenant cluster has to move, or else the decision to leave it where it is.
 fn cause(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Result<HostChangeReason, Decision> {
     let (host, requested) = (subject.host(), &subject.status().placement.requested_cluster);
@@ -169,12 +210,29 @@ fn cause(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Resu
         return Ok(HostChangeReason::Move);
     }
     let due_at = failover_due_at(cache, subject);
-    let is_due = due_at.is_some_and(|at| at <= now) && is_confirmed_offline(cache, host);
+    let has_failed = subject.failure(cache, now).is_some();
+    let is_due = match has_failed {
+        // A tenant that has stopped failing over must not hold up a drain.
+        true => !cache.is_draining(host),
+        false => due_at.is_some_and(|at| at <= now) && is_confirmed_offline(cache, host),
+    };
     if is_due && !cache.most_agents_lost() {
         return Ok(HostChangeReason::Failover);
     }
     if cache.is_draining(host) {
-        return Ok(HostChangeReason::Drain);
+        let undone = health::undone_drain(&subject.status().placement.history);
+        let Some((change, until)) = undone.filter(|(_, until)| now < *until && !has_failed) else {
+            return Ok(HostChangeReason::Drain);
+        };
+        return Err(Decision::Blocked {
+            reason: DRAIN_UNDONE,
+            message: format!(
+                "it has returned, because it did not start on cluster {} ({}); repair that and run `hanse move`, or \
+                 wait for the next attempt at {until}",
+                change.from, change.failure
+            ),
+            retry_at: Some(now.plus(BLOCKED_INTERVAL)),
+        });
     }
     if !is_due {
         return Err(Decision::Stay(due_at.filter(|at| *at > now)));
@@ -188,17 +246,21 @@ fn cause(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Resu
     })
 }
 
-/// Returns the end of the wait for a lost host, or `None` if this server hears the host or failover is disabled.
+/// Returns the end of the wait for a lost host or a failing control plane, unless failover is disabled.
 fn failover_due_at(cache: &ManagementCache, subject: &Subject<'_>) -> Option<Timestamp> {
     let session = cache.session_state(subject.host());
-    if session.connected {
-        return None;
-    }
     // An invalid policy moves nothing, but is reported after the default wait.
     let rules = subject
         .rules(cache)
         .map_or_else(|_| Rules::default(), |(_, rules)| rules);
     let wait = rules.failover_wait(subject.status().runtime.unwrap_or_default())?;
+    if session.connected {
+        return health::due_at(
+            subject.status(),
+            wait,
+            cache.observing_since().max(cache.store_failed_at),
+        );
+    }
     let due_at = session.since.max(cache.observing_since()).plus(wait);
     let grace = if cache.has_heard(subject.host()) {
         Duration::ZERO

@@ -11,7 +11,7 @@ use hanse_controller::{Plan, StepCtx, StepError};
 use hanse_nodes::Inspector;
 use hanse_state::{Access, keys, pb};
 
-use super::decision::{BLOCKED_INTERVAL, Subject};
+use super::decision::{BLOCKED_INTERVAL, Subject, starting_since};
 use super::{MOVE_REJECTED, RELOCATED, Step, plan_refusal, plan_reinstatement};
 use crate::cache::ManagementCache;
 
@@ -50,10 +50,11 @@ pub(super) fn plan_guarded(
     let volumes = "it has volume claims and volumes do not move; to give up their data, run `hanse move` and confirm, \
                    or select a placement policy with discardVolumes";
     let work = "it has unfinished Jobs or pods; wait for them to end, or run `hanse move` and confirm";
+    // The pods on a lost host never report their end. Those on a connected one outlive their control plane.
+    let may_run = subject.failure(cache, now).is_some() && starting_since(&subject.tenant.object.status).is_none();
     step.guard = Some(Guard {
         volumes: (is_requested || !subject.discards_volumes(cache)).then(|| refusal(HAS_VOLUMES, volumes)),
-        // The pods on a lost host never report their end.
-        work: (cause != HostChangeReason::Failover).then(|| refusal(WORK_IN_PROGRESS, work)),
+        work: (cause != HostChangeReason::Failover || may_run).then(|| refusal(WORK_IN_PROGRESS, work)),
     });
     let description = format!(
         "move to cluster {}, unless that loses something",

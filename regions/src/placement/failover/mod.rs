@@ -16,6 +16,7 @@
 
 mod decision;
 mod guard;
+mod health;
 mod metrics;
 #[cfg(test)]
 mod tests;
@@ -35,6 +36,7 @@ use hanse_nodes::Inspector;
 use hanse_state::objects::Op;
 
 use self::decision::{Decision, Subject, decide};
+pub(crate) use self::health::probe_store;
 pub use self::metrics::FailoverMetrics;
 use super::status::set_host;
 use crate::audit::with_change_reason;
@@ -191,6 +193,7 @@ fn needs_attention(cache: &ManagementCache, key: &ObjectRef) -> bool {
         !cache.session_state(host).connected
             || cache.is_draining(host)
             || subject.is_fenced()
+            || status.placement.failing_since.is_some()
             || !status.placement.requested_cluster.is_empty()
             || refusal(status).is_some()
     })
@@ -220,6 +223,9 @@ fn plan_move(
     };
     let (from, epoch, mut step) = (subject.host(), subject.next_epoch(), unchanged(subject));
     let VirtualClusterInstance { metadata, status, .. } = step.tenant.as_mut();
+    let (is_failover, failure) = (reason == HostChangeReason::Failover, subject.failure(cache, now));
+    let failing_since = failure.and(status.placement.failing_since.take());
+    let is_return = health::undoable(&status.placement.history).is_some_and(|undone| undone.from == to);
     let change = HostChange {
         reason,
         from: from.to_owned(),
@@ -230,17 +236,19 @@ fn plan_move(
         to: to.to_owned(),
         to_region: cache.region_of_cluster(to).unwrap_or_default().to_owned(),
         epoch,
-        lost_at: (reason == HostChangeReason::Failover).then(|| cache.session_state(from).since),
+        lost_at: is_failover.then(|| failing_since.unwrap_or_else(|| cache.session_state(from).since)),
         moved_at: Some(now),
         ready_at: None,
         asleep: status.is_asleep(),
+        failure: failure.unwrap_or_default().to_owned(),
+        rollback: is_failover && failure.is_some() && is_return,
     };
+    let event = move_event(&change);
     let history = &mut status.placement.history;
     history.push(change);
     history.drain(..history.len().saturating_sub(MAX_HOST_CHANGES));
     status.placement.end_request();
     set_host(cache, status, to, epoch);
-    let event = move_event(from, to, reason);
     let mut observed = vec![
         Condition::yes(SCHEDULED, "ClusterChosen", format!("placed on cluster {to}")),
         Condition::yes(RELOCATED, &event.reason, &event.message),
@@ -264,14 +272,18 @@ fn plan_move(
     Plan::one(description, step)
 }
 
-fn move_event(from: &str, to: &str, cause: HostChangeReason) -> Notice {
-    let (reason, why) = match cause {
+fn move_event(change: &HostChange) -> Notice {
+    let HostChange { from, to, failure, .. } = change;
+    let failed = format!("because the control plane did not run on {from}: {failure}");
+    let (reason, why) = match change.reason {
+        HostChangeReason::Failover if change.rollback => ("MoveUndone", failed.as_str()),
+        HostChangeReason::Failover if !failure.is_empty() => ("FailedOver", failed.as_str()),
         HostChangeReason::Failover => ("FailedOver", "because the agent was unreachable"),
         HostChangeReason::Move => ("Moved", "on request"),
         HostChangeReason::Drain => ("Drained", "because the region is drained"),
     };
     Notice::new(
-        cause == HostChangeReason::Failover,
+        change.reason == HostChangeReason::Failover,
         reason,
         format!("moved from cluster {from} to cluster {to}, {why}"),
     )

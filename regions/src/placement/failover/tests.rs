@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use hanse_api::access::limits::CLUSTER_TENANTS;
 use hanse_api::fleet::HostChangeReason;
+use hanse_api::fleet::intent::TenantReport;
 use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
+use hanse_api::fleet::placement_status::STARTUP_QUEUE_MESSAGE;
 use hanse_api::kinds::{
     ANNOTATION_REQUESTED_REGION, CLUSTERS, EVENTS, PLACEMENT_POLICIES, REGIONS, TENANT_STORES,
     VIRTUAL_CLUSTER_INSTANCES,
@@ -21,8 +23,9 @@ use super::{ANNOTATION_NEXT_EPOCH, refusal};
 use crate::simulation_tests::{put, put_key};
 use crate::tenants::conditions::CONFIGURATION_APPLIED;
 use crate::tenants::upgrades::UPGRADING;
+use crate::testing::faulty_store::LinkState;
 use crate::testing::simulation::{AgentBehaviour, Simulation};
-use crate::testing::{START, tenant_ref};
+use crate::testing::{Fixture, START, tenant_ref, vci};
 
 /// Returns three regions with a ready tenant cluster `demo` in `region`, and its UID. `ap-1` has the fleet lease.
 async fn tenant_in(region: &str) -> (Simulation, String) {
@@ -409,4 +412,141 @@ async fn only_a_confirmed_move_interrupts_the_job_of_a_release() {
     advance(&sim, 10).await;
     assert_eq!(host(&sim).await, "eu 2");
     assert!(!status(&sim).await.placement.loss_confirmed);
+}
+
+fn set_agents(sim: &Simulation, clusters: &[&str], behaviour: AgentBehaviour) {
+    for cluster in clusters {
+        *sim.agents[*cluster].behaviour.lock() = behaviour;
+    }
+}
+
+#[tokio::test]
+async fn tenant_that_fails_everywhere_stops_moving_and_recovers() {
+    let (mut sim, _) = tenant_in("us").await;
+    set_agents(&sim, &["ap", "eu", "us"], AgentBehaviour::Failing);
+    advance(&sim, 55).await;
+    assert_eq!(host(&sim).await, "us 1");
+    advance(&sim, 10).await;
+    assert_eq!(host(&sim).await, "ap 2");
+    sim.kill("ap");
+    advance(&sim, 150).await;
+    assert_eq!(host(&sim).await, "eu 3");
+    assert_eq!(refusal_reason(&sim).await, "FailoverStopped");
+
+    set_agents(&sim, &["us"], AgentBehaviour::Normal);
+    request_move(&sim, "us").await;
+    sim.run_until_quiet().await;
+    assert_eq!(status(&sim).await.phase, Phase::Ready);
+    assert_eq!(refusal_reason(&sim).await, "");
+}
+
+#[tokio::test]
+async fn tenant_that_never_starts_does_not_tour_all_hosts() {
+    let mut sim = Simulation::three_regions().await;
+    for region in ["xa", "xb"] {
+        sim.start(region).await;
+        sim.cluster_online(region);
+    }
+    set_agents(&sim, &["ap", "eu", "us", "xa", "xb"], AgentBehaviour::Failing);
+    sim.create_vci("demo", Some("us")).await;
+    advance(&sim, 270).await;
+    assert_eq!(host(&sim).await, "xa 4");
+    assert_eq!(refusal_reason(&sim).await, "FailoverStopped");
+    set_agents(&sim, &["xa"], AgentBehaviour::Normal);
+    sim.run_until_quiet().await;
+    assert_eq!(refusal_reason(&sim).await, "");
+}
+
+#[tokio::test]
+async fn move_and_drain_are_undone_if_the_tenant_does_not_start() {
+    let (sim, _) = tenant_in("us").await;
+    set_agents(&sim, &["ap", "eu"], AgentBehaviour::Failing);
+    request_move(&sim, "eu").await;
+    advance(&sim, 70).await;
+    assert_eq!(host(&sim).await, "us 3");
+    set_drain(&sim, "us", true).await;
+    advance(&sim, 80).await;
+    assert_eq!(host(&sim).await, "us 5");
+    assert_eq!(refusal_reason(&sim).await, "DrainUndone");
+    // A tenant that fails at home too has nothing to return to, and does not hold up the drain.
+    set_agents(&sim, &["us"], AgentBehaviour::Failing);
+    advance(&sim, 140).await;
+    assert_eq!(host(&sim).await, "ap 6");
+}
+
+#[tokio::test]
+async fn outage_of_the_tenant_store_moves_nothing_and_restarts_the_wait() {
+    for link in [LinkState::Partitioned, LinkState::Paused] {
+        let (sim, _) = tenant_in("us").await;
+        sim.nodes["ap-1"].tenants.set(link);
+        set_agents(&sim, &["us"], AgentBehaviour::Failing);
+        advance(&sim, 70).await;
+        sim.nodes["ap-1"].tenants.set(LinkState::Open);
+        advance(&sim, 50).await;
+        assert_eq!(host(&sim).await, "us 1");
+        advance(&sim, 15).await;
+        assert_eq!(host(&sim).await, "ap 2");
+    }
+}
+
+#[tokio::test]
+async fn failing_tenant_stays_for_its_policy_its_volumes_and_its_jobs() {
+    for reason in ["", "FailoverBlocked", "HasVolumes", "WorkInProgress"] {
+        let (sim, uid) = tenant_in("us").await;
+        match reason {
+            "" => sim.disable_failover().await,
+            "FailoverBlocked" => sim.set_project_policy(json!({ "allowedRegions": ["us"] })).await,
+            _ => edit_tenant(&sim, |vci| vci["status"]["helm"] = json!({ "release": "demo" })).await,
+        }
+        sim.put_job("demo", false).await;
+        if reason == "HasVolumes" {
+            put_key(&sim, &uid, 1, "/registry/persistentvolumeclaims/a/b")
+                .await
+                .unwrap();
+        }
+        set_agents(&sim, &["us"], AgentBehaviour::Failing);
+        advance(&sim, if status(&sim).await.helm.is_some() { 310 } else { 70 }).await;
+        assert_eq!(host(&sim).await, "us 1");
+        assert_eq!(refusal_reason(&sim).await, reason);
+    }
+}
+
+#[test]
+fn waiting_for_a_turn_or_a_download_is_not_a_failure() {
+    for (report, download, is_failing) in [
+        (
+            json!({"state": "Ready", "failedConfig": {}, "crashing": true}),
+            "NotNeeded",
+            false,
+        ),
+        (json!({"message": STARTUP_QUEUE_MESSAGE}), "NotNeeded", false),
+        (json!({}), "Downloading", false),
+        (json!({}), "DownloadFailed", true),
+        (json!({"state": "Unhealthy"}), "Downloading", true),
+        (Value::Null, "NotNeeded", true),
+    ] {
+        let (mut fixture, mut demo) = (Fixture::new(), vci("demo"));
+        demo.status.kubernetes_version = "v1.36.3".into();
+        fixture.cluster_with("eu", "eu", |_, status| {
+            let downloads = json!([{"version": "1.36.3", "state": download}]);
+            (status.online, status.kubernetes_downloads) = (true, serde_json::from_value(downloads).unwrap());
+        });
+        fixture.tenant(&demo).store("demo", "eu").intent("eu", &["demo"]);
+        let store = &fixture.cache.stores.get(&tenant_ref("demo")).unwrap().object.spec;
+        let report: Option<TenantReport> = serde_json::from_value(report).unwrap();
+        crate::placement::status::observe(&fixture.cache, store, report.as_ref(), START, &mut demo.status);
+        assert_eq!(
+            demo.status.placement.failing_since.is_some(),
+            is_failing,
+            "{report:?} {download}"
+        );
+        demo.status.helm = serde_json::from_value(json!({})).unwrap();
+        let mut report = report.unwrap_or_default();
+        report.crashing = true;
+        crate::placement::status::observe(&fixture.cache, store, Some(&report), START, &mut demo.status);
+        assert_eq!(
+            demo.status.placement.failing_since, None,
+            "a vCluster that crashes stays"
+        );
+    }
 }

@@ -143,7 +143,7 @@ function FailoverFields({ editor }: { editor: Editor<PlacementPolicy> }) {
     <>
       <Select
         label="Automatic failover"
-        description="Restarts a tenant cluster on another connected cluster if its host is unreachable."
+        description="Restarts a tenant cluster on another connected cluster if its host is unreachable or cannot run it."
         data={FAILOVER_CHOICES}
         allowDeselect={false}
         value={String(enabled ?? 'unset')}

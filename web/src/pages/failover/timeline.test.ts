@@ -55,6 +55,7 @@ test('only the last change of a tenant cluster that is awake can be in progress'
     { reason: 'Move', movedAt: at(20), readyAt: at(23) },
     { movedAt: at(30), asleep: true },
     { movedAt: at(40) },
+    { from: 'eu', lostAt: at(40), movedAt: at(45), readyAt: at(47), failure: 'no memory', rollback: true },
     { movedAt: at(50) },
   );
   expect(relocationsOf(moved).map(outcome)).toEqual([
@@ -62,6 +63,7 @@ test('only the last change of a tenant cluster that is awake can be in progress'
     'ready after 3 s',
     'reassigned while asleep',
     'did not become ready there',
+    'ready after 2 s; moved back because it failed on eu: no memory',
     'starting',
   ]);
   const sleeping = { ...moved, status: { ...moved.status, sleep: { sleepingSince: at(51) } } };

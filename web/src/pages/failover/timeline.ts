@@ -109,7 +109,12 @@ export function formatMillis(duration: number): string {
 }
 
 /** Describes how a change of host ended. The time of a failover counts from the loss of the previous host. */
-export function outcome({ asleep, pending, lostAt, movedAt, readyAt }: Relocation): string {
+export function outcome(relocation: Relocation): string {
+  const { asleep, pending, lostAt, movedAt, readyAt, failure, rollback, from = '' } = relocation;
+  if (failure) {
+    const result = outcome({ ...relocation, failure: undefined, lostAt: undefined });
+    return `${result}; ${rollback ? 'moved back because ' : ''}it failed on ${from}: ${failure}`;
+  }
   if (asleep) return 'reassigned while asleep';
   if (pending) return 'starting';
   if (!readyAt) return 'did not become ready there';

@@ -1,0 +1,158 @@
+//! Decides when a host whose agent is connected counts as unable to run a tenant cluster, and which hosts remain.
+//!
+//! Members can make their own control plane fail. No rule here therefore depends on the health of another tenant.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hanse_api::fleet::{HostChange, HostChangeReason};
+use hanse_api::tenants::VciStatus;
+use hanse_api::{Conditions, Timestamp};
+use hanse_controller::SharedCache;
+use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_state::{Access, Store, pb};
+
+use crate::cache::ManagementCache;
+use crate::tenants::conditions::READY;
+
+/// Shortest wait for a control plane that has failed. Its host needs that long to restart it.
+const MIN_FAILURE_WAIT: Duration = Duration::from_secs(60);
+/// Shortest wait for one that is starting, which may pull images, and for a vCluster, whose move restarts its pods.
+const MIN_START_WAIT: Duration = Duration::from_secs(300);
+/// Number of hosts that a tenant cluster may leave because it fails there.
+pub(super) const MAX_FAILED_HOSTS: usize = 3;
+/// Time for which a failure still counts although the tenant cluster has been ready since.
+const FAILURE_RETENTION: Duration = Duration::from_secs(3600);
+/// Time after which a drain that was undone is tried again. Each attempt is an outage.
+const DRAIN_RETRY: Duration = Duration::from_secs(24 * 3600);
+/// Interval and timeout of the probe of the tenant store. `/readyz` of kube-apiserver has the same timeout.
+const STORE_PROBE: Duration = Duration::from_secs(2);
+
+/// Returns the time from which a failing tenant cluster may move. No wait begins before `trusted_since`.
+pub(super) fn due_at(status: &VciStatus, policy_wait: Duration, trusted_since: Timestamp) -> Option<Timestamp> {
+    let is_stopped = status.is_asleep() || status.restore.as_ref().is_some_and(|restore| restore.holds_tenant());
+    let since = status.placement.failing_since.filter(|_| !is_stopped)?;
+    let shortest = match status.conditions.unmet(READY)?.reason.as_str() {
+        "Unhealthy" | "DeployFailed" if status.helm.is_none() => MIN_FAILURE_WAIT,
+        _ => MIN_START_WAIT,
+    };
+    Some(since.max(trusted_since).plus(policy_wait.max(shortest)))
+}
+
+/// Returns the latest changes that have not led to a ready control plane, newest first.
+fn unsuccessful(history: &[HostChange]) -> impl Iterator<Item = &HostChange> {
+    history
+        .iter()
+        .rev()
+        .take_while(|change| change.ready_at.is_none() && !change.asleep)
+}
+
+/// Returns the changes away from a host on which the tenant cluster has failed, recently or since it was last ready.
+pub(super) fn failures(history: &[HostChange], now: Timestamp) -> Vec<&HostChange> {
+    let is_recent = |change: &&HostChange| change.moved_at.is_some_and(|at| now.since(at) < FAILURE_RETENTION);
+    let recent = history.iter().rev().take_while(is_recent).count();
+    let counted = history.iter().rev().take(recent.max(unsuccessful(history).count()));
+    counted.filter(|change| !change.failure.is_empty()).collect()
+}
+
+/// Returns the move or drain to undo: one that has left a working host, and has not been undone yet.
+pub(super) fn undoable(history: &[HostChange]) -> Option<&HostChange> {
+    let mut open = unsuccessful(history).take_while(|change| !change.rollback);
+    let planned = open.find(|change| change.reason != HostChangeReason::Failover)?;
+    planned.failure.is_empty().then_some(planned)
+}
+
+/// Returns the change that has undone a drain, and the time until which the drain leaves the tenant cluster alone.
+pub(super) fn undone_drain(history: &[HostChange]) -> Option<(&HostChange, Timestamp)> {
+    let (latest, earlier) = history.split_last().filter(|(latest, _)| latest.rollback)?;
+    let was_drain = undoable(earlier)?.reason == HostChangeReason::Drain;
+    was_drain.then_some((latest, latest.moved_at?.plus(DRAIN_RETRY)))
+}
+
+/// Records in `cache` when the tenant store is down or slow, which no other host would remedy. It never returns.
+pub(crate) async fn probe_store(cache: Arc<SharedCache<ManagementCache>>, store: Arc<dyn Store>, clock: SharedClock) {
+    // No tenant has this key space, so no tenant's limits apply.
+    let access = Access::tenant("failover-probe");
+    loop {
+        clock.sleep(STORE_PROBE).await;
+        let is_needed = cache.read(|cache| {
+            let mut tenants = cache.tenants.iter();
+            tenants.any(|(_, tenant)| tenant.object.status.placement.failing_since.is_some())
+        });
+        if !is_needed {
+            continue;
+        }
+        let request = pb::RangeRequest {
+            key: "health".into(),
+            ..Default::default()
+        };
+        let result = timeout(clock.as_ref(), STORE_PROBE, store.range(&access, request)).await;
+        if !matches!(result, Ok(Ok(_))) {
+            tracing::info!(
+                ?result,
+                "the tenant store is down or slow, so failing tenant clusters keep their hosts"
+            );
+            cache.update(|cache| {
+                cache.store_failed_at = clock.wall();
+                Vec::new()
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::START;
+    use serde_json::json;
+
+    #[test]
+    fn wait_depends_on_the_state_and_is_at_least_that_of_the_policy() {
+        for (reason, mut status, policy, expected) in [
+            ("Unhealthy", json!({}), 10, Some(60)),
+            ("DeployFailed", json!({}), 90, Some(90)),
+            ("Starting", json!({}), 10, Some(300)),
+            ("NotDeployed", json!({}), 10, Some(300)),
+            ("Unhealthy", json!({"helm": {}}), 10, Some(300)),
+            ("Unhealthy", json!({"sleep": {"sleepingSince": START}}), 10, None),
+            ("Unhealthy", json!({"restore": {"phase": "Stopping"}}), 10, None),
+        ] {
+            status["placement"] = json!({ "failingSince": START });
+            status["conditions"] = json!([{"type": READY, "status": "False", "reason": reason}]);
+            let decoded = serde_json::from_value(status.clone()).unwrap();
+            let due = due_at(&decoded, Duration::from_secs(policy), START);
+            assert_eq!(due.map(|at| at.since(START).as_secs()), expected, "{status}");
+        }
+    }
+
+    #[test]
+    fn history_tells_which_failures_count_and_what_to_undo() {
+        let now = START.plus(FAILURE_RETENTION);
+        for (changes, failed, can_undo) in [
+            ("failed ready, failed ready", 2, false),
+            ("old failed, old failed", 2, false),
+            ("old failed, old failed ready, failed", 1, false),
+            ("move, failed", 1, true),
+            ("move ready", 0, false),
+            ("move asleep", 0, false),
+            ("move failed", 1, false),
+            ("move, failed rollback, failed", 2, false),
+        ] {
+            let history = Vec::from_iter(changes.split(',').map(|words| HostChange {
+                reason: if words.contains("move") {
+                    HostChangeReason::Move
+                } else {
+                    HostChangeReason::Failover
+                },
+                moved_at: Some(if words.contains("old") { START } else { now }),
+                ready_at: words.contains("ready").then_some(now),
+                asleep: words.contains("asleep"),
+                failure: words.matches("failed").collect(),
+                rollback: words.contains("rollback"),
+                ..HostChange::default()
+            }));
+            let found = (failures(&history, now).len(), undoable(&history).is_some());
+            assert_eq!(found, (failed, can_undo), "{changes}");
+        }
+    }
+}
