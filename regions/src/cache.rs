@@ -20,6 +20,8 @@ use hanse_api::kinds::{
 };
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::{SharedConfig, TenantConfig};
+use hanse_api::tenants::external::is_external;
+use hanse_api::tenants::host_name::TenantDomain;
 use hanse_api::tenants::kubernetes_version::Version;
 use hanse_api::tenants::version_catalog::KubernetesVersion;
 use hanse_api::tenants::virtual_cluster_instance::version_in_use;
@@ -93,6 +95,8 @@ pub enum Change {
 /// One server's cache of management objects.
 #[derive(Debug, Default)]
 pub struct ManagementCache {
+    /// Domain of the tenant clusters' host names, from this server's configuration.
+    pub tenant_domain: Option<TenantDomain>,
     /// Projects.
     pub projects: KindCache<Project>,
     /// Connected clusters.
@@ -141,6 +145,8 @@ pub struct ManagementCache {
     started: Timestamp,
     /// Time before which this server's view of the agents was in doubt.
     observing_since: Timestamp,
+    /// Time at which this server last found the tenant store down or slow.
+    pub(crate) store_failed_at: Timestamp,
 }
 
 impl ManagementCache {
@@ -212,6 +218,12 @@ impl ManagementCache {
         self.configs
             .get(object_ref)
             .map_or(&*DEFAULT, |config| LazyLock::force(config))
+    }
+
+    /// Returns the domain in which a tenant cluster has its host name, if it has one.
+    pub fn domain_of(&self, object_ref: &ObjectRef) -> Option<&TenantDomain> {
+        let has_name = self.config(object_ref).host_name.is_some() && !is_external(self.tenants.object(object_ref)?);
+        self.tenant_domain.as_ref().filter(|_| has_name)
     }
 
     /// Returns true if the agent of `cluster` was revoked and no new one has enrolled.
@@ -454,7 +466,9 @@ impl Cache for ManagementCache {
 
     fn inherit(&mut self, old: &mut Self) {
         (self.started, self.observing_since) = (old.started, old.observing_since);
+        self.store_failed_at = old.store_failed_at;
         self.sessions = std::mem::take(&mut old.sessions);
+        self.tenant_domain = old.tenant_domain.take();
         self.intents.inherit(&old.intents);
     }
 }

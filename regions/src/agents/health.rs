@@ -294,6 +294,7 @@ fn plan_cluster(cache: &ManagementCache, cluster: &CachedObject<Cluster>, now: T
         let reported = &observation.object.spec;
         status.agent_version.clone_from(&reported.version);
         status.runtime = reported.runtime;
+        status.pod.clone_from(&reported.pod);
         status.encrypts_secrets = reported.encrypts_secrets;
         status.default_chart_version.clone_from(&reported.default_chart_version);
         status.kubernetes_downloads.clone_from(&reported.kubernetes_downloads);

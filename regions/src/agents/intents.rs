@@ -25,8 +25,9 @@
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::access::ClusterRoleTemplate;
-use hanse_api::fleet::intent::{TenantIntent, TenantRole};
+use hanse_api::fleet::intent::{Runtime, TenantIntent, TenantRole};
 use hanse_api::fleet::internal::IntentSpec;
+use hanse_api::fleet::placement::runtime_on;
 use hanse_api::fleet::{IntentObject, TenantStore};
 use hanse_api::kinds::INTENTS;
 use hanse_api::name::project_of_namespace;
@@ -39,8 +40,8 @@ use super::observation::MAX_TENANTS;
 use super::{intent_limits, intent_records};
 use crate::cache::{Change, ManagementCache};
 use crate::servers::key_rotation::{key_version, set_key_version, total_key_version};
-use crate::tenants::helm;
 use crate::tenants::template_conditions::awaits_template;
+use crate::tenants::{helm, replicas};
 
 /// Reconciler that compiles the intents of one scope's clusters.
 #[derive(Debug)]
@@ -242,17 +243,14 @@ fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantInten
         tenants.extend(carried_over);
     }
     tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
-    // Waking a tenant does not involve placement, so the capacity is also enforced here. No running tenant is stopped.
-    let is_running = |tenant: &TenantIntent| running.contains_key(tenant.tenant.as_str());
-    let (mut tenants, starting): (Vec<_>, Vec<_>) = tenants.into_iter().partition(is_running);
     let staying: BTreeSet<&String> = tenants.iter().map(|tenant| &tenant.tenant).collect();
     let leaving = before.iter().filter(|old| !staying.contains(&old.tenant));
     let kept = Vec::from_iter(leaving.filter_map(|old| helm::kept_release(cache, cluster, old)));
     // The releases of deleted tenants need no capacity, but the agent reports them.
     let capacity = cache.capacity_of(cluster).min(MAX_TENANTS.saturating_sub(kept.len()));
-    let free = capacity.saturating_sub(tenants.len());
+    // Waking or resizing a tenant does not involve placement, so the capacity is also enforced here.
+    let mut tenants = replicas::fit(tenants, &running, capacity);
     tenants.extend(kept);
-    tenants.extend(starting.into_iter().take(free));
     tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
     tenants
 }
@@ -334,7 +332,7 @@ pub(crate) fn tenant_intent(
         return intent;
     }
     let config = cache.config(object_ref);
-    let intent = TenantIntent {
+    let mut intent = TenantIntent {
         private_nodes: config.private_nodes.is_some(),
         tenant: store.spec.tenant.clone(),
         project: project_of_namespace(&object_ref.namespace)
@@ -343,6 +341,9 @@ pub(crate) fn tenant_intent(
         name: object_ref.name.clone(),
         epoch: store.spec.epoch,
         issuer: store.spec.issuer.clone(),
+        host_name: cache
+            .domain_of(object_ref)
+            .map_or_else(String::new, |domain| domain.host_name(&store.spec.tenant)),
         key_generation: store.spec.key_generation(),
         simulated_nodes: fixed_simulated_nodes(tenant, config.private_nodes.is_some()),
         simulated_gpus: simulated_gpus(&tenant.metadata).unwrap_or(0),
@@ -351,6 +352,10 @@ pub(crate) fn tenant_intent(
         objects_digest: config.objects_digest.clone(),
         ..TenantIntent::default()
     };
+    let host = cache.clusters.get_by_name(&store.spec.cluster);
+    if host.is_some_and(|host| runtime_on(&host.object, tenant, config) == Runtime::Pod) {
+        (intent.size, intent.simulated_nodes) = (config.size_of(tenant), 0);
+    }
     crate::tenants::upgrades::with_version(cache, object_ref, tenant, store, intent)
 }
 

@@ -5,7 +5,7 @@
 //! costs no write. Every coordinator reads observations from its own cache, which also works across a takeover.
 
 use hanse_api::Timestamp;
-use hanse_api::fleet::intent::{AgentReport, CONFIG_DIGEST_LENGTH, Runtime, SpaceReport, TenantReport};
+use hanse_api::fleet::intent::{AgentReport, CONFIG_DIGEST_LENGTH, PodOffer, Runtime, SpaceReport, TenantReport};
 use hanse_api::meta::Object;
 use hanse_api::tenants::config::helm::parse_chart_version;
 use hanse_api::tenants::kubernetes_version::{MAX_OFFERED_VERSIONS, Version};
@@ -42,6 +42,9 @@ pub struct ObservationSpec {
     /// Runtime of the agent, if it can run tenant clusters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runtime: Option<Runtime>,
+    /// What the agent offers under the `pod` runtime, besides that one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod: Option<PodOffer>,
     /// Default version of the vCluster chart, under the `helm` runtime.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub default_chart_version: String,
@@ -77,8 +80,14 @@ impl ObservationSpec {
         let mut tenants: Vec<TenantReport> = report.tenants.iter().take(MAX_TENANTS).map(compact_tenant).collect();
         tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
         tenants.dedup_by(|a, b| a.tenant == b.tenant);
-        let versions = Version::parse_all(report.kubernetes_versions.iter().take(MAX_OFFERED_VERSIONS));
-        let default = Version::parse(&report.default_kubernetes_version).filter(|default| versions.contains(default));
+        let (versions, default) = compact_versions(&report.kubernetes_versions, &report.default_kubernetes_version);
+        let pod = report.pod.as_ref().map(|pod| {
+            let (versions, default) = compact_versions(&pod.kubernetes_versions, &pod.default_kubernetes_version);
+            PodOffer {
+                kubernetes_versions: versions.iter().map(Version::to_string).collect(),
+                default_kubernetes_version: default,
+            }
+        });
         let downloads = versions.iter().filter_map(|version| {
             Download::find(&report.kubernetes_downloads, *version).map(|download| Download {
                 version: version.to_string(),
@@ -95,7 +104,8 @@ impl ObservationSpec {
             runtime: (!versions.is_empty()).then_some(report.runtime),
             default_chart_version: chart.cloned().unwrap_or_default(),
             kubernetes_versions: versions.iter().map(Version::to_string).collect(),
-            default_kubernetes_version: default.map(|default| default.to_string()).unwrap_or_default(),
+            default_kubernetes_version: default,
+            pod,
             kubernetes_downloads: downloads.collect(),
             intent_epoch: report.intent_epoch,
             intent_revision: report.intent_revision,
@@ -165,6 +175,13 @@ pub enum Difference {
 /// Stored times have a resolution of one second. Within the same second, the report that arrives later wins.
 fn same_second(a: Timestamp, b: Timestamp) -> bool {
     a.as_millis().div_euclid(1000) == b.as_millis().div_euclid(1000)
+}
+
+/// Returns a bounded number of well-formed versions, and the default if it is among them.
+fn compact_versions(offered: &[String], default: &str) -> (Vec<Version>, String) {
+    let versions = Version::parse_all(offered.iter().take(MAX_OFFERED_VERSIONS));
+    let default = Version::parse(default).filter(|default| versions.contains(default));
+    (versions, default.map(|default| default.to_string()).unwrap_or_default())
 }
 
 fn compact_tenant(report: &TenantReport) -> TenantReport {

@@ -82,6 +82,7 @@ pub(crate) fn has_too_many_tenants(report: &[u8]) -> Result<bool, serde_json::Er
         downloads: Vec<IgnoredAny>,
         #[serde(default)]
         registrations: Vec<IgnoredAny>,
+        pod: Option<Box<Self>>,
     }
     serde_json::from_slice::<Entries>(report).map(|entries| {
         entries
@@ -89,6 +90,7 @@ pub(crate) fn has_too_many_tenants(report: &[u8]) -> Result<bool, serde_json::Er
             .len()
             .max(entries.spaces.len().max(entries.downloads.len()))
             .max(entries.versions.len().max(entries.registrations.len()))
+            .max(entries.pod.map_or(0, |pod| pod.versions.len()))
             > MAX_REPORTED_TENANTS
     })
 }

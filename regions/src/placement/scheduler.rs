@@ -22,7 +22,7 @@ use hanse_api::access::Project;
 use hanse_api::access::limits::CLUSTER_TENANTS;
 use hanse_api::fleet::intent::BackingStore;
 use hanse_api::fleet::placement::{
-    Candidate, NO_NODES, PlacementRequest, choose, full_clusters, only_revoked, remedy_for_no_nodes,
+    Candidate, NO_NODES, PlacementRequest, choose, full_clusters, only_revoked, remedy_for_no_nodes, runtime_on,
 };
 use hanse_api::fleet::{Cluster, StoreLimits, TenantStore, TenantStoreSpec};
 use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, CLUSTERS, FINALIZER_TENANT, PROJECTS, TENANT_STORES};
@@ -308,11 +308,12 @@ fn explain(request: &PlacementRequest, candidates: &[Candidate], error: &str) ->
     let (reason, remedy) = match full_clusters(request, candidates).first() {
         Some(full) => {
             let remedy = format!(
-                "Cluster {} hosts {} of {} allowed tenant clusters. Delete one, connect another cluster, or ask an \
-                 administrator to raise the cluster's annotation {}",
+                "Cluster {} hosts {} of {} allowed tenant clusters, and this one counts as {}. Delete one, connect \
+                 another cluster, or ask an administrator to raise the cluster's annotation {}",
                 full.cluster,
                 full.tenants,
                 full.capacity,
+                full.slots,
                 CLUSTER_TENANTS.annotation()
             );
             ("ClustersFull", remedy)
@@ -351,7 +352,10 @@ fn plan_assignment(
     let before = hosted.spec.cluster_ref.clone();
     match choice.external {
         Some(release) => external::bind(&mut hosted, release),
-        None => crate::tenants::helm::assign(cache, &mut hosted, &choice.cluster.object, choice.backing_store),
+        None => {
+            hosted.status.runtime = Some(runtime_on(&choice.cluster.object, &hosted, cache.config(object_ref)));
+            crate::tenants::helm::assign(cache, &mut hosted, choice.backing_store);
+        }
     }
     let host = &mut hosted.spec.cluster_ref;
     host.cluster.clone_from(cluster);

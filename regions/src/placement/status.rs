@@ -3,9 +3,12 @@
 
 use hanse_api::Timestamp;
 use hanse_api::access::Project;
-use hanse_api::fleet::TenantStoreSpec;
+use hanse_api::fleet::intent::{Runtime, TenantReport, TenantState};
 use hanse_api::fleet::placement::{self, Candidate, HostFacts, PlacementError, Rules};
+use hanse_api::fleet::placement_status::STARTUP_QUEUE_MESSAGE;
+use hanse_api::fleet::{Cluster, TenantStoreSpec};
 use hanse_api::tenants::kubernetes_version::Version;
+use hanse_api::tenants::version_catalog::DownloadState;
 use hanse_api::tenants::{Phase, VciStatus, VirtualClusterInstance};
 use hanse_controller::ObjectRef;
 
@@ -36,7 +39,9 @@ pub(crate) fn candidates(
     project: &Project,
     rules: &Rules,
 ) -> Vec<Candidate> {
-    let requested = cache.config(key).requested_version(&tenant.metadata);
+    let config = cache.config(key);
+    let is_simulated = cache.node_kinds.of(key, tenant, config).has_simulated();
+    let requested = config.requested_version(&tenant.metadata);
     let is_placed = !tenant.status.placement.cluster.is_empty();
     let version = if is_placed {
         placement::required_version(tenant, requested)
@@ -47,38 +52,53 @@ pub(crate) fn candidates(
     clusters
         .map(|cluster| {
             let name = &cluster.metadata.name;
-            let (tenants, capacity) = load(cache, name, tenant);
+            let runtime = placement::runtime_on(cluster, tenant, config);
+            let slots = config.slots(tenant, runtime);
             let facts = HostFacts {
                 draining: cache.is_draining(name),
                 revoked: cache.is_revoked(name),
                 version,
                 running: Version::parse(&tenant.status.kubernetes_version).filter(|_| is_placed),
-                runtime_problem: placement::runtime_problem(cluster, tenant, cache.config(key), project, rules),
-                lacks_nodes: placement::lacks_nodes(cluster, tenant, cache.config(key)),
-                tenants,
-                capacity,
+                runtime_problem: placement::runtime_problem(cluster, tenant, config, project, rules, is_simulated),
+                lacks_nodes: placement::lacks_nodes(cluster, tenant, config),
+                runtime,
+                replicas: config.size.replicas,
+                slots,
+                // Sleeping tenants are spread by their number.
+                tenants: if slots == 0 {
+                    cache.tenants_on(name)
+                } else {
+                    load(cache, cluster)
+                },
+                capacity: cache.capacity_of(name),
             };
             Candidate::new(cluster, project, rules, facts)
         })
         .collect()
 }
 
-/// Returns the load and the capacity of `cluster` for another tenant. A sleeping tenant needs no capacity, unless it
-/// has a release.
-fn load(cache: &ManagementCache, cluster: &str, tenant: &VirtualClusterInstance) -> (usize, usize) {
-    if crate::tenants::helm::is_helm_host(cache, cluster) {
-        return (cache.tenants_on(cluster), cache.capacity_of(cluster));
+/// Returns the number of slots that the tenants of `cluster` need.
+fn load(cache: &ManagementCache, cluster: &Cluster) -> usize {
+    let slots = |key: &ObjectRef| {
+        cache.tenants.get(key).map_or(1, |tenant| {
+            let config = cache.config(key);
+            config.slots(&tenant.object, placement::runtime_on(cluster, &tenant.object, config))
+        })
+    };
+    match cluster.status.runtime {
+        Some(Runtime::Helm) => cache.hosted_by(cluster.name()).map(|(key, _)| slots(key)).sum(),
+        _ => cache.active_on(cluster.name()).map(|(key, _)| slots(key)).sum(),
     }
-    if tenant.status.is_asleep() {
-        return (cache.tenants_on(cluster), usize::MAX);
-    }
-    let is_asleep = |key: &ObjectRef| cache.tenants.get(key).is_some_and(|t| t.object.status.is_asleep());
-    let awake = cache.active_on(cluster).filter(|(key, _)| !is_asleep(key));
-    (awake.count(), cache.capacity_of(cluster))
 }
 
-/// Records a tenant cluster's host in its status.
+/// Records a tenant cluster's host in its status, and the runtime that it has there.
 pub(crate) fn set_host(cache: &ManagementCache, status: &mut VciStatus, cluster: &str, epoch: u64) {
+    if let Some(host) = cache.clusters.get_by_name(cluster)
+        && host.object.status.runtime.is_some()
+        && matches!(status.runtime, Some(Runtime::Process | Runtime::Pod))
+    {
+        status.runtime = Some(host.object.status.runtime_for(status.runtime, true));
+    }
     let placement = &mut status.placement;
     cluster.clone_into(&mut placement.cluster);
     placement.epoch = epoch;
@@ -87,8 +107,43 @@ pub(crate) fn set_host(cache: &ManagementCache, status: &mut VciStatus, cluster:
     }
 }
 
-/// Updates the host in `status`, and completes the latest change of host once the tenant is ready or asleep.
-pub(crate) fn observe(cache: &ManagementCache, store: &TenantStoreSpec, now: Timestamp, status: &mut VciStatus) {
+/// Returns true if a connected host is asked to run a control plane that is neither ready nor waiting to be started.
+fn is_failing(cache: &ManagementCache, store: &TenantStoreSpec, report: Option<&TenantReport>) -> bool {
+    let host = cache
+        .clusters
+        .get_by_name(&store.cluster)
+        .map(|host| &host.object.status);
+    let Some(host) = host.filter(|host| host.online && report.is_none_or(|r| r.state != TenantState::Ready)) else {
+        return false;
+    };
+    let intents = cache.intents.get_by_name(&store.cluster).into_iter();
+    let desired = intents
+        .flat_map(|i| &i.object.spec.tenants)
+        .find(|t| t.tenant == store.tenant);
+    let Some(desired) = desired.filter(|desired| !desired.is_sleeping() && desired.external.is_none()) else {
+        return false;
+    };
+    let first = desired
+        .previous
+        .as_ref()
+        .map_or(&desired.kubernetes_version, |p| &p.kubernetes_version);
+    let mut downloads = host.kubernetes_downloads.iter();
+    let is_downloading = downloads.any(|d| d.state == DownloadState::Downloading && d.version == *first);
+    !report.is_some_and(|r| r.state == TenantState::Starting && (is_downloading || r.message == STARTUP_QUEUE_MESSAGE))
+}
+
+/// Updates the host and its failure in `status`, and completes the latest change once the tenant is ready or asleep.
+pub(crate) fn observe(
+    cache: &ManagementCache,
+    store: &TenantStoreSpec,
+    report: Option<&TenantReport>,
+    now: Timestamp,
+    status: &mut VciStatus,
+) {
+    let since = status.placement.failing_since.unwrap_or(now);
+    // A vCluster that has begun to crash would do so anywhere, and a move would delete its pods, which still serve.
+    let stays = status.is_asleep() || status.helm.is_some() && report.is_some_and(|report| report.crashing);
+    status.placement.failing_since = (!stays && is_failing(cache, store, report)).then_some(since);
     set_host(cache, status, &store.cluster, store.epoch);
     let (is_ready, is_asleep) = (status.phase == Phase::Ready, status.is_asleep());
     let latest = status.placement.history.last_mut();

@@ -7,10 +7,10 @@
 use std::collections::BTreeSet;
 
 use hanse_api::Condition;
+use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::intent::{
     BackingStore, HelmConfig, HelmIntent, Runtime, TenantIntent, TenantReport, UpgradeStage,
 };
-use hanse_api::fleet::{Cluster, TenantStore};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::helm;
 use hanse_api::tenants::deletion::retention::has_run;
@@ -47,7 +47,8 @@ pub(crate) fn kept_release(cache: &ManagementCache, cluster: &str, old: &TenantI
     let tenant = cache.tenant_ref(&old.tenant).and_then(|key| cache.tenants.get(key));
     let is_unused = tenant.is_some_and(|tenant| {
         let meta = &tenant.object.metadata;
-        meta.uid == old.tenant && meta.deletion_timestamp.is_some() && !has_run(&tenant.object)
+        let has_no_release = tenant.object.status.runtime == Some(Runtime::Pod);
+        meta.uid == old.tenant && (has_no_release || meta.deletion_timestamp.is_some() && !has_run(&tenant.object))
     });
     if is_unused || !host.is_empty() && host != cluster {
         return None;
@@ -64,14 +65,8 @@ pub(crate) fn kept_release(cache: &ManagementCache, cluster: &str, old: &TenantI
     Some(kept)
 }
 
-/// Records the runtime of a tenant cluster that is being placed on `host`, and names its release.
-pub(crate) fn assign(
-    cache: &ManagementCache,
-    tenant: &mut VirtualClusterInstance,
-    host: &Cluster,
-    backing_store: BackingStore,
-) {
-    tenant.status.runtime = Some(host.status.runtime.unwrap_or_default());
+/// Names the release of a tenant cluster that is being placed, if it has the `helm` runtime.
+pub(crate) fn assign(cache: &ManagementCache, tenant: &mut VirtualClusterInstance, backing_store: BackingStore) {
     if tenant.status.runtime != Some(Runtime::Helm) {
         return;
     }
@@ -132,6 +127,9 @@ pub(crate) fn requested(
         return Err(("InvalidVersion", format!("{error}; request another Kubernetes version")));
     }
     helm::set_kubernetes_version(&mut config, &kubernetes.version);
+    if let Some(domain) = cache.domain_of(key) {
+        helm::add_host_name(&mut config, domain.host_name(&store.spec.tenant));
+    }
     Ok(config)
 }
 

@@ -18,7 +18,7 @@ use crate::placement::scheduler;
 use crate::testing::{Fixture, START, meta, object, tenant_ref, vci};
 
 /// Returns a fixture in which the clusters `a` and `b` have the `helm` runtime.
-fn fixture() -> Fixture {
+pub(super) fn fixture() -> Fixture {
     let mut fixture = Fixture::new();
     for name in ["a", "b"] {
         fixture.cluster_with(name, "eu", |_, status| {
@@ -32,12 +32,12 @@ fn fixture() -> Fixture {
     fixture
 }
 
-fn set_values(tenant: &mut VirtualClusterInstance, values: &str) {
+pub(super) fn set_values(tenant: &mut VirtualClusterInstance, values: &str) {
     let definition = json!({ "helmRelease": { "values": values } });
     tenant.spec.template = serde_json::from_value(definition).unwrap();
 }
 
-fn demo(fixture: &Fixture) -> VirtualClusterInstance {
+pub(super) fn demo(fixture: &Fixture) -> VirtualClusterInstance {
     fixture
         .cache
         .tenants
@@ -49,7 +49,7 @@ fn demo(fixture: &Fixture) -> VirtualClusterInstance {
 }
 
 /// Creates and places `demo`. Returns its host, or the reason why it has none.
-fn place(fixture: &mut Fixture, change: impl FnOnce(&mut VirtualClusterInstance)) -> Result<String, String> {
+pub(super) fn place(fixture: &mut Fixture, change: impl FnOnce(&mut VirtualClusterInstance)) -> Result<String, String> {
     let mut tenant = vci("demo");
     change(&mut tenant);
     fixture.tenant(&tenant);
@@ -65,7 +65,7 @@ fn place(fixture: &mut Fixture, change: impl FnOnce(&mut VirtualClusterInstance)
 }
 
 /// Writes the intents and the status, twice, because each depends on the other.
-fn settle(fixture: &mut Fixture) {
+pub(super) fn settle(fixture: &mut Fixture) {
     let scope = || Scope::Region("eu".into());
     let compiler = intents::IntentCompiler { scope: scope() };
     let lifecycle = lifecycle::TenantLifecycle {
@@ -86,7 +86,7 @@ fn settle(fixture: &mut Fixture) {
     }
 }
 
-fn edit(fixture: &mut Fixture, change: impl FnOnce(&mut VirtualClusterInstance)) {
+pub(super) fn edit(fixture: &mut Fixture, change: impl FnOnce(&mut VirtualClusterInstance)) {
     let mut tenant = demo(fixture);
     change(&mut tenant);
     settle(fixture.tenant(&tenant));
@@ -143,7 +143,7 @@ fn progress(fixture: &Fixture) -> String {
     format!("{} {}", condition.unwrap().reason, status.helm.unwrap().chart_version)
 }
 
-fn check_move(fixture: &Fixture, to: &str) -> Result<(), String> {
+pub(super) fn check_move(fixture: &Fixture, to: &str) -> Result<(), String> {
     let (cache, project) = (&fixture.cache, fixture.cache.projects.get_by_name("default").unwrap());
     let tenant = (&tenant_ref("demo"), &demo(fixture));
     let candidates =

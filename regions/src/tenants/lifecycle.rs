@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use hanse_api::access::limits::CLUSTER_TENANTS;
-use hanse_api::fleet::intent::TenantState;
+use hanse_api::fleet::intent::{Runtime, TenantState};
 use hanse_api::fleet::{StoreLimits, TenantStore};
 use hanse_api::kinds::TENANT_STORES;
 use hanse_api::meta::ObjectMeta;
@@ -38,7 +38,7 @@ use super::conditions::{self, ISOLATED, ONLINE, READY, RECONCILED, SCHEDULED, ST
 use super::events::update_tenant;
 use super::observed_conditions::{HostState, deployed, isolated, online, ready};
 use super::template_conditions::start_blocker;
-use super::{helm, restore, sleep_status, upgrades};
+use super::{helm, replicas, restore, sleep_status, upgrades};
 use crate::agents::intents::tenant_intent;
 use crate::cache::{Change, ManagementCache};
 use crate::metrics::LifecycleMetrics;
@@ -319,12 +319,17 @@ fn compute_status(
         deployed(&host, report),
         ready(&host, report),
     ];
+    let (config, current) = (cache.config(object_ref), report.filter(|_| host.online));
+    tenant.status.nodes = Some(cache.node_kinds.of(object_ref, tenant, config));
+    observed.extend(replicas::observe(cache, config, tenant, spec, current));
+    let direct_url = cache.domain_of(object_ref).map(|domain| domain.url(&spec.tenant));
+    tenant.status.direct_url = direct_url.unwrap_or_default();
     observed.extend(super::settings::observe(cache.config(object_ref), tenant, report));
     match limits_condition(&tenant.metadata, spec.limits).filter(|_| !is_external(tenant)) {
         Some(condition) => observed.push(condition),
         None => tenant.status.conditions.unset(STORE_LIMITED),
     }
-    match report.filter(|_| tenant.status.helm.is_none() && !is_external(tenant)) {
+    match report.filter(|_| tenant.status.runtime.unwrap_or_default() == Runtime::Process && !is_external(tenant)) {
         Some(report) => observed.push(isolated(&host, report)),
         None => tenant.status.conditions.unset(ISOLATED),
     }
@@ -343,14 +348,13 @@ fn compute_status(
         Some(condition) => observed.push(condition),
         None => tenant.status.conditions.unset(conditions::CONFIGURATION_APPLIED),
     }
-    tenant.status.nodes = Some(cache.node_kinds.of(object_ref, tenant, cache.config(object_ref)));
     observed.extend(super::versions::observe(cache, object_ref, tenant, &store.object, now));
     tenant.status.online = observed.is_true(ONLINE);
     let failed = has_no_data || !host.exists || host.online && report.is_some_and(|r| r.state == TenantState::Failed);
     tenant.status.conditions.unset(RECONCILED);
     conditions::update_status(&mut tenant.status, &tenant.metadata, now, observed, failed);
     tenant.status.encryption = super::encryption::status(cache, spec);
-    crate::placement::status::observe(cache, spec, now, &mut tenant.status);
+    crate::placement::status::observe(cache, spec, report, now, &mut tenant.status);
 }
 
 fn synced_condition(
@@ -388,7 +392,8 @@ fn synced_condition(
     let running = cache.intents.get_by_name(cluster).map(|i| &i.object.spec.tenants);
     let is_full = running.is_some_and(|running| {
         let live = running.iter().filter(|other| cache.host_of(&other.tenant).is_some());
-        (live.count() >= cache.capacity_of(cluster) || running.len() >= crate::agents::observation::MAX_TENANTS)
+        let needed: usize = live.chain([&desired]).map(|tenant| tenant.size.slots()).sum();
+        (needed > cache.capacity_of(cluster) || running.len() >= crate::agents::observation::MAX_TENANTS)
             && running.iter().all(|other| other.tenant != desired.tenant)
     });
     if is_full && !tenant.status.is_asleep() && cache.clusters.get_by_name(cluster).is_some() {

@@ -7,7 +7,7 @@
 //! - `sleep_status`, `restore`, [`upgrades`]: the progress of a sleep or wake, a restore and an upgrade.
 //! - `helm`, `external`: what differs under the `helm` runtime, and for external tenant clusters.
 //! - [`template_cache`]: the cached templates.
-//! - `node_kinds`: whether the nodes of a tenant cluster are simulated.
+//! - `node_kinds`: whether the nodes of a tenant cluster are simulated. `replicas`: the size of its control plane.
 
 pub mod auto_deletion;
 pub mod conditions;
@@ -24,6 +24,9 @@ pub(crate) mod node_kinds;
 #[cfg(test)]
 mod node_tests;
 pub(crate) mod observed_conditions;
+#[cfg(test)]
+mod pod_tests;
+pub(crate) mod replicas;
 pub(crate) mod restore;
 pub mod retention;
 pub mod rollouts;

@@ -2,12 +2,12 @@
 
 use hanse_api::compatibility::{self, SPEC_SUPPORTED};
 use hanse_api::event::Notice;
-use hanse_api::fleet::intent::{ApplyResult, TenantReport};
+use hanse_api::fleet::intent::{ApplyResult, Runtime, TenantReport};
 use hanse_api::nodes::addons::{ADDONS_READY, AddonHealth, AddonState};
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::config::admission::definition_path;
 use hanse_api::tenants::version_catalog::VERSION_SUPPORTED;
-use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
+use hanse_api::tenants::{NodeKind, VciStatus, VirtualClusterInstance};
 use hanse_api::{Condition, Conditions};
 use hanse_nodes::withheld;
 
@@ -62,6 +62,11 @@ fn spec_supported(config: &TenantConfig, tenant: &VirtualClusterInstance) -> Opt
         let message = format!("correct {path}.{field}, which has no effect: {reason}");
         return Some(Condition::no(SPEC_SUPPORTED, "InvalidFields", message));
     }
+    if tenant.status.runtime == Some(Runtime::Pod) && tenant.status.nodes.is_some_and(NodeKind::has_simulated) {
+        let message = "the pod runtime cannot simulate nodes, so they do not appear; use only real machines, or use \
+                       `hanse move` to choose a cluster with the process runtime";
+        return Some(Condition::no(SPEC_SUPPORTED, "NoSimulatedNodes", message));
+    }
     if withheld::applies(tenant, config) {
         let message = format!(
             "this clone does not use the load balancer addresses of its original; change \
@@ -69,6 +74,10 @@ fn spec_supported(config: &TenantConfig, tenant: &VirtualClusterInstance) -> Opt
             withheld::ANNOTATION
         );
         return Some(Condition::no(SPEC_SUPPORTED, "AddressesWithheld", message));
+    }
+    if config.host_name.is_some() && tenant.status.direct_url.is_empty() {
+        let message = "controlPlane.hostName has no effect; ask an administrator to set gateway.tenant_domain";
+        return Some(Condition::no(SPEC_SUPPORTED, "NoTenantDomain", message));
     }
     compatibility::condition(config.unsupported_fields(tenant))
 }
@@ -190,6 +199,15 @@ mod tests {
         assert!(events(&tenant.status, &tenant.status).is_empty());
         assert!(observe(&TenantConfig::default(), &mut tenant, None).is_empty());
         assert!(tenant.status.conditions.is_empty());
+    }
+
+    #[test]
+    fn host_name_without_a_domain_is_reported() {
+        let (mut config, mut tenant) = (TenantConfig::default(), VirtualClusterInstance::default());
+        config.host_name.get_or_insert_default();
+        assert_eq!(observe(&config, &mut tenant, None)[0].reason, "NoTenantDomain");
+        tenant.status.direct_url = "https://a.example.com".into();
+        assert!(observe(&config, &mut tenant, None).is_empty());
     }
 
     #[test]

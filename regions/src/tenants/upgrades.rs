@@ -48,15 +48,17 @@ pub(crate) fn desired_version(
     let unknown = ClusterStatus::default();
     let host = cache.clusters.get_by_name(&store.spec.cluster);
     let host = host.map_or(&unknown, |cluster| &cluster.object.status);
+    let has_private_nodes = cache.config(object_ref).private_nodes.is_some();
+    let (offered, default) = host.versions_of(host.runtime_for(tenant.status.runtime, has_private_nodes));
     let running = Version::parse(&tenant.status.kubernetes_version);
     let kept = |otherwise: &str| running.map_or_else(|| otherwise.to_owned(), |running| running.to_string());
     let Some(requested) = cache.config(object_ref).requested_version(&tenant.metadata) else {
         return DesiredVersion {
-            version: kept(&host.default_kubernetes_version),
+            version: kept(default),
             error: None,
         };
     };
-    let available = Version::parse_all(&host.kubernetes_versions);
+    let available = Version::parse_all(offered);
     let chosen = rules::resolve(requested, running, &available)
         .and_then(|chosen| check_skew(running, chosen, cache.node_kinds.kubelets(object_ref)));
     let (version, error) = match chosen {
@@ -114,6 +116,7 @@ pub(crate) fn is_same_apart_from_config(written: &TenantIntent, desired: &Tenant
                 kubernetes_version: written.kubernetes_version.clone(),
                 control_plane: written.control_plane.clone(),
                 previous: written.previous.clone(),
+                size: written.size,
                 helm: written.helm.clone(),
                 key_generation: written.key_generation,
                 objects_digest: written.objects_digest.clone(),
@@ -237,7 +240,7 @@ fn condition(status: &VciStatus, desired: &TenantIntent, report: Option<&TenantR
             return no(COMPONENT_FAILED, message);
         }
         if report.crashing {
-            let problem = "its controller manager or scheduler keeps exiting, and the latest change was rolled back";
+            let problem = "a part of its control plane keeps exiting, and the latest change was rolled back";
             return no(COMPONENT_FAILED, format!("{problem}: {error}; {REMEDY}"));
         }
         return rolled_back(error);
@@ -280,15 +283,24 @@ fn metric_families(cache: &ManagementCache) -> Vec<MetricFamily> {
         "Number of tenant clusters by Kubernetes version and by the reason of their ConfigurationApplied condition.",
         &["version", "reason"],
     );
+    let missing = metrics::gauge_vec(
+        "hanse_tenant_missing_replicas",
+        "Number of requested control plane replicas that are not ready, by connected cluster.",
+        &["cluster"],
+    );
     for (_, tenant) in cache.tenants.iter() {
         let status = &tenant.object.status;
+        if let Some((requested, ready)) = status.replicas.zip(status.ready_replicas) {
+            let gauge = missing.with_label_values(&[status.placement.cluster.as_str()]);
+            gauge.add(requested.saturating_sub(ready).into());
+        }
         if let Some(condition) = status.conditions.find(CONFIGURATION_APPLIED) {
             let version = Version::parse(&status.kubernetes_version).map(|version| version.to_string());
             let labels = [version.as_deref().unwrap_or_default(), condition.reason.as_str()];
             tenants.with_label_values(&labels).inc();
         }
     }
-    metrics::collect(&[&tenants])
+    metrics::collect(&[&tenants, &missing])
 }
 
 #[cfg(test)]

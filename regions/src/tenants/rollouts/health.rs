@@ -101,8 +101,13 @@ fn health(cache: &ManagementCache, key: &ObjectRef, tenant: &VirtualClusterInsta
     if report.failed_config.as_ref().is_some_and(|f| f.digest == config_digest) {
         return Health::Failed("RolledBack");
     }
+    let lacks_replicas = report.ready_replicas.is_some_and(|ready| ready < desired.size.replicas);
     match report.state {
         TenantState::Failed | TenantState::Unhealthy => return Health::Down,
+        // The old replicas keep serving if those of a new size do not start.
+        TenantState::Ready if report.size != desired.size || lacks_replicas => {
+            return Health::Pending;
+        }
         TenantState::Ready if report.config_digest == config_digest && report.upgrade.is_none() => {}
         TenantState::Ready | TenantState::Starting | TenantState::Stopping | TenantState::Sleeping => {
             return Health::Pending;

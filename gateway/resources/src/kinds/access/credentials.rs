@@ -132,8 +132,7 @@ pub(crate) fn request_base_url(headers: &HeaderMap, uri: &Uri) -> ApiResult<Stri
 /// Parses `spec` into the key's TTL and the server URL for the kubeconfig.
 fn parse_kubeconfig_spec(tenant: &TenantRef<'_>, address: &str, spec: &KubeconfigSpec) -> ApiResult<(i64, String)> {
     if spec.client_cert == Some(true) {
-        let message = "Invalid value: true: client certificates are not supported for tenant clusters; omit the field to get \
-             a token";
+        let message = "Invalid value: true: Hanse issues no client certificates; omit the field to get a token";
         return Err(invalid(KUBECONFIG, "", "spec.clientCert", message.into()));
     }
     let ttl = match spec.certificate_ttl {

@@ -281,7 +281,7 @@ pub(super) async fn bind_to_tenant(authz: AuthzContext<'_>, claim: &mut NodeClai
     }
     if tenant.status.helm.is_some() {
         return Err(reject(
-            "has the helm runtime, which has no private nodes; use one with the process runtime",
+            "has the helm runtime, which has no private nodes; create one with privateNodes.enabled",
         ));
     }
     if TenantConfig::of(&tenant).private_nodes.is_none() {

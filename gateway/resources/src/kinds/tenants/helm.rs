@@ -23,12 +23,12 @@ pub(crate) async fn admit_release(
     new: &VirtualClusterInstance,
 ) -> ApiResult<()> {
     let runtime = new.status.runtime;
-    if runtime == Some(Runtime::Process) || is_external(new) || check_label(host(new)).is_err() {
+    if runtime.is_some_and(|runtime| runtime != Runtime::Helm) || is_external(new) || check_label(host(new)).is_err() {
         return Ok(());
     }
     let cluster = find(backend.objects.api::<Cluster>(), host(new)).await?;
     let cluster = cluster.map(|cluster| cluster.object.status).unwrap_or_default();
-    if runtime.or(cluster.runtime) != Some(Runtime::Helm) {
+    if runtime.is_none() && cluster.runtime_for(None, TenantConfig::of(new).private_nodes.is_some()) != Runtime::Helm {
         return Ok(());
     }
     let errors_of = |vci: &VirtualClusterInstance| {

@@ -2,6 +2,7 @@
 
 use hanse_api::access::Project;
 use hanse_api::fleet::Cluster;
+use hanse_api::fleet::placement::runtime_on;
 use hanse_api::kinds::{ANNOTATION_REGION, ANNOTATION_REQUESTED_REGION, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::NodeClaim;
@@ -13,6 +14,7 @@ use hanse_api::tenants::virtual_cluster_instance::{host, template_name};
 use hanse_api::tenants::{TemplateSpec, VirtualClusterInstance};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
+use hanse_state::objects::Stored;
 
 /// Rejects a change of the requested version that no host could carry out, or that leaves a kubelet too far behind. A
 /// request that stays the same is not judged again, so a host that loses a version does not block unrelated changes.
@@ -69,16 +71,10 @@ pub(crate) async fn template_warning(backend: &Backend, template: &TemplateSpec)
     let mut tenant = VirtualClusterInstance::default();
     (tenant.metadata.name, tenant.metadata.namespace) = ("example".into(), Some("p-example".into()));
     let definition = hanse_template::render(hanse_template::select(template, "").ok()?, &tenant, None).ok()?;
-    let requested = TenantConfig::parse(&definition).kubernetes_version?;
-    let clusters = backend
-        .objects
-        .api::<Cluster>()
-        .select(|_| true)
-        .await
-        .ok()?
-        .into_iter();
-    let versions = Vec::from_iter(clusters.flat_map(|cluster| cluster.object.status.kubernetes_versions));
-    let offered = Version::parse_all(&versions);
+    let clusters = backend.objects.api::<Cluster>().select(|_| true).await.ok()?;
+    let config = TenantConfig::parse(&definition);
+    let offered = offered_to(&clusters, &tenant, &config);
+    let requested = config.kubernetes_version?;
     if offered.is_empty() || rules::choose(&requested, None, &offered).is_ok() {
         return None;
     }
@@ -110,7 +106,12 @@ async fn available(backend: &Backend, tenant: &VirtualClusterInstance) -> ApiRes
         let is_in_region = region.is_none() || region == meta.annotations.get(ANNOTATION_REGION);
         is_allowed && is_in_region && !cluster.spec.unusable
     };
-    let clusters = backend.objects.api::<Cluster>().select(is_candidate).await?.into_iter();
-    let versions = Vec::from_iter(clusters.flat_map(|cluster| cluster.object.status.kubernetes_versions));
-    Ok(Version::parse_all(&versions))
+    let clusters = backend.objects.api::<Cluster>().select(is_candidate).await?;
+    Ok(offered_to(&clusters, tenant, &TenantConfig::of(tenant)))
+}
+
+/// Returns the versions of `clusters`, each under the runtime that `tenant` would have there.
+fn offered_to(clusters: &[Stored<Cluster>], tenant: &VirtualClusterInstance, config: &TenantConfig) -> Vec<Version> {
+    let hosts = clusters.iter();
+    Version::parse_all(hosts.flat_map(|host| host.status.versions_of(runtime_on(host, tenant, config)).0))
 }

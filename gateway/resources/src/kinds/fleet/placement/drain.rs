@@ -5,6 +5,7 @@ use crate::context::Context;
 use crate::request::SpecialRequest;
 use hanse_api::access::Project;
 use hanse_api::fleet::placement::{HAS_VOLUMES, PlacementRequest, choose};
+use hanse_api::fleet::placement_status::DRAIN_UNDONE;
 use hanse_api::fleet::quorum::check_region_loss;
 use hanse_api::fleet::region::{DrainPlan, PlannedMove};
 use hanse_api::fleet::{Drill, RaftGroupName, Region, RegionLease, Server, TenantStore};
@@ -162,11 +163,10 @@ fn destination(
 ) -> Result<String, String> {
     let project = project.ok_or("its project does not exist; delete the tenant cluster")?;
     // Only the controller reads the workloads, so this is known once the drain has begun.
-    if let Some(refusal) = tenant
-        .status
-        .conditions
-        .iter()
-        .find(|c| c.kind == "Relocated" && [HAS_VOLUMES, WORK_IN_PROGRESS].contains(&c.reason.as_str()))
+    if let Some(refusal) =
+        tenant.status.conditions.iter().find(|c| {
+            c.kind == "Relocated" && [HAS_VOLUMES, WORK_IN_PROGRESS, DRAIN_UNDONE].contains(&c.reason.as_str())
+        })
     {
         return Err(refusal.message.clone());
     }

@@ -8,9 +8,10 @@ use hanse_api::fleet::placement::{self, Candidate, HostFacts, PlacementError, Ru
 use hanse_api::fleet::{AgentKey, Cluster, IntentObject, PlacementPolicy, Region};
 use hanse_api::kinds::ANNOTATION_REGION;
 use hanse_api::status::ApiResult;
-use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::kubernetes_version::Version;
+use hanse_api::tenants::virtual_cluster_instance::definition;
+use hanse_api::tenants::{NodeKind, VirtualClusterInstance};
 use hanse_state::objects::{Objects, Stored};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,11 +39,11 @@ pub(super) fn rules(
     })
 }
 
-/// Number of tenant clusters on one connected cluster.
+/// Number of tenant clusters on one connected cluster, and the slots that they need.
 #[derive(Clone, Copy, Default)]
 struct Load {
     all: usize,
-    awake: usize,
+    slots: usize,
 }
 
 /// Everything that decides whether a connected cluster can take a tenant cluster.
@@ -69,12 +70,13 @@ impl Inventory {
     }
 
     /// Reads the inventory with only the load of `cluster`, from its intent. Members can cause this at will, so its
-    /// cost must not grow with the number of tenant clusters in the installation.
+    /// cost must not grow with the number of tenant clusters in the installation. Each counts as one slot here, and the
+    /// controller rejects a move for which their sizes leave no capacity.
     pub(super) async fn read_for_target(objects: &Objects, cluster: &str) -> ApiResult<Self> {
         let mut inventory = Self::read(objects).await?;
         let intent = find(objects.api::<IntentObject>(), cluster).await?;
-        let awake = intent.map_or(0, |intent| intent.spec.tenant_ids().count());
-        inventory.loads.insert(cluster.to_owned(), Load { all: awake, awake });
+        let all = intent.map_or(0, |intent| intent.spec.tenant_ids().count());
+        inventory.loads.insert(cluster.to_owned(), Load { all, slots: all });
         Ok(inventory)
     }
 
@@ -82,7 +84,10 @@ impl Inventory {
     pub(super) fn add(&mut self, cluster: &str, tenant: &VirtualClusterInstance) {
         let load = self.loads.entry(cluster.to_owned()).or_default();
         load.all += 1;
-        load.awake += usize::from(!tenant.status.is_asleep());
+        if let Some(host) = self.clusters.iter().find(|host| host.metadata.name == cluster) {
+            let config = TenantConfig::shared(definition(tenant));
+            load.slots += config.slots(tenant, placement::runtime_on(host, tenant, &config));
+        }
     }
 
     /// Describes every connected cluster as a host for `tenant`. Fails with the reason if its policies are unusable.
@@ -94,22 +99,23 @@ impl Inventory {
         let rules = rules(&self.policies, &project.metadata, &tenant.metadata)?;
         let config = TenantConfig::of(tenant);
         let version = required_version(tenant, config.requested_version(&tenant.metadata));
+        let is_simulated = tenant.status.nodes.is_some_and(NodeKind::has_simulated);
         let candidate = |cluster: &Stored<Cluster>| {
             let load = self.loads.get(&cluster.metadata.name).copied().unwrap_or_default();
-            let (tenants, capacity) = match tenant.status.is_asleep() {
-                _ if tenant.status.helm.is_some() => (load.all, capacity(cluster)),
-                true => (load.all, usize::MAX),
-                false => (load.awake, capacity(cluster)),
-            };
+            let runtime = placement::runtime_on(cluster, tenant, &config);
+            let slots = config.slots(tenant, runtime);
             let facts = HostFacts {
                 draining: self.drained_regions.iter().any(|name| name == region_of(cluster)),
                 revoked: self.revoked_clusters.contains(&cluster.metadata.name),
                 version,
                 running: Version::parse(&tenant.status.kubernetes_version),
-                runtime_problem: placement::runtime_problem(cluster, tenant, &config, project, &rules),
+                runtime_problem: placement::runtime_problem(cluster, tenant, &config, project, &rules, is_simulated),
                 lacks_nodes: placement::lacks_nodes(cluster, tenant, &config),
-                tenants,
-                capacity,
+                runtime,
+                replicas: config.size.replicas,
+                slots,
+                tenants: if slots == 0 { load.all } else { load.slots },
+                capacity: capacity(cluster),
             };
             Candidate::new(cluster, project, &rules, facts)
         };
