@@ -6,12 +6,15 @@ FROM docker.io/library/rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends npm
 # xtask builds helm from its pinned Go module.
 COPY --from=docker.io/library/golang:1.26-bookworm /usr/local/go /usr/local/go
+COPY --from=ghcr.io/opentofu/opentofu:1.11.5-minimal /usr/local/bin/tofu /usr/local/bin/
 ENV PATH=/usr/local/go/bin:$PATH
 WORKDIR /src
 COPY . .
 RUN cargo xtask dist && strip --strip-debug target/dist/hanse && cp ~/.cache/hanse/tools/bin/helm target/dist/
 
-FROM gcr.io/distroless/cc-debian12:nonroot
-COPY --from=build /src/target/dist/hanse /src/target/dist/helm /usr/local/bin/
+FROM docker.io/library/debian:bookworm-slim
+RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates curl git openssh-client tzdata \
+    && rm -r /var/lib/apt/lists/* && useradd --uid 65532 --home-dir /tmp --shell /usr/sbin/nologin nonroot
+COPY --from=build /src/target/dist/hanse /src/target/dist/helm /usr/local/bin/tofu /usr/local/bin/
 USER 65532:65532
 ENTRYPOINT ["/usr/local/bin/hanse"]

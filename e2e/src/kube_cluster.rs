@@ -30,14 +30,19 @@ pub struct KubeCluster {
 
 impl KubeCluster {
     /// Starts a cluster. Each entry of `zone` is a DNS name, and the `NAMESPACE/NAME` of a Service whose load balancer
-    /// gets that name. Several Services may share a name.
+    /// gets that name. Several Services may share a name. The cluster enforces NetworkPolicies.
     ///
     /// # Errors
     ///
     /// Returns an error if the node does not become ready.
     pub fn start(zone: &[(&str, &str)]) -> Result<Self> {
         let records = Vec::from_iter(zone.iter().map(|(name, service)| format!("{name} {service}\n")));
-        Self::boot(|dir| fs::write(dir.join("zone"), records.concat()))
+        Self::boot(|dir| {
+            let image = "images/kube-router.tar";
+            fs::create_dir(dir.join("images"))?;
+            fs::copy(local_node_dir().with_file_name("addons").join(image), dir.join(image))?;
+            fs::write(dir.join("zone"), records.concat())
+        })
     }
 
     /// Starts a cluster with the subdirectories `images` and `charts` of `packages`.

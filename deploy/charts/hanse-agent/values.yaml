@@ -24,8 +24,8 @@ rbac:
   # Lets users of Hanse reach this cluster. The agent then may impersonate users and bind ClusterRoles, which amounts
   # to cluster-admin. If false, the agent gets no cluster-wide permission, and `hanse connect --cluster` is denied.
   clusterAccess: true
-  # Lets the agent run vClusters, spaces and apps: it manages namespaces, and has the role "admin" in all of them. It
-  # has no effect without clusterAccess.
+  # Lets the agent run tenant clusters, spaces and apps: it manages namespaces, and has the role "admin" in all of them.
+  # It has no effect without clusterAccess.
   workloads: true
 # Rejects objects with which a tenant cluster or a space could harm others, such as Services with external IPs. It needs
 # Kubernetes 1.30, and has no effect without rbac.workloads.
@@ -34,7 +34,17 @@ admissionPolicy: true
 # docs/guides/connected-clusters.md.
 limits: {}
 
-# Defaults for tenant clusters. An empty value selects the default of the agent.
+# The runtime "pod", for tenant clusters with private nodes. An empty value selects the default of the agent.
+pod:
+  enabled: true
+  # Has the images kube-apiserver, kube-controller-manager and kube-scheduler. Defaults to registry.k8s.io.
+  imageRepository: ""
+  # The versions to offer, such as ["1.36.0"]. The first one is the default.
+  kubernetesVersions: []
+  # For the pods of the control planes.
+  nodeSelector: {}
+  priorityClassName: ""
+# The runtime "helm", for vClusters. An empty value selects the default of the agent.
 vcluster:
   chart:
     # An https:// repository, an oci:// registry, or a directory in the pod with files named NAME-VERSION.tgz.
@@ -45,7 +55,7 @@ vcluster:
   kubernetesVersions: []
   # Values for the vCluster chart, such as a private registry. The values of a tenant cluster take precedence.
   values: {}
-# Further settings of agent.toml.
+# Further settings of agent.toml, such as egress.allow.
 config: {}
 
 resources:
@@ -56,6 +66,14 @@ resources:
 persistence:
   size: 1Gi
   storageClass: ""
+
+# See docs/guides/install-kubernetes.md#network-policies.
+networkPolicy:
+  enabled: true
+  # Peers that may connect to the metrics port. Defaults to all pods outside tenant clusters and spaces.
+  metricsFrom: []
+  # Egress rules. Without any, outgoing connections are not limited.
+  egress: []
 
 # See docs/guides/monitoring.md.
 metrics:

@@ -4,6 +4,9 @@
 externalURL: ""
 # The one region whose first server creates the installation. All other servers join it.
 initialRegion: ""
+# The UID of that region's namespace, from `kubectl get namespace NAME -o jsonpath='{.metadata.uid}'`. No release in
+# another namespace or in a rebuilt cluster creates an installation. It is not needed once the installation exists.
+initialNamespaceUID: ""
 
 image:
   # Required. The repository to which you have copied the image of `cargo xtask dist`.
@@ -89,15 +92,35 @@ agent:
     # amounts to cluster-admin. If false, it gets no cluster-wide permission, and `hanse connect --cluster` is denied.
     # It is off by default, because this cluster holds the CA key and the encryption keys.
     clusterAccess: false
+    # Lets the agent run tenant clusters, spaces and apps in this cluster. It needs clusterAccess.
+    workloads: false
+  # These are described in the chart hanse-agent.
+  pod: {enabled: true}
+  vcluster: {}
+  admissionPolicy: true
+  limits: {}
+  config: {}
+  volumes: []
+  volumeMounts: []
   resources:
     requests: {cpu: 50m, memory: 64Mi}
-    limits: {memory: 512Mi}
+    limits: {memory: 2Gi}
   # The volume for the key of the agent. `helm uninstall` keeps it.
   persistence:
     size: 1Gi
     storageClass: ""
 
 # Values of both the servers and the agent.
+
+# See docs/guides/install-kubernetes.md#network-policies.
+networkPolicy:
+  enabled: true
+  # Peers that may connect to the Raft port, such as [{ipBlock: {cidr: 10.0.0.0/8}}]. Defaults to all.
+  raftFrom: []
+  # Peers that may connect to the metrics port. Defaults to all pods outside tenant clusters and spaces.
+  metricsFrom: []
+  # Egress rules. Without any, outgoing connections are not limited.
+  egress: []
 
 # See docs/guides/monitoring.md.
 metrics:

@@ -1,9 +1,11 @@
 //! Writes the container image as an archive in the OCI image layout, without a container daemon.
 //!
-//! Its one layer has the binary, helm, and this machine's libraries, CA certificates and time zones. It has no shell.
+//! Its one layer has the binary, its tools, and this machine's libraries, CA certificates and time zones.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -11,10 +13,15 @@ use serde_json::{Value, json};
 
 use super::archive::{sha256, tar};
 use crate::step::stdout;
+use crate::tools::packages::on_path;
 
 const PROGRAM: &str = "/usr/local/bin/hanse";
-/// The agent installs vClusters and apps with it. It is statically linked.
-const HELM: &str = "/usr/local/bin/helm";
+/// The programs of this machine that fetch OpenTofu modules, and that Git's scripts and `local-exec` provisioners use.
+const SYSTEM_PROGRAMS: &str = "awk base64 basename bash cat chmod cp curl cut date dirname env git grep head ls mkdir
+    mktemp mv rm sed sh sleep sort ssh tail timeout touch tr uname wc";
+/// The files in `git --exec-path` that a clone needs. OpenTofu always runs `git submodule` after one.
+const GIT_HELPERS: &str =
+    "git-remote-http git-remote-https git-sh-i18n git-sh-i18n--envsubst git-sh-setup git-submodule";
 /// Locations of the system trust store: on Debian and in the image, and on Fedora.
 const CA_BUNDLES: [&str; 2] = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 /// Sleep schedules name time zones.
@@ -25,15 +32,36 @@ const FILES: [(&str, &str); 3] = [
     ("etc/nsswitch.conf", "hosts: files dns\n"),
 ];
 
+/// A program on this machine, and the directory that has it in the image.
+pub(crate) type Tool = (PathBuf, PathBuf);
+
+/// Returns the tools of an agent, which installs vClusters and apps.
+pub(super) fn agent_tools(helm: PathBuf) -> Vec<Tool> {
+    vec![(helm, "/usr/local/bin".into())]
+}
+
+/// Returns the tools of an agent and those of a server, which runs OpenTofu.
+pub(super) fn all_tools(helm: PathBuf, tofu: PathBuf) -> Result<Vec<Tool>> {
+    let mut tools = agent_tools(helm);
+    tools.push((tofu, "/usr/local/bin".into()));
+    for name in SYSTEM_PROGRAMS.split_whitespace() {
+        let program = on_path(name).with_context(|| format!("the image needs {name}; install it"))?;
+        tools.push((program, "/usr/bin".into()));
+    }
+    let git = PathBuf::from(stdout(Command::new("git").arg("--exec-path"))?.trim());
+    tools.extend(GIT_HELPERS.split(' ').map(|name| (git.join(name), git.clone())));
+    Ok(tools)
+}
+
 /// Writes the image `localhost/hanse:VERSION` to `archive`. `scratch` is a directory for intermediate files.
-pub(super) fn write(binary: &Path, helm: &Path, version: &str, scratch: &Path, archive: &Path) -> Result<()> {
+pub(super) fn write(binary: &Path, tools: &[Tool], version: &str, scratch: &Path, archive: &Path) -> Result<()> {
     let architecture = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => bail!("cannot build an image on {other}"),
     };
     let (root, layout, blob) = (scratch.join("root"), scratch.join("layout"), scratch.join("blob"));
-    fill_root(binary, helm, &root)?;
+    fill_root(binary, tools, &root)?;
     fs::create_dir_all(layout.join("blobs/sha256"))?;
     let add_json = |kind: &str, content: Value| {
         fs::write(&blob, content.to_string())?;
@@ -48,7 +76,7 @@ pub(super) fn write(binary: &Path, helm: &Path, version: &str, scratch: &Path, a
         "config": {
             "User": "65532:65532",
             "Entrypoint": [PROGRAM],
-            "Env": ["PATH=/usr/local/bin"],
+            "Env": ["PATH=/usr/local/bin:/usr/bin"],
             "Labels": { "org.opencontainers.image.title": "hanse", "org.opencontainers.image.version": version },
         },
         "rootfs": { "type": "layers", "diff_ids": [layer["digest"]] },
@@ -78,7 +106,7 @@ fn add_blob(layout: &Path, kind: &str, file: &Path) -> Result<Value> {
     Ok(json!({ "mediaType": media_type, "digest": format!("sha256:{digest}"), "size": size }))
 }
 
-fn fill_root(binary: &Path, helm: &Path, root: &Path) -> Result<()> {
+fn fill_root(binary: &Path, tools: &[Tool], root: &Path) -> Result<()> {
     let target = |path: &str| {
         let path = root.join(path.trim_start_matches('/'));
         fs::create_dir_all(path.parent().unwrap_or(root)).map(|()| path)
@@ -89,10 +117,23 @@ fn fill_root(binary: &Path, helm: &Path, root: &Path) -> Result<()> {
             .arg(target(PROGRAM)?)
             .arg(binary),
     )?;
-    for library in libraries(&stdout(Command::new("ldd").arg(binary).env_remove("LD_LIBRARY_PATH"))?)? {
+    let mut needed = libraries(binary)?;
+    // Before 2.34, glibc has this library, and loads its DNS resolver from another one that `ldd` does not list.
+    ensure!(
+        !needed.iter().any(|library| library.contains("libpthread.so")),
+        "the image needs glibc 2.34 or later; use deploy/Dockerfile instead"
+    );
+    for (program, dir) in tools {
+        let path = dir.join(program.file_name().unwrap_or_default());
+        fs::copy(program, target(&path.to_string_lossy())?).with_context(|| format!("copy {}", program.display()))?;
+        needed.extend(libraries(program)?);
+    }
+    for library in &needed {
         fs::copy(library, target(library)?).with_context(|| format!("copy {library}"))?;
     }
-    fs::copy(helm, target(HELM)?).context("copy helm")?;
+    symlink("usr/bin", target("bin")?)?;
+    fs::create_dir(target("usr/share/git-core/templates")?)?;
+    symlink("git", target("usr/bin/git-upload-pack")?)?;
     let bundle = CA_BUNDLES.into_iter().find(|file| Path::new(file).is_file());
     fs::copy(
         bundle.context("install the package ca-certificates")?,
@@ -106,13 +147,16 @@ fn fill_root(binary: &Path, helm: &Path, root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the paths of the libraries and the loader in the output of `ldd`.
-fn libraries(ldd: &str) -> Result<Vec<&str>> {
-    ensure!(!ldd.contains("not found"), "a library of the binary is missing:\n{ldd}");
-    // Before 2.34, glibc has this library, and loads its DNS resolver from another one that `ldd` does not list.
+/// Returns the paths of the libraries and the loader of `program`.
+fn libraries(program: &Path) -> Result<BTreeSet<String>> {
+    // For a script or a static program, `ldd` fails and lists nothing.
+    let ldd = Command::new("ldd").arg(program).env_remove("LD_LIBRARY_PATH").output();
+    let ldd = String::from_utf8(ldd.context("run ldd")?.stdout)?;
     ensure!(
-        !ldd.contains("libpthread.so"),
-        "the image needs glibc 2.34 or later; use deploy/Dockerfile instead"
+        !ldd.contains("not found"),
+        "{} lacks a library:\n{ldd}",
+        program.display()
     );
-    Ok(ldd.split_whitespace().filter(|word| word.starts_with('/')).collect())
+    let paths = ldd.split_whitespace().filter(|word| word.starts_with('/'));
+    Ok(paths.map(str::to_owned).collect())
 }

@@ -61,7 +61,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         }
     };
     let dist = target.join("dist");
-    for file in package(&binary, &tools::programs::helm()?, &dist)? {
+    for file in package(&binary, &image_tools()?, &dist)? {
         println!("{}", dist.join(file).display());
     }
     Ok(())
@@ -70,22 +70,28 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 /// Packages the unoptimized binary into the directory `dist` next to it, where the end-to-end tests look.
 pub(crate) fn package_dev() -> Result<()> {
     let binary = build::binary("hanse", Profile::Dev)?;
-    package(&binary, &tools::programs::helm()?, &binary.with_file_name("dist")).map(drop)
+    package(&binary, &image_tools()?, &binary.with_file_name("dist")).map(drop)
 }
 
-/// Writes only the image of `binary`, as `localhost/hanse:VERSION`.
+/// Installs and returns the other programs of the image.
+pub(crate) fn image_tools() -> Result<Vec<image::Tool>> {
+    tools::packages::install_image_packages()?;
+    image::all_tools(tools::programs::helm()?, tools::programs::tofu()?)
+}
+
+/// Writes only an image of `binary` for agents, as `localhost/hanse:VERSION`.
 pub(crate) fn write_image(binary: &Path, archive: &Path) -> Result<()> {
     let (helm, scratch) = (tools::programs::helm()?, archive.with_extension("part"));
     let step = Step::start("Hanse image", "writing");
     tools::cache::remove_dir(&scratch)?;
-    image::write(binary, &helm, VERSION, &scratch, archive).context("write the image")?;
+    image::write(binary, &image::agent_tools(helm), VERSION, &scratch, archive).context("write the image")?;
     tools::cache::remove_dir(&scratch)?;
     step.finish("written");
     Ok(())
 }
 
 /// Replaces `dist` with the binary, the image, the charts, the systemd units and their checksums. Returns their names.
-fn package(binary: &Path, helm: &Path, dist: &Path) -> Result<Vec<String>> {
+pub(crate) fn package(binary: &Path, programs: &[image::Tool], dist: &Path) -> Result<Vec<String>> {
     reject_planted_bugs(binary)?;
     let step = Step::start("packages", "writing the image and the charts");
     let (out, deploy) = (dist.with_extension("part"), cargo::root().join("deploy"));
@@ -94,7 +100,7 @@ fn package(binary: &Path, helm: &Path, dist: &Path) -> Result<Vec<String>> {
     fs::create_dir_all(&scratch).with_context(|| format!("create {}", scratch.display()))?;
     fs::copy(binary, out.join("hanse")).with_context(|| format!("copy {}", binary.display()))?;
     let image = format!("hanse-{VERSION}.oci.tar");
-    image::write(&out.join("hanse"), helm, VERSION, &scratch, &out.join(&image)).context("write the image")?;
+    image::write(&out.join("hanse"), programs, VERSION, &scratch, &out.join(&image)).context("write the image")?;
     tools::cache::remove_dir(&scratch)?;
     let mut files = vec!["hanse".to_owned(), image];
     for chart in CHARTS {
@@ -212,7 +218,7 @@ mod tests {
     fn binary_with_planted_bugs_is_not_packaged() {
         // This program contains the name too.
         let (program, unused) = (std::env::current_exe().unwrap(), Path::new("/dev/null/unused"));
-        let error = package(&program, unused, unused).unwrap_err().to_string();
+        let error = package(&program, &[], unused).unwrap_err().to_string();
         assert!(error.contains("planted for tests"), "{error}");
     }
 
@@ -221,7 +227,7 @@ mod tests {
         let dist = std::env::temp_dir().join(format!("hanse-dist-{}", std::process::id()));
         let checksums = || {
             let program = Path::new("/usr/bin/true");
-            package(program, program, &dist).unwrap();
+            package(program, &image::agent_tools(program.into()), &dist).unwrap();
             fs::read_to_string(dist.join("SHA256SUMS")).unwrap()
         };
         let first = checksums();

@@ -96,9 +96,125 @@ spec:
 {{- end }}
 
 {{/*
-The objects that every agent has. Takes a dict with name, Release, Chart, and Values as in the chart hanse-agent. With
-waitForToken, the pod starts only when the Secret exists. With files, it mounts them and reads settings.json. With
-identifyCluster, it may read the UID of the cluster.
+The NetworkPolicy of a component. Takes a list of the context, the component, the name, and the component's own ingress
+and egress rules. After `helm upgrade --reuse-values`, the values that are newer than the release are missing.
+*/}}
+{{- define "hanse.networkPolicy" -}}
+{{- $values := (first .).Values }}
+{{- $ingress := index . 3 }}
+{{- if ($values.networkPolicy).enabled }}
+{{- if $values.metrics.enabled }}
+{{- $noTenant := "namespaceSelector: {matchExpressions: [{key: hanse.dev/owner-kind, operator: DoesNotExist}]}" }}
+{{- $from := $values.networkPolicy.metricsFrom | default (list (fromYaml $noTenant)) }}
+{{- $port := ternary 8447 8448 (eq (index . 1) "server") }}
+{{- $ingress = append $ingress (dict "from" $from "ports" (list (dict "port" $port))) }}
+{{- end }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "hanse.metadata" (slice . 0 3) | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "hanse.selector" (slice . 0 2) | nindent 6 }}
+  policyTypes: [Ingress{{ if $values.networkPolicy.egress }}, Egress{{ end }}]
+  {{- with $ingress }}
+  ingress: {{ toJson . }}
+  {{- end }}
+  {{- if $values.networkPolicy.egress }}
+  egress:
+    - ports: [{port: 53, protocol: UDP}, {port: 53}]
+    # kube-proxy replaces the address of a load balancer of this cluster with that of a pod.
+    - to: [{podSelector: {matchLabels: {{ include "hanse.selector" (list (first .) "server") | fromYaml | toJson }}}}]
+    {{- range concat (last .) $values.networkPolicy.egress }}
+    - {{ toJson . }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The files of an agent's ConfigMap. The agent adds settings.json to its agent.toml at each start. */}}
+{{- define "hanse.agentFiles" -}}
+{{- $settings := dict }}
+{{- $files := dict }}
+{{- if and .Values.rbac.clusterAccess .Values.rbac.workloads }}
+{{- $vcluster := .Values.vcluster | default dict }}
+{{- $helm := dict "values_file" "/etc/hanse/settings/vcluster-values.json" }}
+{{- $_ := set $files "vcluster-values.json" (toPrettyJson ($vcluster.values | default dict)) }}
+{{- with ($vcluster.chart).repo }}{{ $_ := set $helm "chart_repository" . }}{{ end }}
+{{- with ($vcluster.chart).name }}{{ $_ := set $helm "chart_name" . }}{{ end }}
+{{- with ($vcluster.chart).version }}{{ $_ := set $helm "chart_version" . }}{{ end }}
+{{- with $vcluster.kubernetesVersions }}{{ $_ := set $helm "kubernetes_versions" . }}{{ end }}
+{{- $_ := set $settings "helm" $helm }}
+{{- if (.Values.pod).enabled }}
+{{- $_ := set $settings "pod" dict }}
+{{- range $key, $value := omit .Values.pod "enabled" }}
+{{- with $value }}{{ $_ := set $settings.pod (snakecase $key) . }}{{ end }}
+{{- end }}
+{{- end }}
+{{- $hasPolicy := ne (toString .Values.admissionPolicy) "false" }}
+{{- $limits := set (deepCopy (.Values.limits | default dict)) "admission_policy" $hasPolicy }}
+{{- $_ := set $settings "kubernetes" (dict "store_service" (print .name "-store") "limits" $limits) }}
+{{- end }}
+{{- if .Values.metrics.enabled }}
+{{- $_ := set $settings "metrics" (include "hanse.metricsConfig" 8448 | fromYaml) }}
+{{- end }}
+{{- set $files "settings.json" (mergeOverwrite $settings (.Values.config | default dict) | toPrettyJson) | toYaml }}
+{{- end }}
+
+{{/* The further objects of an agent that runs tenant clusters, spaces and apps. */}}
+{{- define "hanse.workloads" -}}
+{{- $selector := include "hanse.selector" (list . "agent") | fromYaml }}
+# The name does not depend on the release, so Helm rejects a second agent that would run workloads in this cluster.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: hanse-agent:workloads
+  labels: {{ toJson $selector }}
+rules:
+  # The namespaces of tenant clusters and spaces, and their limits.
+  - apiGroups: [""]
+    resources: [namespaces, resourcequotas, limitranges]
+    verbs: [get, list, watch, create, update, patch, delete, deletecollection]
+  # Charts and objects are applied as other users, whose permissions end at one namespace. The admission policy is
+  # applied as hanse:policy-manager, whose ClusterRole the agent creates.
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [roles]
+    verbs: [bind, escalate]
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [clusterroles]
+    verbs: [patch]
+{{- /* The built-in role "admin" covers what is inside those namespaces. */}}
+{{- range $name, $role := dict "workloads" "hanse-agent:workloads" "admin" "admin" }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: hanse-agent:{{ $name }}
+  labels: {{ toJson $selector }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ quote $role }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ quote $.name }}, namespace: {{ quote $.Release.Namespace }}}
+{{- end }}
+---
+# The tenant store and the egress proxy, for control planes. Each needs its own client certificate.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "hanse.metadata" (list . "agent" (print .name "-store")) | nindent 2 }}
+spec:
+  selector: {{ toJson $selector }}
+  publishNotReadyAddresses: true
+  ports:
+    - {name: etcd, port: 8443}
+{{- if and .Values.admissionPolicy (semverCompare "<1.30.0-0" .Capabilities.KubeVersion.Version) }}
+{{- fail "admissionPolicy needs Kubernetes 1.30; upgrade the cluster, or set it to false if you trust all tenants" }}
+{{- end }}
+{{- end }}
+
+{{/*
+The objects of an agent. Takes a dict with name, Release, Chart, Capabilities, and Values as in the chart hanse-agent.
+With waitForToken, the pod starts only when the Secret exists. With identifyCluster, it may read the UID of the cluster.
 */}}
 {{- define "hanse.agent" -}}
 {{- $metadata := include "hanse.metadata" (list . "agent" .name) | nindent 2 }}
@@ -126,14 +242,25 @@ metadata:
 data:
   token: {{ b64enc .Values.token }}
 {{- end }}
-{{- if .files }}
-{{- $_ := set $annotations "checksum/settings" (toJson .files | sha256sum) }}
+{{- $files := include "hanse.agentFiles" . }}
+{{- $_ := set $annotations "checksum/settings" (sha256sum $files) }}
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata: {{- $metadata }}
-data: {{- toYaml .files | nindent 2 }}
+data: {{- $files | nindent 2 }}
+{{- $ingress := list }}
+{{- $egress := list }}
+{{- if and .Values.rbac.clusterAccess .Values.rbac.workloads }}
+{{- $kinds := dict "key" "hanse.dev/owner-kind" "operator" "In" "values" (list "tenant" "control-plane") }}
+{{- $tenants := list (dict "namespaceSelector" (dict "matchExpressions" (list $kinds))) }}
+{{- $ingress = list (dict "from" $tenants "ports" (list (dict "port" 8443))) }}
+{{- /* All ports: the agent checks that a control plane's own policy blocks one of them. */}}
+{{- $egress = list (dict "to" $tenants) }}
+---
+{{- include "hanse.workloads" . }}
 {{- end }}
+{{- include "hanse.networkPolicy" (list . "agent" .name $ingress $egress) }}
 {{- if .Values.rbac.clusterAccess }}
 {{- $clusterName := printf "hanse-agent:%s:%s" .Release.Namespace .name }}
 ---
@@ -231,9 +358,7 @@ spec:
             {{- with .Values.region }}
             - --region={{ . }}
             {{- end }}
-            {{- if .files }}
             - --settings=/etc/hanse/settings/settings.json
-            {{- end }}
             - --in-cluster
             - --start
           {{- with $env }}
@@ -246,10 +371,8 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/hanse}
             - {name: token, mountPath: /etc/hanse/enrolment, readOnly: true}
-            {{- if .files }}
             - {name: settings, mountPath: /etc/hanse/settings, readOnly: true}
             - {name: tmp, mountPath: /tmp}
-            {{- end }}
             {{- if .Values.metrics.enabled }}
             - {name: metrics, mountPath: /etc/hanse/metrics, readOnly: true}
             {{- end }}
@@ -261,12 +384,10 @@ spec:
           persistentVolumeClaim: {claimName: {{ quote .name }}}
         - name: token
           secret: {secretName: {{ quote $tokenSecret }}, defaultMode: 0440, optional: {{ not .waitForToken }}}
-        {{- if .files }}
         - name: settings
           configMap: {name: {{ quote .name }}}
         - name: tmp
           emptyDir: {sizeLimit: 1Gi}
-        {{- end }}
         {{- if .Values.metrics.enabled }}
         - name: metrics
           secret: {secretName: {{ quote .Values.metrics.tokenSecret }}, defaultMode: 0440}

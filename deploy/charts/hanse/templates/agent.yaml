@@ -1,15 +1,14 @@
 {{- if .Values.agent.enabled }}
-{{- $values := omit .Values "affinity" }}
-{{- range $key, $value := pick .Values.agent "rbac" "resources" "persistence" }}
+{{- if and .Values.agent.rbac.workloads (not .Values.agent.rbac.clusterAccess) }}
+{{- fail "agent.rbac.workloads needs agent.rbac.clusterAccess" }}
+{{- end }}
+{{- $values := omit .Values "affinity" "config" }}
+{{- range $key, $value := .Values.agent }}
 {{- $_ := set $values $key $value }}
 {{- end }}
-{{- $_ := set $values "url" .Values.externalURL }}
-{{- $_ := set $values "tokenSecret" (print .Release.Name "-local-agent") }}
 {{- $name := print .Release.Name "-local-agent" }}
-{{- $agent := dict "name" $name "Release" .Release "Chart" .Chart "Values" $values "waitForToken" true }}
-{{- if .Values.metrics.enabled }}
-{{- $settings := dict "metrics" (include "hanse.metricsConfig" 8448 | fromYaml) }}
-{{- $_ := set $agent "files" (dict "settings.json" (toPrettyJson $settings)) }}
-{{- end }}
-{{- include "hanse.agent" $agent }}
+{{- $_ := set $values "url" .Values.externalURL }}
+{{- $_ := set $values "tokenSecret" $name }}
+{{- $agent := dict "name" $name "Release" .Release "Chart" .Chart "Capabilities" .Capabilities "Values" $values }}
+{{- include "hanse.agent" (set $agent "waitForToken" true) }}
 {{- end }}

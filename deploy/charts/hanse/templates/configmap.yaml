@@ -1,4 +1,4 @@
-{{- $release := pick .Values "region" "initialRegion" "addresses" "externalURL" "config" }}
+{{- $release := pick .Values "region" "initialRegion" "initialNamespaceUID" "addresses" "externalURL" "config" }}
 {{- $defaults := dict "gateway" (dict "agent_values" (dict "image" (pick .Values.image "repository"))) }}
 {{- if .Values.metrics.enabled }}
 {{- $_ := set $defaults "metrics" (include "hanse.metricsConfig" 8447 | fromYaml) }}

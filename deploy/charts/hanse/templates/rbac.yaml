@@ -18,5 +18,11 @@ rules:
     resources: [secrets]
     resourceNames: [{{ .Release.Name }}-admin, {{ .Release.Name }}-local-agent]
     verbs: [get, create, patch]
+  {{- if .Values.initialNamespaceUID }}
+  - apiGroups: [""]
+    resources: [namespaces]
+    resourceNames: [{{ quote .Release.Namespace }}]
+    verbs: [get]
+  {{- end }}
 ---
 {{ include "hanse.roleBinding" $object }}

@@ -20,6 +20,8 @@ spec:
       annotations: {{ merge $checksum .Values.podAnnotations | toJson }}
     spec:
       serviceAccountName: {{ .Release.Name }}
+      # Makes the pause container reap the processes that a run of OpenTofu leaves behind.
+      shareProcessNamespace: true
       terminationGracePeriodSeconds: {{ add 60 (dig "gateway" "shutdown_delay_seconds" 0 .Values.config) }}
       {{- include "hanse.pod" . | nindent 6 }}
       {{- if not .Values.affinity }}

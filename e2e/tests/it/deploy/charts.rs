@@ -6,6 +6,7 @@ use std::process::Command;
 
 const SERVER: &str = "hanse --set image.repository=image,externalURL=https://example.com,region=eu,addresses={a,b}";
 const AGENT: &str = "hanse-agent --set image.repository=image,url=https://example.com";
+const WORKLOADS: &str = "agent.rbac.clusterAccess=true,agent.rbac.workloads=true";
 
 /// Runs Helm in the directory of the charts.
 fn helm(args: &str) -> anyhow::Result<String> {
@@ -66,6 +67,17 @@ fn values_add_and_remove_what_they_describe() {
             "dns-b",
             false,
         ),
+        (SERVER, WORKLOADS, "name: \"release-name-local-agent-store", false),
+        (SERVER, WORKLOADS, "\"pod\": {}", false),
+        (SERVER, WORKLOADS, "control-plane", false),
+        (SERVER, "networkPolicy.enabled=false", "NetworkPolicy", true),
+        (SERVER, "networkPolicy.raftFrom[0].ipBlock.cidr=c", "\"from\"", false),
+        (SERVER, "metrics.enabled=true", "{\"port\":8447}", false),
+        (AGENT, "metrics.enabled=true", "{\"port\":8448}", false),
+        (AGENT, "networkPolicy.egress[0].ports[0].port=443", "Egress", false),
+        (AGENT, "rbac.workloads=false", "ingress:", true),
+        (AGENT, "pod.enabled=false", "\"pod\"", true),
+        (AGENT, "pod.imageRepository=r", "\"image_repository\": \"r\"", false),
         (AGENT, "autoUpgrade=false", "deployments", true),
         (AGENT, "rbac.workloads=false", "hanse-agent:admin", true),
         (AGENT, "rbac.workloads=false", "store_service", true),
@@ -81,6 +93,17 @@ fn values_add_and_remove_what_they_describe() {
     }
 }
 
+/// `helm upgrade --reuse-values` leaves out the defaults that the installed chart did not have.
+#[test]
+fn values_of_an_earlier_chart_suffice() {
+    let missing = "networkPolicy=null,initialNamespaceUID=null,agent.pod=null,agent.vcluster=null,\
+                   agent.limits=null,agent.config=null,agent.admissionPolicy=null";
+    let manifests = helm(&format!("template {SERVER} --set {WORKLOADS},{missing}")).unwrap();
+    assert!(manifests.contains("\"admission_policy\": true"));
+    // The agent does not get the servers' settings.
+    assert_eq!(manifests.matches("election_ms").count(), 1);
+}
+
 #[test]
 fn invalid_values_are_rejected_by_name() {
     for (chart, value, name) in [
@@ -89,6 +112,8 @@ fn invalid_values_are_rejected_by_name() {
         (SERVER, "addresses={a,a}", "addresses"),
         (SERVER, "addresses={a:8443}", "addresses"),
         (SERVER, "storage.existingSecret=s", "storage.url"),
+        (SERVER, "agent.rbac.workloads=true", "agent.rbac.clusterAccess"),
+        (SERVER, "initialNamespaceUID=hanse-eu", "initialNamespaceUID"),
         (SERVER, "replicas=3", "replicas"),
         (SERVER, "config.raft.initial_cluster_state=new", "initial_cluster_state"),
         (AGENT, "metrics.podMonitor.enabled=true", "metrics.enabled"),

@@ -1,7 +1,7 @@
 //! Runs the commands of docs/guides/install-kubernetes.md with the image and the charts of `cargo xtask dist`.
 //!
-//! All contexts of the guide lead to one real cluster, whose node is also the workstation and `host-1`. The name of the
-//! installation has one address per region, without health checks.
+//! All contexts of the guide lead to one real cluster, whose node is also the workstation. The name of the installation
+//! has one address per region, without health checks.
 
 use crate::deploy::read;
 use hanse_e2e::guide;
@@ -10,7 +10,7 @@ use hanse_runtime::clock::SystemClock;
 use hanse_runtime::fault_injection::VERSION_VARIABLE;
 use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_testkit::blocking::eventually;
-use hanse_testkit::{hanse_binary, tool};
+use hanse_testkit::{hanse_binary, local_node_dir};
 use std::fs;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -23,11 +23,20 @@ const ZONE: [(&str, &str); 6] = [
     ("us.hanse.example.com", "hanse-us/hanse-0"),
     ("ap.hanse.example.com", "hanse-ap/hanse-0"),
 ];
-/// Starts the agent of `host-1` in place of systemd. Cgroups are hidden from it, because they would outlive the node.
-/// It has local programs, so that it downloads nothing.
-const START_AGENT: &str = "setsid --fork unshare --mount sh -c 'mount -t tmpfs -o ro none /sys/fs/cgroup &&
-    export HANSE_KUBE_TOOLS=/opt/hanse/kube-tools &&
-    exec hanse agent --config /var/lib/hanse-agent/agent.toml' >/var/log/hanse-agent.log 2>&1";
+/// Plans a module from a Git repository in the only server's pod, which has to have a sandbox.
+const TEST_OPENTOFU: &str = r#"
+kubectl -n hanse-eu exec hanse-0 -- sh -ec 'git init /tmp/module; cd /tmp/module; echo "locals {}" >main.tf; git add .
+  git -c user.name=a -c user.email=a@example.com commit --message first'
+(export KUBECONFIG=~/management; hanse connect --management </dev/null; kubectl apply -f -) <<EOF
+apiVersion: management.loft.sh/v1
+kind: NodeProvider
+metadata: {name: git}
+spec:
+  terraform:
+    nodeTemplate: {inline: 'module "node" { source = "git::file:///tmp/module" }'}
+    nodeTypes: [{name: small, resources: {cpu: "1", memory: 1Gi}}]
+EOF
+hanse provider test git"#;
 
 struct Operator(KubeCluster);
 
@@ -61,12 +70,10 @@ impl Operator {
         operator.run(&format!(
             "ln -s '{}'/* .
             ctr --namespace k8s.io images tag localhost/hanse:{VERSION} {IMAGE}:{VERSION} {IMAGE}:0.0.1
-            mkdir -p /opt/hanse && ln -s '{}' /opt/hanse/kube-tools
             for context in eu us ap lab; do
               kubectl config set-context $context --cluster kubernetes --user kubernetes-super-admin
             done",
             dist.display(),
-            tool("kube-apiserver").ancestors().nth(2).unwrap().display(),
         ));
         operator
     }
@@ -117,17 +124,21 @@ impl Operator {
     /// Installs the three regions, and creates a tenant with some data.
     fn install(&self) {
         self.follow("1. Prepare the clusters");
-        self.follow("Give access to the local clusters");
+        self.run("echo 'config: {isolation: {required: true, providers: {git: {read: [/tmp/module]}}}}' >>values.yaml");
         self.follow("2. Install the first region");
+        self.run(TEST_OPENTOFU);
         self.follow("3. Join the other regions");
         self.wait_for_voters(3);
-        for region in ["eu", "us", "ap"] {
-            self.wait_for(&format!(
-                "hanse connect --cluster local-{region} && kubectl get node local-node"
-            ));
-        }
-        self.follow("4. Add a host for tenant clusters");
-        self.run(START_AGENT);
+        // The node cannot pull images, so the agent may offer only the version that is imported.
+        self.run(&format!(
+            "version=$(kubeadm version --output short)
+            for image in '{}'/images/*-$version.tar; do ctr --namespace k8s.io images import $image; done
+            helm -n hanse-us upgrade hanse hanse-{VERSION}.tgz --reuse-values \
+              --set agent.pod.kubernetesVersions[0]=${{version#v}}",
+            local_node_dir().with_file_name("control-plane").display()
+        ));
+        self.follow("4. Let a cluster run tenant clusters");
+        self.wait_for("hanse connect --cluster local-us && kubectl get node local-node");
         assert!(self.follow("5. Create a tenant cluster").contains("kube-system"));
         self.run(
             "kubectl create configmap data; kubectl config rename-context $(kubectl config current-context) tenant",
@@ -179,7 +190,7 @@ fn mistakes_and_lost_volumes_never_create_a_second_installation() {
     let operator = Operator::new();
     let eu = "kubectl --context eu -n hanse-eu";
     operator.follow("1. Prepare the clusters");
-    operator.follow("Give access to the local clusters");
+    operator.run("echo 'agent: {rbac: {clusterAccess: true}}' >>values.yaml");
     operator.follow("2. Install the first region");
 
     // With one server, the login keeps working only if that server's data is kept.
@@ -191,6 +202,12 @@ fn mistakes_and_lost_volumes_never_create_a_second_installation() {
     operator.run(&format!(
         "helm -n hanse-us install hanse hanse-{VERSION}.tgz -f values.yaml \
            --set 'region=us,initialRegion=us,addresses={{us.hanse.example.com}}'"
+    ));
+    operator.wait_for_log("hanse-us", "is not the UID of its namespace");
+    operator.run(&format!(
+        "helm -n hanse-us upgrade hanse hanse-{VERSION}.tgz --reuse-values \
+           --set initialNamespaceUID=$(kubectl get namespace hanse-us -o jsonpath='{{.metadata.uid}}')
+        kubectl -n hanse-us delete pod hanse-0"
     ));
     operator.wait_for_log("hanse-us", "already has an installation");
     operator.follow("3. Join the other regions");

@@ -24,7 +24,6 @@ const CHART: &[(&str, &str)] = chart_files![
     "templates/NOTES.txt",
     "templates/_shared.tpl",
     "templates/agent.yaml",
-    "templates/workloads.yaml",
 ];
 
 /// Writes the agent chart to `dir`.

@@ -18,7 +18,7 @@ use hanse_runtime::config::{load, parse_text};
 use hanse_server::ServerConfig;
 use hanse_server::config::BootstrapCluster;
 use records::Records;
-use release::{Release, Setup};
+use release::{NamespaceState, Release, Setup};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -96,7 +96,15 @@ async fn set_up(app: &App, release: &Release, index: usize, records: &Records<'_
         DIR,
         "--start",
     ];
-    match release.setup(index, Path::new(&token).exists(), records.has_installation().await?)? {
+    let uid = &release.initial_namespace_uid;
+    let namespace = if records.has_installation().await? {
+        NamespaceState::Installed
+    } else if !uid.is_empty() && records.namespace_uid().await? == *uid {
+        NamespaceState::Initial
+    } else {
+        NamespaceState::Other
+    };
+    match release.setup(index, Path::new(&token).exists(), namespace)? {
         Setup::Join => {
             let args: JoinArgs = parse(&shared, &[&release.join_url, "--token-file", &token])?;
             join(app, &args).await

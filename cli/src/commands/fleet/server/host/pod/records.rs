@@ -8,7 +8,7 @@ use hanse_runtime::pki::{load_certs, sha256_hex};
 use hanse_runtime::supervisor::error_chain;
 use hanse_server::config::BootstrapCluster;
 use hanse_tunnel::EnrolmentToken;
-use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret};
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, Config};
 use serde_json::{Value, json};
@@ -48,6 +48,14 @@ impl<'a> Records<'a> {
     pub(super) async fn has_installation(&self) -> Result<bool> {
         let record = self.send(INSTALLATION, self.config_maps.get_opt(INSTALLATION)).await?;
         Ok(record.is_some())
+    }
+
+    /// Returns the UID of the pod's namespace.
+    pub(super) async fn namespace_uid(&self) -> Result<String> {
+        let client = self.secrets.clone().into_client();
+        let (namespaces, name) = (Api::<Namespace>::all(client.clone()), client.default_namespace());
+        let namespace = self.send(name, namespaces.get(name)).await?;
+        Ok(namespace.metadata.uid.unwrap_or_default())
     }
 
     /// Records the installation, with its CA certificates.

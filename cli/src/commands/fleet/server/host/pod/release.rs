@@ -21,6 +21,8 @@ pub(super) struct Release {
     pub(super) name: String,
     pub(super) region: String,
     initial_region: String,
+    #[serde(default, rename = "initialNamespaceUID")]
+    pub(super) initial_namespace_uid: String,
     addresses: Vec<String>,
     #[serde(rename = "externalURL")]
     pub(super) external_url: String,
@@ -31,6 +33,17 @@ pub(super) struct Release {
     pub(super) local_cluster: Option<String>,
     #[serde(default)]
     config: Map<String, Value>,
+}
+
+/// What the namespace of a release says about creating an installation in it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NamespaceState {
+    /// It has had a server.
+    Installed,
+    /// It has had no server, and has the UID in the value `initialNamespaceUID`.
+    Initial,
+    /// It has had no server, and has another UID.
+    Other,
 }
 
 /// The way in which a server with an empty volume becomes a member.
@@ -54,15 +67,15 @@ impl Release {
         })
     }
 
-    /// Decides what a server with an empty volume does. `was_installed` says whether the namespace has had a server.
-    pub(super) fn setup(&self, index: usize, has_token: bool, was_installed: bool) -> Result<Setup> {
+    /// Decides what a server with an empty volume does.
+    pub(super) fn setup(&self, index: usize, has_token: bool, namespace: NamespaceState) -> Result<Setup> {
         let name = self.server_name(index);
         if has_token {
             Ok(Setup::Join)
         } else if index > 0 || self.region != self.initial_region {
             let message = format!("{name} has no data and no join token, and is not the first server of initialRegion");
             Err(Error::usage(message).with_hint(self.join_hint(index)))
-        } else if was_installed {
+        } else if namespace == NamespaceState::Installed {
             let message = format!(
                 "the volume of {name} is empty, but the ConfigMap {INSTALLATION} records an installation; refusing to \
                  create a second one"
@@ -73,6 +86,13 @@ impl Release {
                 self.join_hint(index)
             );
             Err(Error::new(ErrorClass::Conflict, message).with_hint(hint))
+        } else if namespace == NamespaceState::Other {
+            let message = format!("{name} has no data, and initialNamespaceUID is not the UID of its namespace");
+            let hint = format!(
+                "to join, {}. Only if no region has an installation, set that value to the namespace's UID",
+                self.join_hint(index)
+            );
+            Err(Error::usage(message).with_hint(hint))
         } else {
             Ok(Setup::Init)
         }
@@ -93,7 +113,7 @@ impl Release {
             return error;
         }
         error.with_hint(format!(
-            "initialRegion must be the same in every release. To join, {}",
+            "initialRegion and initialNamespaceUID must be the same in every release. To join, {}",
             self.join_hint(0)
         ))
     }
@@ -170,17 +190,20 @@ mod tests {
 
     #[test]
     fn only_the_first_server_of_the_initial_region_initializes_and_only_once() {
-        for (region, index, has_token, was_installed, expected) in [
-            ("eu", 0, false, false, Some(Setup::Init)),
-            ("eu", 0, false, true, None),
-            ("eu", 0, true, true, Some(Setup::Join)),
-            ("eu", 0, true, false, Some(Setup::Join)),
-            ("eu", 1, false, false, None),
-            ("us", 0, false, false, None),
-            ("us", 1, true, true, Some(Setup::Join)),
+        use NamespaceState::{Initial, Installed, Other};
+        for (region, index, has_token, namespace, expected) in [
+            ("eu", 0, false, Other, None),
+            ("eu", 0, true, Other, Some(Setup::Join)),
+            ("eu", 0, false, Initial, Some(Setup::Init)),
+            ("eu", 0, false, Installed, None),
+            ("eu", 0, true, Installed, Some(Setup::Join)),
+            ("eu", 0, true, Initial, Some(Setup::Join)),
+            ("eu", 1, false, Initial, None),
+            ("us", 0, false, Initial, None),
+            ("us", 1, true, Installed, Some(Setup::Join)),
         ] {
-            let setup = release(region, &json!({})).setup(index, has_token, was_installed);
-            assert_eq!(setup.ok(), expected, "{region} {index} {has_token} {was_installed}");
+            let setup = release(region, &json!({})).setup(index, has_token, namespace);
+            assert_eq!(setup.ok(), expected, "{region} {index} {has_token} {namespace:?}");
         }
     }
 
