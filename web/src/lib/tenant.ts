@@ -50,14 +50,14 @@ export function isExternal({ spec, status }: Tenant): boolean {
 }
 
 /** Returns what runs the control plane, or undefined until the tenant cluster has a host. */
-export function runtimeOf(tenant: Tenant): 'process' | 'helm' | 'external' | undefined {
+export function runtimeOf(tenant: Tenant): 'process' | 'pod' | 'helm' | 'external' | undefined {
   if (isExternal(tenant)) return 'external';
   return tenant.status?.runtime ?? (tenant.status?.placement?.cluster ? 'process' : undefined);
 }
 
 /** Returns true if the pods run on the nodes of the connected cluster, and not on private or simulated nodes. */
 export function usesHostNodes(tenant: Tenant): boolean {
-  return (runtimeOf(tenant) ?? 'process') !== 'process';
+  return isExternal(tenant) || runtimeOf(tenant) === 'helm';
 }
 
 /** Returns true if some or all of the pods run on simulated nodes. */

@@ -211,12 +211,11 @@ async fn observe(management: &ManagementClient, region: &str) -> Result<Progress
 
 /// Returns true if a drain has moved the tenant cluster out of `region`, and it is not ready on its new host yet.
 fn is_starting_elsewhere(vci: &VirtualClusterInstance, region: &str) -> bool {
-    let Some(change) = vci.status.placement.history.last() else {
-        return false;
-    };
-    let is_settled = change.asleep || change.ready_at.is_some() || vci.status.is_asleep();
-    let was_drained = change.reason == HostChangeReason::Drain && change.from_region == region;
-    was_drained && !is_settled && tenant::phase(vci) != "Terminating"
+    // If it does not start, failovers follow, and the last of them may bring it back.
+    let changes = vci.status.placement.history.iter().rev();
+    let mut open = changes.take_while(|change| !change.asleep && change.ready_at.is_none());
+    let was_drained = open.any(|change| change.reason == HostChangeReason::Drain && change.from_region == region);
+    was_drained && !vci.status.is_asleep() && tenant::phase(vci) != "Terminating"
 }
 
 /// Returns the name of a Raft group.

@@ -211,6 +211,9 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     line("Phase", tenant::shown_phase(vci));
     line("Version", &vci.status.kubernetes_version);
     line("Runtime", &objects::variant(vci.status.runtime));
+    if let Some((ready, requested)) = vci.status.ready_replicas.zip(vci.status.replicas) {
+        line("Replicas", &format!("{ready} of {requested} ready"));
+    }
     line("Nodes", &objects::variant(vci.status.nodes));
     line(
         "Warning",
@@ -221,6 +224,7 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     line("Namespace", host_namespace(vci));
     line("Store", &objects::variant(helm.map(|helm| helm.backing_store)));
     line("Template", &template(vci));
+    line("Direct URL", &vci.status.direct_url);
     line("Issuer", &vci.status.service_account_issuer);
     line("Age", &objects::age(&vci.metadata, now));
     if tenant::is_degraded(vci) {
@@ -241,7 +245,7 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
 
 /// Builds the table of failovers and moves. A failover's downtime begins with the last contact with the previous host.
 fn host_changes(history: &[HostChange], now: Timestamp) -> Table {
-    let mut table = Table::new(&["HOST CHANGE", "FROM", "TO", "AGE", "DOWNTIME"]);
+    let mut table = Table::new(&["HOST CHANGE", "FROM", "TO", "AGE", "DOWNTIME", "FAILURE"]);
     for change in history {
         let downtime = match change.ready_at.zip(change.lost_at.or(change.moved_at)) {
             Some((end, start)) => age(end.since(start)),
@@ -249,11 +253,16 @@ fn host_changes(history: &[HostChange], now: Timestamp) -> Table {
             None => String::new(),
         };
         table.row(vec![
-            format!("{:?}", change.reason),
+            if change.rollback {
+                "Rollback".to_owned()
+            } else {
+                format!("{:?}", change.reason)
+            },
             change.from.clone(),
             change.to.clone(),
             change.moved_at.map(|time| age(now.since(time))).unwrap_or_default(),
             downtime,
+            change.failure.clone(),
         ]);
     }
     table
@@ -299,7 +308,10 @@ mod tests {
             Painter::new(false),
         );
         assert!(text.contains("Cluster:     eu-2\nRegion:      eu\n"), "{text}");
-        assert!(text.ends_with("Failover      us     eu-2   30s   14s\n"), "{text}");
+        assert!(
+            text.ends_with("Failover      us     eu-2   30s   14s        -\n"),
+            "{text}"
+        );
     }
 
     #[test]

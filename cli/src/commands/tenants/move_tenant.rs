@@ -130,6 +130,9 @@ async fn wait(management: &ManagementClient, args: &MoveArgs, epoch: u64, mut st
 fn progress(vci: &VirtualClusterInstance, to: &str, epoch: u64) -> MoveState {
     let placement = &vci.status.placement;
     let change = placement.history.last().filter(|change| change.epoch > epoch);
+    if let Some(left) = change.filter(|change| change.from == to && !change.failure.is_empty()) {
+        return MoveState::Failed(format!("{}; it is now on {}", left.failure, left.to));
+    }
     match change.filter(|change| change.to == to) {
         _ if tenant::phase(vci) == "Terminating" => MoveState::Failed("it is being deleted".to_owned()),
         // It was unschedulable, so its first host is no change of host.
@@ -175,6 +178,10 @@ mod tests {
                 MoveState::Reassigned,
             ),
             (json!({"conditions": rejected}), MoveState::Failed("it is full".into())),
+            (
+                json!({"placement": {"history": [{"from": "us", "to": "eu", "epoch": 4, "failure": "no memory"}]}}),
+                MoveState::Failed("no memory; it is now on eu".into()),
+            ),
             (
                 json!({"placement": {"history": ready("ap", 3)}}),
                 MoveState::Failed("another move has replaced it".into()),

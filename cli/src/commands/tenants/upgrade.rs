@@ -267,6 +267,7 @@ fn progress(vci: &VirtualClusterInstance, requested: Option<&str>) -> State {
 struct Offer {
     cluster: String,
     region: String,
+    runtime: Runtime,
     version: String,
     default: bool,
     end_of_life: String,
@@ -281,21 +282,26 @@ pub(crate) async fn versions(app: &App, args: &VersionsArgs) -> Result<()> {
     let allowed = super::hosts::allowed_in(&management, project).await?;
     let catalog = management.api::<KubernetesVersion>().list().await?;
     let mut offers = Vec::new();
-    for Cluster { metadata, status, .. } in &allowed {
-        for version in Version::parse_all(&status.kubernetes_versions) {
+    let runtimes = allowed
+        .iter()
+        .flat_map(|host| host.status.runtimes().map(move |runtime| (host, runtime)));
+    for (Cluster { metadata, status, .. }, runtime) in runtimes {
+        let (versions, default) = status.versions_of(runtime);
+        for version in Version::parse_all(versions) {
             let entry = end_of_life(catalog.iter().map(|entry| &**entry), version);
             offers.push(Offer {
                 cluster: metadata.name.clone(),
                 region: metadata.annotations.get(ANNOTATION_REGION).cloned().unwrap_or_default(),
                 version: version.to_string(),
-                default: Version::parse(&status.default_kubernetes_version) == Some(version),
+                runtime,
+                default: Version::parse(default) == Some(version),
                 end_of_life: entry.map(|entry| entry.end_of_life.clone()).unwrap_or_default(),
                 download: Download::find(&status.kubernetes_downloads, version).cloned(),
             });
         }
     }
     let table = Table::of(
-        &["CLUSTER", "REGION", "VERSION", "END OF LIFE", "STATUS"],
+        &["CLUSTER", "REGION", "RUNTIME", "VERSION", "END OF LIFE", "STATUS"],
         &offers,
         |offer| {
             let status = match offer.download.as_ref().map(|download| download.message.as_str()) {
@@ -307,6 +313,7 @@ pub(crate) async fn versions(app: &App, args: &VersionsArgs) -> Result<()> {
             vec![
                 offer.cluster.clone(),
                 offer.region.clone(),
+                offer.runtime.to_string(),
                 version,
                 offer.end_of_life.clone(),
                 status.to_owned(),

@@ -28,6 +28,7 @@ import {
   isKubernetes,
   lastTransition,
   regionOf,
+  runtimesOf,
 } from './cluster';
 import { ClusterFields } from './ClusterFields';
 import classes from './clusters.module.css';
@@ -49,7 +50,7 @@ function headerFacts(cluster: Cluster): Fact[] {
   const region = regionOf(cluster);
   return [
     ['Region', region && <AppLink to={withSearch('/regions', { region })}>{region}</AppLink>],
-    ['Runtime', cluster.status?.runtime],
+    ['Runtime', runtimesOf(cluster).join(', ')],
     ['Kubernetes', cluster.status?.defaultKubernetesVersion],
     ['Agent version', cluster.status?.agentVersion],
     ['Agent connected', <Age key="since" time={connectedSince(cluster)} relative />],
@@ -152,6 +153,7 @@ function Overview({ cluster }: { cluster: Cluster }) {
     ['Owner', <Owner key="owner" owner={spec?.owner} />],
     ['Created', <Age key="created" time={metadata.creationTimestamp} relative />],
   ];
+  if (status?.pod) facts.splice(1, 0, ['With private nodes', status.pod.kubernetesVersions?.join(', ')]);
   if (status?.defaultChartVersion) facts.unshift(['Default vCluster version', status.defaultChartVersion]);
   if (status?.reason) facts.unshift(['Reason', [status.reason, status.message].filter(Boolean).join(': ')]);
   return (

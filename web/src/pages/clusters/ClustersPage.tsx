@@ -15,7 +15,7 @@ import { DataTable, type Column } from '@/components/table/DataTable';
 import { useGo, useSearchParams } from '@/lib/navigation';
 import { paths } from '@/lib/paths';
 import { ClusterMenuItems, enrolPath } from './actions';
-import { clusterState, connectedSince, countTenants, regionOf } from './cluster';
+import { clusterState, connectedSince, countTenants, regionOf, runtimesOf } from './cluster';
 import { ClusterFields } from './ClusterFields';
 import { ClusterStatus } from './ClusterStatus';
 
@@ -60,7 +60,7 @@ function columnsWith(counts: Map<string, number> | undefined): Column<Cluster>[]
       cell: (cluster) => <ClusterStatus cluster={cluster} />,
     },
     { id: 'region', header: 'Region', facet: true, value: regionOf },
-    { id: 'runtime', header: 'Runtime', width: 88, facet: true, value: ({ status }) => status?.runtime },
+    { id: 'runtime', header: 'Runtime', width: 96, facet: true, value: (cluster) => runtimesOf(cluster).join(', ') },
     {
       id: 'kubernetes',
       header: 'Kubernetes',

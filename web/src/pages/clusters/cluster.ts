@@ -53,6 +53,12 @@ export function enrolmentProblem({ status }: Cluster): string | undefined {
     ?.message;
 }
 
+/** Returns the runtimes that the agent offers. */
+export function runtimesOf({ status }: Cluster): string[] {
+  if (!status?.runtime) return [];
+  return status.runtime === 'helm' && status.pod ? ['helm', 'pod'] : [status.runtime];
+}
+
 /** Returns true if the agent runs in a Kubernetes cluster, and not directly on a machine. */
 export function isKubernetes({ status }: Cluster): boolean {
   return status?.runtime === 'helm' || Boolean(status?.kubernetesUID);

@@ -132,7 +132,7 @@ export function placementChoices(clusters: Cluster[]) {
 export function kubernetesChoices(clusters: Cluster[], placement: string): string[] {
   const versions = clusters
     .filter((cluster) => ['', `cluster:${cluster.metadata.name}`, `region:${regionOf(cluster)}`].includes(placement))
-    .flatMap((cluster) => cluster.status?.kubernetesVersions ?? [])
+    .flatMap(({ status }) => [...(status?.kubernetesVersions ?? []), ...(status?.pod?.kubernetesVersions ?? [])])
     .map((version) => version.split('.', 2).join('.'));
   return [...new Set(versions)].sort((a, b) => b.localeCompare(a, 'en', { numeric: true }));
 }

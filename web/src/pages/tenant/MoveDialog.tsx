@@ -6,7 +6,7 @@ import { apiPath, objectPath, PROJECTS, TENANTS, type Cluster, type Tenant } fro
 import { write } from '@/api/write';
 import { useGo } from '@/lib/navigation';
 import { hostOf, isUnschedulable, projectOf, runtimeOf, tenantState } from '@/lib/tenant';
-import { regionOf } from '../clusters/cluster';
+import { regionOf, runtimesOf } from '../clusters/cluster';
 import { CheckedDialog } from '../failover/CheckedDialog';
 import { describeHost } from '../failover/timeline';
 import { tenantAction, tenantCommand, tenantPath } from './tenant';
@@ -19,11 +19,9 @@ export function MoveDialog({ tenant, onClose }: { tenant: Tenant; onClose: () =>
   const { name } = tenant.metadata;
   const host = hostOf(tenant);
   const isUnplaced = isUnschedulable(tenant);
+  const fits = (runtime: string) => (runtime === 'helm') === (runtimeOf(tenant) === 'helm');
   const choices = (data?.clusters ?? [])
-    .filter(
-      ({ metadata, status }) =>
-        isUnplaced || (metadata.name !== host && (status?.runtime ?? 'process') === runtimeOf(tenant)),
-    )
+    .filter((other) => isUnplaced || (other.metadata.name !== host && runtimesOf(other).some(fits)))
     .map((other) => ({ value: other.metadata.name, label: describeHost(other.metadata.name, regionOf(other)) }));
   return (
     <CheckedDialog

@@ -121,6 +121,7 @@ function details(tenant: Tenant & Space): Fact[] {
     ['Service range', tenant.status?.serviceCIDR],
     ['Pod range', tenant.status?.podCIDR],
     ['Cluster domain', tenant.status?.clusterDomain],
+    ['Direct URL', tenant.status?.directURL],
     ['Service account issuer', tenant.status?.serviceAccountIssuer],
     [
       'Labels',

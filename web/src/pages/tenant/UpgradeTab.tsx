@@ -108,11 +108,12 @@ function useKubernetesVersions({ tenant, editor }: FieldsProps) {
   const path = apiPath(PROJECTS, { name: projectOf(tenant), subresource: 'clusters' });
   const { data, error } = useQuery({ queryKey: [path], queryFn: () => request<{ clusters?: Cluster[] }>(path) });
   const host = data?.clusters?.find(({ metadata }) => metadata.name === hostOf(tenant));
-  const offered = host?.status?.kubernetesVersions ?? [];
+  const offer = (runtimeOf(tenant) === 'pod' ? host?.status?.pod : undefined) ?? host?.status;
+  const offered = offer?.kubernetesVersions ?? [];
   const running = tenant.status?.kubernetesVersion?.replace(/^v/, '');
   const resolve = (pinned: string | undefined, annotated: unknown) => {
     const wanted = pinned ?? String(annotated ?? '');
-    if (!wanted) return running ?? host?.status?.defaultKubernetesVersion;
+    if (!wanted) return running ?? offer?.defaultKubernetesVersion;
     return selectVersion(offered, wanted, running) ?? wanted;
   };
   const stored = definitionOf(tenant).helmRelease?.values;

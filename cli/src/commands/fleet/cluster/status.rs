@@ -58,7 +58,7 @@ pub(super) async fn list(app: &App, format: Format) -> Result<()> {
             name.to_owned(),
             region(cluster).to_owned(),
             reason.to_owned(),
-            objects::variant(cluster.status.runtime),
+            runtimes(cluster),
             tenants.iter().filter(|t| host(t) == name).count().to_string(),
             cluster.status.agent_version.clone(),
             objects::age(&cluster.metadata, app.clock.wall()),
@@ -66,6 +66,10 @@ pub(super) async fn list(app: &App, format: Format) -> Result<()> {
         ]
     });
     app.output.list(format, &clusters, &table)
+}
+
+fn runtimes(cluster: &Cluster) -> String {
+    Vec::from_iter(cluster.status.runtimes().map(|runtime| runtime.to_string())).join(",")
 }
 
 /// Runs `hanse cluster get`.
@@ -79,7 +83,7 @@ pub(super) async fn status(app: &App, args: &StatusArgs) -> Result<()> {
     field("Name:", &target.name)?;
     field("Region:", region(&cluster))?;
     field("Status:", offline_reason(&cluster).as_deref().unwrap_or("Online"))?;
-    field("Runtime:", &objects::variant(cluster.status.runtime))?;
+    field("Runtime:", &runtimes(&cluster))?;
     field("Kubernetes UID:", &cluster.status.kubernetes_uid)?;
     field("Agent version:", &cluster.status.agent_version)?;
     if target.kube_context.is_some() || target.kubeconfig.path().is_some() {

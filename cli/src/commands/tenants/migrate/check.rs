@@ -265,7 +265,7 @@ impl Checker<'_> {
         }
         instance.status.runtime = Some(self.runtime);
         errors.extend(match self.runtime {
-            Runtime::Process => admission::validate(None, &instance),
+            Runtime::Process | Runtime::Pod => admission::validate(None, &instance),
             Runtime::Helm => {
                 instance.status.helm = Some(Box::default());
                 helm::resolve(&instance, &config, "").err().unwrap_or_default()

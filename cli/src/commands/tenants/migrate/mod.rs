@@ -44,7 +44,7 @@ pub(crate) struct CheckArgs {
     #[arg(
         long,
         default_value = "process",
-        value_parser = PossibleValuesParser::new(["process", "helm"]).map(runtime_named)
+        value_parser = PossibleValuesParser::new(["process", "pod", "helm"]).map(runtime_named)
     )]
     runtime: Runtime,
     #[command(flatten)]
