@@ -86,7 +86,7 @@ fn control_plane_grows_and_wakes_only_within_the_capacity() {
     observation.spec.tenants[0].ready_replicas = Some(2);
     observation.spec.tenants[0].message = "no memory".into();
     for (count, granted, text) in [
-        (3, 3, "2 of 3 replicas are ready: no memory"),
+        (3, 3, "2 of 3 replicas are up to date and ready: no memory"),
         (2, 2, "2 of 2"),
         (4, 2, "is full"),
     ] {

@@ -52,7 +52,7 @@ pub(crate) fn observe(
         return None;
     };
     let listed = &intent.object.spec.tenants;
-    let count = format!("{ready} of {} replicas are ready", size.replicas);
+    let count = format!("{ready} of {} replicas are up to date and ready", size.replicas);
     let slots = |own: &TenantIntent| own.size.slots();
     let free = || {
         cache

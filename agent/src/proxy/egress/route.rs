@@ -71,7 +71,7 @@ pub(super) enum Denial {
     )]
     NotPublic,
     #[error(
-        "egress denied: the pods of this tenant cluster are simulated, so nothing serves pod and Service addresses"
+        "egress denied: nothing serves pod and Service addresses, because nodes are simulated or none has joined"
     )]
     Simulated,
 }
