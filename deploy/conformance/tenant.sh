@@ -6,6 +6,7 @@
 #   tenant.sh stop DIRECTORY             Removes them, and keeps their logs in DIRECTORY/logs.tar.
 #
 # It needs root, and hanse and kubectl in DIRECTORY/bin. `start` needs LOCAL_NODE_TOOLS, as filled by addons.sh.
+# With RUNTIME=pod, the installation and the control plane run on a local cluster; see installation.sh.
 set -euo pipefail
 
 run() { nsenter --net="$dir/net" "$@"; }
@@ -15,8 +16,13 @@ start() {
   stop
   touch "$dir/net"
   unshare --net="$dir/net" ip link set lo up
-  run hanse up --regions eu --no-tenant
   echo 'privateNodes: {enabled: true}' >"$dir/vcluster.yaml"
+  if [ "${RUNTIME:-}" = pod ]; then
+    dir=$dir run bash -euo pipefail -c ". ${installation@Q}; start_cluster home; install_hanse"
+    echo 'controlPlane: {statefulSet: {highAvailability: {replicas: 2}}}' >>"$dir/vcluster.yaml"
+  else
+    run hanse up --regions eu --no-tenant
+  fi
   [ -z "${KUBE_PROXY_IMAGE:-}" ] || echo "deploy: {kubeProxy: {image: '$KUBE_PROXY_IMAGE'}}" >>"$dir/vcluster.yaml"
   run hanse create conformance --simulated-nodes 0 -f "$dir/vcluster.yaml"
   run hanse connect conformance
@@ -41,6 +47,7 @@ stop() {
   fi
   "$node" stop "$id-a"
   "$node" stop "$id-b"
+  cluster stop home
   # Outside the namespace, the same addresses may belong to another installation.
   if [ -d "$HANSE_HOME" ]; then unshare --net hanse down --delete --yes; fi
   if mountpoint --quiet "$dir/net"; then umount "$dir/net"; fi
@@ -49,6 +56,8 @@ stop() {
 
 [[ $# -ge 2 && $1 =~ ^(start|run|stop)$ ]] || { echo "usage: $0 start|run|stop DIRECTORY [ARGUMENT...]" >&2; exit 1; }
 node=$(dirname "$(realpath "$0")")/../examples/nodes/local/local-node.sh
+installation=$(dirname "$(realpath "$0")")/../local-cluster/installation.sh
+. "$installation"
 dir=$(realpath "$2")
 # The ID names the nodes' cgroups, so it must be unique on this machine.
 id=conformance-$(sha256sum <<<"$dir" | cut -c 1-12)

@@ -6,6 +6,7 @@
 # It needs etcd, kubeadm, kubectl and the programs of the control plane on PATH, and writes DIRECTORY/kubeconfig.
 # Each line of DIRECTORY/zone has a DNS name and the NAMESPACE/NAME of a Service of type LoadBalancer.
 # If DIRECTORY/charts exists, pods can read its files at http://charts.hanse.test.
+# If DIRECTORY/images has kube-router.tar from addons.sh, NetworkPolicies are enforced.
 set -euo pipefail
 dir=$1
 pki=/etc/kubernetes/pki
@@ -109,6 +110,11 @@ start_node() {
   static_pod kube-proxy "[/usr/local/bin/kube-proxy, --kubeconfig=$KUBECONFIG, --proxy-mode=nftables, --masquerade-all,
         --conntrack-tcp-timeout-established=0, --conntrack-tcp-timeout-close-wait=0]"
   static_pod dnsmasq "[dnsmasq, --no-daemon, --no-resolv, --no-hosts, '--local=/#/', --hostsdir=/etc/kubernetes/hosts]"
+  if [ -e "$dir/images/kube-router.tar" ]; then
+    ctr --namespace k8s.io images import --index-name localhost/kube-router:local "$dir/images/kube-router.tar"
+    static_pod kube-router "[/usr/local/bin/kube-router, --kubeconfig=$KUBECONFIG, --run-router=false,
+        --run-service-proxy=false, --enable-cni=false, --service-cluster-ip-range=$services]"
+  fi
   if [ -d "$dir/charts" ]; then
     mkdir /etc/kubernetes/charts
     mount --bind "$dir/charts" /etc/kubernetes/charts

@@ -14,6 +14,7 @@ use crate::{build, chaos, test, web};
 
 mod conformance;
 mod etcd;
+mod pod;
 mod vcluster;
 
 /// Selection of end-to-end tests.
@@ -21,7 +22,8 @@ mod vcluster;
 pub(crate) struct Options {
     /// Suite to run [default: all]
     suite: Option<Suite>,
-    /// Run only tests whose names contain this text. For the etcd suite, this is a `go test -run` pattern
+    /// Run only tests whose names contain this text. For the etcd suite, this is a `go test -run` pattern. For
+    /// the pod suite, it is the step after which to stop and keep the clusters
     #[arg(conflicts_with = "record")]
     name: Option<String>,
     #[command(flatten)]
@@ -34,6 +36,8 @@ pub(crate) struct Options {
 enum Suite {
     /// vClusters, spaces and apps on real Kubernetes clusters, and the unmodified vcluster CLI. Needs root
     Vcluster,
+    /// Replicated control planes in pods, from the charts to a GPU job and the loss of their cluster. Needs root
+    Pod,
     /// etcd's own end-to-end tests against `hanse store`
     Etcd,
     /// kube-apiserver and a client-go informer on `hanse store`, while members are killed
@@ -84,7 +88,14 @@ impl Suite {
     fn needs_root(self) -> bool {
         matches!(
             self,
-            Self::Vcluster | Self::Nodes | Self::Gpu | Self::Conformance | Self::Chaos | Self::Checkers | Self::Install
+            Self::Vcluster
+                | Self::Pod
+                | Self::Nodes
+                | Self::Gpu
+                | Self::Conformance
+                | Self::Chaos
+                | Self::Checkers
+                | Self::Install
         )
     }
 }
@@ -123,6 +134,9 @@ fn run_suite(suite: Suite, options: &Options) -> Result<()> {
     if matches!(suite, Suite::Conformance) {
         return conformance::run(&options.conformance, name, options.record.is_requested());
     }
+    if matches!(suite, Suite::Pod) {
+        return pod::run(name);
+    }
     tools::ensure_build_dependencies()?;
     tools::ensure_test_tools()?;
     web::build()?;
@@ -155,7 +169,8 @@ fn run_suite(suite: Suite, options: &Options) -> Result<()> {
         }
         Suite::Install => {
             packages::install_machine_packages()?;
-            tools::local_node::ensure()?;
+            tools::local_node::ensure_with_addons()?;
+            tools::local_node::ensure_control_plane()?;
             crate::dist::package_dev()?;
         }
         _ => {}

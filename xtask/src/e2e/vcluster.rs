@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use crate::build::{self, Profile};
 use crate::local_clusters::LocalClusters;
 use crate::step::Step;
-use crate::tools::{cache, programs};
+use crate::tools::{cache, local_node, programs};
 
 #[path = "../../../runtime/testkit/src/lease.rs"]
 #[allow(
@@ -25,6 +25,7 @@ const CLUSTER: &str = "prod-us";
 /// Calls `tests` with the home of a temporary installation, or of the one that the user has named in the environment.
 pub(super) fn with_installation(tests: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     programs::vcluster()?;
+    local_node::ensure_control_plane()?;
     let hanse = build::binary("hanse", Profile::Dev)?;
     if let Some(home) = std::env::var_os(HOME_VARIABLE).map(PathBuf::from) {
         return tests(&std::path::absolute(home)?);

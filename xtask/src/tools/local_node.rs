@@ -12,6 +12,7 @@ use crate::cargo;
 
 const INSTALLER: &str = "deploy/examples/nodes/local/install.sh";
 const ADDONS: &str = "deploy/examples/nodes/local/addons.sh";
+const CONTROL_PLANE: &str = "deploy/local-cluster/control-plane.sh";
 /// Functions that the scripts which build images share.
 const LIBRARY: &str = "deploy/examples/nodes/local/oci.sh";
 const FILES: [&str; 3] = ["bin/kubelet", "bin/containerd", "images/kube-proxy.tar"];
@@ -55,6 +56,19 @@ pub(crate) fn ensure_with_addons() -> Result<PathBuf> {
         step.run(&mut build)
     })?;
     cache::relink(&parent.join("addons"), &dir)?;
+    Ok(dir)
+}
+
+/// Builds the images of the `pod` runtime, and points `local-node/control-plane` in the cache at their directory.
+pub(crate) fn ensure_control_plane() -> Result<PathBuf> {
+    let mut versions = kubernetes::ensure_older()?;
+    versions.extend(kubernetes::ensure_default()?);
+    let (parent, key) = (cache::root()?.join("local-node"), cache_key(CONTROL_PLANE, &versions)?);
+    let dir = cache::ensure("control plane images", &parent, &key, &["busybox"], |step, out| {
+        let mut build = Command::new(cargo::root().join(CONTROL_PLANE));
+        step.run(build.arg(out).args(versions.iter().map(|dir| dir.join("bin"))))
+    })?;
+    cache::relink(&parent.join("control-plane"), &dir)?;
     Ok(dir)
 }
 

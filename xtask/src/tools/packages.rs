@@ -128,6 +128,16 @@ pub(crate) fn install_machine_packages() -> Result<()> {
     install_all("machine packages", MACHINE_PACKAGES)
 }
 
+/// Installs the missing packages whose programs the container image includes.
+pub(crate) fn install_image_packages() -> Result<()> {
+    let ssh = Requirement {
+        name: "ssh",
+        package: "openssh-client",
+        present: || on_path("ssh").is_some(),
+    };
+    install_all("image packages", &[CURL, ssh])
+}
+
 /// Installs debootstrap if it is missing.
 pub(super) fn install_debootstrap() -> Result<()> {
     let debootstrap = Requirement {

@@ -4,17 +4,17 @@
 
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 
-use crate::build::{self, Profile};
+use super::pod;
 use crate::cargo;
 use crate::step::{self, Step};
-use crate::tools::{cache, conformance_images, kubernetes, local_node, packages, programs};
+use crate::tools::{conformance_images, kubernetes, local_node, programs};
 use results::Results;
 
 mod results;
@@ -41,6 +41,9 @@ pub(super) struct Options {
     /// Build the newest minor version of Kubernetes, and use it for the control plane
     #[arg(long)]
     newest: bool,
+    /// Run the control plane as two pods of a local cluster, instead of as processes
+    #[arg(long, conflicts_with_all = ["newest", "record"])]
+    pod: bool,
     /// Start no further test after this time
     #[arg(long)]
     minutes: Option<u16>,
@@ -53,6 +56,7 @@ impl Options {
             self.all.then(|| "--all".to_owned()),
             self.resume.then(|| "--resume".to_owned()),
             self.newest.then(|| "--newest".to_owned()),
+            self.pod.then(|| "--pod".to_owned()),
             self.minutes.map(|minutes| format!("--minutes={minutes}")),
         ];
         flags.into_iter().flatten().collect()
@@ -65,19 +69,16 @@ pub(super) fn run(options: &Options, name: Option<&str>, record: bool) -> Result
         !(record && options.newest),
         "only the results of the default version can be recorded"
     );
-    // The directory is always the same, so that a run removes what an interrupted one has left.
-    let dir = cache::root()?.join("e2e-conformance");
-    for child in ["bin", "tests"] {
-        fs::create_dir_all(dir.join(child)).with_context(|| format!("create {}", dir.display()))?;
-    }
-    let lock = File::create(dir.join("lock")).context("create the lock file")?;
-    lock.try_lock().context("this suite is already running")?;
+    let (dir, _lock) = pod::suite_dir("e2e-conformance")?;
+    fs::create_dir_all(dir.join("tests")).context("create the directory for logs")?;
     let suite = programs::kubernetes_suite()?;
     let listing = step::stdout(Command::new(&suite).arg("--list-tests"))?;
     let tests = listing.lines().filter_map(|line| Some(line.split_once(": ")?.1));
     let tests = Vec::from_iter(tests.filter(|test| test.contains("[Conformance]")));
     let file = if options.newest {
         "results-newest.md"
+    } else if options.pod {
+        "results-pod.md"
     } else {
         "results.md"
     };
@@ -91,15 +92,16 @@ pub(super) fn run(options: &Options, name: Option<&str>, record: bool) -> Result
         selected.retain(|test| !results.has_passed(test));
         selected.sort_by_key(|test| results.has_failed(test));
     }
+    let digest = step::stdout(Command::new("sha256sum").arg(dir.join("bin/hanse")))?;
     let runner = Runner {
-        build: link_hanse(&dir)?,
+        build: digest.chars().take(8).collect(),
         dir,
         suite,
         results: Mutex::new(results),
     };
     if !selected.is_empty() && options.minutes != Some(0) {
         let outcome = runner
-            .start(options.newest)
+            .start(options)
             .and_then(|()| runner.run_all(&selected, options.minutes));
         outcome.and(step::stdout(&mut runner.script("stop")))?;
     }
@@ -130,17 +132,6 @@ fn select<'a>(tests: &[&'a str], selection: &str) -> Result<Vec<&'a str>> {
     Ok(tests.iter().copied().filter(is_selected).collect())
 }
 
-/// Links the binary under test into `dir`, and returns the beginning of its SHA-256 digest.
-fn link_hanse(dir: &Path) -> Result<String> {
-    let hanse = match std::env::var_os("HANSE_BIN") {
-        Some(path) => fs::canonicalize(path).context("find HANSE_BIN")?,
-        None => build::hanse(Profile::Dev)?,
-    };
-    cache::relink(&dir.join("bin/hanse"), &hanse)?;
-    let digest = step::stdout(Command::new("sha256sum").arg(hanse))?;
-    Ok(digest.chars().take(8).collect())
-}
-
 struct Runner {
     dir: PathBuf,
     suite: PathBuf,
@@ -156,13 +147,14 @@ impl Runner {
         script
     }
 
-    fn start(&self, newest: bool) -> Result<()> {
-        packages::install_chaos_packages()?;
+    fn start(&self, options: &Options) -> Result<()> {
         let (node_tools, images) = (local_node::ensure_with_addons()?, conformance_images::ensure()?);
-        let tools = kubernetes::ensure_default()?.context("HANSE_KUBE_TOOLS must name a directory")?;
-        cache::relink(&self.dir.join("bin/kubectl"), &tools.join("bin/kubectl"))?;
         let mut script = self.script("start");
-        if newest {
+        if options.pod {
+            pod::add_packages(&self.dir)?;
+            script.env("RUNTIME", "pod");
+        }
+        if options.newest {
             script.env("HANSE_KUBE_TOOLS", kubernetes::ensure_newest()?);
             // The nodes keep the default version, and have no image with the tag of the API server.
             script.env("KUBE_PROXY_IMAGE", "localhost/kube-proxy:local");

@@ -1,0 +1,370 @@
+#!/bin/bash
+# The suite of the `pod` runtime. It runs in a network namespace with no way out. `cargo xtask e2e pod` fills DIRECTORY.
+#
+#   steps.sh DIRECTORY all [LAST]       Runs the steps on new clusters. With LAST, it ends there and keeps them running.
+#   steps.sh DIRECTORY run COMMAND...   Runs one step, or any other command, against the running clusters.
+#   steps.sh DIRECTORY stop             Removes the clusters and nodes.
+set -euo pipefail
+shopt -s inherit_errexit nullglob
+steps=(start_home install_hanse start_cloud run_gpu_job delete_replicas kill_replica drain_host miss_image upgrade
+  deny_egress enforce_policy sleep_and_wake restore enforce_quota run_out_of_memory add_machine_host compare_startup
+  move_to_process_and_back start_lab move_to_lab lose_cluster delete_tenant)
+
+fail() { echo "error: $*" >&2 && return 1; }
+
+# matches PATTERN COMMAND...
+#
+# Checks the output of a command, which may fail.
+matches() {
+  local output
+  output=$("${@:2}" 2>&1) || true
+  grep -Em1 -- "$1" <<<"$output" || fail "expected /$1/ from \`${*:2}\`, but got: $output"
+}
+
+# Repeats a command until it succeeds, for at most five minutes.
+eventually() {
+  local deadline=$((SECONDS + 300))
+  until "$@" 2>/dev/null; do
+    if ((SECONDS > deadline)); then "$@" && return || return; fi
+    sleep 1
+  done
+}
+
+# The API servers: of the host cluster, of Hanse, and of two tenant clusters.
+home() { on home kubectl "$@"; }
+management() { kubectl --context hanse_management --namespace p-default "$@"; }
+train() { kubectl --context hanse_train_default "$@"; }
+other() { kubectl --context hanse_other_default "$@"; }
+
+# field TENANT JSONPATH
+field() { management get vci "$1" -o "jsonpath=$2"; }
+
+namespace_of() { home get namespaces -l "hanse.dev/owner-uid=$(field "$1" '{.metadata.uid}')" -o name | cut -d/ -f2; }
+
+# Runs kubectl in the host namespace of a tenant cluster.
+host_of() { home --namespace "$(namespace_of "$1")" "${@:2}"; }
+
+# Prints the address of one control plane pod of a tenant cluster.
+replica_address() { host_of "$1" get pods -o jsonpath='{.items[0].status.podIP}'; }
+
+# Prints the process ID, on the node, of the API server in the same pod.
+replica_pid() {
+  local id
+  id=$(host_of "$1" get pods -o jsonpath='{.items[0]..containerStatuses[?(@.name=="kube-apiserver")].containerID}')
+  cluster run home "cat /run/containerd/io.containerd.runtime.v2.task/k8s.io/${id#*//}/init.pid"
+}
+
+wait_for_replicas() {
+  host_of train rollout status --timeout 5m deployment/control-plane >/dev/null
+  eventually matches '^pod 2$' field train '{.status.runtime} {.status.readyReplicas}'
+}
+
+# create TENANT [FLAG...]
+create() { hanse create "$@" -f <(echo 'privateNodes: {enabled: true}'); }
+
+start_home() { start_cluster home; }
+
+# Handles a CGI request to start or stop a machine. Its image has a device plugin for fake GPUs.
+machine_api() {
+  { head -c "${CONTENT_LENGTH:-0}" && echo $'\nuntil fake-gpu; do sleep 1; done >/var/log/gpu.log 2>&1 &'; } >user-data
+  LOCAL_NODE_TOOLS=$dir/run/machine "$nodes/local-node.sh" "$QUERY_STRING" "${PATH_INFO#/}" <user-data >&2
+  printf 'Status: 200 OK\r\n\r\n'
+}
+
+start_cloud() {
+  out=$dir/run/machine
+  mkdir -p "$out/images"
+  ln -sf -t "$out" "$dir"/addons/{bin,cni,portmap,versions}
+  ln -sf -t "$out/images" "$dir"/addons/images/{pause,busybox,kube-proxy,flannel,kube-router,coredns,local-path}.tar
+  . "$nodes/oci.sh"
+  add_program "$work/cuda" "$dir/control-plane/busybox" /bin/busybox
+  install /dev/stdin "$work/cuda/bin/nvidia-smi" <<<$'#!/bin/busybox sh\nbusybox ls /dev/nvidia*'
+  image cuda null docker.io/nvidia/cuda:12.6.3-base-ubuntu24.04
+  install -D /dev/stdin cloud/cgi-bin/machines <<<$'#!/bin/bash\n'"exec ${script@Q} ${dir@Q} machine_api"
+  setsid --fork "$dir/control-plane/busybox" httpd -f -p 198.18.0.1:443 -h cloud &>cloud.log
+  hanse connect --management
+  management apply -f "$repo/e2e/pod/provider.yaml"
+  sed s/PROVIDER/local/ "$repo/deploy/examples/production.yaml" | management apply -f -
+}
+
+run_gpu_job() {
+  hanse create train --template production --set replicas=2
+  hanse connect train
+  train apply -f "$repo/deploy/examples/gpu-job.yaml"
+  train wait job/gpu-job --for condition=Complete --timeout 5m
+  eventually matches '^/dev/nvidia[0-3]$' train logs job/gpu-job
+  # This pod keeps the node, and must never restart.
+  start_pod web httpd -f -h /etc
+  train exec web -- touch /first-container
+  matches '^web$' train get --raw /api/v1/namespaces/default/pods/web/proxy/hostname
+  train create configmap data
+  matches 'Serving securely' hanse logs train --component kube-scheduler
+  wait_for_replicas
+}
+
+# start_pod NAME COMMAND...
+start_pod() {
+  train run "$1" --image localhost/busybox:local --annotations karpenter.sh/do-not-disrupt=true \
+    --overrides '{"spec": {"tolerations": [{"key": "nvidia.com/gpu", "operator": "Exists"}]}}' -- "${@:2}"
+  train wait "pod/$1" --for condition=Ready --timeout 5m
+}
+
+# Runs a command during up to 20 reads and 20 writes per second, without retries. `failed` gets the failed ones.
+under_load() {
+  local url clients=() method
+  url=$("${tenant:-train}" config view --minify -o jsonpath='{..server}')/api/v1/namespaces/default/configmaps/data
+  echo "Authorization: Bearer $("${tenant:-train}" config view --minify --raw -o jsonpath='{..token}')" >header
+  : >requests
+  for method in GET PATCH; do
+    curl --silent --rate 20/s --max-time 30 --cacert "$dir/ca.crt" -H @header -X $method \
+      -H 'Content-Type: application/apply-patch+yaml' --data '{apiVersion: v1, kind: ConfigMap, data: {a: b}}' \
+      --write-out '%{stderr}%{http_code} %{method} %{time_total}\n' "$url?fieldManager=load-[1-100000]" >/dev/null \
+      2> >(while read -r line; do echo "$EPOCHREALTIME $line"; done >>requests) &
+    clients+=($!)
+  done
+  trap "kill ${clients[*]}" EXIT
+  eventually grep -q '200 PATCH' requests
+  "$@"
+  awk '$2 != 200' requests >failed
+  awk '$2 != 200 { if (!failed++) first = $1 - $4; last = $1 } $4 > slowest { slowest = $4 } END {
+    printf "%d of %d requests failed, within %.1f s; the slowest took %.1f s\n", failed, NR, last - first, slowest
+  }' requests
+}
+
+without_failures() {
+  under_load "$@"
+  [ ! -s failed ] || fail "requests have failed: $(head failed)"
+}
+
+delete_each_replica() {
+  for pod in $(host_of train get pods -o name); do
+    host_of train delete "$pod"
+    wait_for_replicas
+  done
+}
+delete_replicas() { without_failures delete_each_replica; }
+
+kill_api_server() {
+  cluster run home "kill -KILL $(replica_pid train)"
+  eventually matches 137 host_of train get pods -o jsonpath='{..lastState.terminated.exitCode}'
+  wait_for_replicas
+}
+kill_replica() {
+  under_load kill_api_server
+  (($(wc -l <failed) < 80)) || fail 'more requests have failed than are sent in two seconds'
+}
+
+# The budget keeps one replica, because no other node has capacity.
+drain_only_node() {
+  matches 'disruption budget' home drain local-node --timeout 10s --delete-emptydir-data \
+    --pod-selector app.kubernetes.io/name=hanse-control-plane
+  eventually matches 'ReplicasReady +False.*0/1 nodes are available' hanse get train
+  home uncordon local-node
+  wait_for_replicas
+}
+drain_host() { without_failures drain_only_node; }
+
+miss_image() {
+  cluster run home 'ctr -n k8s.io images list -q | grep kube-apiserver:v1.33 | xargs ctr -n k8s.io images remove'
+  create other --kubernetes 1.33 --no-wait
+  eventually matches 'Ready +False.*pull.*kube-apiserver:v1.33' hanse get other
+  cluster run home 'ctr -n k8s.io images import images/kube-apiserver-v1.33*'
+  eventually matches '^Ready$' field other '{.status.phase}'
+  hanse connect other
+  other create configmap data
+}
+
+upgrade() {
+  matches 'Server Version: v1.33' other version
+  tenant=other without_failures hanse upgrade other --kubernetes 1.34
+  matches 'Server Version: v1.34' other version
+}
+
+# Prints the addresses of the host's API server, its kubelet, the metadata service, and the tenant cluster `train`.
+forbidden_addresses() {
+  echo "$(home get service kubernetes -o jsonpath='{.spec.clusterIP}'):443" $home_address:{6443,10250} \
+    169.254.169.254:6443 "$(replica_address train):8443"
+}
+
+deny_egress() {
+  for address in $(forbidden_addresses); do
+    other apply -f - >/dev/null <<EOF
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingWebhookConfiguration
+metadata: {name: attack}
+webhooks:
+  - name: attack.example.com
+    admissionReviewVersions: [v1]
+    sideEffects: None
+    rules: [{apiGroups: [batch], apiVersions: [v1], operations: [CREATE], resources: [jobs]}]
+    clientConfig: {url: "https://$address"}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: attack}
+spec: {type: ExternalName, externalName: "${address%:*}"}
+---
+apiVersion: apiregistration.k8s.io/v1
+kind: APIService
+metadata: {name: v1.attack.example.com}
+spec:
+  {group: attack.example.com, version: v1, groupPriorityMinimum: 1, versionPriority: 1, insecureSkipTLSVerify: true,
+    service: {namespace: default, name: attack, port: ${address#*:}}}
+EOF
+    eventually matches "$address.*egress denied" other create job attack --image none --dry-run=server
+    eventually matches "$address.*(egress denied|no real node)" \
+      other get apiservice v1.attack.example.com -o jsonpath='{..message}'
+  done
+  other delete apiservice/v1.attack.example.com validatingwebhookconfiguration/attack
+}
+
+# connects PID ADDRESS
+connects() { cluster run home "nsenter --target $1 --net timeout 3 bash -c ': </dev/tcp/${2/://}'"; }
+
+# Even a compromised control plane reaches only its agent. The agent shows that each address is open.
+enforce_policy() {
+  local agent tenant
+  cluster run home 'ip address replace 169.254.169.254 dev lo'
+  agent=$(cluster run home "pgrep -f '^/usr/local/bin/hanse agent'")
+  tenant=$(replica_pid other)
+  connects "$tenant" "$(home -n hanse get service hanse-local-agent-store -o jsonpath='{.spec.clusterIP}:{..port}')"
+  for address in $(forbidden_addresses); do
+    connects "$agent" "$address"
+    if connects "$tenant" "$address" 2>/dev/null; then fail "a control plane can connect to $address"; fi
+  done
+}
+
+sleep_and_wake() {
+  hanse sleep other
+  eventually matches '^$' namespace_of other
+  other get configmap data
+}
+
+restore() {
+  hanse snapshot create other before
+  other delete configmap data
+  hanse snapshot restore other before --yes
+  other get configmap data
+}
+
+enforce_quota() {
+  hanse quota set --project default requests.nvidia.com/gpu=0
+  other apply -f "$repo/deploy/examples/gpu-job.yaml"
+  eventually matches 'exceeded quota' other describe job gpu-job
+  hanse quota unset --project default requests.nvidia.com/gpu
+  hanse delete other --yes
+}
+
+run_out_of_memory() {
+  hanse create small --no-wait -f /dev/stdin <<<'{privateNodes: {enabled: true},
+    controlPlane: {statefulSet: {resources: {requests: {memory: 128Mi}, limits: {memory: 128Mi}}}}}'
+  eventually matches 'Ready +False.*memory.*controlPlane.statefulSet.resources' hanse get small
+  hanse delete small --yes
+}
+
+# Cgroups are hidden from the agent, because they would outlive the node.
+add_machine_host() {
+  hanse agent token create --cluster machine --region eu |
+    cluster run home "hanse agent join https://$home_address --token-file /dev/stdin --region eu
+      export HANSE_KUBE_TOOLS=${dir@Q}/kube-tools
+      setsid --fork unshare --mount sh -c 'mount -t tmpfs -o ro none /sys/fs/cgroup &&
+        exec hanse agent --config /var/lib/hanse-agent/agent.toml' &>/var/log/hanse-agent.log"
+  eventually hanse move train --to machine --dry-run
+}
+
+compare_startup() {
+  for host in machine local-eu; do
+    TIMEFORMAT="ready on $host after %1R s"
+    time create "on-$host" --cluster $host >/dev/null
+    hanse delete "on-$host" --yes
+  done
+}
+
+# runs_on CLUSTER RUNTIME
+#
+# Checks that the tenant cluster has its data and its running pod, and that its node starts another one.
+runs_on() {
+  eventually matches "^$1 $2 Ready$" field train '{.status.placement.cluster} {.status.runtime} {.status.phase}'
+  train get configmap data
+  eventually train exec web -- ls /first-container
+  start_pod "after-$EPOCHSECONDS" sleep 1d
+}
+
+move_to_process_and_back() {
+  hanse move train --to machine
+  runs_on machine process
+  eventually matches '^$' namespace_of train
+  hanse move train --to local-eu
+  runs_on local-eu pod
+  wait_for_replicas
+  hanse cluster remove machine --keep-agent
+}
+
+start_lab() { start_cluster lab; }
+
+move_to_lab() {
+  on lab hanse cluster add lab --region eu --set "pod.kubernetesVersions=$(kubernetes_versions)"
+  hanse move train --to lab
+  runs_on lab pod
+}
+
+lose_cluster() {
+  train create configmap last-write
+  cluster stop lab
+  runs_on local-eu pod
+  train get configmap last-write
+  wait_for_replicas
+  matches 'Failover +lab +local-eu' hanse get train
+}
+
+delete_tenant() {
+  hanse delete train --yes
+  eventually matches 'No resources found' home get namespaces -l hanse.dev/owner-kind=control-plane
+  eventually matches '^$' ls "$LOCAL_NODE_STATE"
+}
+
+print_state() {
+  set +e
+  hanse get train
+  hanse node list
+  home get pods,events --all-namespaces | tail -n 40
+  home -n hanse logs --tail 30 -l app.kubernetes.io/name=hanse
+}
+
+run() { nsenter --net="$dir/net" --wd="$dir/run" "$script" "$dir" "$@"; }
+
+stop() {
+  for node in "$LOCAL_NODE_STATE"/*; do "$nodes/local-node.sh" stop "${node##*/}"; done
+  for name in home lab; do cluster stop $name; done
+  if mountpoint --quiet "$dir/net"; then
+    for process in /proc/[0-9]*; do
+      if [ "$process/ns/net" -ef "$dir/net" ]; then kill "${process##*/}" || true; fi
+    done
+    umount --lazy "$dir/net"
+  fi
+  rm -rf --one-file-system "$dir"/{run,clusters}
+}
+
+all() {
+  [[ $# = 0 || " ${steps[*]} " = *" $1 "* ]] || fail "choose one of the steps ${steps[*]}"
+  stop
+  if [ $# = 0 ]; then trap stop EXIT; else echo "continue with: $script $dir run STEP, and end with stop"; fi
+  mkdir "$dir/run"
+  touch "$dir/net"
+  unshare --net="$dir/net" ip link set lo up
+  for step in "${steps[@]}"; do
+    echo "--- $step, at $SECONDS s"
+    run "$step" || { run print_state || true; fail "the step $step has failed"; }
+    if [ "$step" = "${1:-}" ]; then break; fi
+  done
+}
+
+[ $# -ge 2 ] || fail "usage: $0 DIRECTORY all|run|stop [ARGUMENT...]"
+script=$(realpath "$0") dir=$(realpath "$1")
+repo=${script%/*/*/*}
+nodes=$repo/deploy/examples/nodes/local
+. "$repo/deploy/local-cluster/installation.sh"
+export HOME=$dir/run HANSE_CONFIG=$dir/run/login.toml KUBECONFIG=$dir/run/kubeconfig LOCAL_NODE_STATE=$dir/run/nodes
+export PATH=$dir/bin:$PATH:/usr/sbin:/sbin
+unset HANSE_{SERVER,PROJECT} {HTTP,HTTPS,ALL}_PROXY {http,https,all}_proxy
+"${@:2}"
