@@ -70,9 +70,7 @@ pub(super) enum Denial {
          agent.toml"
     )]
     NotPublic,
-    #[error(
-        "egress denied: nothing serves pod and Service addresses, because nodes are simulated or none has joined"
-    )]
+    #[error("egress denied: nothing serves pod and Service addresses, because nodes are simulated or none has joined")]
     Simulated,
 }
 
