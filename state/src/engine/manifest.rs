@@ -1,11 +1,13 @@
 //! Detects truncation of RocksDB's manifest by recording its minimum length in a separate marker file.
 //!
 //! RocksDB treats a truncated manifest as complete. It deletes the SST files that the manifest no longer lists and
-//! serves the remaining data.
+//! serves the remaining data. A damaged record header can look like the end of the file, with the same result.
 
 use super::marker_file;
+use super::wal::{BLOCK_SIZE, unmask};
+use crc32c::{crc32c, crc32c_append};
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 /// Name of the marker file in the store's directory.
@@ -57,6 +59,25 @@ fn read_mark(dir: &Path) -> io::Result<ManifestMark> {
     mark.filter(|_| header_valid).ok_or_else(damaged)
 }
 
+/// Returns the number of bytes before the first invalid record. Records are those of the WAL, without a log number.
+fn valid_length(mut file: impl Read) -> io::Result<u64> {
+    let (mut block, mut end) = (Vec::with_capacity(BLOCK_SIZE), 0);
+    loop {
+        block.clear();
+        end += file.by_ref().take(BLOCK_SIZE as u64).read_to_end(&mut block)? as u64;
+        let mut rest = block.as_slice();
+        while let Some((&[checksum @ .., l0, l1, kind], after)) = rest.split_first_chunk::<7>() {
+            match after.split_at_checked(usize::from(u16::from_le_bytes([l0, l1]))) {
+                Some((payload, next)) if unmask(checksum) == crc32c_append(crc32c(&[kind]), payload) => rest = next,
+                _ => return Ok(end - rest.len() as u64),
+            }
+        }
+        if block.len() < BLOCK_SIZE {
+            return Ok(end);
+        }
+    }
+}
+
 /// Returns a description of the damage if the manifest is older or shorter than recorded. Call it before opening the
 /// store in `dir`.
 pub(super) fn detect_truncation(dir: &Path) -> io::Result<Option<String>> {
@@ -64,13 +85,13 @@ pub(super) fn detect_truncation(dir: &Path) -> io::Result<Option<String>> {
     let now = match active_manifest(dir)? {
         Some((path, number)) => ManifestMark {
             number,
-            bytes: fs::metadata(path)?.len(),
+            bytes: valid_length(File::open(path)?)?,
         },
         None => ManifestMark::default(),
     };
     Ok((now < mark).then(|| {
         format!(
-            "its manifest is number {} with {} bytes, but was previously number {} with {} bytes",
+            "its manifest is number {} with {} valid bytes, but was previously number {} with {} bytes",
             now.number, now.bytes, mark.number, mark.bytes
         )
     }))

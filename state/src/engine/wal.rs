@@ -18,7 +18,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 /// Block size. Records never cross a block boundary, and a remainder too short for a header is padded with zeros.
-const BLOCK_SIZE: usize = 32 << 10;
+pub(super) const BLOCK_SIZE: usize = 32 << 10;
 /// Size of a record header: checksum (4 bytes), payload length (2), type (1) and log number (4).
 const HEADER_SIZE: usize = 11;
 /// Offset in the header where the checksummed data starts. It extends to the end of the payload.
@@ -112,11 +112,15 @@ fn check_record(header: [u8; HEADER_SIZE], after: &[u8], log: u64) -> Option<Rec
     let [c0, c1, c2, c3, l0, l1, _, number @ ..] = header;
     let length = usize::from(u16::from_le_bytes([l0, l1]));
     let payload = after.get(..length).filter(|_| log.to_le_bytes().starts_with(&number))?;
-    let stored = u32::from_le_bytes([c0, c1, c2, c3])
-        .wrapping_sub(CHECKSUM_MASK_DELTA)
-        .rotate_left(15);
-    let syndrome = stored ^ crc32c_append(crc32c(&header[CHECKSUM_START..]), payload);
+    let syndrome = unmask([c0, c1, c2, c3]) ^ crc32c_append(crc32c(&header[CHECKSUM_START..]), payload);
     Some(RecordCheck { length, syndrome })
+}
+
+/// Decodes the checksum of a record header.
+pub(super) fn unmask(stored: [u8; 4]) -> u32 {
+    u32::from_le_bytes(stored)
+        .wrapping_sub(CHECKSUM_MASK_DELTA)
+        .rotate_left(15)
 }
 
 /// Returns true if flipping one bit would make the record valid.

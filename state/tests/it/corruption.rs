@@ -141,6 +141,26 @@ fn damaged_files_never_yield_wrong_data() {
     assert!(rejected > 20, "only {rejected} corruptions were detected");
 }
 
+/// RocksDB takes a record whose length exceeds the file for a torn write, and drops the records from there on.
+#[test]
+fn bit_flips_in_the_manifest_are_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let original = create_store(dir.path());
+    let is_manifest = |file: &PathBuf| file.to_string_lossy().contains("MANIFEST");
+    let manifest = files(dir.path()).into_iter().rfind(is_manifest).unwrap();
+    let open = || RocksEngine::open(dir.path(), &options());
+    let content = fs::read(&manifest).unwrap();
+    // A flush may append to the manifest while the store closes, after its length was recorded.
+    for offset in 0..content.len() / 2 {
+        let mut flipped = content.clone();
+        flipped[offset] ^= 1 << 6;
+        fs::write(&manifest, flipped).unwrap();
+        assert!(matches!(open(), Err(EngineError::Damaged { .. })), "byte {offset}");
+    }
+    fs::write(&manifest, content).unwrap();
+    assert_eq!(rows(&open().unwrap()).unwrap(), original);
+}
+
 /// After a power failure, only the write-ahead log has a record of the last write.
 #[test]
 fn bit_flip_in_last_write_is_reported_and_can_be_truncated() {
