@@ -162,9 +162,7 @@ impl Subscription {
     async fn audit_delivery(&self, secret: &str, revision: i64) -> bool {
         let deps = &self.state.deps;
         let sessions = deps.hub.sessions().into_iter();
-        let session = sessions
-            .filter(|session| session.cluster == self.cluster)
-            .max_by_key(|session| session.connected_at);
+        let replicas = sessions.filter(|session| session.cluster == self.cluster);
         let recipients = match self.kind {
             InstanceKind::Tenant => "hanse.dev/tenants",
             InstanceKind::Space => "hanse.dev/spaces",
@@ -175,7 +173,7 @@ impl Subscription {
         object.resource_version = revision.to_string();
         let user = AuditUser::agent(&self.cluster);
         let mut event = AuditEvent::new(deps.rng.uuid(), user, "deliver", object, deps.clock.wall());
-        event.source_ips = Vec::from_iter(session.map(|session| session.remote.ip().to_canonical().to_string()));
+        event.source_ips = Vec::from_iter(replicas.map(|session| session.source_ip()));
         event.annotate(recipients, format!("{project}/{}", self.tenant));
         let write = deps.objects.record_audit_events(vec![event.to_string()]);
         let error = match timeout(deps.clock.as_ref(), AUDIT_TIMEOUT, write).await {

@@ -70,10 +70,16 @@ pub enum Kind {
     Route = 30,
     /// Generation of the CA bundle that an agent or node has stored.
     CaGeneration = 40,
+    /// Hello of a replica that does not lead. A server that does not know replicas rejects it, and keeps the leader.
+    FollowerHello = 41,
+    /// State of a replica of an agent.
+    ReplicaState = 42,
+    /// The server's response to the state of any replica of the same agent.
+    ReplicaAck = 43,
 }
 
 impl Kind {
-    const ALL: [Self; 20] = [
+    const ALL: [Self; 23] = [
         Self::RequestHead,
         Self::ResponseHead,
         Self::StoreHead,
@@ -94,6 +100,9 @@ impl Kind {
         Self::Dialed,
         Self::Route,
         Self::CaGeneration,
+        Self::FollowerHello,
+        Self::ReplicaState,
+        Self::ReplicaAck,
     ];
 
     fn from_number(number: u8) -> Option<Self> {
@@ -111,7 +120,7 @@ impl Kind {
             Self::Intent => INTENT_MAX,
             Self::Report | Self::Members => STATE_MAX,
             Self::EnrolRequest | Self::Certificate => ENROL_MAX,
-            Self::CaGeneration => SESSION_MESSAGE_MAX,
+            Self::CaGeneration | Self::FollowerHello | Self::ReplicaState | Self::ReplicaAck => SESSION_MESSAGE_MAX,
             Self::Hello
             | Self::Welcome
             | Self::Drain
@@ -131,12 +140,13 @@ impl Kind {
             Self::StoreHead => "store call head",
             Self::Data => "body frame",
             Self::Trailers => "trailers",
-            Self::Hello => "hello",
+            Self::Hello | Self::FollowerHello => "hello",
+            Self::ReplicaState => "replica state",
             Self::Welcome => "welcome",
             Self::Intent => "intent",
             Self::Drain => "drain message",
             Self::Report => "report",
-            Self::Ack => "acknowledgement",
+            Self::Ack | Self::ReplicaAck => "acknowledgement",
             Self::EnrolRequest => "enrolment request",
             Self::EnrolResponse => "enrolment response",
             Self::Ping => "ping",
@@ -189,11 +199,15 @@ impl Grammar {
                     | Kind::Members
                     | Kind::Certificate
                     | Kind::CaGeneration
+                    | Kind::ReplicaAck
             ),
             Self::Report => matches!(kind, Kind::Report | Kind::Ack | Kind::Dial),
             Self::Dial => matches!(kind, Kind::Dial | Kind::Dialed),
             Self::Peer => matches!(kind, Kind::Route) || Self::Exchange.allows(kind),
-            Self::AgentHello => matches!(kind, Kind::Hello | Kind::Ping | Kind::CaGeneration),
+            Self::AgentHello => matches!(
+                kind,
+                Kind::Hello | Kind::FollowerHello | Kind::Ping | Kind::CaGeneration | Kind::ReplicaState
+            ),
             Self::NodeHello => matches!(kind, Kind::Hello | Kind::CaGeneration),
             Self::Enrol => matches!(kind, Kind::EnrolRequest | Kind::EnrolResponse),
         }

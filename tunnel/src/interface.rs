@@ -175,6 +175,13 @@ pub struct SessionInfo {
     pub boot_id: String,
 }
 
+impl SessionInfo {
+    /// Returns the agent's address as audit events show it.
+    pub fn source_ip(&self) -> String {
+        self.remote.ip().to_canonical().to_string()
+    }
+}
+
 /// The server's end of the tunnel, as used by the gateway and the coordinators.
 #[async_trait]
 pub trait AgentHub: Send + Sync {
@@ -206,10 +213,10 @@ pub trait AgentHub: Send + Sync {
     /// Returns true if the agent of `cluster` accepts one assertion for many requests
     /// ([`crate::assertion::Signer::sign_shared`]).
     fn shares_assertions(&self, cluster: &str) -> bool;
-    /// Pushes an intent to the agent, replacing any that has not been sent yet. Returns false if the agent has no
-    /// session with this server.
+    /// Pushes an intent to the replicas that are connected now, replacing any that has not been sent yet. Returns false
+    /// if the agent has no session with this server.
     fn send_intent(&self, cluster: &str, intent: Bytes) -> bool;
-    /// Returns the agents that are connected to this server.
+    /// Returns the agents that are connected to this server, with one entry for each replica.
     fn sessions(&self) -> Vec<SessionInfo>;
     /// Returns the clusters whose agents are connected to this server, or to one through which it can relay.
     fn reachable(&self) -> BTreeSet<String> {

@@ -4,6 +4,15 @@ use hanse_runtime::proxy::Proxy;
 use serde::Deserialize;
 use std::time::Duration;
 
+/// Number of round trips of silence that are normal: a keep-alive, its acknowledgement, and one lost packet.
+const ROUND_TRIPS: u32 = 3;
+
+/// Returns the silence after which a connection is suspect: the configured value, or more on a high-latency link. The
+/// connection is dead after twice that time.
+pub fn suspect_after(configured: Duration, keep_alive: Duration, rtt: Duration) -> Duration {
+    configured.max(keep_alive + rtt * ROUND_TRIPS)
+}
+
 /// Congestion control algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -38,7 +47,7 @@ pub struct Settings {
     ///
     /// New store calls avoid a suspect connection, and reads in flight are repeated on another. After twice this time
     /// the connection is closed, which fails all calls on it. High-latency links get more time: see
-    /// [`crate::dialer::suspect_after`].
+    /// [`suspect_after`].
     pub suspect_after: Duration,
     /// Interval between checks for silence. If this process is itself paused, the whole pause counts as at most one
     /// step.

@@ -192,6 +192,32 @@ pub(crate) struct Hello {
     /// Protocol level that the agent supports. See [`LEVEL`].
     #[prost(uint32, tag = "3")]
     pub(crate) level: u32,
+    /// Name of the replica, or empty if the agent is a single process.
+    #[prost(string, tag = "4")]
+    pub(crate) replica: String,
+}
+
+/// State of a replica. It follows the welcome, and every change.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct ReplicaState {
+    #[prost(bool, tag = "1")]
+    pub(crate) is_serving: bool,
+    #[prost(bool, tag = "2")]
+    pub(crate) is_draining: bool,
+    /// Term in which the replica became the leader, or 0.
+    #[prost(uint64, tag = "3")]
+    pub(crate) term: u64,
+}
+
+/// What a server sends to each replica of an agent after the [`ReplicaState`] of any of them.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ReplicaAck {
+    /// True if the server knows that the receiver is draining.
+    #[prost(bool, tag = "1")]
+    pub(crate) is_draining: bool,
+    /// Highest term of the connected replicas.
+    #[prost(uint64, tag = "2")]
+    pub(crate) highest_term: u64,
 }
 
 /// Protocol level of this version. Level 1 adds the list of servers ([`Kind::Members`]), level 2 shared assertions,
@@ -215,6 +241,9 @@ pub(crate) struct Welcome {
     /// True if the server wants to receive [`CaGeneration`].
     #[prost(bool, tag = "10")]
     pub(crate) wants_ca_generation: bool,
+    /// True if the server wants to receive [`ReplicaState`].
+    #[prost(bool, tag = "11")]
+    pub(crate) wants_state: bool,
 }
 
 /// Generation of the CA bundle that an agent or node has stored. It follows the welcome, and every change.
@@ -333,7 +362,7 @@ fn header_map(kind: Kind, headers: Vec<WireHeader>) -> Result<HeaderMap, TunnelE
     Ok(map)
 }
 
-fn check_name(kind: Kind, what: &str, name: &str) -> Result<(), TunnelError> {
+pub(crate) fn check_name(kind: Kind, what: &str, name: &str) -> Result<(), TunnelError> {
     let is_valid = name.len() <= NAME_MAX && name.bytes().all(|b| b.is_ascii_graphic());
     if is_valid {
         return Ok(());

@@ -13,13 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hanse_api::Timestamp;
 use hanse_api::fleet::IntentObject;
 use hanse_api::fleet::intent::{Intent, TenantIntent};
 use hanse_controller::{CachedObject, SharedCache, StepError};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::seal::Sealer;
-use hanse_tunnel::AgentHub;
+use hanse_tunnel::{AgentHub, SessionInfo};
 use tokio_util::sync::CancellationToken;
 
 use super::key_audit::KeyAudit;
@@ -36,10 +35,10 @@ struct SealedIntent {
     keys: Vec<String>,
 }
 
-/// Revision of the last intent sent to a cluster, and the session that it was sent to.
+/// Revision of the last intent sent to a cluster, and the sessions of the replicas that it was sent to.
 struct SentIntent {
     revision: i64,
-    session: (Timestamp, String),
+    replicas: Vec<SessionInfo>,
     /// The tenants whose keys could not be unsealed.
     without_keys: Vec<String>,
 }
@@ -90,19 +89,14 @@ impl IntentSender {
 
     /// Sends all pending intents. Returns true if none remain.
     fn deliver(&self, sent: &mut BTreeMap<String, SentIntent>) -> bool {
-        let mut sessions = BTreeMap::new();
+        let mut sessions = BTreeMap::<String, Vec<SessionInfo>>::new();
         for session in self.hub.sessions() {
-            let latest = sessions
-                .entry(session.cluster)
-                .or_insert((session.connected_at, session.boot_id.clone()));
-            if session.connected_at >= latest.0 {
-                *latest = (session.connected_at, session.boot_id);
-            }
+            sessions.entry(session.cluster.clone()).or_default().push(session);
         }
         sent.retain(|cluster, _| sessions.contains_key(cluster));
         self.audit.retain(|cluster| sessions.contains_key(cluster));
         let mut complete = true;
-        for (cluster, session) in sessions {
+        for (cluster, replicas) in sessions {
             let Some(revision) = self
                 .cache
                 .read(|cache| cache.intents.get_by_name(&cluster).map(|i| i.revision))
@@ -110,7 +104,8 @@ impl IntentSender {
                 continue;
             };
             if let Some(last) = sent.get(&cluster)
-                && (last.revision, &last.session) == (revision, &session)
+                && last.revision == revision
+                && replicas.iter().all(|replica| last.replicas.contains(replica))
                 && !last.without_keys.iter().any(|tenant| self.can_unseal(tenant))
             {
                 complete &= last.without_keys.is_empty();
@@ -123,7 +118,7 @@ impl IntentSender {
                         cluster,
                         SentIntent {
                             revision,
-                            session,
+                            replicas,
                             without_keys,
                         },
                     );
@@ -155,10 +150,8 @@ impl IntentSender {
         let revision = sealed.intent.revision;
         let (tenants, without_keys) = unseal_tenants(&self.sealer, &mut sealed);
         let sessions = self.hub.sessions().into_iter();
-        let session = sessions
-            .filter(|session| session.cluster == cluster)
-            .max_by_key(|session| session.connected_at);
-        if !session.is_some_and(|session| self.audit.is_recorded(&session, &tenants, &sealed.keys)) {
+        let sessions = Vec::from_iter(sessions.filter(|session| session.cluster == cluster));
+        if !self.audit.is_recorded(&sessions, &tenants, &sealed.keys) {
             return Ok(None);
         }
         let intent = Intent {

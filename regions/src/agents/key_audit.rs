@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use hanse_api::Timestamp;
 use hanse_api::audit_event::{AuditEvent, AuditUser, ObjectReference};
 use hanse_api::fleet::intent::TenantIntent;
 use hanse_api::kinds::CLUSTERS;
@@ -30,13 +29,12 @@ const SESSION_BURST: Duration = Duration::from_secs(300);
 /// The deliveries to the agent of one cluster.
 #[derive(Default)]
 struct Deliveries {
-    /// Start time and boot ID of the session that `recorded` is about.
-    session: Option<(Timestamp, String)>,
+    /// The sessions that `recorded` is about, one for each replica.
+    sessions: Vec<SessionInfo>,
     /// Digests of the sealed keys whose delivery is in the log.
     recorded: BTreeSet<String>,
     /// Tenant names, by digest, of the keys that wait for [`KeyAudit::commit`].
     waiting: BTreeMap<String, String>,
-    source: String,
     /// Time at which the agent has saved up [`SESSION_BURST`] again.
     full_at: Duration,
 }
@@ -68,33 +66,32 @@ impl KeyAudit {
         let now = self.clock.mono();
         self.clusters.lock().retain(|cluster, deliveries| {
             if !is_connected(cluster) {
-                deliveries.session = None;
+                deliveries.sessions.clear();
             }
-            deliveries.session.is_some() || deliveries.full_at > now
+            !deliveries.sessions.is_empty() || deliveries.full_at > now
         });
     }
 
-    /// Returns true if the log shows that `session` receives the sealed `keys` of `tenants`. Otherwise the next
-    /// [`Self::commit`] records that, unless the agent reconnects too often.
-    pub(crate) fn is_recorded(&self, session: &SessionInfo, tenants: &[TenantIntent], keys: &[String]) -> bool {
+    /// Returns true if the log shows that the `sessions` of one agent receive the sealed `keys` of `tenants`.
+    /// Otherwise the next [`Self::commit`] records that, unless the agent reconnects too often.
+    pub(crate) fn is_recorded(&self, sessions: &[SessionInfo], tenants: &[TenantIntent], keys: &[String]) -> bool {
+        let Some(first) = sessions.first() else { return false };
         if tenants.is_empty() {
             return true;
         }
         let (mut clusters, now) = (self.clusters.lock(), self.clock.mono());
-        let deliveries = clusters.entry(session.cluster.clone()).or_default();
-        let id = Some((session.connected_at, session.boot_id.clone()));
-        if deliveries.session != id {
+        let deliveries = clusters.entry(first.cluster.clone()).or_default();
+        if !sessions.iter().all(|session| deliveries.sessions.contains(session)) {
             let full_at = deliveries.full_at.max(now) + SESSION_INTERVAL;
             if full_at > now + SESSION_BURST {
                 return false;
             }
             *deliveries = Deliveries {
-                session: id,
-                source: session.remote.ip().to_canonical().to_string(),
                 full_at,
                 ..Deliveries::default()
             };
         }
+        deliveries.sessions = sessions.to_vec();
         let named = |(tenant, keys): (&TenantIntent, &String)| {
             (
                 sha256_hex(keys.as_bytes()),
@@ -120,7 +117,7 @@ impl KeyAudit {
             let mut names = Vec::from_iter(waiting.values().map(String::as_str));
             names.sort_unstable();
             for names in names.chunks(MAX_TENANTS_PER_EVENT) {
-                events.push(self.event(cluster, &deliveries.source, names));
+                events.push(self.event(cluster, &deliveries.sessions, names));
             }
             digests.push((cluster.clone(), waiting));
         }
@@ -148,12 +145,12 @@ impl KeyAudit {
         !events.is_empty()
     }
 
-    fn event(&self, cluster: &str, source: &str, tenants: &[&str]) -> String {
+    fn event(&self, cluster: &str, sessions: &[SessionInfo], tenants: &[&str]) -> String {
         let mut object = ObjectReference::new(&CLUSTERS, "", cluster);
         object.subresource = "tenantkeys".into();
         let user = AuditUser::agent(cluster);
         let mut event = AuditEvent::new(self.rng.uuid(), user, "deliver", object, self.clock.wall());
-        event.source_ips = vec![source.to_owned()];
+        event.source_ips = sessions.iter().map(SessionInfo::source_ip).collect();
         event.annotate("hanse.dev/server", self.server.as_str());
         event.annotate("hanse.dev/tenants", tenants.join(",")).to_string()
     }
@@ -164,6 +161,7 @@ mod tests {
     use super::*;
     use crate::testing::faulty_store::{FaultyStore, LinkState};
     use crate::testing::{START, stores};
+    use hanse_api::Timestamp;
     use hanse_api::kinds::AUDIT_EVENTS;
     use hanse_runtime::clock::testing::ManualClock;
     use hanse_runtime::rng::SystemRng;
@@ -179,10 +177,10 @@ mod tests {
     }
 
     /// Asks for the delivery of `keys`, each of which belongs to the tenant named by its first letter.
-    fn is_recorded(audit: &KeyAudit, session: i64, keys: &[&str]) -> bool {
-        let session = SessionInfo {
+    fn is_recorded(audit: &KeyAudit, sessions: &[i64], keys: &[&str]) -> bool {
+        let session = |at: &i64| SessionInfo {
             cluster: "eu".into(),
-            connected_at: Timestamp::from_millis(session),
+            connected_at: Timestamp::from_millis(*at),
             remote: "192.0.2.1:1".parse().unwrap(),
             version: String::new(),
             boot_id: String::new(),
@@ -194,7 +192,7 @@ mod tests {
         };
         let tenants = Vec::from_iter(keys.iter().map(tenant));
         audit.is_recorded(
-            &session,
+            &Vec::from_iter(sessions.iter().map(session)),
             &tenants,
             &Vec::from_iter(keys.iter().map(ToString::to_string)),
         )
@@ -203,32 +201,34 @@ mod tests {
     #[tokio::test]
     async fn keys_are_recorded_once_per_session_and_change() {
         let (audit, _store) = start();
-        for (session, keys) in [
-            (1, &["a1"][..]),
-            (1, &["a1", "b1"]),
-            (1, &["a2", "b1"]),
-            (2, &["a2", "b1"]),
+        for (sessions, keys) in [
+            (&[1][..], &["a1"][..]),
+            (&[1], &["a1", "b1"]),
+            (&[1], &["a2", "b1"]),
+            (&[2], &["a2", "b1"]),
+            (&[2, 3], &["a2", "b1"]),
         ] {
-            assert!(!is_recorded(&audit, session, keys) && audit.commit().await);
-            assert!(is_recorded(&audit, session, keys) && !audit.commit().await);
+            assert!(!is_recorded(&audit, sessions, keys) && audit.commit().await);
+            assert!(is_recorded(&audit, sessions, keys) && !audit.commit().await);
         }
+        assert!(is_recorded(&audit, &[2], &["a2", "b1"]), "a replica has only left");
         let events = audit.objects.list(&AUDIT_EVENTS, None, Page::default()).await.unwrap();
         let tenants = events.items.iter().map(|stored| {
             let event = serde_json::from_slice::<Value>(&stored.value).unwrap()["status"].take();
             assert_eq!(event["sourceIPs"][0], "192.0.2.1");
             event["annotations"]["hanse.dev/tenants"].clone()
         });
-        assert_eq!(Vec::from_iter(tenants), ["p/a", "p/b", "p/a", "p/a,p/b"]);
+        assert_eq!(Vec::from_iter(tenants), ["p/a", "p/b", "p/a", "p/a,p/b", "p/a,p/b"]);
     }
 
     #[tokio::test]
     async fn keys_are_held_back_while_the_log_cannot_be_written() {
         let (audit, store) = start();
         store.set(LinkState::Partitioned);
-        assert!(!is_recorded(&audit, 1, &["a"]) && !audit.commit().await);
-        assert!(!is_recorded(&audit, 1, &["a"]));
+        assert!(!is_recorded(&audit, &[1], &["a"]) && !audit.commit().await);
+        assert!(!is_recorded(&audit, &[1], &["a"]));
         store.set(LinkState::Open);
-        assert!(audit.commit().await && is_recorded(&audit, 1, &["a"]));
+        assert!(audit.commit().await && is_recorded(&audit, &[1], &["a"]));
     }
 
     #[tokio::test]
@@ -237,7 +237,7 @@ mod tests {
         let mut writes = 0;
         for session in 0..100 {
             audit.retain(|_| false);
-            assert!(!is_recorded(&audit, session, &["a"]));
+            assert!(!is_recorded(&audit, &[session], &["a"]));
             writes += u64::from(audit.commit().await);
         }
         assert_eq!(writes, SESSION_BURST.as_secs() / SESSION_INTERVAL.as_secs());

@@ -12,8 +12,8 @@ const MAX_REQUEST_BYTES_PER_AGENT: usize = 512 << 20;
 /// Maximum number of secret streams per tenant. An agent needs one, and a few more while it reconnects.
 const MAX_SECRET_STREAMS_PER_TENANT: usize = 4;
 /// Maximum number of concurrent calls about the nodes or the quota of one tenant, per path. An agent needs one, and
-/// a few more while it reconnects.
-const MAX_CALLS_PER_TENANT: usize = 4;
+/// a few more while it reconnects. Each of its replicas watches the nodes.
+const MAX_CALLS_PER_TENANT: usize = 12;
 /// Maximum number of concurrent calls of one agent for the objects of its tenants.
 const MAX_OBJECT_CALLS_PER_AGENT: usize = 16;
 /// Size of the header of a gRPC message: a compression flag and the length.

@@ -12,7 +12,7 @@ use crate::identity::Protocol;
 use crate::interface::UpgradeOutcome;
 use crate::quic::{Conn, QuicRecv, QuicSend, StreamGuard, VerifiedPath};
 use crate::relay;
-use crate::wire::{self, CaGeneration, Drain, Hello, Welcome};
+use crate::wire::{self, CaGeneration, Drain, Hello, ReplicaAck, Welcome};
 use bytes::Bytes;
 use hanse_api::Timestamp;
 use hanse_runtime::clock::timeout;
@@ -44,6 +44,9 @@ pub(super) struct Link {
     connected_at: Timestamp,
     version: String,
     wants_ca_generation: bool,
+    pub(super) wants_state: bool,
+    /// True once the server has acknowledged that this replica is draining.
+    pub(super) knows_of_drain: AtomicBool,
     probe: Notify,
 }
 
@@ -150,15 +153,13 @@ pub(super) async fn connect(
         check_server_key(dialer, server, &conn)?;
         match exchange_hello(dialer, &conn).await {
             Ok((welcome, control)) => Ok((conn, welcome, control)),
-            Err(_)
-                if conn
-                    .close_reason()
-                    .is_some_and(|ended| ended.code == Some(Code::Revoked)) =>
-            {
-                Err(TunnelError::Revoked {
-                    peer: conn.peer().to_owned(),
-                })
-            }
+            Err(_) if closed_with(&conn, Code::Revoked) => Err(TunnelError::Revoked {
+                peer: conn.peer().to_owned(),
+            }),
+            Err(_) if !dialer.replica.is_empty() && closed_with(&conn, Code::Malformed) => Err(TunnelError::connect(
+                server,
+                "it does not support agents with replicas; upgrade the servers",
+            )),
             Err(error) => Err(error),
         }
     };
@@ -181,9 +182,15 @@ pub(super) async fn connect(
         connected_at: dialer.deps.clock.wall(),
         version: welcome.version,
         wants_ca_generation: welcome.wants_ca_generation && protocol != Protocol::Store,
+        wants_state: welcome.wants_state && protocol == Protocol::Control,
+        knows_of_drain: AtomicBool::new(false),
         probe: Notify::new(),
     };
     Ok((Arc::new(link), control))
+}
+
+fn closed_with(conn: &Conn, code: Code) -> bool {
+    conn.close_reason().is_some_and(|ended| ended.code == Some(code))
 }
 
 /// Closes the connection if the server's key was revoked or is not the one that the agent knows for its name.
@@ -210,8 +217,12 @@ async fn exchange_hello(dialer: &Inner, conn: &Conn) -> Result<(Welcome, Control
         version: dialer.version.clone(),
         boot_id: dialer.boot_id.clone(),
         level: wire::LEVEL,
+        replica: dialer.replica.clone(),
     };
-    wire::put(Kind::Hello, &hello, writer.buffer())?;
+    let state = *dialer.state.borrow();
+    let leads = dialer.replica.is_empty() || (state.term > 0 && !state.is_draining);
+    let kind = if leads { Kind::Hello } else { Kind::FollowerHello };
+    wire::put(kind, &hello, writer.buffer())?;
     writer.flush().await?;
     let (_, bytes) = reader.message(&[Kind::Welcome]).await?;
     Ok((wire::read(Kind::Welcome, bytes)?, (writer, reader)))
@@ -313,6 +324,12 @@ async fn read_control(dialer: &Inner, link: &Link, mut reader: FrameReader<QuicR
                 );
                 dialer.notify_changed();
             }
+            Some(Item::Message(Kind::ReplicaAck, bytes)) if link.wants_state => {
+                let ack: ReplicaAck = wire::read(Kind::ReplicaAck, bytes)?;
+                link.knows_of_drain.store(ack.is_draining, Ordering::Relaxed);
+                dialer.highest_term.fetch_max(ack.highest_term, Ordering::Relaxed);
+                dialer.notify_changed();
+            }
             Some(Item::Message(Kind::Ping, _)) => {}
             Some(_) => return Err(TunnelError::malformed("control stream", "an unexpected message")),
             None => return Ok(()),
@@ -320,14 +337,22 @@ async fn read_control(dialer: &Inner, link: &Link, mut reader: FrameReader<QuicR
     }
 }
 
-/// Reports the generation of the CA bundle. Also probes the server on demand: sends a ping, and closes the connection
-/// if nothing is received in time.
+/// Reports the generation of the CA bundle and the replica's state. Also probes the server on demand: sends a ping, and
+/// closes the connection if nothing is received in time.
 async fn write_control(dialer: &Inner, link: &Link, mut writer: FrameWriter<QuicSend>) -> Result<(), TunnelError> {
     let mut trusted = dialer.trusted.subscribe();
+    let mut states = dialer.state.subscribe();
     trusted.mark_changed();
+    states.mark_changed();
     loop {
         tokio::select! {
             () = link.probe.notified() => {}
+            Ok(()) = states.changed(), if link.wants_state => {
+                let state = *states.borrow_and_update();
+                wire::put(Kind::ReplicaState, &state, writer.buffer())?;
+                writer.flush().await?;
+                continue;
+            }
             Ok(()) = trusted.changed(), if link.wants_ca_generation => {
                 let generation = trusted.borrow_and_update().generation;
                 wire::put(Kind::CaGeneration, &CaGeneration { generation }, writer.buffer())?;
@@ -356,7 +381,9 @@ async fn accept(dialer: &Arc<Inner>, link: &Arc<Link>) -> Result<(), TunnelError
         }
         let (dialer, link) = (Arc::clone(dialer), Arc::clone(link));
         let supervisor = dialer.deps.supervisor.clone();
+        let in_flight = dialer.exchanges.token();
         supervisor.spawn(TaskKind::Session, "tunnel exchange", async move {
+            let _in_flight = in_flight;
             if let Err(error) = serve_request(&dialer, &link, streams, guard).await {
                 tracing::debug!(server = link.server, %error, "an exchange with a server failed");
             }

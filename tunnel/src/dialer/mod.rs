@@ -9,24 +9,25 @@
 
 mod balancer;
 mod link;
+mod replica;
 mod store;
 mod transport;
 mod watchdog;
 
 pub use store::{CallClass, classify_call};
-pub use watchdog::suspect_after;
 
 use crate::address::gateway_address;
 use crate::ca_bundle::CaBundle;
 use crate::error::{DialError, TunnelError};
 use crate::error_code::Code;
+use crate::frame::Kind;
 use crate::hub::TunnelDeps;
 use crate::identity::{Credentials, Identity, Protocol};
 use crate::interface::{AgentEvents, Body, Transport, TunnelIo, Uplink};
 use crate::quic::{Connector, VerifiedPath};
 use crate::relay;
 use crate::settings::Settings;
-use crate::wire::{DialHead, StoreHead};
+use crate::wire::{self, DialHead, ReplicaState, StoreHead};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::Timestamp;
@@ -44,6 +45,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 /// Minimum delay before reconnecting after another agent with the same certificate took over. It keeps the two from
 /// displacing each other many times a second.
@@ -195,6 +197,11 @@ pub struct ConnectionInfo {
 struct Inner {
     identity: Identity,
     boot_id: String,
+    replica: String,
+    state: watch::Sender<ReplicaState>,
+    highest_term: AtomicU64,
+    // The requests and relayed connections that servers have opened.
+    exchanges: TaskTracker,
     version: String,
     servers: RwLock<Servers>,
     // Cancelling a server's token ends its connection tasks.
@@ -206,7 +213,8 @@ struct Inner {
     connector: RwLock<Arc<Connector>>,
     events: Arc<dyn AgentEvents>,
     links: RwLock<Vec<Arc<Link>>>,
-    // Incremented when a link is added or removed, changes its suspect state, or starts draining.
+    // Incremented when a link is added or removed, changes its suspect state or starts draining, and when a
+    // replica's term or acknowledgement arrives.
     changed: watch::Sender<u64>,
     revoked: watch::Sender<bool>,
     reports: watch::Sender<Option<Bytes>>,
@@ -239,12 +247,31 @@ impl Dialer {
     /// Returns an error if the credentials are not a valid agent's, the number of servers is out of range, or the URL
     /// is invalid.
     pub fn start(config: DialerConfig, deps: TunnelDeps, events: Arc<dyn AgentEvents>) -> Result<Self, TunnelError> {
+        Self::start_replica(config, "", deps, events)
+    }
+
+    /// Like [`Self::start`], for one of several processes that share the credentials. Each needs its own `name`.
+    ///
+    /// # Errors
+    ///
+    /// Also returns an error unless the name has at most 256 visible ASCII characters.
+    pub fn start_replica(
+        config: DialerConfig,
+        name: &str,
+        deps: TunnelDeps,
+        events: Arc<dyn AgentEvents>,
+    ) -> Result<Self, TunnelError> {
+        wire::check_name(Kind::Hello, "the replica's name", name)?;
         let identity = own_identity(&config.credentials)?;
         config.servers.check()?;
         let connector = Connector::new(&config.credentials, &config.settings, config.local)?;
         let inner = Arc::new(Inner {
             identity,
             boot_id: deps.rng.uuid(),
+            replica: name.to_owned(),
+            state: watch::Sender::default(),
+            highest_term: AtomicU64::new(0),
+            exchanges: TaskTracker::new(),
             version: config.version,
             servers: RwLock::default(),
             connected_to: Mutex::default(),

@@ -1,12 +1,13 @@
 //! Chooses between UDP and TCP: when a connection is opened, and for as long as it lives.
 
+use super::Inner;
 use super::link::Link;
-use super::{Inner, suspect_after};
 use crate::error::TunnelError;
 use crate::error_code::Code;
 use crate::identity::Protocol;
 use crate::interface::Transport;
 use crate::quic::{Conn, VerifiedPath};
+use crate::settings::suspect_after;
 use futures::{FutureExt as _, StreamExt as _};
 use hanse_runtime::clock::timeout;
 use std::convert::Infallible;

@@ -3,17 +3,9 @@
 use super::Inner;
 use super::link::Link;
 use crate::error_code::Code;
+use crate::settings::suspect_after;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-/// Number of round trips of silence that are normal: a keep-alive, its acknowledgement, and one lost packet.
-const ROUND_TRIPS: u32 = 3;
-
-/// Returns the silence after which a connection is suspect: the configured value, or more on a high-latency link. The
-/// connection is dead after twice that time.
-pub fn suspect_after(configured: Duration, keep_alive: Duration, rtt: Duration) -> Duration {
-    configured.max(keep_alive + rtt * ROUND_TRIPS)
-}
 
 /// Health of a connection, judged by its silence so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

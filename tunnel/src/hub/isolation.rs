@@ -37,7 +37,7 @@ impl Hub {
         *self.inner.blocked.write() = blocked.clone();
         let sessions = self.inner.sessions.read();
         for (_, slots) in sessions.iter().filter(|(cluster, _)| blocked.contains(cluster)) {
-            for session in [&slots.control, &slots.store].into_iter().flatten() {
+            for session in &slots.all {
                 session.conn.close(Code::Busy, REASON);
             }
         }

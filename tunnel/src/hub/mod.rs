@@ -1,12 +1,13 @@
 //! The server's end of the tunnel: accepts agents, forwards requests to them, and passes their calls and reports to the
 //! server.
 //!
-//! There is one session per agent and protocol, and the newest wins. Sessions exist only in this process's memory.
+//! There is one session per replica of an agent and protocol, and the newest wins. Sessions exist only in memory.
 
 mod isolation;
 mod nodes;
 mod peers;
 mod renewal;
+mod replicas;
 mod session;
 mod slots;
 mod tcp;
@@ -14,6 +15,7 @@ mod tcp;
 pub use isolation::BlockedAgents;
 pub use nodes::{NODE_STREAMS_MAX, NodeEvents};
 pub use peers::PeerRelay;
+pub(crate) use replicas::REPLICAS_MAX;
 
 use crate::error::TunnelError;
 use crate::error_code::Code;
@@ -33,13 +35,14 @@ use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use parking_lot::RwLock;
+use replicas::{AgentSessions, Recipient};
 use session::Session;
 use slots::{Slot, Slots};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -54,8 +57,8 @@ pub(crate) const PRIORITY_CONTROL: i32 = 2;
 /// and the control stream would keep a lower one from getting there.
 const RELAY_INITIAL_STREAMS: u32 = 32;
 
-/// Minimum time for which a draining server rejects calls before it closes its connections.
-const DRAIN_NOTICE: Duration = Duration::from_millis(250);
+/// Time that a draining server or replica allows for messages that are already on their way.
+pub(crate) const DRAIN_NOTICE: Duration = Duration::from_millis(250);
 
 /// The accepted agent key of each cluster, keyed by the cluster's name.
 ///
@@ -95,24 +98,6 @@ impl fmt::Debug for TunnelDeps {
     }
 }
 
-/// The sessions of one agent with this server.
-#[derive(Default)]
-struct AgentSessions {
-    control: Option<Arc<Session>>,
-    store: Option<Arc<Session>>,
-    // Boot ID of the most recently superseded session. If it reconnects, two agents are sharing one identity.
-    superseded_boot_id: Option<String>,
-}
-
-impl AgentSessions {
-    fn slot_mut(&mut self, protocol: Protocol) -> &mut Option<Arc<Session>> {
-        match protocol {
-            Protocol::Store => &mut self.store,
-            Protocol::Control | Protocol::Enrol | Protocol::Node => &mut self.control,
-        }
-    }
-}
-
 /// State shared by the hub's tasks.
 struct Inner {
     name: String,
@@ -130,6 +115,7 @@ struct Inner {
     members: watch::Sender<Option<Bytes>>,
     changes: watch::Sender<u64>,
     next_session: AtomicU64,
+    next_use: AtomicU64,
     handshakes: Slots,
     enrolments: Slots,
     draining: CancellationToken,
@@ -192,6 +178,7 @@ impl Hub {
             members: watch::Sender::new(None),
             changes: watch::Sender::new(0),
             next_session: AtomicU64::new(1),
+            next_use: AtomicU64::new(1),
             handshakes: Slots::new(config.settings.handshakes_max),
             enrolments: Slots::new(config.settings.enrolments_max),
             settings: config.settings,
@@ -233,7 +220,7 @@ impl Hub {
         let revoked: Vec<String> = {
             let sessions = self.inner.sessions.read();
             let is_revoked = |slots: &AgentSessions| {
-                let mut all = [&slots.control, &slots.store].into_iter().flatten();
+                let mut all = slots.all.iter();
                 all.any(|session| !self.inner.accepts_key(&session.info.cluster, &session.key))
             };
             let revoked = sessions.iter().filter(|(_, slots)| is_revoked(slots));
@@ -248,23 +235,24 @@ impl Hub {
         }
     }
 
-    /// Returns the clusters whose connected agents have stored the CA bundle of this generation.
+    /// Returns the clusters whose connected replicas have all stored the CA bundle of this generation.
     pub fn agents_with_ca_generation(&self, generation: u64) -> Vec<String> {
-        let sessions = self.inner.sessions.read();
-        let controls = sessions.values().filter_map(|slots| slots.control.as_ref());
-        controls
-            .filter(|session| session.certificate.has_ca_generation(generation))
-            .map(|session| session.info.cluster.clone())
-            .collect()
+        let confirmed = self.inner.by_cluster(|agent| {
+            let mut controls = agent.of(Protocol::Control).peekable();
+            controls.peek()?;
+            controls
+                .all(|session| session.certificate.has_ca_generation(generation))
+                .then_some(())
+        });
+        confirmed.into_keys().collect()
     }
 
-    /// Returns the expiry of the latest certificate of each connected agent, by cluster.
+    /// Returns the expiry of the latest certificate of each connected agent, by cluster. The earliest replica counts.
     pub fn certificate_expiries(&self) -> Vec<(String, Timestamp)> {
-        let sessions = self.inner.sessions.read();
-        let controls = sessions.values().filter_map(|slots| slots.control.as_ref());
-        controls
-            .map(|session| (session.info.cluster.clone(), session.certificate.expires()))
-            .collect()
+        Vec::from_iter(self.inner.by_cluster(|agent| {
+            let controls = agent.of(Protocol::Control);
+            controls.map(|session| session.certificate.expires()).min()
+        }))
     }
 
     /// Sends the list of servers to all agents, including those that connect later. The list is opaque to the tunnel,
@@ -277,7 +265,7 @@ impl Hub {
     pub fn disconnect(&self, cluster: &str) {
         let slots = self.inner.sessions.write().remove(cluster);
         let Some(slots) = slots else { return };
-        for session in [slots.control, slots.store].into_iter().flatten() {
+        for session in slots.all {
             session.conn.close(Code::Revoked, "disconnected by the server");
         }
         self.inner.changes.send_modify(|n| *n += 1);
@@ -289,17 +277,27 @@ impl Hub {
         self.inner.drain().await;
     }
 
-    fn session(&self, cluster: &str) -> Result<Arc<Session>, TunnelError> {
+    /// Returns the session for a request. Equally suitable replicas take turns.
+    fn session(&self, cluster: &str, recipient: Recipient) -> Result<Arc<Session>, TunnelError> {
+        let (session, _) = self.best_session(cluster, recipient)?;
+        let turn = self.inner.next_use.fetch_add(1, Ordering::Relaxed);
+        session.last_use.store(turn, Ordering::Relaxed);
+        Ok(session)
+    }
+
+    /// See [`AgentSessions::best`].
+    fn best_session(&self, cluster: &str, recipient: Recipient) -> Result<(Arc<Session>, u32), TunnelError> {
         if self.inner.draining.is_cancelled() {
             return Err(TunnelError::Draining {
                 peer: format!("server {}", self.inner.name),
             });
         }
         let sessions = self.inner.sessions.read();
-        let session = sessions.get(cluster).and_then(|slots| slots.control.as_ref());
-        session.map(Arc::clone).ok_or_else(|| TunnelError::NotConnected {
-            peer: Identity::Agent(cluster.to_owned()).to_string(),
-        })
+        let best = sessions.get(cluster).and_then(|agent| agent.best(recipient));
+        best.map(|(session, penalty)| (Arc::clone(session), penalty))
+            .ok_or_else(|| TunnelError::NotConnected {
+                peer: Identity::Agent(cluster.to_owned()).to_string(),
+            })
     }
 
     async fn open(&self, conn: &Conn, priority: i32) -> Result<(QuicSend, QuicRecv), TunnelError> {
@@ -337,7 +335,7 @@ impl Hub {
         head: RequestHead,
         body: Body,
     ) -> Result<http::Response<Body>, TunnelError> {
-        let session = self.session(cluster)?;
+        let session = self.session(cluster, Recipient::of(&head.target))?;
         let mut frame = BytesMut::new();
         head.put(&mut frame)?;
         let streams = self.open(&session.conn, 0).await?;
@@ -346,7 +344,7 @@ impl Hub {
     }
 
     async fn upgrade_locally(&self, cluster: &str, head: RequestHead) -> Result<UpgradeOutcome, TunnelError> {
-        let session = self.session(cluster)?;
+        let session = self.session(cluster, Recipient::of(&head.target))?;
         let mut frame = BytesMut::new();
         RequestHead { upgrade: true, ..head }.put(&mut frame)?;
         let streams = self.open(&session.conn, PRIORITY_INTERACTIVE).await?;
@@ -358,14 +356,14 @@ impl Hub {
 #[async_trait]
 impl AgentHub for Hub {
     async fn request(&self, cluster: &str, head: RequestHead, body: Body) -> Result<http::Response<Body>, TunnelError> {
-        match self.relay_for(cluster).await {
+        match self.relay_for(cluster, Recipient::of(&head.target)).await {
             Some(relay) => relay.request(head, body).await,
             None => self.request_locally(cluster, head, body).await,
         }
     }
 
     async fn upgrade(&self, cluster: &str, head: RequestHead) -> Result<UpgradeOutcome, TunnelError> {
-        match self.relay_for(cluster).await {
+        match self.relay_for(cluster, Recipient::of(&head.target)).await {
             Some(relay) => relay.upgrade(head).await,
             None => self.upgrade_locally(cluster, head).await,
         }
@@ -376,26 +374,30 @@ impl AgentHub for Hub {
     }
 
     fn shares_assertions(&self, cluster: &str) -> bool {
-        let local = self.session(cluster).ok().map(|session| session.level);
-        let level = local.or_else(|| self.nearest_relay(cluster).map(|relay| relay.level));
+        let local = self
+            .best_session(cluster, Recipient::Any)
+            .ok()
+            .map(|(session, _)| session.level);
+        let level = local.or_else(|| self.best_relay(cluster, Recipient::Any).map(|relay| relay.level));
         level.is_some_and(|level| level >= wire::SHARED_ASSERTIONS_LEVEL)
     }
 
     fn send_intent(&self, cluster: &str, intent: Bytes) -> bool {
-        match self.session(cluster) {
-            Ok(session) => {
-                session.intents.send_replace(Some(intent));
-                true
-            }
-            Err(_not_connected) => false,
+        let sessions = self.inner.sessions.read();
+        let agent = sessions.get(cluster).filter(|_| !self.inner.draining.is_cancelled());
+        let mut is_sent = false;
+        for session in agent.into_iter().flat_map(|agent| agent.of(Protocol::Control)) {
+            session.intents.send_replace(Some(intent.clone()));
+            is_sent = true;
         }
+        is_sent
     }
 
     fn sessions(&self) -> Vec<SessionInfo> {
         let sessions = self.inner.sessions.read();
         sessions
             .values()
-            .filter_map(|slots| slots.control.as_ref())
+            .flat_map(|agent| agent.of(Protocol::Control))
             .map(|session| session.info.clone())
             .collect()
     }
@@ -419,13 +421,18 @@ impl AgentHub for Hub {
 }
 
 impl Inner {
-    /// Returns the number of datagrams that each store connection has received, by cluster.
-    fn datagrams_received(&self) -> BTreeMap<String, u64> {
+    /// Returns the value of each agent that has one.
+    fn by_cluster<T>(&self, value: impl Fn(&AgentSessions) -> Option<T>) -> BTreeMap<String, T> {
         let sessions = self.sessions.read();
-        let stores = sessions.values().filter_map(|slots| slots.store.as_ref());
-        stores
-            .map(|session| (session.info.cluster.clone(), session.conn.received()))
+        sessions
+            .iter()
+            .filter_map(|(cluster, agent)| Some((cluster.clone(), value(agent)?)))
             .collect()
+    }
+
+    /// Returns the number of datagrams that store connections have received, by cluster.
+    fn datagrams_received(&self) -> BTreeMap<String, u64> {
+        self.by_cluster(AgentSessions::datagrams)
     }
 
     /// Returns true if the agent of `cluster` may connect with this key.

@@ -4,6 +4,7 @@
 //! streams have grammars in which a report, a store call or an intent is a protocol violation.
 
 use super::renewal::AgentCertificate;
+use super::replicas::Recipient;
 use super::{Hub, Inner, PRIORITY_CONTROL, RELAY_INITIAL_STREAMS};
 use crate::error::{DialError, TunnelError, printable};
 use crate::error_code::Code;
@@ -152,14 +153,14 @@ impl Hub {
             tenant: tenant.to_owned(),
             ..DialHead::default()
         };
-        match self.relay_for(cluster).await {
+        match self.relay_for(cluster, Recipient::Any).await {
             Some(relay) => relay.dial(&head).await,
             None => self.dial_local_agent(cluster, &head).await,
         }
     }
 
     pub(super) async fn dial_local_agent(&self, cluster: &str, head: &DialHead) -> Result<TunnelIo, DialError> {
-        let session = self.session(cluster)?;
+        let session = self.session(cluster, Recipient::Any)?;
         if session.level < wire::RELAY_LEVEL {
             return Err(DialError::Failed(format!(
                 "the agent of cluster {cluster} does not support private nodes; upgrade it"
@@ -314,6 +315,7 @@ async fn exchange_hello(
         &Welcome {
             version,
             wants_ca_generation: true,
+            wants_state: false,
         },
         writer.buffer(),
     )?;

@@ -1,7 +1,7 @@
 //! Lifecycle of one agent connection at the server.
 
 use super::renewal::AgentCertificate;
-use super::{Inner, PRIORITY_CONTROL, RELAY_INITIAL_STREAMS, nodes};
+use super::{Inner, PRIORITY_CONTROL, RELAY_INITIAL_STREAMS, REPLICAS_MAX, nodes};
 use crate::error::TunnelError;
 use crate::error_code::Code;
 use crate::exchange::reader::FrameReader;
@@ -11,13 +11,14 @@ use crate::frame::{self, Grammar, Kind};
 use crate::identity::Protocol;
 use crate::interface::SessionInfo;
 use crate::quic::{CloseReason, Conn, QuicRecv, QuicSend, StreamGuard};
-use crate::wire::{self, Drain, Hello, Welcome};
+use crate::wire::{self, Drain, Hello, ReplicaState, Welcome};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::TaskKind;
+use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::{Notify, Semaphore, watch};
 
 /// Maximum number of reports of one agent that are read at once. Each may be large.
@@ -26,7 +27,16 @@ const REPORTS_MAX: usize = 4;
 /// An agent's connection that has completed the hello exchange.
 pub(super) struct Session {
     id: u64,
-    protocol: Protocol,
+    pub(super) protocol: Protocol,
+    /// Name of the replica, or empty if the agent is a single process.
+    pub(super) replica: String,
+    pub(super) state: Mutex<ReplicaState>,
+    /// Triggers a [`wire::ReplicaAck`].
+    pub(super) ack: Notify,
+    /// True while the keep-alives on a replica's store connection are missing.
+    pub(super) is_silent: AtomicBool,
+    /// Sequence number of the latest request that was sent on this session.
+    pub(super) last_use: AtomicU64,
     pub(super) conn: Conn,
     pub(super) info: SessionInfo,
     /// Hash of the agent's public key.
@@ -65,6 +75,11 @@ pub(super) async fn run(hub: &Arc<Inner>, conn: Conn, protocol: Protocol, cluste
     let session = Arc::new(Session {
         id: hub.next_session.fetch_add(1, Ordering::Relaxed),
         protocol,
+        replica: hello.replica,
+        state: Mutex::default(),
+        ack: Notify::new(),
+        is_silent: AtomicBool::new(false),
+        last_use: AtomicU64::new(0),
         conn,
         info,
         key,
@@ -77,6 +92,7 @@ pub(super) async fn run(hub: &Arc<Inner>, conn: Conn, protocol: Protocol, cluste
     hub.register(&session)?;
     tracing::info!(
         cluster = session.info.cluster,
+        replica = session.replica,
         protocol = protocol.name(),
         transport = session.conn.transport().name(),
         remote = %session.info.remote,
@@ -86,6 +102,7 @@ pub(super) async fn run(hub: &Arc<Inner>, conn: Conn, protocol: Protocol, cluste
     hub.unregister(&session, &ended);
     tracing::info!(
         cluster = session.info.cluster,
+        replica = session.replica,
         protocol = protocol.name(),
         reason = ended.message,
         "agent disconnected"
@@ -156,13 +173,15 @@ async fn exchange_hello(hub: &Inner, conn: &Conn) -> Result<(Hello, ControlStrea
     send.set_stream_priority(PRIORITY_CONTROL);
     let mut reader = FrameReader::new(recv, Grammar::AgentHello, conn.peer(), Code::None);
     let mut writer = FrameWriter::new(send, conn.peer());
-    let (_, bytes) = reader.message(&[Kind::Hello]).await?;
+    let (_, bytes) = reader.message(&[Kind::Hello, Kind::FollowerHello]).await?;
     let hello: Hello = wire::read(Kind::Hello, bytes)?;
+    wire::check_name(Kind::Hello, "the replica's name", &hello.replica)?;
     wire::put(
         Kind::Welcome,
         &Welcome {
             version: hub.version.clone(),
             wants_ca_generation: true,
+            wants_state: !hello.replica.is_empty(),
         },
         writer.buffer(),
     )?;
@@ -171,7 +190,8 @@ async fn exchange_hello(hub: &Inner, conn: &Conn) -> Result<(Hello, ControlStrea
 }
 
 impl Inner {
-    /// Registers `session` as its agent's current one, and closes any older session.
+    /// Registers `session` as its replica's current one, and closes any older session. An agent that is a single
+    /// process takes part in no election, so it and replicas replace each other.
     fn register(&self, session: &Arc<Session>) -> Result<(), TunnelError> {
         let mut sessions = self.sessions.write();
         // The agent may have been blocked or revoked during the hello exchange.
@@ -179,17 +199,25 @@ impl Inner {
         if !self.accepts_key(&session.info.cluster, &session.key) {
             return Err(reject_revoked(&session.conn, &session.info.cluster));
         }
-        if !sessions.contains_key(&session.info.cluster) && sessions.len() >= self.settings.sessions_max {
-            session
-                .conn
-                .close(Code::Busy, "this server has reached its limit of agents");
-            return Err(TunnelError::Busy {
+        let reject = |reason: &str| {
+            session.conn.close(Code::Busy, reason);
+            TunnelError::Busy {
                 peer: format!("server {}", self.name),
-            });
+            }
+        };
+        if !sessions.contains_key(&session.info.cluster) && sessions.len() >= self.settings.sessions_max {
+            return Err(reject("this server has reached its limit of agents"));
         }
         let slots = sessions.entry(session.info.cluster.clone()).or_default();
-        let older = slots.slot_mut(session.protocol).replace(Arc::clone(session));
-        if let Some(older) = older.filter(|older| !older.conn.is_closed()) {
+        let replaced = slots.remove(|older| {
+            older.protocol == session.protocol
+                && (older.replica == session.replica || older.replica.is_empty() || session.replica.is_empty())
+        });
+        if slots.of(session.protocol).count() >= REPLICAS_MAX {
+            return Err(reject(&format!("an agent can have at most {REPLICAS_MAX} replicas")));
+        }
+        slots.all.push(Arc::clone(session));
+        for older in replaced.iter().filter(|older| !older.conn.is_closed()) {
             if older.info.boot_id != session.info.boot_id {
                 let is_duplicate = slots.superseded_boot_id.replace(older.info.boot_id.clone()).as_ref()
                     == Some(&session.info.boot_id);
@@ -221,17 +249,17 @@ impl Inner {
         let Some(slots) = sessions.get_mut(&session.info.cluster) else {
             return;
         };
-        let slot = slots.slot_mut(session.protocol);
-        if slot.as_ref().is_none_or(|current| current.id != session.id) {
+        if slots.remove(|current| current.id == session.id).is_empty() {
             return;
         }
-        *slot = None;
-        if let (Protocol::Store, true, Some(control)) = (session.protocol, ended.unresponsive, &slots.control) {
+        if ended.unresponsive
+            && let Some(control) = slots.sibling(session, Protocol::Control)
+        {
             // The network path or the agent is dead. Probe the control connection now, so that users' requests do not
             // have to discover it.
             control.probe.notify_one();
         }
-        if slots.control.is_none() && slots.store.is_none() && slots.superseded_boot_id.is_none() {
+        if slots.all.is_empty() && slots.superseded_boot_id.is_none() {
             sessions.remove(&session.info.cluster);
         }
         drop(sessions);
@@ -242,10 +270,12 @@ impl Inner {
 }
 
 async fn serve(hub: &Arc<Inner>, session: &Arc<Session>, (writer, reader): ControlStream) -> CloseReason {
+    let is_watched = session.protocol == Protocol::Store && !session.replica.is_empty();
     let work = async {
         let outcome = tokio::select! {
             outcome = write_control(hub, session, writer) => outcome,
-            outcome = read_control(session, reader) => outcome,
+            outcome = read_control(hub, session, reader) => outcome,
+            () = hub.watch_replica(session), if is_watched => Ok(()),
             outcome = accept(hub, session) => outcome,
             () = session.conn.relieve_backlogs(&*hub.deps.clock), if session.protocol == Protocol::Control => Ok(()),
         };
@@ -296,6 +326,9 @@ async fn write_control(hub: &Inner, session: &Session, mut writer: FrameWriter<Q
                     tracing::error!(cluster = session.info.cluster, %error, "the list of servers cannot be sent");
                 }
             }
+            () = session.ack.notified(), if !session.replica.is_empty() => {
+                wire::put(Kind::ReplicaAck, &hub.replica_ack(session), writer.buffer())?;
+            }
             renewed = next_certificate(hub, session) => {
                 frame::put(Kind::Certificate, renewed.as_bytes(), writer.buffer())?;
             }
@@ -327,12 +360,17 @@ async fn expired(timer: &mut Option<BoxFuture<'static, ()>>) {
     }
 }
 
-/// Reads the control stream. The agent sends only pings and the generation of its CA bundle.
-async fn read_control(session: &Session, mut reader: FrameReader<QuicRecv>) -> Result<(), TunnelError> {
+/// Reads the control stream. The agent sends only pings, the generation of its CA bundle and its replica's state.
+async fn read_control(hub: &Inner, session: &Session, mut reader: FrameReader<QuicRecv>) -> Result<(), TunnelError> {
     loop {
         match reader.next().await? {
             Some(frame::Item::Message(Kind::Ping, _)) => {}
             Some(frame::Item::Message(Kind::CaGeneration, bytes)) => session.certificate.record_ca_generation(bytes)?,
+            Some(frame::Item::Message(Kind::ReplicaState, bytes)) => {
+                hub.set_replica_state(session, wire::read(Kind::ReplicaState, bytes)?);
+                // A flood of these messages must not keep other tasks from running.
+                tokio::task::yield_now().await;
+            }
             Some(_) => return Err(TunnelError::malformed("control stream", "an unexpected message")),
             None => return Ok(()),
         }
@@ -430,6 +468,11 @@ async fn report_or_dial(
         reader.message(&[Kind::Report]),
     );
     let (_, report) = reading.await.map_err(TunnelError::deadline("a report"))??;
+    if !hub.may_report(session) {
+        // A new leader's first report can overtake its term. It sends the report again.
+        writer.reset(Code::PolicyDenied);
+        return Ok(());
+    }
     hub.events.report(&session.info.cluster, report).await;
     frame::put(Kind::Ack, &[], writer.buffer())?;
     writer.finish().await

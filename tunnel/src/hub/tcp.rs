@@ -4,6 +4,7 @@
 //! connection stays open only while a QUIC connection that the hub has accepted is using it.
 
 use super::{Hub, Inner};
+use crate::identity::Protocol;
 use crate::interface::{TcpHandshake, Transport};
 use crate::quic::Conn;
 use hanse_runtime::clock::timeout;
@@ -19,13 +20,10 @@ use std::sync::Arc;
 const MARKS_PER_TIMEOUT: u32 = 5;
 
 impl Hub {
-    /// Returns the current transport of each connected agent, by cluster.
+    /// Returns the current transport of each connected agent, by cluster. Its oldest session counts.
     pub fn agent_transports(&self) -> BTreeMap<String, Transport> {
-        let sessions = self.inner.sessions.read();
-        let controls = sessions.values().filter_map(|slots| slots.control.as_ref());
-        controls
-            .map(|session| (session.info.cluster.clone(), session.conn.transport()))
-            .collect()
+        self.inner
+            .by_cluster(|agent| Some(agent.of(Protocol::Control).next()?.conn.transport()))
     }
 }
 

@@ -28,6 +28,7 @@ mod fallback;
 mod nodes;
 mod peers;
 mod relay;
+mod replicas;
 mod sessions;
 mod store;
 
@@ -321,6 +322,10 @@ impl Fixture {
     }
 
     fn agent_of(&self, credentials: Credentials, servers: Servers, handler: Handler) -> AgentHandle {
+        self.replica_of("", credentials, servers, handler)
+    }
+
+    fn replica_of(&self, name: &str, credentials: Credentials, servers: Servers, handler: Handler) -> AgentHandle {
         let supervisor = Supervisor::default();
         let (intents_in, intents) = mpsc::channel(4096);
         let (members_in, members) = mpsc::channel(16);
@@ -337,7 +342,7 @@ impl Fixture {
             intents: intents_in,
             members: members_in,
         });
-        let dialer = Dialer::start(config, deps(&supervisor), events).unwrap();
+        let dialer = Dialer::start_replica(config, name, deps(&supervisor), events).unwrap();
         AgentHandle {
             dialer,
             supervisor,

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// Lets `from` relay through `to`, until the task is aborted.
-fn link(fixture: &Fixture, from: (&str, &ServerHandle), to: (&str, &ServerHandle)) -> JoinHandle<()> {
+pub(super) fn link(fixture: &Fixture, from: (&str, &ServerHandle), to: (&str, &ServerHandle)) -> JoinHandle<()> {
     let [near, far] = [from, to].map(|(name, server)| PeerRelay {
         hub: server.hub.clone(),
         credentials: fixture.pki.server(name).unwrap(),

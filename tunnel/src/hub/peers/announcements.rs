@@ -1,10 +1,11 @@
 //! The connection on which a server announces its agents to another. Each message is preceded by its length, in four
 //! bytes (big endian).
 
-use super::directory::{Agents, Announcement};
+use super::directory::{Agents, Announcement, Presence};
 use crate::error::TunnelError;
 use crate::frame::STATE_MAX;
 use crate::hub::Inner;
+use crate::hub::replicas::Recipient;
 use crate::interface::TunnelIo;
 use hanse_runtime::clock::timeout;
 use prost::Message;
@@ -71,16 +72,16 @@ pub(super) async fn receive(hub: &Inner, server: &str, mut io: TunnelIo) -> Resu
 }
 
 fn local_agents(hub: &Inner, heard: &BTreeSet<String>) -> Agents {
-    let mut agents = Agents::new();
-    for (cluster, slots) in hub.sessions.read().iter() {
-        if let Some(session) = slots.control.as_ref().or(slots.store.as_ref()) {
-            let agent = agents.entry(cluster.clone()).or_default();
-            agent.key.clone_from(&session.key);
-            agent.level = slots.control.as_ref().map(|control| control.level);
-            agent.is_heard = heard.contains(cluster);
-        }
-    }
-    agents
+    hub.by_cluster(|agent| {
+        let (newest, best) = (agent.all.last()?, agent.best(Recipient::Any));
+        Some(Presence {
+            key: newest.key.clone(),
+            level: best.map(|(control, _)| control.level),
+            is_heard: heard.contains(&newest.info.cluster),
+            penalty: best.map_or(0, |(_, penalty)| penalty),
+            leader_penalty: agent.best(Recipient::Leader).map_or(0, |(_, penalty)| penalty),
+        })
+    })
 }
 
 const fn too_large() -> TunnelError {

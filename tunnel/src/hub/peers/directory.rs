@@ -23,6 +23,12 @@ pub(super) struct Presence {
     /// True if its store connection received data during the last interval.
     #[prost(bool, tag = "3")]
     pub(super) is_heard: bool,
+    /// Penalty of its most suitable replica for a request that any replica can serve.
+    #[prost(uint32, tag = "4")]
+    pub(super) penalty: u32,
+    /// The same for a request that the leader should serve.
+    #[prost(uint32, tag = "5")]
+    pub(super) leader_penalty: u32,
 }
 
 /// The agents of one server, by cluster.
@@ -171,7 +177,13 @@ mod tests {
 
     fn eu(level: Option<u32>, is_heard: bool) -> Agents {
         let key = "key".to_owned();
-        [("eu".to_owned(), Presence { key, level, is_heard })].into()
+        let agent = Presence {
+            key,
+            level,
+            is_heard,
+            ..Presence::default()
+        };
+        [("eu".to_owned(), agent)].into()
     }
 
     fn first(agents: &Agents) -> Announcement {

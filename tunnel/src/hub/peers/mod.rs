@@ -10,6 +10,7 @@ mod incoming;
 mod outgoing;
 
 use super::Hub;
+use super::replicas::Recipient;
 use crate::error::TunnelError;
 use crate::error_code::Code;
 use crate::identity::{Credentials, Identity};
@@ -175,7 +176,7 @@ impl PeerRelay {
         let agents = hub
             .remote_agents()
             .iter()
-            .filter(|cluster| hub.session(cluster).is_err())
+            .filter(|cluster| hub.best_session(cluster, Recipient::Any).is_err())
             .count();
         let mut families = metrics::collect(&[&peers.sent, &peers.served]);
         families.extend([

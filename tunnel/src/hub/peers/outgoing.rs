@@ -5,6 +5,7 @@ use super::directory::Presence;
 use crate::error::{DialError, TunnelError};
 use crate::exchange::client;
 use crate::frame::Kind;
+use crate::hub::replicas::Recipient;
 use crate::hub::{Hub, PRIORITY_INTERACTIVE};
 use crate::interface::{Body, TunnelIo, UpgradeOutcome};
 use crate::quic::Conn;
@@ -24,6 +25,7 @@ pub(in crate::hub) struct Relay<'a> {
     conn: Conn,
     /// Protocol level of the agent.
     pub(in crate::hub) level: u32,
+    penalty: u32,
 }
 
 impl Hub {
@@ -42,33 +44,41 @@ impl Hub {
         accepted.map(|(cluster, _)| cluster.clone()).collect()
     }
 
-    /// Returns the way through the nearest other server that holds the agent of `cluster`.
-    pub(in crate::hub) fn nearest_relay<'a>(&'a self, cluster: &'a str) -> Option<Relay<'a>> {
+    /// Returns the way through the nearest of the other servers with the most suitable replica of an agent.
+    pub(in crate::hub) fn best_relay<'a>(&'a self, cluster: &'a str, recipient: Recipient) -> Option<Relay<'a>> {
         let (directory, links) = (self.inner.peers.directory.read(), self.inner.peers.links.read());
         let holders = directory.holders(cluster, self.inner.deps.clock.mono()).into_iter();
         let accepted = holders.filter(|(_, agent)| self.accepts(cluster, agent));
-        let linked = accepted.filter_map(|(server, agent)| Some((links.get(server)?.clone(), agent.level?)));
-        let (conn, level) = linked.min_by_key(|(conn, _)| conn.rtt())?;
-        Some(Relay {
-            hub: self,
-            cluster,
-            conn,
-            level,
-        })
+        let relays = accepted.filter_map(|(server, agent)| {
+            Some(Relay {
+                hub: self,
+                cluster,
+                conn: links.get(server)?.clone(),
+                level: agent.level?,
+                penalty: match recipient {
+                    Recipient::Any => agent.penalty,
+                    Recipient::Leader => agent.leader_penalty,
+                },
+            })
+        });
+        relays.min_by_key(|relay| (relay.penalty, relay.conn.rtt()))
     }
 
-    /// Returns the relay for a request, or `None` if the agent is connected to this server or to none. If the agent's
-    /// server is shutting down, this waits for the agent to connect to another.
-    pub(in crate::hub) async fn relay_for<'a>(&'a self, cluster: &'a str) -> Option<Relay<'a>> {
+    /// Returns the relay for a request, or `None` if no other server has a more suitable replica than this one. If the
+    /// agent's server is shutting down, this waits for the agent to connect to another.
+    pub(in crate::hub) async fn relay_for<'a>(&'a self, cluster: &'a str, recipient: Recipient) -> Option<Relay<'a>> {
         let clock = &self.inner.deps.clock;
-        while matches!(self.session(cluster), Err(TunnelError::NotConnected { .. })) {
-            let relay = self.nearest_relay(cluster);
+        loop {
+            let relay = match self.best_session(cluster, recipient) {
+                Err(TunnelError::NotConnected { .. }) => self.best_relay(cluster, recipient),
+                Ok((_, 0)) | Err(_) => return None,
+                Ok((_, own)) => return self.best_relay(cluster, recipient).filter(|relay| relay.penalty < own),
+            };
             if relay.is_some() || !self.inner.peers.directory.read().is_in_handover(cluster, clock.mono()) {
                 return relay;
             }
             clock.sleep(HANDOVER_POLL_INTERVAL).await;
         }
-        None
     }
 
     /// Asks the other servers, nearest first, for a connection from the node in `head`. Returns `None` if none of them
