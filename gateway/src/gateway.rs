@@ -123,6 +123,11 @@ impl Gateway {
         self.state.passthrough.get_or_init(|| Box::new(passthrough));
     }
 
+    /// Returns the tracker of activity, for connections that are not requests to the gateway.
+    pub fn sleep_tracker(&self) -> Arc<SleepTracker> {
+        Arc::clone(&self.state.sleep)
+    }
+
     /// Returns the authorizer, for controllers that act with a user's permissions.
     pub fn authorizer(&self) -> Arc<Authorizer> {
         Arc::clone(&self.state.context.authorizer)

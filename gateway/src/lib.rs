@@ -69,3 +69,4 @@ pub use hanse_resources::context::PublicNames;
 pub use hanse_resources::reference::api_reference;
 pub use keyring::{KeyringError, KeyringService};
 pub use listener::tls_config;
+pub use sleep::SleepTracker;

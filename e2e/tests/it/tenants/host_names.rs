@@ -10,7 +10,8 @@ use hanse_testkit::blocking::eventually;
 fn client_certificate_works_at_the_host_name_only_while_it_is_allowed() -> Result<()> {
     let admin = Installation::shared("host-names")?;
     let owner = admin.add_user("host-names-owner", "user")?;
-    for block in guide::blocks(&read("docs/guides/host-names.md")) {
+    let blocks = guide::blocks(&read("docs/guides/host-names.md"));
+    for block in &blocks {
         owner.run(&block.script)?;
     }
     let name = format!("{}.tenants.localhost", uid(&owner, "ci")?);
@@ -30,6 +31,9 @@ fn client_certificate_works_at_the_host_name_only_while_it_is_allowed() -> Resul
     let watch = format!("{list}?watch=true > events || true; touch ended");
     owner.run(&format!("({watch}) > /dev/null 2>&1 &"))?;
     owner.wait_for("test -s events -a ! -e ended")?;
+    owner.hanse("auto-sleep ci --after 1m")?;
+    owner.wait_for("hanse get ci -o json | grep 'verb.*connect'")?;
+    owner.hanse("auto-sleep ci --off")?;
     configure(&format!("{{enabled: true, allowedSources: [{balancer}]}}"))?;
     owner.wait_for("test -e ended")?;
     rejected("tls: access denied")?;
@@ -42,6 +46,15 @@ fn client_certificate_works_at_the_host_name_only_while_it_is_allowed() -> Resul
     })?;
     configure("{enabled: true}")?;
     owner.wait_for(&list)?;
+
+    owner.run("kubectl delete rolebinding robot")?;
+    rejected(r#"User "robot" cannot"#)?;
+    configure("{enabled: true}\n  distro: {k8s: {controllerManager: {extraArgs: [--cluster-signing-duration=1h]}}}")?;
+    eventually("a certificate that expires sooner than it asks to", || {
+        owner.run("kubectl delete --ignore-not-found csr/robot rolebinding/robot")?;
+        owner.run(&blocks[1].script)?;
+        owner.run("(openssl x509 -in robot.crt -checkend 3700 || true) | grep 'will expire'")
+    })?;
 
     owner.hanse("sleep ci")?;
     rejected("tls: internal error")?;

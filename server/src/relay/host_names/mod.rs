@@ -1,7 +1,7 @@
 //! Passes TLS connections for a tenant cluster's host name to its API server, on the path that its nodes use.
 //!
 //! The server cannot tell whether such a client ever authenticates. Its connection therefore has a budget apart from
-//! those of nodes, never wakes a tenant cluster, and does not count as activity.
+//! those of nodes, and never wakes a tenant cluster. It does keep one awake.
 
 #[cfg(test)]
 mod tests;
@@ -10,7 +10,7 @@ use super::connection_budget::{Budget, Limits, Permit};
 use async_trait::async_trait;
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::host_name::{HostNameSettings, TenantDomain};
-use hanse_gateway::{Authorizer, Gateway, Passthrough, client_network};
+use hanse_gateway::{Authorizer, Gateway, Passthrough, SleepTracker, client_network};
 use hanse_regions::Regions;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{self, GaugeGuard, IntCounterVec, IntGauge, Registry};
@@ -57,11 +57,14 @@ trait Tenants: Send + Sync {
     /// Returns `None` if `tenant` has no host name, or is being deleted.
     async fn route(&self, tenant: &str) -> Option<Route>;
     async fn dial(&self, cluster: &str, tenant: &str) -> Result<TunnelIo, DialError>;
+    /// Keeps `tenant` awake until the result is dropped.
+    async fn keep_awake(&self, tenant: &str) -> io::Result<Box<dyn Send>>;
 }
 
 struct LiveTenants {
     regions: Regions,
     authorizer: Arc<Authorizer>,
+    sleep: Arc<SleepTracker>,
     hub: Hub,
 }
 
@@ -86,6 +89,16 @@ impl Tenants for LiveTenants {
 
     async fn dial(&self, cluster: &str, tenant: &str) -> Result<TunnelIo, DialError> {
         self.hub.dial_api_server(cluster, tenant).await
+    }
+
+    async fn keep_awake(&self, tenant: &str) -> io::Result<Box<dyn Send>> {
+        let key = self.regions.cache().read(|cache| cache.tenant_ref(tenant).cloned());
+        let key = key.ok_or(io::ErrorKind::NotFound)?;
+        let project = project_of_namespace(&key.namespace).ok_or(io::ErrorKind::NotFound)?;
+        self.sleep
+            .track_passthrough(project, &key.name)
+            .await
+            .map_err(io::Error::other)
     }
 }
 
@@ -118,6 +131,7 @@ pub(crate) fn start(gateway: &Gateway, hub: &Hub, regions: &Regions, clock: &Sha
     let tenants = Arc::new(LiveTenants {
         regions: regions.clone(),
         authorizer: gateway.authorizer(),
+        sleep: gateway.sleep_tracker(),
         hub: hub.clone(),
     });
     gateway.serve_passthrough(HostNames::new(domain, tenants, Arc::clone(clock), registry));
@@ -169,6 +183,7 @@ impl HostNames {
             Ok(upstream) => upstream,
             Err(error) => return self.reject(io, UNAVAILABLE).await.and(Err(io::Error::other(error))),
         };
+        let _awake = self.tenants.keep_awake(tenant).await?;
         self.attempts.with_label_values(&["connected"]).inc();
         let _counted = GaugeGuard::new(&self.open);
         let revoked = async {

@@ -16,6 +16,10 @@ impl Tenants for Mutex<Option<Route>> {
         let (read, write) = duplex(64);
         Ok(TunnelIo::new(tokio::io::join(read, write)))
     }
+
+    async fn keep_awake(&self, _tenant: &str) -> io::Result<Box<dyn Send>> {
+        Ok(Box::new(()))
+    }
 }
 
 fn setup() -> (Arc<HostNames>, Arc<Mutex<Option<Route>>>, Arc<ManualClock>) {
