@@ -226,6 +226,20 @@ impl ManagementCache {
         self.tenant_domain.as_ref().filter(|_| has_name)
     }
 
+    /// Returns the slots that `tenant` uses on `cluster`: `slots`, or more while pods of a larger size remain.
+    pub(crate) fn used_slots(&self, cluster: &str, tenant: &str, slots: usize) -> usize {
+        let observation = self.observations.get_by_name(cluster);
+        let report = observation.and_then(|found| found.object.spec.tenant(tenant));
+        let sized = report.filter(|report| report.ready_replicas.is_some());
+        sized.map_or(slots, |report| report.size.slots().min(MAX_TENANTS).max(slots))
+    }
+
+    /// Returns true if `cluster` has the `pod` runtime, whose reports can free capacity.
+    pub(crate) fn is_pod_host(&self, cluster: &str) -> bool {
+        let host = self.clusters.get_by_name(cluster);
+        host.is_some_and(|host| host.object.status.pod.is_some())
+    }
+
     /// Returns true if the agent of `cluster` was revoked and no new one has enrolled.
     pub fn is_revoked(&self, cluster: &str) -> bool {
         self.agent_keys

@@ -84,6 +84,7 @@ impl Reconciler for IntentCompiler {
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<String> {
         let clusters = match change {
             Change::Cluster(cluster) | Change::Intent(cluster) => vec![cluster.clone()],
+            Change::Observation(cluster) if cache.is_pod_host(cluster) => vec![cluster.clone()],
             Change::App(change) => change.clusters(),
             Change::Space { cluster, .. } => Vec::from_iter((!cluster.is_empty()).then(|| cluster.clone())),
             // The quotas of spaces and vClusters depend on those of their project.
@@ -249,7 +250,8 @@ fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantInten
     // The releases of deleted tenants need no capacity, but the agent reports them.
     let capacity = cache.capacity_of(cluster).min(MAX_TENANTS.saturating_sub(kept.len()));
     // Waking or resizing a tenant does not involve placement, so the capacity is also enforced here.
-    let mut tenants = replicas::fit(tenants, &running, capacity);
+    let used = |tenant: &str, slots| cache.used_slots(cluster, tenant, slots);
+    let mut tenants = replicas::fit(tenants, &running, capacity, used);
     tenants.extend(kept);
     tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
     tenants

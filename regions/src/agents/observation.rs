@@ -5,12 +5,15 @@
 //! costs no write. Every coordinator reads observations from its own cache, which also works across a takeover.
 
 use hanse_api::Timestamp;
-use hanse_api::fleet::intent::{AgentReport, CONFIG_DIGEST_LENGTH, PodOffer, Runtime, SpaceReport, TenantReport};
+use hanse_api::fleet::intent::{
+    AgentReport, CONFIG_DIGEST_LENGTH, MAX_SPACES, PodOffer, Runtime, SpaceIntent, SpaceReport, TenantReport,
+};
 use hanse_api::meta::Object;
 use hanse_api::tenants::config::helm::parse_chart_version;
 use hanse_api::tenants::kubernetes_version::{MAX_OFFERED_VERSIONS, Version};
 use hanse_api::tenants::version_catalog::Download;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// Maximum stored length of one tenant's message, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = hanse_api::fleet::intent::MAX_MESSAGE_BYTES;
@@ -124,6 +127,22 @@ impl ObservationSpec {
             .map(|at| &self.tenants[at])
     }
 
+    /// Adds the `stored` reports of the `desired` spaces that a new leader of the agent has not worked on yet.
+    pub(crate) fn keep_spaces(&mut self, stored: &Self, desired: &[SpaceIntent]) {
+        let Some(spaces) = &mut self.spaces else { return };
+        let mut missing = BTreeSet::from_iter(desired.iter().map(|intent| &intent.space));
+        for report in spaces.iter() {
+            missing.remove(&report.space);
+        }
+        let kept = stored
+            .spaces
+            .iter()
+            .flatten()
+            .filter(|old| missing.contains(&old.space));
+        spaces.extend(kept.cloned());
+        spaces.truncate(MAX_SPACES);
+    }
+
     /// Compares `new` with this stored observation.
     pub fn compare(&self, new: &Self) -> Difference {
         let set_back = self.observed_at.as_millis() - new.observed_at.as_millis() > CLOCK_SET_BACK_MILLIS;
@@ -209,6 +228,7 @@ fn truncate(text: &str, max: usize) -> String {
 mod tests {
     use super::*;
     use hanse_api::fleet::intent::TenantState;
+    use serde_json::{from_value, json};
 
     fn report(at: i64, revision: i64, state: TenantState, message: &str) -> ObservationSpec {
         let tenant = |id: &str| TenantReport {
@@ -248,6 +268,18 @@ mod tests {
             Difference::State,
             "wrong result after the clock was set back"
         );
+    }
+
+    #[test]
+    fn spaces_keep_their_reports_until_a_new_leader_has_its_own() {
+        let spec = |spaces| from_value::<ObservationSpec>(json!({ "spaces": spaces })).unwrap();
+        let desired: Vec<SpaceIntent> = from_value(json!([{"space": "a"}, {"space": "b"}])).unwrap();
+        let mut new = spec(json!([{"space": "a", "digest": "new"}]));
+        new.keep_spaces(
+            &spec(json!([{"space": "a"}, {"space": "b"}, {"space": "gone"}])),
+            &desired,
+        );
+        assert_eq!(new, spec(json!([{"space": "a", "digest": "new"}, {"space": "b"}])));
     }
 
     #[test]

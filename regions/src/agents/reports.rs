@@ -177,7 +177,14 @@ impl Reports {
             tracing::debug!(cluster, "not storing a report of an unknown cluster or a revoked agent");
             return Ok(());
         };
-        if !self.record(cluster, report_limits::admit(report, &assignment).map_err(invalid)?) {
+        let mut spec = report_limits::admit(report, &assignment).map_err(invalid)?;
+        self.cache.read(|cache| {
+            let stored = cache.observations.get_by_name(cluster);
+            if let Some((stored, intent)) = stored.zip(cache.intents.get_by_name(cluster)) {
+                spec.keep_spaces(&stored.object.spec, &intent.object.spec.spaces);
+            }
+        });
+        if !self.record(cluster, spec) {
             return Ok(());
         }
         let _guard = WriteGuard { reports: self, cluster };

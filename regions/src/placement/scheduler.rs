@@ -33,6 +33,7 @@ use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::Op;
 
+use super::failover::suspect_hosts;
 use super::status;
 use crate::agents::health::AGENT_REVOKED;
 use crate::cache::{Change, ManagementCache};
@@ -101,7 +102,11 @@ impl Reconciler for Placement {
             {
                 vec![object_ref.clone()]
             }
-            Change::Observation(cluster) if external::has_registrations(cache, cluster) => self.keys(cache),
+            Change::Observation(cluster)
+                if cache.is_pod_host(cluster) || external::has_registrations(cache, cluster) =>
+            {
+                self.keys(cache)
+            }
             // A deleted tenant frees capacity.
             Change::Store(object_ref, _) if cache.stores.get(object_ref).is_none() => self.keys(cache),
             Change::Tenant(_)
@@ -133,7 +138,7 @@ impl Reconciler for Placement {
         let Some(tenant) = cache.tenants.get(key).filter(|_| needs_placement(cache, key)) else {
             return Plan::converged();
         };
-        match find_host(cache, key, &tenant.object) {
+        match find_host(cache, key, &tenant.object, now) {
             Ok(choice) => plan_assignment(cache, key, tenant, choice, now),
             Err(unschedulable) => plan_unschedulable(
                 key,
@@ -212,6 +217,7 @@ fn find_host<'a>(
     cache: &'a ManagementCache,
     object_ref: &ObjectRef,
     tenant: &VirtualClusterInstance,
+    now: Timestamp,
 ) -> Result<ChosenHost<'a>, Unschedulable> {
     let no_project = |message: String| Unschedulable {
         reason: "ProjectNotFound",
@@ -245,7 +251,12 @@ fn find_host<'a>(
         message: error.0,
     })?;
     let candidates = status::candidates(cache, object_ref, tenant, &project.object, &rules);
-    let chosen = choose_host(cache, tenant, &request, &candidates)?;
+    let (suspect, mut sound) = (suspect_hosts(cache, tenant, now), candidates.clone());
+    for candidate in &mut sound {
+        candidate.unusable |= suspect.contains(&candidate.cluster.as_str());
+    }
+    let chosen =
+        choose_host(cache, tenant, &request, &sound).or_else(|_| choose_host(cache, tenant, &request, &candidates))?;
     let vanished = || Unschedulable {
         reason: "NoClusterFits",
         message: format!("cluster {} no longer exists", chosen.cluster),
@@ -479,8 +490,10 @@ fn tenant_store(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, cluster: &str) 
 mod tests {
     use super::*;
     use crate::testing::{Fixture, START, tenant_ref, vci};
+    use hanse_api::access::Owner;
     use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
     use hanse_api::tenants::Phase;
+    use serde_json::json;
 
     fn plan(fixture: &Fixture, name: &str) -> Vec<Step> {
         Placement::default()
@@ -609,6 +622,42 @@ mod tests {
             Placement::default().affected_keys(&fixture.cache, &deleted),
             [tenant_ref("new")]
         );
+    }
+
+    #[test]
+    fn failing_host_comes_last_but_one_user_or_project_cannot_make_it_so_for_others() {
+        let before = |minutes: i64| Timestamp::from_millis(START.as_millis() - minutes * 60_000);
+        // Each tenant is `owner project state minutes`. The new one belongs to kim.
+        for (tenants, expected) in [
+            ("ann a failing 9, bob b left 9, cat c ready 20", "us"),
+            ("kim a failing 9", "us"),
+            ("ann a failing 9, bob b left 9, cat c ready 5", "eu"),
+            ("ann a failing 1, bob b left 9", "eu"),
+            ("ann a failing 9, bob b left 61", "eu"),
+            ("ann a failing 9, ann b left 9, team c left 9", "eu"),
+            ("ann a failing 9, bob a left 9", "eu"),
+        ] {
+            let (mut fixture, mut new) = (Fixture::new(), vci("new"));
+            for words in tenants.split(", ").map(|text| Vec::from_iter(text.split(' '))) {
+                let (mut tenant, at) = (vci(words[0]), before(words[3].parse().unwrap()));
+                let placement = match words[2] {
+                    "left" => json!({"history": [{"from": "eu", "movedAt": at, "failure": "no image"}]}),
+                    state => json!({"cluster": "eu", "failingSince": (state == "failing").then_some(at)}),
+                };
+                tenant.status.placement = serde_json::from_value(placement).unwrap();
+                let ready = Condition::new(conditions::READY, words[2] == "ready", "Starting", "");
+                tenant.status.conditions.set(ready, 1, at);
+                tenant.spec.owner = Some(Owner::user(words[0].replace("team", "")));
+                fixture.put(VIRTUAL_CLUSTER_INSTANCES, &ObjectRef::new(words[1], words[0]), &tenant);
+            }
+            new.spec.owner = Some(Owner::user("kim"));
+            assert_eq!(
+                placed_on(&plan(fixture.tenant(&new), "new")),
+                Some(expected),
+                "{tenants}"
+            );
+            assert_eq!(placed_on(&plan(fixture.cluster("us", "us", false), "new")), Some("eu"));
+        }
     }
 
     #[test]

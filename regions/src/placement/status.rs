@@ -82,7 +82,8 @@ fn load(cache: &ManagementCache, cluster: &Cluster) -> usize {
     let slots = |key: &ObjectRef| {
         cache.tenants.get(key).map_or(1, |tenant| {
             let config = cache.config(key);
-            config.slots(&tenant.object, placement::runtime_on(cluster, &tenant.object, config))
+            let slots = config.slots(&tenant.object, placement::runtime_on(cluster, &tenant.object, config));
+            cache.used_slots(cluster.name(), &tenant.object.metadata.uid, slots)
         })
     };
     match cluster.status.runtime {

@@ -392,7 +392,8 @@ fn synced_condition(
     let running = cache.intents.get_by_name(cluster).map(|i| &i.object.spec.tenants);
     let is_full = running.is_some_and(|running| {
         let live = running.iter().filter(|other| cache.host_of(&other.tenant).is_some());
-        let needed: usize = live.chain([&desired]).map(|tenant| tenant.size.slots()).sum();
+        let used = live.map(|other| cache.used_slots(cluster, &other.tenant, other.size.slots()));
+        let needed = used.sum::<usize>() + desired.size.slots();
         (needed > cache.capacity_of(cluster) || running.len() >= crate::agents::observation::MAX_TENANTS)
             && running.iter().all(|other| other.tenant != desired.tenant)
     });

@@ -105,6 +105,22 @@ fn control_plane_grows_and_wakes_only_within_the_capacity() {
 }
 
 #[test]
+fn shrinking_control_plane_keeps_its_capacity_until_the_agent_reports_the_new_size() {
+    for (reported, host, running) in [(3, "a", 1), (1, "b", 2)] {
+        let (mut fixture, mut shrunk) = (fixture(), vci("shrunk"));
+        replicas(1)(&mut shrunk);
+        fixture.tenant(&shrunk).store("shrunk", "b").intent("b", &["shrunk"]);
+        let report = json!({ "tenant": "uid-shrunk", "readyReplicas": 0, "size": { "replicas": reported } });
+        let observation = json!({ "metadata": meta("b"), "spec": { "tenants": [report] } });
+        fixture.put(OBSERVATIONS, &ObjectRef::cluster_scoped("b"), &observation);
+        assert_eq!(place(&mut fixture, replicas(2)).unwrap(), host);
+        settle(fixture.store("demo", "b"));
+        assert_eq!(listed(&fixture).len(), running);
+        assert_eq!(demo(&fixture).status.reason == "ClusterFull", running == 1);
+    }
+}
+
+#[test]
 fn simulated_nodes_need_the_process_runtime() {
     let mut fixture = fixture();
     let provider = json!({ "metadata": meta("fake"), "spec": { "simulated": {} } });

@@ -15,18 +15,22 @@ use crate::cache::ManagementCache;
 pub(crate) const REPLICAS_READY: &str = "ReplicasReady";
 
 /// Returns the part of `desired` that fits `capacity`. No `running` tenant is stopped, but one keeps its size if there
-/// is no capacity for it to grow. Tenants that are not running get capacity first.
+/// is no capacity for it to grow. Tenants that are not running get capacity first. `used` raises the slots of a
+/// tenant to those that it still occupies.
 pub(crate) fn fit(
     desired: Vec<TenantIntent>,
     running: &BTreeMap<&str, &TenantIntent>,
     capacity: usize,
+    used: impl Fn(&str, usize) -> usize,
 ) -> Vec<TenantIntent> {
     let current = |tenant: &TenantIntent| running.get(tenant.tenant.as_str()).map(|old| old.size);
-    let held = |tenant: &TenantIntent| current(tenant).map_or(0, |size| size.slots().min(tenant.size.slots()));
+    let held = |tenant: &TenantIntent| {
+        current(tenant).map_or(0, |size| used(&tenant.tenant, size.slots().min(tenant.size.slots())))
+    };
     let mut free = capacity.saturating_sub(desired.iter().map(held).sum());
     let (starting, staying): (Vec<_>, Vec<_>) = desired.into_iter().partition(|tenant| current(tenant).is_none());
     Vec::from_iter(starting.into_iter().chain(staying).filter_map(|mut tenant| {
-        match free.checked_sub(tenant.size.slots() - held(&tenant)) {
+        match free.checked_sub(tenant.size.slots().saturating_sub(held(&tenant))) {
             Some(rest) => free = rest,
             None => tenant.size = current(&tenant)?,
         }
@@ -53,7 +57,7 @@ pub(crate) fn observe(
     };
     let listed = &intent.object.spec.tenants;
     let count = format!("{ready} of {} replicas are up to date and ready", size.replicas);
-    let slots = |own: &TenantIntent| own.size.slots();
+    let slots = |own: &TenantIntent| cache.used_slots(cluster, &own.tenant, own.size.slots());
     let free = || {
         cache
             .capacity_of(cluster)
@@ -69,7 +73,8 @@ pub(crate) fn observe(
         return Some(Condition::no(REPLICAS_READY, "ClusterFull", message));
     }
     Some(match report.message.as_str() {
-        _ if report.size != size => Condition::no(REPLICAS_READY, "Resizing", "waiting for the agent"),
+        "" if report.size != size => Condition::no(REPLICAS_READY, "Resizing", "waiting for the agent"),
+        cause if report.size != size => Condition::no(REPLICAS_READY, "Resizing", cause),
         _ if ready >= size.replicas => Condition::yes(REPLICAS_READY, "AllReady", count),
         "" => Condition::no(REPLICAS_READY, "ReplicasMissing", count),
         cause => Condition::no(REPLICAS_READY, "ReplicasMissing", format!("{count}: {cause}")),

@@ -1,12 +1,14 @@
 //! Decides when a host whose agent is connected counts as unable to run a tenant cluster, and which hosts remain.
 //!
-//! Members can make their own control plane fail. No rule here therefore depends on the health of another tenant.
+//! Members can make their own control plane fail. No tenant therefore moves because of the health of another.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hanse_api::access::Owner;
 use hanse_api::fleet::{HostChange, HostChangeReason};
-use hanse_api::tenants::VciStatus;
+use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
 use hanse_api::{Conditions, Timestamp};
 use hanse_controller::SharedCache;
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -53,6 +55,46 @@ pub(super) fn failures(history: &[HostChange], now: Timestamp) -> Vec<&HostChang
     let recent = history.iter().rev().take_while(is_recent).count();
     let counted = history.iter().rev().take(recent.max(unsuccessful(history).count()));
     counted.filter(|change| !change.failure.is_empty()).collect()
+}
+
+/// Returns the hosts that the `new` tenant cluster should avoid, because others have recently failed there and none has
+/// become ready since. The failures must be those of its own owner, or of two users and two projects. A team is no
+/// second user, because one member can act for it.
+pub(crate) fn suspect_hosts<'a>(
+    cache: &'a ManagementCache,
+    new: &VirtualClusterInstance,
+    now: Timestamp,
+) -> Vec<&'a str> {
+    let (mut failed, mut last_ready) = (
+        BTreeMap::<&str, Vec<(Timestamp, &Owner, &String)>>::new(),
+        BTreeMap::new(),
+    );
+    for (key, tenant) in cache.tenants.iter() {
+        let (status, owner) = (&tenant.object.status, tenant.object.spec.owner.as_ref());
+        let host = status.placement.cluster.as_str();
+        if let Some(ready) = status.conditions.find(READY).filter(|ready| ready.is_true()) {
+            let latest = last_ready.entry(host).or_insert(ready.last_transition_time);
+            *latest = ready.last_transition_time.max(*latest);
+        }
+        let is_due = due_at(status, Duration::ZERO, cache.store_failed_at).is_some_and(|at| at <= now);
+        let current = status.placement.failing_since.filter(|_| is_due).map(|at| (host, at));
+        let left = failures(&status.placement.history, now).into_iter();
+        let left = left.filter_map(|change| Some((change.from.as_str(), change.lost_at.or(change.moved_at)?)));
+        for (host, at) in left.filter(|(_, at)| now.since(*at) < FAILURE_RETENTION).chain(current) {
+            failed
+                .entry(host)
+                .or_default()
+                .extend(owner.map(|owner| (at, owner, &key.namespace)));
+        }
+    }
+    failed.retain(|host, all| {
+        all.retain(|(at, ..)| last_ready.get(host) < Some(at));
+        let is_own = all.iter().any(|(_, owner, _)| new.spec.owner.as_ref() == Some(*owner));
+        all.retain(|(_, owner, _)| !owner.user.is_empty());
+        let has_two_users = all.iter().any(|(_, owner, _)| *owner != all[0].1);
+        is_own || has_two_users && all.iter().any(|(.., project)| *project != all[0].2)
+    });
+    failed.into_keys().collect()
 }
 
 /// Returns the move or drain to undo: one that has left a working host, and has not been undone yet.

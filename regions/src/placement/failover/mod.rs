@@ -36,7 +36,7 @@ use hanse_nodes::Inspector;
 use hanse_state::objects::Op;
 
 use self::decision::{Decision, Subject, decide};
-pub(crate) use self::health::probe_store;
+pub(crate) use self::health::{probe_store, suspect_hosts};
 pub use self::metrics::FailoverMetrics;
 use super::status::set_host;
 use crate::audit::with_change_reason;

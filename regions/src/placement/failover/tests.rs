@@ -414,6 +414,17 @@ async fn only_a_confirmed_move_interrupts_the_job_of_a_release() {
     assert!(!status(&sim).await.placement.loss_confirmed);
 }
 
+#[tokio::test]
+async fn connected_agent_without_a_leader_to_report_changes_nothing() {
+    let (mut sim, _) = tenant_in("us").await;
+    let before = (status(&sim).await, sim.cluster("us").await.status);
+    let agent = sim.agents.remove("us").unwrap();
+    advance(&sim, 30).await;
+    sim.agents.insert("us".into(), agent);
+    advance(&sim, 5).await;
+    assert_eq!((status(&sim).await, sim.cluster("us").await.status), before);
+}
+
 fn set_agents(sim: &Simulation, clusters: &[&str], behaviour: AgentBehaviour) {
     for cluster in clusters {
         *sim.agents[*cluster].behaviour.lock() = behaviour;
