@@ -212,7 +212,7 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     line("Version", &vci.status.kubernetes_version);
     line("Runtime", &objects::variant(vci.status.runtime));
     if let Some((ready, requested)) = vci.status.ready_replicas.zip(vci.status.replicas) {
-        line("Replicas", &format!("{ready} of {requested} ready"));
+        line("Replicas", &format!("{ready} of {requested} up to date and ready"));
     }
     line("Nodes", &objects::variant(vci.status.nodes));
     line(

@@ -249,10 +249,14 @@ fn progress(vci: &VirtualClusterInstance, requested: Option<&str>) -> State {
     let is_for_spec = condition.observed_generation >= vci.metadata.generation;
     // A rejected request has no target.
     let is_for_chart = matches!(reason, "NotAllowed" | "InvalidVersion") || is_for_annotated_chart(vci);
+    let resizing = vci.status.conditions.find("ReplicasReady");
+    let resizing = resizing.filter(|replicas| replicas.reason == "Resizing");
     match reason {
         _ if !is_for_version || !is_for_chart || !is_for_spec => {
             State::Waiting("waiting for its controller".to_owned())
         }
+        // The failure is that of the previous size.
+        "StartFailed" if resizing.is_some() => State::Waiting("waiting for its new size".to_owned()),
         "Applied" if tenant::phase(vci) == "Ready" => State::Done,
         "Applied" => State::Waiting(tenant::waiting_for(vci)),
         "Upgrading" | "Pending" => State::Waiting(message.to_owned()),
@@ -358,6 +362,17 @@ mod tests {
             edit(&mut templated, None, Some("{}")).unwrap_err().kind(),
             ErrorClass::Usage
         );
+    }
+
+    #[test]
+    fn failure_of_the_previous_size_is_not_taken_for_the_result() {
+        for (reason, has_failed) in [("Resizing", false), ("ReplicasMissing", true)] {
+            let vci = json!({ "status": { "conditions": [
+                { "type": "ConfigurationApplied", "reason": "StartFailed" },
+                { "type": "ReplicasReady", "reason": reason },
+            ] } });
+            assert_eq!(matches!(progress(&decoded(vci), None), State::Failed(_)), has_failed);
+        }
     }
 
     #[test]
