@@ -1,12 +1,14 @@
 //! Agent startup: wires the components together and spawns the background tasks.
 
 use crate::config::AgentConfig;
+use crate::election::Election;
 use crate::error::AgentError;
-use crate::executor::{Executor, IntentInbox, IntentPosition};
+use crate::executor::{AppliedIntent, Executor, IntentInbox, position};
 use crate::external::ExternalTenants;
 use crate::helm::{Helm, find_program};
 use crate::intent_store::IntentStore;
 use crate::isolation::{self, Isolation};
+use crate::leadership::{DataPaths, Leadership};
 use crate::metrics::{self, RequestMetrics, StoreCallMetrics, StoreServiceMetrics};
 use crate::paths::Layout;
 use crate::ports::PortAllocator;
@@ -14,6 +16,8 @@ use crate::process::{self, MAX_LOG_BYTES, MAX_ROTATED_LOGS, ProcessError};
 use crate::proxy::api_proxy::{ApiProxy, Targets, status_response};
 use crate::proxy::{cluster_api, egress, node_relay};
 use crate::re_enrolment::ReEnrolment;
+use crate::records::{Records, StateFiles};
+use crate::replica::{self, Replica};
 use crate::runtimes::TenantRuntime;
 use crate::runtimes::combined::CombinedRuntime;
 use crate::runtimes::disabled::DisabledRuntime;
@@ -127,6 +131,8 @@ pub struct Agent {
     external: ExternalTenants,
     uplink: Arc<DeferredUplink>,
     servers: Arc<KnownServers>,
+    state: StateFiles,
+    applied: AppliedIntent,
     registry: Registry,
     requests: RequestMetrics,
     // Held for the lifetime of the agent.
@@ -157,6 +163,9 @@ impl AgentEvents for Agent {
                 Err(status) => status_response(&status),
             }
         } else {
+            if let Target::Tenant { id } | Target::TenantWithToken { id } = &head.target {
+                self.host.await_tenant(id).await;
+            }
             self.proxy.request(head, body).await
         };
         let elapsed = self.host.clock.mono().saturating_sub(started);
@@ -166,6 +175,9 @@ impl AgentEvents for Agent {
 
     async fn upgrade(&self, _server: &str, head: RequestHead) -> UpgradeOutcome {
         let (target, started) = (metrics::target_label(&head.target), self.host.clock.mono());
+        if let Target::Tenant { id } | Target::TenantWithToken { id } = &head.target {
+            self.host.await_tenant(id).await;
+        }
         let outcome = self.proxy.upgrade(head).await;
         let status = match &outcome {
             UpgradeOutcome::Switched { response, .. } => response.status(),
@@ -185,6 +197,7 @@ impl AgentEvents for Agent {
     }
 
     async fn dial(&self, head: DialHead) -> Result<Upstream, DialError> {
+        self.host.await_tenant(&head.tenant).await;
         node_relay::dial_api_server(&self.host.targets, &head.tenant, &*self.host.clock).await
     }
 }
@@ -244,6 +257,45 @@ impl Agent {
     /// Returns an error if configured binaries are missing, the data directory is unusable or locked, enrolment
     /// fails, or the tunnel cannot be started.
     pub async fn run(config: AgentConfig, deps: Deps) -> Result<(), AgentError> {
+        Self::run_until(config, deps, std::future::pending()).await
+    }
+
+    /// Is like [`Self::run`], but also returns after `stop` has completed and a replica has drained.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`Self::run`].
+    pub async fn run_until(config: AgentConfig, deps: Deps, stop: impl Future<Output = ()>) -> Result<(), AgentError> {
+        let (mut stop, shutdown) = (Box::pin(stop), deps.supervisor.shutdown_token());
+        let (agent, dialer) = tokio::select! {
+            biased;
+            () = &mut stop => return Ok(()),
+            started = Box::pin(Self::start_online(&config, &deps)) => started?,
+        };
+        tokio::select! {
+            () = shutdown.cancelled() => Ok(()),
+            result = Box::pin(agent.serve(dialer, stop)) => result,
+        }
+    }
+
+    async fn serve(&self, dialer: Dialer, stop: impl Future<Output = ()>) -> Result<(), AgentError> {
+        let Some(own) = self.state.shared.clone() else {
+            stop.await;
+            return Ok(());
+        };
+        let (pod, leadership) = (replica::pod_name()?, self.host.leadership.clone());
+        let replica = Replica {
+            host: &self.host,
+            runtime: &*self.runtime,
+            state: &self.state,
+            applied: &self.applied,
+            dialer,
+            election: Election { own, pod, leadership },
+        };
+        replica.run(stop).await
+    }
+
+    async fn start_online(config: &AgentConfig, deps: &Deps) -> Result<(Arc<Self>, Dialer), AgentError> {
         raise_open_file_limit();
         // Check everything local before using the network.
         let tools = match config.is_in_cluster() || config.helm.is_some() {
@@ -253,19 +305,15 @@ impl Agent {
         files::private_dir(&config.data_dir)?;
         let lock = lock(&config.data_dir)?;
         let settings = Settings::default();
-        let servers = Arc::new(KnownServers::open(Layout::new(&config.data_dir).servers(), &config)?);
-        let credentials = identity::load_or_enrol(
-            &config,
-            &servers.current().enrolment_addresses(),
-            &settings,
-            &deps.clock,
-        )
-        .await?;
-        let agent = Self::start(&config, &deps, tools, &credentials.ca.signer, lock, servers).await?;
-        agent.serve_metrics(&config).await?;
-        agent.connect(&config, &deps, credentials, settings)?;
-        deps.supervisor.shutdown_token().cancelled().await;
-        Ok(())
+        let state = replica::open_state(config, &deps.clock).await?;
+        replica::import_volume(&state).await?;
+        let servers = Arc::new(KnownServers::open(state.clone(), config).await?);
+        let addresses = servers.current().enrolment_addresses();
+        let credentials = identity::load_or_enrol(config, &state, &addresses, &settings, &deps.clock).await?;
+        let agent = Self::start(config, deps, tools, &credentials.ca.signer, lock, servers, state).await?;
+        agent.serve_metrics(config).await?;
+        let dialer = agent.connect(config, deps, credentials, settings)?;
+        Ok((agent, dialer))
     }
 
     /// Opens the endpoint for Prometheus, if it is configured.
@@ -275,7 +323,7 @@ impl Agent {
         export_process(&self.registry, &config.cluster, host.clock.wall());
         register_callback(&self.registry, "host", move || {
             [
-                metrics::tenant_families(&host.status_cache.all()),
+                metrics::tenant_families(&host.status_cache.all(), host.leadership.is_leader()),
                 host.helm.metric_families(),
             ]
             .concat()
@@ -289,7 +337,7 @@ impl Agent {
         deps: &Deps,
         credentials: Credentials,
         settings: Settings,
-    ) -> Result<(), AgentError> {
+    ) -> Result<Dialer, AgentError> {
         let dialer = DialerConfig {
             servers: self.servers.current(),
             credentials,
@@ -303,8 +351,12 @@ impl Agent {
             rng: deps.rng.clone(),
             supervisor: deps.supervisor.clone(),
         };
-        let dialer = Dialer::start(dialer, tunnel_deps, Arc::new(WeakEventHandler(Arc::downgrade(self))))
-            .map_err(AgentError::Tunnel)?;
+        let events = Arc::new(WeakEventHandler(Arc::downgrade(self)));
+        let dialer = match self.state.shared {
+            Some(_) => Dialer::start_replica(dialer, &replica::pod_name()?, tunnel_deps, events),
+            None => Dialer::start(dialer, tunnel_deps, events),
+        };
+        let dialer = dialer.map_err(AgentError::Tunnel)?;
         let stop = || deps.supervisor.shutdown_token().phase(TaskKind::BestEffort.phase());
         let (known_servers, dialer_handle, stopped) = (Arc::clone(&self.servers), dialer.clone(), stop());
         deps.supervisor.spawn(TaskKind::BestEffort, "server list", async move {
@@ -313,6 +365,7 @@ impl Agent {
         });
         let renewal = ReEnrolment {
             config: config.clone(),
+            state: self.state.clone(),
             settings,
             clock: deps.clock.clone(),
             servers: Arc::clone(&self.servers),
@@ -323,7 +376,7 @@ impl Agent {
         deps.supervisor.spawn(TaskKind::BestEffort, "credentials", async move {
             tokio::select! {
                 () = stopped.cancelled() => {}
-                () = identity::follow_renewals(&renewal.config, &renewal.dialer) => {}
+                () = identity::follow_renewals(&renewal.config, &renewal.state, &renewal.dialer, &renewal.clock) => {}
                 () = identity::follow_trusted_cas(&renewal.dialer, &verifier) => {}
                 () = renewal.run() => {}
             }
@@ -333,8 +386,8 @@ impl Agent {
         register_callback(&self.registry, "tunnel", move || {
             metrics::tunnel_families(&servers.current(), &tunnel.connections())
         });
-        self.attach(Arc::new(dialer));
-        Ok(())
+        self.attach(Arc::new(dialer.clone()));
+        Ok(dialer)
     }
 
     /// Starts everything except the tunnel. `tools` has the programs of each Kubernetes version, the default first.
@@ -352,8 +405,9 @@ impl Agent {
     ) -> Result<Arc<Self>, AgentError> {
         files::private_dir(&config.data_dir)?;
         let lock = lock(&config.data_dir)?;
-        let servers = Arc::new(KnownServers::open(Layout::new(&config.data_dir).servers(), config)?);
-        Self::start(config, deps, tools, ca, lock, servers).await
+        let state = replica::open_state(config, &deps.clock).await?;
+        let servers = Arc::new(KnownServers::open(state.clone(), config).await?);
+        Self::start(config, deps, tools, ca, lock, servers, state).await
     }
 
     async fn start(
@@ -363,6 +417,7 @@ impl Agent {
         ca: &CertificateDer<'_>,
         lock: File,
         servers: Arc<KnownServers>,
+        state: StateFiles,
     ) -> Result<Arc<Self>, AgentError> {
         let intent_store = IntentStore::open(Layout::new(&config.data_dir).intent_store(), &config.cluster)?;
         let registry = Registry::new();
@@ -370,7 +425,7 @@ impl Agent {
             inner: OnceLock::new(),
             calls: StoreCallMetrics::new(&registry),
         });
-        let (host, releases) = open_host(config, deps, tools, uplink.clone(), &registry).await?;
+        let (host, releases) = open_host(config, deps, tools, uplink.clone(), &registry, &state).await?;
         let inbox = Arc::new(IntentInbox::default());
         let runtime = choose_runtime(config, host.clone(), releases)?;
         let external = ExternalTenants::start(&host, config.helm.is_some());
@@ -380,8 +435,9 @@ impl Agent {
             external.clone(),
             intent_store,
             inbox.clone(),
+            &state,
         );
-        let position = executor.position();
+        let applied = executor.applied();
         deps.supervisor.spawn(
             TaskKind::Controller,
             "executor",
@@ -400,11 +456,13 @@ impl Agent {
             external,
             uplink,
             servers,
+            state,
+            applied,
             requests: RequestMetrics::new(&registry),
             registry,
             _lock: lock,
         });
-        agent.spawn_reports(config.cluster.clone(), deps.version.clone(), position);
+        agent.spawn_reports(config.cluster.clone(), deps.version.clone());
         agent.spawn_rotation();
         crate::apps::start(&agent.host, config.kubernetes.is_some());
         crate::spaces::start(&config.cluster, &agent.host);
@@ -424,16 +482,20 @@ impl Agent {
         &self.host.status_cache
     }
 
-    fn spawn_reports(&self, cluster: String, version: String, mut position: watch::Receiver<IntentPosition>) {
+    fn spawn_reports(&self, cluster: String, version: String) {
+        let (mut applied, is_replica) = (self.applied.clone(), self.state.shared.is_some());
         let (host, uplink) = (self.host.clone(), self.uplink.clone());
         let external = self.external.clone();
         let runtime = self.runtime.clone();
         let chart_version = self.runtime.default_chart_version().map(str::to_owned);
-        self.host.supervisor.spawn(TaskKind::BestEffort, "reports", async move {
-            let shutdown = host.supervisor.shutdown_token();
+        self.host.spawn_for_leader("reports", async move {
+            if is_replica {
+                replica::wait_for_status(&host, &*runtime, &applied).await;
+            }
             let mut changes = host.status_cache.changes();
             loop {
-                let (intent_epoch, intent_revision) = *position.borrow_and_update();
+                applied.mark_unchanged();
+                let (intent_epoch, intent_revision) = position(&applied);
                 changes.mark_unchanged();
                 let versions = runtime.versions();
                 let available = versions.iter().flat_map(|all| &all.available);
@@ -463,10 +525,9 @@ impl Agent {
                 uplink.report(Bytes::from(serde_json::to_vec(&report)?));
                 host.clock.sleep(MIN_REPORT_INTERVAL).await;
                 tokio::select! {
-                    () = shutdown.cancelled() => return Ok(()),
                     () = host.clock.sleep(REPORT_INTERVAL) => {}
                     changed = changes.changed() => changed?,
-                    changed = position.changed() => changed?,
+                    changed = applied.changed() => changed?,
                 }
             }
         });
@@ -497,6 +558,7 @@ async fn open_host(
     tools: Vec<KubeTools>,
     uplink: Arc<dyn Uplink>,
     registry: &Registry,
+    state: &StateFiles,
 ) -> Result<(Arc<Host>, Option<Releases>), AgentError> {
     let isolation = Isolation::open(config, &*deps.clock).await?;
     let layout = isolation.layout().clone();
@@ -506,8 +568,12 @@ async fn open_host(
     let ports = PortAllocator::open(layout.ports(), config.listen_address, config.ports)?;
     let (info, releases) = load_releases(config, &isolation, tools, &*deps.clock).await?;
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    let (dir, shared) = (layout.releases(), state.shared.clone());
     let host = Arc::new(Host {
         info,
+        leadership: shared.as_ref().map_or(Leadership::sole(), |_| Leadership::follower()),
+        data_paths: DataPaths::default(),
+        releases: Records { dir, shared },
         ports,
         egress: Arc::new(egress::Policy {
             allow: config.egress.allow.clone(),

@@ -20,7 +20,6 @@ use hanse_api::tenants::space;
 use hanse_runtime::BoxError;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::timeout;
-use hanse_runtime::supervisor::TaskKind;
 use hanse_tunnel::{StoreHead, full_body};
 use http::StatusCode;
 use http_body_util::{BodyExt as _, Limited};
@@ -46,8 +45,7 @@ pub(crate) fn start(host: &Arc<Host>, has_cluster_api: bool) {
         host: Arc::clone(host),
         has_cluster_api,
     };
-    let stop = host.supervisor.shutdown_token();
-    host.supervisor.spawn(TaskKind::BestEffort, "apps", async move {
+    host.spawn_for_leader("apps", async move {
         let mut desired = runner.host.app_tasks.subscribe();
         let mut running: Vec<(AppTask, BoxFuture<'_, ()>)> = Vec::new();
         loop {
@@ -60,7 +58,6 @@ pub(crate) fn start(host: &Arc<Host>, has_cluster_api: bool) {
             }
             let work: Vec<_> = running.iter_mut().map(|(_, work)| work).collect();
             tokio::select! {
-                () = stop.cancelled() => return Ok(()),
                 changed = desired.changed() => changed?,
                 () = async { join_all(work).await; std::future::pending().await } => {}
             }

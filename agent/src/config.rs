@@ -72,6 +72,9 @@ pub struct AgentConfig {
     /// Also runs tenants as Deployments of the upstream images in the connected cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<PodConfig>,
+    /// Makes this process one of several pods, which elect a leader and keep their state in Secrets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<ReplicasConfig>,
     /// Endpoint for Prometheus. Disabled if the section is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics: Option<MetricsConfig>,
@@ -88,6 +91,14 @@ pub struct AgentConfig {
     /// Bootstrap servers. Once connected, the agent receives the full server list and uses that instead.
     #[serde(rename = "server", default)]
     pub servers: Vec<ServerEntry>,
+}
+
+/// The pods of one agent.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReplicasConfig {
+    /// Name of their Lease, and prefix of their Secrets. The Secret `NAME-state` must exist.
+    pub name: String,
 }
 
 /// Credentials for the connected cluster's own Kubernetes API.
@@ -322,6 +333,7 @@ impl Validate for AgentConfig {
             errors.require(self.helm.is_some(), "pod", "needs the section [helm]");
             pod.validate(errors);
         }
+        self.validate_replicas(errors);
         self.isolation.validate(&self.simulation, errors);
         if let Some(metrics) = &self.metrics {
             metrics.validate(errors);
@@ -336,6 +348,14 @@ impl AgentConfig {
         let mut servers: Vec<&ServerEntry> = self.servers.iter().collect();
         servers.sort_by_key(|server| server.region != self.region);
         servers
+    }
+
+    fn validate_replicas(&self, errors: &mut ConfigErrors) {
+        let Some(replicas) = &self.replicas else { return };
+        errors.require(self.is_in_cluster(), "replicas", "needs kubernetes.in_cluster");
+        if let Err(error) = check_subdomain(&replicas.name) {
+            errors.add("replicas.name", error.to_string());
+        }
     }
 
     fn validate_servers(&self, errors: &mut ConfigErrors) {

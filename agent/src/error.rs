@@ -208,6 +208,9 @@ pub enum AgentError {
         #[source]
         source: Box<kube::Error>,
     },
+    /// A request for the Secrets or the Lease of the agent's replicas failed.
+    #[error("cannot use the agent's Secrets or Lease: {0}; check the cluster's API server, or install the chart again")]
+    SharedState(hanse_k8s::ApiError),
     /// A call by the agent to a tenant's key space failed.
     #[error("cannot prepare the stored state of tenant {tenant}")]
     Store {
@@ -236,7 +239,7 @@ impl AgentError {
         match self {
             Self::File { .. } | Self::Kube { .. } | Self::Bind { .. } | Self::PortsExhausted { .. } => true,
             Self::Timeout { .. } | Self::HostApi { .. } | Self::Store { .. } => true,
-            Self::UnknownCluster(_) => true,
+            Self::UnknownCluster(_) | Self::SharedState(_) => true,
             Self::UidsExhausted { .. } | Self::ProcessesRemain { .. } => true,
             Self::UnsafeDirectory { .. } | Self::NoCgroups(_) | Self::IsolationRequired { .. } => false,
             Self::Process { source, .. } => source.retryable(),

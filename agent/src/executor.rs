@@ -2,7 +2,8 @@
 
 use crate::error::AgentError;
 use crate::external::ExternalTenants;
-use crate::intent_store::{AcceptOutcome, IntentStore};
+use crate::intent_store::{AcceptOutcome, HighWaterMark, IntentPosition, IntentStore};
+use crate::records::StateFiles;
 use crate::runtimes::TenantRuntime;
 use crate::tenant::Host;
 use crate::tenant::render::check_tenant;
@@ -12,10 +13,15 @@ use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_runtime::supervisor::{TaskKind, error_chain};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 
 /// Capacity of the channel on which workers report that they have exited.
 const EXIT_CHANNEL_CAPACITY: usize = 64;
+/// Delay after a failed request for the state of the replicas.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Interval at which the leading replica looks for tenants that left the intent while it was not the leader.
+const ORPHAN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Received intents, the latest from each server.
 ///
@@ -48,11 +54,15 @@ impl IntentInbox {
     }
 }
 
-/// Epoch and revision of the intent that the host is applying.
-pub type IntentPosition = (i64, i64);
+/// The intent that the host is applying.
+pub type AppliedIntent = watch::Receiver<Option<Arc<Intent>>>;
+
+/// Returns the position of that intent, or zeros before the first one.
+pub(crate) fn position(applied: &AppliedIntent) -> IntentPosition {
+    applied.borrow().as_ref().map_or((0, 0), |it| (it.epoch, it.revision))
+}
 
 /// Task that distributes the desired state of each tenant to its worker.
-#[derive(Debug)]
 pub struct Executor {
     host: Arc<Host>,
     runtime: Arc<dyn TenantRuntime>,
@@ -60,7 +70,9 @@ pub struct Executor {
     intent_store: IntentStore,
     inbox: Arc<IntentInbox>,
     workers: BTreeMap<String, watch::Sender<Option<TenantIntent>>>,
-    position: watch::Sender<IntentPosition>,
+    applied: watch::Sender<Option<Arc<Intent>>>,
+    /// The state of the replicas, if there are any.
+    shared: Option<StateFiles>,
 }
 
 impl Executor {
@@ -71,9 +83,11 @@ impl Executor {
         external: ExternalTenants,
         intent_store: IntentStore,
         inbox: Arc<IntentInbox>,
+        state: &StateFiles,
     ) -> Self {
+        let shared = state.shared.is_some().then(|| state.clone());
         // The first report must already have the versions of the catalog.
-        if let Some(intent) = intent_store.last() {
+        if let Some(intent) = intent_store.last().filter(|_| shared.is_none()) {
             runtime.prepare(intent);
         }
         Self {
@@ -83,13 +97,14 @@ impl Executor {
             intent_store,
             inbox,
             workers: BTreeMap::new(),
-            position: watch::Sender::new((0, 0)),
+            applied: watch::Sender::new(None),
+            shared,
         }
     }
 
-    /// Subscribes to the epoch and revision of the current intent.
-    pub fn position(&self) -> watch::Receiver<IntentPosition> {
-        self.position.subscribe()
+    /// Subscribes to the current intent.
+    pub fn applied(&self) -> AppliedIntent {
+        self.applied.subscribe()
     }
 
     /// Runs until the agent shuts down.
@@ -99,65 +114,107 @@ impl Executor {
     /// Returns an error if the runtime cannot list its tenants at startup.
     pub async fn run(mut self) -> Result<(), AgentError> {
         let shutdown = self.host.supervisor.shutdown_token();
+        tokio::select! {
+            () = shutdown.cancelled() => Ok(()),
+            result = self.follow() => result,
+        }
+    }
+
+    async fn follow(&mut self) -> Result<(), AgentError> {
         let (exited_tx, mut exited_rx) = mpsc::channel::<String>(EXIT_CHANNEL_CAPACITY);
-        if let Some(intent) = self.intent_store.last().cloned() {
+        if let Some(intent) = self.intent_store.last().filter(|_| self.shared.is_none()).cloned() {
             tracing::info!(
                 epoch = intent.epoch,
                 revision = intent.revision,
                 "resuming from the stored intent"
             );
             self.remove_orphans(&intent, &exited_tx).await?;
-            self.apply(&intent, &exited_tx);
         }
+        let (host, mut is_pending, mut search_at) = (self.host.clone(), true, Duration::ZERO);
         loop {
+            if is_pending {
+                match self.apply_latest(&exited_tx).await {
+                    Ok(()) => is_pending = false,
+                    Err(error) => tracing::warn!(error = error_chain(&error), "cannot apply the latest intent yet"),
+                }
+            }
+            let applied = self.applied.borrow().clone();
+            let search_delay = search_at.saturating_sub(host.clock.mono());
+            let search = host.leadership.lead(async {
+                host.clock.sleep(search_delay).await;
+                applied.as_ref()
+            });
             tokio::select! {
-                () = shutdown.cancelled() => return Ok(()),
+                () = host.clock.sleep(RETRY_DELAY), if is_pending => {}
                 arrived = self.inbox.take() => {
                     for (server, bytes) in arrived {
-                        self.accept(&server, &bytes, &exited_tx);
+                        is_pending |= self.accept(&server, &bytes);
                     }
+                }
+                Some(intent) = search, if self.shared.is_some() => {
+                    let is_done = self.remove_orphans(intent, &exited_tx).await.unwrap_or_else(|error| {
+                        tracing::warn!(error = error_chain(&error), "cannot list the tenants of this host");
+                        false
+                    });
+                    search_at = host.clock.mono() + if is_done { ORPHAN_INTERVAL } else { RETRY_DELAY };
                 }
                 Some(tenant) = exited_rx.recv() => {
                     self.workers.remove(&tenant);
+                    host.data_paths.remove(&tenant);
                     // The tenant may have been assigned to this host again while its worker was exiting.
-                    if let Some(intent) = self.intent_store.last().cloned() {
-                        self.apply(&intent, &exited_tx);
+                    if let Some(intent) = &applied {
+                        self.apply(intent, &exited_tx);
                     }
                 }
             }
         }
     }
 
-    fn accept(&mut self, server: &str, bytes: &[u8], exited_tx: &mpsc::Sender<String>) {
+    /// Stores an intent. Returns true if it is new.
+    fn accept(&mut self, server: &str, bytes: &[u8]) -> bool {
         match self.intent_store.accept(bytes) {
             Ok(AcceptOutcome::Stale) => tracing::debug!(server, "ignored a stale intent"),
             Ok(AcceptOutcome::Stored) => {
-                if let Some(intent) = self.intent_store.last().cloned() {
-                    tracing::info!(
-                        server,
-                        epoch = intent.epoch,
-                        revision = intent.revision,
-                        "received a new intent"
-                    );
-                    self.apply(&intent, exited_tx);
-                }
+                let (epoch, revision) = self.intent_store.last().map(|it| (it.epoch, it.revision)).unzip();
+                tracing::info!(server, epoch, revision, "received a new intent");
+                return true;
             }
             Err(error) => tracing::warn!(server, error = error_chain(&error), "failed to accept an intent"),
         }
+        false
     }
 
-    /// Starts the removal of tenants that exist on the host but are not in the intent.
-    async fn remove_orphans(&mut self, intent: &Intent, exited_tx: &mpsc::Sender<String>) -> Result<(), AgentError> {
+    /// Applies the stored intent. A replica raises the high-water mark first, and never starts below it.
+    async fn apply_latest(&mut self, exited_tx: &mpsc::Sender<String>) -> Result<(), AgentError> {
+        if let Some(state) = &self.shared
+            && !self.intent_store.share(state).await?
+            && self.applied.borrow().is_none()
+        {
+            tracing::info!("waiting for a server that is up to date");
+        } else if let Some(intent) = self.intent_store.last().cloned() {
+            self.apply(&Arc::new(intent), exited_tx);
+        }
+        Ok(())
+    }
+
+    /// Starts the removal of tenants that exist on the host but are not in the intent. Returns false, and removes
+    /// nothing, if another replica has a newer intent.
+    async fn remove_orphans(&mut self, intent: &Intent, exited_tx: &mpsc::Sender<String>) -> Result<bool, AgentError> {
         let present = self.runtime.list().await?;
+        if let Some(state) = &self.shared
+            && HighWaterMark::read(state).await? > (intent.epoch, intent.revision)
+        {
+            return Ok(false);
+        }
         for tenant in present {
             if !intent.tenants.iter().any(|wanted| wanted.tenant == tenant) && check_tenant(&tenant).is_ok() {
                 self.set_desired(&tenant, None, exited_tx);
             }
         }
-        Ok(())
+        Ok(true)
     }
 
-    fn apply(&mut self, intent: &Intent, exited_tx: &mpsc::Sender<String>) {
+    fn apply(&mut self, intent: &Arc<Intent>, exited_tx: &mpsc::Sender<String>) {
         self.runtime.prepare(intent);
         self.host.role_definitions.send_if_modified(|current| {
             let changed = **current != intent.roles;
@@ -191,7 +248,7 @@ impl Executor {
                 self.host.status_cache.remove(&report.tenant);
             }
         }
-        self.position.send_replace((intent.epoch, intent.revision));
+        self.applied.send_replace(Some(Arc::clone(intent)));
     }
 
     fn set_desired(&mut self, tenant: &str, desired: Option<&TenantIntent>, exited_tx: &mpsc::Sender<String>) {

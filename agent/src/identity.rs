@@ -1,13 +1,15 @@
-//! The agent's identity: a private key that never leaves the host, and its certificate.
+//! The agent's identity: a private key that never leaves the host or its cluster, and its certificate.
 //!
-//! The key is written to disk before the first enrolment request. If the response is lost, the agent retries with the
+//! The key is stored before the first enrolment request. If the response is lost, the agent retries with the
 //! same key and token, and the server recognizes them. A revoked agent re-enrols with a new key ([`re_enrol`]), which
 //! replaces the old key once it has a certificate. Servers renew the certificate without being asked, for the same key.
+//!
+//! Replicas use the key that was stored first. To the servers, a second replica only repeats the request.
 
 use crate::config::AgentConfig;
 use crate::error::AgentError;
-use crate::files;
-use crate::paths::Layout;
+use crate::paths::{CERT_FILE, KEY_FILE};
+use crate::records::StateFiles;
 use hanse_k8s::Limits;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki;
@@ -25,6 +27,14 @@ use std::time::Duration;
 
 /// Time limit for reading the UID of the Kubernetes cluster.
 const UID_TIMEOUT: Duration = Duration::from_secs(30);
+/// Delay after a failure to store a renewed certificate.
+const RENEWAL_RETRY: Duration = Duration::from_secs(5);
+/// The new key with which a revoked agent re-enrols.
+const NEXT_KEY_FILE: &str = "agent.key.new";
+/// The ID of the token of the last re-enrolment.
+const USED_TOKEN_FILE: &str = "used-token-id";
+/// The CA at the time of the first enrolment.
+const CA_FILE: &str = "ca.pem";
 
 /// Loads the agent's credentials. If there is no certificate yet, enrols with one of `servers` first.
 ///
@@ -34,47 +44,50 @@ const UID_TIMEOUT: Duration = Duration::from_secs(30);
 /// another cluster.
 pub async fn load_or_enrol(
     config: &AgentConfig,
+    state: &StateFiles,
     servers: &[String],
     settings: &Settings,
     clock: &SharedClock,
 ) -> Result<Credentials, AgentError> {
-    let layout = Layout::new(&config.data_dir);
-    let ca = read(&config.ca_file)?;
-    let cert = match files::read_optional(&layout.cert())? {
-        Some(cert) => String::from_utf8_lossy(&cert).into_owned(),
-        None => {
-            let token = read_token(config, &layout)?;
-            let enrolled = request_enrolment(
-                config,
-                &token,
-                &load_or_generate_key(&layout.key())?,
-                servers,
-                settings,
-                clock,
-            )
-            .await?;
-            check_cluster(&enrolled.cluster, config)?;
-            files::write_atomic(&layout.cert(), enrolled.cert_pem.as_bytes())?;
-            tracing::info!(cluster = enrolled.cluster, "enrolled the agent");
-            enrolled.cert_pem
-        }
-    };
-    let mut credentials = Credentials::from_pem(&cert, &read(&layout.key())?, &ca).map_err(AgentError::Tunnel)?;
-    if !credentials.key_matches() && layout.next_key().exists() {
-        // A crash interrupted the key rotation.
-        let next = Credentials::from_pem(&cert, &read(&layout.next_key())?, &ca).map_err(AgentError::Tunnel)?;
-        if next.key_matches() {
-            files::rename(&layout.next_key(), &layout.key())?;
-            credentials = next;
-        }
+    if state.read([CERT_FILE]).await? == [None] {
+        // An unreadable CA must be reported before the token is spent.
+        read(&config.ca_file)?;
+        let (token, key) = (read_token(config, state)?, load_or_generate_key(state).await?);
+        let enrolled = request_enrolment(config, &token, &key, servers, settings, clock).await?;
+        check_cluster(&enrolled.cluster, config)?;
+        let stored = state.update([CERT_FILE], |[cert]| {
+            cert.get_or_insert_with(|| enrolled.cert_pem.clone());
+            Ok(())
+        });
+        stored.await?;
+        tracing::info!(cluster = enrolled.cluster, "enrolled the agent");
     }
-    if !credentials.key_matches() {
+    load(config, state).await
+}
+
+fn parse(cert: Option<&str>, key: Option<&str>, ca: &str) -> Result<Credentials, AgentError> {
+    Credentials::from_pem(cert.unwrap_or_default(), key.unwrap_or_default(), ca).map_err(AgentError::Tunnel)
+}
+
+/// Loads the stored credentials.
+pub(crate) async fn load(config: &AgentConfig, state: &StateFiles) -> Result<Credentials, AgentError> {
+    let ca = read(&config.ca_file)?;
+    let credentials = state.update([CERT_FILE, KEY_FILE, NEXT_KEY_FILE], |[cert, key, next]| {
+        if parse(cert.as_deref(), next.as_deref(), &ca).is_ok_and(|next| next.key_matches()) {
+            // A crash interrupted the key rotation.
+            *key = next.take();
+        }
+        key.as_deref()
+            .map(|key| parse(cert.as_deref(), Some(key), &ca))
+            .transpose()
+    });
+    let Some(credentials) = credentials.await?.filter(Credentials::key_matches) else {
         return Err(AgentError::Corrupt {
-            path: layout.cert(),
+            path: state.location(CERT_FILE),
             reason: "it does not match the agent's private key".into(),
             consequence: "the agent needs a new enrolment token",
         });
-    }
+    };
     match credentials.identity().map_err(AgentError::Tunnel)? {
         Identity::Agent(cluster) => check_cluster(&cluster, config)?,
         other @ (Identity::Server(_) | Identity::Node(_) | Identity::Operator { .. }) => {
@@ -87,7 +100,39 @@ pub async fn load_or_enrol(
     Ok(credentials)
 }
 
-/// Enrols at `url` before there is a configuration, and stores the key and certificate in `data_dir`. It may be retried
+/// Returns the enrolment that another replica has stored, if there is one.
+///
+/// # Errors
+///
+/// Returns an error if it cannot be read.
+pub async fn shared_enrolment(state: &StateFiles) -> Result<Option<EnrolledAgent>, AgentError> {
+    let stored = state.read([CERT_FILE, KEY_FILE, CA_FILE]).await?;
+    let ([Some(cert_pem), key, Some(ca_pem)], Some(_)) = (stored, &state.shared) else {
+        return Ok(None);
+    };
+    let identity = parse(Some(&cert_pem), key.as_deref(), &ca_pem)?.identity();
+    let Identity::Agent(cluster) = identity.map_err(AgentError::Tunnel)? else {
+        return Ok(None);
+    };
+    Ok(Some(EnrolledAgent {
+        cert_pem,
+        ca_pem,
+        cluster,
+    }))
+}
+
+/// Replaces the identity in `to` with that in `from`.
+pub(crate) async fn copy(from: &StateFiles, to: &StateFiles) -> Result<(), AgentError> {
+    let names = [CA_FILE, KEY_FILE, NEXT_KEY_FILE, CERT_FILE];
+    let identity = from.read(names).await?;
+    let stored = to.update(names, |files| {
+        files.clone_from(&identity);
+        Ok(())
+    });
+    stored.await
+}
+
+/// Enrols at `url` before there is a configuration, and stores the key and certificate in `state`. It may be retried
 /// with the same token. `in_cluster` says that the agent runs in a pod.
 ///
 /// # Errors
@@ -96,17 +141,20 @@ pub async fn load_or_enrol(
 pub async fn enrol_at(
     url: &str,
     token: &str,
-    data_dir: &Path,
+    state: &StateFiles,
     in_cluster: bool,
     clock: &SharedClock,
 ) -> Result<EnrolledAgent, AgentError> {
-    let layout = Layout::new(data_dir);
     let token = EnrolmentToken::parse(token).map_err(AgentError::Enrolment)?;
-    let key = load_or_generate_key(&layout.key())?;
+    let key = load_or_generate_key(state).await?;
     let uid = kubernetes_uid(in_cluster, clock).await?;
     let enrolled = enrol_in_cluster(url, &token, &key, uid.as_deref(), &Settings::default(), clock).await;
     let enrolled = enrolled.map_err(AgentError::Enrolment)?;
-    files::write_atomic(&layout.cert(), enrolled.cert_pem.as_bytes())?;
+    let stored = state.update([CA_FILE, CERT_FILE], |files| {
+        *files = [Some(enrolled.ca_pem.clone()), Some(enrolled.cert_pem.clone())];
+        Ok(())
+    });
+    stored.await?;
     Ok(enrolled)
 }
 
@@ -153,30 +201,46 @@ fn read(path: &Path) -> Result<String, AgentError> {
 /// Returns an error if enrolment fails, the token is for another cluster, or the new credentials cannot be stored.
 pub async fn re_enrol(
     config: &AgentConfig,
+    state: &StateFiles,
     token: &EnrolmentToken,
     servers: &[String],
     settings: &Settings,
     clock: &SharedClock,
 ) -> Result<Credentials, AgentError> {
-    let layout = Layout::new(&config.data_dir);
-    let key = load_or_generate_key(&layout.next_key())?;
-    let enrolled = request_enrolment(config, token, &key, servers, settings, clock).await?;
-    check_cluster(&enrolled.cluster, config)?;
-    let credentials =
-        Credentials::from_pem(&enrolled.cert_pem, &key, &read(&config.ca_file)?).map_err(AgentError::Tunnel)?;
-    files::write_atomic(&layout.cert(), enrolled.cert_pem.as_bytes())?;
-    files::rename(&layout.next_key(), &layout.key())?;
-    Ok(credentials)
+    let key = state.update([NEXT_KEY_FILE, USED_TOKEN_FILE], |[next, used]| {
+        let is_used_by_replica = state.shared.is_some() && used.as_deref() == Some(token.id());
+        (!is_used_by_replica).then(|| ensure_key(next)).transpose()
+    });
+    if let Some(key) = key.await? {
+        let enrolled = request_enrolment(config, token, &key, servers, settings, clock).await?;
+        check_cluster(&enrolled.cluster, config)?;
+        parse(Some(&enrolled.cert_pem), Some(&key), &read(&config.ca_file)?)?;
+        let stored = state.update([CERT_FILE, KEY_FILE, NEXT_KEY_FILE, USED_TOKEN_FILE], |files| {
+            // Otherwise another replica has completed this enrolment, and may have begun the next one.
+            if files[2].as_ref() == Some(&key) {
+                let (cert, used) = (enrolled.cert_pem.clone(), token.id().to_owned());
+                *files = [Some(cert), Some(key.clone()), None, Some(used)];
+            }
+            Ok(())
+        });
+        stored.await?;
+    }
+    load(config, state).await
 }
 
 /// Uses and stores each renewed certificate that a server sends, for as long as the dialer exists.
-pub(crate) async fn follow_renewals(config: &AgentConfig, dialer: &Dialer) {
+pub(crate) async fn follow_renewals(config: &AgentConfig, state: &StateFiles, dialer: &Dialer, clock: &SharedClock) {
     let mut certificates = dialer.certificates();
     loop {
         let cert = certificates.borrow_and_update().clone();
         if !cert.is_empty() {
-            match install_renewed(config, dialer, &cert) {
+            match install_renewed(config, state, dialer, &cert).await {
                 Ok(()) => tracing::info!("renewed the agent's certificate"),
+                Err(error @ AgentError::SharedState(_)) => {
+                    tracing::warn!(%error, "cannot store the renewed certificate yet");
+                    clock.sleep(RENEWAL_RETRY).await;
+                    continue;
+                }
                 Err(error) => tracing::error!(error = error_chain(&error), "cannot install the renewed certificate"),
             }
         }
@@ -197,32 +261,39 @@ pub(crate) async fn follow_trusted_cas(dialer: &Dialer, verifier: &Verifier) {
     }
 }
 
-fn install_renewed(config: &AgentConfig, dialer: &Dialer, cert: &[u8]) -> Result<(), AgentError> {
-    let layout = Layout::new(&config.data_dir);
-    let (key, ca) = (read(&layout.key())?, read(&config.ca_file)?);
-    let credentials = Credentials::from_pem(&String::from_utf8_lossy(cert), &key, &ca).map_err(AgentError::Tunnel)?;
-    // This fails for another name or key, so only a usable certificate is stored.
-    dialer.check_credentials(&credentials).map_err(AgentError::Tunnel)?;
-    files::write_atomic(&layout.cert(), cert)?;
-    dialer.renew(&credentials).map_err(AgentError::Tunnel)
+async fn install_renewed(
+    config: &AgentConfig,
+    state: &StateFiles,
+    dialer: &Dialer,
+    renewed: &[u8],
+) -> Result<(), AgentError> {
+    let credentials = state.update([CERT_FILE, KEY_FILE], |[cert, key]| {
+        *cert = Some(String::from_utf8_lossy(renewed).into_owned());
+        let credentials = parse(cert.as_deref(), key.as_deref(), &read(&config.ca_file)?)?;
+        // This fails for another name or key, so only a usable certificate is stored.
+        dialer.check_credentials(&credentials).map_err(AgentError::Tunnel)?;
+        Ok(credentials)
+    });
+    dialer.renew(&credentials.await?).map_err(AgentError::Tunnel)
 }
 
-fn read_token(config: &AgentConfig, layout: &Layout) -> Result<EnrolmentToken, AgentError> {
+fn read_token(config: &AgentConfig, state: &StateFiles) -> Result<EnrolmentToken, AgentError> {
+    let cert = state.location(CERT_FILE);
     let file = config
         .enrolment_token_file
         .as_ref()
-        .ok_or(AgentError::NotEnrolled { cert: layout.cert() })?;
+        .ok_or(AgentError::NotEnrolled { cert })?;
     EnrolmentToken::parse(&read(file)?).map_err(AgentError::Enrolment)
 }
 
-/// Loads the key that an earlier attempt left at `path`, or generates and stores a new one.
-fn load_or_generate_key(path: &Path) -> Result<String, AgentError> {
-    if let Some(key) = files::read_optional(path)? {
-        return Ok(String::from_utf8_lossy(&key).into_owned());
-    }
-    let key = pki::generate_key_pair().map_err(AgentError::keys("this agent"))?.key;
-    files::write_atomic(path, key.as_bytes())?;
-    Ok(key)
+/// Loads the key that an earlier attempt or another replica has stored, or generates and stores a new one.
+async fn load_or_generate_key(state: &StateFiles) -> Result<String, AgentError> {
+    state.update([KEY_FILE], |[key]| ensure_key(key)).await
+}
+
+fn ensure_key(file: &mut Option<String>) -> Result<String, AgentError> {
+    let generated = pki::generate_key_pair().map_err(AgentError::keys("this agent"))?;
+    Ok(file.get_or_insert(generated.key).clone())
 }
 
 async fn request_enrolment(
@@ -256,4 +327,17 @@ async fn request_enrolment(
         }
     }
     Err(AgentError::Enrolment(last_error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn replicas_that_start_together_enrol_the_same_key() {
+        let state = crate::records::tests::shared_state();
+        let (first, second) = tokio::try_join!(load_or_generate_key(&state), load_or_generate_key(&state)).unwrap();
+        assert_eq!(first, second);
+        assert_eq!(state.read([KEY_FILE]).await.unwrap(), [Some(first)]);
+    }
 }

@@ -1,11 +1,14 @@
 //! Persists the latest intent, so that the agent can keep applying it while disconnected, even across a restart.
 //!
 //! The intent contains tenant keys, so the file is private. An intent takes effect only after it is on disk, so a
-//! restart never reverts to an older one.
+//! restart never reverts to an older one. A replica loses its disk with its pod, so replicas also share a high-water
+//! mark.
 
 use crate::error::AgentError;
 use crate::files;
-use hanse_api::fleet::intent::{Intent, TenantIntent};
+use crate::records::StateFiles;
+use hanse_api::fleet::intent::Intent;
+use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
 /// Maximum size of an intent, in bytes.
@@ -40,12 +43,55 @@ pub fn supersedes(new: &Intent, old: Option<&Intent>) -> bool {
     old.is_none_or(|old| rank(new) > rank(old))
 }
 
-/// Returns the vClusters that `new` lacks because the servers went back to earlier data. No user has deleted them.
-fn forgotten<'a>(old: &'a Intent, new: &'a Intent) -> impl Iterator<Item = &'a TenantIntent> {
-    let is_restored = new.revision.saturating_sub(old.revision) >= RESTORE_GAP;
-    old.tenants
-        .iter()
-        .filter(move |old| is_restored && old.helm.is_some() && new.tenants.iter().all(|new| new.tenant != old.tenant))
+/// Epoch and revision of an intent.
+pub type IntentPosition = (i64, i64);
+
+/// What the replicas remember of the newest intent that any of them has applied. It contains no keys.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct HighWaterMark {
+    position: IntentPosition,
+    vclusters: Vec<String>,
+    /// The vClusters that left the intent because the servers went back to earlier data. No user has deleted them.
+    forgotten: Vec<String>,
+}
+
+impl HighWaterMark {
+    const FILE: &str = "high-water-mark.json";
+    /// Maximum number of forgotten vClusters. Those of the earliest restores are dropped.
+    const MAX_FORGOTTEN: usize = 10_000;
+
+    /// Returns the position of the stored mark.
+    pub(crate) async fn read(state: &StateFiles) -> Result<IntentPosition, AgentError> {
+        let [text] = state.read([Self::FILE]).await?;
+        Ok(Self::parse(text.as_deref(), state)?.position)
+    }
+
+    fn parse(text: Option<&str>, state: &StateFiles) -> Result<Self, AgentError> {
+        serde_json::from_str(text.unwrap_or("{}")).map_err(|error| AgentError::Corrupt {
+            path: state.location(Self::FILE),
+            reason: error.to_string(),
+            consequence: "a new pod trusts the first server that responds",
+        })
+    }
+
+    fn raised_to(mut self, intent: &Intent) -> Self {
+        if (intent.epoch, intent.revision) <= self.position {
+            return self;
+        }
+        if intent.revision.saturating_sub(self.position.1) >= RESTORE_GAP {
+            self.forgotten = [self.vclusters, self.forgotten].concat();
+        }
+        self.forgotten
+            .retain(|old| intent.tenants.iter().all(|new| new.tenant != *old));
+        self.forgotten.truncate(Self::MAX_FORGOTTEN);
+        let vclusters = intent.tenants.iter().filter(|tenant| tenant.helm.is_some());
+        Self {
+            position: (intent.epoch, intent.revision),
+            vclusters: vclusters.map(|tenant| tenant.tenant.clone()).collect(),
+            forgotten: self.forgotten,
+        }
+    }
 }
 
 /// Returns the file next to the intent store at `path` that marks `tenant` as forgotten by the servers.
@@ -97,12 +143,32 @@ impl IntentStore {
         if !supersedes(&intent, self.last.as_ref()) {
             return Ok(AcceptOutcome::Stale);
         }
-        for tenant in self.last.iter().flat_map(|old| forgotten(old, &intent)) {
-            files::write_atomic(&forgotten_marker(&self.path, &tenant.tenant), b"")?;
+        if let Some(old) = &self.last {
+            self.mark_forgotten(&HighWaterMark::default().raised_to(old).raised_to(&intent))?;
         }
         files::write_atomic(&self.path, bytes)?;
         self.last = Some(intent);
         Ok(AcceptOutcome::Stored)
+    }
+
+    /// Raises the mark of the replicas to the latest intent. Returns false if the mark is higher.
+    pub(crate) async fn share(&self, state: &StateFiles) -> Result<bool, AgentError> {
+        let Some(intent) = &self.last else { return Ok(false) };
+        let mark = state.update([HighWaterMark::FILE], |[text]| {
+            let mark = HighWaterMark::parse(text.as_deref(), state)?.raised_to(intent);
+            *text = Some(serde_json::json!(mark).to_string());
+            Ok(mark)
+        });
+        let mark = mark.await?;
+        self.mark_forgotten(&mark)?;
+        Ok(mark.position == (intent.epoch, intent.revision))
+    }
+
+    fn mark_forgotten(&self, mark: &HighWaterMark) -> Result<(), AgentError> {
+        for tenant in &mark.forgotten {
+            files::write_if_changed(&forgotten_marker(&self.path, tenant), b"")?;
+        }
+        Ok(())
     }
 }
 
@@ -122,6 +188,7 @@ fn parse(bytes: &[u8], cluster: &str) -> Result<Intent, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hanse_api::fleet::intent::TenantIntent;
     use std::os::unix::fs::PermissionsExt;
 
     fn intent(epoch: i64, revision: i64) -> Vec<u8> {
@@ -208,10 +275,30 @@ mod tests {
         );
     }
 
+    #[tokio::test]
+    async fn new_pod_recognizes_a_stale_intent_and_a_restore() {
+        let state = crate::records::tests::shared_state();
+        let mut first: Intent = serde_json::from_slice(&intent(1, 5)).unwrap();
+        first.tenants.push(TenantIntent::default());
+        first.tenants[0].helm = Some(Box::default());
+        for (bytes, is_current, is_forgotten) in [
+            (serde_json::to_vec(&first).unwrap(), true, false),
+            (intent(1, 4), false, false),
+            (intent(2, 5 + RESTORE_GAP), true, true),
+            (intent(2, 5 + RESTORE_GAP), true, true),
+        ] {
+            let pod = tempfile::tempdir().unwrap();
+            let mut store = IntentStore::open(pod.path().join("intent.json"), "eu").unwrap();
+            store.accept(&bytes).unwrap();
+            assert_eq!(store.share(&state).await.unwrap(), is_current);
+            assert_eq!(forgotten_marker(&store.path, "").exists(), is_forgotten);
+        }
+    }
+
     #[test]
     fn same_revision_can_add_keys_but_not_remove_them() {
         let mut without = Intent::default();
-        without.tenants.push(hanse_api::fleet::intent::TenantIntent::default());
+        without.tenants.push(TenantIntent::default());
         let mut with = without.clone();
         with.tenants[0].pki = Some(hanse_api::fleet::intent::TenantPki::default());
         assert!(supersedes(&with, Some(&without)) && !supersedes(&without, Some(&with)));

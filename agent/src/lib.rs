@@ -4,6 +4,7 @@
 //! - [`Agent`]: startup, which connects the modules below.
 //! - [`config`], [`identity`], [`server_list`]: the configuration, the agent's credentials and the servers to dial.
 //! - `re_enrolment`: enrols again after a revocation.
+//! - [`replica`], [`leadership`], `election`, [`records`]: the pods of one agent, their leader and their shared state.
 //! - [`self_upgrade`]: changes the image of an agent in a pod when the servers ask for it.
 //! - [`intent_store`], [`executor`]: the latest intent, and its distribution to one worker per tenant.
 //! - [`runtimes`]: the ways to run a control plane. The `process` runtime executes the pure plans of [`plan`].
@@ -23,6 +24,7 @@
 mod agent;
 pub mod apps;
 pub mod config;
+mod election;
 pub mod error;
 pub mod executor;
 pub mod external;
@@ -30,9 +32,11 @@ pub mod files;
 pub mod helm;
 mod host_limits;
 pub mod host_namespace;
+mod host_secrets;
 pub mod identity;
 pub mod intent_store;
 pub mod isolation;
+pub mod leadership;
 pub mod metrics;
 pub mod paths;
 pub mod plan;
@@ -40,6 +44,8 @@ pub mod ports;
 pub mod process;
 pub mod proxy;
 mod re_enrolment;
+pub mod records;
+pub mod replica;
 pub mod runtimes;
 pub mod self_upgrade;
 pub mod server_list;

@@ -114,12 +114,15 @@ impl StoreServiceMetrics {
     }
 }
 
-/// Returns the gauges of the control planes on this host, whichever runtime runs them.
-pub(crate) fn tenant_families(reports: &[TenantReport]) -> Vec<MetricFamily> {
+/// Returns the gauges of the control planes on this host, whichever runtime runs them. Only the leader counts
+/// them, so that sums over replicas are right.
+pub(crate) fn tenant_families(reports: &[TenantReport], is_leader: bool) -> Vec<MetricFamily> {
     use TenantState::{Failed, Ready, Sleeping, Starting, Stopping, Unhealthy};
+    let reports = if is_leader { reports } else { &[] };
     let count =
         |matches: &dyn Fn(&TenantReport) -> bool| reports.iter().filter(|report| matches(report)).count() as u64;
     let mut families = vec![
+        gauge_value("hanse_agent_leader", "1 if this replica of the agent leads.", is_leader),
         gauge_value(
             "hanse_agent_tenant_restarts",
             "Sum of the restarts of the control planes that are now on this host.",

@@ -41,6 +41,11 @@ const SHORT_HASH_LEN: usize = 12;
 /// Maximum length of `isolation.directory`. The rest of [`SOCKET_PATH_MAX`] is needed for the paths below it.
 pub const ISOLATION_DIR_MAX: usize = 40;
 
+/// The agent's certificate.
+pub const CERT_FILE: &str = "agent.crt";
+/// The agent's private key.
+pub const KEY_FILE: &str = "agent.key";
+
 /// Returns a hash of `text` that is short enough for socket paths.
 pub(crate) fn short_hash(text: &str) -> String {
     let mut hash = sha256_hex(text.as_bytes());
@@ -131,21 +136,6 @@ impl Layout {
         &self.root
     }
 
-    /// The agent's certificate.
-    pub fn cert(&self) -> PathBuf {
-        self.root.join("agent.crt")
-    }
-
-    /// The agent's private key.
-    pub fn key(&self) -> PathBuf {
-        self.root.join("agent.key")
-    }
-
-    /// The new key with which a revoked agent re-enrols.
-    pub fn next_key(&self) -> PathBuf {
-        self.root.join("agent.key.new")
-    }
-
     /// Directory of the downloaded Kubernetes versions.
     pub fn downloads(&self) -> PathBuf {
         self.root.join("kubernetes")
@@ -154,11 +144,6 @@ impl Layout {
     /// Directory of the records of the `helm` runtime, one for each tenant.
     pub fn releases(&self) -> PathBuf {
         self.root.join("releases")
-    }
-
-    /// The server list.
-    pub fn servers(&self) -> PathBuf {
-        self.root.join("servers.json")
     }
 
     /// The latest intent.

@@ -5,7 +5,8 @@
 
 use crate::config::AgentConfig;
 use crate::error::AgentError;
-use crate::identity::re_enrol;
+use crate::identity::{load, re_enrol};
+use crate::records::StateFiles;
 use crate::server_list::KnownServers;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::supervisor::error_chain;
@@ -24,6 +25,7 @@ const TOKEN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Task that detects revocation and re-enrols the agent.
 pub(crate) struct ReEnrolment {
     pub(crate) config: AgentConfig,
+    pub(crate) state: StateFiles,
     pub(crate) settings: Settings,
     pub(crate) clock: SharedClock,
     pub(crate) servers: Arc<KnownServers>,
@@ -42,6 +44,12 @@ impl ReEnrolment {
             }
             tracing::error!("{}", revocation_message(&self.config));
             loop {
+                if let Err(error) = self.adopt_shared_credentials().await {
+                    tracing::warn!(
+                        error = error_chain(&error),
+                        "cannot load the credentials of the replicas"
+                    );
+                }
                 self.try_re_enrol(&mut tried_tokens).await;
                 if self.accepted_within(&mut revoked, TOKEN_POLL_INTERVAL).await {
                     break;
@@ -49,6 +57,15 @@ impl ReEnrolment {
             }
             tracing::info!(cluster = self.config.cluster, "the servers accept this agent again");
         }
+    }
+
+    /// Uses the stored credentials, because another replica may have enrolled again.
+    async fn adopt_shared_credentials(&self) -> Result<(), AgentError> {
+        if self.state.shared.is_none() {
+            return Ok(());
+        }
+        let credentials = load(&self.config, &self.state).await?;
+        self.dialer.renew(&credentials).map_err(AgentError::Tunnel)
     }
 
     /// Returns true if a server accepts the agent within `limit`.
@@ -68,7 +85,7 @@ impl ReEnrolment {
             return;
         }
         let servers = self.servers.current().enrolment_addresses();
-        let enrolled = re_enrol(&self.config, &token, &servers, &self.settings, &self.clock).await;
+        let enrolled = re_enrol(&self.config, &self.state, &token, &servers, &self.settings, &self.clock).await;
         let renewed = match enrolled {
             Ok(credentials) => self.dialer.renew(&credentials).map_err(|error| error_chain(&error)),
             // The token pins a CA that no longer signs.

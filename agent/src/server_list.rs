@@ -5,20 +5,20 @@
 
 use crate::config::AgentConfig;
 use crate::error::AgentError;
-use crate::files;
+use crate::records::StateFiles;
 use bytes::Bytes;
 use hanse_api::fleet::server_list::{MAX_SERVERS, SavedServerList, ServerEndpoint, ServerList};
 use hanse_runtime::supervisor::error_chain;
 use hanse_tunnel::{Dialer, Servers};
 use parking_lot::Mutex;
-use std::path::PathBuf;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+const SERVERS_FILE: &str = "servers.json";
+
 /// The agent's current server list.
-#[derive(Debug)]
 pub struct KnownServers {
-    path: PathBuf,
+    files: StateFiles,
     region: String,
     url: Option<String>,
     state: Mutex<State>,
@@ -32,16 +32,16 @@ struct State {
 }
 
 impl KnownServers {
-    /// Loads the persisted list from `path`. A corrupt file is ignored in favour of the configured servers.
+    /// Loads the persisted list. A corrupt file is ignored in favour of the configured servers.
     ///
     /// # Errors
     ///
     /// Returns an error if the file exists but cannot be read.
-    pub fn open(path: PathBuf, config: &AgentConfig) -> Result<Self, AgentError> {
-        let mut persisted = match files::read_optional(&path)? {
-            None => SavedServerList::default(),
-            Some(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
-                tracing::warn!(path = %path.display(), %error, "the persisted server list is corrupt; using the configured servers");
+    pub async fn open(files: StateFiles, config: &AgentConfig) -> Result<Self, AgentError> {
+        let mut persisted = match files.read([SERVERS_FILE]).await? {
+            [None] => SavedServerList::default(),
+            [Some(text)] => serde_json::from_str(&text).unwrap_or_else(|error| {
+                tracing::warn!(%error, "the persisted server list is corrupt; using the configured servers");
                 SavedServerList::default()
             }),
         };
@@ -53,7 +53,7 @@ impl KnownServers {
         });
         let current = persisted.initial_servers(configured.collect());
         Ok(Self {
-            path,
+            files,
             region: config.region.clone(),
             url: config.url.clone(),
             state: Mutex::new(State { persisted, current }),
@@ -100,23 +100,32 @@ impl KnownServers {
                 () = stop.cancelled() => return,
                 () = self.changed.notified() => {}
             }
-            let persisted = serde_json::to_vec(&self.state.lock().persisted);
-            let written = persisted.map_err(|error| error.to_string()).and_then(|persisted| {
-                files::write_if_changed(&self.path, &persisted).map_err(|error| error_chain(&error))
-            });
-            if let Err(error) = written {
-                tracing::error!(
-                    error,
-                    "failed to persist the server list; an older list will be used after a restart"
-                );
-            }
             let servers = self.current();
             let names: Vec<&str> = servers.all.iter().map(|server| server.name.as_str()).collect();
             tracing::info!(servers = ?names, "updated the server list");
             if let Err(error) = dialer.set_servers(servers) {
                 tracing::error!(%error, "the server list is unusable");
             }
+            if let Err(error) = self.persist().await {
+                tracing::error!(
+                    error = error_chain(&error),
+                    "failed to persist the server list; an older list will be used after a restart"
+                );
+            }
         }
+    }
+
+    /// Stores the list, unless another replica has stored a newer one.
+    async fn persist(&self) -> Result<(), AgentError> {
+        let stored = self.files.update([SERVERS_FILE], |[text]| {
+            let old: Option<SavedServerList> = text.as_deref().and_then(|text| serde_json::from_str(text).ok());
+            let state = self.state.lock();
+            if old.is_none_or(|old| old.members.revision <= state.persisted.members.revision) {
+                *text = Some(serde_json::json!(state.persisted).to_string());
+            }
+            Ok(())
+        });
+        stored.await
     }
 }
 
@@ -170,16 +179,20 @@ mod tests {
         assert_eq!((chosen.all.len(), chosen.all[0].name.as_str()), (MAX_SERVERS, "us-1"));
     }
 
-    #[test]
-    fn received_list_survives_a_restart_and_a_corrupt_file_is_ignored() {
+    #[tokio::test]
+    async fn received_list_survives_a_restart_and_a_corrupt_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("servers.json");
         let text = "cluster = \"eu\"\ndata_dir = \"/d\"\nregion = \"eu\"\nca_file = \"x\"\n[[server]]\nname = \"eu-1\"\nregion = \
                     \"eu\"\naddress = \"127.0.0.1:1\"\n";
         let config: AgentConfig = parse_text(text, Path::new("agent.toml")).unwrap();
-        let open = || KnownServers::open(path.clone(), &config).unwrap();
+        let open = async || {
+            KnownServers::open(StateFiles::on_disk(dir.path().into()), &config)
+                .await
+                .unwrap()
+        };
         let names = |known: &KnownServers| -> Vec<String> { known.current().all.into_iter().map(|s| s.name).collect() };
-        let known = open();
+        let (known, lagging) = (open().await, open().await);
         assert_eq!(names(&known), ["eu-1"]);
         let encode = |revision, endpoints: &[ServerEndpoint]| {
             let members = ServerList {
@@ -193,13 +206,14 @@ mod tests {
         known.update("us-1", &encode(6, &[endpoint("old", "us")]));
         known.update("us-1", &Bytes::from_static(b"{"));
         assert_eq!(names(&known), ["us-1", "ap-1"]);
-        std::fs::write(&path, serde_json::to_vec(&known.state.lock().persisted).unwrap()).unwrap();
+        known.persist().await.unwrap();
+        lagging.persist().await.unwrap();
         assert_eq!(
-            names(&open()),
+            names(&open().await),
             ["us-1", "ap-1"],
             "the received list must replace the configured server"
         );
         std::fs::write(&path, "{").unwrap();
-        assert_eq!(names(&open()), ["eu-1"]);
+        assert_eq!(names(&open().await), ["eu-1"]);
     }
 }

@@ -55,14 +55,19 @@ impl HelmConfig {
             "helm.chart_version",
             "must be a complete version such as 0.36.1",
         );
-        let versions = &self.kubernetes_versions;
-        if !(1..=MAX_VERSIONS).contains(&versions.len()) || Version::parse_all(versions).len() != versions.len() {
-            let message = format!("must list between 1 and {MAX_VERSIONS} different, complete versions such as 1.36.0");
-            errors.add("helm.kubernetes_versions", message);
-        }
-        errors.require(
-            (10..=3600).contains(&self.ready_timeout_seconds),
-            "helm.ready_timeout_seconds",
+        validate_hosted("helm", &self.kubernetes_versions, 1, self.ready_timeout_seconds, errors);
+    }
+}
+
+/// Checks the settings that the sections `helm` and `pod` share. `min` is the minimum number of versions.
+pub(super) fn validate_hosted(section: &str, versions: &[String], min: usize, timeout: u64, errors: &mut ConfigErrors) {
+    if !(min..=MAX_VERSIONS).contains(&versions.len()) || Version::parse_all(versions).len() != versions.len() {
+        let message = format!("must list between {min} and {MAX_VERSIONS} different, complete versions such as 1.36.0");
+        errors.add(format!("{section}.kubernetes_versions"), message);
+    }
+    if !(10..=3600).contains(&timeout) {
+        errors.add(
+            format!("{section}.ready_timeout_seconds"),
             "must be between 10 and 3600",
         );
     }

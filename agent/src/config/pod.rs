@@ -1,6 +1,7 @@
 //! The `[pod]` section, which makes the agent run tenants as Deployments in its connected cluster.
 
-use hanse_api::tenants::kubernetes_version::{MAX_VERSIONS, Version};
+use super::helm::validate_hosted;
+use hanse_api::name::check_subdomain;
 use hanse_runtime::config::ConfigErrors;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -11,6 +12,9 @@ use std::collections::BTreeMap;
 pub struct PodConfig {
     /// Prefix of the images, as in `REPOSITORY/kube-apiserver:vVERSION`.
     pub image_repository: String,
+    /// Name of a Secret in the agent's namespace with credentials for that registry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_pull_secret: Option<String>,
     /// Kubernetes versions that tenants can run, the default first. Empty for those of the catalog.
     pub kubernetes_versions: Vec<String>,
     /// Time in seconds that a control plane has to become ready. An upgrade that takes longer is rolled back.
@@ -25,6 +29,7 @@ impl Default for PodConfig {
     fn default() -> Self {
         Self {
             image_repository: "registry.k8s.io".into(),
+            image_pull_secret: None,
             kubernetes_versions: Vec::new(),
             ready_timeout_seconds: 300,
             priority_class_name: String::new(),
@@ -40,15 +45,9 @@ impl PodConfig {
             "pod.image_repository",
             "must be a registry with an optional path, such as registry.example.com/kubernetes",
         );
-        let versions = &self.kubernetes_versions;
-        if versions.len() > MAX_VERSIONS || Version::parse_all(versions).len() != versions.len() {
-            let message = format!("must list at most {MAX_VERSIONS} different, complete versions such as 1.36.0");
-            errors.add("pod.kubernetes_versions", message);
+        if let Some(Err(error)) = self.image_pull_secret.as_deref().map(check_subdomain) {
+            errors.add("pod.image_pull_secret", error.to_string());
         }
-        errors.require(
-            (10..=3600).contains(&self.ready_timeout_seconds),
-            "pod.ready_timeout_seconds",
-            "must be between 10 and 3600",
-        );
+        validate_hosted("pod", &self.kubernetes_versions, 0, self.ready_timeout_seconds, errors);
     }
 }

@@ -58,7 +58,11 @@ pub(super) async fn run(
             tasks = None;
             host.targets.remove(&intent.tenant);
         }
-        host.status_cache.set(report(&intent, health));
+        let report = report(&intent, health);
+        if report.state != TenantState::Starting {
+            host.data_paths.set_up(&intent.tenant);
+        }
+        host.status_cache.set(report);
         let probed = future::OptionFuture::from(tasks.as_mut().map(|tasks| tasks.health.changed()));
         tokio::select! {
             changed = desired.changed() => if changed.is_err() { return },

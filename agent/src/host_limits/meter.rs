@@ -19,11 +19,11 @@ const MAX_INTERVAL: Duration = Duration::from_secs(55);
 
 impl NamespaceLimits<'_> {
     /// Samples the namespace that `select` finds in the intent. That continues during sleep, which a pod may outlast.
-    pub(crate) async fn meter<T>(
-        &self,
-        mut intent: watch::Receiver<T>,
-        select: fn(&T) -> Option<Desired>,
-    ) -> Infallible {
+    pub(crate) async fn meter<T>(&self, intent: watch::Receiver<T>, select: fn(&T) -> Option<Desired>) -> Infallible {
+        self.host.leadership.lead(self.keep_metering(intent, select)).await
+    }
+
+    async fn keep_metering<T>(&self, mut intent: watch::Receiver<T>, select: fn(&T) -> Option<Desired>) -> Infallible {
         let mut backoff = Backoff::new(RESYNC_MIN, MAX_INTERVAL);
         loop {
             let desired = select(&intent.borrow_and_update());

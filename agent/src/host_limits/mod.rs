@@ -126,6 +126,14 @@ impl<'a> NamespaceLimits<'a> {
     /// Follows the grants, reports the usage and repairs the limits, whenever `select` finds a namespace in the intent.
     pub(crate) async fn maintain<T>(
         &self,
+        intent: watch::Receiver<T>,
+        select: fn(&T) -> Option<Desired>,
+    ) -> Infallible {
+        self.host.leadership.lead(self.keep_maintaining(intent, select)).await
+    }
+
+    async fn keep_maintaining<T>(
+        &self,
         mut intent: watch::Receiver<T>,
         select: fn(&T) -> Option<Desired>,
     ) -> Infallible {

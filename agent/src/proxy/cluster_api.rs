@@ -88,16 +88,21 @@ async fn connect_and_reconcile(
         rng: host.rng.clone(),
     };
     tokio::select! {
-        never = Box::pin(host.self_upgrade.run(client.clone(), &*host.clock)) => match never {},
-        result = reconciler.run(client) => result,
+        never = host.leadership.lead(host.self_upgrade.run(client.clone(), &*host.clock)) => match never {},
+        result = host.leadership.lead(reconciler.run(client)) => result,
     }
+}
+
+/// Returns a client of the cluster's API, without contacting it.
+pub(crate) async fn client(config: &KubernetesConfig) -> Result<Client, AgentError> {
+    let (access, _proxy) = read_access(config).await?;
+    hanse_k8s::connect(access, Limits::CONNECTED_CLUSTER).map_err(|error| unusable(config, error.to_string()))
 }
 
 async fn connect(config: &KubernetesConfig, owner: &str, host: &Host) -> Result<(Arc<ApiTarget>, Client), AgentError> {
     let (access, proxy) = read_access(config).await?;
     let endpoint = endpoint_from_config(owner, &access, proxy).map_err(|reason| unusable(config, reason))?;
-    let client =
-        hanse_k8s::connect(access, Limits::CONNECTED_CLUSTER).map_err(|error| unusable(config, error.to_string()))?;
+    let client = client(config).await?;
     let target = ApiTarget::from_endpoint("", endpoint, host.clock.clone(), host.supervisor.clone())?;
     target.open();
     let target = Arc::new(target);

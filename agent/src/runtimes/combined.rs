@@ -66,6 +66,10 @@ impl TenantRuntime for CombinedRuntime {
         }
     }
 
+    async fn drain(&self) {
+        self.helm.connected.drain().await;
+    }
+
     async fn logs(&self, tenant: &str, head: &RequestHead) -> ApiResult<Response<Body>> {
         match self.pod.as_ref().filter(|_| self.collector.hosts(tenant)) {
             Some(pod) => pod.logs(tenant, head).await,

@@ -31,6 +31,7 @@ impl TenantRuntime for DisabledRuntime {
 
     async fn run(&self, tenant: &str, mut desired: watch::Receiver<Option<TenantIntent>>) {
         let shutdown = self.0.supervisor.shutdown_token();
+        self.0.data_paths.set_up(tenant);
         loop {
             let Some(epoch) = desired.borrow_and_update().as_ref().map(|intent| intent.epoch) else {
                 break;

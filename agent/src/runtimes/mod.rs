@@ -83,6 +83,9 @@ pub trait TenantRuntime: std::fmt::Debug + Send + Sync + 'static {
     /// shuts down. There is at most one call per tenant at a time.
     async fn run(&self, tenant: &str, desired: watch::Receiver<Option<TenantIntent>>);
 
+    /// Moves the store connections of control planes to the agent's other replicas. It takes a few seconds.
+    async fn drain(&self) {}
+
     /// Serves a request for the logs of the control plane of `tenant`. The caller must already be authorized.
     ///
     /// # Errors

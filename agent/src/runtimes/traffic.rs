@@ -27,6 +27,8 @@ use tokio::sync::watch;
 pub(super) const API_PORT: u16 = 8443;
 /// Port on which a replica listens, and which its NetworkPolicy closes even to the agent.
 pub(super) const CANARY_PORT: u16 = 10259;
+/// Time for which the leader keeps replaced pods after it has switched from them, so that the other agents can too.
+pub(super) const FOLLOWER_DELAY: Duration = Duration::from_secs(3);
 /// Shortest and longest interval between attempts to connect to that port. The first is also their timeout.
 const CANARY_INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// Time after which a tenant's report says that its NetworkPolicy has no effect.
@@ -207,6 +209,26 @@ impl Traffic<'_, String> {
         let info = network::egress_info(self.host, intent, refusal);
         grant.egress(&self.host.egress).set_info(info);
         Ok(())
+    }
+
+    /// Returns true if the tenant's NetworkPolicy is known to be enforced.
+    pub(super) fn is_isolated(&self) -> bool {
+        self.policy.0 == Verdict::Enforced
+    }
+
+    /// Accepts another agent's proof of that, unless this one has its own verdict.
+    pub(super) fn assume_isolated(&mut self) {
+        if self.policy.0 == Verdict::Unknown {
+            self.policy.0 = Verdict::Enforced;
+        }
+    }
+
+    /// Returns true if no replica is known to be ready, and the first probe of one has not ended.
+    pub(super) fn awaits_probe(&self) -> bool {
+        !self.health().ready
+            && self
+                .connections()
+                .any(|pod| *pod.tasks.health.borrow() == Health::default())
     }
 
     /// Returns true if the tenant has real nodes, from which an unenforced NetworkPolicy has long cut it off.

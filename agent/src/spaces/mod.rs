@@ -73,7 +73,8 @@ pub(crate) fn start(cluster: &str, host: &Arc<Host>) {
             passes,
         });
         shared.wait_for_permission().await;
-        shared.dispatch().await;
+        shared.host.status_cache.update_spaces(|_reports| {});
+        shared.host.leadership.lead(Arc::clone(&shared).dispatch()).await;
     };
     supervisor.spawn(TaskKind::BestEffort, "spaces", async move {
         shutdown.run_until_cancelled(work).await;

@@ -21,7 +21,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
@@ -196,7 +196,7 @@ async fn accept(
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = shutdown.cancelled() => {}
-                () = connection.serve(stream, None) => {}
+                () = connection.serve(stream, None, std::future::pending()) => {}
             }
             Ok(())
         });
@@ -231,7 +231,13 @@ where
 
 impl Connection {
     /// Forwards the calls on `stream` until it closes, or ignores the ping that follows `keep_alive` of silence.
-    pub(crate) async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin, keep_alive: Option<Duration>) {
+    /// Sends a GOAWAY when `go_away` completes.
+    pub(crate) async fn serve(
+        self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        keep_alive: Option<Duration>,
+        go_away: impl Future<Output = ()>,
+    ) {
         let forwarder = self.0.clone();
         let tasks = SupervisedExecutor(forwarder.supervisor.clone());
         let mut http = hyper::server::conn::http2::Builder::new(tasks);
@@ -249,7 +255,15 @@ impl Connection {
             let forwarder = forwarder.clone();
             async move { Ok::<_, Infallible>(forward_call(&forwarder, request).await) }
         });
-        if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
+        let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
+        let result = tokio::select! {
+            result = connection.as_mut() => result,
+            () = go_away => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        };
+        if let Err(error) = result {
             // Disconnects are routine, and clients log the ones that matter.
             tracing::debug!(tenant = self.0.tenant, error = %error, "a store connection ended");
         }

@@ -1,5 +1,5 @@
 //! The tasks that belong to one API server of a tenant, whichever runtime started it: its probe, and once it receives
-//! requests, the reconcilers of what the agent maintains inside the tenant.
+//! requests, the reconcilers of what the agent maintains inside the tenant. Only the leader runs those.
 
 use super::health::{self, Health, Origin, Probe};
 use super::nodes::NodeSyncer;
@@ -74,6 +74,7 @@ impl ApiTasks {
             pki: pki.clone(),
             clock: host.clock.clone(),
             nodes: nodes_rx,
+            leadership: host.leadership.clone(),
         };
         let tasks = Self {
             address,
@@ -152,7 +153,7 @@ impl ApiTasks {
         self.reconcile(host, "objects", object_syncer.run(self.client.clone()));
         self.reconcile(host, "secrets", secret_syncer.run(self.client.clone()));
         let node_syncer = NodeSyncer::new(host, tenant, desired, &self.health);
-        self.reconcile(host, "nodes", node_syncer.run(self.client_without_retries.clone()));
+        self.while_serving(host, "nodes", node_syncer.run(self.client_without_retries.clone()));
         host.targets.switch(self.target.clone())
     }
 
@@ -162,6 +163,16 @@ impl ApiTasks {
     }
 
     fn reconcile(&self, host: &Host, what: &str, work: impl Future<Output = Result<(), AgentError>> + Send + 'static) {
+        let (leadership, work) = (host.leadership.clone(), Box::pin(work));
+        self.while_serving(host, what, async move { leadership.lead(work).await });
+    }
+
+    fn while_serving(
+        &self,
+        host: &Host,
+        what: &str,
+        work: impl Future<Output = Result<(), AgentError>> + Send + 'static,
+    ) {
         let (stop, work) = (self.stop_reconcilers.clone(), Box::pin(work));
         let work = async move { stop.run_until_cancelled(work).await.unwrap_or(Ok(())) };
         self.spawn(host, what, work);

@@ -5,6 +5,7 @@ use super::bootstrap::{bind_admins, create_default_service_account, is_complete}
 use super::readiness_gate::ReadinessGate;
 use super::simulated_nodes;
 use crate::error::AgentError;
+use crate::leadership::Leadership;
 use crate::proxy::api_proxy::ApiTarget;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,6 +13,7 @@ use hanse_api::fleet::intent::TenantPki;
 use hanse_k8s::Limits;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::load_certs;
+use hanse_runtime::supervisor::error_chain;
 use kube::Client;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -78,6 +80,8 @@ pub struct Probe {
     pub clock: SharedClock,
     /// Desired simulated nodes. The value may change while the probe runs.
     pub nodes: watch::Receiver<simulated_nodes::DesiredNodes>,
+    /// A follower creates nothing until it is promoted.
+    pub leadership: Leadership,
 }
 
 impl std::fmt::Debug for Probe {
@@ -95,51 +99,42 @@ impl Probe {
     ///
     /// Returns an error if a client cannot be built from the tenant's keys.
     pub async fn run(mut self, health_tx: watch::Sender<Health>) -> Result<(), AgentError> {
-        let client = match renewing_client(&self.target, self.address, &self.pki, Some(BOOTSTRAP_TIMEOUT)) {
-            Ok(client) => client,
-            Err(error) => {
-                let message = hanse_runtime::supervisor::error_chain(&error);
-                health_tx.send_replace(Health {
-                    message,
-                    ..Health::default()
-                });
-                return Err(error);
-            }
-        };
-        let gate = ReadinessGate::new(self.target.clone(), self.origin == Origin::Adopted);
-        let mut applied: Option<simulated_nodes::DesiredNodes> = None;
+        let client = renewing_client(&self.target, self.address, &self.pki, Some(BOOTSTRAP_TIMEOUT));
+        let client = client.inspect_err(|error| health_tx.send_modify(|health| health.message = error_chain(error)))?;
+        let is_adopted = self.origin == Origin::Adopted;
+        let gate = ReadinessGate::new(self.target.clone(), is_adopted, self.leadership.clone());
+        let mut applied = None;
         loop {
             let desired = self.nodes.borrow_and_update().clone();
+            let is_leader = self.leadership.is_leader();
             let (mut health, started) = self.probe_once(&client).await;
             health.version.clone_from(&health_tx.borrow().version);
-            health.ready = health.serving && applied.as_ref() == Some(&desired);
+            health.ready = health.serving && applied == Some((desired.clone(), is_leader));
             gate.on_probe(&client, health.serving, started, &*self.clock).await;
             let mut is_costly = self.origin == Origin::External;
             if health.serving && !health.ready {
-                let exists = matches!(
-                    timeout(&*self.clock, PROBE_TIMEOUT, is_complete(&client)).await,
-                    Ok(true)
-                );
-                if !exists {
+                let exists = self.is_bootstrapped(&client).await;
+                if !exists && !health_tx.borrow().ready {
                     // Publish early, so that the other components can start meanwhile.
+                    let message = "its bootstrap objects are being created".into();
                     publish(
                         &health_tx,
                         Health {
-                            message: "its bootstrap objects are being created".into(),
+                            message,
                             ..health.clone()
                         },
                     );
                 }
                 match self.bootstrap(&client, &desired, exists).await {
                     Ok(version) => {
-                        applied = Some(desired);
+                        applied = Some((desired, is_leader));
                         health.ready = true;
                         health.version = version;
                     }
                     Err(error) => {
                         // The failure may be a list of oversized nodes, which must not be read in a tight loop.
                         is_costly |= matches!(&error, AgentError::Kube { source, .. } if matches!(**source, kube::Error::Service(_)));
-                        health.message = hanse_runtime::supervisor::error_chain(&error);
+                        health.message = error_chain(&error);
                     }
                 }
             }
@@ -161,6 +156,7 @@ impl Probe {
                 () = self.clock.sleep(interval) => {}
                 Ok(()) = self.nodes.changed() => {}
                 () = self.target.gate_closed() => {}
+                () = self.leadership.acquired(), if !is_leader => {}
             }
         }
     }
@@ -198,12 +194,14 @@ impl Probe {
     /// bootstrap objects prove that the roles exist, because they are created afterwards. A candidate is not urgent,
     /// and its version may need other roles, so it waits.
     async fn can_serve_despite(&self, client: &Client, error: &kube::Error) -> bool {
-        self.origin != Origin::Candidate
-            && awaits_only_default_roles(error)
-            && matches!(
-                timeout(&*self.clock, PROBE_TIMEOUT, is_complete(client)).await,
-                Ok(true)
-            )
+        self.origin != Origin::Candidate && awaits_only_default_roles(error) && self.is_bootstrapped(client).await
+    }
+
+    async fn is_bootstrapped(&self, client: &Client) -> bool {
+        matches!(
+            timeout(&*self.clock, PROBE_TIMEOUT, is_complete(client)).await,
+            Ok(true)
+        )
     }
 
     /// Creates the bootstrap objects, unless they are known to exist, and the nodes. Returns the Kubernetes version.
@@ -221,7 +219,7 @@ impl Probe {
             }
         };
         let all = async {
-            if !exists {
+            if !exists && self.leadership.is_leader() {
                 bind_admins(client)
                     .await
                     .map_err(kube_error("accept the tenant admin binding"))?;
@@ -229,9 +227,11 @@ impl Probe {
                     .await
                     .map_err(kube_error("accept the default service account"))?;
             }
-            simulated_nodes::reconcile(client, &self.clock, desired)
-                .await
-                .map_err(kube_error("accept the simulated nodes"))?;
+            if self.leadership.is_leader() {
+                simulated_nodes::reconcile(client, &self.clock, desired)
+                    .await
+                    .map_err(kube_error("accept the simulated nodes"))?;
+            }
             let version = client
                 .apiserver_version()
                 .await
@@ -369,7 +369,11 @@ async fn readyz(client: &Client) -> Result<(), kube::Error> {
 fn describe_readyz_error(error: &kube::Error) -> String {
     let text = match error {
         kube::Error::Api(status) => status.message.clone(),
-        other => hanse_runtime::supervisor::error_chain(other),
+        // It listens some seconds before it completes TLS handshakes.
+        other => {
+            let cause = std::iter::successors(Some(other as &dyn std::error::Error), |error| (*error).source()).last();
+            return format!("its API server does not respond yet ({})", cause.unwrap_or(other));
+        }
     };
     let failed = text
         .lines()
@@ -427,6 +431,8 @@ mod tests {
             let summary = describe_readyz_error(&kube::Error::Api(Box::new(status)));
             assert_eq!(summary, format!("its API server is {expected}"));
         }
+        let summary = describe_readyz_error(&kube::Error::Service("timed out".into()));
+        assert_eq!(summary, "its API server does not respond yet (timed out)");
     }
 
     #[test]
@@ -466,6 +472,7 @@ mod tests {
             pki,
             clock: clock.clone(),
             nodes: watch::channel(desired.clone()).1,
+            leadership: Leadership::sole(),
         };
         let mut bootstrap = std::pin::pin!(probe.bootstrap(&client, &desired, false));
         assert!(futures::poll!(&mut bootstrap).is_pending());

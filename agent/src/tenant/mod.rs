@@ -18,19 +18,22 @@ pub mod simulated_nodes;
 
 use crate::helm::Helm;
 use crate::isolation::Isolation;
+use crate::leadership::{DataPaths, Leadership};
 use crate::metrics::StoreServiceMetrics;
 use crate::ports::PortAllocator;
 use crate::proxy::api_proxy::{ApiTarget, Targets};
 use crate::proxy::egress;
+use crate::records::Records;
 use crate::self_upgrade::SelfUpgrade;
 use futures::stream::BoxStream;
 use hanse_api::fleet::intent::{AppTask, ApplyResult, SpaceIntent, SpaceReport, TenantReport};
 use hanse_api::nodes::addons::AddonHealth;
 use hanse_k8s::{ApiClient, Event, Selection, Watcher};
+use hanse_runtime::BoxError;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_tunnel::Uplink;
 use render::HostInfo;
 use serde::de::DeserializeOwned;
@@ -44,6 +47,12 @@ use tokio::sync::{Semaphore, watch};
 pub struct Host {
     /// Static information about the host.
     pub info: HostInfo,
+    /// Whether this process may change the connected cluster and its tenants.
+    pub leadership: Leadership,
+    /// The tenants for which this process is ready.
+    pub data_paths: DataPaths,
+    /// The records of the `helm` runtime.
+    pub(crate) releases: Records,
     /// Users, cgroups and directories of the tenants.
     pub isolation: Isolation,
     /// The app tasks of the latest intent.
@@ -99,8 +108,37 @@ pub struct Host {
 /// Number of objects in a page, and the delays after failures, for watches of the connected cluster.
 const WATCH_PAGE_OBJECTS: usize = 50;
 const WATCH_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
+/// Maximum time by which a follower is expected to lag behind the leader: in learning of a tenant, and in serving it.
+const INTENT_LAG: Duration = Duration::from_secs(1);
+const TARGET_LAG: Duration = Duration::from_secs(5);
 
 impl Host {
+    /// Waits briefly until a follower admits requests to `tenant`, which the leader may already have reported as ready.
+    pub(crate) async fn await_tenant(&self, tenant: &str) {
+        let limit = || match self.status_cache.contains(tenant) {
+            true => TARGET_LAG,
+            false => INTENT_LAG,
+        };
+        if !self.leadership.is_leader() {
+            self.targets.wait_open(tenant, &*self.clock, limit).await;
+        }
+    }
+
+    /// Spawns a task that runs `work` while this process leads.
+    pub(crate) fn spawn_for_leader(
+        &self,
+        name: &str,
+        work: impl Future<Output = Result<(), BoxError>> + Send + 'static,
+    ) {
+        let (shutdown, work) = (self.supervisor.shutdown_token(), self.leadership.lead(work));
+        self.supervisor.spawn(TaskKind::BestEffort, name, async move {
+            tokio::select! {
+                () = shutdown.cancelled() => Ok(()),
+                result = work => result,
+            }
+        });
+    }
+
     /// Watches objects of the connected cluster.
     pub(crate) fn watch<T>(&self, client: &kube::Client, selection: Selection<T>) -> BoxStream<'static, Event<T>>
     where
@@ -197,6 +235,11 @@ impl StatusCache {
     /// Returns the reports of spaces, or `None` if the agent cannot manage any.
     pub fn spaces(&self) -> Option<Vec<SpaceReport>> {
         Some(self.spaces.lock().as_ref()?.values().cloned().collect())
+    }
+
+    /// Returns true if `tenant` has a report.
+    pub(crate) fn contains(&self, tenant: &str) -> bool {
+        self.lock().contains_key(tenant)
     }
 
     /// Returns all reports.

@@ -6,6 +6,7 @@
 //! `Retry-After`, which clients retry, instead of a 403, which they treat as final.
 
 use super::bootstrap::bind_admins;
+use crate::leadership::Leadership;
 use crate::proxy::api_proxy::ApiTarget;
 use hanse_api::access::GROUP_TENANT_ADMINS;
 use hanse_runtime::clock::{Clock, timeout};
@@ -27,14 +28,17 @@ pub(super) struct ReadinessGate {
     target: Arc<ApiTarget>,
     /// True if the API server was already serving before this gate was created.
     previously_serving: bool,
+    /// A follower waits for the binding that the leader creates.
+    leadership: Leadership,
 }
 
 impl ReadinessGate {
     /// Creates a gate for `target`. If `previously_serving` is set, only an unfinished startup keeps the gate closed.
-    pub(super) fn new(target: Arc<ApiTarget>, previously_serving: bool) -> Self {
+    pub(super) fn new(target: Arc<ApiTarget>, previously_serving: bool, leadership: Leadership) -> Self {
         Self {
             target,
             previously_serving,
+            leadership,
         }
     }
 
@@ -57,7 +61,9 @@ impl ReadinessGate {
         let mut bound = false;
         let settle = async {
             if !admins_authorized(client).await? {
-                bind_admins(client).await?;
+                if self.leadership.is_leader() {
+                    bind_admins(client).await?;
+                }
                 bound = true;
                 while !admins_authorized(client).await? {
                     clock.sleep(REVIEW_INTERVAL).await;

@@ -116,6 +116,9 @@ async fn serve(mut request: Request<Incoming>, recorded: Arc<Recorded>) -> Resul
         };
         return Ok(Response::builder().status(status).body(empty_body()).unwrap());
     }
+    if path == "/read" && recorded.is_silent.load(Ordering::SeqCst) {
+        return std::future::pending().await;
+    }
     if path.starts_with("/switch") {
         let upgrade = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {
@@ -628,6 +631,23 @@ async fn requests_are_spread_over_ready_replicas_and_retried_if_unsent() {
 }
 
 #[tokio::test]
+async fn wait_for_a_tenant_ends_when_a_replica_opens_or_at_the_limit() {
+    let (setup, clock) = (setup().await, SystemClock::shared());
+    let ([_, a, _], _) = replicas(&setup, &Arc::default()).await;
+    let wait = |millis| {
+        setup
+            .targets
+            .wait_open(TENANT, &*clock, move || std::time::Duration::from_millis(millis))
+    };
+    let mut patient = std::pin::pin!(wait(3_600_000));
+    tokio::select! {
+        () = &mut patient => panic!("no replica is open"),
+        () = wait(50) => a.open(),
+    }
+    patient.await;
+}
+
+#[tokio::test]
 async fn heartbeats_eject_any_replica_but_the_last() {
     let (setup, all) = (setup().await, Arc::default());
     let ([dead, a, b], servers) = replicas(&setup, &all).await;
@@ -644,6 +664,13 @@ async fn heartbeats_eject_any_replica_but_the_last() {
         eventually("requests to move", has_moved).await.unwrap();
     }
     servers[0].is_silent.store(true, Ordering::SeqCst);
+    for _each_replica in 0..2 {
+        assert_eq!(
+            text(setup.proxy.request(setup.get("/read"), empty_body()).await).await,
+            "hello"
+        );
+    }
+    assert!(!a.is_closed(), "a read waited until its connection was aborted");
     eventually("aborted connections", async || a.is_closed()).await.unwrap();
     servers[1].is_silent.store(true, Ordering::SeqCst);
     servers[1].heartbeats.store(0, Ordering::SeqCst);

@@ -2,6 +2,7 @@
 
 use crate::support::keys::tenant_keys;
 use bytes::Bytes;
+use hanse_agent::leadership::Leadership;
 use hanse_agent::proxy::api_proxy::{ApiTarget, Targets};
 use hanse_agent::tenant::health::{Health, Origin, Probe};
 use hanse_agent::tenant::simulated_nodes::DesiredNodes;
@@ -135,6 +136,10 @@ struct Fixture {
 }
 
 async fn start_probe(origin: Origin, state: FakeApiState) -> Fixture {
+    start_probe_as(Leadership::sole(), origin, state).await
+}
+
+async fn start_probe_as(leadership: Leadership, origin: Origin, state: FakeApiState) -> Fixture {
     let clock = SystemClock::shared();
     let (ca, pki) = tenant_keys(clock.wall());
     let state = Arc::new(Mutex::new(state));
@@ -151,6 +156,7 @@ async fn start_probe(origin: Origin, state: FakeApiState) -> Fixture {
         pki,
         clock,
         nodes: nodes_rx,
+        leadership,
     };
     tokio::spawn(probe.run(health_tx));
     Fixture {
@@ -311,4 +317,22 @@ async fn api_server_is_not_ready_while_the_gate_is_closed() {
     setup.update(|state| state.binding = 0);
     let is_ready = |setup: &Fixture, _: &FakeApiState| setup.health.borrow().ready;
     setup.wait_until("it to be ready", is_ready).await;
+}
+
+#[tokio::test]
+async fn follower_waits_for_the_binding_of_the_leader_and_writes_only_once_promoted() {
+    let leadership = Leadership::follower();
+    let setup = start_probe_as(leadership.clone(), Origin::Started, FakeApiState::default()).await;
+    setup.wait_until("denied reviews", |_, state| state.reviews > 2).await;
+    assert!(!setup.target.is_open());
+    setup.update(|state| state.bindings += 1);
+    setup
+        .wait_until("readiness", |setup, _| setup.health.borrow().ready)
+        .await;
+    assert_eq!(setup.state.lock().unwrap().bindings, 1);
+    leadership.promote();
+    setup
+        .wait_until("its own bindings", |_, state| state.bindings > 1)
+        .await;
+    assert!(setup.target.is_open());
 }

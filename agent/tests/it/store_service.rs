@@ -14,7 +14,8 @@ use hanse_runtime::pki::{Ca, load_certs, load_key};
 use hanse_runtime::supervisor::Supervisor;
 use hanse_tunnel::{Body, StoreHead, TunnelError, Uplink, full_body};
 use http::{Request, Response};
-use http_body_util::{BodyExt, Empty};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::sync::Arc;
@@ -23,12 +24,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Answers each call with its tenant and epoch.
+/// Answers each call with its tenant and epoch, and a stream with its own messages.
 struct EchoCaller;
 
 #[async_trait]
 impl Uplink for EchoCaller {
-    async fn store_call(&self, head: StoreHead, _body: Body) -> Result<Response<Body>, TunnelError> {
+    async fn store_call(&self, head: StoreHead, body: Body) -> Result<Response<Body>, TunnelError> {
+        if head.path == "/stream" {
+            return Ok(Response::new(body));
+        }
         Ok(Response::new(full_body(format!("{}@{}", head.tenant, head.epoch))))
     }
 
@@ -64,15 +68,15 @@ async fn dial(grant: &StoreGrant, client: Option<&KeyPair>) -> Result<TlsStream<
     Ok(TlsConnector::from(Arc::new(tls)).connect(name, stream).await?)
 }
 
-async fn connect(grant: &StoreGrant, client: Option<&KeyPair>) -> Result<SendRequest<Empty<Bytes>>, BoxError> {
+async fn connect(grant: &StoreGrant, client: Option<&KeyPair>) -> Result<SendRequest<Body>, BoxError> {
     let stream = dial(grant, client).await?;
     let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
     tokio::spawn(connection);
     Ok(sender)
 }
 
-async fn call(sender: &mut SendRequest<Empty<Bytes>>) -> Result<Bytes, BoxError> {
-    let request = Request::post("https://store/etcdserverpb.KV/Range").body(Empty::new())?;
+async fn call(sender: &mut SendRequest<Body>) -> Result<Bytes, BoxError> {
+    let request = Request::post("https://store/etcdserverpb.KV/Range").body(full_body(""))?;
     Ok(sender.send_request(request).await?.collect().await?.to_bytes())
 }
 
@@ -103,6 +107,34 @@ async fn dropping_the_last_grant_closes_its_connections() {
     call(&mut connection).await.unwrap();
     drop(second);
     call(&mut connection).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn connection_waits_for_a_grant_that_another_replica_got_first() {
+    let service = start(&new_ca()).await;
+    let (other, client) = (service.grant("t2", 1), service.grant("t1", 1).issue(now()).unwrap());
+    let mut early = connect(&other, Some(&client)).await.unwrap();
+    // A later connection is served meanwhile.
+    caller(&other, other.issue(now()).ok().as_ref()).await.unwrap();
+    let _grant = service.grant("t1", 1);
+    assert_eq!(call(&mut early).await.unwrap(), "t1@1");
+}
+
+#[tokio::test]
+async fn drain_turns_new_calls_away_before_it_ends_running_ones() {
+    let service = start(&new_ca()).await;
+    let grant = service.grant("t1", 1);
+    let mut connection = connect(&grant, grant.issue(now()).ok().as_ref()).await.unwrap();
+    let (mut messages, body) = futures::channel::mpsc::channel(1);
+    let request = Request::post("https://store/stream").body(StreamBody::new(body).boxed_unsync());
+    let mut running = connection.send_request(request.unwrap()).await.unwrap();
+    tokio::join!(service.drain(), async {
+        while call(&mut connection).await.is_ok() {}
+        messages.try_send(Ok(Frame::data(Bytes::from("late")))).unwrap();
+        assert_eq!(running.frame().await.unwrap().unwrap().into_data().unwrap(), "late");
+    });
+    running.collect().await.unwrap_err();
+    TcpStream::connect(grant.address()).await.unwrap_err();
 }
 
 #[tokio::test]

@@ -101,6 +101,7 @@ impl Fixture {
             kubernetes: None,
             helm: None,
             pod: None,
+            replicas: None,
             metrics: None,
             simulation: SimulationConfig::default(),
             isolation: self.isolation.clone(),

@@ -102,6 +102,7 @@ impl Fixture {
             kubernetes: None,
             helm: None,
             pod: None,
+            replicas: None,
             metrics: None,
             simulation: SimulationConfig { exec_on_host: true },
             isolation: hanse_agent::IsolationConfig::default(),

@@ -9,6 +9,8 @@ token: ""
 # Lets the platform change the tag of the image to the version of the servers. Turn this off if a GitOps tool manages
 # the release. It has no effect if image.digest is set.
 autoUpgrade: true
+# Number of pods, at most 4. All of them carry traffic, and one reconciles.
+replicas: 2
 
 image:
   # Required. The repository to which you have copied the image of `cargo xtask dist`.
@@ -39,10 +41,13 @@ pod:
   enabled: true
   # Has the images kube-apiserver, kube-controller-manager and kube-scheduler. Defaults to registry.k8s.io.
   imageRepository: ""
+  # A Secret in the agent's namespace with the credentials for that registry.
+  imagePullSecret: ""
   # The versions to offer, such as ["1.36.0"]. The first one is the default.
   kubernetesVersions: []
   # For the pods of the control planes.
   nodeSelector: {}
+  # Defaults to hanse-pod-runtime, which preempts no pods.
   priorityClassName: ""
 # The runtime "helm", for vClusters. An empty value selects the default of the agent.
 vcluster:
@@ -59,13 +64,12 @@ vcluster:
 config: {}
 
 resources:
-  requests: {cpu: 50m, memory: 64Mi}
+  requests: {cpu: 100m, memory: 256Mi}
   # Includes the helm processes that the agent starts.
   limits: {memory: 2Gi}
-# The volume for the key and the state of the agent. `helm uninstall` keeps it.
 persistence:
-  size: 1Gi
-  storageClass: ""
+  # Runs one pod, which copies the key and the records from the volume of an earlier chart to Secrets.
+  import: false
 
 # See docs/guides/install-kubernetes.md#network-policies.
 networkPolicy:
@@ -96,6 +100,7 @@ podAnnotations: {}
 podLabels: {}
 nodeSelector: {}
 tolerations: []
+# Defaults to hanse-system if the agent runs workloads.
 priorityClassName: ""
 # On OpenShift, set the three IDs to null.
 podSecurityContext:

@@ -95,6 +95,7 @@ agent:
     # Lets the agent run tenant clusters, spaces and apps in this cluster. It needs clusterAccess.
     workloads: false
   # These are described in the chart hanse-agent.
+  replicas: 2
   pod: {enabled: true}
   vcluster: {}
   admissionPolicy: true
@@ -103,12 +104,9 @@ agent:
   volumes: []
   volumeMounts: []
   resources:
-    requests: {cpu: 50m, memory: 64Mi}
+    requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 2Gi}
-  # The volume for the key of the agent. `helm uninstall` keeps it.
-  persistence:
-    size: 1Gi
-    storageClass: ""
+  persistence: {import: false}
 
 # Values of both the servers and the agent.
 
@@ -153,6 +151,7 @@ podAnnotations: {}
 podLabels: {}
 nodeSelector: {}
 tolerations: []
+# Defaults to hanse-system if the agent runs workloads.
 priorityClassName: ""
 # On OpenShift, set the three IDs to null.
 podSecurityContext:

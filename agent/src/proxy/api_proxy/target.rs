@@ -13,7 +13,7 @@ use super::unavailable;
 use crate::error::AgentError;
 use hanse_api::ApiResult;
 use hanse_api::fleet::intent::{KeyPair, TenantPki};
-use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::clock::{Clock, SharedClock, timeout};
 use hanse_runtime::pki::{load_certs, load_key};
 use hanse_runtime::proxy::Proxy;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
@@ -43,6 +43,8 @@ const MAX_CONNECTIONS: usize = 2000;
 /// Maximum number of idle connections. If it were below a controller's concurrency, every burst would pay for new
 /// handshakes.
 const MAX_IDLE_CONNECTIONS: usize = 64;
+/// Interval between checks of a target for which a request waits.
+const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// Maximum number of headers in a response.
 const MAX_HEADERS: usize = 1000;
 
@@ -645,6 +647,14 @@ impl Targets {
     /// Returns the API server of `tenant`.
     pub fn get(&self, tenant: &str) -> Option<Arc<ApiTarget>> {
         self.lock().get(tenant).cloned()
+    }
+
+    /// Waits until `tenant` admits requests, at most for `limit`, which may change meanwhile.
+    pub async fn wait_open(&self, tenant: &str, clock: &dyn Clock, limit: impl Fn() -> Duration) {
+        let started = clock.mono();
+        while self.get(tenant).is_none_or(|target| !target.is_open()) && clock.mono() < started + limit() {
+            clock.sleep(OPEN_CHECK_INTERVAL).await;
+        }
     }
 
     /// Returns the API server of `tenant` for a request. The request is counted before the target can be replaced.

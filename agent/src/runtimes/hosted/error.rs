@@ -53,7 +53,7 @@ pub(crate) enum Error {
     NoEffect,
     #[error("the agent does not offer the tenant store; set kubernetes.store_service in its configuration")]
     NoStoreService,
-    #[error("its host runs only vClusters; use `hanse move` to choose a host with the process runtime")]
+    #[error("the pod runtime of its host is turned off; turn it on, or use `hanse move` to choose another host")]
     WrongRuntime,
     #[error("its control plane pod has not started")]
     NoPod,

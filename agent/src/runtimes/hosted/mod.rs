@@ -58,6 +58,13 @@ impl ConnectedCluster {
         self.bounded("start the store service", start).await
     }
 
+    /// Drains the store service, if it has started.
+    pub(crate) async fn drain(&self) {
+        if let Some(store) = self.store.get() {
+            store.drain().await;
+        }
+    }
+
     /// Limits the time of requests to the connected cluster. `what` describes them with a verb phrase.
     pub(crate) fn bounded<T, E: Into<Error>>(
         &self,

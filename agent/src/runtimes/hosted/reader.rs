@@ -42,7 +42,8 @@ impl Reader<'_> {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
 
-    fn changes<K>(&self, selection: Selection<PartialObjectMeta<K>>) -> BoxStream<'static, ()>
+    /// Returns a stream that yields whenever the objects of `selection` may have changed.
+    pub(crate) fn changes<K>(&self, selection: Selection<PartialObjectMeta<K>>) -> BoxStream<'static, ()>
     where
         K: DeserializeOwned + Send + 'static,
     {

@@ -1,9 +1,10 @@
 //! Requests to the connected cluster for the namespace of one control plane.
 
-use super::manifests::{self, APP, LABEL, Manifests, PKI_SECRET, STORE_SECRET};
+use super::manifests::{self, APP, LABEL, Manifests, PKI_SECRET, PULL_SECRET, STORE_SECRET};
 use super::secrets;
 use super::state::State;
 use crate::host_namespace::{self, Owner, OwnerKind};
+use crate::host_secrets::{Files, ensure};
 use crate::paths::short_hash;
 use crate::plan::Component;
 use crate::runtimes::hosted::ConnectedCluster;
@@ -12,9 +13,10 @@ use crate::runtimes::hosted::observed::ANNOTATION_FINGERPRINT;
 use crate::runtimes::hosted::reader::Reader;
 use crate::runtimes::log_request::LogOptions;
 use crate::store::service::StoreGrant;
-use crate::store::vcluster_state::secrets::{Files, ensure};
 use futures::future::join_all;
+use futures::stream::{self, BoxStream, StreamExt};
 use hanse_api::fleet::intent::TenantIntent;
+use hanse_k8s::Selection;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Namespace, Pod, Secret, Service};
@@ -39,6 +41,10 @@ fn owner<'a>(connected: &'a ConnectedCluster, tenant: &'a str) -> Owner<'a> {
         uid: tenant,
         cluster: &connected.name,
     }
+}
+
+fn prefix(tenant: &str) -> String {
+    format!("hanse-cp-{}-", short_hash(tenant))
 }
 
 async fn live_namespaces(connected: &ConnectedCluster, labels: &str) -> Result<Vec<Namespace>, Error> {
@@ -76,16 +82,35 @@ impl<'a> Cluster<'a> {
         }))
     }
 
-    /// Finds the tenant's namespace, or chooses a new name. A wake therefore never waits for a terminating namespace.
-    pub(super) async fn find(connected: &'a ConnectedCluster, tenant: &'a str) -> Result<Self, Error> {
-        let prefix = format!("hanse-cp-{}-", short_hash(tenant));
+    /// Finds the tenant's namespace, unless that is terminating.
+    pub(super) async fn find(connected: &'a ConnectedCluster, tenant: &'a str) -> Result<Option<Self>, Error> {
         let found = live_namespaces(connected, &owner(connected, tenant).selector()).await?;
         let found = found
             .iter()
             .map(ResourceExt::name_any)
-            .find(|name| name.starts_with(&prefix));
-        let name = found.unwrap_or_else(|| format!("{prefix}{:.5}", connected.host.rng.uuid()));
+            .find(|name| name.starts_with(&prefix(tenant)));
+        match found {
+            Some(name) => Self::new(connected, tenant, name).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Chooses a new name, so that a wake never waits for a terminating namespace.
+    pub(super) async fn unused(connected: &'a ConnectedCluster, tenant: &'a str) -> Result<Self, Error> {
+        let name = format!("{}{:.5}", prefix(tenant), connected.host.rng.uuid());
         Self::new(connected, tenant, name).await
+    }
+
+    /// Returns a stream that yields whenever the objects or the stored state may have changed.
+    pub(super) fn watch(&self) -> BoxStream<'static, ()> {
+        let state = Selection::of(Some(self.0.namespace.as_str())).named(STATE);
+        stream::select(self.0.watch(false), self.0.changes::<Secret>(state)).boxed()
+    }
+
+    /// Returns a stream that yields whenever the result of [`Self::find`] may have changed.
+    pub(super) fn watch_namespaces(&self) -> BoxStream<'static, ()> {
+        self.0
+            .changes::<Namespace>(Selection::of(None).labels(&self.0.owner.selector()))
     }
 
     pub(super) async fn ensure_namespace(&self) -> Result<(), Error> {
@@ -99,6 +124,8 @@ impl<'a> Cluster<'a> {
 
     /// Deletes the namespace, and its pods at once. They have lost their store, so they have nothing to finish.
     pub(super) async fn delete(&self) -> Result<(), Error> {
+        let host = &self.0.connected.host;
+        host.leadership.confirm(&*host.clock).await?;
         let delete = async {
             if !host_namespace::delete(&self.0.client, &self.0.namespace, self.0.owner).await? {
                 let params = DeleteParams::default().grace_period(1);
@@ -158,6 +185,18 @@ impl<'a> Cluster<'a> {
             .patch(name, &params, &Patch::Apply(&object))
             .await
             .map(drop)
+    }
+
+    /// Copies the Secret `name` from the agent's namespace. Only the kubelet reads the copy.
+    pub(super) async fn copy_pull_secret(&self, name: &str) -> Result<(), Error> {
+        let copy = async {
+            let source = Api::<Secret>::default_namespaced(self.0.client.clone())
+                .get(name)
+                .await?;
+            let copy = json!({"metadata": {"name": PULL_SECRET}, "type": source.type_, "data": source.data});
+            self.apply_object::<Secret>(copy).await
+        };
+        self.0.connected.bounded("copy the image pull Secret", copy).await
     }
 
     /// Creates or repairs all objects, and renews the certificates. No pod starts before its NetworkPolicy exists.

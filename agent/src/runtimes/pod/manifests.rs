@@ -3,6 +3,7 @@
 use super::state::revision;
 use crate::config::PodConfig;
 use crate::error::AgentError;
+use crate::host_secrets::Files;
 use crate::paths::{Layout, TenantDir, short_hash};
 use crate::plan::Component;
 use crate::process::ProcessSpec;
@@ -11,7 +12,6 @@ use crate::runtimes::configs::Config;
 use crate::runtimes::hosted::observed::ANNOTATION_FINGERPRINT;
 use crate::runtimes::traffic::{API_PORT, CANARY_PORT};
 use crate::store::service::PORT;
-use crate::store::vcluster_state::secrets::Files;
 use crate::tenant::render::{HostInfo, RenderedTenant, TenantPorts, Wiring, render_with};
 use crate::tools::KubeTools;
 use hanse_api::fleet::intent::TenantIntent;
@@ -29,6 +29,8 @@ pub(super) const APP: &str = "hanse-control-plane";
 /// Names of the Secrets with the tenant's keys, and with its certificates for the agent.
 pub(super) const PKI_SECRET: &str = "pki";
 pub(super) const STORE_SECRET: &str = "store";
+/// Name of the copy of the credentials for the image registry.
+pub(super) const PULL_SECRET: &str = "registry";
 /// Directory below which the Secrets are mounted.
 const ROOT: &str = "/etc/hanse";
 /// The unprivileged user of distroless images.
@@ -89,6 +91,9 @@ impl Manifests {
             }))
         };
         let mut pod = pod_spec(&intent, &rendered, settings);
+        if settings.image_pull_secret.is_some() {
+            pod["imagePullSecrets"] = json!([{"name": PULL_SECRET}]);
+        }
         let digest = short_hash(&format!("{pod}{}", rendered.desired.files));
         let fingerprint = format!("{}-{digest}", revision(config));
         let config_name = format!("config-{fingerprint}");

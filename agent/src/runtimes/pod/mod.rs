@@ -3,11 +3,13 @@
 //!
 //! - `manifests`, `secrets`: the objects of a tenant.
 //! - `state`: which configuration is active or being tried, and which pods receive requests.
+//! - `resize`: the size to deploy and to report while the resources change.
 //! - `cluster`: the requests that change those objects.
 //! - `worker`: the task that reconciles one tenant, and reports its state.
 
 mod cluster;
 mod manifests;
+mod resize;
 mod secrets;
 mod state;
 mod worker;
@@ -88,7 +90,7 @@ impl Collector {
         supervisor.spawn(TaskKind::BestEffort, "orphaned control planes", async move {
             tokio::select! {
                 () = shutdown.cancelled() => Ok(()),
-                () = collector.remove_orphans() => Ok(()),
+                () = collector.connected.host.leadership.lead(collector.remove_orphans()) => Ok(()),
             }
         });
         started
@@ -155,6 +157,7 @@ impl PodRuntime {
             ));
         }
         let cluster = Cluster::find(&self.connected, tenant).await.map_err(failed)?;
+        let cluster = cluster.ok_or(Error::NoPod).map_err(failed)?;
         let is_audit = options.component.is_none();
         if is_audit {
             let state = cluster.load_state().await.map_err(failed)?;

@@ -1,9 +1,9 @@
 //! The content of the Secrets that change while the pods keep running.
 
 use crate::error::AgentError;
+use crate::host_secrets::{Files, add_pair};
 use crate::proxy::egress::Selector;
 use crate::store::service::StoreGrant;
-use crate::store::vcluster_state::secrets::{Files, add_pair, store_files};
 use crate::tenant::api_tasks::keys;
 use crate::tenant::certificates::{self, KeyStore};
 use crate::tenant::renewal;
@@ -45,7 +45,7 @@ pub(super) fn pki(
 
 /// Returns the client certificates for the agent's store and egress proxy: `current` if they are those of `grant`.
 pub(super) fn store(current: Files, grant: &StoreGrant, now: Timestamp) -> Result<Files, AgentError> {
-    let mut files = store_files(current, grant, now)?;
+    let mut files = grant.files(current, now)?;
     for selector in Selector::ALL {
         let name = format!("egress-{}", selector.name());
         if !files.contains_key(&format!("{name}.crt")) {

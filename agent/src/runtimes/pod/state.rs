@@ -1,14 +1,15 @@
 //! The state of one tenant's rollout, which is stored in its namespace, and the choice of the pods that serve.
 
+use super::resize::Resize;
 use crate::paths::short_hash;
 use crate::runtimes::configs::{Config, Configs};
 use crate::runtimes::hosted::observed::Pod;
 use crate::runtimes::traffic::Replica;
-use hanse_api::fleet::intent::ControlPlaneSize;
+use hanse_api::fleet::intent::{ControlPlaneSize, TenantIntent};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-/// What the next agent needs to know about a tenant.
+/// What the other agents need to know about a tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct State {
     /// Digest of the host epoch, the CAs and the agent's address. If one of them changes, the pods are of no use.
@@ -16,10 +17,14 @@ pub(super) struct State {
     pub(super) configs: Configs,
     /// The size with which failed configurations were tried.
     pub(super) size: ControlPlaneSize,
+    pub(super) resize: Option<Resize>,
     /// The configuration that one additional pod is trying.
     pub(super) candidate: Option<Config>,
     /// Revision of the previous active configuration, while it has pods.
     pub(super) retired: Option<String>,
+    /// True if the NetworkPolicy is known to be enforced. A new agent would otherwise refuse real nodes at first.
+    #[serde(default)]
+    pub(super) is_isolated: bool,
 }
 
 /// Returns the digest of the version, the settings and the encryption keys. Pods that share it are interchangeable.
@@ -37,6 +42,12 @@ fn is_api_ready(pod: &Pod) -> bool {
 }
 
 impl State {
+    /// Returns `intent` with the size to deploy.
+    pub(super) fn sized(&self, intent: &TenantIntent) -> TenantIntent {
+        let size = self.resize.as_ref().map_or(self.size, |resize| resize.size(self.size));
+        TenantIntent { size, ..intent.clone() }
+    }
+
     pub(super) fn is_active(&self, pod: &Pod) -> bool {
         pod.instance.fingerprint.starts_with(&revision(&self.configs.active))
     }

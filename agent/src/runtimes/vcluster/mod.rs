@@ -56,7 +56,7 @@ impl TenantRuntime for HelmRuntime {
     }
 
     async fn list(&self) -> Result<Vec<String>, AgentError> {
-        Record::list(&self.connected.host.info.layout)
+        Ok(self.connected.host.releases.list().await?.into_keys().collect())
     }
 
     async fn run(&self, tenant: &str, desired: watch::Receiver<Option<TenantIntent>>) {
@@ -79,11 +79,13 @@ impl TenantRuntime for HelmRuntime {
     async fn logs(&self, tenant: &str, head: &RequestHead) -> ApiResult<Response<Body>> {
         let (options, permit) = log_request::admit(tenant, head)?;
         if matches!(options.component, None | Some(Component::Kwok)) {
-            let message = "container: Invalid value: a vCluster has no simulated nodes and no audit log";
+            let message = "container: Invalid value: a vCluster has no simulated nodes and no audit log, and the pod \
+                           runtime keeps no log of a tenant cluster that sleeps";
             return Err(Box::new(Status::new(Reason::BadRequest, message)));
         }
         let open = async {
-            let record = Record::load(&self.connected.host.info.layout, tenant)?.ok_or(Error::NoPod)?;
+            let record = Record::load(&self.connected.host.releases, tenant).await?;
+            let record = record.ok_or(Error::NoPod)?;
             let cluster = Cluster::connect(self, tenant, &record).await?;
             cluster.stream_log(options).await
         };

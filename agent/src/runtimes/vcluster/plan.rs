@@ -59,6 +59,8 @@ pub(super) struct Progress<'a> {
     pub(super) candidate: Option<&'a str>,
     /// The configuration of the last helm run, if that run succeeded.
     pub(super) applied: Option<&'a str>,
+    /// The configuration to which the leader sends requests.
+    pub(super) served: Option<&'a str>,
     /// True if another configuration should be tried, and the limit on upgrades allows it.
     pub(super) may_upgrade: bool,
     /// True if the Secrets of the release were checked recently.
@@ -96,6 +98,20 @@ pub(super) fn run(progress: &Progress<'_>, observed: &Observed) -> Step {
         return Step::BeginUpgrade;
     }
     change(progress, observed).map_or(Step::Wait, Step::Change)
+}
+
+/// Plans for a replica of the agent that does not lead. It probes a candidate, but leaves the verdict to the leader.
+pub(super) fn follow(progress: &Progress<'_>, observed: &Observed) -> Step {
+    let step = route(progress, observed).filter(|step| *step != Step::Promote || progress.candidate.is_none());
+    // New keys, or a new version of the agent, change the active fingerprint before any pod has it.
+    let served = observed
+        .ready()
+        .find(|(pod, _)| progress.served == Some(pod.fingerprint.as_str()));
+    match (step, served.filter(|_| progress.serving.is_none())) {
+        (Some(step), _) => step,
+        (None, Some((pod, address))) => Step::Serve(pod.clone(), address),
+        (None, None) => Step::Wait,
+    }
 }
 
 fn route(progress: &Progress<'_>, observed: &Observed) -> Option<Step> {
@@ -233,6 +249,24 @@ mod tests {
         assert!(matches!(run(&progress, &both), Step::Change(Change::Hold(_, false))));
         progress.is_draining = true;
         assert_eq!(run(&progress, &both), Step::Wait);
+    }
+
+    #[test]
+    fn follower_changes_nothing_and_switches_only_after_the_leader() {
+        let (mut progress, both) = (steady("old"), cluster("new", true, &["old", "new"]));
+        assert_eq!(follow(&progress, &both), Step::Wait);
+        (progress.candidate, progress.applied) = (Some("new"), Some("new"));
+        assert!(matches!(follow(&progress, &both), Step::Probe(..)));
+        (progress.standby, progress.is_stuck) = (healthy("new"), true);
+        assert_eq!(follow(&progress, &both), Step::Wait);
+        (progress.active, progress.candidate) = ("new", None);
+        assert_eq!(follow(&progress, &both), Step::Promote);
+        progress = Progress {
+            active: "new keys",
+            served: Some("new"),
+            ..Progress::default()
+        };
+        assert!(matches!(follow(&progress, &both), Step::Serve(pod, _) if pod.fingerprint == "new"));
     }
 
     #[test]

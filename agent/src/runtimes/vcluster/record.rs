@@ -1,20 +1,16 @@
 //! What the agent remembers about the release of one tenant.
 //!
-//! The record is saved before each change in the cluster, so the next agent can finish or undo that change. It is in
-//! the agent's data directory, because the tenant can write Secrets in its host namespace.
+//! The record is saved before each change in the cluster, so the next agent can finish or undo that change. It is not
+//! in the host namespace, because the tenant can write Secrets there.
 
 use super::values::{Config, Defaults};
 use crate::error::AgentError;
-use crate::files;
-use crate::paths::Layout;
+use crate::records::Records;
 use crate::runtimes::failure::Failure;
 use crate::runtimes::hosted::error::Error;
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::HelmIntent;
 use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
-
-const FILE_SUFFIX: &str = ".json";
 
 /// The state of one release.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,8 +27,12 @@ pub(super) struct Record {
     pub(super) failure: Option<Failure>,
     /// Fingerprint of the last helm run, if that run succeeded.
     pub(super) applied: Option<String>,
+    /// Fingerprint of the pod to which the leader sends requests.
+    pub(super) served: Option<String>,
     /// True once the removal has begun. It is completed even if the tenant returns meanwhile.
     pub(super) removing: bool,
+    /// True if the removal keeps the namespace, because the servers have forgotten the tenant in a restore.
+    pub(super) forgotten: bool,
 }
 
 impl Record {
@@ -90,45 +90,27 @@ impl Record {
     }
 
     /// Returns true if a tenant that is being removed has the same namespace.
-    pub(super) fn is_being_vacated(&self, layout: &Layout) -> Result<bool, AgentError> {
-        for tenant in Self::list(layout)? {
-            if Self::load(layout, &tenant)?.is_some_and(|other| other.removing && other.namespace == self.namespace) {
+    pub(super) async fn is_being_vacated(&self, records: &Records) -> Result<bool, AgentError> {
+        for (tenant, bytes) in records.list().await? {
+            let other = Self::parse(records, &tenant, &bytes)?;
+            if other.removing && other.namespace == self.namespace {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    fn path(layout: &Layout, tenant: &str) -> PathBuf {
-        layout.releases().join(format!("{tenant}{FILE_SUFFIX}"))
+    pub(super) async fn load(records: &Records, tenant: &str) -> Result<Option<Self>, AgentError> {
+        let bytes = Box::pin(records.get(tenant)).await?;
+        bytes.map(|bytes| Self::parse(records, tenant, &bytes)).transpose()
     }
 
-    /// Returns the tenants that have a record.
-    pub(super) fn list(layout: &Layout) -> Result<Vec<String>, AgentError> {
-        let names = files::list_names(&layout.releases())?;
-        let tenants = names.iter().filter_map(|name| name.strip_suffix(FILE_SUFFIX));
-        Ok(tenants.map(str::to_owned).collect())
-    }
-
-    pub(super) fn load(layout: &Layout, tenant: &str) -> Result<Option<Self>, AgentError> {
-        let path = Self::path(layout, tenant);
-        let parsed = files::read_optional(&path)?.map(|bytes| serde_json::from_slice(&bytes));
-        parsed.transpose().map_err(|error| AgentError::Corrupt {
-            path,
+    fn parse(records: &Records, tenant: &str, bytes: &[u8]) -> Result<Self, AgentError> {
+        serde_json::from_slice(bytes).map_err(|error| AgentError::Corrupt {
+            path: records.location(tenant),
             reason: format!("column {}", error.column()),
             consequence: "the release is applied again",
         })
-    }
-
-    pub(super) fn save(&self, layout: &Layout, tenant: &str) -> Result<(), AgentError> {
-        files::write_atomic(
-            &Self::path(layout, tenant),
-            serde_json::json!(self).to_string().as_bytes(),
-        )
-    }
-
-    pub(super) fn remove(layout: &Layout, tenant: &str) -> Result<(), AgentError> {
-        files::remove_file(&Self::path(layout, tenant))
     }
 }
 

@@ -52,19 +52,23 @@ async fn load_or_create_ca(client: &Client, service: &Service, now: Timestamp) -
     let secrets = Api::<Secret>::default_namespaced(client.clone());
     let name = format!("{}-ca", service.name_any());
     let existing = secrets.get_opt(&name).await;
-    if let Some(secret) = existing.map_err(AgentError::host_api(format!("return the Secret {name}")))? {
-        let data = secret.data.unwrap_or_default();
-        let [cert, key] = ["tls.crt", "tls.key"].map(|key| data.get(key).map(|pem| String::from_utf8_lossy(&pem.0)));
-        let ca = Ca::load(&cert.unwrap_or_default(), &key.unwrap_or_default());
-        return ca.map_err(AgentError::keys(&format!(
-            "the Secret {name} (delete it to get new ones)"
-        )));
-    }
+    let secret = match existing.map_err(AgentError::host_api(format!("return the Secret {name}")))? {
+        Some(secret) => secret,
+        None => create_ca(&secrets, &name, service, now).await?,
+    };
+    let data = secret.data.unwrap_or_default();
+    let [cert, key] = ["tls.crt", "tls.key"].map(|key| data.get(key).map(|pem| String::from_utf8_lossy(&pem.0)));
+    let owner = format!("the Secret {name} (delete it and restart the agent's pods to get new ones)");
+    Ca::load(&cert.unwrap_or_default(), &key.unwrap_or_default()).map_err(AgentError::keys(&owner))
+}
+
+/// Creates the Secret `name`, or returns the one that another replica has created first.
+async fn create_ca(secrets: &Api<Secret>, name: &str, service: &Service, now: Timestamp) -> Result<Secret, AgentError> {
     let ca = Ca::generate("hanse store CA", CERTIFICATE_DAYS, now).map_err(AgentError::keys(OWNER))?;
     let pair = ca.key_pair();
     let secret = Secret {
         metadata: ObjectMeta {
-            name: Some(name.clone()),
+            name: Some(name.to_owned()),
             owner_references: service.owner_ref(&()).map(|owner| vec![owner]),
             ..ObjectMeta::default()
         },
@@ -73,7 +77,9 @@ async fn load_or_create_ca(client: &Client, service: &Service, now: Timestamp) -
         string_data: Some([("tls.crt".into(), pair.cert), ("tls.key".into(), pair.key)].into()),
         ..Secret::default()
     };
-    let created = secrets.create(&PostParams::default(), &secret).await;
-    created.map_err(AgentError::host_api(format!("create the Secret {name}")))?;
-    Ok(ca)
+    let created = match secrets.create(&PostParams::default(), &secret).await {
+        Err(kube::Error::Api(status)) if status.code == 409 => secrets.get(name).await,
+        created => created,
+    };
+    created.map_err(AgentError::host_api(format!("create the Secret {name}")))
 }

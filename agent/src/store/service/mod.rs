@@ -11,6 +11,7 @@ mod in_cluster;
 
 use super::socket::Forwarder;
 use crate::error::AgentError;
+use crate::host_secrets::{Files, add_pair};
 use crate::metrics::StoreServiceMetrics;
 use crate::proxy::egress::{Egress, Policy, Selector};
 use handshakes::{HandshakePermit, Handshakes};
@@ -48,6 +49,14 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEP_ALIVE: Duration = Duration::from_secs(120);
 /// Pause after a failure to accept a connection, such as a lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(250);
+/// Time for which a connection waits for its grant, which another replica of the agent may have received first.
+const GRANT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time over which a drain spreads its connections, so that the other replicas stay below their limit on handshakes.
+const DRAIN_SPREAD: Duration = Duration::from_secs(2);
+/// Time for which a connection can finish its calls after its GOAWAY.
+const DRAIN_GRACE: Duration = Duration::from_secs(4);
+/// Interval between checks for a grant, and for the end of a drain.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Owner of the keys, for errors.
 const OWNER: &str = "the store Service";
 
@@ -68,6 +77,7 @@ struct Shared {
     clock: SharedClock,
     supervisor: Supervisor,
     metrics: StoreServiceMetrics,
+    draining: CancellationToken,
     stop: CancellationToken,
 }
 
@@ -109,6 +119,7 @@ impl StoreService {
             clock,
             supervisor: supervisor.clone(),
             metrics,
+            draining: CancellationToken::new(),
             stop: stop.clone(),
         });
         shared.spawn("store Service", accept(listener, shared.clone()));
@@ -116,6 +127,19 @@ impl StoreService {
             shared,
             _stop: Arc::new(stop.drop_guard()),
         })
+    }
+
+    /// Moves the store's clients to the other replicas, and returns when their connections are closed. The pod should
+    /// have left the endpoints of the Service.
+    ///
+    /// An etcd client does not repeat a write that a closed connection has interrupted. After a GOAWAY, it finishes its
+    /// calls and sends new ones over a new connection. Its watches resume there once the old one is closed.
+    pub async fn drain(&self) {
+        let shared = &self.shared;
+        shared.draining.cancel();
+        while shared.metrics.connections.get() > 0 {
+            shared.clock.sleep(CHECK_INTERVAL).await;
+        }
     }
 
     /// Accepts the certificates of `tenant` at the host epoch `epoch`, until all such grants are dropped.
@@ -222,8 +246,20 @@ impl StoreGrant {
         self.0.service.ca.issue(&spec, now).map_err(AgentError::keys(OWNER))
     }
 
+    /// Returns the credentials for the Service: `current` if they are those of this grant, or else new ones.
+    pub(crate) fn files(&self, current: Files, now: Timestamp) -> Result<Files, AgentError> {
+        if current.get("ca.crt").is_some_and(|ca| ca == self.ca_certificate())
+            && current.get("tls.crt").is_some_and(|cert| self.is_named_by(cert))
+        {
+            return Ok(current);
+        }
+        let mut files = Files::from([("ca.crt".into(), self.ca_certificate().to_owned())]);
+        add_pair(&mut files, "tls", self.issue(now)?);
+        Ok(files)
+    }
+
     /// Returns true if `cert` (PEM) names the key space and the epoch of this grant. It does not check the signature.
-    pub(crate) fn is_named_by(&self, cert: &str) -> bool {
+    fn is_named_by(&self, cert: &str) -> bool {
         let certs = load_certs(cert).unwrap_or_default();
         let spec = certs.first().and_then(|cert| cert_spec(cert).ok());
         spec.is_some_and(|spec| spec.uris == [client_uri(self.tenant(), self.epoch())])
@@ -267,8 +303,8 @@ fn acceptor(ca: &Ca, address: SocketAddr, now: Timestamp) -> Result<TlsAcceptor,
 
 async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     let handshakes = Handshakes::default();
-    loop {
-        match listener.accept().await {
+    while let Some(accepted) = shared.draining.run_until_cancelled(listener.accept()).await {
+        match accepted {
             Ok((stream, peer)) => match handshakes.try_start(peer.ip()) {
                 Some(permit) => shared.spawn("store connection", serve(shared.clone(), stream, peer, permit)),
                 None => {
@@ -311,10 +347,12 @@ async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr, permit:
     };
     if let Some(connection) = forwarder.admit() {
         let _open = GaugeGuard::new(&shared.metrics.connections);
+        let turn = DRAIN_SPREAD * u32::from(peer.port() % 256) / 256;
         tokio::select! {
             biased;
             () = revoked.cancelled() => {}
-            () = connection.serve(stream, Some(KEEP_ALIVE)) => {}
+            () = shared.draining_for(turn + DRAIN_GRACE) => {}
+            () = connection.serve(stream, Some(KEEP_ALIVE), shared.draining_for(turn)) => {}
         }
     } else {
         shared.metrics.over_limit.inc();
@@ -331,6 +369,11 @@ impl Shared {
         });
     }
 
+    async fn draining_for(&self, duration: Duration) {
+        self.draining.cancelled().await;
+        self.clock.sleep(duration).await;
+    }
+
     async fn authenticate(
         &self,
         stream: TcpStream,
@@ -344,7 +387,16 @@ impl Shared {
         let cert = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let spec = cert_spec(cert.ok_or("the client has no certificate")?)?;
         let uri = spec.uris.first().ok_or("the certificate names no key space")?;
-        let (uri, name) = uri.split_once('#').unwrap_or((uri.as_str(), ""));
+        let deadline = self.clock.mono() + GRANT_TIMEOUT;
+        while self.access(uri).is_err() && self.clock.mono() < deadline {
+            self.clock.sleep(CHECK_INTERVAL).await;
+        }
+        let (grant, access) = self.access(uri)?;
+        Ok((Box::new(stream), grant, access))
+    }
+
+    fn access(&self, uri: &str) -> Result<(Arc<Grant>, Access), BoxError> {
+        let (uri, name) = uri.split_once('#').unwrap_or((uri, ""));
         let grant = self.grants.lock().get(uri).and_then(Weak::upgrade);
         let grant = grant.ok_or_else(|| format!("this cluster does not host {uri}"))?;
         let selector = Selector::ALL.into_iter().find(|selector| selector.name() == name);
@@ -353,6 +405,6 @@ impl Shared {
             None if name.is_empty() => Access::Store(grant.forwarder.clone()),
             None => return Err(format!("{uri} has no egress proxy for {name}").into()),
         };
-        Ok((Box::new(stream), grant, access))
+        Ok((grant, access))
     }
 }

@@ -6,7 +6,7 @@
 
 mod key_space;
 mod relocation;
-pub(crate) mod secrets;
+mod secrets;
 mod values;
 
 pub use relocation::{forget_deployed, is_restored, prepare_install, prepare_wake};
@@ -14,6 +14,7 @@ pub use values::StateValues;
 
 use super::service::StoreGrant;
 use crate::error::AgentError;
+use crate::host_secrets;
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::{TenantIntent, TenantPki};
 use kube::{Api, Client};
@@ -35,12 +36,10 @@ pub async fn apply(
     let (api, pki) = (Api::namespaced(client.clone(), namespace), keys(intent)?);
     let owner = format!("tenant {}", intent.tenant);
     let certs = |current| secrets::pki_files(current, pki, namespace, release, now).map_err(AgentError::keys(&owner));
-    Box::pin(secrets::ensure(&api, &format!("{release}-certs"), certs)).await?;
+    Box::pin(host_secrets::ensure(&api, &format!("{release}-certs"), certs)).await?;
     if let Some(grant) = grant {
-        let store = |current| {
-            secrets::store_files(current, grant, now).map(|files| secrets::with_encryption(files, &pki.encryption))
-        };
-        Box::pin(secrets::ensure(&api, &store_secret(release), store)).await?;
+        let store = |current| Ok(secrets::with_encryption(grant.files(current, now)?, &pki.encryption));
+        Box::pin(host_secrets::ensure(&api, &store_secret(release), store)).await?;
     }
     StateValues::new(release, intent, grant)
 }

@@ -1,67 +1,19 @@
 //! The host Secrets of a vCluster. They are not part of its release, so that helm never stores or prints their keys.
 
-use crate::error::AgentError;
-use crate::store::service::StoreGrant;
+use crate::host_secrets::{Files, add_pair};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::{KeyPair, TenantPki};
 use hanse_api::tenants::encryption::EncryptionKeys;
 use hanse_runtime::pki::{Ca, LeafSpec, PkiError};
-use k8s_openapi::api::core::v1::Secret;
-use kube::Api;
-use kube::api::PostParams;
 use serde_json::json;
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 /// Lifetime of the certificates, in days. vCluster renews them itself, but restarts to do so.
 const CERTIFICATE_DAYS: u32 = 3650;
 /// Number of generations that one rotation of the encryption key takes.
 const ROTATION_GENERATIONS: u64 = 3;
-
-/// The content of a Secret.
-pub(crate) type Files = BTreeMap<String, String>;
-
-/// Replaces the content of the Secret `name` with what `update` makes of it, unless that is the same.
-pub(crate) async fn ensure(
-    api: &Api<Secret>,
-    name: &str,
-    update: impl FnOnce(Files) -> Result<Files, AgentError>,
-) -> Result<(), AgentError> {
-    let existing = api.get_opt(name).await;
-    let existing = existing.map_err(AgentError::host_api(format!("return the Secret {name}")))?;
-    let exists = existing.is_some();
-    let mut secret = existing.unwrap_or_default();
-    let data = secret.data.take().into_iter().flatten();
-    let current: Files = data
-        .map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()))
-        .collect();
-    let desired = update(current.clone())?;
-    if desired == current {
-        return Ok(());
-    }
-    secret.metadata.name = Some(name.to_owned());
-    secret.string_data = Some(desired);
-    let written = match exists {
-        true => api.replace(name, &PostParams::default(), &secret).await,
-        false => api.create(&PostParams::default(), &secret).await,
-    };
-    written.map_err(AgentError::host_api(format!("store the Secret {name}")))?;
-    Ok(())
-}
-
-/// Returns the credentials for the store Service: `current` if they are those of `grant`, or else new ones.
-pub(crate) fn store_files(current: Files, grant: &StoreGrant, now: Timestamp) -> Result<Files, AgentError> {
-    if current.get("ca.crt").is_some_and(|ca| ca == grant.ca_certificate())
-        && current.get("tls.crt").is_some_and(|cert| grant.is_named_by(cert))
-    {
-        return Ok(current);
-    }
-    let mut files = Files::from([("ca.crt".into(), grant.ca_certificate().to_owned())]);
-    add_pair(&mut files, "tls", grant.issue(now)?);
-    Ok(files)
-}
 
 /// Returns the name of the encryption configuration. It has the generation, so that a pod fails rather than starts with
 /// older keys if its kubelet has a stale copy of the Secret.
@@ -132,11 +84,6 @@ fn issue_all(pki: &TenantPki, namespace: &str, release: &str, now: Timestamp) ->
         files.insert(name.into(), kubeconfig(&pki.ca.cert, user));
     }
     Ok(files)
-}
-
-pub(crate) fn add_pair(files: &mut Files, name: &str, pair: KeyPair) {
-    files.insert(format!("{name}.crt"), pair.cert);
-    files.insert(format!("{name}.key"), pair.key);
 }
 
 fn client(common_name: &str) -> LeafSpec {

@@ -107,7 +107,32 @@ impl NodeSyncer {
         if self.health.wait_for(|health| health.ready).await.is_err() {
             return;
         }
-        let session = &Session::new(&self.host, &self.tenant, epoch, client.clone());
+        let session = || Session::new(&self.host, &self.tenant, epoch, client.clone());
+        let leadership = &self.host.leadership;
+        tokio::select! {
+            biased;
+            () = leadership.acquired() => {}
+            () = Box::pin(self.follow(session())) => {}
+        }
+        tokio::select! {
+            biased;
+            () = leadership.resigned() => {}
+            () = Box::pin(self.lead(session())) => {}
+        }
+        Box::pin(self.follow(session())).await;
+    }
+
+    /// Tells the egress proxy where the real nodes are, and changes nothing.
+    async fn follow(&self, session: Session) {
+        tokio::join!(
+            reflector::run(&session, &session.nodes),
+            calls::watch_intent(&session),
+            real::publish_nodes(&session, &self.host),
+        );
+    }
+
+    async fn lead(&self, session: Session) {
+        let session = &session;
         // Kueue looks for this API only when it starts. No pod can start before the tasks below have added a node.
         Box::pin(requests::install(session)).await;
         let (deleted, to_clear) = mpsc::channel(hanse_api::nodes::pool::MAX_NODES);

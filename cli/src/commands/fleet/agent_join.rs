@@ -6,7 +6,7 @@ use crate::output::progress::Step;
 use crate::output::secret;
 use clap::Args;
 use hanse_agent::tools::ToolSearch;
-use hanse_agent::{AgentConfig, AgentError, identity};
+use hanse_agent::{AgentConfig, AgentError, identity, replica};
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
 use hanse_runtime::config::{load, parse_text};
@@ -78,6 +78,8 @@ impl Settings {
             enrolment_token_file: match &args.token_file {
                 // A container gets a new token in the same file, such as a mounted Secret.
                 Some(file) if (args.start || args.in_cluster) && file.is_file() => files::absolute(file)?,
+                // The chart's Secret is optional, and may be created later.
+                Some(file) if args.settings.is_some() => files::absolute(file)?,
                 Some(_) | None => dir.join("enrolment.token"),
             },
             data_dir: dir,
@@ -153,29 +155,31 @@ async fn enrol(app: &App, args: &AgentJoinArgs, mut settings: Settings) -> Resul
                     .with_hint("without --kube-tools and HANSE_KUBE_TOOLS, the agent downloads the programs")
             })?;
     }
-    let token = secret::read(TOKEN_LABEL, args.token_file.as_deref())?;
-    let mut step = Step::start(app.output, &app.clock, "enrol the agent");
-    step.set_status(&format!("contacting {}", settings.url));
-    let enrolled = Box::pin(identity::enrol_at(
-        &settings.url,
-        &token,
-        &settings.data_dir,
-        args.in_cluster,
-        &app.clock,
-    ))
-    .await;
-    let enrolled = enrolled.map_err(|error| enrolment_error(&error))?;
+    let config = parse_text(&settings.validated_text()?, Path::new(CONFIG_FILE));
+    let config: AgentConfig = config.map_err(|error| Error::usage(error.to_string()))?;
+    let failed = |error: AgentError| enrolment_error(&error);
+    let state = replica::open_state(&config, &app.clock).await.map_err(failed)?;
+    let enrolled = match identity::shared_enrolment(&state).await.map_err(failed)? {
+        Some(enrolled) => enrolled,
+        None => {
+            let token = secret::read(TOKEN_LABEL, args.token_file.as_deref())?;
+            let mut step = Step::start(app.output, &app.clock, "enrol the agent");
+            step.set_status(&format!("contacting {}", settings.url));
+            let enrolment = identity::enrol_at(&settings.url, &token, &state, args.in_cluster, &app.clock);
+            let enrolled = Box::pin(enrolment).await.map_err(failed)?;
+            store_token(&settings.enrolment_token_file, &token)?;
+            step.done(&format!("connected cluster {}", enrolled.cluster));
+            enrolled
+        }
+    };
     settings.cluster = enrolled.cluster;
     files::write(&settings.ca_file, enrolled.ca_pem.as_bytes(), files::PUBLIC)?;
-    store_token(&settings.enrolment_token_file, &token)?;
     let text = settings.validated_text()?;
-    files::write(&settings.data_dir.join(CONFIG_FILE), text.as_bytes(), files::PUBLIC)?;
-    step.done(&format!("connected cluster {}", settings.cluster));
-    Ok(())
+    files::write(&settings.data_dir.join(CONFIG_FILE), text.as_bytes(), files::PUBLIC)
 }
 
 fn enrolment_error(error: &AgentError) -> Error {
-    if !error.retryable() || matches!(error, AgentError::UnknownCluster(_)) {
+    if !error.retryable() || matches!(error, AgentError::UnknownCluster(_) | AgentError::SharedState(_)) {
         return Error::failed(error_chain(error));
     }
     Error::new(ErrorClass::Unreachable, error_chain(error))

@@ -34,10 +34,9 @@ pub(super) fn run(args: &ProcessArgs) -> Result<()> {
             supervisor: supervisor.clone(),
             version: hanse_runtime::version().to_owned(),
         };
-        let outcome = tokio::select! {
-            outcome = Agent::run(config, deps) => outcome.map_err(|e| Error::failed(error_chain(&e))),
-            signalled = shutdown_signal() => signalled,
-        };
+        let mut signalled = Ok(());
+        let outcome = Agent::run_until(config, deps, async { signalled = shutdown_signal().await }).await;
+        let outcome = outcome.map_err(|e| Error::failed(error_chain(&e))).and(signalled);
         if let Err(error) = &outcome {
             tracing::error!(%error, "agent is stopping after an error");
         }

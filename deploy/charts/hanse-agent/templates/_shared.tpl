@@ -30,7 +30,11 @@ subjects:
 {{- define "hanse.pod" -}}
 enableServiceLinks: false
 securityContext: {{ toJson .Values.podSecurityContext }}
-{{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" "affinity" }}
+{{- $rbac := .Values.rbac | default (and (.Values.agent).enabled .Values.agent.rbac) | default dict }}
+{{- with .Values.priorityClassName | default (and $rbac.clusterAccess $rbac.workloads "hanse-system") }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "affinity" }}
 {{- with $value }}
 {{ $key }}: {{ toJson . }}
 {{- end }}
@@ -48,15 +52,6 @@ securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
-{{- end }}
-
-{{/* The spec of a volume claim. */}}
-{{- define "hanse.claim" -}}
-accessModes: [ReadWriteOnce]
-resources: {requests: {storage: {{ .Values.persistence.size | quote }}}}
-{{- with .Values.persistence.storageClass }}
-storageClassName: {{ quote . }}
-{{- end }}
 {{- end }}
 
 {{/* The section [metrics] of a configuration. Takes the port. */}}
@@ -135,7 +130,7 @@ spec:
 
 {{/* The files of an agent's ConfigMap. The agent adds settings.json to its agent.toml at each start. */}}
 {{- define "hanse.agentFiles" -}}
-{{- $settings := dict }}
+{{- $settings := dict "replicas" (dict "name" .name) }}
 {{- $files := dict }}
 {{- if and .Values.rbac.clusterAccess .Values.rbac.workloads }}
 {{- $vcluster := .Values.vcluster | default dict }}
@@ -147,7 +142,7 @@ spec:
 {{- with $vcluster.kubernetesVersions }}{{ $_ := set $helm "kubernetes_versions" . }}{{ end }}
 {{- $_ := set $settings "helm" $helm }}
 {{- if (.Values.pod).enabled }}
-{{- $_ := set $settings "pod" dict }}
+{{- $_ := set $settings "pod" (dict "priority_class_name" "hanse-pod-runtime") }}
 {{- range $key, $value := omit .Values.pod "enabled" }}
 {{- with $value }}{{ $_ := set $settings.pod (snakecase $key) . }}{{ end }}
 {{- end }}
@@ -197,6 +192,19 @@ subjects:
   - {kind: ServiceAccount, name: {{ quote $.name }}, namespace: {{ quote $.Release.Namespace }}}
 {{- end }}
 ---
+# For the agent and the servers, on which all control planes depend.
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata: {name: hanse-system, labels: {{ toJson $selector }}}
+value: 2000000
+---
+# Control planes are scheduled before ordinary pods. They evict none, because any project member can create them.
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata: {name: hanse-pod-runtime, labels: {{ toJson $selector }}}
+value: 1000000
+preemptionPolicy: Never
+---
 # The tenant store and the egress proxy, for control planes. Each needs its own client certificate.
 apiVersion: v1
 kind: Service
@@ -204,7 +212,6 @@ metadata:
   {{- include "hanse.metadata" (list . "agent" (print .name "-store")) | nindent 2 }}
 spec:
   selector: {{ toJson $selector }}
-  publishNotReadyAddresses: true
   ports:
     - {name: etcd, port: 8443}
 {{- if and .Values.admissionPolicy (semverCompare "<1.30.0-0" .Capabilities.KubeVersion.Version) }}
@@ -219,7 +226,17 @@ With waitForToken, the pod starts only when the Secret exists. With identifyClus
 {{- define "hanse.agent" -}}
 {{- $metadata := include "hanse.metadata" (list . "agent" .name) | nindent 2 }}
 {{- $selector := include "hanse.selector" (list . "agent") | fromYaml }}
-{{- $env := .Values.env }}
+{{- $podName := fromYaml "{name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}" }}
+{{- $env := append (.Values.env | default list) $podName }}
+{{- $state := print .name "-state" }}
+{{- $imports := (.Values.persistence).import }}
+{{- if and (not $imports) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace .name) }}
+{{- if not (dig "data" "agent.crt" "" (lookup "v1" "Secret" .Release.Namespace $state)) }}
+{{- $flag := print "--set " (ternary "" "agent." (eq .name .Release.Name)) "persistence.import" }}
+{{- $remedy := printf "upgrade with %s=true, and once the agent is ready, with %s=false" $flag $flag }}
+{{- fail (printf "the agent's key and records are still on the volume %s; %s" .name $remedy) }}
+{{- end }}
+{{- end }}
 {{- $labels := merge dict $selector .Values.podLabels }}
 {{- $annotations := merge dict .Values.podAnnotations }}
 {{- $tokenSecret := .Values.tokenSecret }}
@@ -301,38 +318,52 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ quote
 subjects:
   - {kind: ServiceAccount, name: {{ quote .name }}, namespace: {{ quote .Release.Namespace }}}
 {{- end }}
-{{- if and .Values.autoUpgrade (not .Values.image.digest) }}
-{{- $env = append $env (dict "name" "HANSE_AGENT_WORKLOAD" "value" (print .Release.Namespace "/deployments/" .name)) }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{- $metadata }}
 rules:
-  - apiGroups: [apps]
-    resources: [deployments]
-    resourceNames: [{{ quote .name }}]
-    verbs: [get, patch]
----
-{{ include "hanse.roleBinding" (list . "agent" .name) }}
+  # It may not create Secrets, because it could then get the token of another service account, such as the servers'.
+  - {apiGroups: [""], resources: [secrets], resourceNames: [{{ quote $state }}], verbs: [get, patch]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [{{ quote .name }}], verbs: [get, patch]}
+{{- if and .Values.autoUpgrade (not .Values.image.digest) }}
+{{- $env = append $env (dict "name" "HANSE_AGENT_WORKLOAD" "value" (print .Release.Namespace "/deployments/" .name)) }}
+  - {apiGroups: [apps], resources: [deployments], resourceNames: [{{ quote .name }}], verbs: [get, patch]}
 {{- end }}
 ---
+{{ include "hanse.roleBinding" (list . "agent" .name) }}
+---
+# The pods store their key and their state here.
 apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {{- $metadata }}
+kind: Secret
+metadata:
+  {{- include "hanse.metadata" (list . "agent" $state) | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Delete=false,Prune=false
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {{- $metadata }}
 spec:
-  {{- include "hanse.claim" . | nindent 2 }}
+  maxUnavailable: 1
+  # Pods that cannot reach the servers must not block the drain of a node.
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels: {{ toJson $selector }}
 ---
 apiVersion: apps/v1
 kind: Deployment
 metadata: {{- $metadata }}
 spec:
-  # A connected cluster has one agent, which locks its volume.
+  {{- if $imports }}
   replicas: 1
   strategy: {type: Recreate}
-  # The agent has no port to probe. It exits if it cannot enrol or if one of its tasks fails.
+  {{- else }}
+  replicas: {{ .Values.replicas | default 2 }}
+  strategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}
+  {{- end }}
   minReadySeconds: 5
   selector:
     matchLabels: {{ toJson $selector }}
@@ -343,6 +374,23 @@ spec:
     spec:
       serviceAccountName: {{ quote .name }}
       {{- include "hanse.pod" . | nindent 6 }}
+      {{- if not .Values.affinity }}
+      # A spread constraint for zones would disable the one below on nodes that have no zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector: {matchLabels: {{ toJson $selector }}}
+      {{- end }}
+      # Counts only pods of the same revision, so that they are still apart after a rolling update.
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {matchLabels: {{ toJson $selector }}}
+          matchLabelKeys: [pod-template-hash]
       {{- with .Values.hostAliases }}
       hostAliases: {{ toJson . }}
       {{- end }}
@@ -361,9 +409,9 @@ spec:
             - --settings=/etc/hanse/settings/settings.json
             - --in-cluster
             - --start
-          {{- with $env }}
-          env: {{ toJson . }}
-          {{- end }}
+          env: {{ toJson $env }}
+          # There is no liveness probe, because the agent exits if one of its tasks fails.
+          readinessProbe: {tcpSocket: {port: 8449}, periodSeconds: 1, timeoutSeconds: 3, failureThreshold: 2}
           {{- if .Values.metrics.enabled }}
           ports:
             - {name: metrics, containerPort: 8448}
@@ -381,7 +429,11 @@ spec:
             {{- end }}
       volumes:
         - name: data
+          {{- if $imports }}
           persistentVolumeClaim: {claimName: {{ quote .name }}}
+          {{- else }}
+          emptyDir: {}
+          {{- end }}
         - name: token
           secret: {secretName: {{ quote $tokenSecret }}, defaultMode: 0440, optional: {{ not .waitForToken }}}
         - name: settings

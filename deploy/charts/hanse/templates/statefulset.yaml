@@ -115,4 +115,8 @@ spec:
       kind: PersistentVolumeClaim
       metadata: {name: data}
       spec:
-        {{- include "hanse.claim" . | nindent 8 }}
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: {{ .Values.persistence.size | quote }}}}
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}

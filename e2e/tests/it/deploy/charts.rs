@@ -36,7 +36,9 @@ fn manifests_are_deterministic_and_have_no_secrets_hooks_or_wildcards() {
         let render = || helm(&format!("template {chart}")).unwrap();
         let manifests = render();
         assert_eq!(manifests, render());
-        for forbidden in ["kind: Secret", "helm.sh/hook", "cluster-admin", "*"] {
+        let has_secret = |object: &str| object.contains("kind: Secret") && object.contains("\ndata:");
+        assert!(!manifests.split("\n---").any(has_secret));
+        for forbidden in ["stringData", "helm.sh/hook", "cluster-admin", "*"] {
             assert!(!manifests.contains(forbidden), "{chart} has {forbidden}");
         }
     }
@@ -44,14 +46,15 @@ fn manifests_are_deterministic_and_have_no_secrets_hooks_or_wildcards() {
 
 #[test]
 fn values_add_and_remove_what_they_describe() {
+    let alone = format!("{SERVER},agent.enabled=false");
     let digest = format!("image.digest=sha256:{}", "0".repeat(64));
     for (chart, value, text, is_default) in [
         (SERVER, "agent.enabled=false", "kind: Deployment", true),
         (SERVER, "agent.enabled=false", "local-eu", true),
         (SERVER, "agent.rbac.clusterAccess=true", "impersonate", false),
         (SERVER, "agent.rbac.clusterAccess=true", "ClusterRole", false),
-        (SERVER, "podDisruptionBudget.enabled=false", "maxUnavailable: 1", true),
-        (SERVER, "affinity.nodeAffinity.a=b", "podAntiAffinity", true),
+        (&alone, "podDisruptionBudget.enabled=false", "maxUnavailable: 1", true),
+        (&alone, "affinity.nodeAffinity.a=b", "podAntiAffinity", true),
         (
             SERVER,
             "storage.url=s3://b,storage.existingSecret=s",
@@ -68,7 +71,9 @@ fn values_add_and_remove_what_they_describe() {
             false,
         ),
         (SERVER, WORKLOADS, "name: \"release-name-local-agent-store", false),
-        (SERVER, WORKLOADS, "\"pod\": {}", false),
+        (SERVER, WORKLOADS, "\"hanse-pod-runtime\"", false),
+        (SERVER, WORKLOADS, "hanse-system", false),
+        (AGENT, "priorityClassName=own", "Name: \"hanse-system", true),
         (SERVER, WORKLOADS, "control-plane", false),
         (SERVER, "networkPolicy.enabled=false", "NetworkPolicy", true),
         (SERVER, "networkPolicy.raftFrom[0].ipBlock.cidr=c", "\"from\"", false),
@@ -82,7 +87,11 @@ fn values_add_and_remove_what_they_describe() {
         (AGENT, "rbac.workloads=false", "hanse-agent:admin", true),
         (AGENT, "rbac.workloads=false", "store_service", true),
         (AGENT, "rbac.clusterAccess=false", "ClusterRole", true),
-        (AGENT, "token=t", "kind: Secret", false),
+        (AGENT, "token=t", "token: dA==", false),
+        (AGENT, "replicas=1", "replicas: 2", true),
+        (AGENT, "persistence.import=true", "claimName", false),
+        (SERVER, "agent.persistence.import=true", "maxSurge", true),
+        (SERVER, "agent.replicas=4", "replicas: 4", false),
         (AGENT, "agentOnly=true,additionalCA=YQ==", "name: manager", false),
         (AGENT, "vcluster.chart.repo=oci://r", "chart_repository", false),
         (AGENT, &digest, "deployments", true),
@@ -97,7 +106,8 @@ fn values_add_and_remove_what_they_describe() {
 #[test]
 fn values_of_an_earlier_chart_suffice() {
     let missing = "networkPolicy=null,initialNamespaceUID=null,agent.pod=null,agent.vcluster=null,\
-                   agent.limits=null,agent.config=null,agent.admissionPolicy=null";
+                   agent.limits=null,agent.config=null,agent.admissionPolicy=null,agent.replicas=null,\
+                   agent.persistence.size=1Gi";
     let manifests = helm(&format!("template {SERVER} --set {WORKLOADS},{missing}")).unwrap();
     assert!(manifests.contains("\"admission_policy\": true"));
     // The agent does not get the servers' settings.

@@ -121,9 +121,15 @@ impl Operator {
         ));
     }
 
+    /// Writes values with which all regions fit on one node with two CPUs.
+    fn prepare(&self) {
+        self.follow("1. Prepare the clusters");
+        self.run("echo 'resources: {requests: {cpu: 100m}}' >>values.yaml");
+    }
+
     /// Installs the three regions, and creates a tenant with some data.
     fn install(&self) {
-        self.follow("1. Prepare the clusters");
+        self.prepare();
         self.run("echo 'config: {isolation: {required: true, providers: {git: {read: [/tmp/module]}}}}' >>values.yaml");
         self.follow("2. Install the first region");
         self.run(TEST_OPENTOFU);
@@ -189,7 +195,7 @@ fn guide_installs_three_regions_that_survive_a_restart_and_the_loss_of_one() {
 fn mistakes_and_lost_volumes_never_create_a_second_installation() {
     let operator = Operator::new();
     let eu = "kubectl --context eu -n hanse-eu";
-    operator.follow("1. Prepare the clusters");
+    operator.prepare();
     operator.run("echo 'agent: {rbac: {clusterAccess: true}}' >>values.yaml");
     operator.follow("2. Install the first region");
 

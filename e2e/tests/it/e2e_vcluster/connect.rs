@@ -19,7 +19,7 @@ fn wait_for_status(fixture: &Installation, args: &str, pattern: &str) -> Result<
 
 /// Makes one mistake after another, and corrects each by running the command again.
 fn connect_after_mistakes(fixture: &Installation) -> Result<()> {
-    ensure_fails(fixture.run(&format!("{CONNECT} --set replicas=2")), "replicas")?;
+    ensure_fails(fixture.run(&format!("{CONNECT} --set replicas=0")), "replicas")?;
     ensure_fails(fixture.run("hanse cluster get edge"), "there is no cluster")?;
     for (flags, reason) in [
         ("--image localhost/missing", "ImagePull.*localhost/missing"),
@@ -47,6 +47,7 @@ fn connect_after_mistakes(fixture: &Installation) -> Result<()> {
     fixture.run(&format!("hanse cluster list | grep -E '^edge +{REGION} +Online +helm'"))?;
 
     let pod = || fixture.run(&format!("{AGENT} get pods -o name"));
+    fixture.wait_for(&format!("[ $({AGENT} get pods -o name | wc -l) = 2 ]"))?;
     let before = pod()?;
     fixture.run(CONNECT)?;
     ensure!(pod()? == before, "connecting again restarted the agent");
@@ -87,7 +88,8 @@ fn disconnect(fixture: &Installation, args: &str, namespace: &str) -> Result<()>
         "the namespace is not listed"
     );
     fixture.wait_for(&format!(
-        "left=$(kubectl --context edge -n {namespace} get all,secrets,pvc,roles -o name); echo $left >&2; [ -z \"$left\" ]"
+        "left=$(kubectl --context edge -n {namespace} get all,secrets,leases,roles -o name)
+         echo $left >&2; [ -z \"$left\" ]"
     ))?;
     Ok(())
 }

@@ -2,12 +2,13 @@
 //!
 //! Each replica is an [`ApiTarget`] with its own connections and its own readiness gate. A request to any of them goes
 //! to the best one, so a caller can keep its target while replicas come and go. A request is repeated on another
-//! replica only if none of it was sent.
+//! replica only if none of it was sent, or if it is a read without a response.
 
 use super::{ApiTarget, TargetError};
 use hanse_runtime::clock::timeout;
 use hanse_tunnel::{Body, empty_body};
-use http::{Request, Response, StatusCode, Uri};
+use http::{Method, Request, Response, StatusCode, Uri};
+use http_body::Body as _;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
@@ -26,7 +27,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 /// Time without a response after which a replica is ejected, if another one responds.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after which the connections of an ejected replica are aborted, so that watches and nodes reconnect. A replica
-/// that was only slow finishes its requests.
+/// that was only slow finishes its writes.
 const ABORT_DELAY: Duration = Duration::from_secs(4);
 /// Maximum size of the response to a heartbeat.
 const MAX_HEARTBEAT_BYTES: usize = 4096;
@@ -88,12 +89,21 @@ impl Replicas {
         mut request: Request<Body>,
     ) -> Result<Response<Incoming>, TargetError> {
         let mut failure = TargetError::Closed;
-        for target in self.candidates(like) {
-            match target.send_here(request).await {
-                Ok(response) => return Ok(response),
-                Err((error, Some(unsent))) => (failure, request) = (error, *unsent),
-                Err((error, None)) => return Err(error),
-            }
+        let is_read = request.method() == Method::GET && request.body().is_end_stream();
+        let mut candidates = self.candidates(like).into_iter().peekable();
+        while let Some(target) = candidates.next() {
+            let (head, body) = request.into_parts();
+            let copy = (is_read && candidates.peek().is_some()).then(|| head.clone());
+            let sent = tokio::select! {
+                sent = target.send_here(Request::from_parts(head, body)) => sent,
+                () = target.ejected(), if copy.is_some() => Err((TargetError::Closed, None)),
+            };
+            (failure, request) = match (sent, copy) {
+                (Ok(response), _) => return Ok(response),
+                (Err((error, Some(unsent))), _) => (error, *unsent),
+                (Err((error, None)), Some(head)) => (error, Request::from_parts(head, empty_body())),
+                (Err((error, None)), None) => return Err(error),
+            };
         }
         Err(failure)
     }

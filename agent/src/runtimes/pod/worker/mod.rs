@@ -1,10 +1,12 @@
 //! Reconciliation loop for one tenant: observe, route requests, advance the rollout, apply, and wait for a change.
 
+mod follow;
 mod report;
 
 use super::PodRuntime;
 use super::cluster::Cluster;
 use super::manifests::{Manifests, Rollout};
+use super::resize::Resize;
 use super::state::{State, revision};
 use crate::error::AgentError;
 use crate::paths::short_hash;
@@ -12,7 +14,7 @@ use crate::plan::Component;
 use crate::runtimes::configs::Configs;
 use crate::runtimes::hosted::error::Error;
 use crate::runtimes::hosted::observed::{Instance, NamespaceState, Observed};
-use crate::runtimes::traffic::Traffic;
+use crate::runtimes::traffic::{FOLLOWER_DELAY, Traffic};
 use crate::store::service::StoreGrant;
 use crate::tenant::Host;
 use crate::tenant::api_tasks::keys;
@@ -61,6 +63,8 @@ struct Session<'a> {
     is_requeued: bool,
     upgrade_permit: Option<SemaphorePermit<'a>>,
     needs_retired: bool,
+    /// The time until which the retired pods are kept for the other agents.
+    held_until: Duration,
     was_ready: bool,
     /// Description of the last exit of a failing pod.
     last_exit: Option<(Instance, String)>,
@@ -78,6 +82,10 @@ pub(super) struct Worker<'a> {
     desired: watch::Receiver<Option<TenantIntent>>,
     traffic: Traffic<'a, String>,
     session: Session<'a>,
+    /// A follower's watch of the tenant's namespaces. While it exists, another agent may have changed the state.
+    namespaces: Option<BoxStream<'static, ()>>,
+    /// True if the last reconciliation began in the leader.
+    is_leading: bool,
     /// Time at which the last reconciliation began.
     now: Duration,
     error: Option<Error>,
@@ -98,6 +106,8 @@ impl<'a> Worker<'a> {
             traffic: Traffic::new(host, tenant, desired.clone()),
             desired,
             session: Session::default(),
+            namespaces: None,
+            is_leading: false,
             now: Duration::ZERO,
             error: None,
         }
@@ -109,9 +119,15 @@ impl<'a> Worker<'a> {
         loop {
             let desired = self.desired.borrow_and_update().clone();
             self.now = self.host.clock.mono();
-            let outcome = match desired.as_ref().filter(|_| self.session.stop_deadline.is_none()) {
-                Some(intent) => Box::pin(self.reconcile(intent)).await,
-                None => Box::pin(self.remove(desired.as_ref())).await,
+            let leadership = &self.host.leadership;
+            self.is_leading = leadership.is_leader();
+            let outcome = match self.is_leading {
+                true => tokio::select! {
+                    biased;
+                    () = leadership.resigned() => continue,
+                    outcome = self.lead(desired.as_ref()) => outcome,
+                },
+                false => Box::pin(self.follow(desired.as_ref())).await,
             };
             let wake_at = match outcome {
                 Ok(()) if self.session.cluster.is_none() && desired.is_none() => {
@@ -139,13 +155,23 @@ impl<'a> Worker<'a> {
         }
     }
 
+    async fn lead(&mut self, desired: Option<&TenantIntent>) -> Result<(), Error> {
+        match desired.filter(|_| self.session.stop_deadline.is_none()) {
+            Some(intent) => Box::pin(self.reconcile(intent)).await,
+            None => Box::pin(self.remove(desired)).await,
+        }
+    }
+
     async fn open(&mut self) -> Result<Cluster<'a>, Error> {
+        if self.session.cluster.is_none() || self.namespaces.is_some() {
+            self.reload().await?;
+            self.namespaces = None;
+        }
         if let Some(cluster) = &self.session.cluster {
             return Ok(cluster.clone());
         }
-        let cluster = Cluster::find(&self.runtime.connected, self.tenant).await?;
-        self.session.state = cluster.load_state().await?;
-        self.session.watches = Some(cluster.0.watch(false));
+        let cluster = Cluster::unused(&self.runtime.connected, self.tenant).await?;
+        self.session.watches = Some(cluster.watch());
         Ok(self.session.cluster.insert(cluster).clone())
     }
 
@@ -168,6 +194,12 @@ impl<'a> Worker<'a> {
         let session = &mut self.session;
         if let (Some(state), Some(grant)) = (&session.state, &session.grant) {
             let pods = &session.observed.pods;
+            if session.needs_retired {
+                session.held_until = self.host.clock.mono() + FOLLOWER_DELAY;
+            }
+            if state.is_isolated {
+                self.traffic.assume_isolated();
+            }
             session.needs_retired = state.needs_retired(pods, |id| self.traffic.is_serving(id));
             let replicas = state.replicas(pods, session.needs_retired);
             self.traffic.spread(
@@ -181,21 +213,25 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    async fn reconcile(&mut self, intent: &TenantIntent) -> Result<(), Error> {
+    /// Opens the store to the tenant's pods, unless they must be removed. Returns the grant, and [`State::access`].
+    async fn grant(&mut self, intent: &TenantIntent) -> Result<Option<(StoreGrant, String)>, Error> {
         let pki = keys(intent)?;
-        self.route(intent)?;
-        let cluster = self.open().await?;
         let grant = self.runtime.connected.store().await?.grant(self.tenant, intent.epoch);
         let access = json!([intent.epoch, grant.address(), grant.ca_certificate(), pki.ca.cert]);
         let access = short_hash(&access.to_string());
         // Pods that have missed a step of a key rotation must not run beside new ones.
         let is_stale =
             |state: &State| state.access != access || !pki.encryption.is_compatible(&state.configs.active.keys);
-        if self.session.state.as_ref().is_some_and(is_stale) {
-            drop(grant);
+        self.session.grant = (!self.session.state.as_ref().is_some_and(is_stale)).then_some(grant);
+        Ok(self.session.grant.clone().map(|grant| (grant, access)))
+    }
+
+    async fn reconcile(&mut self, intent: &TenantIntent) -> Result<(), Error> {
+        self.route(intent)?;
+        let cluster = self.open().await?;
+        let Some((grant, access)) = self.grant(intent).await? else {
             return self.remove(Some(intent)).await;
-        }
-        self.session.grant = Some(grant.clone());
+        };
         self.session.observed = cluster.0.observe(false).await?;
         self.session.observed_at = self.now;
         match (&self.session.observed.namespace, &self.session.state) {
@@ -203,11 +239,15 @@ impl<'a> Worker<'a> {
             (NamespaceState::Terminating(_), _) | (NamespaceState::Missing, Some(_)) => {
                 return self.remove(Some(intent)).await;
             }
-            _ => cluster.ensure_namespace().await?,
+            _ => {
+                self.host.leadership.confirm(&*self.host.clock).await?;
+                cluster.ensure_namespace().await?;
+            }
         }
         self.route(intent)?;
         let problem = self.session.observed.problem(&self.session.target.0);
         cluster.0.read_last_exit(problem, &mut self.session.last_exit).await;
+        self.host.leadership.confirm(&*self.host.clock).await?;
         let state = self.advance(intent, access)?;
         if self.session.state.as_ref() != Some(&state) {
             // Once a configuration has served a request, no later agent may go back to the old one.
@@ -215,7 +255,7 @@ impl<'a> Worker<'a> {
             self.session.state = Some(state.clone());
             self.route(intent)?;
         }
-        self.apply(&cluster, intent, &state, &grant).await?;
+        self.apply(&cluster, &state.sized(intent), &state, &grant).await?;
         self.report(Some(intent));
         self.release_leases().await;
         Ok(())
@@ -237,16 +277,22 @@ impl<'a> Worker<'a> {
                 access,
                 configs: Configs::initial(intent, &versions)?,
                 size: intent.size,
+                resize: None,
                 candidate: None,
                 retired: None,
+                is_isolated: false,
             },
         };
         state.configs.proven |= is_ready;
-        let is_resized = std::mem::replace(&mut state.size, intent.size) != intent.size;
+        state.is_isolated = self.traffic.is_isolated();
+        let is_resized = state.size != intent.size;
         if is_resized {
+            state.resize = Resize::next(state.resize.take(), state.size, intent.size);
+            state.size = intent.size;
             (state.configs.failure, state.configs.key_failure) = (None, None);
             self.session.target = Default::default();
         }
+        self.judge_resize(&mut state);
         if !self.session.observed.pods.iter().any(|pod| state.is_retired(pod)) {
             state.retired = None;
         }
@@ -266,6 +312,29 @@ impl<'a> Worker<'a> {
             self.session.upgrade_permit = None;
         }
         Ok(state)
+    }
+
+    /// Ends a change of resources once all pods have them, or rolls it back if only the old pods work.
+    fn judge_resize(&self, state: &mut State) {
+        let (observed, target) = (&self.session.observed, &self.session.target.0);
+        let is_applied = !target.is_empty() && self.error.is_none() && state.candidate.is_none();
+        let Some(resize) = state
+            .resize
+            .as_mut()
+            .filter(|resize| is_applied && resize.error.is_none())
+        else {
+            return;
+        };
+        let mut live = observed.pods.iter().filter(|pod| !pod.is_terminating);
+        let has_ready = observed.ready().any(|(pod, _)| pod.fingerprint == *target);
+        if has_ready && live.all(|pod| pod.instance.fingerprint == *target) {
+            state.resize = None;
+        } else if !has_ready
+            && observed.ready().next().is_some()
+            && let (cause, true) = self.obstacle()
+        {
+            resize.fail(state.size, &cause);
+        }
     }
 
     /// Promotes the candidate once its pod has settled, or rolls it back.
@@ -297,6 +366,27 @@ impl<'a> Worker<'a> {
         }
     }
 
+    /// Returns the objects that should exist, and makes their pods the target.
+    fn render(
+        &mut self,
+        intent: &TenantIntent,
+        state: &State,
+        grant: &StoreGrant,
+    ) -> Result<(Manifests, Rollout), Error> {
+        let (session, active) = (&mut self.session, &state.configs.active);
+        let (config, rollout) = match &state.candidate {
+            Some(candidate) => (candidate, Rollout::Hold),
+            None if session.needs_retired || self.now < session.held_until => (active, Rollout::Hold),
+            None if state.configs.proven => (active, Rollout::Proceed),
+            None => (active, Rollout::Replace),
+        };
+        let manifests = Manifests::new(intent, config, &self.runtime.settings, grant.address(), rollout)?;
+        if session.target.0 != manifests.fingerprint {
+            session.target = (manifests.fingerprint.clone(), self.now);
+        }
+        Ok((manifests, rollout))
+    }
+
     async fn apply(
         &mut self,
         cluster: &Cluster<'_>,
@@ -304,18 +394,9 @@ impl<'a> Worker<'a> {
         state: &State,
         grant: &StoreGrant,
     ) -> Result<(), Error> {
+        let (manifests, rollout) = self.render(intent, state, grant)?;
         let (session, active) = (&mut self.session, &state.configs.active);
-        let (config, rollout) = match &state.candidate {
-            Some(candidate) => (candidate, Rollout::Hold),
-            None if session.needs_retired => (active, Rollout::Hold),
-            None if state.configs.proven => (active, Rollout::Proceed),
-            None => (active, Rollout::Replace),
-        };
-        let manifests = Manifests::new(intent, config, &self.runtime.settings, grant.address(), rollout)?;
         let (fingerprint, replicas) = (&manifests.fingerprint, intent.size.replicas);
-        if session.target.0 != *fingerprint {
-            session.target = (fingerprint.clone(), self.now);
-        }
         let is_intact = session.observed.control_plane().is_some_and(|deployment| {
             deployment.fingerprint.as_ref() == Some(fingerprint) && deployment.replicas.unsigned_abs() == replicas
         });
@@ -327,6 +408,9 @@ impl<'a> Worker<'a> {
         let is_complete = rollout == Rollout::Proceed && is_alone && session.ready_replicas() == replicas;
         let digest = short_hash(&json!([manifests.deployment, is_complete]).to_string());
         if !is_intact || session.applied.0 != digest || self.now >= session.applied.1 {
+            if let Some(name) = &self.runtime.settings.image_pull_secret {
+                cluster.copy_pull_secret(name).await?;
+            }
             cluster.apply(&active.apply_to(intent), &manifests, grant).await?;
             if is_complete {
                 cluster.prune(fingerprint).await?;
@@ -372,13 +456,14 @@ impl<'a> Worker<'a> {
 
     /// Returns the next time at which something may change without an event.
     fn next_deadline(&self) -> Duration {
-        if self.session.cluster.is_none() {
+        if self.is_leading && self.session.cluster.is_none() {
             return self.now;
         }
         let timers = [
             self.session.stop_deadline,
             self.session.settling.as_ref().map(|(_, settled_at)| *settled_at),
             Some(self.session.applied.1),
+            Some(self.session.held_until),
             Some(self.ready_deadline()),
             self.traffic.renewal(),
             self.traffic.policy_deadline(self.now),
@@ -395,6 +480,8 @@ impl<'a> Worker<'a> {
         tokio::select! {
             Ok(()) = self.desired.changed() => {}
             Some(Some(())) = OptionFuture::from(session.watches.as_mut().map(StreamExt::next)) => {}
+            Some(Some(())) = OptionFuture::from(self.namespaces.as_mut().map(StreamExt::next)) => {}
+            () = self.host.leadership.acquired(), if !self.is_leading => {}
             () = self.traffic.changed() => {}
             () = clock.sleep(wake_at.saturating_sub(clock.mono())) => {}
             Ok(permit) = runtime.connected.upgrade_permits.acquire(), if needs_permit => {

@@ -6,7 +6,7 @@ use crate::proxy::egress::UNENFORCED_POLICY;
 use crate::runtimes::hosted::error::{Error, with_remedy};
 use crate::runtimes::hosted::observed::{OUT_OF_MEMORY, Pod, Problem};
 use crate::store::service::StoreGrant;
-use hanse_api::fleet::intent::{ApplyResult, TenantIntent, TenantReport, TenantState, UpgradeStage};
+use hanse_api::fleet::intent::{ApplyResult, ControlPlaneSize, TenantIntent, TenantReport, TenantState, UpgradeStage};
 
 /// The setting of `vcluster.yaml` with the size of a replica.
 const RESOURCES: &str = "controlPlane.statefulSet.resources";
@@ -20,6 +20,16 @@ impl Session<'_> {
         };
         let pods = self.observed.pods.iter().filter(counts);
         pods.map(|pod| u32::from(pod.ready_address.is_some())).sum()
+    }
+
+    fn resize_error(&self) -> Option<&str> {
+        self.state.as_ref()?.resize.as_ref()?.error.as_deref()
+    }
+
+    /// Returns the size that counts against the host's capacity.
+    fn held_size(&self) -> Option<ControlPlaneSize> {
+        let state = self.state.as_ref()?;
+        Some(state.resize.as_ref().map_or(state.size, |resize| resize.held))
     }
 
     fn upgrade_stage(&self, is_overdue: bool) -> Option<UpgradeStage> {
@@ -54,6 +64,13 @@ impl Session<'_> {
 impl Worker<'_> {
     /// Publishes the state of the tenant.
     pub(super) fn report(&self, desired: Option<&TenantIntent>) {
+        // A tenant that was running before this agent started must not appear to be starting.
+        if self.traffic.awaits_probe() && !self.host.status_cache.contains(self.tenant) {
+            return;
+        }
+        if self.error.is_none() && !self.traffic.awaits_probe() {
+            self.host.data_paths.set_up(self.tenant);
+        }
         let (session, (state, message)) = (&self.session, self.state(desired));
         let proven = session
             .state
@@ -76,8 +93,11 @@ impl Worker<'_> {
                 .map(|configs| format!("v{}", configs.active.version))
                 .unwrap_or_default(),
             restarts: restarts.max().unwrap_or(0),
-            size: desired.map(|intent| intent.size).unwrap_or_default(),
-            ready_replicas: desired.map(|_| session.ready_replicas()),
+            size: session
+                .held_size()
+                .or(desired.map(|intent| intent.size))
+                .unwrap_or_default(),
+            ready_replicas: desired.map(|_| session.resize_error().map_or_else(|| session.ready_replicas(), |_| 0)),
             config_digest: serving.map(|configs| configs.active.digest.clone()).unwrap_or_default(),
             upgrade: desired.and_then(|_| session.upgrade_stage(self.is_overdue())),
             failed_config: failure.map(|(digest, error)| ApplyResult {
@@ -105,7 +125,8 @@ impl Worker<'_> {
             _ if self.traffic.is_cut_off(self.now) => (TenantState::Unhealthy, UNENFORCED_POLICY.into()),
             Some(intent) if self.traffic.health().ready => {
                 let is_complete = session.ready_replicas() >= intent.size.replicas;
-                (TenantState::Ready, error_or(if is_complete { "" } else { &message }))
+                let progress = if is_complete { "" } else { &message };
+                (TenantState::Ready, error_or(session.resize_error().unwrap_or(progress)))
             }
             _ if session.was_ready => (TenantState::Unhealthy, message),
             _ if is_fatal && session.upgrade_stage(self.is_overdue()).is_none() => (TenantState::Failed, message),

@@ -26,19 +26,15 @@ pub(super) struct Wanted<'a> {
 }
 
 impl Worker<'_> {
-    /// Makes `change`, unless the worker is backing off. `wanted` is set for a tenant that should run.
+    /// Makes `change`, unless the worker follows or backs off. `wanted` is set for a tenant that should run.
     pub(super) async fn try_change(
         &mut self,
         cluster: &Cluster<'_>,
         change: Change,
         wanted: Option<Wanted<'_>>,
     ) -> Next {
-        if self
-            .attempt
-            .error
-            .as_ref()
-            .is_some_and(|(_, retry_at)| self.observed_at < *retry_at)
-        {
+        let error = self.attempt.error.as_ref();
+        if !self.is_leader || error.is_some_and(|(_, retry_at)| self.observed_at < *retry_at) {
             return Next::Wait;
         }
         let repeated = self.attempt.last_change.take_if(|(last, _)| *last == change);
@@ -65,6 +61,7 @@ impl Worker<'_> {
         change: &Change,
         wanted: Option<Wanted<'_>>,
     ) -> Result<(), Error> {
+        self.host.leadership.confirm(&*self.host.clock).await?;
         match (change, wanted) {
             (Change::Prepare, Some(Wanted { intent, .. })) => self.prepare(cluster, intent).await,
             (Change::Apply, Some(Wanted { intent, target })) => self.apply(cluster, intent, target).await,
@@ -119,7 +116,7 @@ impl Worker<'_> {
             Box::pin(self.forget_deployed(target)).await?;
         }
         self.record.applied = None;
-        self.save()?;
+        self.save().await?;
         cluster.delete_unfinished_revisions().await?;
         let options = UpgradeOptions {
             timeout: HELM_TIMEOUT,
@@ -134,7 +131,7 @@ impl Worker<'_> {
         );
         self.record.applied = Some(target.fingerprint.clone());
         self.attempt.started = self.host.clock.mono();
-        self.save()
+        self.save().await
     }
 
     /// Keeps the next control plane from uninstalling anything.

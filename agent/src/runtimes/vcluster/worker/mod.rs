@@ -1,4 +1,7 @@
 //! Reconciliation loop for one tenant: observe, plan, take one step, and wait for a change once no step is left.
+//!
+//! Every replica of the agent runs it. A follower only routes requests and admits the vCluster to the store, as the
+//! leader's record says, so it keeps its connections when it becomes the leader.
 
 mod changes;
 mod report;
@@ -15,6 +18,7 @@ use crate::host_namespace::NamespaceError;
 use crate::intent_store::forgotten_marker;
 use crate::runtimes::hosted::error::Error;
 use crate::runtimes::hosted::observed::{Instance, NamespaceState, Observed};
+use crate::runtimes::traffic::FOLLOWER_DELAY;
 use crate::store::service::StoreGrant;
 use crate::store::vcluster_state::StateValues;
 use crate::tenant::Host;
@@ -34,6 +38,8 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 const MAX_ATTEMPTS: u32 = 3;
 /// Maximum time for which a wake waits until the pods from before the sleep have ended.
 const SLEEP_TIMEOUT: Duration = Duration::from_secs(45);
+/// Interval at which a follower reads the record while it waits for a decision of the leader.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the worker does after one reconciliation.
 enum Next {
@@ -77,14 +83,18 @@ pub(super) struct Worker<'a> {
     tenant: &'a str,
     limits: &'a NamespaceLimits<'a>,
     desired: watch::Receiver<Option<TenantIntent>>,
+    /// True if this replica was the leader when the reconciliation began.
+    is_leader: bool,
     record: Record,
-    /// The record as it is on disk.
+    /// The record as it is stored. Only the leader knows that it is still current.
     saved: Option<Record>,
     observed: Observed,
     /// Time at which the last reconciliation began.
     observed_at: Duration,
     watches: Option<BoxStream<'static, ()>>,
     traffic: Traffic<'a>,
+    /// Time by which the followers have repeated the last switch to another pod.
+    followed_at: Duration,
     grant: Option<StoreGrant>,
     attempt: Attempt,
     change_backoff: Backoff,
@@ -113,6 +123,8 @@ impl<'a> Worker<'a> {
             limits,
             traffic: Traffic::new(&runtime.connected.host, tenant, desired.clone()),
             desired,
+            followed_at: Duration::ZERO,
+            is_leader: false,
             record: Record::default(),
             saved: None,
             observed: Observed::default(),
@@ -134,7 +146,15 @@ impl<'a> Worker<'a> {
         loop {
             let desired = self.desired.borrow_and_update().clone();
             self.observed_at = self.host.clock.mono();
-            let next = match Box::pin(self.reconcile(desired.as_ref())).await {
+            let (host, is_leader) = (self.host, self.host.leadership.is_leader());
+            self.is_leader = is_leader;
+            let result = tokio::select! {
+                biased;
+                // This also ends helm. The next leader continues from the record.
+                () = host.leadership.resigned(), if is_leader => continue,
+                result = Box::pin(self.reconcile(desired.as_ref())) => result,
+            };
+            let next = match result {
                 Ok(next) => {
                     self.error = None;
                     self.backoff.reset();
@@ -147,12 +167,18 @@ impl<'a> Worker<'a> {
                 }
             };
             self.report(desired.as_ref());
+            let is_connected = self.traffic.serving().is_none_or(|pod| pod.is_healthy);
+            if is_connected && self.error.as_ref().is_none_or(|(error, _)| !error.retryable()) {
+                host.data_paths.set_up(self.tenant);
+            }
             match next {
                 Next::Continue => {}
                 Next::Wait => self.wait().await,
-                Next::Exit => return self.host.status_cache.remove(self.tenant),
+                Next::Exit => break,
             }
         }
+        self.traffic.close();
+        self.host.status_cache.remove(self.tenant);
     }
 
     fn log(&self, error: &Error, previous: Option<&(Error, Duration)>) {
@@ -166,13 +192,15 @@ impl<'a> Worker<'a> {
         let helm = desired
             .map(|intent| intent.helm.as_deref().ok_or(Error::WrongRuntime))
             .transpose()?;
-        if self.saved.is_none() {
-            self.saved = Record::load(&self.host.info.layout, self.tenant)?;
-            let Some(record) = self.saved.clone().or_else(|| helm.map(Record::new)) else {
+        if !self.is_leader && desired.is_none() {
+            return Ok(Next::Exit);
+        }
+        if !self.is_leader || self.saved.is_none() {
+            let saved = Record::load(&self.host.releases, self.tenant).await?;
+            let Some(record) = saved.clone().or_else(|| helm.map(Record::new)) else {
                 return Ok(Next::Exit);
             };
-            self.record = record;
-            self.report(desired);
+            (self.record, self.saved) = (record, saved.filter(|_| self.is_leader));
         }
         let cluster = Cluster::connect(self.runtime, self.tenant, &self.record).await?;
         match desired.zip(helm).filter(|_| !self.record.removing) {
@@ -184,7 +212,9 @@ impl<'a> Worker<'a> {
 
     fn is_falling_asleep(&self) -> bool {
         let attempt = &self.attempt;
-        attempt.goal == Goal::Sleep && !attempt.has_succeeded && self.observed_at < attempt.started + SLEEP_TIMEOUT
+        // A follower can miss the moment at which no pod is left.
+        let is_stopping = self.is_leader && attempt.goal == Goal::Sleep && !attempt.has_succeeded;
+        is_stopping && self.observed_at < attempt.started + SLEEP_TIMEOUT
     }
 
     /// Starts a new attempt, unless the current one has the same goal and target.
@@ -204,9 +234,11 @@ impl<'a> Worker<'a> {
         }
     }
 
-    fn save(&mut self) -> Result<(), Error> {
-        if self.saved.as_ref() != Some(&self.record) {
-            self.record.save(&self.host.info.layout, self.tenant)?;
+    async fn save(&mut self) -> Result<(), Error> {
+        if self.is_leader && self.saved.as_ref() != Some(&self.record) {
+            self.host.leadership.confirm(&*self.host.clock).await?;
+            let text = serde_json::json!(self.record).to_string();
+            Box::pin(self.host.releases.put(self.tenant, text.as_bytes())).await?;
             self.saved = Some(self.record.clone());
         }
         Ok(())
@@ -223,12 +255,15 @@ impl<'a> Worker<'a> {
     /// Deletes the vCluster. One that the servers have forgotten in a restore is only stopped, and keeps its volumes.
     async fn remove(&mut self, cluster: &Cluster<'_>) -> Result<Next, Error> {
         let marker = forgotten_marker(&self.host.info.layout.intent_store(), self.tenant);
-        let is_forgotten = files::read_optional(&marker)?.is_some();
+        let is_forgotten = self.record.forgotten || files::read_optional(&marker)?.is_some();
         self.aim_at(if is_forgotten { Goal::Sleep } else { Goal::Remove }, "");
         // A vCluster that could still write would delete the tenant's objects together with their copies on the host.
         self.grant = None;
-        self.record.removing = true;
-        self.save()?;
+        if !self.is_leader {
+            return Ok(Next::Wait);
+        }
+        (self.record.removing, self.record.forgotten) = (true, is_forgotten);
+        self.save().await?;
         self.error.take_if(|(error, _)| !error.retryable());
         self.report(None);
         self.observe(cluster).await?;
@@ -242,7 +277,7 @@ impl<'a> Worker<'a> {
             Stop::Change(change) => Ok(self.try_change(cluster, change, None).await),
             Stop::Wait => Ok(Next::Wait),
             Stop::Done => {
-                Record::remove(&self.host.info.layout, self.tenant)?;
+                self.host.releases.remove(self.tenant).await?;
                 if is_forgotten {
                     files::remove_file(&marker)?;
                     tracing::warn!(
@@ -262,7 +297,7 @@ impl<'a> Worker<'a> {
 
     async fn sleep(&mut self, cluster: &Cluster<'_>, intent: &TenantIntent) -> Result<Next, Error> {
         self.aim_at(Goal::Sleep, "");
-        self.save()?;
+        self.save().await?;
         self.observe(cluster).await?;
         match self.plan_sleep() {
             Stop::Change(change) => Ok(self.try_change(cluster, change, None).await),
@@ -283,7 +318,7 @@ impl<'a> Worker<'a> {
     async fn admit(&mut self, intent: &TenantIntent, helm: &HelmIntent) -> Result<(), Error> {
         let obstacle = match self.observed.namespace {
             // A purge frees the name of a namespace before this agent has deleted it.
-            NamespaceState::Foreign if self.record.is_being_vacated(&self.host.info.layout)? => {
+            NamespaceState::Foreign if self.record.is_being_vacated(&self.host.releases).await? => {
                 Some(NamespaceError::Terminating(self.record.namespace.clone()))
             }
             NamespaceState::Foreign => Some(NamespaceError::Foreign(self.record.namespace.clone())),
@@ -313,10 +348,11 @@ impl<'a> Worker<'a> {
             self.aim_at(Goal::Run, "");
         }
         self.traffic.renew(intent)?;
-        self.pending = self
-            .record
-            .follow(helm, &self.runtime.defaults, self.host.clock.wall())?;
-        self.save()?;
+        let (defaults, now) = (&self.runtime.defaults, self.host.clock.wall());
+        if self.is_leader {
+            self.pending = self.record.follow(helm, defaults, now)?;
+        }
+        self.save().await?;
         self.observe(cluster).await?;
         self.admit(intent, helm).await?;
         let state = StateValues::new(&self.record.release, intent, self.grant.as_ref())?;
@@ -340,9 +376,11 @@ impl<'a> Worker<'a> {
         self.attempt.encryption = self.encryption(intent, target);
         let problem = self.observed.problem(&self.attempt.target);
         cluster.reader.read_last_exit(problem, &mut self.last_exit).await;
-        let step = plan::run(&self.progress(&active, candidate.as_ref()), &self.observed);
+        let planner = if self.is_leader { plan::run } else { plan::follow };
+        let step = planner(&self.progress(&active, candidate.as_ref()), &self.observed);
         let next = self.take(cluster, step, intent, target).await?;
-        self.save()?;
+        self.record.served = self.traffic.serving().map(|pod| pod.fingerprint.to_owned());
+        self.save().await?;
         Ok(next)
     }
 
@@ -353,17 +391,28 @@ impl<'a> Worker<'a> {
             .error
             .as_ref()
             .is_some_and(|(error, _)| is_exhausted || !error.retryable());
+        // A follower may have begun to probe later than the leader, so it does not wait for the pod to settle.
+        let settled_by = if self.is_leader {
+            self.observed_at
+        } else {
+            Duration::MAX
+        };
         Progress {
             active: &active.fingerprint,
             candidate: candidate.map(|candidate| candidate.fingerprint.as_str()),
             applied: self.record.applied.as_deref(),
+            served: self.record.served.as_deref(),
             may_upgrade: self.pending.is_some() && self.upgrade_permit.is_some(),
             is_prepared: self.observed_at < self.attempt.prepare_at,
             serving: self.traffic.serving(),
-            standby: self.traffic.standby(self.observed_at),
-            is_draining: self.traffic.is_draining(),
+            standby: self.traffic.standby(settled_by),
+            is_draining: self.is_draining(),
             is_stuck: cannot_change || self.is_overdue(),
         }
+    }
+
+    fn is_draining(&self) -> bool {
+        self.traffic.is_draining() || self.observed_at < self.followed_at
     }
 
     fn is_overdue(&self) -> bool {
@@ -391,8 +440,9 @@ impl<'a> Worker<'a> {
             Step::Promote => {
                 self.record.promote();
                 // Once the new configuration has served a request, no later agent may go back to the old one.
-                self.save()?;
+                self.save().await?;
                 self.traffic.switch();
+                self.followed_at = self.host.clock.mono() + FOLLOWER_DELAY;
                 tracing::info!(tenant = self.tenant, "switched to a new control plane");
             }
             Step::BeginUpgrade => self.record.candidate = self.pending.take(),
@@ -422,7 +472,7 @@ impl<'a> Worker<'a> {
             .as_ref()
             .filter(|_| self.pending.is_none() && self.record.candidate.is_none());
         let retry_in = failure
-            .filter(|_| self.error.is_none())
+            .filter(|_| self.is_leader && self.error.is_none())
             .map(|failure| failure.retry_at.since(clock.wall()));
         let timers = match attempt.goal {
             Goal::Run => [
@@ -436,7 +486,17 @@ impl<'a> Worker<'a> {
                 None,
             ],
         };
-        let all = retries.into_iter().chain(timers).chain(self.traffic.deadlines());
+        // Every other change of the record precedes one that the watches see.
+        let awaits_leader = !self.is_leader && (self.record.removing || !self.traffic.standby.is_empty());
+        let replicas = [
+            awaits_leader.then(|| clock.mono() + FOLLOW_INTERVAL),
+            Some(self.followed_at),
+        ];
+        let all = retries
+            .into_iter()
+            .chain(timers)
+            .chain(replicas)
+            .chain(self.traffic.deadlines());
         all.flatten().filter(|deadline| *deadline > self.observed_at).min()
     }
 
@@ -448,6 +508,7 @@ impl<'a> Worker<'a> {
         let needs_permit = self.pending.is_some() && self.upgrade_permit.is_none();
         tokio::select! {
             Ok(()) = self.desired.changed() => {}
+            () = self.host.leadership.acquired(), if !self.is_leader => {}
             Some(Some(())) = OptionFuture::from(self.watches.as_mut().map(StreamExt::next)) => {}
             () = self.traffic.changed() => {}
             Some(()) = OptionFuture::from(timer) => {}

@@ -11,6 +11,11 @@ impl Worker<'_> {
     /// Publishes the state of the tenant.
     pub(super) fn report(&self, desired: Option<&TenantIntent>) {
         let (state, message) = self.state(desired);
+        // The first report of a new agent must not say that a running tenant is starting.
+        let awaits_probe = self.traffic.serving().is_some() && self.traffic.health().message.is_empty();
+        if state == TenantState::Starting && awaits_probe && !self.host.status_cache.contains(self.tenant) {
+            return;
+        }
         let rolled_back = self.record.failure.as_ref().map(|failure| ApplyResult {
             digest: failure.digest.clone(),
             error: failure.error.clone(),
@@ -71,7 +76,7 @@ impl Worker<'_> {
         match (&self.record.candidate, self.traffic.standby(self.observed_at)) {
             (Some(_), Some(_)) => Some(UpgradeStage::Verifying),
             (Some(_), None) => Some(UpgradeStage::Starting),
-            (None, _) if self.traffic.is_draining() => Some(UpgradeStage::Draining),
+            (None, _) if self.is_draining() => Some(UpgradeStage::Draining),
             (None, _) => self.pending.as_ref().map(|_| UpgradeStage::Waiting),
         }
     }

@@ -97,6 +97,8 @@ async fn faults_name_a_remedy(suite: &mut Suite<'_, Pods<'_>>) {
     let writes = suite.write_continuously();
     suite.request(|tenant| (tenant.size.memory_request, tenant.size.memory_limit) = (128 << 20, 128 << 20));
     suite.wait_reported(Ready, "out of memory", "limits.memory").await;
+    suite.wait_reported(Ready, "rolled back", "limits.memory").await;
+    suite.wait_serving("the removal of the new pod", &suite.digest()).await;
     suite.request(|tenant| tenant.size = ControlPlaneSize::default());
     suite.wait_serving("the previous size", &suite.digest()).await;
     writes.await;

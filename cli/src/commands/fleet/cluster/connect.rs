@@ -111,7 +111,7 @@ pub(super) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
 }
 
 /// Returns the connected cluster `name` if it exists, or an error if connecting would displace another agent.
-/// `has_agent` says that the Kubernetes cluster `uid` contains an agent or its volume.
+/// `has_agent` says that the Kubernetes cluster `uid` contains an agent or its state.
 fn check_conflicts<'a>(name: &str, uid: &str, has_agent: bool, clusters: &'a [Cluster]) -> Result<Option<&'a Cluster>> {
     let conflict = |message: &str, hint: String| Err(Error::new(ErrorClass::Conflict, message).with_hint(hint));
     if let Some(same) = clusters

@@ -3,26 +3,25 @@
 use hanse_api::ObjectMeta;
 use hanse_api::meta::Object;
 use k8s_openapi::api::apps::v1::{DeploymentSpec, DeploymentStatus};
-use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaimStatus, PodSpec, PodStatus};
+use k8s_openapi::api::core::v1::{Event, PodSpec, PodStatus};
 use serde_json::Value;
 
 type Pod = Object<PodSpec, PodStatus>;
-type Claim = Object<Value, PersistentVolumeClaimStatus>;
 
 /// The Kubernetes objects of one agent.
 pub(super) struct Workload {
     pub(super) deployment: Option<Box<Object<DeploymentSpec, DeploymentStatus>>>,
     pub(super) pods: Vec<Pod>,
-    pub(super) claims: Vec<Claim>,
     /// All events of the namespace.
     pub(super) events: Vec<Event>,
 }
 
 impl Workload {
-    /// Returns the newest pod that is not being deleted. Evicted pods remain beside their replacement.
+    /// Returns the newest pod that is not being deleted, and of those created together, one that does not run. Evicted
+    /// pods remain beside their replacement.
     pub(super) fn pod(&self) -> Option<&Pod> {
         let pods = self.pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
-        pods.max_by_key(|pod| pod.metadata.creation_timestamp)
+        pods.max_by_key(|pod| (pod.metadata.creation_timestamp, !is_running(pod)))
     }
 
     /// Returns what the agent waits for, or `None` if it is running with its latest configuration.
@@ -35,25 +34,18 @@ impl Workload {
         }
         let status = &deployment.status;
         let is_current = status.observed_generation.unwrap_or(0) == deployment.metadata.generation
-            && status.updated_replicas == Some(1);
-        if is_current && status.available_replicas == Some(1) {
+            && status.updated_replicas > Some(0);
+        // During a rolling update, the available pods may be old ones.
+        let counts = [status.replicas, status.updated_replicas, status.available_replicas];
+        if is_current && counts == [deployment.spec.replicas; 3] {
             return None;
         }
         let mut all = status.conditions.iter().flatten();
         let problem = all
             .find(|c| c.type_ == "ReplicaFailure" && c.status == "True")
             .map(|c| describe(or_empty(&c.reason), or_empty(&c.message)))
-            .or_else(|| self.claim_problem())
             .or_else(|| self.pod_problem(self.pod().filter(|_| is_current)?));
         Some(problem.unwrap_or_else(|| "the pod is starting".to_owned()))
-    }
-
-    fn claim_problem(&self) -> Option<String> {
-        let is_pending = |claim: &&Claim| or_empty(&claim.status.phase) == "Pending";
-        let event = self.last_failure(&self.claims.iter().find(is_pending)?.metadata)?;
-        Some(format!(
-            "{event}; choose a StorageClass with the value persistence.storageClass"
-        ))
     }
 
     fn pod_problem(&self, pod: &Pod) -> Option<String> {
@@ -80,7 +72,7 @@ impl Workload {
         Some(format!("the agent exited with code {}: {cause}", exit.exit_code))
     }
 
-    /// Returns the latest event that reports a failure of `object`. `FailedBinding` is not of the type `Warning`.
+    /// Returns the latest event that reports a failure of `object`.
     fn last_failure(&self, object: &ObjectMeta) -> Option<String> {
         let is_failure = |reason: &str| reason.contains("Failed") && reason != "FailedScheduling";
         self.events
@@ -89,6 +81,12 @@ impl Workload {
             .max_by_key(|event| &event.last_timestamp)
             .map(|event| describe(or_empty(&event.reason), or_empty(&event.message)))
     }
+}
+
+/// Returns true if the agent's container runs, whether or not it is ready.
+pub(super) fn is_running(pod: &Pod) -> bool {
+    let container = pod.status.container_statuses.iter().flatten().next();
+    container.and_then(|it| it.state.as_ref()?.running.as_ref()).is_some()
 }
 
 fn or_empty(text: &Option<String>) -> &str {
@@ -127,7 +125,6 @@ mod tests {
         Workload {
             deployment: Some(decoded(json!({ "status": { "updatedReplicas": 1 } }))),
             pods: vec![decoded(json!({ "metadata": { "uid": "pod" }, "status": pod_status }))],
-            claims: Vec::new(),
             events: vec![
                 decoded(json!({ "involvedObject": { "uid": "pod" }, "reason": "FailedMount" })),
                 decoded(json!({ "involvedObject": { "uid": "claim" }, "reason": "FailedBinding" })),
@@ -167,18 +164,16 @@ mod tests {
     }
 
     #[test]
-    fn unbound_claim_and_outdated_pod_are_problems() {
+    fn unfinished_rollout_is_a_problem() {
         let mut workload = workload(json!({}));
-        workload.claims = vec![decoded(
-            json!({ "metadata": { "uid": "claim" }, "status": { "phase": "Pending" } }),
-        )];
-        assert!(workload.problem().unwrap().starts_with("FailedBinding"));
-        for generation in [1, 2] {
-            let status = json!({ "observedGeneration": 1, "updatedReplicas": 1, "availableReplicas": 1 });
+        for (generation, all, available, is_done) in
+            [(1, 2, 2, true), (2, 2, 2, false), (1, 3, 2, false), (1, 2, 1, false)]
+        {
+            let status = json!({ "observedGeneration": 1, "replicas": all, "updatedReplicas": 2, "availableReplicas": available });
             workload.deployment = Some(decoded(
-                json!({ "metadata": { "generation": generation }, "status": status }),
+                json!({ "metadata": { "generation": generation }, "spec": { "replicas": 2 }, "status": status }),
             ));
-            assert_eq!(workload.problem().is_none(), generation == 1);
+            assert_eq!(workload.problem().is_none(), is_done);
         }
     }
 }

@@ -105,8 +105,8 @@ fn check_target(name: &str, uid: &str, force: bool, clusters: &[Cluster]) -> Res
     }
 }
 
-/// Removes the release, the roles that the agent has created, and last the volume claim, by which a later run finds
-/// the release.
+/// Removes the release, the objects that the agent has created, and last its state, by which a later run finds the
+/// release.
 async fn uninstall(
     app: &App,
     kubernetes: &Kubernetes,
@@ -117,15 +117,20 @@ async fn uninstall(
     let mut step = Step::start(app.output, &app.clock, "uninstall the agent");
     helm.uninstall(limit).await?;
     let (rbac, own) = ("/apis/rbac.authorization.k8s.io/v1", release.selector());
+    let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases", release.namespace);
+    let created = format!("hanse.dev/agent={}", release.name);
     for (what, path, selector) in [
-        ("pod", release.path("pods"), own.as_str()),
+        ("pods", release.path("pods"), own.as_str()),
         (
             "role bindings",
             format!("{rbac}/clusterrolebindings"),
             LABEL_CLUSTER_ROLE,
         ),
         ("roles", format!("{rbac}/clusterroles"), LABEL_CLUSTER_ROLE),
+        ("Lease", leases, &created),
+        ("records", release.path("secrets"), &created),
         ("volume claim", release.path("persistentvolumeclaims"), &own),
+        ("key", release.path("secrets"), &own),
     ] {
         step.set_status(&format!("deleting its {what}"));
         kubernetes.delete_all(&path, selector).await?;

@@ -16,6 +16,7 @@ use kube::{Client, Config};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -49,7 +50,7 @@ fn parse_label(text: &str) -> Result<String> {
     Ok(text.to_owned())
 }
 
-/// A release of the agent chart. Its Deployment and its volume claim have the same name.
+/// A release of the agent chart. Its Deployment has the same name.
 pub(super) struct Release {
     pub(super) namespace: String,
     pub(super) name: String,
@@ -163,17 +164,21 @@ impl Kubernetes {
             .map(drop)
     }
 
-    /// Finds the agent's release by its volume claim, which also remains after `helm uninstall`.
+    /// Finds the agent's release by the Secret with its state, or by the volume claim of an earlier chart. Both remain
+    /// after `helm uninstall`.
     pub(super) async fn find_release(&self, namespace: Option<&str>) -> Result<Option<Release>> {
-        let claims: Vec<AnyObject> = self.list("/api/v1/persistentvolumeclaims", AGENT_LABELS).await?;
-        let mut releases = claims
-            .iter()
-            // The names differ for the local agent, whose release also contains the servers.
-            .filter(|claim| claim.metadata.labels.get(LABEL_RELEASE) == Some(&claim.metadata.name))
-            .map(|claim| Release {
-                namespace: claim.namespace().to_owned(),
-                name: claim.name().to_owned(),
-            })
+        let mut found = BTreeSet::new();
+        for (path, suffix) in [("/api/v1/secrets", "-state"), ("/api/v1/persistentvolumeclaims", "")] {
+            for object in self.list::<AnyObject>(path, AGENT_LABELS).await? {
+                // The names differ for the local agent, whose release also contains the servers.
+                let name = object.metadata.labels.get(LABEL_RELEASE);
+                let name = name.filter(|name| object.name() == format!("{name}{suffix}"));
+                found.extend(name.map(|name| (object.namespace().to_owned(), name.clone())));
+            }
+        }
+        let mut releases = found
+            .into_iter()
+            .map(|(namespace, name)| Release { namespace, name })
             .filter(|release| namespace.is_none_or(|namespace| namespace == release.namespace));
         match (releases.next(), releases.next()) {
             (Some(a), Some(b)) => {
@@ -192,15 +197,15 @@ impl Kubernetes {
         let workload = Workload {
             deployment: self.list(&deployments, &selector).await?.pop(),
             pods: self.list(&release.path("pods"), &selector).await?,
-            claims: self.list(&release.path("persistentvolumeclaims"), &selector).await?,
             events: self.list(&release.path("events"), "").await?,
         };
         match (workload.problem(), workload.pod()) {
-            (None, Some(pod)) if !online => {
+            // A pod that runs is not ready before it has reached a server.
+            (problem, Some(pod)) if !online && (problem.is_none() || diagnosis::is_running(pod)) => {
                 let (name, container) = (pod.name(), objects::cell(pod.spec.containers.first().map(|c| &c.name)));
                 let path = release.path(&format!("pods/{name}/log?container={container}&tailLines={LOG_LINES}"));
                 Ok(match self.send(Method::GET, &path).await {
-                    Ok(log) => diagnosis::log_problem(&log),
+                    Ok(log) => diagnosis::log_problem(&log).or(problem),
                     Err(error) => Some(format!("cannot read the agent's log: {error}")),
                 })
             }

@@ -373,7 +373,7 @@ impl<'a> Launcher<'a> {
 
 /// Returns the path of the certificate that the agent of `region` receives at enrolment.
 fn agent_cert(layout: &Layout, region: &str) -> PathBuf {
-    hanse_agent::paths::Layout::new(&layout.region(region, "agent")).cert()
+    layout.region(region, "agent").join(hanse_agent::paths::CERT_FILE)
 }
 
 /// Returns true if the agent of `region` was revoked and has no new token.
