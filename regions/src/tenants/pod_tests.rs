@@ -109,6 +109,7 @@ fn shrinking_control_plane_keeps_its_capacity_until_the_agent_reports_the_new_si
     for (reported, host, running) in [(3, "a", 1), (1, "b", 2)] {
         let (mut fixture, mut shrunk) = (fixture(), vci("shrunk"));
         replicas(1)(&mut shrunk);
+        shrunk.status.placement.cluster = "b".into();
         fixture.tenant(&shrunk).store("shrunk", "b").intent("b", &["shrunk"]);
         let report = json!({ "tenant": "uid-shrunk", "readyReplicas": 0, "size": { "replicas": reported } });
         let observation = json!({ "metadata": meta("b"), "spec": { "tenants": [report] } });
@@ -116,7 +117,8 @@ fn shrinking_control_plane_keeps_its_capacity_until_the_agent_reports_the_new_si
         assert_eq!(place(&mut fixture, replicas(2)).unwrap(), host);
         settle(fixture.store("demo", "b"));
         assert_eq!(listed(&fixture).len(), running);
-        assert_eq!(demo(&fixture).status.reason == "ClusterFull", running == 1);
+        let status = demo(&fixture).status;
+        assert_eq!(status.reason == "ClusterFull", running == 1, "{status:?}");
     }
 }
 
