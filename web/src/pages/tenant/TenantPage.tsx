@@ -73,7 +73,7 @@ function facts(tenant: Tenant): Fact[] {
   const change = (...versions: (string | undefined)[]) => [...new Set(versions)].filter(Boolean).join(' → ');
   const own: Fact[] = [['Kubernetes', change(status?.kubernetesVersion, status?.targetKubernetesVersion)]];
   if (!isExternal(tenant)) own.push(['Runtime', runtimeOf(tenant)]);
-  if (status?.replicas) own.push(['Replicas', `${status.readyReplicas ?? 0} of ${status.replicas} ready`]);
+  if (status?.replicas) own.push(['Up-to-date replicas', `${status.readyReplicas ?? 0} of ${status.replicas} ready`]);
   if (status?.helm) own.push(['vCluster', change(status.helm.chartVersion, status.helm.targetChartVersion)]);
   return headerFacts(tenant, own, ['Region', status?.placement?.region]);
 }
