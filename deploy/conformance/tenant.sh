@@ -19,7 +19,9 @@ start() {
   echo 'privateNodes: {enabled: true}' >"$dir/vcluster.yaml"
   if [ "${RUNTIME:-}" = pod ]; then
     dir=$dir run bash -euo pipefail -c ". ${installation@Q}; start_cluster home; install_hanse"
-    echo 'controlPlane: {statefulSet: {highAvailability: {replicas: 2}}}' >>"$dir/vcluster.yaml"
+    # Pods cannot discover the public issuer, because the gateway has no public certificate.
+    echo 'controlPlane: {statefulSet: {highAvailability: {replicas: 2}}, publicIssuer: {enabled: false}}' \
+      >>"$dir/vcluster.yaml"
   else
     run hanse up --regions eu --no-tenant
   fi
@@ -41,9 +43,10 @@ EOF
 }
 
 stop() {
-  if [ -d "$HANSE_HOME" ]; then
-    # tar fails if a log grows meanwhile, or if a node has not started.
-    (cd "$dir" && tar -cf logs.tar home/regions/*/{,agent/tenants/*/}log nodes/*/{log,lib/hanse-node/*.log}) || true
+  if mountpoint --quiet "$dir/net"; then
+    # tar fails if a log grows meanwhile.
+    (cd "$dir" && shopt -s nullglob && tar -cf logs.tar home/regions/*/{,agent/tenants/*/}log clusters/*/*/log \
+      nodes/*/{log,lib/hanse-node/*.log}) || true
   fi
   "$node" stop "$id-a"
   "$node" stop "$id-b"

@@ -4,6 +4,7 @@
 cluster_script=$(dirname "$(realpath "${BASH_SOURCE[0]}")")/cluster.sh
 # The first local node of a network namespace gets this address.
 home_address=198.18.0.2
+metrics_token=only-for-local-tests
 
 # cluster ACTION NAME [ARGUMENT...]
 cluster() { LOCAL_NODE_TOOLS=$dir/host-tools "$cluster_script" "$1" "$dir/clusters/$2" "${@:3}"; }
@@ -29,6 +30,7 @@ install_hanse() {
   local -x KUBECONFIG=$cluster_dir/kubeconfig
   kubectl create namespace hanse
   kubectl label namespace hanse pod-security.kubernetes.io/enforce=restricted
+  kubectl -n hanse create secret generic hanse-metrics --from-literal token=$metrics_token
   helm -n hanse install hanse "$dir"/dist/hanse-[0-9]*.tgz --hide-notes -f - \
     --set "agent.pod.kubernetesVersions=$(kubernetes_versions)" <<EOF
 externalURL: https://$home_address
@@ -38,6 +40,8 @@ initialRegion: eu
 initialNamespaceUID: $(kubectl get namespace hanse -o jsonpath='{.metadata.uid}')
 image: {repository: localhost/hanse}
 storage: {url: /var/lib/hanse/storage}
+config: {gateway: {tenant_domain: tenants.hanse.test}}
+metrics: {enabled: true}
 agent: {rbac: {clusterAccess: true, workloads: true}}
 EOF
   kubectl -n hanse patch service hanse hanse-0 --patch "spec: {externalIPs: [$home_address]}"

@@ -6,9 +6,10 @@
 #   steps.sh DIRECTORY stop             Removes the clusters and nodes.
 set -euo pipefail
 shopt -s inherit_errexit nullglob
-steps=(start_home install_hanse start_cloud run_gpu_job delete_replicas kill_replica drain_host miss_image upgrade
-  deny_egress enforce_policy sleep_and_wake restore enforce_quota run_out_of_memory add_machine_host compare_startup
-  move_to_process_and_back start_lab move_to_lab lose_cluster delete_tenant)
+steps=(start_home install_hanse start_cloud run_gpu_job share_traffic delete_agents kill_agents delete_replicas
+  kill_replica add_machine_host compare_startup fail_over_to_process move_back drain_host miss_image upgrade deny_egress
+  enforce_policy use_host_name sleep_and_wake restore clone undelete change_owner enforce_quota run_out_of_memory
+  start_lab move_to_lab lose_cluster delete_tenant)
 
 fail() { echo "error: $*" >&2 && return 1; }
 
@@ -18,7 +19,7 @@ fail() { echo "error: $*" >&2 && return 1; }
 matches() {
   local output
   output=$("${@:2}" 2>&1) || true
-  grep -Em1 -- "$1" <<<"$output" || fail "expected /$1/ from \`${*:2}\`, but got: $output"
+  grep -Em1 -- "$1" <<<"$output" || fail "expected /$1/ from \`${*:2}\`, but got: $(tail -n 40 <<<"$output")"
 }
 
 # Repeats a command until it succeeds, for at most five minutes.
@@ -29,6 +30,9 @@ eventually() {
     sleep 1
   done
 }
+
+# Prints a measurement, which the end of the suite repeats.
+figure() { echo "$* (load average $(cut -d' ' -f1 /proc/loadavg))" | tee -a figures; }
 
 # The API servers: of the host cluster, of Hanse, and of two tenant clusters.
 home() { on home kubectl "$@"; }
@@ -47,12 +51,23 @@ host_of() { home --namespace "$(namespace_of "$1")" "${@:2}"; }
 # Prints the address of one control plane pod of a tenant cluster.
 replica_address() { host_of "$1" get pods -o jsonpath='{.items[0].status.podIP}'; }
 
-# Prints the process ID, on the node, of the API server in the same pod.
+# Prints the process ID, on the node, of the container with this ID.
+pid_of() { cluster run home "cat /run/containerd/io.containerd.runtime.v2.task/k8s.io/${1#*//}/init.pid"; }
+
+# Prints the process ID of the API server at `replica_address`.
 replica_pid() {
-  local id
-  id=$(host_of "$1" get pods -o jsonpath='{.items[0]..containerStatuses[?(@.name=="kube-apiserver")].containerID}')
-  cluster run home "cat /run/containerd/io.containerd.runtime.v2.task/k8s.io/${id#*//}/init.pid"
+  local path='{.items[0]..containerStatuses[?(@.name=="kube-apiserver")].containerID}'
+  pid_of "$(host_of "$1" get pods -o "jsonpath=$path")"
 }
+
+# These print the names of the agent's pods.
+agents() { home -n hanse get pods -l app.kubernetes.io/component=agent -o name | cut -d/ -f2; }
+leader() { home -n hanse get lease hanse-local-agent -o jsonpath='{..holderIdentity}' | grep -xF "$(agents)"; }
+follower() { agents | grep -vxF "$(leader)"; }
+
+# agent_field POD JSONPATH
+agent_field() { home -n hanse get pod "$1" -o "jsonpath=$2"; }
+agent_pid() { pid_of "$(agent_field "$1" '{.status.containerStatuses[0].containerID}')"; }
 
 wait_for_replicas() {
   host_of train rollout status --timeout 5m deployment/control-plane >/dev/null
@@ -97,8 +112,8 @@ run_gpu_job() {
   start_pod web httpd -f -h /etc
   train exec web -- touch /first-container
   matches '^web$' train get --raw /api/v1/namespaces/default/pods/web/proxy/hostname
-  train create configmap data
-  matches 'Serving securely' hanse logs train --component kube-scheduler
+  train create configmap data --from-literal={a=1,b=2}
+  eventually matches 'lease kube-system/kube-scheduler' hanse logs train --component kube-scheduler
   wait_for_replicas
 }
 
@@ -109,32 +124,99 @@ start_pod() {
   train wait "pod/$1" --for condition=Ready --timeout 5m
 }
 
+# succeeds_after TIME METHOD
+succeeds_after() { awk "\$1 > $1 && / 200 $2 / { found = 1 } END { exit !found }" requests; }
+
 # Runs a command during up to 20 reads and 20 writes per second, without retries. `failed` gets the failed ones.
-under_load() {
-  local url clients=() method
+under_load() (
   url=$("${tenant:-train}" config view --minify -o jsonpath='{..server}')/api/v1/namespaces/default/configmaps/data
   echo "Authorization: Bearer $("${tenant:-train}" config view --minify --raw -o jsonpath='{..token}')" >header
-  : >requests
-  for method in GET PATCH; do
-    curl --silent --rate 20/s --max-time 30 --cacert "$dir/ca.crt" -H @header -X $method \
-      -H 'Content-Type: application/apply-patch+yaml' --data '{apiVersion: v1, kind: ConfigMap, data: {a: b}}' \
-      --write-out '%{stderr}%{http_code} %{method} %{time_total}\n' "$url?fieldManager=load-[1-100000]" >/dev/null \
+  # Each write swaps two values, because one that changes nothing does not reach the store.
+  echo "[$(printf '{"op": "move", "from": "/data/%s", "path": "/data/%s"}\n' a c b a c b | paste -sd,)]" >patch
+  rm -f requests
+  trap 'kill $(jobs -p)' EXIT
+  for request in GET 'PATCH --data @patch -H Content-Type:application/json-patch+json'; do
+    curl --silent --rate 20/s --max-time 30 --cacert "$dir/ca.crt" -H @header -X $request \
+      --write-out '%{stderr}%{http_code} %{method} %{time_total}\n' "$url?request=[1-100000]" >"${request%% *}.out" \
       2> >(while read -r line; do echo "$EPOCHREALTIME $line"; done >>requests) &
-    clients+=($!)
   done
-  trap "kill ${clients[*]}" EXIT
-  eventually grep -q '200 PATCH' requests
+  eventually succeeds_after 0 PATCH
   "$@"
+  # A request that still hangs must count.
+  for method in GET PATCH; do eventually succeeds_after "$EPOCHREALTIME" $method; done
   awk '$2 != 200' requests >failed
-  awk '$2 != 200 { if (!failed++) first = $1 - $4; last = $1 } $4 > slowest { slowest = $4 } END {
-    printf "%d of %d requests failed, within %.1f s; the slowest took %.1f s\n", failed, NR, last - first, slowest
-  }' requests
-}
+  figure "$*: $(awk '$2 != 200 { if (!failed++) first = $1 - $4; last = $1 } $4 > slowest { slowest = $4 } END {
+    printf "%d of %d requests failed, within %.1f s; the slowest took %.1f s", failed, NR, last - first, slowest
+  }' requests)"
+)
 
 without_failures() {
   under_load "$@"
   [ ! -s failed ] || fail "requests have failed: $(head failed)"
 }
+
+with_few_failures() {
+  under_load "$@"
+  (($(wc -l <failed) < 80)) || fail 'more requests have failed than are sent in two seconds'
+}
+
+agent_metrics() {
+  cluster run home "curl -fsS --oauth2-bearer $metrics_token $(agent_field "$1" '{.status.podIP}'):8448/metrics"
+}
+
+share_traffic() {
+  matches '^hanse_agent_leader 1' agent_metrics "$(leader)"
+  matches '^hanse_agent_leader 0' agent_metrics "$(follower)"
+  for pod in "$(leader)" "$(follower)"; do
+    for metric in 'requests_total.*"tenant".*' 'store_calls_total.*"success".*' store_service_connections; do
+      matches "^hanse_agent_$metric [1-9]" agent_metrics "$pod"
+    done
+  done
+}
+
+wait_for_agents() {
+  eventually matches '^true true$' home -n hanse get pods -l app.kubernetes.io/component=agent -o jsonpath='{..ready}'
+  eventually leader
+}
+
+# delete_agent leader|follower
+delete_agent() {
+  home -n hanse delete pod "$("$1")"
+  wait_for_agents
+}
+
+# kill_agent leader|follower
+kill_agent() {
+  local pod count='{..restartCount}' restarts
+  pod=$("$1")
+  restarts=$(agent_field "$pod" "$count")
+  cluster run home "kill -KILL $(agent_pid "$pod")"
+  eventually matches "^$((restarts + 1))$" agent_field "$pod" "$count"
+  wait_for_agents
+}
+
+# Prints what a failover or a restart of the control plane changes.
+incarnation() {
+  field train '{.status.placement}'
+  host_of train get pods -o jsonpath='{..containerStatuses[*].containerID}'
+}
+
+# Runs a command for each role. The control plane must keep running, reach its node, and still be reconciled.
+disrupt_agents() {
+  incarnation >before
+  for role in follower leader; do "$@" $role; done
+  eventually matches 'lease kube-system/kube-scheduler' hanse logs train --component kube-scheduler
+  eventually train exec web -- ls /first-container
+  train logs web
+  incarnation | diff before -
+  for count in 3 2; do
+    hanse update train --set replicas=$count --no-wait
+    eventually matches "^$count$" host_of train get deployment control-plane -o jsonpath='{.spec.replicas}'
+  done
+  eventually matches '^Running Running$' host_of train get pods -o jsonpath='{..phase}'
+}
+delete_agents() { disrupt_agents without_failures delete_agent; }
+kill_agents() { disrupt_agents with_few_failures kill_agent; }
 
 delete_each_replica() {
   for pod in $(host_of train get pods -o name); do
@@ -149,10 +231,7 @@ kill_api_server() {
   eventually matches 137 host_of train get pods -o jsonpath='{..lastState.terminated.exitCode}'
   wait_for_replicas
 }
-kill_replica() {
-  under_load kill_api_server
-  (($(wc -l <failed) < 80)) || fail 'more requests have failed than are sent in two seconds'
-}
+kill_replica() { with_few_failures kill_api_server; }
 
 # The budget keeps one replica, because no other node has capacity.
 drain_only_node() {
@@ -171,7 +250,7 @@ miss_image() {
   cluster run home 'ctr -n k8s.io images import images/kube-apiserver-v1.33*'
   eventually matches '^Ready$' field other '{.status.phase}'
   hanse connect other
-  other create configmap data
+  other create configmap data --from-literal={a=1,b=2}
 }
 
 upgrade() {
@@ -225,13 +304,33 @@ connects() { cluster run home "nsenter --target $1 --net timeout 3 bash -c ': </
 enforce_policy() {
   local agent tenant
   cluster run home 'ip address replace 169.254.169.254 dev lo'
-  agent=$(cluster run home "pgrep -f '^/usr/local/bin/hanse agent'")
+  agent=$(agent_pid "$(leader)")
   tenant=$(replica_pid other)
   connects "$tenant" "$(home -n hanse get service hanse-local-agent-store -o jsonpath='{.spec.clusterIP}:{..port}')"
   for address in $(forbidden_addresses); do
     connects "$agent" "$address"
     if connects "$tenant" "$address" 2>/dev/null; then fail "a control plane can connect to $address"; fi
   done
+}
+
+use_host_name() {
+  local url
+  hanse update other -f <(echo '{privateNodes: {enabled: true}, controlPlane: {hostName: {enabled: true}}}')
+  other create -f - <<EOF
+apiVersion: certificates.k8s.io/v1
+kind: CertificateSigningRequest
+metadata: {name: robot}
+spec:
+  request: $(openssl req -new -newkey ed25519 -nodes -subj /CN=robot -keyout robot.key | base64 -w0)
+  signerName: kubernetes.io/kube-apiserver-client
+  usages: [client auth]
+EOF
+  other certificate approve robot
+  eventually matches '^LS0' other get csr robot -o jsonpath='{.status.certificate}' | base64 -d >robot.crt
+  hanse connect other --direct >direct
+  url=$(field other '{.status.directURL}')
+  eventually matches 'Username +robot' kubectl --kubeconfig direct --server "https://$home_address" \
+    --tls-server-name "${url#*//}" --client-certificate robot.crt --client-key robot.key auth whoami
 }
 
 sleep_and_wake() {
@@ -245,6 +344,29 @@ restore() {
   other delete configmap data
   hanse snapshot restore other before --yes
   other get configmap data
+}
+
+clone() {
+  hanse snapshot restore other before --into copy
+  hanse connect copy
+  kubectl --context hanse_copy_default get configmap data
+  hanse delete copy --yes
+}
+
+undelete() {
+  hanse delete other --yes
+  hanse undelete other
+  hanse connect other
+  other get configmap data
+}
+
+change_owner() {
+  hanse user create ann
+  hanse member add --project default --user ann --role user
+  hanse key create --user ann >ann.key
+  matches Forbidden other --token "$(<ann.key)" get configmap data
+  management patch vci other --type merge --patch 'spec: {owner: {user: ann}}'
+  eventually other --token "$(<ann.key)" create configmap of-ann
 }
 
 enforce_quota() {
@@ -273,9 +395,10 @@ add_machine_host() {
 }
 
 compare_startup() {
-  for host in machine local-eu; do
-    TIMEFORMAT="ready on $host after %1R s"
-    time create "on-$host" --cluster $host >/dev/null
+  local TIMEFORMAT=%1R
+  for host in machine local-eu machine local-eu; do
+    { time create "on-$host" --cluster $host 2>&1; } 2>seconds
+    figure "ready under $(field "on-$host" '{.status.runtime}') after $(<seconds) s"
     hanse delete "on-$host" --yes
   done
 }
@@ -290,10 +413,17 @@ runs_on() {
   start_pod "after-$EPOCHSECONDS" sleep 1d
 }
 
-move_to_process_and_back() {
-  hanse move train --to machine
+# The agent stays connected, but its cluster has no node for the control plane.
+fail_over_to_process() {
+  home cordon local-node
+  host_of train delete pods --all
   runs_on machine process
+  matches 'Failover +local-eu +machine.*nodes are available' hanse get train
+  home uncordon local-node
   eventually matches '^$' namespace_of train
+}
+
+move_back() {
   hanse move train --to local-eu
   runs_on local-eu pod
   wait_for_replicas
@@ -314,7 +444,8 @@ lose_cluster() {
   runs_on local-eu pod
   train get configmap last-write
   wait_for_replicas
-  matches 'Failover +lab +local-eu' hanse get train
+  matches 'Failover +lab +local-eu' hanse get train >failover
+  figure "downtime after the loss of the cluster: $(awk '{ print $5 }' failover)"
 }
 
 delete_tenant() {
@@ -355,8 +486,10 @@ all() {
   for step in "${steps[@]}"; do
     echo "--- $step, at $SECONDS s"
     run "$step" || { run print_state || true; fail "the step $step has failed"; }
-    if [ "$step" = "${1:-}" ]; then break; fi
+    if [ "$step" = "${1:-}" ]; then return; fi
   done
+  echo '--- Targets: no failure for a deletion, under 2 s of them for a kill, and ready within 5 s of process'
+  cat "$dir/run/figures"
 }
 
 [ $# -ge 2 ] || fail "usage: $0 DIRECTORY all|run|stop [ARGUMENT...]"
