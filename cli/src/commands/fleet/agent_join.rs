@@ -159,23 +159,28 @@ async fn enrol(app: &App, args: &AgentJoinArgs, mut settings: Settings) -> Resul
     let config: AgentConfig = config.map_err(|error| Error::usage(error.to_string()))?;
     let failed = |error: AgentError| enrolment_error(&error);
     let state = replica::open_state(&config, &app.clock).await.map_err(failed)?;
-    let enrolled = match identity::shared_enrolment(&state).await.map_err(failed)? {
-        Some(enrolled) => enrolled,
+    let shared = identity::shared_enrolment(&state).await.map_err(failed)?;
+    let start = || Step::start(app.output, &app.clock, "enrol the agent");
+    let (enrolled, token, step) = match shared {
+        Some(enrolled) => (enrolled, None, start()),
         None => {
             let token = secret::read(TOKEN_LABEL, args.token_file.as_deref())?;
-            let mut step = Step::start(app.output, &app.clock, "enrol the agent");
+            let mut step = start();
             step.set_status(&format!("contacting {}", settings.url));
             let enrolment = identity::enrol_at(&settings.url, &token, &state, args.in_cluster, &app.clock);
             let enrolled = Box::pin(enrolment).await.map_err(failed)?;
-            store_token(&settings.enrolment_token_file, &token)?;
-            step.done(&format!("connected cluster {}", enrolled.cluster));
-            enrolled
+            (enrolled, Some(token), step)
         }
     };
     settings.cluster = enrolled.cluster;
     files::write(&settings.ca_file, enrolled.ca_pem.as_bytes(), files::PUBLIC)?;
+    if let Some(token) = token {
+        store_token(&settings.enrolment_token_file, &token)?;
+    }
     let text = settings.validated_text()?;
-    files::write(&settings.data_dir.join(CONFIG_FILE), text.as_bytes(), files::PUBLIC)
+    files::write(&settings.data_dir.join(CONFIG_FILE), text.as_bytes(), files::PUBLIC)?;
+    step.done(&format!("connected cluster {}", settings.cluster));
+    Ok(())
 }
 
 fn enrolment_error(error: &AgentError) -> Error {
