@@ -294,11 +294,8 @@ impl<'a> Instance<'a> {
             let unmet = ["SpecSupported", VERSION_SUPPORTED, OBJECTS_SYNCED].map(|kind| conditions.unmet(kind));
             warnings = Vec::from_iter(unmet.iter().flatten().map(|c| format!("warning: {}", c.message)));
             warnings.extend(nodes_warning(vci));
-            // A new tenant cluster is ready before all of its replicas are.
-            let replicas = conditions
-                .unmet("ReplicasReady")
-                .filter(|_| vci.metadata.generation > 1);
-            warnings.extend(replicas.map(|c| format!("warning: not all replicas have the change yet: {}", c.message)));
+            let replicas = conditions.unmet("ReplicasReady");
+            warnings.extend(replicas.map(|c| format!("warning: the rollout is not complete: {}", c.message)));
             Ok(match conditions.find(OBJECTS_SYNCED).map(|c| c.status) {
                 Some(ConditionStatus::Unknown) => Progress::Waiting("applying the objects of its definition".into()),
                 _ => Progress::Done(()),
