@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 
 /// Annotation with the [`Grantors`] of an object in JSON. Only the server writes it.
 pub const ANNOTATION_GRANTORS: &str = "hanse.dev/grantors";
-/// Annotation by which the caller takes over the grants of `NAME`, or the tokens with `NAME/tokens`. It is not stored.
+/// Annotation by which the caller takes over the grants of `NAME`, the tokens with `NAME/tokens`, or the tokens and
+/// certificates with `NAME/credentials`. It is not stored.
 pub const ANNOTATION_TAKE_OVER: &str = "hanse.dev/take-over-grants";
 /// The grant of a Webhook.
 pub const WEBHOOK: &str = "webhook";
@@ -24,12 +25,14 @@ pub const REGISTRATION: &str = "registration";
 const TOKEN: &str = "token:";
 /// Prefix of the grants for the service account tokens in Secrets, followed by a namespace or `*`.
 const SECRETS: &str = "secrets:";
+/// The grant for client certificates of a tenant cluster. Older servers keep it because of its prefix.
+const CERTIFICATES: &str = "secrets:/certificates";
 /// Maximum number of one grantor's records with either prefix. Further ones are combined under `*`.
 const MAX_TOKEN_RECORDS: usize = 16;
 /// Maximum size of the annotation. A further grant is rejected.
 const MAX_BYTES: usize = 128 << 10;
 
-/// Service account tokens of one tenant cluster.
+/// Credentials that one tenant cluster has issued.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Tokens {
     /// Tokens from the TokenRequest API.
@@ -41,6 +44,8 @@ pub enum Tokens {
     },
     /// The tokens in the Secrets of this namespace, or of all for `*`. They do not say when they were issued.
     InSecrets(String),
+    /// Client certificates of any identity. Only a host name accepts them.
+    Certificates,
 }
 
 impl Tokens {
@@ -48,6 +53,7 @@ impl Tokens {
         match self {
             Self::Requested { account, issued } => (TOKEN, account, Some(*issued)),
             Self::InSecrets(namespace) => (SECRETS, namespace, None),
+            Self::Certificates => (CERTIFICATES, "", None),
         }
     }
 }
@@ -62,6 +68,9 @@ struct Record {
 
 impl Record {
     fn tokens(&self) -> Option<Tokens> {
+        if self.grant == CERTIFICATES {
+            return Some(Tokens::Certificates);
+        }
         let requested = self.grant.strip_prefix(TOKEN).map(str::to_owned).zip(self.issued);
         let in_secrets = self
             .grant
@@ -104,7 +113,7 @@ impl Grantors {
         if text.len() > MAX_BYTES {
             let message = format!(
                 "the object has too many grants; share it with teams instead of users, or take over the tokens of \
-                 former members with the annotation {ANNOTATION_TAKE_OVER}=NAME/tokens"
+                 former members with the annotation {ANNOTATION_TAKE_OVER}=NAME/credentials"
             );
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
@@ -173,15 +182,22 @@ impl Grantors {
 
     /// Carries out a value of [`ANNOTATION_TAKE_OVER`]. Returns false if it matches no grant.
     pub fn take_over(&mut self, request: &str, by: &Grantor, includes_registration: bool) -> bool {
-        let of_tokens = request.strip_suffix("/tokens");
+        let (name, scope) = request.split_once('/').unwrap_or((request, ""));
         let is_taken = |record: &Record| {
-            record.by.name() == of_tokens.unwrap_or(request)
-                && record.tokens().is_some() == of_tokens.is_some()
-                && (includes_registration || record.grant != REGISTRATION)
+            let is_in_scope = match record.tokens() {
+                None => scope.is_empty() && (includes_registration || record.grant != REGISTRATION),
+                Some(Tokens::Certificates) => scope == "credentials",
+                Some(_) => matches!(scope, "tokens" | "credentials"),
+            };
+            is_in_scope && record.by.name() == name
         };
         let (taken, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut self.0).into_iter().partition(is_taken);
         self.0 = kept;
         for record in &taken {
+            if scope == "tokens" {
+                // A certificate that was obtained with a token outlasts its service account.
+                self.add_tokens(&Tokens::Certificates, &record.by);
+            }
             match record.tokens() {
                 Some(tokens) => self.add_tokens(&tokens, by),
                 None => self.push(record.grant.clone(), by, None),
@@ -205,6 +221,13 @@ impl Grantors {
             Some(record) => record.issued = record.issued.zip(issued).map(|(a, b)| (a.0.min(b.0), a.1.max(b.1))),
             None => self.push(grant, by, issued),
         }
+    }
+
+    /// Returns the grantors who may hold any credential of the tenant cluster.
+    pub fn of_credentials(&self) -> Vec<&Grantor> {
+        let records = self.0.iter().filter(|record| record.tokens().is_some());
+        let distinct = BTreeMap::from_iter(records.map(|Record { by, .. }| ((by.name(), &by.uid), by)));
+        distinct.into_values().collect()
     }
 
     /// Returns the grantors who may have obtained any of `tokens`.

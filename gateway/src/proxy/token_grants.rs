@@ -1,7 +1,8 @@
-//! Records who obtains service account tokens of a tenant cluster, so that the tokens end with that user's access.
+//! Records who obtains tokens or certificates of a tenant cluster, so that they end with that user's access.
 //!
 //! Responses are not parsed. A requested token is identified by its account and the time of the request, and a request
-//! for Secrets counts for all tokens that are stored in their namespace.
+//! for Secrets counts for all tokens that are stored in their namespace. Any write or session counts for certificates,
+//! because a workload can obtain one without the gateway.
 
 use super::{AdmittedRequest, Credential, Upstream};
 use crate::state::GatewayState;
@@ -24,9 +25,8 @@ pub(super) struct TokenRequest {
     state: Arc<GatewayState>,
     tenant: ObjectKey,
     credential: Credential,
-    namespace: String,
-    /// Name of the service account, or `None` in a request for Secrets.
-    account: Option<String>,
+    /// What the response may contain, without the time of issue.
+    tokens: Tokens,
     started: Timestamp,
 }
 
@@ -36,9 +36,18 @@ impl TokenRequest {
         let (Upstream::Tenant { project, name }, info) = (&admitted.upstream, &admitted.info) else {
             return None;
         };
-        let account = match (info.group.as_str(), info.resource.as_str(), info.subresource.as_str()) {
-            ("", "serviceaccounts", "token") => Some(info.name.clone()),
-            ("", "secrets", _) => None,
+        let namespace = || check_label(&info.namespace).map_or("*", |()| &info.namespace);
+        let is_write = |verb: &&str| matches!(*verb, "create" | "update" | "patch");
+        let tokens = match (info.group.as_str(), info.resource.as_str(), info.subresource.as_str()) {
+            ("", "serviceaccounts", "token") => Tokens::Requested {
+                account: format!("{}/{}", namespace(), info.name),
+                issued: (0, 0),
+            },
+            ("", "secrets", _) => Tokens::InSecrets(namespace().to_owned()),
+            ("authentication.k8s.io" | "authorization.k8s.io", ..) => return None,
+            // Whoever holds a token has been recorded for it.
+            _ if matches!(admitted.credential, Credential::Token(_)) => return None,
+            _ if info.verbs().iter().any(is_write) => Tokens::Certificates,
             _ => return None,
         };
         if matches!(&admitted.credential, Credential::User(grant) if grant.identity().principal.is_in(GROUP_ADMINS)) {
@@ -48,10 +57,7 @@ impl TokenRequest {
             state: Arc::clone(state),
             tenant: ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, project_namespace(project), name),
             credential: admitted.credential.clone(),
-            namespace: check_label(&info.namespace)
-                .map_or("*", |()| &info.namespace)
-                .to_owned(),
-            account,
+            tokens,
             started: state.deps.clock.wall(),
         }))
     }
@@ -64,7 +70,10 @@ impl TokenRequest {
         let (tokens, ObjectKey { namespace, name, .. }) = (self.tokens(response.headers()), &self.tenant);
         let tenants = || self.state.context.backend.objects.api().within(namespace);
         // The local replica may not have the grantors of a new token yet.
-        let passes_on = matches!((&self.credential, &self.account), (Credential::Token(_), Some(_)));
+        let passes_on = matches!(
+            (&self.credential, &tokens),
+            (Credential::Token(_), Tokens::Requested { .. })
+        );
         if !passes_on && let Some(tenant) = tenants().local().get_opt(name).await? {
             match self.record_in(tenant, &tokens).await {
                 Err(ObjectError::PreconditionFailed { .. }) => {}
@@ -98,8 +107,8 @@ impl TokenRequest {
     }
 
     fn tokens(&self, headers: &HeaderMap) -> Tokens {
-        let Some(name) = &self.account else {
-            return Tokens::InSecrets(self.namespace.clone());
+        let Tokens::Requested { account, .. } = &self.tokens else {
+            return self.tokens.clone();
         };
         let now = self.state.deps.clock.wall().as_millis();
         let (end, elapsed) = (
@@ -107,7 +116,7 @@ impl TokenRequest {
             (now - self.started.as_millis()).abs() / 1000,
         );
         Tokens::Requested {
-            account: format!("{}/{name}", self.namespace),
+            account: account.clone(),
             issued: (end - elapsed - 1, end),
         }
     }

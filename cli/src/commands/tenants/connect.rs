@@ -12,6 +12,8 @@ use crate::output::progress::Step;
 use crate::tenant::{self, Instance};
 use clap::Args;
 use hanse_api::fleet::Cluster;
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::host_name::HOST_NAME_OPEN;
 use hanse_local::error::{Error, ErrorClass, Result};
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::{Value, json};
@@ -77,7 +79,7 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
         if args.direct {
             return app
                 .output
-                .print(&direct_kubeconfig(&management, target, name, &vci.status.direct_url).await?);
+                .print(&direct_kubeconfig(&management, target, project, name).await?);
         }
         if let Some(warning) = tenant::nodes_warning(&vci) {
             app.output.note(&warning);
@@ -101,9 +103,20 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
 async fn direct_kubeconfig(
     management: &ManagementClient,
     target: &ContextTarget,
+    project: &str,
     name: &str,
-    url: &str,
 ) -> Result<String> {
+    let path = management.api::<VirtualClusterInstance>().project(project).path(name);
+    let tenant: VirtualClusterInstance = management.fetch(&format!("{path}?extended=true")).await?;
+    if let Some(closed) = tenant
+        .status
+        .conditions
+        .iter()
+        .find(|found| found.kind == HOST_NAME_OPEN)
+    {
+        return Err(Error::failed(closed.message.clone()));
+    }
+    let url = &tenant.status.direct_url;
     if url.is_empty() {
         return Err(
             Error::failed(format!("tenant cluster {name} has no host name")).with_hint(

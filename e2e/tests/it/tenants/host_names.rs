@@ -61,6 +61,13 @@ fn client_certificate_works_at_the_host_name_only_while_it_is_allowed() -> Resul
     ensure!(status(&owner, "ci")?["phase"] == "Sleeping");
     admin.hanse("member remove --user host-names-owner")?;
     rejected("tls: access denied")?;
+    admin.hanse("owner take ci -p host-names")?;
+    admin.hanse("wake ci")?;
+    ensure_fails(owner.run(&list), "tls: access denied")?;
+    let remedy = "hanse.dev/take-over-grants=host-names-owner/credentials";
+    ensure_fails(admin.hanse("connect ci --direct"), remedy)?;
+    admin.management(&format!("annotate vci ci {remedy}"))?;
+    owner.wait_for(&list)?;
     admin.hanse("delete ci --yes")?;
     rejected("tls: unrecognized name")?;
     admin.finish()

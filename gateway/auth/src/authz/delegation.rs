@@ -120,6 +120,18 @@ impl Authorizer {
         })
     }
 
+    /// Returns the grantor to record for a former owner. One that was deleted has no UID, and so never has access.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error from the store.
+    pub async fn former_owner(&self, owner: Owner) -> ApiResult<Grantor> {
+        let uid = self.uid_of(&owner).await?;
+        let Owner { user, team } = uid.as_ref().map_or_else(|| Owner::user("deleted-owner"), |_| owner);
+        let uid = uid.unwrap_or_default();
+        Ok(Grantor { user, team, uid })
+    }
+
     /// Returns the principal of a grantor, unless that user or team was deleted or is disabled.
     ///
     /// # Errors

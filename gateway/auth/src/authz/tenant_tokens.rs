@@ -39,8 +39,8 @@ impl Authorizer {
         result.map_err(|message| Box::new(Status::new(Reason::Forbidden, message)))
     }
 
-    /// Returns true if connections with credentials that the gateway cannot see may reach a tenant cluster: its owner
-    /// belongs to `project`, and the replica is recent enough to tell.
+    /// Returns true if connections with credentials that the gateway cannot see may reach a tenant cluster: its
+    /// host name is not [suspended](Self::host_name_suspension), and the replica is recent enough to tell.
     pub async fn allows_passthrough(&self, project: &str, name: &str) -> bool {
         if self.authenticator.freshness().is_expired() {
             return false;
@@ -52,9 +52,40 @@ impl Authorizer {
         let Some(object) = Box::pin(load_object_access(self, &Target::Tenant { project, name })).await else {
             return false;
         };
-        let is_allowed = Box::pin(owner_belongs_to_project(self, &object, project)).await;
+        let is_allowed = Box::pin(self.host_name_suspension(project, name, &object))
+            .await
+            .is_none();
         self.passthrough.put(cache_key, version, is_allowed);
         is_allowed
+    }
+
+    /// Returns the reason why the host name of a tenant cluster is closed, if it is.
+    ///
+    /// Kubernetes cannot revoke a certificate, and the gateway cannot tell clients apart there. The name therefore
+    /// closes for everyone when one holder of a credential loses access.
+    pub async fn host_name_suspension(&self, project: &str, name: &str, object: &ObjectAccess) -> Option<String> {
+        let closed = format!("the host name of tenant cluster {name} is closed");
+        if !owner_belongs_to_project(self, object, project).await {
+            return Some(format!(
+                "{closed}, because its owner does not belong to project {project}; a project administrator can take \
+                 it over with `hanse owner take`"
+            ));
+        }
+        for grantor in object.grantors.of_credentials() {
+            if !self
+                .grantor_may(grantor, "use", &Target::Tenant { project, name })
+                .await
+            {
+                let holder = grantor.name();
+                return Some(format!(
+                    "{closed}, because {holder} has lost access and may have certificates or tokens that work there; \
+                     use a clone, which has new keys, or exclude their addresses with \
+                     controlPlane.hostName.allowedSources and then annotate the tenant cluster with \
+                     {ANNOTATION_TAKE_OVER}={holder}/credentials"
+                ));
+            }
+        }
+        None
     }
 
     /// Returns the claim of the machine that may have requested `token` for one of its pods.

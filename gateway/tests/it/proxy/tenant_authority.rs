@@ -195,6 +195,47 @@ async fn tokens_of_pods_end_with_the_user_who_added_their_machine() {
     assert_eq!(on("unclaimed").get(&secrets).await.code, 200);
 }
 
+#[tokio::test]
+async fn host_name_closes_when_a_possible_holder_of_credentials_leaves() {
+    let requests = "apis/certificates.k8s.io/v1/certificatesigningrequests";
+    for (used, closes) in [
+        ("api/v1/pods", false),
+        ("api/v1/secrets", true),
+        (requests, true),
+        ("owner", true),
+    ] {
+        let (fixture, gateway) = Fixture::with_gateway().await;
+        let (admin, authorizer) = (fixture.admin(), gateway.authorizer());
+        set_members(&fixture, &[("bob", "admin")]).await;
+        if used == "owner" {
+            for user in ["bob", "admin"] {
+                let change = json!({ "spec": { "owner": { "user": user } } });
+                admin.merge(grantors::TENANT, &change).await.ok();
+            }
+        } else if used == requests {
+            assert_eq!(
+                fixture.bob().merge(&format!("{DEMO}/{used}/a"), &json!({})).await.code,
+                200
+            );
+        } else {
+            assert_eq!(fixture.bob().get(&format!("{DEMO}/{used}")).await.code, 200);
+        }
+        assert!(authorizer.allows_passthrough("default", "demo").await, "{used}");
+        set_members(&fixture, &[]).await;
+        assert_eq!(
+            authorizer.allows_passthrough("default", "demo").await,
+            !closes,
+            "{used}"
+        );
+        if closes {
+            admin.merge(grantors::TENANT, &take_over("bob/tokens")).await;
+            assert!(!authorizer.allows_passthrough("default", "demo").await, "{used}");
+            admin.merge(grantors::TENANT, &take_over("bob/credentials")).await.ok();
+            assert!(authorizer.allows_passthrough("default", "demo").await, "{used}");
+        }
+    }
+}
+
 /// Makes Bob a viewer of a tenant cluster that allows everything, except for impersonating anything named `no`.
 async fn with_viewer() -> Fixture {
     let fixture = Fixture::start().await;

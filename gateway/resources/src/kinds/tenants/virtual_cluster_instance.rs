@@ -10,7 +10,8 @@ use crate::kinds::access::grants::{admit_grants, prepare_owner, suspension_warni
 use crate::kinds::access::project::require_active_project;
 use crate::kinds::deletion_protection::check_tenant_protection;
 use async_trait::async_trait;
-use hanse_api::access::{Action, Owner, Principal, Target, decide};
+use hanse_api::Condition;
+use hanse_api::access::{Action, ObjectAccess, Owner, Principal, Target, decide};
 use hanse_api::compatibility;
 use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
@@ -18,6 +19,7 @@ use hanse_api::nodes::NodeProvider;
 use hanse_api::status::{ApiResult, Cause};
 use hanse_api::tenants::config::{TenantConfig, admission as config_rules};
 use hanse_api::tenants::encryption::{self, ANNOTATION_ROTATE, MAX_REQUEST_BYTES};
+use hanse_api::tenants::host_name::HOST_NAME_OPEN;
 use hanse_api::tenants::{InstanceKind, VirtualClusterInstance, external, virtual_cluster_instance as rules};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
@@ -182,6 +184,11 @@ impl TypedKind for VirtualClusterInstances {
         if old.is_some_and(|old| old.spec.owner != new.spec.owner) {
             let is_affected = |tenant: &str, by: &Owner| tenant == new.name() && Some(by) != new.spec.owner.as_ref();
             warnings.extend(suspension_warning(backend, new.namespace(), is_affected).await);
+            if !new.status.direct_url.is_empty() {
+                let text = "the host name is closed now, unless the previous owner may still use the tenant cluster; \
+                            `hanse connect --direct` says how to open it";
+                warnings.push(text.to_owned());
+            }
         }
         warnings
     }
@@ -227,6 +234,7 @@ impl TypedKind for VirtualClusterInstances {
                     name: Some(&name),
                 },
             );
+            Box::pin(add_host_name_condition(context, project, object)).await;
             super::sleep::add_sleep_mode_config(object, context.backend.clock.wall());
             // `vcluster describe` reads the definition here, even if it is inline.
             let definition = object["spec"].get("template").cloned().unwrap_or_else(|| json!({}));
@@ -236,6 +244,20 @@ impl TypedKind for VirtualClusterInstances {
             status.insert("canUpdate".into(), can_update.into());
             status.entry("online").or_insert(false.into());
         }
+    }
+}
+
+/// Adds a condition if the host name is closed. That depends on users' rights, which the controllers do not know.
+async fn add_host_name_condition(context: &Context, project: &str, tenant: &mut Value) {
+    if tenant["status"]["directURL"].as_str().is_none_or(str::is_empty) {
+        return;
+    }
+    let (name, access) = (object::name(tenant), ObjectAccess::from_object(tenant));
+    let message = context.authorizer.host_name_suspension(project, name, &access).await;
+    if let Some((message, conditions)) = message.zip(tenant["status"]["conditions"].as_array_mut()) {
+        let mut condition = Condition::no(HOST_NAME_OPEN, "FormerUser", message);
+        condition.last_transition_time = context.backend.clock.wall();
+        conditions.push(json!(condition));
     }
 }
 
