@@ -8,6 +8,7 @@
 
 use super::{EngineError, SharedEngine, WriteBatch};
 use crate::metrics::WriterMetrics;
+use crate::simulation::{simulator, spawn_thread};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -105,9 +106,7 @@ impl LogWriter {
             options,
             failure: failure.clone(),
         };
-        let thread = std::thread::Builder::new()
-            .name("log-writer".to_owned())
-            .spawn(move || worker.run())
+        let thread = spawn_thread("log-writer", move || worker.run())
             .map_err(|error| EngineError::Stopped(format!("cannot start the log writer's thread: {error}")))?;
         Ok(Self {
             queue,
@@ -115,7 +114,7 @@ impl LogWriter {
             engine,
             metrics,
             after_sync,
-            thread: Arc::new(WriterThread(Mutex::new(Some(thread)))),
+            thread: Arc::new(WriterThread(Mutex::new(thread))),
         })
     }
 
@@ -213,8 +212,8 @@ struct Worker {
 }
 
 impl Worker {
-    fn run(mut self) {
-        while let Some(first) = self.requests.blocking_recv() {
+    async fn run(mut self) {
+        while let Some(first) = self.requests.recv().await {
             let mut batch = first.batch;
             let mut callbacks = vec![first.done];
             while callbacks.len() < self.options.max_requests && batch.bytes() < self.options.max_bytes {
@@ -227,6 +226,9 @@ impl Worker {
                 }
             }
             self.metrics.requests.inc_by(callbacks.len() as u64);
+            if let Some(simulator) = simulator() {
+                simulator.wait_for_disk().await;
+            }
             let result = self.write(batch);
             for done in callbacks {
                 done(result.clone());

@@ -9,6 +9,7 @@ use crate::mvcc::view::{View, header};
 use crate::mvcc::watchable::Subscription;
 use crate::mvcc::{Machine, Shared, budget, validate};
 use crate::pb;
+use crate::simulation::run_blocking;
 use crate::watch::{Watch, WatchRequest};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -268,6 +269,6 @@ async fn run_large_read<T: Send + 'static>(
     let permit = Arc::clone(&space.large_read_permits).acquire_many_owned(share).await;
     // The permit is released only after the read, which continues even if the caller cancels, and only once the caller
     // has taken the result.
-    let work = tokio::task::spawn_blocking(move || (read(), permit));
+    let work = run_blocking(move || (read(), permit));
     work.await.map_or(Err(StoreError::Stopped), |(result, _permit)| result)
 }

@@ -1,5 +1,6 @@
 //! A bounded pool for blocking reads. Reads make progress even if their results are never polled.
 
+use crate::simulation::simulator;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fmt;
@@ -48,7 +49,10 @@ impl ReadPool {
         if jobs.workers < MAX_WORKERS {
             jobs.workers += 1;
             let pool = Arc::clone(self);
-            tokio::task::spawn_blocking(move || pool.work());
+            match simulator() {
+                Some(simulator) => simulator.spawn(Box::pin(async move { pool.work() })),
+                None => drop(tokio::task::spawn_blocking(move || pool.work())),
+            }
         }
         result
     }

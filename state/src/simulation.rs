@@ -1,0 +1,82 @@
+//! The points at which the deterministic simulation (`cargo xtask sim`) replaces threads and sockets.
+//!
+//! The store and `hanse-consensus` start threads and blocking work through this module, so that a [`Simulator`] can run
+//! a whole cluster on one thread. Only the simulation's own binary installs one, and optimized builds ignore it.
+
+use async_trait::async_trait;
+use futures::future::LocalBoxFuture;
+use hanse_runtime::fault_injection::Bug;
+use std::sync::OnceLock;
+use std::{fmt, io, thread};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::task::JoinError;
+
+static SIMULATOR: OnceLock<&'static dyn Simulator> = OnceLock::new();
+
+/// A real or simulated TCP connection.
+pub trait Connection: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin> Connection for T {}
+
+/// A simulated listening socket.
+#[async_trait]
+pub trait Port: Send + Sync {
+    /// Returns the next connection.
+    async fn accept(&self) -> io::Result<Box<dyn Connection>>;
+}
+
+/// The operating system of simulated servers. Each method acts on the server that calls it.
+#[async_trait]
+pub trait Simulator: Sync {
+    /// Runs `task` in place of a thread.
+    fn spawn(&self, task: LocalBoxFuture<'static, ()>);
+    /// Waits for as long as one disk operation takes.
+    async fn wait_for_disk(&self);
+    /// Listens on `host:port`.
+    async fn listen(&self, address: &str) -> io::Result<Box<dyn Port>>;
+    /// Connects to `host:port`.
+    async fn connect(&self, address: &str) -> io::Result<Box<dyn Connection>>;
+    /// Returns true if this run is meant to catch `bug`.
+    fn is_planted(&self, bug: Bug) -> bool;
+}
+
+/// Installs the simulator of this process. Only the first call has an effect.
+pub fn install(simulator: &'static dyn Simulator) {
+    SIMULATOR.get_or_init(|| simulator);
+}
+
+/// Returns the simulator, if this process is a simulation.
+pub fn simulator() -> Option<&'static dyn Simulator> {
+    SIMULATOR.get().copied().filter(|_| cfg!(debug_assertions))
+}
+
+/// Runs the future that `task` returns on a new thread, where it may block. A simulation has no thread to return.
+///
+/// # Errors
+///
+/// Returns an error if the thread cannot be started.
+pub fn spawn_thread<F: Future<Output = ()> + 'static>(
+    name: &str,
+    task: impl FnOnce() -> F + Send + 'static,
+) -> io::Result<Option<thread::JoinHandle<()>>> {
+    if let Some(simulator) = simulator() {
+        simulator.spawn(Box::pin(task()));
+        return Ok(None);
+    }
+    let thread = thread::Builder::new().name(name.to_owned());
+    thread.spawn(|| futures::executor::block_on(task())).map(Some)
+}
+
+/// Runs `work` on tokio's blocking threads. Once polled, it completes even if the caller cancels.
+///
+/// # Errors
+///
+/// Returns an error if `work` panics or the runtime shuts down.
+pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
+    let Some(simulator) = simulator() else {
+        return tokio::task::spawn_blocking(work).await;
+    };
+    let output = work();
+    simulator.wait_for_disk().await;
+    Ok(output)
+}
