@@ -15,10 +15,10 @@ use std::time::Duration;
 /// that.
 pub(crate) const LAGGING_RETENTION_FACTOR: u64 = 4;
 
-/// Timeouts and size limits. The defaults suit round-trip times of up to 50 ms between servers.
+/// Timeouts and size limits. The defaults suit round-trip times of up to 300 ms between servers.
 ///
-/// For longer round trips, `election_min` should be at least ten round trips, and `heartbeat` at most a third of that.
-/// For 80 ms, use a heartbeat of 250 ms and election timeouts of 1500 to 3000 ms. When the leader stops responding,
+/// The election, append and status timeouts are minimums, which grow with the measured round trips. `election_max` must
+/// still exceed two round trips, because a leader accepts writes only during its lease. When the leader is silent,
 /// followers wait for `election_max` plus a random time between `election_min` and `election_max` before they campaign.
 /// They do not wait if they detect that its process has died.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub struct Settings {
     pub election_max: Duration,
     /// Time without a response after which a replication stream is reopened.
     pub append_timeout: Duration,
-    /// Timeout for connecting to another server.
+    /// Timeout for connecting to another server. The default covers one retransmission of the SYN.
     pub connect_timeout: Duration,
     /// Timeout for a write or a linearizable read, including the wait for a leader.
     pub request_timeout: Duration,
@@ -78,7 +78,7 @@ impl Default for Settings {
             election_min: Duration::from_millis(350),
             election_max: Duration::from_millis(700),
             append_timeout: Duration::from_millis(700),
-            connect_timeout: Duration::from_millis(500),
+            connect_timeout: Duration::from_millis(1500),
             request_timeout: Duration::from_secs(5),
             retry_pause: Duration::from_millis(25),
             status_timeout: Duration::from_millis(1500),
@@ -107,12 +107,11 @@ fn millis(duration: Duration) -> u64 {
 impl Settings {
     /// Converts the settings to an openraft configuration.
     pub(crate) fn to_raft_config(&self, cluster_name: String) -> Result<openraft::Config, ConsensusError> {
-        let election_max = millis(self.election_max);
         let config = openraft::Config {
             cluster_name,
             heartbeat_interval: millis(self.heartbeat),
             election_timeout_min: millis(self.election_min),
-            election_timeout_max: election_max,
+            election_timeout_max: millis(self.election_max),
             // openraft passes three quarters of this value to the network layer as its timeout.
             install_snapshot_timeout: millis(self.snapshot_timeout).saturating_mul(4) / 3,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
@@ -122,8 +121,8 @@ impl Settings {
             // A follower replays the log however far behind it is, because a snapshot is much more expensive.
             replication_lag_threshold: u64::MAX / 2,
             enable_pre_vote: Some(true),
-            // A leader that has lost its quorum must stop renewing its followers' leases (openraft #2080).
-            quorum_loss_probe_interval: Some(election_max.saturating_mul(2)),
+            // `election::timeouts` does this, with measured timeouts.
+            quorum_loss_probe_interval: None,
             // Applied state is not synced, so a restarted leader could serve older state than it has acknowledged.
             enable_leader_restore: Some(false),
             ..openraft::Config::default()

@@ -1,16 +1,18 @@
 //! Low disk space protection: rejects writes that add data before a disk is full. Reads and deletions continue.
 //!
-//! Every server monitors its own disk and those of its peers, because a member that cannot write stops and leaves every
-//! group with one member fewer. The condition is not recorded in the log, so it clears by itself once space is freed.
+//! Every server monitors its own disk and those of its peers. Writes continue while a majority of the voters has space,
+//! and a server that runs out of it then stops. A server that the majority needs keeps running, and writes are rejected
+//! instead. The condition is not recorded in the log, so it clears by itself once space is freed.
 //! Tenant writes are rejected first. Management writes are accepted down to half the threshold, because freeing space
 //! depends on the control plane's leases.
 
+use crate::codec::pb;
 use crate::transport::peers::Peers;
-use crate::transport::status::fetch_all_statuses;
+use crate::transport::status::fetch_statuses;
 use crate::types::{GroupId, Member, NodeId};
 use hanse_runtime::BoxError;
 use hanse_runtime::metrics::{MetricFamily, gauge_value};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -34,10 +36,10 @@ pub trait Disk: Send + Sync + 'static {
 
 /// Free space of this server's disk and of its peers' disks.
 pub(crate) struct DiskMonitor {
-    /// The monitored disk, and the minimum free bytes required on every disk.
+    /// The monitored disk, and the minimum free bytes that a majority must have.
     watched: OnceLock<(Box<dyn Disk>, u64)>,
     local_free: AtomicU64,
-    /// Lowest free space of any server.
+    /// Lowest free space within the majority that has the most.
     min_free: AtomicU64,
     /// Current threshold in bytes. It is raised while writes are rejected, to avoid flapping.
     threshold: AtomicU64,
@@ -72,12 +74,18 @@ fn threshold(limit: u64, previous: u64, min_free: u64) -> u64 {
     }
 }
 
+/// Returns true if `peer` has every entry that was applied in `earlier`. A voter that lags cannot replace another one.
+fn has_reached(peer: &pb::StatusReply, earlier: &pb::StatusReply) -> bool {
+    let mut groups = peer.groups.iter().zip(&earlier.groups);
+    groups.all(|(peer, earlier)| peer.last_index >= earlier.applied_index)
+}
+
 impl DiskMonitor {
     /// Starts monitoring this server's disk. Only the first call sets the disk and the limit.
     pub(crate) fn watch(&self, disk: Box<dyn Disk>, limit: u64) {
         let (_, limit) = self.watched.get_or_init(|| (disk, limit));
         self.threshold.store(*limit, Ordering::Relaxed);
-        self.refresh(std::iter::empty());
+        self.refresh(&[], true, 1);
     }
 
     /// Returns the free bytes to report to peers, or 0 if unknown.
@@ -99,19 +107,22 @@ impl DiskMonitor {
         self.min_free.load(Ordering::Relaxed) < threshold
     }
 
-    /// Measures this server's disk, and combines the result with the values that peers reported.
-    fn refresh(&self, others: impl Iterator<Item = u64>) {
+    /// Measures this server's disk, and combines the result with the values that the other voters reported. Returns
+    /// true if this server must stop.
+    fn refresh(&self, others: &[u64], is_voter: bool, voters: usize) -> bool {
         let Some((disk, limit)) = self.watched.get() else {
-            return;
+            return false;
         };
         match disk.free() {
             Ok(free) => self.local_free.store(free, Ordering::Relaxed),
             Err(error) => tracing::warn!(%error, "cannot determine the free space of the data directory's disk"),
         }
         let local_free = self.local_free.load(Ordering::Relaxed);
-        let min_free = others
-            .filter(|reported_free| *reported_free > 0)
-            .fold(local_free, u64::min);
+        let others = others.iter().map(|free| if *free == 0 { UNKNOWN } else { *free });
+        let mut free: Vec<u64> = others.chain(is_voter.then_some(local_free)).collect();
+        free.sort_unstable();
+        let of_majority = free.iter().nth_back(voters / 2).copied();
+        let min_free = of_majority.or(free.first().copied()).unwrap_or(local_free);
         let previous = self.threshold.load(Ordering::Relaxed);
         let current = threshold(*limit, previous, min_free);
         self.min_free.store(min_free, Ordering::Relaxed);
@@ -124,8 +135,10 @@ impl DiskMonitor {
                 "a server's disk is nearly full: rejecting writes that add data until space is freed"
             );
         } else if current < previous {
-            tracing::info!(free_mib = min_free >> 20, "all disks have enough free space again");
+            tracing::info!(free_mib = min_free >> 20, "a majority has enough free disk space again");
         }
+        // The gap between the two limits keeps all servers running if their disks fill at the same rate.
+        local_free < limit / 2 && of_majority.is_some_and(|free| free >= current)
     }
 
     /// Returns the disk metrics.
@@ -143,32 +156,36 @@ impl DiskMonitor {
             ),
             gauge_value(
                 "hanse_store_disk_rejecting_writes",
-                "Whether tenant writes are rejected because a server's disk is nearly full.",
+                "Whether tenant writes are rejected because no majority of the servers has enough disk space.",
                 rejects_writes,
             ),
         ]
     }
 
-    /// Polls free space until `stop` is cancelled.
+    /// Polls free space until `stop` is cancelled or this server must stop. `members` also returns the voters.
     pub(crate) async fn run(
         &self,
         peers: &Peers,
-        members: impl Fn() -> BTreeMap<NodeId, Member>,
+        members: impl Fn() -> (BTreeMap<NodeId, Member>, BTreeSet<NodeId>),
+        own_status: impl Fn() -> pb::StatusReply,
         stop: CancellationToken,
     ) -> Result<(), BoxError> {
         loop {
+            let earlier = own_status();
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return Ok(()),
                 () = peers.clock().sleep(POLL_INTERVAL) => {}
             }
-            let responses = fetch_all_statuses(peers, &members()).await;
-            self.refresh(
-                responses
-                    .iter()
-                    .flat_map(|(_, reply)| reply)
-                    .map(|reply| reply.free_bytes),
-            );
+            let (members, voters) = members();
+            let mut replies = fetch_statuses(peers, &members).await;
+            replies.retain(|reply| voters.contains(&reply.id) && has_reached(reply, &earlier));
+            let others: Vec<u64> = replies.iter().map(|reply| reply.free_bytes).collect();
+            if self.refresh(&others, voters.contains(&peers.me()), voters.len()) {
+                let reason = "the disk of the data directory is nearly full, and the other servers continue without \
+                              this one: free some space and start it again";
+                return Err(reason.into());
+            }
         }
     }
 }
@@ -197,7 +214,7 @@ mod tests {
         monitor.watch(Box::new(FakeDisk(Arc::clone(&free))), 400);
         let rejects_writes = |local_free: u64, others: &[u64]| {
             free.store(local_free, Ordering::Relaxed);
-            monitor.refresh(others.iter().copied());
+            assert!(!monitor.refresh(others, true, 3), "the server must keep running");
             (
                 monitor.rejects_writes(GroupId::TENANTS),
                 monitor.rejects_writes(GroupId::MANAGEMENT),
@@ -213,12 +230,12 @@ mod tests {
         );
         assert_eq!(rejects_writes(500, &[]), (false, false));
         assert_eq!(rejects_writes(450, &[]), (false, false));
-        assert_eq!(
-            rejects_writes(900, &[100, 800]),
-            (true, true),
-            "another server is low on disk space"
-        );
+        assert_eq!(rejects_writes(900, &[100, 800]), (false, false), "a majority has space");
+        assert_eq!(rejects_writes(200, &[800, 800]), (false, false));
+        assert_eq!(rejects_writes(100, &[300, 800]), (true, false), "two are nearly full");
+        assert_eq!(rejects_writes(100, &[800]), (true, true), "the third is down");
         assert_eq!(rejects_writes(0, &[]), (true, true));
         assert_eq!(monitor.reported_free(), 1);
+        assert!(monitor.refresh(&[800, 800], true, 3), "the others do not need it");
     }
 }

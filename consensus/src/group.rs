@@ -22,6 +22,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
+/// Minimum time without a response after which a member counts as lost.
+const LOST_AFTER: Duration = Duration::from_secs(2);
+
 /// The openraft instance of one group.
 pub(crate) type GroupRaft = Raft<TypeConfig, StateMachine>;
 
@@ -104,7 +107,28 @@ impl Group {
     /// Returns true if a leader is known and has been in contact recently. The leader may be this server.
     pub(crate) fn has_leader(&self) -> bool {
         let known = Some(self.leadership.borrow()).is_some_and(|current| current.is_local || current.leader.is_some());
-        known && self.time_since_contact() <= self.settings().election_max * 2
+        let (silence, minimum) = (self.time_since_contact(), self.settings().election_max * 2);
+        known && (silence <= minimum || silence <= self.peers.round_trips().timeout(None, minimum))
+    }
+
+    /// Returns the names of the members that have stopped responding while a quorum still did. The set is empty unless
+    /// this server is the leader.
+    pub(crate) fn lost_members(&self) -> BTreeSet<String> {
+        let is_leader = self.is_leader();
+        let elected = Duration::from_millis(self.last_contact_millis.load(Ordering::Relaxed));
+        let since_election = self.clock().mono().saturating_sub(elected);
+        let metrics = self.raft.metrics();
+        let observed = metrics.borrow_watched();
+        let Some(quorum) = observed.last_quorum_acked.filter(|_| is_leader) else {
+            return BTreeSet::new();
+        };
+        let lost = observed.heartbeat.iter().flatten().filter(|(id, acked)| {
+            let silence = acked.as_ref().map_or(since_election, |at| at.elapsed());
+            let limit = self.peers.round_trips().timeout(Some(**id), LOST_AFTER);
+            **id != self.me && silence > quorum.elapsed() + limit
+        });
+        let infos = lost.filter_map(|(id, _)| observed.membership_config.get_node(id));
+        infos.map(|info| info.member.name.clone()).collect()
     }
 
     /// Publishes leadership changes until Raft stops.

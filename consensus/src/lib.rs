@@ -17,7 +17,7 @@
 //! - [`log`] stores the Raft log.
 //! - `group` is the handle to one Raft instance, on which the modules above are built.
 //! - [`state_machine`] applies committed entries. [`snapshot`] transfers the applied state to a lagging member.
-//! - [`flow_control`] shares the log fairly between tenants. `disk` rejects writes when a disk is nearly full.
+//! - [`flow_control`] shares the log fairly between tenants. `disk` rejects writes when disks are nearly full.
 //! - [`transport`] provides authenticated connections between servers.
 //! - [`codec`] defines the versioned record formats. openraft's serde formats are never stored or sent.
 //! - `config`, `error` and [`types`] contain shared definitions.

@@ -220,7 +220,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: Tenant clusters cannot write, because the disk of a server is nearly full.
+              summary: Tenant clusters cannot write, because no majority has enough disk space.
               runbook_url: docs/guides/alerts.md#hansestorerejectingwrites
   - interval: 1m
     input_series:

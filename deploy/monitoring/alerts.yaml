@@ -115,7 +115,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Tenant clusters cannot write, because the disk of a server is nearly full."
+          summary: "Tenant clusters cannot write, because no majority has enough disk space."
           runbook_url: docs/guides/alerts.md#hansestorerejectingwrites
   - name: hanse-gateway
     rules:

@@ -230,8 +230,7 @@ pub struct RaftSection {
     /// Heartbeat interval in milliseconds. It must be at most a third of the election timeout.
     #[serde(default = "default_heartbeat_ms")]
     pub heartbeat_ms: u64,
-    /// Minimum election timeout in milliseconds. It should be at least ten times the longest round trip between
-    /// servers.
+    /// Minimum election timeout in milliseconds. It must exceed the longest round trip between servers.
     ///
     /// The maximum is twice this value. After a leader stops responding, followers wait for the maximum plus a random
     /// election timeout, 1.2 to 1.6 s in total by default.

@@ -72,10 +72,14 @@ async fn replace_dead_leader(group: &Group, pre_votes: &PreVoteTracker, rng: &Sh
     let (Some(leader), Some(member), false) = (previous.leader, &previous.member, previous.is_local) else {
         return Ok(());
     };
-    // This is at least seven round trips, so the previous candidate's vote request arrives within a third of it.
-    let unit = group.settings().election_min;
-    let (stagger, round) = (unit / 3, unit / 2);
     let members = Arc::clone(&group.raft.metrics().borrow_watched().membership_config);
+    let extend = |unit, id| group.peers.round_trips().timeout(Some(id), unit);
+    // This is at least six round trips, so the previous candidate's vote request arrives within a third of it.
+    let unit = members
+        .voter_ids()
+        .filter(|id| *id != leader)
+        .fold(group.settings().election_min, extend);
+    let (stagger, round) = (unit / 3, unit / 2);
     let wait = stagger * candidates_ahead(members.voter_ids(), leader, group.me);
     for _ in 0..MAX_PROBES {
         let term = group.leadership.borrow().term;

@@ -43,6 +43,8 @@ const STARVATION_LATENCY_SECONDS: f64 = 0.01;
 const PROBE_INTERVAL_SECONDS: f64 = 10.0;
 /// Divisor applied to the limit during a baseline probe.
 const PROBE_DIVISOR: usize = 4;
+/// Number of writes before the first probe. On a long link, it would delay the burst of a new tenant by seconds.
+const INITIAL_BURST: usize = 512;
 
 /// Accumulates write latencies.
 #[derive(Clone, Debug, Default)]
@@ -121,6 +123,8 @@ pub(crate) struct AimdLimit {
     seconds_since_probe: f64,
     /// Number of writes that must complete before the current probe ends.
     probe_writes_left: usize,
+    /// What remains of [`INITIAL_BURST`].
+    burst_left: usize,
 }
 
 impl AimdLimit {
@@ -134,6 +138,7 @@ impl AimdLimit {
             peak_in_flight: 0,
             seconds_since_probe: 0.0,
             probe_writes_left: 0,
+            burst_left: INITIAL_BURST,
         }
     }
 
@@ -165,10 +170,11 @@ impl AimdLimit {
             self.baseline.record(seconds, concurrency);
         }
         self.probe_writes_left = self.probe_writes_left.saturating_sub(1);
+        self.burst_left = self.burst_left.saturating_sub(1);
         self.seconds_since_probe += seconds / concurrency.max(1) as f64;
         // A member that has been under heavy load since startup has no baseline yet.
         if self.seconds_since_probe >= PROBE_INTERVAL_SECONDS
-            || (self.baseline.seconds.is_none() && concurrency > UNCONTENDED_CONCURRENCY)
+            || (self.baseline.seconds.is_none() && self.burst_left == 0 && concurrency > UNCONTENDED_CONCURRENCY)
         {
             // Let the writes in flight complete first, then collect at least one full batch.
             (self.seconds_since_probe, self.probe_writes_left) = (0.0, concurrency + 2 * BASELINE_BATCH);
@@ -258,6 +264,13 @@ mod tests {
                 limiter.limit
             );
         }
+    }
+
+    #[test]
+    fn first_burst_is_not_slowed_by_a_probe() {
+        let mut limiter = AimdLimit::new(64, 1024);
+        FAR.simulate(&mut limiter, 1, 4);
+        assert_eq!(limiter.limit(), 64);
     }
 
     #[test]

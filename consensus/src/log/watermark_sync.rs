@@ -8,9 +8,9 @@
 use crate::group::Group;
 use crate::log::store::LogStore;
 use hanse_runtime::BoxError;
+use hanse_state::simulation::run_blocking;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 /// Interval between syncs of the live file while it changes. It is written in place, so this costs about as much as a
@@ -41,9 +41,9 @@ pub(crate) async fn run_watermark_sync(
         };
         let synced = if stopped || tick.is_multiple_of(every) {
             let log = log.clone();
-            spawn_blocking(move || log.checkpoint()).await?
+            run_blocking(move || log.checkpoint()).await?
         } else if let Some(live_file) = watermark.take_unsynced_file() {
-            spawn_blocking(move || live_file.sync_data()).await?
+            run_blocking(move || live_file.sync_data()).await?
         } else {
             continue;
         };

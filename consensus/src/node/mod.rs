@@ -16,6 +16,7 @@ use crate::replicated_store::ReplicatedStore;
 use crate::rpc::server::Service;
 use crate::status::{LocalStatus, MemberStatus, member_statuses};
 use crate::transport::MemberStream;
+use crate::transport::incoming::Listener;
 use crate::transport::peers::Peers;
 use crate::transport::round_trips::RoundTrips;
 use crate::transport::status::{fetch_all_statuses, fetch_statuses};
@@ -84,8 +85,8 @@ struct Inner {
     stopped: tokio::sync::Mutex<bool>,
 }
 
-async fn listen(address: &str) -> Result<TcpListener, ConsensusError> {
-    let listener = TcpListener::bind(address).await;
+async fn listen(address: &str) -> Result<Listener, ConsensusError> {
+    let listener = Listener::bind(address).await;
     listener.map_err(|source| ConsensusError::Listen {
         address: address.to_owned(),
         source,
@@ -135,7 +136,7 @@ impl Node {
             listener,
         } = deps;
         let listener = match listener {
-            Some(listener) => listener,
+            Some(listener) => Listener::Tcp(listener),
             None => listen(&config.listen).await?,
         };
         let peers = Peers::new(&config, tls.clone(), Arc::clone(&clock));
@@ -339,9 +340,9 @@ impl Node {
         self.inner.local_status.set_extra(extra);
     }
 
-    /// Rejects writes that add data, with etcd's `NOSPACE` error, while any monitored server has less than `limit`
-    /// bytes free. The reserve leaves space for in-flight writes and for compaction. Only the first call sets the disk
-    /// and the limit.
+    /// Rejects writes that add data, with etcd's `NOSPACE` error, unless a majority has `limit` bytes free. The reserve
+    /// leaves space for in-flight writes and for compaction. If a majority has, and this server has less than half, it
+    /// stops through `supervisor`. Only the first call sets the disk and the limit.
     pub fn watch_disk(&self, disk: impl Disk, limit: u64, supervisor: &Supervisor) {
         self.inner.local_status.disk_monitor.watch(Box::new(disk), limit);
         let (node, stop) = (self.clone(), supervisor.shutdown_token().phase(Phase::Consensus));
@@ -349,7 +350,11 @@ impl Node {
             let Inner {
                 local_status, peers, ..
             } = node.inner.as_ref();
-            local_status.disk_monitor.run(peers, || node.members(), stop).await
+            let members = || (node.members(), node.membership().voters);
+            local_status
+                .disk_monitor
+                .run(peers, members, || local_status.reply(), stop)
+                .await
         });
     }
 
@@ -405,6 +410,12 @@ impl Node {
     /// Returns a handle to the round-trip times from this server to its peers. It does not keep the node alive.
     pub fn round_trips(&self) -> RoundTrips {
         self.inner.peers.round_trips().clone()
+    }
+
+    /// Returns the names of the servers that have stopped responding, if this server leads the management group.
+    pub fn lost_members(&self) -> BTreeSet<String> {
+        let management = self.inner.replicas.get(&GroupId::MANAGEMENT);
+        management.map_or_else(BTreeSet::new, |replica| replica.group.lost_members())
     }
 
     /// Returns the members of the management group as this server knows them. All groups have the same members.

@@ -2,7 +2,7 @@
 
 use super::raft_error;
 use crate::config::NodeConfig;
-use crate::election::{failure_detector, preconnect};
+use crate::election::{failure_detector, preconnect, timeouts};
 use crate::error::ConsensusError;
 use crate::flow_control::FlowController;
 use crate::group::{Group, GroupRaft};
@@ -28,6 +28,7 @@ use crate::snapshot::spool::Spool;
 use crate::state_machine::StateMachine;
 use crate::state_machine::pending::PendingWrites;
 use crate::status::LocalStatus;
+use crate::transport::incoming::Listener;
 use crate::transport::peers::Peers;
 use crate::transport::tls::Tls;
 use crate::types::{GROUPS, GroupId, Leadership, group_name};
@@ -40,7 +41,6 @@ use hanse_state::mvcc::Machine;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -76,7 +76,7 @@ impl StartupContext<'_> {
     }
 
     /// Starts serving the Raft port.
-    pub(super) fn spawn_server(&self, listener: TcpListener, tls: Tls, service: Service) {
+    pub(super) fn spawn_server(&self, listener: Listener, tls: Tls, service: Service) {
         let server = Server {
             listener,
             tls,
@@ -95,7 +95,7 @@ impl StartupContext<'_> {
     pub(super) async fn verify_with_peers(
         &self,
         logs: &BTreeMap<GroupId, LogStore>,
-        listener: &TcpListener,
+        listener: &Listener,
     ) -> Result<(), ConsensusError> {
         tokio::select! {
             checked = verify_logs_with_peers(self.peers, self.config, self.writer.engine(), logs) => checked,
@@ -198,6 +198,7 @@ impl StartupContext<'_> {
         let snapshots = SnapshotContext::new(u64::from_le_bytes(seed), Arc::clone(spool.metrics()));
         let log_reader = log.clone();
         let network = NetworkFactory::new(self.peers.clone(), id, log.watermark(), snapshots);
+        let paused = Arc::clone(&network.paused);
         spool.metrics().log_bytes.get_or_init(|| log.bytes());
         let applied_membership = state_machine.applied_membership();
         let raft = GroupRaft::new(self.config.id, config, network, log, state_machine).await;
@@ -221,6 +222,8 @@ impl StartupContext<'_> {
             .spawn(TaskKind::Apply, format!("raft {}", group_name(id)), task);
 
         let stop = self.supervisor.shutdown_token().phase(Phase::Consensus);
+        let timeouts = timeouts::run_timeouts(Arc::clone(&group), paused, Arc::clone(self.rng), stop.clone());
+        self.start_task("election timeouts", id, timeouts);
         let forwarder = Forwarder::new(id, self.peers.clone(), self.supervisor.clone(), stop.clone());
         let (confirmer, confirmations) = LeadershipConfirmer::new(Arc::clone(&group));
         let (reader, reads) = Reader::new(Arc::clone(&group), Arc::clone(&confirmer), log_reader.watermark());

@@ -1,52 +1,49 @@
-//! Confirms leadership with heartbeat rounds, for ReadIndex. Concurrent requests from all members share a round,
-//! because each round costs a round trip to every member.
+//! Confirms leadership for ReadIndex: after a read has arrived, a majority must show that it has seen no later term
+//! (Raft dissertation, section 6.4). Concurrent requests from all members share a round.
 //!
-//! A request is served by a round that started after it arrived (Raft dissertation, section 6.4). On a fast network the
-//! next round starts when the previous one ends. On a slow network rounds overlap, so a request waits at most
-//! [`ROUND_INTERVAL`] for its round to start.
+//! The leader asks the voters for their terms. openraft would use heartbeats, but has only one in flight per member, so
+//! a read would first wait for the previous one. It still decides whenever the terms are inconclusive.
 
+use crate::codec::pb;
 use crate::group::Group;
+use crate::read::client::ReadIndexClient;
+use crate::read::rounds::run_rounds;
+use crate::types::{NodeId, TypeConfig};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use hanse_runtime::clock::timeout;
-use openraft::ReadPolicy;
+use hanse_runtime::fault_injection::Bug;
+use hanse_state::simulation::simulator;
+use openraft::{RaftState, ReadPolicy, ServerState};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-/// Minimum interval between the starts of overlapping rounds.
-const ROUND_INTERVAL: Duration = Duration::from_millis(1);
-/// Maximum number of rounds in flight. At this point peers are so slow or unreachable that more would not help.
-const MAX_ROUNDS: usize = 256;
-/// Maximum number of queued requests. Each member has one in flight, plus any that it abandoned and retried.
-const MAX_QUEUED_CONFIRMATIONS: usize = 1024;
+/// Maximum number of queued requests. Further requests fail, and their members retry them.
+const MAX_QUEUED_CONFIRMATIONS: usize = 4096;
 
 /// Channel that delivers the read index, or `None` if leadership could not be confirmed.
 pub(crate) type ConfirmationRequest = oneshot::Sender<Option<u64>>;
 
-/// Collects `first` and all other queued requests, yielding to other tasks as long as that produces more.
-///
-/// A round costs one heartbeat per member, however many reads share it. On an idle server this adds no delay.
-pub(super) async fn collect_batch<T>(first: T, queue: &mut mpsc::Receiver<T>) -> Vec<T> {
-    let mut waiting = vec![first];
-    loop {
-        let before = waiting.len();
-        while waiting.len() < queue.max_capacity()
-            && let Ok(next) = queue.try_recv()
-        {
-            waiting.push(next);
-        }
-        if waiting.len() == before || waiting.len() == queue.max_capacity() {
-            return waiting;
-        }
-        tokio::task::yield_now().await;
-    }
+/// Returns true if `members` are a majority of the voters. In joint consensus they must be a majority of both sets.
+pub(super) fn is_majority(voters: &[BTreeSet<NodeId>], members: &[NodeId]) -> bool {
+    let enough = |voters: &BTreeSet<NodeId>| voters.iter().filter(|id| members.contains(id)).count() > voters.len() / 2;
+    !voters.is_empty() && voters.iter().all(enough)
+}
+
+/// Returns the commit index if this server leads `term`, as far as it knows.
+pub(super) fn unconfirmed_index(state: &RaftState<TypeConfig>, term: u64) -> Option<u64> {
+    let is_leader = state.server_state == ServerState::Leader && state.vote_ref().leader_id.term == term;
+    // A leader knows the commit index only after it has committed an entry of its own term.
+    let committed = state.local_committed().filter(|id| id.leader_id.term == term)?;
+    is_leader.then_some(committed.index)
 }
 
 /// Confirms that this server leads a group.
 pub(crate) struct LeadershipConfirmer {
     group: Arc<Group>,
+    client: ReadIndexClient,
     confirmations: mpsc::Sender<ConfirmationRequest>,
 }
 
@@ -54,7 +51,15 @@ impl LeadershipConfirmer {
     /// Creates the confirmer, and the queue that the caller passes to [`Self::run_confirmations`].
     pub(crate) fn new(group: Arc<Group>) -> (Arc<Self>, mpsc::Receiver<ConfirmationRequest>) {
         let (confirmations, queue) = mpsc::channel(MAX_QUEUED_CONFIRMATIONS);
-        (Arc::new(Self { group, confirmations }), queue)
+        let client = ReadIndexClient::default();
+        (
+            Arc::new(Self {
+                group,
+                client,
+                confirmations,
+            }),
+            queue,
+        )
     }
 
     /// Returns the read index if a quorum confirms this server's leadership during the call.
@@ -67,7 +72,42 @@ impl LeadershipConfirmer {
         receiver.await.ok().flatten()
     }
 
+    /// Returns the commit index once a majority has reported this leader's term.
+    async fn confirm_by_terms(&self) -> Option<u64> {
+        let group = self.group.as_ref();
+        let read_state = |state: &RaftState<TypeConfig>| {
+            let (term, members) = (state.vote_ref().leader_id.term, state.membership_state.effective());
+            Some((term, unconfirmed_index(state, term)?, Arc::clone(members)))
+        };
+        let (term, index, members) = group.raft.with_raft_state(read_state).await.ok()??;
+        if simulator().is_some_and(|simulator| simulator.is_planted(Bug::StaleRead)) {
+            return Some(index);
+        }
+        let request = pb::ReadIndexRequest {
+            group: group.id.0,
+            term_only: true,
+            ..pb::ReadIndexRequest::default()
+        };
+        let mut replies = FuturesUnordered::new();
+        for id in members.voter_ids().filter(|id| *id != group.me) {
+            let reply = self.client.request(group, id, &members.get_node(&id)?.member, request);
+            replies.push(async move { (id, reply.await) });
+        }
+        let mut confirmed = vec![group.me];
+        while !is_majority(members.get_joint_config(), &confirmed) {
+            match replies.next().await? {
+                (id, Some(reply)) if reply.term == term => confirmed.push(id),
+                (_, Some(_)) => return None,
+                (_, None) => {}
+            }
+        }
+        Some(index)
+    }
+
     async fn confirm_leadership(&self) -> Option<u64> {
+        if let Some(index) = self.confirm_by_terms().await {
+            return Some(index);
+        }
         match self.group.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
             Ok(linearizer) => Some(linearizer.read_log_id().index()),
             Err(error) => {
@@ -80,39 +120,16 @@ impl LeadershipConfirmer {
     /// Serves queued requests in rounds until `stop` is cancelled.
     pub(crate) async fn run_confirmations(
         self: Arc<Self>,
-        mut queue: mpsc::Receiver<ConfirmationRequest>,
+        queue: mpsc::Receiver<ConfirmationRequest>,
         stop: CancellationToken,
     ) -> Result<(), hanse_runtime::BoxError> {
-        let mut in_flight = FuturesUnordered::new();
-        let mut next = Duration::ZERO;
-        loop {
-            let now = self.group.clock().mono();
-            let may_start = in_flight.is_empty() || (now >= next && in_flight.len() < MAX_ROUNDS);
-            let first = tokio::select! {
-                biased;
-                () = stop.cancelled() => return Ok(()),
-                Some(()) = in_flight.next() => continue,
-                () = self.group.clock().sleep(next.saturating_sub(now)), if !may_start && now < next => continue,
-                first = queue.recv(), if may_start => first,
-            };
-            let Some(first) = first else { return Ok(()) };
-            let waiting = collect_batch(first, &mut queue).await;
-            next = self.group.clock().mono() + ROUND_INTERVAL;
-            in_flight.push(self.run_round(waiting));
-        }
+        let rounds = run_rounds(self.group.clock(), queue, || true, |_: usize| self.run_round());
+        stop.run_until_cancelled(rounds).await;
+        Ok(())
     }
 
-    async fn run_round(&self, waiting: Vec<ConfirmationRequest>) {
-        let response = timeout(
-            self.group.clock().as_ref(),
-            self.group.settings().request_timeout,
-            self.confirm_leadership(),
-        )
-        .await;
-        let index = response.ok().flatten();
-        for request in waiting {
-            // The requester may have stopped waiting.
-            request.send(index).ok();
-        }
+    async fn run_round(&self) -> Option<u64> {
+        let (clock, limit) = (self.group.clock(), self.group.settings().request_timeout);
+        timeout(clock.as_ref(), limit, self.confirm_leadership()).await.ok()?
     }
 }

@@ -1,58 +1,41 @@
 //! Linearizable reads on any member, using ReadIndex: get the commit index from the leader, wait until it is applied
 //! locally, then read locally.
 //!
-//! Each member has one ReadIndex request in flight per group. All reads that arrived before it was sent share its
-//! response. Later reads share the next one.
+//! All reads that arrived before a ReadIndex request was sent share its response. Later reads do not wait for it, but
+//! share the next request ([`super::rounds`]).
 //!
 //! The leader must confirm its leadership with a majority after the read has arrived (Raft dissertation, section 6.4).
 //! The requesting member counts toward that majority, because its request carries its term, like a heartbeat response.
-//! With three voters the leader therefore responds immediately. It needs a heartbeat round only for its own reads and
+//! With three voters the leader therefore responds immediately. It asks the other voters only for its own reads and
 //! in larger clusters ([`super::confirm_leadership`]).
 
 use crate::codec::pb;
 use crate::group::Group;
 use crate::log::watermark::LogWatermark;
-use crate::read::confirm_leadership::{LeadershipConfirmer, collect_batch};
+use crate::read::client::ReadIndexClient;
+use crate::read::confirm_leadership::{LeadershipConfirmer, is_majority, unconfirmed_index};
 use crate::read::metrics::ReadMetrics;
-use crate::transport::peers::TrafficClass;
-use crate::transport::streams::ReusableStream;
-use crate::types::{Leadership, Member, NodeId, TypeConfig};
+use crate::read::rounds::run_rounds;
+use crate::types::{Leadership, NodeId, TypeConfig};
 use hanse_runtime::clock::timeout;
 use hanse_state::StoreError;
-use openraft::{RaftState, ServerState};
-use std::collections::BTreeSet;
+use openraft::RaftState;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-/// Maximum number of reads that wait for a read index. Further reads are rejected.
+/// Maximum number of reads that wait for their round. Further reads are rejected.
 const MAX_WAITING_READS: usize = 16_384;
 
 /// Channel that delivers the index that must be applied before a read.
 pub(crate) type ReadWaiter = oneshot::Sender<Result<u64, StoreError>>;
 
-/// The stream of ReadIndex requests to one leader.
-struct LeaderStream {
-    leader: NodeId,
-    member: Arc<Member>,
-    requests: ReusableStream<pb::ReadIndexRequest, tonic::Streaming<pb::ReadIndexReply>>,
-}
-
-/// Returns true if the two members are a majority of the voters. In joint consensus they must be a majority of both
-/// sets.
-fn is_majority(voters: &[BTreeSet<NodeId>], pair: [NodeId; 2]) -> bool {
-    let enough = |voters: &BTreeSet<NodeId>| pair.iter().filter(|id| voters.contains(id)).count() > voters.len() / 2;
-    pair[0] != pair[1] && !voters.is_empty() && voters.iter().all(enough)
-}
-
 /// Returns the read index if this server leads `term` and forms a majority with `member`, whose request shows that it
 /// had seen no later term when the reads arrived.
 fn read_index_from_pair(state: &RaftState<TypeConfig>, me: NodeId, member: NodeId, term: u64) -> Option<u64> {
-    let is_leader = state.server_state == ServerState::Leader && state.vote_ref().leader_id.term == term;
     let voters = state.membership_state.effective().get_joint_config();
-    // A leader knows the commit index only after it has committed an entry of its own term.
-    let committed = state.local_committed().filter(|id| id.leader_id.term == term)?;
-    (is_leader && is_majority(voters, [me, member])).then_some(committed.index)
+    unconfirmed_index(state, term).filter(|_| is_majority(voters, &[me, member]))
 }
 
 /// The read path of one group on this member.
@@ -60,6 +43,9 @@ pub(crate) struct Reader {
     group: Arc<Group>,
     confirmer: Arc<LeadershipConfirmer>,
     reads: mpsc::Sender<ReadWaiter>,
+    client: ReadIndexClient,
+    /// False while the leader is of an older version, at which overlapping requests would pile up.
+    leader_is_concurrent: AtomicBool,
     /// Durable position of this server's log.
     watermark: Arc<LogWatermark>,
     pub(crate) metrics: ReadMetrics,
@@ -77,6 +63,8 @@ impl Reader {
             group,
             confirmer,
             reads,
+            client: ReadIndexClient::default(),
+            leader_is_concurrent: AtomicBool::new(true),
             watermark,
             metrics: ReadMetrics::default(),
         };
@@ -96,15 +84,20 @@ impl Reader {
         self.confirmer.read_index_as_leader().await
     }
 
-    /// Returns the term to send in a ReadIndex request, or 0 if it would not complete a majority. The term is read from
-    /// Raft itself, because a cached value could miss a vote that was just granted.
+    /// Returns the term to send in a ReadIndex request, or 0 if it would not complete a majority.
     async fn term_for_request(&self, leader: NodeId) -> u64 {
         if !is_majority(
             self.group.applied_membership.borrow().membership.get_joint_config(),
-            [self.group.me, leader],
+            &[self.group.me, leader],
         ) {
             return 0;
         }
+        self.current_term().await
+    }
+
+    /// Returns this member's term, or 0 if Raft has stopped. The term is read from Raft itself, because a cached value
+    /// could miss a vote that was just granted.
+    pub(crate) async fn current_term(&self) -> u64 {
         let term = self.group.raft.with_raft_state(|state| state.vote_ref().leader_id.term);
         term.await.unwrap_or(0)
     }
@@ -178,48 +171,34 @@ impl Reader {
     /// Serves queued reads in batches until `stop` is cancelled.
     pub(crate) async fn run_reads(
         self: Arc<Self>,
-        mut queue: mpsc::Receiver<ReadWaiter>,
+        queue: mpsc::Receiver<ReadWaiter>,
         stop: CancellationToken,
     ) -> Result<(), hanse_runtime::BoxError> {
-        let mut stream = None;
-        loop {
-            let first = tokio::select! {
-                biased;
-                () = stop.cancelled() => return Ok(()),
-                first = queue.recv() => first,
-            };
-            let Some(first) = first else { return Ok(()) };
-            let waiting = collect_batch(first, &mut queue).await;
+        let may_overlap = || self.leader_is_concurrent.load(Ordering::Relaxed) || self.group.is_leader();
+        let rounds = run_rounds(self.group.clock(), queue, may_overlap, |reads: usize| {
             self.metrics.read_index_requests.inc();
-            self.metrics.reads.inc_by(waiting.len() as u64);
-            let response = tokio::select! {
-                biased;
-                response = self.fetch_read_index(&mut stream) => response,
-                () = stop.cancelled() => Err(StoreError::Stopped),
-            };
-            for waiter in waiting {
-                // The reader may have stopped waiting.
-                waiter.send(response.clone()).ok();
-            }
-        }
+            self.metrics.reads.inc_by(reads as u64);
+            self.fetch_read_index()
+        });
+        stop.run_until_cancelled(rounds).await;
+        Ok(())
     }
 
     /// Requests the read index, retrying until a leader responds or the request times out.
-    async fn fetch_read_index(&self, stream: &mut Option<LeaderStream>) -> Result<u64, StoreError> {
+    async fn fetch_read_index(&self) -> Result<u64, StoreError> {
         let deadline = self.group.clock().mono() + self.group.settings().request_timeout;
         let mut leadership = self.group.leadership.subscribe();
         loop {
             let leader = leadership.borrow_and_update().clone();
             let remaining = deadline.saturating_sub(self.group.clock().mono());
-            // The request is idempotent, so an unresponsive leader is given no longer than an election takes.
-            let limit = remaining.min(self.group.settings().election_max * 2);
-            if let Ok(Some(index)) = timeout(
-                self.group.clock().as_ref(),
-                limit,
-                self.request_read_index(&leader, stream),
-            )
-            .await
-            {
+            let request = timeout(self.group.clock().as_ref(), remaining, self.request_read_index(&leader));
+            let response = tokio::select! {
+                biased;
+                response = request => response,
+                // The request is idempotent, and a replaced leader may never respond.
+                Ok(()) = leadership.changed() => continue,
+            };
+            if let Ok(Some(index)) = response {
                 return Ok(index);
             }
             if !self.group.wait_before_retry(&mut leadership, deadline).await {
@@ -232,30 +211,19 @@ impl Reader {
         }
     }
 
-    async fn request_read_index(&self, leadership: &Leadership, stream: &mut Option<LeaderStream>) -> Option<u64> {
+    async fn request_read_index(&self, leadership: &Leadership) -> Option<u64> {
         if leadership.is_local {
             return self.confirmer.read_index_as_leader().await;
         }
         let (leader, member) = (leadership.leader?, leadership.member.as_ref()?);
-        if !stream
-            .as_ref()
-            .is_some_and(|stream| stream.leader == leader && stream.member == *member)
-        {
-            *stream = None;
-        }
-        let stream = stream.get_or_insert_with(|| LeaderStream {
-            leader,
-            member: member.clone(),
-            requests: ReusableStream::default(),
-        });
         let request = pb::ReadIndexRequest {
             group: self.group.id.0,
             member: self.group.me,
             term: self.term_for_request(leader).await,
+            term_only: false,
         };
-        let mut client = self.group.peers.client(leader, member, TrafficClass::Control).ok()?;
-        let open = |requests| async move { client.read_indexes(requests).await };
-        let reply = stream.requests.send_request(request, open).await.ok()?;
+        let reply = self.client.request(&self.group, leader, member, request).await?;
+        self.leader_is_concurrent.store(reply.concurrent, Ordering::Relaxed);
         reply.is_leader.then_some(reply.index)
     }
 }
@@ -263,6 +231,7 @@ impl Reader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeSet;
 
     #[test]
     fn pair_must_be_a_majority_of_every_voter_set() {
@@ -282,8 +251,8 @@ mod tests {
             (&[&[1, 2, 3], &[1, 2, 4]], true),
         ];
         for (voters, expected) in cases {
-            assert_eq!(is_majority(&sets(voters), [1, 2]), expected, "{voters:?}");
+            assert_eq!(is_majority(&sets(voters), &[1, 2]), expected, "{voters:?}");
         }
-        assert!(!is_majority(&sets(&[&[1, 2, 3]]), [1, 1]), "a member counts only once");
+        assert!(!is_majority(&sets(&[&[1, 2, 3]]), &[1, 1]), "a member counts only once");
     }
 }

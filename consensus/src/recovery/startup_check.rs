@@ -17,6 +17,7 @@ use crate::identity::has_data;
 use crate::log::store::LogStore;
 use crate::recovery::peer_progress;
 use crate::snapshot::spool::Spool;
+use crate::transport::incoming::Listener;
 use crate::transport::peers::Peers;
 use crate::transport::status::fetch_statuses;
 use crate::types::{GroupId, Member, NodeId};
@@ -29,7 +30,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -181,7 +181,7 @@ pub(crate) async fn verify_logs_with_peers(
 }
 
 /// Closes every incoming connection, so that peers do not wait for a server that is not serving yet. Never returns.
-pub(crate) async fn reject_connections(listener: &TcpListener, clock: &SharedClock) {
+pub(crate) async fn reject_connections(listener: &Listener, clock: &SharedClock) {
     loop {
         if listener.accept().await.is_err() {
             clock.sleep(POLL_INTERVAL).await;

@@ -25,6 +25,7 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tonic::{Code, Status};
@@ -36,6 +37,8 @@ pub(crate) struct NetworkFactory {
     group: GroupId,
     watermark: Arc<LogWatermark>,
     snapshot_context: SnapshotContext,
+    /// True while the leader must send no append requests. See [`crate::election::timeouts`].
+    pub(crate) paused: Arc<AtomicBool>,
 }
 
 impl NetworkFactory {
@@ -51,6 +54,7 @@ impl NetworkFactory {
             group,
             watermark,
             snapshot_context,
+            paused: Arc::default(),
         }
     }
 
@@ -63,6 +67,7 @@ impl NetworkFactory {
             class,
             watermark: Arc::clone(&self.watermark),
             heartbeat_stream: Arc::default(),
+            paused: Arc::clone(&self.paused),
             snapshot_context: self.snapshot_context.clone(),
         }
     }
@@ -89,6 +94,7 @@ pub(crate) struct PeerNetwork {
     member: Member,
     class: TrafficClass,
     watermark: Arc<LogWatermark>,
+    paused: Arc<AtomicBool>,
     /// Shared stream for heartbeats. openraft would otherwise open a new stream for each one.
     heartbeat_stream: Arc<ReusableStream<pb::AppendRequest, tonic::Streaming<pb::AppendReply>>>,
     snapshot_context: SnapshotContext,
@@ -105,6 +111,10 @@ impl PeerNetwork {
 
     fn append_message(&self, request: &AppendEntriesRequest<TypeConfig>) -> pb::AppendRequest {
         codec::append_to_pb(self.group.0, request, self.watermark.position().next_index)
+    }
+
+    fn limit(&self, minimum: Duration) -> Duration {
+        self.peers.round_trips().timeout(Some(self.target), minimum)
     }
 
     fn timed_out(&self, action: RPCTypes, after: Duration) -> RaftRpcError {
@@ -172,7 +182,7 @@ impl NetBackoff<TypeConfig> for PeerNetwork {
     }
 }
 
-/// Votes use the hard TTL, which is the minimum election timeout. The soft TTL is a quarter shorter, and no leader
+/// Votes get at least the hard TTL, the minimum election timeout. The soft TTL is a quarter shorter, and no leader
 /// could be elected if a round trip exceeded it. A request that times out while connecting does not abandon the
 /// handshake, so a later round finds the connection open.
 impl NetVote<TypeConfig> for PeerNetwork {
@@ -184,7 +194,7 @@ impl NetVote<TypeConfig> for PeerNetwork {
         let mut client = self.client(TrafficClass::Control)?;
         let request = codec::vote_request_to_pb(self.group.0, &rpc);
         let reply = self
-            .call(RPCTypes::Vote, option.hard_ttl(), client.vote(request))
+            .call(RPCTypes::Vote, self.limit(option.hard_ttl()), client.vote(request))
             .await?;
         codec::vote_reply_from_pb(reply).map_err(|error| unreachable(&error))
     }
@@ -197,7 +207,7 @@ impl NetVote<TypeConfig> for PeerNetwork {
         let mut client = self.client(TrafficClass::Control)?;
         let request = codec::vote_request_to_pb(self.group.0, &rpc);
         let reply = self
-            .call(RPCTypes::Vote, option.hard_ttl(), client.pre_vote(request))
+            .call(RPCTypes::Vote, self.limit(option.hard_ttl()), client.pre_vote(request))
             .await?;
         codec::vote_reply_from_pb(reply).map_err(|error| unreachable(&error))
     }
@@ -214,7 +224,7 @@ impl NetTransferLeader<TypeConfig> for PeerNetwork {
         let reply = self
             .call(
                 RPCTypes::TransferLeader,
-                option.soft_ttl(),
+                self.limit(option.soft_ttl()),
                 client.transfer_leader(request),
             )
             .await?;
@@ -286,8 +296,12 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
                 let empty: BoxStream<'s, _> = Box::pin(futures::stream::empty());
                 return Ok(empty);
             };
+            if network.paused.load(Ordering::Relaxed) {
+                let reason = "this leader has lost its quorum, and waits for the others to elect a new one";
+                return Err(RPCError::Unreachable(Unreachable::from_string(reason)));
+            }
             // A follower responds only after its disk sync, which may take longer than the heartbeat timeout.
-            let limit = option.soft_ttl().max(network.peers.settings().append_timeout);
+            let limit = network.limit(option.soft_ttl().max(network.peers.settings().append_timeout));
             if network.class == TrafficClass::Control {
                 let reply = network.send_heartbeat(first, limit).await?;
                 let response: BoxStream<'s, _> = Box::pin(futures::stream::iter([append_result(reply)]));

@@ -3,9 +3,10 @@
 use crate::codec::{self, pb};
 use crate::error::CodecError;
 use crate::membership::manager::MembershipManager;
+use crate::read::rounds::MAX_ROUNDS;
 use crate::replica::Replica;
 use crate::status::LocalStatus;
-use crate::transport::incoming::PeerStream;
+use crate::transport::incoming::{Accepted, Listener, PeerStream};
 use crate::transport::peers::{
     CONNECTION_WINDOW, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, MAX_MESSAGE_BYTES, Peers, STREAM_WINDOW, TARGET_ID_HEADER,
 };
@@ -22,7 +23,6 @@ use openraft::raft::{AppendError, AppendResult};
 use pb::consensus_server::{Consensus, ConsensusServer};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
@@ -192,6 +192,15 @@ impl Service {
     }
 
     async fn serve_read_index(&self, request: pb::ReadIndexRequest) -> Result<pb::ReadIndexReply, Status> {
+        let mut reply = pb::ReadIndexReply {
+            concurrent: true,
+            ..pb::ReadIndexReply::default()
+        };
+        if request.term_only {
+            let replica = self.participating_replica(request.group).await?;
+            reply.term = replica.reader.current_term().await;
+            return Ok(reply);
+        }
         let replica = self.replica(request.group)?;
         let group = &replica.group;
         let index = timeout(
@@ -205,6 +214,7 @@ impl Service {
         Ok(pb::ReadIndexReply {
             is_leader: index.is_some(),
             index: index.unwrap_or(0),
+            ..reply
         })
     }
 
@@ -327,15 +337,15 @@ impl Consensus for Service {
         &self,
         request: Request<Streaming<pb::ReadIndexRequest>>,
     ) -> Result<Response<ReadIndexResponses>, Status> {
-        let (service, caller) = (self.clone(), authorized_caller(&request)?);
-        let responses = request.into_inner().and_then(move |request| {
+        let (service, caller) = (self.clone(), self.check_target(&request)?);
+        let responses = request.into_inner().map_ok(move |request| {
             let (service, authorized) = (service.clone(), caller.check());
             async move {
                 authorized?;
                 service.serve_read_index(request).await
             }
         });
-        Ok(Response::new(responses.boxed()))
+        Ok(Response::new(responses.try_buffered(MAX_ROUNDS).boxed()))
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
@@ -378,7 +388,7 @@ impl Consensus for Service {
 /// The gRPC server on the Raft port.
 pub(crate) struct Server {
     /// Accepts connections.
-    pub(crate) listener: TcpListener,
+    pub(crate) listener: Listener,
     /// TLS configuration.
     pub(crate) tls: Tls,
     /// Notified when a connection closes.
@@ -427,7 +437,12 @@ impl Server {
                 return;
             };
             let stream = match self.listener.accept().await {
-                Ok((stream, _)) => stream,
+                Ok(Accepted::Tcp(stream)) => stream,
+                Ok(Accepted::Simulated(stream)) => {
+                    let stream = PeerStream::from_plaintext(stream, self.peers.clone());
+                    connections.send(Ok(stream)).await.ok();
+                    continue;
+                }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a peer connection");
                     self.clock.sleep(ACCEPT_BACKOFF).await;
@@ -446,7 +461,7 @@ impl Server {
                         }
                         PeerStream::from_tls(accepted, trust, peers)?
                     }
-                    None => PeerStream::from_plaintext(stream, peers),
+                    None => PeerStream::from_plaintext(Box::new(stream), peers),
                 };
                 drop(permit);
                 // If the service has stopped, the connection is dropped.

@@ -12,6 +12,7 @@ use futures::{Stream, TryStreamExt};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
+use hanse_state::simulation::run_blocking;
 use openraft::storage::RaftStateMachine;
 use openraft::{Raft, Snapshot};
 use pb::snapshot_frame::Frame;
@@ -195,7 +196,7 @@ impl SnapshotReceiver {
                 .as_ref()
                 .map_or(0, |partial| partial.chunks_received(transfer)))
         };
-        let found = tokio::task::spawn_blocking(search).await.map_err(raft_stopped)?;
+        let found = run_blocking(search).await.map_err(raft_stopped)?;
         Ok(progress(found.map_err(receive_error)?))
     }
 
@@ -216,7 +217,7 @@ impl SnapshotReceiver {
             }
             Ok::<_, ConsensusError>(abandoned)
         };
-        match tokio::task::spawn_blocking(sweep).await {
+        match run_blocking(sweep).await {
             Ok(Ok(false)) => {}
             Ok(Ok(true)) => {
                 tracing::info!("deleted an abandoned partial snapshot")
@@ -250,7 +251,7 @@ impl ReceivedSnapshot {
             ..
         } = self;
         let finish = move || incoming.finish(&tail);
-        let spooled = tokio::task::spawn_blocking(finish).await.map_err(raft_stopped)?;
+        let spooled = run_blocking(finish).await.map_err(raft_stopped)?;
         let snapshot = Snapshot {
             meta,
             snapshot: SnapshotData::Spooled(spooled.map_err(receive_error)?),

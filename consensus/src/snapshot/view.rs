@@ -12,13 +12,15 @@ use crate::snapshot::metrics::SnapshotMetrics;
 use crate::snapshot::spool::{Spool, SpooledSnapshot};
 use crate::types::{GroupId, SnapshotMeta, Vote, group_name};
 use bytes::Bytes;
-use futures::Stream;
+use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
+use futures::{Stream, StreamExt as _};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{GaugeGuard, IntCounter};
 use hanse_runtime::rate_limiter::RateLimiter;
 use hanse_state::StoreError;
 use hanse_state::engine::{Cf, Reader, SharedEngine};
 use hanse_state::keys::meta_key;
+use hanse_state::simulation::spawn_thread;
 use prost::Message;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -41,7 +43,8 @@ pub enum SnapshotData {
 /// always yields the same chunks.
 #[derive(Debug)]
 pub struct SnapshotView {
-    requests: std::sync::mpsc::Sender<ReadRequest>,
+    /// One request for each connection of the transfer. They follow one another.
+    requests: UnboundedSender<ReadRequest>,
 }
 
 /// An item read from a view.
@@ -72,20 +75,18 @@ impl SnapshotView {
         metrics: Arc<SnapshotMetrics>,
     ) -> Result<(AppliedState, Self), ConsensusError> {
         let (applied, receiver) = oneshot::channel();
-        let (requests, queue) = std::sync::mpsc::channel();
+        let (requests, queue) = unbounded();
         let name = format!("snapshot-{}", group_name(group));
         // Use a dedicated thread, because a view borrows the engine and a slow read must not block the runtime.
-        std::thread::Builder::new()
-            .name(name.clone())
-            .spawn(move || {
-                let _in_flight = GaugeGuard::new(&metrics.sending);
-                read_view(&engine, group, applied, &queue, &metrics.sent_bytes);
-            })
-            .map_err(|source| ConsensusError::File {
-                operation: "start the thread",
-                path: name,
-                source,
-            })?;
+        spawn_thread(&name, move || async move {
+            let _in_flight = GaugeGuard::new(&metrics.sending);
+            read_view(&engine, group, applied, queue, &metrics.sent_bytes).await;
+        })
+        .map_err(|source| ConsensusError::File {
+            operation: "start the thread",
+            path: name,
+            source,
+        })?;
         let applied = receiver.await.map_err(|_| StoreError::Stopped)??;
         Ok((applied, Self { requests }))
     }
@@ -111,16 +112,16 @@ impl SnapshotView {
     fn read(&self, from: u64) -> mpsc::Receiver<Result<SnapshotItem, StoreError>> {
         let (items, receiver) = mpsc::channel(READ_AHEAD_CHUNKS);
         // If the thread has exited, it has already reported the error, and the stream ends without a tail.
-        self.requests.send(ReadRequest { from, items }).ok();
+        self.requests.unbounded_send(ReadRequest { from, items }).ok();
         receiver
     }
 }
 
-fn read_view(
+async fn read_view(
     engine: &SharedEngine,
     group: GroupId,
     applied: oneshot::Sender<Result<AppliedState, ConsensusError>>,
-    requests: &std::sync::mpsc::Receiver<ReadRequest>,
+    mut requests: UnboundedReceiver<ReadRequest>,
     sent: &IntCounter,
 ) {
     let view = engine.snapshot();
@@ -140,10 +141,10 @@ fn read_view(
         starts: vec![ChunkStart::default()],
         checksum: SnapshotChecksum::new(),
     };
-    while let Ok(ReadRequest { from, items }) = requests.recv() {
-        if let Err(error) = reader.send(from, &items, sent) {
+    while let Some(ReadRequest { from, items }) = requests.next().await {
+        if let Err(error) = reader.send(from, &items, sent).await {
             // The receiver may have been dropped.
-            items.blocking_send(Err(error)).ok();
+            items.send(Err(error)).await.ok();
         }
     }
 }
@@ -167,7 +168,7 @@ struct ViewReader<'a> {
 }
 
 impl ViewReader<'_> {
-    fn send(&mut self, from: u64, items: &Items, sent: &IntCounter) -> Result<(), StoreError> {
+    async fn send(&mut self, from: u64, items: &Items, sent: &IntCounter) -> Result<(), StoreError> {
         let unknown = || StoreError::Corrupt(format!("chunk {from} of a snapshot was never read"));
         let mut number = usize::try_from(from).map_err(|_| unknown())?;
         let mut at = self.starts.get(number).cloned().ok_or_else(unknown)?;
@@ -180,7 +181,7 @@ impl ViewReader<'_> {
                     at.key = Bytes::copy_from_slice(key);
                     let full = std::mem::take(&mut chunk);
                     sent.inc_by(std::mem::take(&mut bytes) as u64);
-                    if !send_chunk(&mut self.checksum, &mut self.starts, &full, &mut number, &at, items) {
+                    if !send_chunk(&mut self.checksum, &mut self.starts, &full, &mut number, &at, items).await {
                         return Ok(());
                     }
                 }
@@ -198,9 +199,11 @@ impl ViewReader<'_> {
             };
         }
         sent.inc_by(bytes as u64);
-        if chunk.rows.is_empty() || send_chunk(&mut self.checksum, &mut self.starts, &chunk, &mut number, &at, items) {
+        if chunk.rows.is_empty()
+            || send_chunk(&mut self.checksum, &mut self.starts, &chunk, &mut number, &at, items).await
+        {
             // The receiver may have been dropped.
-            items.blocking_send(Ok(SnapshotItem::Tail(self.checksum.tail()))).ok();
+            items.send(Ok(SnapshotItem::Tail(self.checksum.tail()))).await.ok();
         }
         Ok(())
     }
@@ -208,7 +211,7 @@ impl ViewReader<'_> {
 
 /// Sends a chunk. On its first read, adds it to the checksum and records where the next one starts. Returns false if
 /// the receiver was dropped.
-fn send_chunk(
+async fn send_chunk(
     checksum: &mut SnapshotChecksum,
     starts: &mut Vec<ChunkStart>,
     chunk: &pb::SnapshotChunk,
@@ -222,7 +225,7 @@ fn send_chunk(
         checksum.add(&chunk);
         starts.push(next.clone());
     }
-    items.blocking_send(Ok(SnapshotItem::Chunk(chunk))).is_ok()
+    items.send(Ok(SnapshotItem::Chunk(chunk))).await.is_ok()
 }
 
 fn head(group: GroupId, vote: &Vote, meta: &SnapshotMeta) -> pb::SnapshotHead {
@@ -370,7 +373,6 @@ impl Pacer {
 mod tests {
     use super::*;
     use crate::snapshot::spool::{PartialTransfer, SnapshotWriter, Spool};
-    use futures::StreamExt;
     use hanse_runtime::clock::SystemClock;
     use hanse_state::engine::{MemoryEngine, WriteBatch};
     use hanse_state::keys::prefix_end;

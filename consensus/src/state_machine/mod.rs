@@ -20,6 +20,7 @@ use hanse_state::engine::{Cf, SharedEngine, WriteBatch};
 use hanse_state::keys::meta_key;
 use hanse_state::mvcc::{Machine, budget};
 use hanse_state::pb::Command;
+use hanse_state::simulation::run_blocking;
 use hanse_state::{KeySpace, StoreError};
 use openraft::EntryPayload;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
@@ -295,10 +296,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         };
         let (machine, spool, engine) = (Arc::clone(&self.machine), self.spool.clone(), Arc::clone(&self.engine));
         let work = move || replace_state(&machine, &spool, spooled, &engine);
-        tokio::task::spawn_blocking(work)
-            .await
-            .map_err(io_error)?
-            .map_err(io_error)?;
+        run_blocking(work).await.map_err(io_error)?.map_err(io_error)?;
         self.record_snapshot().map_err(io_error)?;
         self.reload().map_err(io_error)?;
         if self.applied.last != meta.last_log_id {

@@ -5,13 +5,44 @@ use crate::transport::peers::Peers;
 use crate::transport::revocation::Caller;
 use crate::transport::tls;
 use hanse_runtime::BoxError;
+use hanse_state::simulation::{Connection, Port, simulator};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
+
+/// The listening socket of the Raft port.
+pub(crate) enum Listener {
+    Tcp(TcpListener),
+    Simulated(Box<dyn Port>),
+}
+
+/// A connection that a [`Listener`] has accepted.
+pub(crate) enum Accepted {
+    Tcp(TcpStream),
+    Simulated(Box<dyn Connection>),
+}
+
+impl Listener {
+    /// Listens on `host:port`.
+    pub(crate) async fn bind(address: &str) -> io::Result<Self> {
+        match simulator() {
+            Some(simulator) => simulator.listen(address).await.map(Self::Simulated),
+            None => TcpListener::bind(address).await.map(Self::Tcp),
+        }
+    }
+
+    /// Returns the next connection.
+    pub(crate) async fn accept(&self) -> io::Result<Accepted> {
+        match self {
+            Self::Tcp(listener) => Ok(Accepted::Tcp(listener.accept().await?.0)),
+            Self::Simulated(port) => port.accept().await.map(Accepted::Simulated),
+        }
+    }
+}
 
 /// A connection from a peer. Dropping it notifies the subscribers of [`Peers::disconnects`].
 #[derive(Debug)]
@@ -26,7 +57,7 @@ enum Transport {
     /// TLS. The caller is identified by its certificate.
     Tls(Box<TlsStream<TcpStream>>),
     /// Plaintext.
-    Plaintext(TcpStream),
+    Plaintext(Box<dyn Connection>),
 }
 
 impl PeerStream {
@@ -64,7 +95,7 @@ impl PeerStream {
     }
 
     /// Wraps a plaintext connection.
-    pub(crate) fn from_plaintext(stream: TcpStream, peers: Peers) -> Self {
+    pub(crate) fn from_plaintext(stream: Box<dyn Connection>, peers: Peers) -> Self {
         let (transport, caller) = (Transport::Plaintext(stream), Caller::anonymous());
         Self {
             transport,

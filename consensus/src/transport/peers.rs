@@ -15,7 +15,9 @@ use crate::types::{Member, MemberInfo, NodeId};
 use hanse_runtime::BoxError;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
+use hanse_state::simulation::simulator;
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use pb::consensus_client::ConsensusClient;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -26,7 +28,7 @@ use tokio::sync::watch;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::{Channel, Endpoint, Uri};
 
 /// Maximum size of a message between servers. It fits [`crate::log::store::MAX_READ_BYTES`] of entries plus one more.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 * 1024 * 1024;
@@ -300,6 +302,17 @@ pub fn channel(tls: &Tls, member: &Member, connect_timeout: Duration) -> Result<
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true);
+    if let Some(simulator) = simulator() {
+        let address = member.address.clone();
+        let connect = tower::service_fn(move |_: Uri| {
+            let address = address.clone();
+            async move {
+                let connected = tokio::time::timeout(connect_timeout, simulator.connect(&address)).await?;
+                connected.map(TokioIo::new)
+            }
+        });
+        return Ok(endpoint.connect_with_connector_lazy(connect));
+    }
     if let Some(config) = tls.client_for_name(&member.name)? {
         let mut tcp = HttpConnector::new();
         tcp.set_connect_timeout(Some(connect_timeout));

@@ -6,13 +6,30 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Number of measurements that are kept per peer. The disk monitor adds one every two seconds.
+/// Number of measurements that are kept per peer. A server makes about 40 per minute.
+const HISTORY: usize = 32;
+/// Number of measurements that count as recent.
 const WINDOW: usize = 5;
+/// Number of longest measurements that timeouts ignore, so that a handshake or a single stall does not extend them.
+const OUTLIERS: usize = 2;
+/// Number of slow round trips per timeout. It leaves TCP time to retransmit a segment twice.
+const ROUND_TRIPS_PER_TIMEOUT: u32 = 6;
+/// Maximum to which measurements extend a timeout.
+const MAX_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The recent round-trip times to each peer that responds. Cheap to clone.
+#[derive(Debug, Default)]
+struct Samples {
+    /// Durations of the successful requests, latest first.
+    times: VecDeque<Duration>,
+    /// The longest of `times`, apart from outliers. On a lossy link, it includes a retransmission.
+    slow: Duration,
+    responds: bool,
+}
+
+/// The recent round-trip times to each peer. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct RoundTrips {
-    samples: Arc<Mutex<BTreeMap<NodeId, VecDeque<Duration>>>>,
+    samples: Arc<Mutex<BTreeMap<NodeId, Samples>>>,
 }
 
 impl RoundTrips {
@@ -20,20 +37,33 @@ impl RoundTrips {
     /// last request failed is absent.
     pub fn current(&self) -> BTreeMap<NodeId, Duration> {
         let samples = self.samples.lock();
-        let shortest = |(id, times): (&NodeId, &VecDeque<Duration>)| Some((*id, *times.iter().min()?));
-        samples.iter().filter_map(shortest).collect()
+        let shortest = |(id, peer): (&NodeId, &Samples)| Some((*id, *peer.times.iter().take(WINDOW).min()?));
+        samples
+            .iter()
+            .filter(|(_, peer)| peer.responds)
+            .filter_map(shortest)
+            .collect()
+    }
+
+    /// Returns the time to wait for `peer`, or for any peer if it is `None`. The result is at least `minimum`.
+    pub(crate) fn timeout(&self, peer: Option<NodeId>, minimum: Duration) -> Duration {
+        let samples = self.samples.lock();
+        let links = samples.iter().filter(|(id, _)| peer.is_none_or(|peer| peer == **id));
+        let slow = links.map(|(_, link)| link.slow).max().unwrap_or_default();
+        minimum.max(MAX_TIMEOUT.min(slow * ROUND_TRIPS_PER_TIMEOUT))
     }
 
     /// Records the duration of a request to a peer, or `None` if it failed.
     pub(crate) fn record(&self, id: NodeId, time: Option<Duration>) {
         let mut samples = self.samples.lock();
-        let Some(time) = time else {
-            samples.remove(&id);
-            return;
-        };
-        let times = samples.entry(id).or_default();
-        times.push_front(time);
-        times.truncate(WINDOW);
+        let peer = samples.entry(id).or_default();
+        peer.responds = time.is_some();
+        let Some(time) = time else { return };
+        peer.times.push_front(time);
+        peer.times.truncate(HISTORY);
+        let mut sorted = Vec::from(peer.times.clone());
+        sorted.sort_unstable();
+        peer.slow = sorted.into_iter().nth_back(OUTLIERS).unwrap_or_default();
     }
 
     /// Forgets the peers for which `is_member` is false.
@@ -45,6 +75,23 @@ impl RoundTrips {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn timeout_follows_repeated_slow_round_trips_of_its_link() {
+        let (round_trips, ms) = (RoundTrips::default(), Duration::from_millis);
+        for (case, time, count, expected) in [
+            ("near", Some(1), 9, 700),
+            ("far", Some(300), 3, 1800),
+            ("outliers", Some(900), 2, 1800),
+            ("silent", None, HISTORY, 1800),
+            ("lossy", Some(900), 1, 4000),
+            ("healed", Some(1), HISTORY, 700),
+        ] {
+            (0..count).for_each(|_| round_trips.record(2, time.map(ms)));
+            let timeouts = [Some(2), None, Some(3)].map(|peer| round_trips.timeout(peer, ms(700)));
+            assert_eq!(timeouts, [expected, expected, 700].map(ms), "{case}");
+        }
+    }
 
     #[test]
     fn shortest_recent_time_is_reported_until_a_request_fails() {

@@ -20,7 +20,7 @@ pub(crate) enum StatusError {
     NoResponse,
 }
 
-/// Requests the status of one member.
+/// Requests the status of one member, and records the round-trip time of the control connection.
 pub(crate) async fn fetch_status(
     peers: &Peers,
     id: NodeId,
@@ -29,18 +29,25 @@ pub(crate) async fn fetch_status(
 ) -> Result<pb::StatusReply, StatusError> {
     let mut client = peers.client(id, member, class).map_err(|_| StatusError::NoResponse)?;
     let call = client.status(pb::StatusRequest {});
-    let outcome = timeout(peers.clock().as_ref(), peers.settings().status_timeout, call).await;
+    let limit = peers.round_trips().timeout(Some(id), peers.settings().status_timeout);
+    let start = peers.clock().mono();
+    let outcome = timeout(peers.clock().as_ref(), limit, call).await;
     if let Ok(Ok(reply)) = &outcome {
         peers.learn_keys(&member.name, reply.get_ref());
     }
-    match outcome {
+    let result = match outcome {
         Ok(Ok(reply)) if reply.get_ref().id == id => Ok(reply.into_inner()),
         Ok(Err(status)) => {
             tracing::debug!(id, %status, "status request failed");
             Err(classify_error(&status))
         }
         Ok(Ok(_)) | Err(_) => Err(StatusError::NoResponse),
+    };
+    if class == TrafficClass::Control {
+        let time = peers.clock().mono().saturating_sub(start);
+        peers.round_trips().record(id, result.is_ok().then_some(time));
     }
+    result
 }
 
 fn classify_error(status: &tonic::Status) -> StatusError {
@@ -57,7 +64,7 @@ fn classify_error(status: &tonic::Status) -> StatusError {
     classified.unwrap_or(StatusError::ConnectionClosed)
 }
 
-/// Requests the status of all `members` except this server, concurrently, and records the round-trip times.
+/// Requests the status of all `members` except this server, concurrently.
 pub(crate) async fn fetch_all_statuses(
     peers: &Peers,
     members: &BTreeMap<NodeId, Member>,
@@ -65,13 +72,7 @@ pub(crate) async fn fetch_all_statuses(
     let calls: FuturesUnordered<_> = members
         .iter()
         .filter(|(id, _)| **id != peers.me())
-        .map(|(id, member)| async move {
-            let start = peers.clock().mono();
-            let reply = fetch_status(peers, *id, member, TrafficClass::Control).await.ok();
-            let time = peers.clock().mono().saturating_sub(start);
-            peers.round_trips().record(*id, reply.is_some().then_some(time));
-            (*id, reply)
-        })
+        .map(|(id, member)| async move { (*id, fetch_status(peers, *id, member, TrafficClass::Control).await.ok()) })
         .collect();
     calls.collect().await
 }

@@ -1,8 +1,7 @@
 //! Helpers for long-lived request/response streams between servers.
 //!
-//! A read-heavy workload causes thousands of heartbeats and ReadIndex requests per second. With one RPC each, most of
-//! their cost would be opening and closing HTTP/2 streams. [`ReusableStream`] sends them one at a time over a single
-//! stream. [`InFlightRequests`] tracks timeouts on a pipelined stream.
+//! With one RPC per heartbeat, most of the cost would be opening and closing HTTP/2 streams. [`ReusableStream`] sends
+//! them one at a time over a single stream. [`InFlightRequests`] tracks timeouts on a pipelined stream.
 
 use futures::{Stream, StreamExt};
 use std::collections::VecDeque;

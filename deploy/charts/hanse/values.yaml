@@ -24,7 +24,7 @@ config:
   gateway:
     shutdown_delay_seconds: 10
   raft:
-    # At least ten times the longest round trip between two servers.
+    # More than the longest round trip between two servers.
     election_ms: 1000
 
 tls:

@@ -288,7 +288,7 @@ fn disk(server: &str, health: &Health) -> Finding {
         return finding.fail_if(true, "Check that data_dir exists and that its volume is mounted.");
     };
     let [free, total] = [space.free_bytes, space.total_bytes].map(|bytes| bytes as f64 / f64::from(1 << 30));
-    let remedy = "Enlarge the volume or delete other files. One full disk makes all servers reject tenants' writes.";
+    let remedy = "Enlarge the volume or delete other files. A server stops when its disk is nearly full.";
     Finding::new(Check::Disk, server, format!("{free:.1} of {total:.1} GiB free"))
         .fail_if(space.free_bytes < MIN_FREE_SPACE, remedy)
         .warn_if(space.free_bytes < LOW_SPACE_BYTES.max(space.total_bytes / 10), remedy)
@@ -308,11 +308,11 @@ fn round_trip(server: &ServerFacts, health: &Health, all: &[ServerFacts]) -> Opt
         return Some(finding.warn_if(true, "Open the Raft port between all servers, in both directions."));
     }
     let (peer, time) = server.round_trips_ms.iter().max_by_key(|(_, time)| **time)?;
-    let remedy = "Set raft.election_ms to ten times the longest round trip on every server, or use closer regions.";
+    let remedy = "Set raft.election_ms to twice the longest round trip on every server, or use closer regions.";
     let message = format!("{time} ms to {peer}; the election timeout is {} ms", health.election_ms);
     let finding = Finding::new(Check::RoundTrip, &server.name, message)
-        .fail_if(*time > health.election_ms / 2, remedy)
-        .warn_if(*time > health.election_ms / 10, remedy);
+        .fail_if(*time > health.election_ms, remedy)
+        .warn_if(*time > health.election_ms / 5 * 4, remedy);
     Some(finding)
 }
 

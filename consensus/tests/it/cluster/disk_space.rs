@@ -40,7 +40,7 @@ async fn write_until(cluster: &Cluster, id: NodeId, expected: Result<(), StoreEr
 }
 
 #[tokio::test]
-async fn one_nearly_full_disk_rejects_growth_on_all_members_but_not_reads() {
+async fn two_nearly_full_disks_reject_growth_and_one_stops_only_its_server() {
     let cluster = Cluster::start(3, false, patient()).await;
     let mut disks = Vec::new();
     for id in 1..=3 {
@@ -48,6 +48,7 @@ async fn one_nearly_full_disk_rejects_growth_on_all_members_but_not_reads() {
         cluster.put(id, "k", "v").await.unwrap();
     }
     disks[1].0.store(LIMIT - 1, Ordering::SeqCst);
+    disks[2].0.store(LIMIT - 1, Ordering::SeqCst);
     for id in 1..=3 {
         write_until(&cluster, id, Err(StoreError::NoSpace)).await;
         assert_eq!(cluster.get(id, "k").await.unwrap().as_deref(), Some("v"));
@@ -73,6 +74,11 @@ async fn one_nearly_full_disk_rejects_growth_on_all_members_but_not_reads() {
     for id in 1..=3 {
         write_until(&cluster, id, Ok(())).await;
     }
+    cluster.assert_healthy();
+    disks[2].0.store(1, Ordering::SeqCst);
+    let has_stopped = async || cluster.processes[&3].supervisor.failure().is_some();
+    eventually("server 3 to stop", has_stopped).await.unwrap();
+    cluster.put_until_acknowledged(2, "k", "v").await;
 }
 
 /// There are so few entries that only the byte limit can trigger a purge.

@@ -72,6 +72,30 @@ async fn leader_is_elected_when_a_round_trip_takes_most_of_the_election_timeout(
     cluster.assert_healthy();
 }
 
+#[tokio::test]
+async fn silent_leader_is_replaced_and_reported_with_default_settings_at_300_ms() {
+    let cluster = Cluster::start_linked(3, Settings::default()).await;
+    for link in cluster.links.values() {
+        link.delay(Duration::from_millis(150));
+    }
+    // Each server measures its links.
+    for process in cluster.processes.values().flat_map(|process| [process; 3]) {
+        let statuses = process.run(|node| async move { node.cluster_status().await });
+        statuses.await.unwrap();
+    }
+    let old = cluster.leader(TENANTS).await;
+    cluster.isolate(old, true);
+    cluster.put_until_acknowledged(old % 3 + 1, "k", "v").await;
+    let is_reported = async || {
+        let mut lost = Vec::new();
+        for process in cluster.processes.values() {
+            lost.extend(process.run(|node| async move { node.lost_members() }).await.unwrap());
+        }
+        lost == [cluster.machines[&old].member.name.clone()]
+    };
+    eventually("the lost member", is_reported).await.unwrap();
+}
+
 /// After a leadership transfer starts, the leader accepts no more writes. If the target is unreachable, another server
 /// must take over.
 #[tokio::test]

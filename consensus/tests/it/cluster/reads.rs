@@ -74,6 +74,7 @@ async fn read_index_request_counts_toward_the_quorum() {
                 group: TENANTS.0,
                 member,
                 term,
+                term_only: false,
             };
             read_index(&mut client, request).await.unwrap().is_leader
         }
@@ -132,4 +133,30 @@ async fn responses_to_earlier_requests_do_not_confirm_a_read() {
     };
     let (written, ()) = tokio::join!(cluster.put(leader, "k", "new"), hold_back);
     written.unwrap();
+}
+
+/// The second read starts while the first awaits its response. Both complete without any further request.
+#[tokio::test]
+async fn overlapping_reads_take_one_round_trip() {
+    /// Time for a message to cross a link. The attempt is repeated if the machine is too slow.
+    const CHANCE: Duration = Duration::from_millis(300);
+    let cluster = Cluster::start_linked(3, patient()).await;
+    wait_until_idle(&cluster).await;
+    for id in 1..=3 {
+        let links = || others(&cluster, id).into_iter().map(|to| &cluster.links[&(id, to)]);
+        let attempt = async || {
+            cluster.get(id, "k").await.unwrap();
+            links().for_each(|link| link.mute(true));
+            let mut reads = [(); 2].map(|()| Box::pin(cluster.get(id, "k")));
+            for read in &mut reads {
+                timeout(CHANCE, read).await.expect_err("no peer has responded");
+            }
+            links().for_each(|link| link.hold(true));
+            links().for_each(|link| link.mute(false));
+            let values = timeout(CHANCE, futures::future::try_join_all(reads)).await;
+            links().for_each(|link| link.hold(false));
+            matches!(values, Ok(Ok(_)))
+        };
+        eventually("two reads in one round trip", attempt).await.unwrap();
+    }
 }

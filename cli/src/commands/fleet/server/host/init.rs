@@ -35,7 +35,7 @@ pub(crate) struct InitArgs {
     /// URL that clients and agents use, usually that of a load balancer [default: this server's]
     #[arg(long, value_name = "URL")]
     pub(crate) external_url: Option<String>,
-    /// Raft election timeout: at least ten times the longest round trip between servers
+    /// Minimum Raft election timeout: more than the longest round trip between servers
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = value_parser!(u64).range(200..=10_000))]
     pub(crate) election_timeout_ms: u64,
 }
