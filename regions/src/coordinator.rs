@@ -3,7 +3,7 @@
 //! A server may hold several leases: that of its own region, those of failed regions, and the fleet's. Each tenure has
 //! its own controllers and its own fencing token.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use hanse_runtime::seal::Sealer;
 
 use crate::cache::ManagementCache;
 use hanse_controller::lease::{
-    HeldLease, LeaseAction, LeasePreference, LeaseWatcher, LeaseWriter, STEP_DOWN_AFTER, decide,
+    HeldLease, LeaseAction, LeasePreference, LeaseWatcher, LeaseWriter, ObservedLease, STEP_DOWN_AFTER, decide,
 };
 
 /// Interval between lease checks.
@@ -32,10 +32,15 @@ const MAX_SCOPES: usize = 256;
 /// Time that controllers get to stop at shutdown, before their lease is released.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
 
+/// Returns the names of the servers that have stopped responding, if this server leads the management group.
+pub type LostServers = Box<dyn Fn() -> BTreeSet<String> + Send + Sync>;
+
 /// Dependencies of [`Coordinators`].
 pub struct CoordinatorDeps {
     /// Name of this server.
     pub server: String,
+    /// Tells whose leases to take over before they expire.
+    pub lost_servers: LostServers,
     /// Object store of the management group.
     pub objects: Objects,
     /// Store of the tenant group.
@@ -144,20 +149,10 @@ impl Coordinators {
             tracing::warn!(%scope, "another server took over the lease");
             self.end_tenure(&scope);
         }
-        let mut work = Vec::new();
+        let (mut work, lost_servers) = (Vec::new(), (self.deps.lost_servers)());
         for scope in self.scopes() {
-            let held = self.held.get(&scope).copied();
-            let watcher = self
-                .watchers
-                .entry(scope.clone())
-                .or_insert_with(|| LeaseWatcher::new(now));
-            let (observed, lease_preference) = self.deps.cache.read(|cache| {
-                let is_local = |server: &str| cache.region_of_server(server) == scope.region();
-                (
-                    watcher.observe(&cache.leases, &scope, is_local, held, now),
-                    preference(cache, &scope, &self.deps.server),
-                )
-            });
+            let (observed, lease_preference) = self.observe(&scope, &lost_servers, now);
+            let held = observed.held;
             if held.is_none() && !self.deps.cache.is_live() {
                 continue;
             }
@@ -183,6 +178,28 @@ impl Coordinators {
         for (scope, held, written) in written {
             self.handle_lease_write(scope, held, written);
         }
+    }
+
+    /// Returns the state of a lease and this server's priority for it, after adopting a write that committed late.
+    fn observe(&mut self, scope: &Scope, lost: &BTreeSet<String>, now: Duration) -> (ObservedLease, LeasePreference) {
+        let held = self.held.get(scope).copied();
+        let watcher = self
+            .watchers
+            .entry(scope.clone())
+            .or_insert_with(|| LeaseWatcher::new(now));
+        let (mut observed, lease_preference) = self.deps.cache.read(|cache| {
+            let is_local = |server: &str| cache.region_of_server(server) == scope.region();
+            (
+                watcher.observe(&cache.leases, scope, is_local, held, now),
+                preference(cache, scope, &self.deps.server),
+            )
+        });
+        if let Some(adopted) = watcher.adopt(&self.deps.server) {
+            (observed.held, observed.is_adopted) = (Some(adopted), true);
+            self.handle_lease_write(scope.clone(), held, Ok(adopted));
+        }
+        observed.holder_is_lost = observed.lease.as_ref().is_some_and(|(holder, _)| lost.contains(holder));
+        (observed, lease_preference)
     }
 
     /// Returns the fleet scope, every region, and any scope that this server still holds after its region was deleted.
@@ -226,7 +243,14 @@ impl Coordinators {
                     self.end_tenure(&scope);
                 }
             }
-            (None, Err(error)) => tracing::debug!(%scope, %error, "cannot acquire the lease"),
+            (None, Err(error)) => {
+                tracing::debug!(%scope, %error, "cannot acquire the lease");
+                if !matches!(error, StepError::Fenced(_) | StepError::Conflict(_))
+                    && let Some(watcher) = self.watchers.get_mut(&scope)
+                {
+                    watcher.record_unconfirmed_acquisition();
+                }
+            }
         }
     }
 

@@ -20,7 +20,7 @@ use crate::agents::liveness::track_sessions;
 use crate::agents::reports::Reports;
 use crate::agents::{AgentHealth, AgentUpgrades, IntentCompiler};
 use crate::cache::ManagementCache;
-use crate::coordinator::{ControllerStatus, CoordinatorDeps, Coordinators, SharedTenures};
+use crate::coordinator::{ControllerStatus, CoordinatorDeps, Coordinators, LostServers, SharedTenures};
 use crate::metrics::{LifecycleMetrics, controller_families, fleet_families};
 use crate::placement::failover::probe_store;
 use crate::placement::hosts::Hosts;
@@ -35,6 +35,8 @@ use crate::{ApiServer, Apps, Expiry, GarbageCollector, Spaces};
 pub struct RegionsDeps {
     /// Name of this server, as in its `Server` object.
     pub server: String,
+    /// Tells whose leases to take over before they expire.
+    pub lost_servers: LostServers,
     /// URL at which clients reach the installation.
     pub external_url: String,
     /// Domain of the tenant clusters' host names.
@@ -108,6 +110,7 @@ impl Regions {
             controllers: manager.start(objects, clock, rng, supervisor),
             cache,
             server: deps.server,
+            lost_servers: deps.lost_servers,
             objects: deps.objects,
             step_objects: deps.step_objects,
             tenants: deps.tenants,
@@ -222,10 +225,12 @@ fn register_fleet_controllers(deps: &RegionsDeps, manager: &mut Manager, cache: 
     metrics.register(&deps.metrics, &cache);
     let placement = Placement {
         external_url: deps.external_url.clone(),
+        reservations: Arc::default(),
     };
     manager.on_fleet_lease(move |tenure| {
         tenure.run(&cache, placement.clone());
         let failover = Failover {
+            reservations: Arc::clone(&placement.reservations),
             inspector: inspector.clone(),
             server: server.clone(),
             metrics: metrics.clone(),

@@ -316,7 +316,9 @@ impl Startup<'_> {
         let argocd = crate::argocd::controller(self.config, self.secrets, &gateway, Arc::clone(&clusters));
         let files = crate::snapshots::files(&backups, &storage, &gateway);
         let mut manager = register_services(self.context, &gateway, argocd, files);
+        let node = self.node.clone();
         let deps = RegionsDeps {
+            lost_servers: Box::new(move || node.lost_members()),
             external_url: self.config.gateway.external_url.clone(),
             tenant_domain: self.config.gateway.tenant_domain.clone(),
             server: self.config.name.clone(),

@@ -6,7 +6,8 @@
 //! how quickly a failed region is taken over, never who may write.
 //!
 //! Clocks of different machines are never compared. A server takes over after it has seen neither object change for
-//! [`TTL`] on its own monotonic clock, and the takeover commits only if both are still unchanged.
+//! [`TTL`] on its own monotonic clock, and the takeover commits only if both are still unchanged. The Raft leader
+//! waits only for one missed renewal if the holder has also stopped responding to it.
 
 use std::time::Duration;
 
@@ -24,8 +25,11 @@ use crate::scope::Scope;
 pub const TTL: Duration = Duration::from_secs(6);
 /// Interval between renewals.
 pub const RENEW_INTERVAL: Duration = Duration::from_secs(2);
-/// Time without a successful renewal after which the holder stops its controllers, because another server may take over
-/// soon.
+/// Time without a renewal after which the lease of a lost server is taken over. A short stall must not move a lease,
+/// because that cancels its provider calls.
+const RENEWAL_MISSED_AFTER: Duration = Duration::from_secs(3);
+/// Time without a successful renewal after which the holder stops its controllers. It might not see a
+/// takeover, and fencing does not end the provider calls that it has started.
 pub const STEP_DOWN_AFTER: Duration = Duration::from_secs(5);
 /// Uptime after which a server takes its own region's lease back. The delay keeps a crash-looping server from making
 /// the lease flap.
@@ -36,7 +40,7 @@ const STAGGER: Duration = Duration::from_millis(500);
 const MAX_STAGGER: Duration = Duration::from_secs(5);
 /// Additional takeover delay of a server in a drained region. It exceeds every stagger delay.
 const LAST_RESORT_DELAY: Duration = MAX_STAGGER.saturating_add(RENEW_INTERVAL);
-/// Timeout for committing an acquisition or renewal. It leaves time for two attempts before the holder must step down.
+/// Timeout for committing an acquisition or renewal. [`LeaseWatcher::adopt`] finds one that commits later.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Priority of this server for a lease.
@@ -60,7 +64,7 @@ pub struct HeldLease {
     pub token: i64,
     /// Mod revision of this server's latest renewal.
     pub renewal: i64,
-    /// Start time of the latest successful renewal.
+    /// Start time of the latest successful renewal, or the time at which a late one was observed.
     pub renewed_at: Duration,
 }
 
@@ -73,6 +77,10 @@ pub struct ObservedLease {
     pub renewal: i64,
     /// True if the holder belongs to the lease's region.
     pub holder_is_local: bool,
+    /// True if this server is the Raft leader, and the holder has stopped responding to it. The caller sets it.
+    pub holder_is_lost: bool,
+    /// True if `held` has just been adopted. Commits are slow, so the next renewal starts at once. The caller sets it.
+    pub is_adopted: bool,
     /// Time at which this server first saw this pair of revisions.
     pub unchanged_since: Duration,
     /// Time at which this server started watching the lease.
@@ -112,6 +120,9 @@ pub fn decide(observed: &ObservedLease, now: Duration, me: &str, priority: Lease
         // This server held the lease before a restart. Acquiring it again invalidates the old token.
         return LeaseAction::Acquire;
     }
+    if observed.holder_is_lost && unchanged >= RENEWAL_MISSED_AFTER && priority != LeasePreference::LastResort {
+        return LeaseAction::Acquire;
+    }
     match priority {
         LeasePreference::Local if !observed.holder_is_local => {
             let up = now.saturating_sub(observed.watching_since);
@@ -137,7 +148,7 @@ fn decide_held(observed: &ObservedLease, held: HeldLease, now: Duration, me: &st
     if !still_ours || since >= STEP_DOWN_AFTER {
         return LeaseAction::StepDown;
     }
-    if since >= RENEW_INTERVAL {
+    if since >= RENEW_INTERVAL || observed.is_adopted {
         LeaseAction::Renew
     } else {
         LeaseAction::Wait
@@ -156,12 +167,18 @@ fn stagger(rank: u32) -> Duration {
 #[derive(Debug)]
 pub struct LeaseWatcher {
     last: ObservedLease,
+    /// Highest token that this server has held or tried to replace. No such token is adopted.
+    used_token: i64,
+    /// True if an acquisition may still commit.
+    is_acquiring: bool,
 }
 
 impl LeaseWatcher {
     /// Starts watching at `now`.
     pub fn new(now: Duration) -> Self {
         Self {
+            used_token: 0,
+            is_acquiring: false,
             last: ObservedLease {
                 watching_since: now,
                 unchanged_since: now,
@@ -196,7 +213,32 @@ impl LeaseWatcher {
         self.last.lease = lease;
         self.last.renewal = renewal;
         self.last.held = held;
+        if let Some(held) = held {
+            (self.used_token, self.is_acquiring) = (held.token, false);
+        }
         self.last.clone()
+    }
+
+    /// Records that an acquisition of the lease, as last observed, has an unknown outcome.
+    pub fn record_unconfirmed_acquisition(&mut self) {
+        let replaced = self.last.lease.as_ref().map_or(0, |(_, revision)| *revision);
+        (self.used_token, self.is_acquiring) = (self.used_token.max(replaced), true);
+    }
+
+    /// Returns the new state of the lease if the last observation shows an acquisition or renewal by the server `me`
+    /// that committed after its timeout. It counts from that observation, as it does for the other servers.
+    pub fn adopt(&mut self, me: &str) -> Option<HeldLease> {
+        let (_, token) = self.last.lease.as_ref().filter(|(holder, _)| holder == me)?;
+        let is_new = match self.last.held {
+            Some(held) => *token == held.token && self.last.renewal > held.renewal,
+            None => self.is_acquiring && *token > self.used_token,
+        };
+        self.used_token = self.used_token.max(*token);
+        is_new.then_some(HeldLease {
+            token: *token,
+            renewal: self.last.renewal.max(*token),
+            renewed_at: self.last.unchanged_since,
+        })
     }
 }
 
@@ -459,7 +501,10 @@ mod tests {
             held: Some(held),
             ..ObservedLease::default()
         };
+        let mut adopted = with(Some((ME, 10)));
+        adopted.is_adopted = true;
         for (case, observed, now, expected) in [
+            ("adopted", adopted, 1000, Renew),
             ("fresh", with(Some((ME, 10))), 2999, Wait),
             ("due", with(Some((ME, 10))), 3000, Renew),
             ("could not renew", with(Some((ME, 10))), 6000, StepDown),
@@ -478,7 +523,20 @@ mod tests {
     }
 
     #[test]
-    fn holder_steps_down_before_others_may_take_over() {
+    fn token_of_an_earlier_process_is_not_adopted() {
+        let mut watcher = LeaseWatcher::new(ms(0));
+        watcher.last = seen(Some(ME), true, 0);
+        assert_eq!(watcher.adopt(ME), None);
+        watcher.record_unconfirmed_acquisition();
+        assert_eq!(watcher.adopt(ME), None);
+        watcher.last.lease = Some((ME.into(), 20));
+        assert_eq!(watcher.adopt("us-1"), None);
+        assert_eq!(watcher.adopt(ME).map(|held| held.token), Some(20));
+        assert_eq!(watcher.adopt(ME), None, "a token starts only one tenure");
+    }
+
+    #[test]
+    fn isolated_holder_steps_down_before_its_lease_expires() {
         assert!(STEP_DOWN_AFTER < TTL);
         assert!(RENEW_INTERVAL * 2 < STEP_DOWN_AFTER);
     }

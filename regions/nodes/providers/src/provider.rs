@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 ///
 /// Every method is idempotent for the UID of its claim or environment. It may be interrupted at any point, and then be
 /// called again on another server, so a provider keeps nothing in memory that the second call needs.
+/// If the first server is cut off, its call may overlap the second for a few seconds.
 #[async_trait]
 pub trait NodeProvider: Send + Sync {
     /// Creates the claim's machine, unless it exists, and waits until it is starting.
