@@ -26,10 +26,12 @@ use hanse_api::tenants::kubernetes_version::Version;
 use hanse_api::tenants::version_catalog::KubernetesVersion;
 use hanse_api::tenants::virtual_cluster_instance::version_in_use;
 use hanse_controller::{Cache, CachedObject, Delta, Handlers, Index, KindCache, ObjectRef, Scope};
+use parking_lot::Mutex;
 
 use crate::agents::intent_records::IntentCache;
 use crate::agents::observation::{MAX_TENANTS, Observation};
 use crate::app_cache::{AppCache, AppChange};
+use crate::placement::index::PlacementIndex;
 use crate::space_cache::SpaceCache;
 use crate::tenants::node_kinds::NodeKinds;
 use crate::tenants::template_cache::TemplateCache;
@@ -72,8 +74,10 @@ pub enum Change {
     SpaceTemplate(String),
     /// An app or one of its instances.
     App(AppChange),
-    /// A region.
+    /// The existence or the spec of a region.
     Region(String),
+    /// Anything else of a region.
+    RegionStatus(String),
     /// A server by its name, or the revoked key of a removed server by its hash.
     Server(String),
     /// The intent of a cluster.
@@ -141,6 +145,11 @@ pub struct ManagementCache {
     by_cluster: Index<String>,
     /// The part of `by_cluster` that is not fast asleep. A host may have many thousands of sleeping tenants.
     active_by_cluster: Index<String>,
+    /// The vClusters, by their host namespace.
+    pub(crate) by_host_namespace: Index<String>,
+    pub(crate) placement: PlacementIndex,
+    /// Results of [`Self::load_of`], by cluster.
+    loads: Mutex<BTreeMap<String, usize>>,
     sessions: BTreeMap<String, SessionState>,
     started: Timestamp,
     /// Time before which this server's view of the agents was in doubt.
@@ -169,6 +178,11 @@ impl ManagementCache {
         };
         let before = self.catalog_in_use();
         self.by_version.set(key, tenant.and_then(version_in_use));
+        let release = tenant.and_then(|tenant| tenant.status.helm.as_ref());
+        self.by_host_namespace.set(key, release.map(|r| r.namespace.clone()));
+        if let Some(store) = self.stores.object(key) {
+            self.loads.get_mut().remove(&store.spec.cluster);
+        }
         self.index_activity(key);
         let mut changes = vec![Change::Tenant(key.clone())];
         changes.extend((before != self.catalog_in_use()).then_some(Change::Versions));
@@ -200,10 +214,15 @@ impl ManagementCache {
         self.by_tenant.set(key, store.map(|store| store.spec.tenant.clone()));
         let clusters = self.by_cluster.set(key, store.map(|store| store.spec.cluster.clone()));
         self.index_activity(key);
+        for cluster in &clusters {
+            self.loads.get_mut().remove(cluster);
+        }
         [Change::Store(key.clone(), clusters)]
     }
 
     fn index_activity(&mut self, key: &ObjectRef) {
+        self.placement
+            .update(key, self.tenants.object(key), self.stores.object(key));
         let is_fast_asleep = self
             .placed(key)
             .is_some_and(|(tenant, _)| tenant.object.status.sleep.is_stopped());
@@ -232,6 +251,12 @@ impl ManagementCache {
         let report = observation.and_then(|found| found.object.spec.tenant(tenant));
         let sized = report.filter(|report| report.ready_replicas.is_some());
         sized.map_or(slots, |report| report.size.slots().min(MAX_TENANTS).max(slots))
+    }
+
+    /// Returns the slots that are used on `cluster`. It calls `count` only if the cluster, its observation or one of
+    /// its tenants has changed.
+    pub(crate) fn load_of(&self, cluster: &str, count: impl FnOnce() -> usize) -> usize {
+        *self.loads.lock().entry(cluster.to_owned()).or_insert_with(count)
     }
 
     /// Returns true if `cluster` has the `pod` runtime, whose reports can free capacity.
@@ -432,17 +457,26 @@ impl Cache for ManagementCache {
     fn handlers(&self) -> Handlers<Self> {
         Handlers::<Self>::default()
             .store(PROJECTS, |c| &mut c.projects, |key| Change::Project(key.name))
-            .store(CLUSTERS, |c| &mut c.clusters, |key| Change::Cluster(key.name))
+            .on(CLUSTERS, |c, delta| {
+                c.clusters.apply(delta);
+                c.loads.get_mut().remove(&delta.key.name);
+                [Change::Cluster(delta.key.name.clone())]
+            })
             .store(AGENT_KEYS, |c| &mut c.agent_keys, |key| Change::Cluster(key.name))
-            .store(REGIONS, |c| &mut c.regions, |key| Change::Region(key.name))
+            .on(REGIONS, |c, delta| {
+                match c.regions.apply_and_compare(delta, |region| region.spec.clone()) {
+                    true => [Change::Region(delta.key.name.clone())],
+                    false => [Change::RegionStatus(delta.key.name.clone())],
+                }
+            })
             .store(SERVERS, |c| &mut c.servers, |key| Change::Server(key.name))
             .store(REVOKED_KEYS, |c| &mut c.revoked_keys, |key| Change::Server(key.name))
             .store(REGION_LEASES, |c| &mut c.leases, |key| Change::Lease(key.name))
-            .store(
-                OBSERVATIONS,
-                |c| &mut c.observations,
-                |key| Change::Observation(key.name),
-            )
+            .on(OBSERVATIONS, |c, delta| {
+                c.observations.apply(delta);
+                c.loads.get_mut().remove(&delta.key.name);
+                [Change::Observation(delta.key.name.clone())]
+            })
             .store(CLUSTER_ROLE_TEMPLATES, |c| &mut c.roles, |key| Change::Role(key.name))
             .store(CLUSTER_ACCESSES, |c| &mut c.accesses, |key| Change::Role(key.name))
             .store(KUBERNETES_VERSIONS, |c| &mut c.versions, |_| Change::Versions)

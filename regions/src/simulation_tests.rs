@@ -236,6 +236,31 @@ async fn failed_coordinator_is_replaced_and_later_reclaims_its_region() {
 }
 
 #[tokio::test]
+async fn lease_of_a_lost_server_passes_on_after_one_missed_renewal() {
+    let mut sim = Simulation::three_regions().await;
+    let before = sim.lease(&region("eu")).await;
+    sim.lost_servers.lock().push("eu-1".into());
+    sim.advance(TTL).await;
+    assert_eq!(sim.lease(&region("eu")).await, before, "it still renews");
+    sim.kill("eu");
+    sim.advance(TTL - RENEW_INTERVAL).await;
+    assert_ne!(sim.lease(&region("eu")).await.0, "eu-1");
+}
+
+#[tokio::test]
+async fn lease_that_commits_late_is_adopted_and_kept() {
+    let mut sim = Simulation::three_regions().await;
+    let late_leases = &sim.nodes["ap-1"].management.late_leases;
+    late_leases.store(true, std::sync::atomic::Ordering::Relaxed);
+    sim.kill("eu");
+    sim.advance(TTL * 2).await;
+    let taken = sim.lease(&region("eu")).await;
+    sim.advance(TTL * 5).await;
+    assert_eq!(sim.lease(&region("eu")).await, taken);
+    assert_eq!(sim.coordinators(&region("eu")), ["ap-1".to_owned()].into());
+}
+
+#[tokio::test]
 async fn drained_region_hands_over_its_leases_until_it_is_undrained() {
     let sim = Simulation::three_regions().await;
     assert_eq!(sim.lease(&Scope::Fleet).await.0, "ap-1");

@@ -30,10 +30,11 @@ test('an administrator creates, edits and deletes a placement policy @slow', asy
 
   await button(page, name).click();
   await choose(page, 'Automatic failover', 'Off');
+  await page.getByLabel('Seconds before failback').fill('60');
   await button(page, 'Save').click();
   await expect(row).toContainText('Off');
   const failover = { enabled: false, afterSeconds: 30 };
-  expect((await api('GET', path)).spec).toEqual({ allowedRegions: ['eu'], failover });
+  expect((await api('GET', path)).spec).toEqual({ allowedRegions: ['eu'], failover, failback: { afterSeconds: 60 } });
 
   await row.getByRole('button', { name: /^Actions for/ }).click();
   await page.getByRole('menuitem', { name: 'Delete' }).click();

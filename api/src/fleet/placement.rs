@@ -8,7 +8,9 @@ pub use runtime::{lacks_nodes, runtime_on, runtime_problem};
 
 use super::Cluster;
 use super::intent::{BackingStore, Runtime};
-use super::placement_policy::{self, DEFAULT_FAILOVER_AFTER_SECONDS, PlacementPolicySpec};
+use super::placement_policy::{
+    self, DEFAULT_FAILBACK_AFTER_SECONDS, DEFAULT_FAILOVER_AFTER_SECONDS, PlacementPolicySpec,
+};
 use crate::access::Project;
 use crate::kinds::ANNOTATION_REGION;
 use crate::meta::ObjectMeta;
@@ -34,6 +36,8 @@ pub struct Rules {
     pub failover_after: Option<Duration>,
     /// True if a policy sets that time.
     pub has_explicit_wait: bool,
+    /// Time for which the requested region must be healthy before a failback. `None` disables failback.
+    pub failback_after: Option<Duration>,
     /// True if a failover or a drain may delete the volumes of a vCluster.
     pub discard_volumes: bool,
     /// Place of the state of a new tenant cluster under the `helm` runtime, if a policy sets it.
@@ -47,6 +51,7 @@ impl Default for Rules {
             preferred_regions: Vec::new(),
             failover_after: Some(Duration::from_secs(DEFAULT_FAILOVER_AFTER_SECONDS.into())),
             has_explicit_wait: false,
+            failback_after: Some(Duration::from_secs(DEFAULT_FAILBACK_AFTER_SECONDS.into())),
             discard_volumes: false,
             backing_store: None,
         }
@@ -89,6 +94,7 @@ pub fn rules(
 ) -> Result<Rules, PlacementError> {
     let mut rules = Rules::default();
     let (mut is_enabled, mut seconds) = (true, DEFAULT_FAILOVER_AFTER_SECONDS);
+    let (mut fails_back, mut failback_seconds) = (true, DEFAULT_FAILBACK_AFTER_SECONDS);
     for (owner, meta) in [("project", project), ("tenant cluster", tenant)] {
         let Some(name) = placement_policy::selected(meta) else {
             continue;
@@ -117,7 +123,10 @@ pub fn rules(
         rules.discard_volumes = policy.discard_volumes.unwrap_or(rules.discard_volumes);
         is_enabled = policy.failover.enabled.unwrap_or(is_enabled);
         seconds = policy.failover.after_seconds.unwrap_or(seconds);
+        fails_back = policy.failback.enabled.unwrap_or(fails_back);
+        failback_seconds = policy.failback.after_seconds.unwrap_or(failback_seconds);
     }
+    rules.failback_after = fails_back.then(|| Duration::from_secs(failback_seconds.into()));
     rules.failover_after = is_enabled.then(|| Duration::from_secs(seconds.into()));
     Ok(rules)
 }
@@ -448,8 +457,7 @@ mod tests {
             preferred_regions: vec!["us".into()],
             failover_after: Some(Duration::from_secs(30)),
             has_explicit_wait: true,
-            discard_volumes: false,
-            backing_store: None,
+            ..Rules::default()
         };
         assert_eq!(rules_of("west", "east"), Ok(narrowed));
         let manual = rules_of("west", "manual").unwrap();

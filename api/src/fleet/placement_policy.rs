@@ -12,6 +12,8 @@ pub const ANNOTATION_PLACEMENT_POLICY: &str = "hanse.dev/placement-policy";
 pub const DEFAULT_FAILOVER_AFTER_SECONDS: u32 = 10;
 /// The default under the `helm` runtime. It leaves time for a restart of the agent's pod.
 pub const DEFAULT_HELM_FAILOVER_AFTER_SECONDS: u32 = 60;
+/// Seconds for which a region must be healthy before its tenant clusters return, unless a policy says otherwise.
+pub const DEFAULT_FAILBACK_AFTER_SECONDS: u32 = 300;
 /// Shortest wait, in seconds. A shorter one would mistake a leader election or a burst of packet loss for a failure.
 pub const MIN_FAILOVER_AFTER_SECONDS: u32 = 5;
 /// Longest wait, in seconds.
@@ -35,6 +37,9 @@ pub struct PlacementPolicySpec {
     /// What happens when the host becomes unreachable, or cannot run the control plane.
     #[serde(skip_serializing_if = "is_default")]
     pub failover: FailoverPolicy,
+    /// Whether a tenant cluster returns to its requested region after a failover or a drain.
+    #[serde(skip_serializing_if = "is_default")]
+    pub failback: FailbackPolicy,
     /// True if a failover or a drain may move a vCluster that has volume claims, which deletes its volumes. The default
     /// is false.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -54,6 +59,18 @@ pub struct FailoverPolicy {
     pub enabled: Option<bool>,
     /// Seconds for which the host must be unreachable first, from 5 to 86400. The default is 10, or 60 under the
     /// `helm` runtime. A control plane that fails on a reachable host gets this time too, but at least 60 seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after_seconds: Option<u32>,
+}
+
+/// Settings of automatic failback.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct FailbackPolicy {
+    /// True if the tenant cluster returns, which restarts its control plane. The default is true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub enabled: Option<bool>,
+    /// Seconds for which a host in the region must be connected first, from 5 to 86400. The default is 300.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after_seconds: Option<u32>,
 }
@@ -78,9 +95,14 @@ pub fn validate(policy: &PlacementPolicy) -> Vec<Cause> {
     errors.extend(validate_regions("spec.allowedRegions", allowed, &[]));
     errors.extend(validate_regions("spec.preferredRegions", preferred, allowed));
     let (min, max) = (MIN_FAILOVER_AFTER_SECONDS, MAX_FAILOVER_AFTER_SECONDS);
-    if let Some(seconds) = spec.failover.after_seconds.filter(|n| !(min..=max).contains(n)) {
-        let message = format!("Invalid value: {seconds}: must be from {min} to {max}");
-        errors.push(Cause::invalid("spec.failover.afterSeconds", message));
+    for (field, seconds) in [
+        ("spec.failover.afterSeconds", spec.failover.after_seconds),
+        ("spec.failback.afterSeconds", spec.failback.after_seconds),
+    ] {
+        if let Some(seconds) = seconds.filter(|n| !(min..=max).contains(n)) {
+            let message = format!("Invalid value: {seconds}: must be from {min} to {max}");
+            errors.push(Cause::invalid(field, message));
+        }
     }
     errors
 }
@@ -126,6 +148,7 @@ mod tests {
                 "spec.preferredRegions[0]",
             ),
             (json!({"failover": {"afterSeconds": 4}}), "spec.failover.afterSeconds"),
+            (json!({"failback": {"afterSeconds": 0}}), "spec.failback.afterSeconds"),
         ];
         for (spec, expected) in cases {
             let mut policy = PlacementPolicy::default();

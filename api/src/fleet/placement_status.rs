@@ -22,6 +22,10 @@ pub struct PlacementStatus {
     /// Region of that cluster.
     #[serde(skip_serializing_if = "is_default")]
     pub region: String,
+    /// Requested region that it had to leave in an outage or a drain. It returns there, unless its policy turns
+    /// failback off. A requested move clears this field.
+    #[serde(skip_serializing_if = "is_default")]
+    pub displaced_from: String,
     /// Host epoch. It increases with each change of host.
     #[serde(skip_serializing_if = "is_default")]
     pub epoch: u64,
@@ -80,6 +84,16 @@ pub struct HostChange {
     /// True if this failover undid a move or a drain.
     #[serde(skip_serializing_if = "is_default")]
     pub rollback: bool,
+    /// True if no user asked for this move, which returned the tenant cluster to its requested region.
+    #[serde(skip_serializing_if = "is_default")]
+    pub failback: bool,
+}
+
+impl HostChange {
+    /// Returns true if a user asked for this change.
+    pub fn is_requested(&self) -> bool {
+        self.reason == HostChangeReason::Move && !self.failback
+    }
 }
 
 /// Cause of a change of host.
@@ -88,7 +102,7 @@ pub enum HostChangeReason {
     /// The previous host was unreachable, or could not run the control plane.
     #[default]
     Failover,
-    /// A user asked for the move.
+    /// A user asked for the move, or it is a failback.
     Move,
     /// The previous region was drained.
     Drain,

@@ -167,7 +167,8 @@ impl Workloads {
             name,
             "--project",
             PROJECT,
-            "--region",
+            // With a requested region, it would fail back in the middle of a later round.
+            "--cluster",
             FIRST_REGION,
             flag,
             value,

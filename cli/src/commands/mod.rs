@@ -64,7 +64,7 @@ pub(crate) enum Command {
     Kill(fleet::region::RegionArgs),
     /// Restart a local region
     ///
-    /// Tenant clusters that have failed over do not move back.
+    /// Tenant clusters that have failed over return after five minutes, if they requested this region.
     #[cfg(feature = "server")]
     Start(fleet::region::RegionArgs),
     /// Log in with an identity provider, an access key or a password

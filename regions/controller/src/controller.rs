@@ -208,7 +208,11 @@ impl<R: Reconciler> Controller<R> {
             RunOutcome::Stepped => {
                 self.stats.lock().steps += 1;
                 let hot_loop = self.queue.consecutive_changes(key) + 1 >= HOT_LOOP_THRESHOLD;
-                let next = if hot_loop { now + self.backoff(key) } else { now };
+                let next = if hot_loop {
+                    now + self.backoff(key).min(R::MAX_HOT_LOOP_DELAY)
+                } else {
+                    now
+                };
                 if hot_loop {
                     tracing::warn!(controller = R::NAME, %key, "reconciliation is not converging; backing off");
                 }
@@ -384,7 +388,7 @@ mod tests {
     }
 
     /// Test reconciler. Keys that start with `bad` always fail, `check` always has a step that finds
-    /// nothing to do, and the others converge after one step.
+    /// nothing to do, `busy` never converges, and the others converge after one step.
     struct Scripted {
         keys: Vec<String>,
         log: Arc<Mutex<Log>>,
@@ -397,6 +401,7 @@ mod tests {
         type Step = String;
         const NAME: &'static str = "scripted";
         const CONCURRENCY: usize = 3;
+        const MAX_HOT_LOOP_DELAY: Duration = Duration::from_millis(200);
 
         fn affected_keys(&self, _cache: &Keys, change: &String) -> Vec<String> {
             assert_ne!(change, "panic in change");
@@ -430,6 +435,7 @@ mod tests {
             match step.as_str() {
                 "panic in step" => panic!("{step}"),
                 "check" => return Ok(StepOutcome::Converged),
+                "busy" => return Ok(StepOutcome::Done),
                 "fenced" => return Err(StepError::Fenced(ctx.fence.scope.clone())),
                 bad if bad.starts_with("bad") => return Err(StepError::Timeout("trying")),
                 _ => {}
@@ -574,6 +580,17 @@ mod tests {
                 .unwrap()
                 .contains("bad: timed out")
         );
+    }
+
+    #[tokio::test]
+    async fn key_that_keeps_changing_waits_no_longer_than_its_reconciler_allows() {
+        let (harness, run) = start(&["busy"]);
+        let watch = async {
+            harness.until(|log| log.steps.len() >= 20).await;
+            harness.cancel.cancel();
+        };
+        let (_, ()) = tokio::join!(harness.drive(run), watch);
+        assert!((1..5).contains(&harness.clock.mono().as_secs()));
     }
 
     #[tokio::test]

@@ -47,6 +47,8 @@ pub trait Reconciler: Send + Sync + 'static {
     const CONCURRENCY: usize = 8;
     /// Interval at which every key is reconciled, even without changes.
     const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
+    /// Longest delay of a key whose runs keep making changes. Lower it if one key collects many objects' changes.
+    const MAX_HOT_LOOP_DELAY: Duration = Duration::MAX;
 
     /// Returns the keys that `change` may affect. `cache` already includes the change.
     fn affected_keys(&self, cache: &Self::Cache, change: &<Self::Cache as Cache>::Change) -> Vec<Self::Key>;

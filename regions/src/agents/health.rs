@@ -91,6 +91,7 @@ impl Reconciler for AgentHealth {
     type Step = Step;
 
     const NAME: &'static str = "agent_health";
+    const CONCURRENCY: usize = 32;
 
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<HealthKey> {
         let region = || self.scope.region().map(|r| HealthKey::Region(r.to_owned()));
@@ -107,7 +108,7 @@ impl Reconciler for AgentHealth {
                 vec![HealthKey::Cluster(cluster.clone())]
             }
             Change::Region(_) | Change::Policy(_) => self.keys(cache),
-            Change::Server(_) => region().into_iter().collect(),
+            Change::Server(_) | Change::RegionStatus(_) => region().into_iter().collect(),
             Change::Project(_)
             | Change::Template { .. }
             | Change::Tenant(_)

@@ -8,26 +8,30 @@
 //! A tenant whose keys cannot be unsealed is sent without them. The agent then reports it as failed, and leaves it as
 //! it is. The same revision is sent again when the keys can be unsealed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use hanse_api::fleet::IntentObject;
 use hanse_api::fleet::intent::{Intent, TenantIntent};
 use hanse_controller::{CachedObject, SharedCache, StepError};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::seal::Sealer;
 use hanse_tunnel::{AgentHub, SessionInfo};
+use tokio::task::coop::unconstrained;
 use tokio_util::sync::CancellationToken;
 
 use super::key_audit::KeyAudit;
-use crate::cache::ManagementCache;
+use crate::cache::{Change, ManagementCache};
 use crate::servers::key_rotation::{key_version, total_key_version};
 use crate::tenant_pki;
 
 /// Interval between retries of undelivered intents when nothing changes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum number of changes of the cache that one round of deliveries takes in.
+const MAX_CHANGES: usize = 4096;
 
 /// An intent and the sealed keys of its tenants.
 struct SealedIntent {
@@ -41,6 +45,27 @@ struct SentIntent {
     replicas: Vec<SessionInfo>,
     /// The tenants whose keys could not be unsealed.
     without_keys: Vec<String>,
+}
+
+/// The connected agents, and what each has been sent, by cluster.
+#[derive(Default)]
+struct Recipients {
+    /// Value of the hub's counter of changes at which `sessions` was read.
+    version: Option<u64>,
+    sessions: BTreeMap<String, Vec<SessionInfo>>,
+    sent: BTreeMap<String, SentIntent>,
+    /// The clusters whose agent may lack its latest intent.
+    pending: BTreeSet<String>,
+}
+
+impl Recipients {
+    fn note(&mut self, change: Option<Change>) {
+        match change {
+            Some(Change::Intent(cluster)) => self.pending.extend([cluster]),
+            Some(_) => {}
+            None => self.pending.extend(self.sessions.keys().cloned()),
+        }
+    }
 }
 
 /// Task that sends intents to agents.
@@ -60,16 +85,16 @@ pub struct IntentSender {
 impl IntentSender {
     /// Runs until `cancel` is cancelled.
     pub async fn run(self, cancel: CancellationToken) {
-        let (mut version, mut connected) = (self.cache.version(), self.hub.changes());
-        let mut sent = BTreeMap::new();
+        let (mut changes, mut connected) = (self.cache.subscribe(), self.hub.changes());
+        let mut recipients = Recipients::default();
         loop {
-            version.mark_unchanged();
             connected.mark_unchanged();
-            let complete = self.deliver(&mut sent);
-            tokio::select! {
-                biased;
-                () = cancel.cancelled() => return,
-                recorded = self.audit.commit() => if recorded { continue },
+            // One audit commit then covers all intents that have changed meanwhile.
+            let queued = std::iter::from_fn(|| unconstrained(changes.recv()).now_or_never());
+            queued.take(MAX_CHANGES).for_each(|change| recipients.note(change));
+            let complete = self.deliver(&mut recipients);
+            if !complete && cancel.run_until_cancelled(self.audit.commit()).await == Some(true) {
+                continue;
             }
             let retry = async {
                 if complete {
@@ -80,7 +105,7 @@ impl IntentSender {
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => return,
-                changed = version.changed() => if changed.is_err() { return },
+                change = changes.recv() => recipients.note(change),
                 changed = connected.changed() => if changed.is_err() { return },
                 () = retry => {}
             }
@@ -88,51 +113,69 @@ impl IntentSender {
     }
 
     /// Sends all pending intents. Returns true if none remain.
-    fn deliver(&self, sent: &mut BTreeMap<String, SentIntent>) -> bool {
+    fn deliver(&self, recipients: &mut Recipients) -> bool {
+        self.read_sessions(recipients);
+        for cluster in std::mem::take(&mut recipients.pending) {
+            if !self.deliver_to(&cluster, recipients) {
+                recipients.pending.insert(cluster);
+            }
+        }
+        recipients.pending.is_empty()
+    }
+
+    /// Reads the sessions if they have changed, and marks the clusters that have new ones as pending.
+    fn read_sessions(&self, recipients: &mut Recipients) {
+        let version = *self.hub.changes().borrow();
+        if recipients.version.replace(version) == Some(version) {
+            return;
+        }
         let mut sessions = BTreeMap::<String, Vec<SessionInfo>>::new();
         for session in self.hub.sessions() {
+            let known = recipients.sessions.get(&session.cluster);
+            if known.is_none_or(|known| !known.contains(&session)) {
+                recipients.pending.insert(session.cluster.clone());
+            }
             sessions.entry(session.cluster.clone()).or_default().push(session);
         }
-        sent.retain(|cluster, _| sessions.contains_key(cluster));
+        recipients.sent.retain(|cluster, _| sessions.contains_key(cluster));
         self.audit.retain(|cluster| sessions.contains_key(cluster));
-        let mut complete = true;
-        for (cluster, replicas) in sessions {
-            let Some(revision) = self
-                .cache
-                .read(|cache| cache.intents.get_by_name(&cluster).map(|i| i.revision))
-            else {
-                continue;
-            };
-            if let Some(last) = sent.get(&cluster)
-                && last.revision == revision
-                && replicas.iter().all(|replica| last.replicas.contains(replica))
-                && !last.without_keys.iter().any(|tenant| self.can_unseal(tenant))
-            {
-                complete &= last.without_keys.is_empty();
-                continue;
+        recipients.sessions = sessions;
+    }
+
+    /// Sends the intent of `cluster`, unless its agent has it. Returns false if another attempt must follow.
+    fn deliver_to(&self, cluster: &str, recipients: &mut Recipients) -> bool {
+        let revision = self
+            .cache
+            .read(|cache| Some(cache.intents.get_by_name(cluster)?.revision));
+        let Some((revision, replicas)) = revision.zip(recipients.sessions.get(cluster).cloned()) else {
+            return true;
+        };
+        if let Some(last) = recipients.sent.get(cluster)
+            && last.revision == revision
+            && replicas.iter().all(|replica| last.replicas.contains(replica))
+            && !last.without_keys.iter().any(|tenant| self.can_unseal(tenant))
+        {
+            return last.without_keys.is_empty();
+        }
+        match self.send(cluster, recipients) {
+            Ok(Some((revision, without_keys))) => {
+                let complete = without_keys.is_empty();
+                let sent = SentIntent {
+                    revision,
+                    replicas,
+                    without_keys,
+                };
+                recipients.sent.insert(cluster.to_owned(), sent);
+                complete
             }
-            match self.send(&cluster) {
-                Ok(Some((revision, without_keys))) => {
-                    complete &= without_keys.is_empty();
-                    sent.insert(
-                        cluster,
-                        SentIntent {
-                            revision,
-                            replicas,
-                            without_keys,
-                        },
-                    );
-                }
-                // The session has ended, or the keys are not cached or not audited yet. Another attempt follows.
-                Ok(None) => complete = false,
-                Err(error) => {
-                    // Never send a partial intent: an agent removes any tenant that its intent does not list.
-                    tracing::error!(cluster, %error, "cannot send the intent");
-                    complete = false;
-                }
+            // The session has ended, or the keys are not cached or not audited yet.
+            Ok(None) => false,
+            Err(error) => {
+                // Never send a partial intent: an agent removes any tenant that its intent does not list.
+                tracing::error!(cluster, %error, "cannot send the intent");
+                false
             }
         }
-        complete
     }
 
     fn can_unseal(&self, tenant: &str) -> bool {
@@ -143,15 +186,15 @@ impl IntentSender {
     }
 
     /// Returns the revision that was sent, and the tenants whose keys it lacks.
-    fn send(&self, cluster: &str) -> Result<Option<(i64, Vec<String>)>, StepError> {
+    fn send(&self, cluster: &str, recipients: &mut Recipients) -> Result<Option<(i64, Vec<String>)>, StepError> {
         let Some(mut sealed) = self.cache.read(|cache| sealed_intent(cache, cluster)) else {
             return Ok(None);
         };
         let revision = sealed.intent.revision;
         let (tenants, without_keys) = unseal_tenants(&self.sealer, &mut sealed);
-        let sessions = self.hub.sessions().into_iter();
-        let sessions = Vec::from_iter(sessions.filter(|session| session.cluster == cluster));
-        if !self.audit.is_recorded(&sessions, &tenants, &sealed.keys) {
+        self.read_sessions(recipients);
+        let sessions = recipients.sessions.get(cluster).map_or(&[][..], Vec::as_slice);
+        if !self.audit.is_recorded(sessions, &tenants, &sealed.keys) {
             return Ok(None);
         }
         let intent = Intent {
@@ -254,7 +297,7 @@ mod tests {
             audit: KeyAudit::new("eu-1", objects(), SystemClock::shared(), SystemRng::shared()),
             clock: Arc::new(ManualClock::new(START)),
         };
-        let mut sent = BTreeMap::new();
+        let mut sent = Recipients::default();
         let seal = |name: &str| {
             let pki = tenant_pki::generate(&format!("uid-{name}"), START).unwrap();
             let sealed = tenant_pki::seal(&sealer, &rng, &format!("uid-{name}"), &pki).unwrap();

@@ -30,11 +30,12 @@ use hanse_api::fleet::internal::IntentSpec;
 use hanse_api::fleet::placement::runtime_on;
 use hanse_api::fleet::{IntentObject, TenantStore};
 use hanse_api::kinds::INTENTS;
-use hanse_api::name::project_of_namespace;
+use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::virtual_cluster_instance::{fixed_simulated_nodes, simulated_gpus};
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::observation::MAX_TENANTS;
 use super::{intent_limits, intent_records};
@@ -80,6 +81,9 @@ impl Reconciler for IntentCompiler {
     type Step = Step;
 
     const NAME: &'static str = "intents";
+    const CONCURRENCY: usize = 32;
+    // While tenants keep arriving on a host, every run writes its intent.
+    const MAX_HOT_LOOP_DELAY: Duration = Duration::from_millis(500);
 
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<String> {
         let clusters = match change {
@@ -89,11 +93,8 @@ impl Reconciler for IntentCompiler {
             Change::Space { cluster, .. } => Vec::from_iter((!cluster.is_empty()).then(|| cluster.clone())),
             // The quotas of spaces and vClusters depend on those of their project.
             Change::Project(project) => {
-                let stores = cache
-                    .stores
-                    .iter()
-                    .filter(|(key, _)| project_of_namespace(&key.namespace) == Some(project));
-                let hosts = stores.map(|(_, store)| store.object.spec.cluster.clone());
+                let stores = cache.stores.of_namespace(&project_namespace(project));
+                let hosts = stores.map(|store| store.object.spec.cluster.clone());
                 Vec::from_iter(BTreeSet::from_iter(hosts.chain(cache.spaces.hosts_of_project(project))))
             }
             Change::Store(_, clusters) => clusters.clone(),
@@ -111,6 +112,7 @@ impl Reconciler for IntentCompiler {
             | Change::Observation(_)
             | Change::Policy(_)
             | Change::Template { .. }
+            | Change::RegionStatus(_)
             | Change::SessionState(_) => Vec::new(),
         };
         clusters

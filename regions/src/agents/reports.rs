@@ -223,10 +223,10 @@ impl Reports {
                 .get_by_name(cluster)
                 .filter(|_| !cache.is_revoked(cluster))?;
             let mut assignment = Assignment::default();
-            let placed = cache
-                .hosted_by(cluster)
-                .map(|(_, store)| store.object.spec.tenant.clone());
-            assignment.tenants.extend(placed);
+            let reported = report.tenants.iter().filter_map(|tenant| cache.host_of(&tenant.tenant));
+            for store in reported.filter(|store| store.object.spec.cluster == cluster) {
+                assignment.tenants.insert(store.object.spec.tenant.clone());
+            }
             if let Some(intent) = cache.intents.get_by_name(cluster) {
                 assignment.add_intent(&intent.object.spec, intent.revision);
             }

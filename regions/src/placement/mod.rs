@@ -2,11 +2,14 @@
 //!
 //! - [`scheduler`], [`failover`]: the controllers that assign the first host and the later ones.
 //! - `status`: the hosts that fit a tenant cluster, and its `status.placement`.
+//! - [`reservations`]: the capacity that assignments in flight use. `index`: the tenant clusters that need work.
 //! - [`hosts`]: authorizes agents' access to key spaces. [`host_epochs`] renews it after a recovery.
 
 pub mod failover;
 pub mod host_epochs;
 pub mod hosts;
+pub(crate) mod index;
+pub mod reservations;
 pub mod scheduler;
 pub(crate) mod status;
 

@@ -3,19 +3,21 @@
 //! **Flow.** [`hanse_api::fleet::placement::choose`] selects a connected cluster for each tenant cluster that has no
 //! `TenantStore`. The choice is narrowed by `spec.clusterRef.cluster` and the `hanse.dev/requested-region` annotation,
 //! and limited by the project's `allowedClusters`, the placement policies, drains and each cluster's capacity.
-//! The key space's fence is first raised to 1. One commit then sets the
+//! The key space first gets the fence 1, its limits and its encryption key, all at once. One commit then sets the
 //! host, finalizer and condition on the tenant cluster, and creates its `TenantStore` with epoch 1 and the sealed PKI.
 //! A restored tenant cluster already has a `TenantStore` without a host. It prefers its previous host, and waits for it
 //! if that keeps its volumes.
 //!
-//! **Guarantees.** Only the holder of the fleet lease places tenants, so two regions never place the same tenant and
-//! the tenant count per cluster is accurate. A tenant has both a host and keys, or neither.
+//! **Guarantees.** Only the holder of the fleet lease places tenants, so two regions never place the same tenant.
+//! [`Reservations`] keep the tenant count per cluster accurate. A tenant has both a host and keys, or neither.
 //!
 //! **Assumptions.** The UID of a tenant cluster is never reused, because it names the key space.
 //!
 //! **Caveats.** Placement happens once. Moving a tenant to another host, with a higher epoch, is left to the `failover`
 //! controller. If a tenant cluster is deleted between the fence and the commit, the fence of the unused key space is
 //! left behind.
+
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use hanse_api::access::Project;
@@ -28,12 +30,15 @@ use hanse_api::fleet::{Cluster, StoreLimits, TenantStore, TenantStoreSpec};
 use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, CLUSTERS, FINALIZER_TENANT, PROJECTS, TENANT_STORES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::external::{ExternalRelease, is_external};
+use hanse_api::tenants::virtual_cluster_instance::store_limits;
 use hanse_api::tenants::{VirtualClusterInstance, issuer};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_state::StoreError;
 use hanse_state::objects::Op;
 
 use super::failover::suspect_hosts;
+use super::reservations::{PACING_INTERVAL, Reservation, Reservations, SharedReservations};
 use super::status;
 use crate::agents::health::AGENT_REVOKED;
 use crate::cache::{Change, ManagementCache};
@@ -51,6 +56,8 @@ const FIRST_EPOCH: u64 = 1;
 pub struct Placement {
     /// URL of the installation, for the service account issuers of new tenant clusters.
     pub external_url: String,
+    /// The assignments in flight.
+    pub reservations: SharedReservations,
 }
 
 /// A step of the `placement` controller.
@@ -68,6 +75,8 @@ pub enum Step {
         cluster: (String, i64),
         /// Name and revision of the project.
         project: (String, i64),
+        /// What the tenant cluster takes on that cluster.
+        reservation: Arc<Reservation>,
     },
     /// Records in the status why the tenant cluster has no host.
     ReportUnschedulable {
@@ -87,8 +96,7 @@ impl Reconciler for Placement {
     type Step = Step;
 
     const NAME: &'static str = "placement";
-    // Place one tenant at a time, so that each choice sees the previous placements.
-    const CONCURRENCY: usize = 1;
+    const CONCURRENCY: usize = 64;
 
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
         match change {
@@ -120,27 +128,28 @@ impl Reconciler for Placement {
             | Change::App(_)
             | Change::Observation(_)
             | Change::Template { .. }
+            | Change::RegionStatus(_)
             | Change::SessionState(_) => Vec::new(),
         }
     }
 
     fn keys(&self, cache: &ManagementCache) -> Vec<ObjectRef> {
-        cache
-            .tenants
-            .iter()
-            .map(|(object_ref, _)| object_ref)
-            .filter(|a| needs_placement(cache, a))
-            .cloned()
-            .collect()
+        let unplaced = cache.placement.unplaced.iter();
+        unplaced.filter(|a| needs_placement(cache, a)).cloned().collect()
     }
 
     fn plan(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
         let Some(tenant) = cache.tenants.get(key).filter(|_| needs_placement(cache, key)) else {
             return Plan::converged();
         };
-        match find_host(cache, key, &tenant.object, now) {
-            Ok(choice) => plan_assignment(cache, key, tenant, choice, now),
-            Err(unschedulable) => plan_unschedulable(
+        let mut reserved = self.reservations.lock();
+        reserved.prune(cache, now);
+        let find = |reserved: &Reservations| find_host(cache, reserved, key, &tenant.object, now);
+        match find(&reserved).map_err(|_| find(&Reservations::default())) {
+            Ok(choice) => plan_assignment(cache, &mut reserved, key, tenant, choice, now),
+            // The assignments in flight take the last slots, unless one of them fails.
+            Err(Ok(_)) => Plan::requeue(now.plus(PACING_INTERVAL)),
+            Err(Err(unschedulable)) => plan_unschedulable(
                 key,
                 tenant,
                 now,
@@ -162,6 +171,7 @@ impl Reconciler for Placement {
                 revision,
                 cluster,
                 project,
+                reservation,
             } => {
                 let extra_ops = vec![
                     assign_store(ctx, object_ref, tenant, &cluster.0, &self.external_url).await?,
@@ -174,6 +184,7 @@ impl Reconciler for Placement {
                         revision: project.1,
                     },
                 ];
+                reservation.keep();
                 update_tenant(ctx, object_ref, tenant, *revision, extra_ops).await
             }
         }
@@ -215,6 +226,7 @@ struct ChosenHost<'a> {
 
 fn find_host<'a>(
     cache: &'a ManagementCache,
+    reserved: &Reservations,
     object_ref: &ObjectRef,
     tenant: &VirtualClusterInstance,
     now: Timestamp,
@@ -250,7 +262,8 @@ fn find_host<'a>(
         reason: status::INVALID_POLICY,
         message: error.0,
     })?;
-    let candidates = status::candidates(cache, object_ref, tenant, &project.object, &rules);
+    let mut candidates = status::candidates(cache, object_ref, tenant, &project.object, &rules);
+    reserved.add_load(cache, object_ref, &mut candidates);
     let (suspect, mut sound) = (suspect_hosts(cache, tenant, now), candidates.clone());
     for candidate in &mut sound {
         candidate.unusable |= suspect.contains(&candidate.cluster.as_str());
@@ -352,6 +365,7 @@ fn explain(request: &PlacementRequest, candidates: &[Candidate], error: &str) ->
 
 fn plan_assignment(
     cache: &ManagementCache,
+    reserved: &mut Reservations,
     object_ref: &ObjectRef,
     tenant: &CachedObject<VirtualClusterInstance>,
     choice: ChosenHost<'_>,
@@ -367,6 +381,10 @@ fn plan_assignment(
             hosted.status.runtime = Some(runtime_on(&choice.cluster.object, &hosted, cache.config(object_ref)));
             crate::tenants::helm::assign(cache, &mut hosted, choice.backing_store);
         }
+    }
+    let release = hosted.status.helm.as_ref();
+    if release.is_some_and(|release| reserved.has_namespace(object_ref, &release.namespace)) {
+        return Plan::requeue(now.plus(PACING_INTERVAL));
     }
     let host = &mut hosted.spec.cluster_ref;
     host.cluster.clone_from(cluster);
@@ -396,6 +414,7 @@ fn plan_assignment(
         format!("place on cluster {cluster}"),
         Step::AssignHost {
             object_ref: object_ref.clone(),
+            reservation: reserved.reserve(cache, object_ref, &hosted, now),
             tenant: Box::new(hosted),
             revision: tenant.revision,
             cluster: (cluster.clone(), choice.cluster.revision),
@@ -439,24 +458,13 @@ async fn assign_store(
 ) -> Result<Op, StepError> {
     let (id, key) = (&tenant.metadata.uid, object_ref.key(TENANT_STORES));
     if tenant.status.deletion.restores == 0 {
-        ctx.tenants
-            .set_fence(id, FIRST_EPOCH)
-            .await
-            .map_err(StepError::TenantStore)?;
         let version = read_key_version(ctx).await?;
         let mut store = tenant_store(ctx, object_ref, id, cluster)?;
         set_key_version(&mut store.metadata, version);
         if tenant.status.helm.is_none() && !is_external(tenant) {
             store.spec.issuer = issuer::public_url(external_url, id);
         }
-        if tenant.status.encryption.is_some() {
-            Box::pin(crate::tenants::encryption::first_key(
-                ctx,
-                &tenant.metadata,
-                &mut store.spec,
-            ))
-            .await?;
-        }
+        Box::pin(prepare_key_space(ctx, tenant, &mut store.spec)).await?;
         return Ok(Op::put(key, &store, None)?);
     }
     let stores = ctx.objects.api::<TenantStore>().within(&key.namespace);
@@ -466,6 +474,34 @@ async fn assign_store(
         .ok_or_else(|| StepError::Conflict(format!("the TenantStore {object_ref}")))?;
     cluster.clone_into(&mut store.spec.cluster);
     Ok(store.update()?)
+}
+
+/// Gives a new key space its fence, its limits and its first encryption key, and records them in `store`.
+async fn prepare_key_space(
+    ctx: &StepCtx,
+    tenant: &VirtualClusterInstance,
+    store: &mut TenantStoreSpec,
+) -> Result<(), StepError> {
+    // The `tenant_lifecycle` controller reports limits that are invalid, or that not all servers support yet.
+    let (id, limits) = (&tenant.metadata.uid, store_limits(&tenant.metadata).unwrap_or_default());
+    let first_key = async {
+        match tenant.status.encryption {
+            Some(_) => crate::tenants::encryption::first_key(ctx, &tenant.metadata, store).await,
+            None => Ok(()),
+        }
+    };
+    let (fenced, limited, encrypted) = tokio::join!(
+        ctx.tenants.set_fence(id, FIRST_EPOCH),
+        ctx.tenants.set_limits(id, limits),
+        first_key
+    );
+    fenced.map_err(StepError::TenantStore)?;
+    match limited {
+        Ok(()) => store.limits = limits,
+        Err(StoreError::LevelTooLow { .. }) => {}
+        Err(error) => return Err(StepError::TenantStore(error)),
+    }
+    encrypted
 }
 
 fn tenant_store(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, cluster: &str) -> Result<TenantStore, StepError> {
@@ -625,6 +661,51 @@ mod tests {
     }
 
     #[test]
+    fn assignment_counts_once_from_its_plan_until_the_cache_shows_it() {
+        // Without `a`, the tie goes to eu. If `a` counted twice, `b` would go to us even after us has got a tenant.
+        for (progress, counts) in [
+            ("held", true),
+            ("dropped", false),
+            ("sent", true),
+            ("sent edited", false),
+            ("sent status", true),
+            ("sent store", true),
+            ("sent status store", true),
+        ] {
+            let (mut fixture, placement) = (Fixture::new(), Placement::default());
+            let plan = |fixture: &Fixture, name| {
+                placement
+                    .plan(&fixture.cache, &tenant_ref(name), START)
+                    .steps
+                    .remove(0)
+                    .step
+            };
+            let first = plan(fixture.tenant(&vci("a")).tenant(&vci("b")), "a");
+            let Step::AssignHost {
+                tenant, reservation, ..
+            } = &first
+            else {
+                panic!("{first:?}")
+            };
+            if progress.contains("sent") {
+                reservation.keep();
+            }
+            for word in progress.split(' ') {
+                match word {
+                    "edited" => fixture.tenant(&vci("a")),
+                    "status" => fixture.tenant(tenant),
+                    "store" => fixture.store("a", "eu"),
+                    _ => continue,
+                };
+            }
+            let _held = (progress == "held").then_some(first);
+            assert_eq!(placed_on(&[plan(&fixture, "b")]) == Some("us"), counts, "{progress}");
+            fixture.store("old", "us");
+            assert_eq!(placed_on(&[plan(&fixture, "b")]), Some("eu"), "{progress}");
+        }
+    }
+
+    #[test]
     fn failing_host_comes_last_but_one_user_or_project_cannot_make_it_so_for_others() {
         let before = |minutes: i64| Timestamp::from_millis(START.as_millis() - minutes * 60_000);
         // Each tenant is `owner project state minutes`. The new one belongs to kim.
@@ -649,6 +730,9 @@ mod tests {
                 tenant.status.conditions.set(ready, 1, at);
                 tenant.spec.owner = Some(Owner::user(words[0].replace("team", "")));
                 fixture.put(VIRTUAL_CLUSTER_INSTANCES, &ObjectRef::new(words[1], words[0]), &tenant);
+                let store = json!({"metadata": {"name": words[0]}, "spec": {"cluster": "eu"}});
+                fixture.put(TENANT_STORES, &ObjectRef::new(words[1], words[0]), &store);
+                fixture.store(&words[..2].concat(), "us");
             }
             new.spec.owner = Some(Owner::user("kim"));
             assert_eq!(

@@ -68,7 +68,7 @@ pub(crate) fn candidates(
                 tenants: if slots == 0 {
                     cache.tenants_on(name)
                 } else {
-                    load(cache, cluster)
+                    cache.load_of(name, || load(cache, cluster))
                 },
                 capacity: cache.capacity_of(name),
             };
@@ -77,19 +77,30 @@ pub(crate) fn candidates(
         .collect()
 }
 
+/// Returns the number of slots that `tenant` needs on `cluster`.
+pub(super) fn slots(
+    cache: &ManagementCache,
+    cluster: &Cluster,
+    key: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+) -> usize {
+    let config = cache.config(key);
+    let slots = config.slots(tenant, placement::runtime_on(cluster, tenant, config));
+    cache.used_slots(cluster.name(), &tenant.metadata.uid, slots)
+}
+
 /// Returns the number of slots that the tenants of `cluster` need.
 fn load(cache: &ManagementCache, cluster: &Cluster) -> usize {
-    let slots = |key: &ObjectRef| {
-        cache.tenants.get(key).map_or(1, |tenant| {
-            let config = cache.config(key);
-            let slots = config.slots(&tenant.object, placement::runtime_on(cluster, &tenant.object, config));
-            cache.used_slots(cluster.name(), &tenant.object.metadata.uid, slots)
-        })
-    };
+    let slots = |key: &ObjectRef| cache.tenants.object(key).map_or(1, |t| slots(cache, cluster, key, t));
     match cluster.status.runtime {
         Some(Runtime::Helm) => cache.hosted_by(cluster.name()).map(|(key, _)| slots(key)).sum(),
         _ => cache.active_on(cluster.name()).map(|(key, _)| slots(key)).sum(),
     }
+}
+
+/// Returns true if a tenant cluster sleeps and has nothing on its host. A vCluster keeps its namespace there.
+pub(crate) const fn is_absent_from_host(status: &VciStatus) -> bool {
+    status.sleep.is_stopped() && status.helm.is_none()
 }
 
 /// Records a tenant cluster's host in its status, and the runtime that it has there.
@@ -105,6 +116,9 @@ pub(crate) fn set_host(cache: &ManagementCache, status: &mut VciStatus, cluster:
     placement.epoch = epoch;
     if let Some(region) = cache.region_of_cluster(cluster) {
         region.clone_into(&mut placement.region);
+    }
+    if placement.region == placement.displaced_from {
+        placement.displaced_from.clear();
     }
 }
 

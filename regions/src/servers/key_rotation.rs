@@ -118,9 +118,9 @@ fn required_key_version(cache: &ManagementCache) -> usize {
         .count()
 }
 
-/// Reads the version of a key that is generated after this call.
+/// Reads the version of a key that is generated after this call. A stale result only causes one more replacement.
 pub(crate) async fn read_key_version(ctx: &StepCtx) -> Result<usize, StepError> {
-    Ok(ctx.objects.api::<RevokedKey>().select(is_marked).await?.len())
+    Ok(ctx.objects.api::<RevokedKey>().local().select(is_marked).await?.len())
 }
 
 /// Returns the key version of a `TenantStore` or an intent, or 0 if it has none.

@@ -24,7 +24,8 @@ pub(crate) fn retain_awaited(cache: &ManagementCache, registrations: &mut Vec<Re
     if registrations.is_empty() {
         return;
     }
-    let tenants = cache.tenants.iter().map(|(_, tenant)| tenant.object.as_ref());
+    let unplaced = cache.placement.unplaced.iter();
+    let tenants = unplaced.filter_map(|key| cache.tenants.object(key));
     let waiting = tenants.filter(|tenant| tenant.status.placement.cluster.is_empty() && external::is_external(tenant));
     let mut waiting: BTreeMap<&str, _> = waiting.map(|tenant| (tenant.metadata.uid.as_str(), tenant)).collect();
     registrations.retain(|registration| {

@@ -4,8 +4,6 @@
 //! not run, because it sleeps, is being restored or has no acceptable configuration, is listed as sleeping. So is
 //! a deleted one, until it is purged.
 
-use std::collections::BTreeSet;
-
 use hanse_api::Condition;
 use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::intent::{
@@ -72,21 +70,16 @@ pub(crate) fn assign(cache: &ManagementCache, tenant: &mut VirtualClusterInstanc
     }
     let meta = &tenant.metadata;
     // Namespaces are unique across all clusters, because a tenant keeps its own when it moves.
-    let others = cache
-        .tenants
-        .iter()
-        .filter(|(_, other)| other.object.metadata.uid != meta.uid);
-    let releases = others.filter_map(|(_, other)| other.object.status.helm.as_ref());
-    let mut taken: BTreeSet<&str> = releases.map(|release| release.namespace.as_str()).collect();
-    // A deleted tenant cluster keeps its namespace too.
-    let intents = cache
-        .clusters
-        .iter()
-        .filter_map(|(key, _)| cache.intents.get_by_name(&key.name));
-    let listed = intents
-        .flat_map(|intent| &intent.object.spec.tenants)
-        .filter(|other| other.tenant != meta.uid);
-    taken.extend(listed.filter_map(|other| Some(other.helm.as_ref()?.namespace.as_str())));
+    let is_taken = |name: &str| {
+        let users = cache.by_host_namespace.get(name).iter();
+        let mut users = users.filter_map(|key| cache.tenants.object(key));
+        // A deleted tenant cluster keeps its namespace too.
+        let clusters = cache.clusters.objects();
+        let intents = clusters.filter_map(|cluster| cache.intents.get_by_name(cluster.name()));
+        let mut listed = intents.flat_map(|intent| &intent.object.spec.tenants);
+        users.any(|other| other.metadata.uid != meta.uid)
+            || listed.any(|other| other.helm.as_ref().is_some_and(|h| h.namespace == name) && other.tenant != meta.uid)
+    };
     // A restored tenant cluster already has a release.
     let release = tenant.status.helm.get_or_insert_with(|| {
         Box::new(HelmStatus {
@@ -95,8 +88,8 @@ pub(crate) fn assign(cache: &ManagementCache, tenant: &mut VirtualClusterInstanc
             ..HelmStatus::default()
         })
     });
-    if release.namespace.is_empty() || taken.contains(release.namespace.as_str()) {
-        release.namespace = host_namespace(meta, |name| taken.contains(name));
+    if release.namespace.is_empty() || is_taken(&release.namespace) {
+        release.namespace = host_namespace(meta, is_taken);
     }
     if tenant.spec.cluster_ref.namespace.is_empty() {
         tenant.spec.cluster_ref.namespace.clone_from(&release.namespace);

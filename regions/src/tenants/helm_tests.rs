@@ -4,7 +4,9 @@ use hanse_api::Conditions;
 use hanse_api::fleet::intent::{ApplyResult, HelmIntent, Runtime, TenantReport, TenantState};
 use hanse_api::fleet::placement::{Rules, check_target};
 use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
-use hanse_api::kinds::{ANNOTATION_CHART_VERSION, INTENTS, OBSERVATIONS, PLACEMENT_POLICIES, PROJECTS};
+use hanse_api::kinds::{
+    ANNOTATION_CHART_VERSION, INTENTS, OBSERVATIONS, PLACEMENT_POLICIES, PROJECTS, VIRTUAL_CLUSTER_INSTANCES,
+};
 use hanse_api::tenants::sleep::SleepTransition;
 use hanse_api::tenants::{Phase, VirtualClusterInstance};
 use hanse_controller::{ObjectRef, Reconciler, Scope};
@@ -241,4 +243,20 @@ fn state_in_the_cluster_excludes_quotas_and_moves() {
             .unwrap_err()
             .contains("state is stored in its host")
     );
+}
+
+#[test]
+fn concurrent_placements_never_share_a_host_namespace() {
+    let (mut fixture, placement) = (fixture(), scheduler::Placement::default());
+    let plans = [("x-v-y", "z"), ("x", "y-v-z")].map(|(project, name)| {
+        let mut tenant = vci(name);
+        tenant.spec.cluster_ref.cluster = "a".into();
+        let key = ObjectRef::new(format!("p-{project}"), name);
+        tenant.metadata.namespace = Some(key.namespace.clone());
+        fixture
+            .project(project, &["*"])
+            .put(VIRTUAL_CLUSTER_INSTANCES, &key, &tenant);
+        placement.plan(&fixture.cache, &key, START)
+    });
+    assert_eq!(plans.map(|plan| plan.steps.len()), [1, 0]);
 }

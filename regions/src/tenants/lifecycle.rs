@@ -86,6 +86,7 @@ impl Reconciler for TenantLifecycle {
     type Step = Step;
 
     const NAME: &'static str = "tenant_lifecycle";
+    const CONCURRENCY: usize = 32;
 
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
         let mut object_refs: Vec<ObjectRef> = match change {
@@ -104,6 +105,7 @@ impl Reconciler for TenantLifecycle {
             | Change::Space { .. }
             | Change::SpaceTemplate(_)
             | Change::App(_)
+            | Change::RegionStatus(_)
             | Change::SessionState(_) => Vec::new(),
         };
         object_refs.retain(|object_ref| cache.scope_of_tenant(object_ref) == self.scope);
@@ -136,6 +138,10 @@ impl Reconciler for TenantLifecycle {
                 if tenant.object.status.placement.epoch > store.object.spec.epoch {
                     // It has moved, and the cached store still names the previous host, whose reports no longer count.
                     return Plan::converged();
+                }
+                if let Some(deadline) = crate::placement::failover::expected_by(cache, key, now) {
+                    // Reporting the lost host would conflict with the failover, and fail the requests that wait for it.
+                    return Plan::requeue(deadline);
                 }
                 let plan = plan_status_update(key, tenant, "status changed", |status| {
                     compute_status(cache, key, store, now, status)

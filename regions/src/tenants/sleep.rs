@@ -69,6 +69,10 @@ impl Reconciler for Sleep {
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
         match change {
             Change::Tenant(key) | Change::Store(key, _) if self.timer(cache, key).is_some() => vec![key.clone()],
+            // The cluster may have entered this scope.
+            Change::Cluster(name) if cache.scope_of_cluster(name) == self.scope => {
+                cache.hosted_by(name).map(|(key, _)| key.clone()).collect()
+            }
             Change::Region(_) => self.keys(cache),
             _ => Vec::new(),
         }

@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use async_trait::async_trait;
@@ -38,6 +38,8 @@ pub(crate) struct FaultyStore {
     writes: Arc<AtomicU64>,
     /// Value of `writes` from which all requests fail.
     write_limit: AtomicU64,
+    /// If true, writes of leases commit but report a timeout.
+    pub(crate) late_leases: AtomicBool,
 }
 
 impl FaultyStore {
@@ -48,6 +50,7 @@ impl FaultyStore {
             in_flight: AtomicUsize::new(0),
             writes,
             write_limit: AtomicU64::new(u64::MAX),
+            late_leases: AtomicBool::new(false),
         })
     }
 
@@ -116,6 +119,9 @@ impl Store for FaultyStore {
         let _in_flight = self.enter().await?;
         let counts = changes_objects(&req);
         let response = self.inner.txn(access, req).await?;
+        if !counts && self.late_leases.load(Ordering::Relaxed) {
+            return Err(StoreError::Timeout);
+        }
         if counts && response.succeeded {
             self.writes.fetch_add(1, Ordering::Relaxed);
         }

@@ -196,6 +196,8 @@ pub(crate) struct Simulation {
     pub(crate) nodes: BTreeMap<String, Node>,
     pub(crate) agents: BTreeMap<String, Arc<Agent>>,
     pub(crate) cloud: Arc<Cloud>,
+    /// The servers that Raft reports as lost.
+    pub(crate) lost_servers: Arc<Mutex<Vec<String>>>,
     writes: Arc<AtomicU64>,
     ids: u64,
 }
@@ -217,6 +219,7 @@ impl Simulation {
             nodes: BTreeMap::new(),
             agents: BTreeMap::new(),
             cloud: Arc::default(),
+            lost_servers: Arc::default(),
             writes: Arc::default(),
             ids: 0,
         }
@@ -264,7 +267,9 @@ impl Simulation {
         let mut manager = hanse_controller::Manager::default();
         hanse_quota::register(&mut manager);
         let audited = objects.with_author(crate::audit::server_author(&server, &self.shared, &self.rng));
+        let lost = Arc::clone(&self.lost_servers);
         let deps = RegionsDeps {
+            lost_servers: Box::new(move || lost.lock().iter().cloned().collect()),
             external_url: "https://hanse.example".into(),
             tenant_domain: None,
             inspector: hanse_nodes::Inspector {

@@ -39,7 +39,7 @@ pub(crate) enum RegionCommand {
     /// The region's servers keep voting and serving requests. The drain is refused if the other regions would have no
     /// quorum without them.
     Drain(DrainArgs),
-    /// Let a drained region take leaders, coordinators and tenant clusters again; no tenant cluster moves back
+    /// Let a drained region take leaders, coordinators and tenant clusters again; those that requested it return
     Undrain {
         /// Name of the region
         region: String,
@@ -83,7 +83,7 @@ pub(crate) async fn region(app: &App, command: &RegionCommand) -> Result<()> {
             }
             set_drain(&management, region, false).await?;
             app.output
-                .note("tenant clusters stay where they are; move one back with `hanse move NAME --to CLUSTER`");
+                .note("tenant clusters that requested this region return, unless their policy turns failback off");
             app.output.line(&format!("{region} undrained"))
         }
     }

@@ -30,7 +30,7 @@ const RESULT_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) enum DrillCommand {
     /// Isolate a region, measure what clients see through the other regions, and restore it
     ///
-    /// The region's tenant clusters really fail over, and they stay on their new hosts. The drill is refused if the
+    /// The region's tenant clusters really fail over, and may fail back afterwards. The drill is refused if the
     /// other regions would have no quorum. The region is restored on time even if this command is interrupted.
     RegionLoss(RegionLossArgs),
     /// List drills

@@ -10,7 +10,7 @@ use crate::output::table::Table;
 use clap::{Args, Subcommand};
 use hanse_api::ObjectMeta;
 use hanse_api::fleet::intent::BackingStore;
-use hanse_api::fleet::placement_policy::{ANNOTATION_PLACEMENT_POLICY, FailoverPolicy};
+use hanse_api::fleet::placement_policy::{ANNOTATION_PLACEMENT_POLICY, FailbackPolicy, FailoverPolicy};
 use hanse_api::fleet::{PlacementPolicy, PlacementPolicySpec};
 use hanse_api::kinds::PLACEMENT_POLICIES;
 use hanse_api::name::check_label;
@@ -61,6 +61,12 @@ pub(crate) struct CreateArgs {
     /// Time for which the host must be unreachable first, from 5s to 24h [default: 10s; 60s for a vCluster]
     #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     failover_after: Option<Duration>,
+    /// Return a tenant cluster to its requested region after a failover or a drain [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    failback: Option<bool>,
+    /// Time for which the region must be healthy first, from 5s to 24h [default: 5m]
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
+    failback_after: Option<Duration>,
     /// Let a failover or a drain move a vCluster that has volume claims, which deletes its volumes [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     discard_volumes: Option<bool>,
@@ -133,6 +139,10 @@ pub(crate) async fn placement_policy(app: &App, command: &PlacementPolicyCommand
                 preferred_regions: args.preferred_regions.clone(),
                 discard_volumes: args.discard_volumes,
                 backing_store: args.backing_store,
+                failback: FailbackPolicy {
+                    enabled: args.failback,
+                    after_seconds: args.failback_after.map(seconds),
+                },
                 failover: FailoverPolicy {
                     enabled: args.failover,
                     after_seconds: args.failover_after.map(seconds),
@@ -157,6 +167,7 @@ fn table(policies: &[Served<PlacementPolicy>]) -> Table {
         "FAILOVER",
         "AFTER",
         "STORE",
+        "FAILBACK",
     ]);
     for policy in policies {
         let (spec, failover) = (&policy.spec, &policy.spec.failover);
@@ -171,6 +182,12 @@ fn table(policies: &[Served<PlacementPolicy>]) -> Table {
                 .map(|seconds| format!("{seconds} s"))
                 .unwrap_or_default(),
             spec.backing_store.map(|store| format!("{store:?}")).unwrap_or_default(),
+            match (spec.failback.enabled, spec.failback.after_seconds) {
+                (Some(false), _) => "no".to_owned(),
+                (_, Some(seconds)) => format!("after {seconds} s"),
+                (Some(true), None) => "yes".to_owned(),
+                (None, None) => String::new(),
+            },
         ]);
     }
     table

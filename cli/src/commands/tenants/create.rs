@@ -30,7 +30,7 @@ pub(crate) struct CreateArgs {
     pub(crate) project: ProjectArgs,
     #[command(flatten)]
     pub(crate) definition: DefinitionArgs,
-    /// Region to start the tenant cluster in; only a placement policy keeps it there [default: any]
+    /// Region to start in, and to return to after a failover; only a placement policy keeps it there [default: any]
     #[arg(long, value_name = "NAME", conflicts_with = "cluster")]
     pub(crate) region: Option<String>,
     /// Connected cluster to start the tenant cluster on [default: any]

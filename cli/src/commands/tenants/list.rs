@@ -205,6 +205,7 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     line("Cluster", host(vci));
     line("Region", tenant::region(vci));
     let placement = &vci.status.placement;
+    line("Away from", &placement.displaced_from);
     line("Moving to", &placement.requested_cluster);
     let policy = objects::annotation(&vci.metadata, ANNOTATION_PLACEMENT_POLICY);
     line("Placement", policy);
@@ -255,6 +256,8 @@ fn host_changes(history: &[HostChange], now: Timestamp) -> Table {
         table.row(vec![
             if change.rollback {
                 "Rollback".to_owned()
+            } else if change.failback {
+                "Failback".to_owned()
             } else {
                 format!("{:?}", change.reason)
             },

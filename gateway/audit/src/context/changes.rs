@@ -38,7 +38,7 @@ const PUBLIC_FIELDS: [(KindName, &str); 9] = [
     (GPU_RESERVATIONS, "end gpus model project start"),
     (
         PLACEMENT_POLICIES,
-        "allowedRegions backingStore discardVolumes failover preferredRegions",
+        "allowedRegions backingStore discardVolumes failback failover preferredRegions",
     ),
     (PRICE_LISTS, "controlPlaneHour cpuHour currency gpuHour memoryGiBHour"),
 ];

@@ -9,12 +9,16 @@ use hanse_api::fleet::placement_status::DRAIN_UNDONE;
 use hanse_api::fleet::{HostChangeReason, TenantStore};
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::external::is_external;
+use hanse_api::tenants::sleep::SleepTransition;
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
 use hanse_api::{Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef};
 
-use super::{MOVE_REJECTED, announced_epoch, health, refusal};
+use super::{MOVE_REJECTED, announced_epoch, failback, health};
+use crate::agents::health::AGENT_CONNECTED;
 use crate::cache::ManagementCache;
+use crate::placement::index::{FAILBACK_BLOCKED, refusal, starting_since};
+use crate::placement::reservations::{PACING_INTERVAL, Reservations};
 use crate::placement::status::{self, INVALID_POLICY};
 use crate::tenants::conditions::{CONFIGURATION_APPLIED, READY};
 use crate::tenants::upgrades::UPGRADING;
@@ -31,8 +35,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum wait for an agent that this server has not heard since it started. After a restart of all processes, agents
 /// come up later than servers.
 const STARTUP_GRACE: Duration = Duration::from_secs(30);
-/// Interval at which a tenant cluster checks whether it is its turn.
-const PACING_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for which the status does not report a lost host, because the failover is about to replace it.
+const FAILOVER_DEADLINE: Duration = Duration::from_secs(10);
 /// Interval at which a blocked tenant cluster checks for free capacity.
 pub(super) const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -76,7 +80,8 @@ impl<'a> Subject<'a> {
 
     /// Returns true if a change of host for `reason` can lose something that no user has given up.
     pub(super) fn is_guarded(&self, reason: HostChangeReason) -> bool {
-        let is_confirmed = reason == HostChangeReason::Move && self.status().placement.loss_confirmed;
+        let is_requested = reason == HostChangeReason::Move && !self.is_failback(reason);
+        let is_confirmed = is_requested && self.status().placement.loss_confirmed;
         self.status().helm.is_some() && !is_confirmed
     }
 
@@ -91,11 +96,33 @@ impl<'a> Subject<'a> {
         is_due.then_some(self.status().conditions.unmet(READY)?.message.as_str())
     }
 
-    fn status(&self) -> &'a VciStatus {
+    /// Returns true if a change of host for `reason` is a failback, which is a move without a request.
+    pub(super) fn is_failback(&self, reason: HostChangeReason) -> bool {
+        reason == HostChangeReason::Move && self.status().placement.requested_cluster.is_empty()
+    }
+
+    /// Returns true if the loss of its host matters only once it wakes. A host that will not return is left at once.
+    pub(super) fn ignores_lost_host(&self, cache: &ManagementCache) -> bool {
+        let may_return = cache.clusters.get_by_name(self.host()).is_some() && !cache.is_revoked(self.host());
+        may_return && status::is_absent_from_host(self.status())
+    }
+
+    /// Describes the other connected clusters as its next host.
+    pub(super) fn candidates(&self, cache: &ManagementCache, project: &Project, rules: &Rules) -> Vec<Candidate> {
+        let mut candidates = status::candidates(cache, self.key, &self.tenant.object, project, rules);
+        candidates.retain(|candidate| candidate.cluster != self.host());
+        for candidate in &mut candidates {
+            // The status shows a loss only after a grace period.
+            candidate.online &= cache.session_state(&candidate.cluster).connected;
+        }
+        candidates
+    }
+
+    pub(super) fn status(&self) -> &'a VciStatus {
         &self.tenant.object.status
     }
 
-    fn rules(&self, cache: &ManagementCache) -> Result<(&'a Project, Rules), PlacementError> {
+    pub(super) fn rules(&self, cache: &ManagementCache) -> Result<(&'a Project, Rules), PlacementError> {
         let project = self
             .project
             .ok_or_else(|| PlacementError("its project does not exist; create it again".to_owned()))?;
@@ -121,9 +148,15 @@ pub(super) enum Decision {
 }
 
 /// Returns what happens to a tenant cluster at `now`.
-pub(super) fn decide(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Decision {
+pub(super) fn decide(
+    cache: &ManagementCache,
+    reserved: &mut Reservations,
+    subject: &Subject<'_>,
+    now: Timestamp,
+) -> Decision {
     let reason = match cause(cache, subject, now) {
         Ok(reason) => reason,
+        Err(Decision::Stay(None)) => return failback::decide(cache, reserved, subject, now),
         Err(decision) => return decision,
     };
     let blocked = |otherwise: &'static str, message: String| Decision::Blocked {
@@ -145,12 +178,7 @@ pub(super) fn decide(cache: &ManagementCache, subject: &Subject<'_>, now: Timest
     if may_wait && is_deferred(cache, subject, reason, now) {
         return wait;
     }
-    let mut candidates = status::candidates(cache, subject.key, &subject.tenant.object, project, &rules);
-    candidates.retain(|candidate| candidate.cluster != subject.host());
-    for candidate in &mut candidates {
-        // The status shows a loss only after a grace period.
-        candidate.online &= cache.session_state(&candidate.cluster).connected;
-    }
+    let mut candidates = subject.candidates(cache, project, &rules);
     if reason == HostChangeReason::Failover
         && subject.failure(cache, now).is_some()
         && let Err(message) = narrow_after_failure(subject, &mut candidates, now)
@@ -162,14 +190,41 @@ pub(super) fn decide(cache: &ManagementCache, subject: &Subject<'_>, now: Timest
         Err(message) if reason == HostChangeReason::Drain => return blocked("DrainBlocked", message),
         Err(message) => return blocked("FailoverBlocked", message),
     };
-    if may_wait && !subject.status().is_asleep() {
-        let is_free = |cluster: &str| starts_on(cache, cluster, &subject.key.namespace, now) < MAX_STARTS_PER_HOST;
-        candidates.retain(|c| c.preference == best.preference && is_free(&c.cluster));
-    }
+    // The tenants of a lost host are down already, so they start as new or woken ones do.
+    let is_lost = reason == HostChangeReason::Failover && !cache.session_state(subject.host()).connected;
+    candidates.retain(|c| c.preference == best.preference);
+    keep_available(cache, reserved, subject, &mut candidates, may_wait && !is_lost, now);
     target(subject, reason, &candidates).map_or(wait, |target| Decision::Move {
         to: target.cluster.clone(),
         reason,
     })
+}
+
+/// Adds the reserved load to `candidates`. If the move `is_paced`, removes those on which too many others start.
+pub(super) fn keep_available(
+    cache: &ManagementCache,
+    reserved: &mut Reservations,
+    subject: &Subject<'_>,
+    candidates: &mut Vec<Candidate>,
+    is_paced: bool,
+    now: Timestamp,
+) {
+    reserved.prune(cache, now);
+    reserved.add_load(cache, subject.key, candidates);
+    if is_paced && !subject.status().is_asleep() {
+        candidates.retain(|c| starts_on(cache, reserved, &c.cluster, subject.key, now) < MAX_STARTS_PER_HOST);
+    }
+}
+
+/// Returns the time by which a tenant cluster should have a new host, if it is about to fail over from a lost one.
+pub(crate) fn expected_by(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Option<Timestamp> {
+    let subject = Subject::find(cache, key)?;
+    let (status, lost_at) = (subject.status(), offline_since(cache, subject.host())?);
+    let woken_at = status.sleep.last_wake.as_ref().map(|wake| wake.time);
+    let deadline = woken_at.max(Some(lost_at))?.plus(FAILOVER_DEADLINE);
+    let is_free = refusal(status).is_none_or(|c| [FAILBACK_BLOCKED, MOVE_REJECTED].contains(&c.reason.as_str()));
+    let is_due = is_free && cause(cache, &subject, now) == Ok(HostChangeReason::Failover);
+    (is_due && now < deadline).then_some(deadline)
 }
 
 /// Keeps the `candidates` that a failing tenant cluster may try next. The error says why it stops, with the remedy.
@@ -209,14 +264,14 @@ fn cause(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Resu
     if !requested.is_empty() {
         return Ok(HostChangeReason::Move);
     }
-    let due_at = failover_due_at(cache, subject);
+    let due_at = failover_due_at(cache, subject).filter(|_| !subject.ignores_lost_host(cache));
     let has_failed = subject.failure(cache, now).is_some();
     let is_due = match has_failed {
         // A tenant that has stopped failing over must not hold up a drain.
         true => !cache.is_draining(host),
         false => due_at.is_some_and(|at| at <= now) && is_confirmed_offline(cache, host),
     };
-    if is_due && !cache.most_agents_lost() {
+    if is_due && (!cache.most_agents_lost() || lost_before_wake(cache, subject).is_some()) {
         return Ok(HostChangeReason::Failover);
     }
     if cache.is_draining(host) {
@@ -267,7 +322,22 @@ fn failover_due_at(cache: &ManagementCache, subject: &Subject<'_>) -> Option<Tim
     } else {
         STARTUP_GRACE
     };
-    Some(due_at.max(session.since.plus(grace)))
+    let due_at = due_at.max(session.since.plus(grace));
+    Some(lost_before_wake(cache, subject).map_or(due_at, |lost_at| due_at.min(lost_at.plus(wait))))
+}
+
+/// Returns the time since which the status of `cluster` has reported it as offline.
+fn offline_since(cache: &ManagementCache, cluster: &str) -> Option<Timestamp> {
+    let status = &cache.clusters.get_by_name(cluster)?.object.status;
+    Some(status.conditions.unmet(AGENT_CONNECTED)?.last_transition_time)
+}
+
+/// Returns the time at which the host went offline, if the tenant cluster has woken since. It then runs nowhere, so
+/// the precautions against a false failover do not apply.
+fn lost_before_wake(cache: &ManagementCache, subject: &Subject<'_>) -> Option<Timestamp> {
+    let (status, lost_at) = (subject.status(), offline_since(cache, subject.host())?);
+    let is_starting = status.sleep.transition == Some(SleepTransition::Starting) && status.helm.is_none();
+    (is_starting && lost_at <= status.sleep.last_wake.as_ref()?.time).then_some(lost_at)
 }
 
 /// Returns true if the coordinator of the cluster's region has lost the agent too, or if the cluster was removed.
@@ -312,20 +382,24 @@ fn target<'c>(
     choose(&PlacementRequest::default(), candidates).map_err(|error| format!("{error}; {remedy}"))
 }
 
-/// Returns the time of a tenant cluster's latest change of host, if its control plane has not become ready since.
-pub(super) fn starting_since(status: &VciStatus) -> Option<Timestamp> {
-    let latest = status.placement.history.last()?;
-    latest.moved_at.filter(|_| latest.ready_at.is_none() && !latest.asleep)
-}
-
-/// Returns the number of moved control planes that are starting on `cluster` and count against a move in `namespace`.
-fn starts_on(cache: &ManagementCache, cluster: &str, namespace: &str, now: Timestamp) -> usize {
-    let starting = cache.active_on(cluster).filter(|(key, _)| {
+/// Returns the number of moved control planes that are starting on `cluster` and count against a move of `own`.
+fn starts_on(
+    cache: &ManagementCache,
+    reserved: &Reservations,
+    cluster: &str,
+    own: &ObjectRef,
+    now: Timestamp,
+) -> usize {
+    let starting = cache.placement.starting.get(cluster).iter().filter(|key| {
         let tenant = cache.placed(key).map(|(tenant, _)| &tenant.object);
         let since = tenant.and_then(|tenant| starting_since(&tenant.status));
         since.is_some_and(|since| now.since(since) < START_TIMEOUT)
     });
-    count_starts(starting.map(|(key, _)| key.namespace.as_str()), namespace)
+    let planned = reserved.starts_on(cache, cluster).filter(|key| *key != own);
+    count_starts(
+        starting.chain(planned).map(|key| key.namespace.as_str()),
+        &own.namespace,
+    )
 }
 
 /// Returns how many starts count against a move in the namespace `own`. `starts` has the namespace of each.

@@ -11,9 +11,10 @@ use hanse_controller::{Plan, StepCtx, StepError};
 use hanse_nodes::Inspector;
 use hanse_state::{Access, keys, pb};
 
-use super::decision::{BLOCKED_INTERVAL, Subject, starting_since};
-use super::{MOVE_REJECTED, RELOCATED, Step, plan_refusal, plan_reinstatement};
+use super::decision::{BLOCKED_INTERVAL, Subject};
+use super::{MOVE_REJECTED, RELOCATED, Step, failback, plan_refusal, plan_reinstatement};
 use crate::cache::ManagementCache;
+use crate::placement::index::{FAILBACK_BLOCKED, starting_since};
 
 /// Prefix of the keys under which kube-apiserver stores volume claims.
 const CLAIMS: &str = "/registry/persistentvolumeclaims/";
@@ -37,9 +38,13 @@ pub(super) fn plan_guarded(
     cause: HostChangeReason,
     now: Timestamp,
 ) -> Plan<Step> {
-    let is_requested = cause == HostChangeReason::Move;
+    let (is_move, is_failback) = (cause == HostChangeReason::Move, subject.is_failback(cause));
     let refusal = |reason, why: &str| {
-        let reason = if is_requested { MOVE_REJECTED } else { reason };
+        let reason = match cause {
+            _ if is_failback => FAILBACK_BLOCKED,
+            HostChangeReason::Move => MOVE_REJECTED,
+            HostChangeReason::Failover | HostChangeReason::Drain => reason,
+        };
         let message = format!("it stays on cluster {}, because {why}", subject.host());
         let mut plan = match subject.is_fenced() {
             true => plan_reinstatement(cache, subject),
@@ -47,20 +52,25 @@ pub(super) fn plan_guarded(
         };
         Refusal(plan.steps.pop().map(|planned| Box::new(planned.step)))
     };
-    let volumes = "it has volume claims and volumes do not move; to give up their data, run `hanse move` and confirm, \
-                   or select a placement policy with discardVolumes";
+    let mut volumes = "it has volume claims and volumes do not move; to give up their data, run `hanse move` and \
+                       confirm"
+        .to_owned();
+    if !is_move {
+        volumes.push_str(", or select a placement policy with discardVolumes");
+    }
     let work = "it has unfinished Jobs or pods; wait for them to end, or run `hanse move` and confirm";
     // The pods on a lost host never report their end. Those on a connected one outlive their control plane.
     let may_run = subject.failure(cache, now).is_some() && starting_since(&subject.tenant.object.status).is_none();
     step.guard = Some(Guard {
-        volumes: (is_requested || !subject.discards_volumes(cache)).then(|| refusal(HAS_VOLUMES, volumes)),
+        volumes: (is_move || !subject.discards_volumes(cache)).then(|| refusal(HAS_VOLUMES, &volumes)),
         work: (cause != HostChangeReason::Failover || may_run).then(|| refusal(WORK_IN_PROGRESS, work)),
     });
     let description = format!(
         "move to cluster {}, unless that loses something",
         step.tenant.status.placement.cluster
     );
-    Plan::one(description, step).with_requeue(Some(now.plus(BLOCKED_INTERVAL)))
+    let interval = if is_failback { failback::RETRY } else { BLOCKED_INTERVAL };
+    Plan::one(description, step).with_requeue(Some(now.plus(interval)))
 }
 
 /// Returns the step to take for the planned one, if any.

@@ -10,7 +10,7 @@ use hanse_api::access::Owner;
 use hanse_api::fleet::{HostChange, HostChangeReason};
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
 use hanse_api::{Conditions, Timestamp};
-use hanse_controller::SharedCache;
+use hanse_controller::{ObjectRef, SharedCache};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_state::{Access, Store, pb};
 
@@ -65,17 +65,10 @@ pub(crate) fn suspect_hosts<'a>(
     new: &VirtualClusterInstance,
     now: Timestamp,
 ) -> Vec<&'a str> {
-    let (mut failed, mut last_ready) = (
-        BTreeMap::<&str, Vec<(Timestamp, &Owner, &String)>>::new(),
-        BTreeMap::new(),
-    );
-    for (key, tenant) in cache.tenants.iter() {
-        let (status, owner) = (&tenant.object.status, tenant.object.spec.owner.as_ref());
+    let mut failed = BTreeMap::<&str, Vec<(Timestamp, &Owner, &String)>>::new();
+    for (key, tenant) in failed_tenants(cache) {
+        let (status, owner) = (&tenant.status, tenant.spec.owner.as_ref());
         let host = status.placement.cluster.as_str();
-        if let Some(ready) = status.conditions.find(READY).filter(|ready| ready.is_true()) {
-            let latest = last_ready.entry(host).or_insert(ready.last_transition_time);
-            *latest = ready.last_transition_time.max(*latest);
-        }
         let is_due = due_at(status, Duration::ZERO, cache.store_failed_at).is_some_and(|at| at <= now);
         let current = status.placement.failing_since.filter(|_| is_due).map(|at| (host, at));
         let left = failures(&status.placement.history, now).into_iter();
@@ -88,13 +81,21 @@ pub(crate) fn suspect_hosts<'a>(
         }
     }
     failed.retain(|host, all| {
-        all.retain(|(at, ..)| last_ready.get(host) < Some(at));
+        let hosted = cache.active_on(host).filter_map(|(key, _)| cache.tenants.object(key));
+        let ready = hosted.filter_map(|tenant| tenant.status.conditions.find(READY).filter(|ready| ready.is_true()));
+        let last_ready = ready.map(|ready| ready.last_transition_time).max();
+        all.retain(|(at, ..)| last_ready < Some(*at));
         let is_own = all.iter().any(|(_, owner, _)| new.spec.owner.as_ref() == Some(*owner));
         all.retain(|(_, owner, _)| !owner.user.is_empty());
         let has_two_users = all.iter().any(|(_, owner, _)| *owner != all[0].1);
         is_own || has_two_users && all.iter().any(|(.., project)| *project != all[0].2)
     });
     failed.into_keys().collect()
+}
+
+fn failed_tenants(cache: &ManagementCache) -> impl Iterator<Item = (&ObjectRef, &VirtualClusterInstance)> {
+    let keys = cache.placement.failed.iter();
+    keys.filter_map(|key| Some((key, cache.tenants.object(key)?)))
 }
 
 /// Returns the move or drain to undo: one that has left a working host, and has not been undone yet.
@@ -117,11 +118,7 @@ pub(crate) async fn probe_store(cache: Arc<SharedCache<ManagementCache>>, store:
     let access = Access::tenant("failover-probe");
     loop {
         clock.sleep(STORE_PROBE).await;
-        let is_needed = cache.read(|cache| {
-            let mut tenants = cache.tenants.iter();
-            tenants.any(|(_, tenant)| tenant.object.status.placement.failing_since.is_some())
-        });
-        if !is_needed {
+        if !cache.read(|cache| failed_tenants(cache).any(|(_, t)| t.status.placement.failing_since.is_some())) {
             continue;
         }
         let request = pb::RangeRequest {

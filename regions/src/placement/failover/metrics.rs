@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use hanse_api::fleet::HostChangeReason;
+use hanse_api::fleet::{HostChange, HostChangeReason};
 use hanse_controller::SharedCache;
 use hanse_runtime::metrics::{self, IntCounterVec, MetricFamily, Registry};
 
-use super::decision::starting_since;
-use super::refusal;
 use crate::cache::ManagementCache;
+use crate::placement::index::{FAILBACK_BLOCKED, refusal, starting_since};
 
 /// Metrics of the `failover` controller. Clones share their values.
 #[derive(Clone, Debug)]
@@ -24,12 +23,8 @@ impl Default for FailoverMetrics {
             &["reason"],
         );
         // A series that starts at 0 lets `increase` see the first failover.
-        for reason in [
-            HostChangeReason::Failover,
-            HostChangeReason::Move,
-            HostChangeReason::Drain,
-        ] {
-            host_changes.with_label_values(&[label(reason)]).reset();
+        for reason in ["failover", "move", "drain", "failback"] {
+            host_changes.with_label_values(&[reason]).reset();
         }
         Self { host_changes }
     }
@@ -43,13 +38,14 @@ impl FailoverMetrics {
         metrics::register_callback(registry, "failover", move || cache.read(gauges));
     }
 
-    pub(super) fn count(&self, reason: HostChangeReason) {
-        self.host_changes.with_label_values(&[label(reason)]).inc();
+    pub(super) fn count(&self, change: &HostChange) {
+        self.host_changes.with_label_values(&[label(change)]).inc();
     }
 }
 
-const fn label(reason: HostChangeReason) -> &'static str {
-    match reason {
+const fn label(change: &HostChange) -> &'static str {
+    match change.reason {
+        _ if change.failback => "failback",
         HostChangeReason::Failover => "failover",
         HostChangeReason::Move => "move",
         HostChangeReason::Drain => "drain",
@@ -57,10 +53,11 @@ const fn label(reason: HostChangeReason) -> &'static str {
 }
 
 fn gauges(cache: &ManagementCache) -> Vec<MetricFamily> {
-    let (mut starting, mut blocked) = (0_u32, 0_u32);
+    let (mut starting, mut blocked, mut displaced) = (0_u32, 0_u32, 0_u32);
     for (_, tenant) in cache.tenants.iter() {
         starting += u32::from(starting_since(&tenant.object.status).is_some());
-        blocked += u32::from(refusal(&tenant.object.status).is_some());
+        blocked += u32::from(refusal(&tenant.object.status).is_some_and(|c| c.reason != FAILBACK_BLOCKED));
+        displaced += u32::from(!tenant.object.status.placement.displaced_from.is_empty());
     }
     vec![
         metrics::gauge_value(
@@ -70,8 +67,13 @@ fn gauges(cache: &ManagementCache) -> Vec<MetricFamily> {
         ),
         metrics::gauge_value(
             "hanse_tenant_moves_blocked",
-            "Number of tenant clusters whose Relocated condition is False.",
+            "Number of tenant clusters whose Relocated condition is False, apart from failbacks.",
             blocked,
+        ),
+        metrics::gauge_value(
+            "hanse_tenants_displaced",
+            "Number of tenant clusters that had to leave their requested region and have not returned.",
+            displaced,
         ),
         metrics::gauge_value(
             "hanse_agents_lost",

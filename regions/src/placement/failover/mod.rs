@@ -1,4 +1,5 @@
 //! The `failover` controller: moves tenant clusters to another host after a failure, on request, and for a drain.
+//! `failback` returns them to their requested region afterwards.
 //!
 //! **Flow.** `decision` says whether a tenant cluster moves, and where. A move has three writes. The first announces
 //! the next epoch on the `TenantStore`, the second raises the key space's fence to it, and the third commits the new
@@ -15,12 +16,14 @@
 //! change of policy alone moves nothing. See docs/design/0045-failover.md.
 
 mod decision;
+mod failback;
 mod guard;
 mod health;
 mod metrics;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -29,24 +32,25 @@ use hanse_api::fleet::placement_status::MAX_HOST_CHANGES;
 use hanse_api::fleet::{HostChange, HostChangeReason, TenantStore};
 use hanse_api::kinds::{CLUSTERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::meta::Condition;
-use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
+use hanse_api::name::project_namespace;
+use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::{Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_nodes::Inspector;
 use hanse_state::objects::Op;
 
+pub(crate) use self::decision::expected_by;
 use self::decision::{Decision, Subject, decide};
 pub(crate) use self::health::{probe_store, suspect_hosts};
 pub use self::metrics::FailoverMetrics;
+use super::index::{RELOCATED, refusal};
+use super::reservations::{Reservation, Reservations, SharedReservations};
 use super::status::set_host;
 use crate::audit::with_change_reason;
 use crate::cache::{Change, ManagementCache};
 use crate::tenants::conditions::{self, DEPLOYED, ONLINE, READY, SCHEDULED};
 
-/// Condition that is `True` after a change of host, and `False` if a change is due but cannot be made. It does not
-/// affect readiness.
-pub const RELOCATED: &str = "Relocated";
-/// Reason of that condition if a requested move was rejected.
+/// Reason of the `Relocated` condition if a requested move was rejected.
 const MOVE_REJECTED: &str = "MoveRejected";
 /// Time for which the condition reports a rejected move.
 const REJECTION_RETENTION: Duration = Duration::from_secs(600);
@@ -62,6 +66,8 @@ pub struct Failover {
     pub inspector: Inspector,
     /// Counts the changes of host.
     pub metrics: FailoverMetrics,
+    /// The assignments in flight.
+    pub reservations: SharedReservations,
 }
 
 /// A step of the `failover` controller. It writes a tenant cluster's status, and may first begin a new host epoch.
@@ -82,8 +88,8 @@ pub struct Step {
 #[derive(Debug)]
 struct Handover {
     store: CachedObject<TenantStore>,
-    /// Revision of the new host and the cause of the change. `None` if the host stays the same.
-    change: Option<(i64, HostChangeReason)>,
+    /// Revision of the new host and what is reserved on it. `None` if the host stays the same.
+    change: Option<(i64, Arc<Reservation>)>,
 }
 
 #[async_trait]
@@ -93,19 +99,24 @@ impl Reconciler for Failover {
     type Step = Step;
 
     const NAME: &'static str = "failover";
-    // Move one tenant at a time, so that each choice sees the previous moves.
-    const CONCURRENCY: usize = 1;
+    const CONCURRENCY: usize = 128;
 
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
-        match change {
-            Change::Tenant(key) | Change::Store(key, _) if needs_attention(cache, key) => vec![key.clone()],
-            Change::Cluster(_)
-            | Change::SessionState(_)
-            | Change::Region(_)
-            | Change::Project(_)
-            | Change::Policy(_) => self.keys(cache),
+        let index = &cache.placement;
+        let mut keys: Vec<&ObjectRef> = match change {
+            Change::Tenant(key) | Change::Store(key, _) => vec![key],
+            Change::Cluster(name) | Change::SessionState(name) => {
+                let displaced = index.displaced.get(cache.region_of_cluster(name).unwrap_or_default());
+                let hosted = cache.hosted_by(name).map(|(key, _)| key);
+                hosted.chain(displaced).chain(&index.refused).collect()
+            }
+            Change::RegionStatus(name) => index.displaced.get(name).iter().collect(),
+            Change::Project(name) => cache.stores.refs_in(&project_namespace(name)).collect(),
+            Change::Region(_) | Change::Policy(_) => return self.keys(cache),
             _ => Vec::new(),
-        }
+        };
+        keys.retain(|key| needs_attention(cache, key));
+        keys.into_iter().cloned().collect()
     }
 
     fn keys(&self, cache: &ManagementCache) -> Vec<ObjectRef> {
@@ -117,8 +128,9 @@ impl Reconciler for Failover {
         let Some(subject) = Subject::find(cache, key) else {
             return Plan::converged();
         };
-        match decide(cache, &subject, now) {
-            Decision::Move { to, reason } => plan_move(cache, &subject, &to, reason, now),
+        let mut reserved = self.reservations.lock();
+        match decide(cache, &mut reserved, &subject, now) {
+            Decision::Move { to, reason } => plan_move(cache, &mut reserved, &subject, &to, reason, now),
             Decision::Wait(until) => Plan::requeue(until),
             _ if subject.is_fenced() => plan_reinstatement(cache, &subject),
             Decision::Stay(check_at) => plan_stay(&subject, check_at, now),
@@ -142,16 +154,19 @@ impl Reconciler for Failover {
         };
         ops.push(fence(ctx, step, &handover.store).await?);
         guard::confirm(ctx, step).await?;
-        let (Some((revision, reason)), Some(event)) = (handover.change, &step.event) else {
+        let (Some((revision, reservation)), Some(event)) = (&handover.change, &step.event) else {
             return ctx.commit(ops).await;
         };
         ops.push(Op::Require {
             key: ObjectRef::cluster_scoped(&step.tenant.status.placement.cluster).key(CLUSTERS),
-            revision,
+            revision: *revision,
         });
+        reservation.keep();
         let audited = with_change_reason(ctx, &self.server, "update", &key, &event.message);
         let outcome = audited.commit(ops).await?;
-        self.metrics.count(reason);
+        if let Some(change) = tenant.status.placement.history.last() {
+            self.metrics.count(change);
+        }
         Ok(outcome)
     }
 }
@@ -181,16 +196,12 @@ fn announced_epoch(store: &TenantStore) -> Option<u64> {
     epoch.filter(|epoch| *epoch > store.spec.epoch)
 }
 
-/// Returns the condition that says why a tenant cluster was not moved.
-fn refusal(status: &VciStatus) -> Option<&Condition> {
-    status.conditions.unmet(RELOCATED)
-}
-
 /// Returns true if a tenant cluster may have to move, or has a refusal to withdraw.
 fn needs_attention(cache: &ManagementCache, key: &ObjectRef) -> bool {
     Subject::find(cache, key).is_some_and(|subject| {
         let (host, status) = (subject.host(), &subject.tenant.object.status);
-        !cache.session_state(host).connected
+        !cache.session_state(host).connected && !subject.ignores_lost_host(cache)
+            || !status.placement.displaced_from.is_empty()
             || cache.is_draining(host)
             || subject.is_fenced()
             || status.placement.failing_since.is_some()
@@ -213,6 +224,7 @@ fn unchanged(subject: &Subject<'_>) -> Step {
 
 fn plan_move(
     cache: &ManagementCache,
+    reserved: &mut Reservations,
     subject: &Subject<'_>,
     to: &str,
     reason: HostChangeReason,
@@ -242,11 +254,11 @@ fn plan_move(
         asleep: status.is_asleep(),
         failure: failure.unwrap_or_default().to_owned(),
         rollback: is_failover && failure.is_some() && is_return,
+        failback: subject.is_failback(reason),
     };
+    status.placement.displaced_from = failback::displaced_from(cache, subject, &change);
     let event = move_event(&change);
-    let history = &mut status.placement.history;
-    history.push(change);
-    history.drain(..history.len().saturating_sub(MAX_HOST_CHANGES));
+    record(&mut status.placement.history, change);
     status.placement.end_request();
     set_host(cache, status, to, epoch);
     let mut observed = vec![
@@ -262,7 +274,7 @@ fn plan_move(
     conditions::update_status(status, metadata, now, observed, false);
     step.handover = Some(Handover {
         store: subject.store.clone(),
-        change: Some((target.revision, reason)),
+        change: Some((target.revision, reserved.reserve(cache, subject.key, &step.tenant, now))),
     });
     let description = event.message.clone();
     step.event = Some(event);
@@ -272,6 +284,15 @@ fn plan_move(
     Plan::one(description, step)
 }
 
+/// Appends `change` to `history`, and drops the oldest entry that does not define the requested region.
+fn record(history: &mut Vec<HostChange>, change: HostChange) {
+    history.push(change);
+    while history.len() > MAX_HOST_CHANGES {
+        let keeps_first = history.iter().rposition(failback::sets_region) == Some(0);
+        history.remove(usize::from(keeps_first));
+    }
+}
+
 fn move_event(change: &HostChange) -> Notice {
     let HostChange { from, to, failure, .. } = change;
     let failed = format!("because the control plane did not run on {from}: {failure}");
@@ -279,6 +300,7 @@ fn move_event(change: &HostChange) -> Notice {
         HostChangeReason::Failover if change.rollback => ("MoveUndone", failed.as_str()),
         HostChangeReason::Failover if !failure.is_empty() => ("FailedOver", failed.as_str()),
         HostChangeReason::Failover => ("FailedOver", "because the agent was unreachable"),
+        HostChangeReason::Move if change.failback => ("FailedBack", "because its region is available again"),
         HostChangeReason::Move => ("Moved", "on request"),
         HostChangeReason::Drain => ("Drained", "because the region is drained"),
     };

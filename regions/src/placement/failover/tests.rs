@@ -11,9 +11,10 @@ use hanse_api::kinds::{
     ANNOTATION_REQUESTED_REGION, CLUSTERS, EVENTS, PLACEMENT_POLICIES, REGIONS, TENANT_STORES,
     VIRTUAL_CLUSTER_INSTANCES,
 };
-use hanse_api::tenants::{Phase, VciStatus};
+use hanse_api::tenants::{Phase, VciStatus, sleep};
 use hanse_api::{Condition, Conditions};
 use hanse_controller::{ObjectRef, Scope};
+use hanse_runtime::clock::Clock;
 use hanse_state::StoreError;
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
@@ -215,27 +216,58 @@ async fn tenant_stays_if_its_policy_forbids_the_move_or_is_missing() {
 }
 
 #[tokio::test]
-async fn mass_failover_is_paced_and_respects_capacity() {
-    let (mut sim, _) = tenant_in("us").await;
-    for n in 0..MAX_STARTS_PER_HOST + 3 {
-        sim.create_vci(&format!("t{n}"), Some("us")).await;
+async fn mass_moves_respect_capacity_and_only_planned_ones_are_paced() {
+    for is_planned in [true, false] {
+        let (mut sim, _) = tenant_in("us").await;
+        for n in 0..MAX_STARTS_PER_HOST + 3 {
+            sim.create_vci(&format!("t{n}"), Some("us")).await;
+        }
+        set_capacity(&sim, "ap", 1).await;
+        set_capacity(&sim, "eu", MAX_STARTS_PER_HOST + 2).await;
+        sim.run_until_quiet().await;
+        *sim.agents["eu"].behaviour.lock() = AgentBehaviour::Slow;
+        match is_planned {
+            true => set_drain(&sim, "us", true).await,
+            false => sim.cluster_offline("us"),
+        }
+        advance(&sim, 20).await;
+        let early = if is_planned { 0 } else { 2 };
+        assert_eq!(
+            ["ap", "eu", "us"].map(|c| tenants_on(&sim, c)),
+            [1, MAX_STARTS_PER_HOST + early, 3 - early]
+        );
+        *sim.agents["eu"].behaviour.lock() = AgentBehaviour::Normal;
+        advance(&sim, 10).await;
+        assert_eq!(
+            ["ap", "eu", "us"].map(|c| tenants_on(&sim, c)),
+            [1, MAX_STARTS_PER_HOST + 2, 1]
+        );
     }
-    set_capacity(&sim, "ap", 1).await;
-    set_capacity(&sim, "eu", MAX_STARTS_PER_HOST + 2).await;
+}
+
+#[tokio::test]
+async fn assignments_overlap_and_share_the_capacity() {
+    let (mut sim, _) = tenant_in("us").await;
+    sim.create_vci("second", Some("us")).await;
+    set_capacity(&sim, "ap", 0).await;
+    set_capacity(&sim, "eu", 5).await;
     sim.run_until_quiet().await;
-    *sim.agents["eu"].behaviour.lock() = AgentBehaviour::Slow;
+    sim.nodes["ap-1"].tenants.set(LinkState::Paused);
     sim.cluster_offline("us");
-    advance(&sim, 20).await;
-    assert_eq!(
-        ["ap", "eu", "us"].map(|c| tenants_on(&sim, c)),
-        [1, MAX_STARTS_PER_HOST, 3]
-    );
-    *sim.agents["eu"].behaviour.lock() = AgentBehaviour::Normal;
-    advance(&sim, 10).await;
-    assert_eq!(
-        ["ap", "eu", "us"].map(|c| tenants_on(&sim, c)),
-        [1, MAX_STARTS_PER_HOST + 2, 1]
-    );
+    advance(&sim, 12).await;
+    for n in 0..5 {
+        sim.create_vci(&format!("t{n}"), None).await;
+    }
+    advance(&sim, 2).await;
+    let all = sim.status();
+    let running = |name| all.iter().find(|(_, s)| s.controller == name).unwrap().1.stats.running;
+    assert_eq!(["failover", "placement"].map(running), [2, 3]);
+    assert_eq!(tenants_on(&sim, "eu"), 0, "the fence comes first");
+    // One conflict holds up no other tenant.
+    sim.delete_vci("second").await;
+    sim.nodes["ap-1"].tenants.set(LinkState::Open);
+    sim.run_until_quiet().await;
+    assert_eq!((host(&sim).await.as_str(), tenants_on(&sim, "eu")), ("eu 2", 5));
 }
 
 #[test]
@@ -264,19 +296,52 @@ fn endless_upgrade_does_not_delay_a_move_for_ever() {
 }
 
 #[tokio::test]
-async fn sleeping_tenant_is_only_reassigned_and_a_deleted_one_stays() {
+async fn sleeping_tenant_leaves_a_lost_host_when_it_wakes_and_a_deleted_one_stays() {
     let (mut sim, _) = tenant_in("us").await;
-    sim.create_vci("deleted", Some("us")).await;
-    edit_tenant(&sim, |vci| vci["status"]["sleep"]["sleepingSince"] = json!(START)).await;
+    for name in ["deleted", "unwanted", "drained"] {
+        sim.create_vci(name, Some("us")).await;
+    }
     sim.run_until_quiet().await;
-    assert_eq!(status(&sim).await.phase, Phase::Sleeping);
+    for name in ["demo", "unwanted", "drained"] {
+        let key = tenant_ref(name).key(VIRTUAL_CLUSTER_INSTANCES);
+        sim.edit(key, |vci| vci["status"]["sleep"]["sleepingSince"] = json!(START))
+            .await;
+    }
+    sim.run_until_quiet().await;
     sim.cluster_offline("us");
     sim.delete_vci("deleted").await;
-    advance(&sim, 15).await;
-    let status = status(&sim).await;
-    assert_eq!(host(&sim).await, "ap 2");
-    assert!(status.phase == Phase::Sleeping && status.placement.history[0].asleep);
-    assert_eq!(sim.agents["ap"].last_intent().unwrap().tenants, []);
+    advance(&sim, 30).await;
+    assert_eq!((tenants_on(&sim, "us"), status(&sim).await.phase), (4, Phase::Sleeping));
+
+    sim.nodes["ap-1"].tenants.set(LinkState::Paused);
+    // Most agents are now lost, which does not hold up a wake.
+    sim.cluster_offline("eu");
+    advance(&sim, 1).await;
+    let mut woken = sim.vci("demo").await.unwrap();
+    sleep::wake(
+        &mut woken,
+        sleep::WakeCause::Request,
+        sleep::Client::default(),
+        sim.clock.wall(),
+    );
+    edit_tenant(&sim, |vci| *vci = json!(woken)).await;
+    advance(&sim, 2).await;
+    assert_eq!(status(&sim).await.reason, woken.status.reason, "requests keep waiting");
+    sim.nodes["ap-1"].tenants.set(LinkState::Open);
+    sim.delete_vci("unwanted").await;
+    sim.run_until_quiet().await;
+    assert_eq!(
+        (host(&sim).await.as_str(), status(&sim).await.phase),
+        ("ap 2", Phase::Ready)
+    );
+    assert!(sim.vci("unwanted").await.is_none());
+
+    sim.cluster_online("eu");
+    sim.run_until_quiet().await;
+    set_drain(&sim, "us", true).await;
+    advance(&sim, 10).await;
+    assert!(sim.vci("drained").await.unwrap().status.placement.history[0].asleep);
+    assert_eq!(sim.agents["eu"].last_intent().unwrap().tenants, []);
     assert_eq!(sim.store("deleted").await.unwrap().spec.cluster, "us");
 }
 
@@ -559,5 +624,79 @@ fn waiting_for_a_turn_or_a_download_is_not_a_failure() {
             demo.status.placement.failing_since, None,
             "a vCluster that crashes stays"
         );
+    }
+}
+
+/// Returns a simulation in which `demo` has failed over from us to ap, and would return after 20 s.
+async fn displaced(is_enabled: bool) -> (Simulation, String) {
+    let (mut sim, uid) = tenant_in("us").await;
+    let policy = json!({ "failback": { "enabled": is_enabled, "afterSeconds": 20 }, "discardVolumes": true });
+    sim.set_project_policy(policy).await;
+    sim.cluster_offline("us");
+    advance(&sim, 15).await;
+    assert_eq!(status(&sim).await.placement.displaced_from, "us");
+    (sim, uid)
+}
+
+#[tokio::test]
+async fn tenant_returns_once_its_region_has_been_healthy_without_a_break() {
+    let (mut sim, uid) = displaced(true).await;
+    for _ in 0..2 {
+        sim.cluster_offline("us");
+        advance(&sim, 1).await;
+        sim.cluster_online("us");
+        advance(&sim, 18).await;
+        assert_eq!(host(&sim).await, "ap 2");
+    }
+    advance(&sim, 5).await;
+    let placement = status(&sim).await.placement;
+    assert_eq!(host(&sim).await, "us 3");
+    assert!(placement.history[1].failback && placement.displaced_from.is_empty());
+    put(&sim, &uid, 2).await.unwrap_err();
+
+    // A requested move replaces the region to return to, for more changes than the history holds.
+    request_move(&sim, "eu").await;
+    sim.run_until_quiet().await;
+    for (epoch, (drain, cluster)) in (5..).zip([(true, "ap"), (false, "eu")].repeat(6)) {
+        set_drain(&sim, "eu", drain).await;
+        advance(&sim, if drain { 3 } else { 25 }).await;
+        assert_eq!(host(&sim).await, format!("{cluster} {epoch}"));
+    }
+}
+
+#[tokio::test]
+async fn failback_loses_nothing_undoes_no_move_and_is_not_repeated() {
+    for (case, expected) in [
+        ("off", "ap 2"),
+        ("no server", "ap 2"),
+        ("moved", "eu 3"),
+        ("full", "ap 2 FailbackBlocked"),
+        ("volume", "ap 2 FailbackBlocked"),
+        ("job", "ap 2 FailbackBlocked"),
+        ("failing", "ap 4"),
+    ] {
+        let (mut sim, uid) = displaced(case != "off").await;
+        if ["volume", "job"].contains(&case) {
+            let helm = json!({ "release": "demo", "applied": {} });
+            edit_tenant(&sim, |vci| vci["status"]["helm"] = helm).await;
+        }
+        sim.cluster_online("us");
+        sim.run_until_quiet().await;
+        match case {
+            "no server" => sim.kill("us"),
+            "moved" => request_move(&sim, "eu").await,
+            "full" => set_capacity(&sim, "us", 0).await,
+            "volume" => {
+                put_key(&sim, &uid, 2, "/registry/persistentvolumeclaims/a/b")
+                    .await
+                    .unwrap();
+            }
+            "job" => sim.put_job("demo", false).await,
+            "failing" => set_agents(&sim, &["us"], AgentBehaviour::Failing),
+            _ => {}
+        }
+        advance(&sim, if case == "failing" { 120 } else { 25 }).await;
+        let found = format!("{} {}", host(&sim).await, refusal_reason(&sim).await);
+        assert_eq!(found.trim(), expected, "{case}: {:?}", status(&sim).await);
     }
 }

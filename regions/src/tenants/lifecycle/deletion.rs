@@ -26,6 +26,7 @@ use serde_json::Value;
 use super::{Step as LifecycleStep, plan_status_update};
 use crate::audit::already_audited;
 use crate::cache::ManagementCache;
+use crate::placement::status::is_absent_from_host;
 use crate::tenants::conditions::{self, CLEANED_UP};
 use crate::tenants::helm::listed_release;
 use crate::tenants::observed_conditions::HostState;
@@ -128,6 +129,10 @@ fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) 
         project.unwrap_or_default()
     );
     if !host.online {
+        let tenant = cache.tenant_ref(&spec.tenant).and_then(|key| cache.tenants.object(key));
+        if report.is_none() && tenant.is_some_and(|t| t.metadata.uid == spec.tenant && is_absent_from_host(&t.status)) {
+            return None;
+        }
         let message = format!(
             "the agent of cluster {} is not connected, so the control plane cannot be stopped; deletion continues \
              when the agent reconnects; if it never will, an administrator of the project can run {force}",

@@ -3913,6 +3913,11 @@ export interface components {
                 placement?: {
                     /** @description Connected cluster that hosts the control plane. After a move, it differs from `spec.clusterRef.cluster`. */
                     cluster?: string;
+                    /**
+                     * @description Requested region that it had to leave in an outage or a drain. It returns there, unless its policy turns
+                     *     failback off. A requested move clears this field.
+                     */
+                    displacedFrom?: string;
                     /** @description Host epoch. It increases with each change of host. */
                     epoch?: number;
                     /**
@@ -3926,6 +3931,8 @@ export interface components {
                         asleep?: boolean;
                         /** @description Host epoch that began with this change. */
                         epoch?: number;
+                        /** @description True if no user asked for this move, which returned the tenant cluster to its requested region. */
+                        failback?: boolean;
                         /** @description Reason why the previous host could not run the control plane, although its agent was connected. */
                         failure?: string;
                         /** @description Previous connected cluster. */
@@ -5356,6 +5363,13 @@ export interface components {
                  *     is false.
                  */
                 discardVolumes?: boolean;
+                /** @description Whether a tenant cluster returns to its requested region after a failover or a drain. */
+                failback?: {
+                    /** @description Seconds for which a host in the region must be connected first, from 5 to 86400. The default is 300. */
+                    afterSeconds?: number;
+                    /** @description True if the tenant cluster returns, which restarts its control plane. The default is true. */
+                    enabled?: boolean;
+                };
                 /** @description What happens when the host becomes unreachable, or cannot run the control plane. */
                 failover?: {
                     /**

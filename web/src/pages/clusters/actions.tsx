@@ -92,7 +92,10 @@ export function ClusterMenuItems({ cluster, tenants = 0, onDeleted }: ClusterMen
         danger
         icon={Trash2}
         requires={may('delete')}
-        disabledReason={tenants > 0 && `It still hosts ${plural(tenants, 'tenant cluster')}.`}
+        disabledReason={
+          tenants > 0 &&
+          `It still hosts ${plural(tenants, 'tenant cluster')}. If it is lost for good, revoke its agent first.`
+        }
         onClick={() => deleteCluster(cluster, onDeleted)}
       >
         Delete

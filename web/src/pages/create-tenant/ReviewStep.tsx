@@ -126,6 +126,7 @@ function Fields({ project, draft, onChange, error }: StepProps & { project: Proj
       <Group grow align="start">
         <Select
           label="Placement"
+          description="In an outage it may run elsewhere. By default, it then returns to a region that you choose here."
           placeholder="Automatic"
           data={[{ value: '', label: 'Automatic' }, ...placementChoices(clusters)]}
           value={draft.placement}

@@ -33,7 +33,7 @@ export function DrillDialog({ onStarted, onClose }: { onStarted: () => void; onC
     >
       <Text>
         A drill cuts a region off from the others, and measures what clients see. Its tenant clusters really fail over,
-        and do not move back. The region rejoins by itself, even if you close this page.
+        and may fail back later. The region rejoins by itself, even if you close this page.
       </Text>
       <Group grow align="start">
         <Select

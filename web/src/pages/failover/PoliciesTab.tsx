@@ -16,8 +16,10 @@ import { PLACEMENT_POLICIES, type PlacementPolicy } from './kinds';
 import {
   DEFAULT_WAIT_SECONDS,
   describeAllowed,
+  describeFailback,
   describeFailover,
   describePreferred,
+  FAILBACK_WAIT_SECONDS,
   HELM_WAIT_SECONDS,
 } from './policy';
 
@@ -33,6 +35,7 @@ const COLUMNS: Column<PlacementPolicy>[] = [
     width: 140,
     value: ({ spec }) => (spec?.failover ? describeFailover(spec) : 'Default'),
   },
+  { id: 'failback', header: 'Failback', value: ({ spec }) => (spec?.failback ? describeFailback(spec) : 'Default') },
 ];
 
 function menu(policy: PlacementPolicy) {
@@ -104,7 +107,8 @@ function PolicyDrawer({ policy, onClose }: { policy: PlacementPolicy; onClose: (
           data={allowed.value.length > 0 ? [...new Set(allowed.value)] : regions}
           {...editor.list('spec.preferredRegions')}
         />
-        <FailoverFields editor={editor} />
+        <MoveFields editor={editor} kind="failover" />
+        <MoveFields editor={editor} kind="failback" />
         <Switch
           label="Discard volumes"
           description="Lets a failover or a drain move a vCluster that has volume claims, which deletes its volumes. If unset, the project's policy decides."
@@ -137,29 +141,43 @@ const FAILOVER_CHOICES = [
   { value: 'false', label: 'Off' },
 ];
 
-function FailoverFields({ editor }: { editor: Editor<PlacementPolicy> }) {
-  const { enabled, afterSeconds } = editor.draft.spec?.failover ?? {};
+const MOVES = {
+  failover: {
+    effect: 'Restarts a tenant cluster on another connected cluster if its host is unreachable or cannot run it.',
+    label: 'Wait in seconds',
+    description: 'How long the host must be unreachable first.',
+    placeholder: `${DEFAULT_WAIT_SECONDS}, or ${HELM_WAIT_SECONDS} under the helm runtime`,
+  },
+  failback: {
+    effect: 'Returns a tenant cluster to its requested region after a failover or a drain. It never deletes volumes.',
+    label: 'Seconds before failback',
+    description: 'How long the region must be healthy first.',
+    placeholder: String(FAILBACK_WAIT_SECONDS),
+  },
+};
+
+function MoveFields({ editor, kind }: { editor: Editor<PlacementPolicy>; kind: keyof typeof MOVES }) {
+  const { enabled, afterSeconds } = editor.draft.spec?.[kind] ?? {};
+  const { effect, ...wait } = MOVES[kind];
   return (
     <>
       <Select
-        label="Automatic failover"
-        description="Restarts a tenant cluster on another connected cluster if its host is unreachable or cannot run it."
+        label={`Automatic ${kind}`}
+        description={effect}
         data={FAILOVER_CHOICES}
         allowDeselect={false}
         value={String(enabled ?? 'unset')}
-        error={editor.errorAt('spec.failover.enabled')}
-        onChange={(value) => editor.set('spec.failover.enabled', value === 'unset' ? undefined : value === 'true')}
+        error={editor.errorAt(`spec.${kind}.enabled`)}
+        onChange={(value) => editor.set(`spec.${kind}.enabled`, value === 'unset' ? undefined : value === 'true')}
       />
       <NumberInput
-        label="Wait in seconds"
-        description="How long the host must be unreachable first."
-        placeholder={`${DEFAULT_WAIT_SECONDS}, or ${HELM_WAIT_SECONDS} under the helm runtime`}
+        {...wait}
         allowDecimal={false}
         allowNegative={false}
         hideControls
         value={afterSeconds ?? ''}
-        error={editor.errorAt('spec.failover.afterSeconds')}
-        onChange={(value) => editor.set('spec.failover.afterSeconds', value === '' ? undefined : Number(value))}
+        error={editor.errorAt(`spec.${kind}.afterSeconds`)}
+        onChange={(value) => editor.set(`spec.${kind}.afterSeconds`, value === '' ? undefined : Number(value))}
       />
     </>
   );

@@ -7,6 +7,8 @@ export const POLICY_ANNOTATION = 'hanse.dev/placement-policy';
 export const DEFAULT_WAIT_SECONDS = 10;
 /** The same under the `helm` runtime, where a failover loses volumes. */
 export const HELM_WAIT_SECONDS = 60;
+/** Seconds for which a region must be healthy before its tenant clusters return. */
+export const FAILBACK_WAIT_SECONDS = 300;
 
 export type Rules = NonNullable<PlacementPolicy['spec']>;
 
@@ -26,7 +28,7 @@ export function combinePolicies(
   for (const name of names.filter(Boolean)) {
     const policy = policies.find(({ metadata }) => metadata.name === name);
     if (!policy) return { problem: `The placement policy ${name} does not exist.` };
-    const { allowedRegions = [], preferredRegions = [], failover, discardVolumes } = policy.spec ?? {};
+    const { allowedRegions = [], preferredRegions = [], failover, failback, discardVolumes } = policy.spec ?? {};
     const narrowed = allowedRegions.filter((region) => rules.allowedRegions?.includes(region) ?? true);
     if (allowedRegions.length > 0 && narrowed.length === 0) {
       return { problem: `The placement policy ${name} allows no region that the project's policy allows.` };
@@ -35,6 +37,7 @@ export function combinePolicies(
       allowedRegions: narrowed.length > 0 ? narrowed : rules.allowedRegions,
       preferredRegions: preferredRegions.length > 0 ? preferredRegions : rules.preferredRegions,
       failover: { ...rules.failover, ...failover },
+      failback: { ...rules.failback, ...failback },
       discardVolumes: discardVolumes ?? rules.discardVolumes,
     };
   }
@@ -52,4 +55,8 @@ export function describePreferred(rules: Rules | undefined): string | undefined 
 export function describeFailover(rules: Rules | undefined, defaultWait = DEFAULT_WAIT_SECONDS): string {
   const { enabled = true, afterSeconds = defaultWait } = rules?.failover ?? {};
   return enabled ? `After ${afterSeconds} s` : 'Off';
+}
+
+export function describeFailback(rules: Rules | undefined): string {
+  return describeFailover({ failover: rules?.failback }, FAILBACK_WAIT_SECONDS);
 }

@@ -96,7 +96,7 @@ export function entryTitle({ kind, region, relocations }: Entry): string {
   const titles: Record<Kind, string> = {
     Failover: `${subject} failed over from ${region}`,
     Drain: `${subject} left the drained region ${region}`,
-    Move: `${subject} was moved`,
+    Move: `${subject} ${relocations[0]?.failback ? 'returned to its requested region' : 'was moved'}`,
     Drill: `Drill: loss of ${region}`,
   };
   return titles[kind];

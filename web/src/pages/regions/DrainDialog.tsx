@@ -41,7 +41,7 @@ function confirmUndrain(region: Region): void {
   const { name } = region.metadata;
   confirm({
     title: `Undrain ${name}?`,
-    body: 'The region can lead and host tenant clusters again. Those that have left do not move back.',
+    body: 'The region can lead and host tenant clusters again. By default, those that requested it return.',
     action: 'Undrain',
     cli: command('hanse', 'region', 'undrain', name),
     run: () => patch(REGIONS, region, { spec: { drain: null } }),

@@ -16,6 +16,7 @@ import { PLACEMENT_POLICIES } from '../failover/kinds';
 import {
   combinePolicies,
   describeAllowed,
+  describeFailback,
   describeFailover,
   describePreferred,
   HELM_WAIT_SECONDS,
@@ -101,6 +102,7 @@ function Current({ tenant }: { tenant: Tenant }) {
   const facts: Fact[] = [
     ['Connected cluster', hostOf(tenant)],
     ['Region', tenant.status?.placement?.region],
+    ['Away from', tenant.status?.placement?.displacedFrom],
     ["Project's policy", project.data ? policyLink(inherited) : 'Unknown'],
     ['Own policy', policyLink(own)],
   ];
@@ -112,6 +114,7 @@ function Current({ tenant }: { tenant: Tenant }) {
       ['Allowed regions', describeAllowed(rules)],
       ['Preferred regions', describePreferred(rules)],
       ['Failover', describeFailover(rules, helm ? HELM_WAIT_SECONDS : undefined)],
+      ['Failback', describeFailback(rules)],
     );
     if (helm)
       facts.push(['With volume claims', rules.discardVolumes ? 'Its volumes are deleted' : 'No failover or drain']);

@@ -329,7 +329,7 @@ impl<'a> Launcher<'a> {
         Ok(())
     }
 
-    /// Reports the tenant clusters that have failed over from `region`, because they do not move back.
+    /// Reports the tenant clusters that have failed over from `region`.
     pub(crate) async fn report_failovers_from(&self, region: &str) -> Result<()> {
         let mut all = self.management.api::<VirtualClusterInstance>().list().await?;
         all.retain(|vci| {
@@ -338,8 +338,8 @@ impl<'a> Launcher<'a> {
         });
         if !all.is_empty() {
             self.app.output.note(&format!(
-                "these tenant clusters have failed over and stay on their new hosts: {}; move one back with \
-                 `hanse move NAME --to {region}`",
+                "these tenant clusters have failed over: {}; by default, those that requested {region} return in five \
+                 minutes; to move one now, run `hanse move NAME --project PROJECT --to {region}`",
                 name_list(&all)
             ));
         }

@@ -103,7 +103,10 @@ impl TypedKind for Clusters {
     ) -> ApiResult<DeletePlan> {
         let name = object.name();
         let hosted = |tenant: &Value| super::placement::host_of(tenant) == name;
-        let prefix = format!("cluster {name:?} still hosts tenant clusters");
+        let mut prefix = format!("cluster {name:?} still hosts tenant clusters");
+        if !object.status.online {
+            prefix.push_str("; revoke its agent to let the sleeping ones fail over, and see which remain");
+        }
         backend
             .ensure_unused(&VIRTUAL_CLUSTER_INSTANCES, &prefix, hosted)
             .await?;

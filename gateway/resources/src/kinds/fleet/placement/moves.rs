@@ -6,7 +6,7 @@ use crate::kinds::confirmation;
 use crate::request::SpecialRequest;
 use hanse_api::access::{Principal, Project};
 use hanse_api::fleet::placement::check_target;
-use hanse_api::fleet::{HostChange, HostChangeReason, MoveRequest, TenantStore};
+use hanse_api::fleet::{HostChange, MoveRequest, TenantStore};
 use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
@@ -122,10 +122,7 @@ fn check_state(tenant: &VirtualClusterInstance, has_host: bool, sent: &MoveReque
 
 /// Fails with 429 if `history` has too many recent moves. With `Retry-After`, clients would wait silently.
 fn check_rate(history: &[HostChange], now: Timestamp) -> ApiResult<()> {
-    let moves = history
-        .iter()
-        .rev()
-        .filter(|change| change.reason == HostChangeReason::Move);
+    let moves = history.iter().rev().filter(|change| change.is_requested());
     let oldest = moves.filter_map(|change| change.moved_at).nth(MAX_MOVES - 1);
     let Some(until) = oldest.map(|time| time.plus(MOVE_WINDOW)).filter(|until| now < *until) else {
         return Ok(());
@@ -175,7 +172,7 @@ async fn target_problem(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use HostChangeReason::{Drain, Failover, Move};
+    use hanse_api::fleet::HostChangeReason::{self, Drain, Failover, Move};
 
     #[test]
     fn only_recent_requested_moves_count_towards_the_limit() {

@@ -1,0 +1,72 @@
+//! Indexes that keep placement and failover from scanning all tenant clusters. A tenant cluster that is healthy and
+//! where it belongs is in none of them.
+
+use hanse_api::fleet::TenantStore;
+use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
+use hanse_api::{Condition, Conditions, Timestamp};
+use hanse_controller::{Index, ObjectRef};
+use std::collections::BTreeSet;
+
+/// Condition that is `True` after a change of host, and `False` if a change is due but cannot be made. It does not
+/// affect readiness.
+pub(crate) const RELOCATED: &str = "Relocated";
+/// Reason of that condition if the requested region is healthy, but the tenant cluster cannot return.
+pub(crate) const FAILBACK_BLOCKED: &str = "FailbackBlocked";
+
+/// Tenant clusters by the state of their placement.
+#[derive(Debug, Default)]
+pub(crate) struct PlacementIndex {
+    /// Those without a host.
+    pub(crate) unplaced: BTreeSet<ObjectRef>,
+    /// Those with a [`refusal`] of anything but a failback.
+    pub(crate) refused: BTreeSet<ObjectRef>,
+    /// Those that fail on their host, or have failed on an earlier one.
+    pub(crate) failed: BTreeSet<ObjectRef>,
+    /// Those that are starting after a change of host, by the host in their status.
+    pub(crate) starting: Index<String>,
+    /// Those that had to leave their requested region, by that region.
+    pub(crate) displaced: Index<String>,
+}
+
+impl PlacementIndex {
+    pub(crate) fn update(
+        &mut self,
+        key: &ObjectRef,
+        tenant: Option<&VirtualClusterInstance>,
+        store: Option<&TenantStore>,
+    ) {
+        let status = tenant.map(|tenant| &tenant.status);
+        let placement = status.map(|status| &status.placement);
+        let is_unplaced = tenant.is_some() && store.is_none_or(|store| store.spec.cluster.is_empty());
+        let has_failed =
+            placement.is_some_and(|p| p.failing_since.is_some() || p.history.iter().any(|c| !c.failure.is_empty()));
+        for (set, is_member) in [
+            (&mut self.unplaced, is_unplaced),
+            (
+                &mut self.refused,
+                status.and_then(refusal).is_some_and(|c| c.reason != FAILBACK_BLOCKED),
+            ),
+            (&mut self.failed, has_failed),
+        ] {
+            match is_member {
+                true => set.insert(key.clone()),
+                false => set.remove(key),
+            };
+        }
+        let starting = status.and_then(starting_since).and(placement);
+        self.starting.set(key, starting.map(|p| p.cluster.clone()));
+        let displaced = placement.filter(|p| !p.displaced_from.is_empty());
+        self.displaced.set(key, displaced.map(|p| p.displaced_from.clone()));
+    }
+}
+
+/// Returns the condition that says why a tenant cluster was not moved.
+pub(crate) fn refusal(status: &VciStatus) -> Option<&Condition> {
+    status.conditions.unmet(RELOCATED)
+}
+
+/// Returns the time of a tenant cluster's latest change of host, if its control plane has not become ready since.
+pub(crate) fn starting_since(status: &VciStatus) -> Option<Timestamp> {
+    let latest = status.placement.history.last()?;
+    latest.moved_at.filter(|_| latest.ready_at.is_none() && !latest.asleep)
+}
