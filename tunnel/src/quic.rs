@@ -494,6 +494,11 @@ impl Conn {
         }
     }
 
+    /// Returns the number of streams that the peer has open.
+    pub(crate) fn streams_in_use(&self) -> u32 {
+        self.in_use.load(Ordering::Relaxed)
+    }
+
     /// Sets the number of streams that the peer may have open at once.
     pub(crate) fn set_stream_limit(&self, streams: u32) {
         self.allowed.store(streams, Ordering::Relaxed);

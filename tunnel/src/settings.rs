@@ -80,9 +80,11 @@ pub struct Settings {
     /// Initial number of streams that an agent lets a server open. It doubles while nearly all are in use, up to
     /// `streams_max`.
     pub request_streams: u32,
-    /// Initial number of store calls that a server lets an agent open. One kube-apiserver keeps about 130 watches open.
+    /// Initial number of store calls that a server lets an agent open. One kube-apiserver keeps about 60 watches open.
     pub store_streams: u32,
-    /// Maximum number of streams per connection.
+    /// Maximum number of store calls per connection. It suffices for the highest capacity of an agent, 2,000 tenants.
+    pub store_streams_max: u32,
+    /// Maximum number of streams of any other connection.
     pub streams_max: u32,
     /// Maximum number of store calls and reports in flight on a server. Further ones are rejected without being read.
     pub exchanges_max: usize,
@@ -124,6 +126,7 @@ impl Default for Settings {
             drain_grace: Duration::from_secs(2),
             request_streams: 256,
             store_streams: 512,
+            store_streams_max: 150_000,
             streams_max: 8192,
             exchanges_max: 200_000,
             sessions_max: 16_384,

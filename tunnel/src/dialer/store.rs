@@ -387,6 +387,8 @@ impl Inner {
         let now = self.deps.clock.mono();
         match outcome {
             Err(TunnelError::NoLeader { .. }) => link.mark_leaderless(now),
+            // A rejected watch is not retried here, so its client's next attempt must go to another server.
+            Err(TunnelError::Busy { .. }) => return link.avoid_until(now + AVOID_DURATION),
             Err(_no_response) => return,
             Ok(response) if is_unavailable(response) => {}
             Ok(_) => link.mark_serving(),

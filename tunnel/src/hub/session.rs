@@ -244,6 +244,15 @@ impl Inner {
         Ok(())
     }
 
+    /// Returns true if the agent of `cluster` has three times as many streams as are left, so the largest agent is
+    /// rejected first and cannot lock out the others.
+    fn is_full_for(&self, cluster: &str) -> bool {
+        let sessions = self.sessions.read();
+        let own = sessions.get(cluster).into_iter().flat_map(|slots| &slots.all);
+        let held: usize = own.map(|session| session.conn.streams_in_use() as usize).sum();
+        self.exchanges.len() + held / 3 >= self.settings.exchanges_max
+    }
+
     fn unregister(&self, session: &Arc<Session>, ended: &CloseReason) {
         let mut sessions = self.sessions.write();
         let Some(slots) = sessions.get_mut(&session.info.cluster) else {
@@ -381,7 +390,9 @@ async fn read_control(hub: &Inner, session: &Session, mut reader: FrameReader<Qu
 /// concurrency.
 async fn accept(hub: &Arc<Inner>, session: &Arc<Session>) -> Result<(), TunnelError> {
     // An agent that cannot relay sends only reports, which are rare.
-    let stream_limit = if session.protocol == Protocol::Store || session.level >= wire::RELAY_LEVEL {
+    let stream_limit = if session.protocol == Protocol::Store {
+        hub.settings.store_streams_max
+    } else if session.level >= wire::RELAY_LEVEL {
         hub.settings.streams_max
     } else {
         0
@@ -392,7 +403,7 @@ async fn accept(hub: &Arc<Inner>, session: &Arc<Session>) -> Result<(), TunnelEr
             server::reject(streams, Code::Draining);
             continue;
         }
-        if hub.exchanges.len() >= hub.settings.exchanges_max {
+        if hub.is_full_for(&session.info.cluster) {
             server::reject(streams, Code::Busy);
             continue;
         }

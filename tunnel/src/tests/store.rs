@@ -66,22 +66,43 @@ async fn streams_run_both_ways_and_end_with_trailers(transport: Transport) {
     assert!(response.frame().await.is_none());
 }
 
+async fn open_watch(agent: &AgentHandle) -> Result<Response<Body>, TunnelError> {
+    let first = futures::stream::iter([Ok(Frame::data(Bytes::from_static(b"w")))]);
+    let body = StreamBody::new(futures::StreamExt::chain(first, futures::stream::pending())).boxed_unsync();
+    let mut response = soon("head", agent.dialer.store_call(store_call(WATCH), body)).await?;
+    soon("first", response.body_mut().frame()).await.unwrap()?;
+    Ok(response)
+}
+
+#[tokio::test]
+async fn large_agent_leaves_a_reserve_on_each_server_and_moves_to_the_next() {
+    let mut fixture = Fixture::over(Transport::Quic);
+    fixture.settings.exchanges_max = 40;
+    let servers = ["s1", "s2"].map(|name| fixture.server_at(name, any_port(), streaming(name)));
+    let addresses = [("s1", servers[0].address), ("s2", servers[1].address)];
+    let agents = ["eu", "us"].map(|name| fixture.agent(name, &addresses, echo()));
+    let mut watches = Vec::new();
+    // Each gets three quarters of what is left.
+    for (agent, total) in agents.iter().zip([60, 76]) {
+        agent.connected(4).await;
+        for _ in 0..70 {
+            watches.extend(open_watch(agent).await.ok());
+        }
+        assert_eq!(watches.len(), total);
+    }
+}
+
 async fn many_watches_can_be_open_concurrently(transport: Transport) {
     let mut fixture = Fixture::over(transport);
     fixture.settings.store_streams = 16;
     let server = fixture.server_at("s1", any_port(), streaming("s1"));
     let agent = fixture.agent("eu", &[("s1", server.address)], echo());
     agent.connected(2).await;
+    // The default capacity of an agent, and the watches of one API server.
     let mut watches = Vec::new();
-    for _ in 0..400 {
-        let first = futures::stream::iter([Ok(Frame::data(Bytes::from_static(b"w")))]);
-        let body = StreamBody::new(futures::StreamExt::chain(first, futures::stream::pending())).boxed_unsync();
-        let mut response = soon("head", agent.dialer.store_call(store_call(WATCH), body))
-            .await
-            .unwrap()
-            .into_body();
-        soon("first", response.frame()).await.unwrap().unwrap();
-        watches.push(response);
+    for _ in 0..250 {
+        let tenant = futures::future::try_join_all((0..60).map(|_| open_watch(&agent)));
+        watches.push(tenant.await.unwrap());
     }
     let one_more = soon("head", agent.dialer.store_call(store_call(READ), full_body("x")))
         .await
