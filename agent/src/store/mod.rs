@@ -3,6 +3,7 @@
 //! - [`socket`], [`service`]: the endpoint for a process, and the one for a pod.
 //! - [`vcluster_state`]: the Secrets, values and stored objects of a vCluster.
 
+mod key_space;
 pub mod service;
 pub mod socket;
 pub mod vcluster_state;

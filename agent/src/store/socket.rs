@@ -4,10 +4,15 @@
 //! HTTP/2 and forwards each gRPC call separately through the uplink, so calls fail over to another server when one
 //! dies. Transport errors are mapped to the gRPC statuses that etcd clients use to decide whether a retry is safe.
 
+mod startup;
+
+use super::key_space::KeySpace;
 use crate::error::AgentError;
 use crate::files;
 use crate::paths::SOCKET_PATH_MAX;
+use crate::proxy::api_proxy::Targets;
 use bytes::Bytes;
+use hanse_runtime::clock::SharedClock;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_tunnel::{Body, StoreHead, TunnelError, Uplink, take_refusal};
 use http::header::{CONTENT_TYPE, TE};
@@ -18,6 +23,8 @@ use hyper::body::Incoming;
 use hyper::rt::Executor;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use startup::Startup;
 use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -80,6 +87,7 @@ pub(crate) struct Forwarder {
     epoch: AtomicU64,
     fenced: AtomicBool,
     connections: AtomicUsize,
+    startup: Mutex<Option<Arc<Startup>>>,
     uplink: Arc<dyn Uplink>,
     supervisor: Supervisor,
 }
@@ -128,8 +136,15 @@ impl StoreSocket {
         self.forwarder.epoch.load(Ordering::Acquire)
     }
 
+    /// Declares that the tenant's only API server is about to start.
+    pub(crate) fn begin_startup(&self, targets: &Arc<Targets>, clock: &SharedClock) {
+        self.forwarder.begin_startup(targets, clock);
+    }
+
     /// Sets the host epoch for subsequent calls.
     pub fn set_epoch(&self, epoch: u64) {
+        // Another host may have written meanwhile.
+        self.forwarder.end_startup();
         self.forwarder.epoch.store(epoch, Ordering::Release);
         self.forwarder.fenced.store(false, Ordering::Release);
     }
@@ -283,7 +298,11 @@ async fn forward_call(forwarder: &Arc<Forwarder>, request: Request<Incoming>) ->
         needs_leader: false,
     };
     let body: Body = body.map_err(|error| TunnelError::Body(error.into())).boxed_unsync();
-    match forwarder.uplink.store_call(head, body).await {
+    let call = match forwarder.current_startup() {
+        Some(startup) => futures::FutureExt::boxed(startup.call(head, body)),
+        None => forwarder.uplink.store_call(head, body),
+    };
+    match call.await {
         Ok(mut response) => match take_refusal(&mut response) {
             None => forward_response(forwarder, response),
             Some(error) => error_response(&error),
@@ -324,9 +343,41 @@ impl Forwarder {
             epoch: AtomicU64::new(epoch),
             fenced: AtomicBool::new(false),
             connections: AtomicUsize::new(0),
+            startup: Mutex::default(),
             uplink,
             supervisor: supervisor.clone(),
         })
+    }
+
+    pub(super) fn key_space(&self, clock: &SharedClock) -> KeySpace {
+        KeySpace {
+            tenant: self.tenant.clone(),
+            epoch: self.epoch.load(Ordering::Acquire),
+            uplink: self.uplink.clone(),
+            clock: clock.clone(),
+        }
+    }
+
+    pub(super) fn begin_startup(&self, targets: &Arc<Targets>, clock: &SharedClock) {
+        let startup = Startup::new(self.key_space(clock), targets.clone(), self.supervisor.clone());
+        *self.startup.lock() = Some(startup);
+    }
+
+    pub(super) fn end_startup(&self) {
+        *self.startup.lock() = None;
+    }
+
+    fn current_startup(&self) -> Option<Arc<Startup>> {
+        let mut startup = self.startup.lock();
+        startup.take_if(|startup| startup.is_over());
+        startup.clone()
+    }
+
+    /// Makes the next read see all writes that have been committed so far.
+    pub(super) fn require_barrier(&self) {
+        if let Some(startup) = self.current_startup() {
+            startup.require_barrier();
+        }
     }
 
     /// Counts a new connection, or returns `None` if the tenant has too many.

@@ -1,6 +1,6 @@
 //! Objects that the agent creates in every tenant cluster: the admin bindings and the default service account.
 
-use futures::future::{try_join, try_join_all};
+use futures::future::{join_all, try_join, try_join_all};
 use hanse_api::access::{CLUSTER_ADMIN, GROUP_TENANT_ADMINS, GROUP_TENANT_ROLE_PREFIX, TENANT_ROLES};
 use k8s_openapi::api::core::v1::ServiceAccount;
 use k8s_openapi::api::rbac::v1::{ClusterRoleBinding, RoleRef, Subject};
@@ -15,11 +15,11 @@ fn is_already_exists(error: &kube::Error) -> bool {
 /// Binds the built-in groups to which the gateway maps its callers. The number of bindings does not depend on the
 /// number of users.
 pub(super) async fn bind_admins(client: &Client) -> Result<(), kube::Error> {
-    bind(client, GROUP_TENANT_ADMINS, CLUSTER_ADMIN).await?;
+    let mut writes = vec![bind(client, GROUP_TENANT_ADMINS.to_owned(), CLUSTER_ADMIN)];
     for role in TENANT_ROLES {
-        bind(client, &format!("{GROUP_TENANT_ROLE_PREFIX}{role}"), role).await?;
+        writes.push(bind(client, format!("{GROUP_TENANT_ROLE_PREFIX}{role}"), role));
     }
-    Ok(())
+    join_all(writes).await.into_iter().collect()
 }
 
 /// Returns true if all objects of this module exist, as they do after the first start. Unlike an attempt to create
@@ -38,8 +38,8 @@ pub(super) async fn is_complete(client: &Client) -> bool {
     try_join(try_join_all(lookups), accounts.get("default")).await.is_ok()
 }
 
-async fn bind(client: &Client, group: &str, role: &str) -> Result<(), kube::Error> {
-    create_if_absent(&Api::all(client.clone()), &binding(group, role)).await
+async fn bind(client: &Client, group: String, role: &str) -> Result<(), kube::Error> {
+    create_if_absent(&Api::all(client.clone()), &binding(&group, role)).await
 }
 
 /// Builds a binding of `group` to `role`, named after the group.

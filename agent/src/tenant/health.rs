@@ -9,6 +9,7 @@ use crate::leadership::Leadership;
 use crate::proxy::api_proxy::ApiTarget;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use futures::future::{OptionFuture, join3};
 use hanse_api::fleet::intent::TenantPki;
 use hanse_k8s::Limits;
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -189,7 +190,7 @@ impl Probe {
 
     /// Returns true if `/readyz` failed only because of default roles that an earlier start has created.
     ///
-    /// At each start, kube-apiserver reads about 150 roles and bindings one after another. If the store's leader is in
+    /// At each start, kube-apiserver reads about 150 roles and bindings one after another. If each read has to reach
     /// another region, that takes minutes, and would be most of the outage of a failover, a move or a wake. The
     /// bootstrap objects prove that the roles exist, because they are created afterwards. A candidate is not urgent,
     /// and its version may need other roles, so it waits.
@@ -218,19 +219,21 @@ impl Probe {
                 source: Box::new(source),
             }
         };
+        let is_leader = self.leadership.is_leader();
+        let creates = is_leader && !exists;
         let all = async {
-            if !exists && self.leadership.is_leader() {
-                bind_admins(client)
-                    .await
-                    .map_err(kube_error("accept the tenant admin binding"))?;
-                create_default_service_account(client)
-                    .await
-                    .map_err(kube_error("accept the default service account"))?;
-            }
-            if self.leadership.is_leader() {
-                simulated_nodes::reconcile(client, &self.clock, desired)
-                    .await
-                    .map_err(kube_error("accept the simulated nodes"))?;
+            let (bindings, account, nodes) = join3(
+                OptionFuture::from(creates.then(|| bind_admins(client))),
+                OptionFuture::from(creates.then(|| create_default_service_account(client))),
+                OptionFuture::from(is_leader.then(|| simulated_nodes::reconcile(client, &self.clock, desired))),
+            )
+            .await;
+            for (outcome, what) in [
+                (bindings, "accept the tenant admin binding"),
+                (account, "accept the default service account"),
+                (nodes, "accept the simulated nodes"),
+            ] {
+                outcome.transpose().map_err(kube_error(what))?;
             }
             let version = client
                 .apiserver_version()
@@ -238,7 +241,7 @@ impl Probe {
                 .map_err(kube_error("report its version"))?;
             Ok(version.git_version)
         };
-        timeout(&*self.clock, BOOTSTRAP_TIMEOUT, all)
+        timeout(&*self.clock, BOOTSTRAP_TIMEOUT, Box::pin(all))
             .await
             .unwrap_or_else(|_elapsed| {
                 Err(AgentError::Timeout {

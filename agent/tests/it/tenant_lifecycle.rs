@@ -1,6 +1,7 @@
 //! Tests a tenant's full lifecycle with real binaries: kube-apiserver on the store socket, simulated nodes, and kubectl
 //! through the proxy. The agent restarts, processes are killed, and the tenant is finally removed without leftovers.
 
+mod distance;
 mod egress;
 mod node_pools;
 

@@ -9,10 +9,12 @@
 mod handshakes;
 mod in_cluster;
 
+use super::key_space::KeySpace;
 use super::socket::Forwarder;
 use crate::error::AgentError;
 use crate::host_secrets::{Files, add_pair};
 use crate::metrics::StoreServiceMetrics;
+use crate::proxy::api_proxy::Targets;
 use crate::proxy::egress::{Egress, Policy, Selector};
 use handshakes::{HandshakePermit, Handshakes};
 use hanse_api::Timestamp;
@@ -31,7 +33,7 @@ use rustls::{RootCertStore, ServerConfig};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Once, OnceLock, Weak};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -155,6 +157,7 @@ impl StoreService {
             tenant: tenant.to_owned(),
             epoch,
             forwarder: Forwarder::new(tenant, epoch, service.uplink.clone(), &service.supervisor),
+            started: Once::new(),
             egress: OnceLock::new(),
             service: service.clone(),
             revoked: CancellationToken::new(),
@@ -173,6 +176,7 @@ struct Grant {
     tenant: String,
     epoch: u64,
     forwarder: Arc<Forwarder>,
+    started: Once,
     egress: OnceLock<Arc<Egress>>,
     service: Arc<Shared>,
     revoked: CancellationToken,
@@ -265,8 +269,21 @@ impl StoreGrant {
         spec.is_some_and(|spec| spec.uris == [client_uri(self.tenant(), self.epoch())])
     }
 
-    pub(crate) fn uplink(&self) -> &dyn Uplink {
-        &*self.0.service.uplink
+    /// Declares whether the only client is an API server that has not served yet. False is final.
+    pub(crate) fn set_starting(&self, is_starting: bool, targets: &Arc<Targets>) {
+        let forwarder = &self.0.forwarder;
+        self.0.started.call_once(|| {
+            if is_starting {
+                forwarder.begin_startup(targets, self.clock());
+            }
+        });
+        if !is_starting {
+            forwarder.end_startup();
+        }
+    }
+
+    pub(super) fn key_space(&self) -> KeySpace {
+        self.0.forwarder.key_space(self.clock())
     }
 
     pub(crate) fn clock(&self) -> &SharedClock {
@@ -346,6 +363,8 @@ async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr, permit:
         }
     };
     if let Some(connection) = forwarder.admit() {
+        // The client may have written through another replica of the agent.
+        forwarder.require_barrier();
         let _open = GaugeGuard::new(&shared.metrics.connections);
         let turn = DRAIN_SPREAD * u32::from(peer.port() % 256) / 256;
         tokio::select! {

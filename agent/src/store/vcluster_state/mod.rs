@@ -2,9 +2,8 @@
 //!
 //! - `secrets`: the host Secrets with the tenant's PKI and with its certificate for the store.
 //! - `values`: the helm values that make the chart use them.
-//! - `relocation`: removes what the stored objects say about the previous host, through the client in `key_space`.
+//! - `relocation`: removes what the stored objects say about the previous host.
 
-mod key_space;
 mod relocation;
 mod secrets;
 mod values;

@@ -8,7 +8,6 @@
 //! These fields are immutable in the Kubernetes API, and the syncer starts together with the API server. So they are
 //! edited in the store. Protobuf field numbers never change, and all other fields keep their bytes.
 
-use super::key_space::KeySpace;
 use crate::error::AgentError;
 use crate::store::service::StoreGrant;
 use hanse_api::services::restore::RESTORED_KEY;
@@ -33,7 +32,7 @@ const QOS_CLASS: u32 = 9;
 ///
 /// Returns an error if the store is unavailable or rejects the epoch of `grant`.
 pub async fn prepare_install(grant: &StoreGrant) -> Result<(), AgentError> {
-    let keys = KeySpace(grant);
+    let keys = grant.key_space();
     // The API server creates the deleted objects again, for the address range of this cluster.
     tokio::try_join!(
         keys.delete("/registry/servicecidrs/kubernetes"),
@@ -54,7 +53,8 @@ pub async fn prepare_install(grant: &StoreGrant) -> Result<(), AgentError> {
 ///
 /// Returns an error if the store is unavailable or rejects the epoch of `grant`.
 pub async fn forget_deployed(grant: &StoreGrant) -> Result<(), AgentError> {
-    KeySpace(grant)
+    grant
+        .key_space()
         .delete("/registry/configmaps/kube-system/vcluster-deploy")
         .await
 }
@@ -65,7 +65,7 @@ pub async fn forget_deployed(grant: &StoreGrant) -> Result<(), AgentError> {
 ///
 /// Returns an error if the store is unavailable or rejects the epoch of `grant`.
 pub async fn is_restored(grant: &StoreGrant) -> Result<bool, AgentError> {
-    KeySpace(grant).contains(RESTORED_KEY).await
+    grant.key_space().contains(RESTORED_KEY).await
 }
 
 /// Makes the pods without a controller pending, so that they start again. The control plane must not be running, and
@@ -75,7 +75,7 @@ pub async fn is_restored(grant: &StoreGrant) -> Result<bool, AgentError> {
 ///
 /// Returns an error if the store is unavailable or rejects the epoch of `grant`.
 pub async fn prepare_wake(grant: &StoreGrant) -> Result<(), AgentError> {
-    KeySpace(grant).edit_all("/registry/pods", unschedule).await
+    grant.key_space().edit_all("/registry/pods", unschedule).await
 }
 
 /// Returns a stored Service without its cluster IPs, or `None` if it has none.

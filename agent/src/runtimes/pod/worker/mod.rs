@@ -217,6 +217,10 @@ impl<'a> Worker<'a> {
     async fn grant(&mut self, intent: &TenantIntent) -> Result<Option<(StoreGrant, String)>, Error> {
         let pki = keys(intent)?;
         let grant = self.runtime.connected.store().await?.grant(self.tenant, intent.epoch);
+        let is_alone = intent.size.replicas == 1 && self.session.observed.pods.len() <= 1;
+        let is_unproven = |state: &State| !state.configs.proven && state.size.replicas == 1;
+        let is_starting = is_alone && self.session.state.as_ref().is_none_or(is_unproven);
+        grant.set_starting(is_starting, &self.host.targets);
         let access = json!([intent.epoch, grant.address(), grant.ca_certificate(), pki.ca.cert]);
         let access = short_hash(&access.to_string());
         // Pods that have missed a step of a key rotation must not run beside new ones.

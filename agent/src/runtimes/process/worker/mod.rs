@@ -478,6 +478,9 @@ impl Worker {
                 .insert(component, ComponentState::Backoff(retry_at));
             return Ok(());
         }
+        if let (Component::ApiServer, None, Some(socket)) = (component, &self.standby, &self.socket) {
+            socket.begin_startup(&self.host.targets, &self.host.clock);
+        }
         match self.spawn(spec) {
             Ok(None) => Ok(()),
             Ok(Some(process)) => {

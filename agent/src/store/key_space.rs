@@ -1,17 +1,18 @@
-//! A small etcd v3 client for the key space of a tenant whose API server is not running. The messages declare only the
-//! fields of `etcdserverpb` that it uses.
+//! A small etcd v3 client for the key space of a tenant. The messages declare only the fields of `etcdserverpb` that
+//! the agent uses.
 
 use crate::error::AgentError;
-use crate::store::service::StoreGrant;
+use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use hanse_runtime::BoxError;
-use hanse_runtime::clock::timeout;
-use hanse_tunnel::{StoreHead, full_body, take_refusal};
+use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_tunnel::{StoreHead, Uplink, full_body, take_refusal};
 use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderMap, HeaderValue};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use percent_encoding::percent_decode;
 use prost::Message;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Number of keys in a page. It is reduced if a page exceeds [`MAX_RESPONSE_BYTES`].
@@ -23,7 +24,7 @@ const CONCURRENT_WRITES: usize = 16;
 /// Time limit of one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Length of the compression flag and the size that precede a gRPC message.
-const FRAME_HEADER_BYTES: usize = 5;
+pub(super) const FRAME_HEADER_BYTES: usize = 5;
 /// `Compare.CompareTarget.MOD`.
 const COMPARE_MOD_REVISION: i32 = 2;
 
@@ -50,7 +51,15 @@ impl KeyRange {
 }
 
 #[derive(Message)]
+pub(super) struct ResponseHeader {
+    #[prost(int64, tag = "3")]
+    pub(super) revision: i64,
+}
+
+#[derive(Message)]
 struct RangeResponse {
+    #[prost(message, required, tag = "1")]
+    header: ResponseHeader,
     #[prost(message, repeated, tag = "2")]
     kvs: Vec<KeyValue>,
     #[prost(bool, tag = "3")]
@@ -69,7 +78,7 @@ struct KeyValue {
 
 /// A transaction with one comparison and one operation.
 #[derive(Message)]
-struct TxnRequest {
+pub(super) struct TxnRequest {
     #[prost(message, required, tag = "1")]
     compare: Compare,
     #[prost(message, required, tag = "2")]
@@ -93,25 +102,35 @@ struct RequestOp {
 }
 
 #[derive(Message)]
-struct PutRequest {
+pub(super) struct PutRequest {
     #[prost(bytes = "vec", tag = "1")]
-    key: Vec<u8>,
+    pub(super) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
-    value: Vec<u8>,
+    pub(super) value: Vec<u8>,
 }
 
-/// The key space of a grant.
-pub(super) struct KeySpace<'a>(pub(super) &'a StoreGrant);
+/// The key space of a tenant, at one host epoch.
+pub(super) struct KeySpace {
+    pub(super) tenant: String,
+    pub(super) epoch: u64,
+    pub(super) uplink: Arc<dyn Uplink>,
+    pub(super) clock: SharedClock,
+}
 
-impl KeySpace<'_> {
+impl KeySpace {
     /// Returns true if `key` exists.
     pub(super) async fn contains(&self, key: &str) -> Result<bool, AgentError> {
+        Ok(self.look_up(key).await?.0)
+    }
+
+    /// Returns whether `key` exists, and the store's current revision.
+    pub(super) async fn look_up(&self, key: &str) -> Result<(bool, i64), AgentError> {
         let range = KeyRange {
             key: key.into(),
             ..KeyRange::default()
         };
         let response: RangeResponse = self.call("Range", range).await?;
-        Ok(!response.kvs.is_empty())
+        Ok((!response.kvs.is_empty(), response.header.revision))
     }
 
     /// Deletes `key` if it exists.
@@ -141,7 +160,7 @@ impl KeySpace<'_> {
             };
             let Some(last) = page.kvs.last() else { return Ok(()) };
             range.key = [last.key.as_slice(), b"\0"].concat();
-            let edited = |old: KeyValue| edit(&old.value).map(|value| replacement(old, value));
+            let edited = |old: KeyValue| edit(&old.value).map(|value| replacement(old.key, old.mod_revision, value));
             let writes: Vec<_> = page.kvs.into_iter().filter_map(edited).collect();
             futures::stream::iter(writes)
                 .map(|write| self.call::<()>("Txn", write))
@@ -155,28 +174,35 @@ impl KeySpace<'_> {
     }
 
     async fn call<R: Message + Default>(&self, method: &str, request: impl Message) -> Result<R, AgentError> {
-        let exchange = Box::pin(self.exchange(method, request.encode_to_vec()));
-        let result = timeout(&**self.0.clock(), CALL_TIMEOUT, exchange).await;
+        self.send(method, frame(&request.encode_to_vec())).await
+    }
+
+    /// Calls `method` of the KV service with the gRPC frame `request`.
+    pub(super) async fn send<R: Message + Default>(&self, method: &str, request: Bytes) -> Result<R, AgentError> {
+        let exchange = Box::pin(self.exchange(method, request));
+        let result = timeout(&*self.clock, CALL_TIMEOUT, exchange).await;
         let result = result.unwrap_or_else(|elapsed| Err(elapsed.into()));
         result.map_err(|source| AgentError::Store {
-            tenant: self.0.tenant().to_owned(),
+            tenant: self.tenant.clone(),
             source,
         })
     }
 
-    async fn exchange<R: Message + Default>(&self, method: &str, request: Vec<u8>) -> Result<R, BoxError> {
-        let head = StoreHead {
-            tenant: self.0.tenant().to_owned(),
-            epoch: self.0.epoch(),
+    pub(super) fn head(&self, method: &str) -> StoreHead {
+        StoreHead {
+            tenant: self.tenant.clone(),
+            epoch: self.epoch,
             path: format!("/etcdserverpb.KV/{method}"),
             headers: HeaderMap::from_iter([
                 (CONTENT_TYPE, HeaderValue::from_static("application/grpc")),
                 (TE, HeaderValue::from_static("trailers")),
             ]),
             needs_leader: false,
-        };
-        let frame = [&[0][..], &u32::try_from(request.len())?.to_be_bytes(), &request].concat();
-        let mut response = self.0.uplink().store_call(head, full_body(frame)).await?;
+        }
+    }
+
+    async fn exchange<R: Message + Default>(&self, method: &str, request: Bytes) -> Result<R, BoxError> {
+        let mut response = self.uplink.store_call(self.head(method), full_body(request)).await?;
         if let Some(refusal) = take_refusal(&mut response) {
             return Err(refusal.into());
         }
@@ -189,20 +215,38 @@ impl KeySpace<'_> {
             return Err(message.into());
         }
         let frame = body.to_bytes();
-        let message = frame.get(FRAME_HEADER_BYTES..).ok_or("the response is empty")?;
-        Ok(R::decode(message)?)
+        Ok(R::decode(message(&frame).ok_or("the response is empty")?)?)
     }
 }
 
-fn replacement(old: KeyValue, value: Vec<u8>) -> TxnRequest {
+/// Returns `message` as an uncompressed gRPC frame.
+pub(super) fn frame(message: &[u8]) -> Bytes {
+    let size = u32::try_from(message.len()).unwrap_or(u32::MAX);
+    [&[0][..], &size.to_be_bytes(), message].concat().into()
+}
+
+/// Returns the message in a gRPC frame, unless it is compressed.
+pub(super) fn message(frame: &[u8]) -> Option<&[u8]> {
+    frame.get(FRAME_HEADER_BYTES..).filter(|_| frame.starts_with(&[0]))
+}
+
+/// Returns a transaction that writes `key` if it was last modified at `mod_revision`.
+pub(super) fn replacement(key: Vec<u8>, mod_revision: i64, value: Vec<u8>) -> TxnRequest {
     TxnRequest {
         compare: Compare {
             target: COMPARE_MOD_REVISION,
-            key: old.key.clone(),
-            mod_revision: old.mod_revision,
+            key: key.clone(),
+            mod_revision,
         },
         success: RequestOp {
-            put: PutRequest { key: old.key, value },
+            put: PutRequest { key, value },
         },
     }
+}
+
+/// Returns what the transaction in `frame` writes, if it requires that the key does not exist.
+pub(super) fn creation(frame: &[u8]) -> Option<PutRequest> {
+    let TxnRequest { compare, success } = TxnRequest::decode(message(frame)?).ok()?;
+    let is_absent = compare.target == COMPARE_MOD_REVISION && compare.mod_revision == 0;
+    (is_absent && compare.key == success.put.key).then_some(success.put)
 }
