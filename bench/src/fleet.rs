@@ -1,201 +1,302 @@
-//! Benchmarks a large fleet of sleeping tenant clusters: what it costs the servers, and how long a request to one of
-//! them takes, compared with the start of kube-apiserver on etcd.
-//!
-//! ```text
-//! cargo xtask bench fleet [--tenants N] [--projects N] [--idle-seconds S] [--wakes N]
-//! ```
+//! Benchmarks a large fleet in distant regions: what it costs the servers as it grows, and how fast the tenant clusters
+//! of a lost region get new hosts. `docs/bench/distance.md` describes the method.
 
-use crate::measure::table::machine;
-use anyhow::{Context as _, Result, ensure};
+use crate::distance::{LEADER, Setup, TENANTS, create_project, parse_duration};
+use crate::light_agent::{LightAgent, TUNNEL_PORT, enrol};
+use crate::measure::curves::Curves;
+use crate::measure::requests::{API, get, poll, post, wait_for_status};
+use crate::measure::stats::median_time;
+use anyhow::{Result, ensure};
+use futures::future::try_join_all;
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
-use hanse_e2e::api_server::ApiServer;
-use hanse_e2e::store_cluster::{StoreCluster, StoreKind, StorePrograms};
+use hanse_api::kinds::ANNOTATION_REQUESTED_REGION;
+use hanse_api::nodes::claim::INITIALIZED;
+use hanse_chaos_tests::lab::{Access, Lab, REGIONS};
 use hanse_e2e::usage::{cpu_time, memory_mib};
-use hanse_e2e::{Installation, MANAGEMENT, REGIONS};
-use hanse_testkit::{eventually_within, hanse_binary, tool};
+use hanse_tunnel::{ServerAddress, Servers};
 use http::Request;
 use kube::Client;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::num::{NonZeroU64, NonZeroUsize};
+use std::ops::Range;
 use std::time::{Duration, Instant};
-use tokio::time::sleep;
 
-const API: &str = "/apis/management.loft.sh/v1";
-const CREATE_CONCURRENCY: usize = 16;
+/// Number of objects that are created at a time.
+const CONCURRENCY: usize = 64;
 /// Number of tenant clusters per list, and number of lists that are timed.
 const PAGE_SIZE: usize = 1000;
-const LISTS: usize = 21;
-/// Maximum time until a new tenant cluster is asleep.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(600);
-/// Request that is timed after a start.
-const FIRST_REQUEST: &str = "/api/v1/namespaces/default/pods";
+const LISTS: usize = 5;
+/// Region of the client. It has no leader, and is not lost.
+const CLIENT_REGION: &str = REGIONS[1];
+const CREATION: &str = "Creation (s per thousand)";
 
 /// Options of the benchmark.
 #[derive(clap::Args)]
 pub struct Options {
-    /// Number of sleeping tenant clusters
+    /// Round-trip time between regions
+    #[arg(long, default_value = "100ms", value_parser = parse_duration)]
+    rtt: Duration,
+    /// Number of tenant clusters
     #[arg(long, default_value_t = 10_000)]
     tenants: usize,
+    /// Number of those that are awake
+    #[arg(long, default_value_t = 1000)]
+    awake: usize,
+    /// Number of agents
+    #[arg(long, default_value_t = 100)]
+    agents: usize,
+    /// Number of node claims, which the awake tenant clusters share
+    #[arg(long, default_value_t = 10_000)]
+    claims: usize,
     /// Number of projects
-    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..))]
-    projects: u32,
-    /// Seconds for which idle CPU time is measured. The default includes one resync of the controllers
-    #[arg(long, default_value_t = 300)]
-    idle_seconds: u64,
-    /// Number of timed wakes
-    #[arg(long, default_value_t = 5)]
-    wakes: usize,
+    #[arg(long, default_value = "500")]
+    projects: NonZeroUsize,
+    /// Number of sleeping tenant clusters that are created between two measurements
+    #[arg(long, default_value = "1000")]
+    step: NonZeroUsize,
+    /// Time for which an agent reports a control plane as starting
+    #[arg(long, default_value = "3s", value_parser = parse_duration)]
+    start_time: Duration,
+    /// Seconds for which idle servers are measured: this long for the whole fleet, and a tenth after each step. The
+    /// default includes one resync of the controllers
+    #[arg(long, default_value = "300")]
+    idle_seconds: NonZeroU64,
+    #[command(flatten)]
+    setup: Setup,
 }
 
-/// Runs the benchmark and prints its results.
+/// Runs the benchmark and writes its results.
 ///
 /// # Errors
 ///
-/// Returns an error if the installation does not start or a request fails.
+/// Returns an error if the sizes contradict each other, the installation does not start or a request fails.
 pub fn run(options: &Options) -> Result<()> {
-    tokio::runtime::Runtime::new()?.block_on(measure(options))
-}
-
-async fn measure(options: &Options) -> Result<()> {
-    println!("{}", machine());
-    let installation = Installation::up()?;
-    let client = installation.client(MANAGEMENT).await?;
-    let mut servers = Vec::new();
-    for region in REGIONS {
-        servers.push(u32::try_from(installation.process("server", region)?.pid)?);
-    }
-    let empty = Vec::from_iter(servers.iter().map(|pid| memory_mib(&[*pid])));
-    create_fleet(&client, options).await?;
-
-    let window = Duration::from_secs(options.idle_seconds);
-    println!("measuring the idle servers for {window:?}");
-    let before = Vec::from_iter(servers.iter().map(|pid| cpu_time(&[*pid])));
-    sleep(window).await;
-    for (i, pid) in servers.iter().enumerate() {
-        let cpu = cpu_time(&[*pid]).saturating_sub(before[i]).as_secs_f64() / window.as_secs_f64() * 100.0;
-        let (memory, region) = (memory_mib(&[*pid]), REGIONS[i]);
-        let per_tenant = memory.saturating_sub(empty[i]) * 1024 / options.tenants.max(1) as u64;
-        println!(
-            "server {region}: {memory} MiB, {per_tenant} KiB per tenant (target 50), idle CPU {cpu:.1} % (target 3)"
-        );
-    }
-    let list = time_lists(&client).await?;
-    println!("list of {PAGE_SIZE}: median {list:.0?} (target 100ms)");
-
-    let wake = time_wakes(&installation, options.wakes).await?;
-    let start = time_plain_starts(options.wakes).await?;
-    let added = wake.as_secs_f64() - start.as_secs_f64();
-    println!("request to a sleeping tenant: median {wake:.2?}");
-    println!("start of kube-apiserver on etcd: median {start:.2?}; difference {added:.2}s (target 1s)");
-    installation.finish()
-}
-
-async fn post(client: &Client, path: String, object: Value) -> Result<()> {
-    let request = Request::post(&path).header("content-type", "application/json");
-    let response = client
-        .request_text(request.body(object.to_string().into_bytes())?)
-        .await;
-    response.map(drop).with_context(|| format!("POST {path}"))
-}
-
-async fn get(client: &Client, path: &str) -> Result<String> {
-    let response = client.request_text(Request::get(path).body(Vec::new())?).await;
-    response.with_context(|| format!("GET {path}"))
-}
-
-/// Creates the projects and the tenant clusters, from a template and asleep.
-async fn create_fleet(client: &Client, options: &Options) -> Result<()> {
-    let (started, projects) = (Instant::now(), options.projects as usize);
-    for project in 0..projects {
-        let templates = json!([{ "kind": "VirtualClusterTemplate", "name": "*" }]);
-        let spec = json!({ "allowedClusters": [{ "name": "*" }], "allowedTemplates": templates });
-        let object = json!({ "metadata": { "name": format!("team-{project}") }, "spec": spec });
-        post(client, format!("{API}/projects"), object).await?;
-    }
-    let collection = |n: usize| format!("{API}/namespaces/p-team-{}/virtualclusterinstances", n % projects);
-    for first in (0..options.tenants).step_by(PAGE_SIZE) {
-        let batch = first..options.tenants.min(first + PAGE_SIZE);
-        let creates = batch.clone().map(|n| {
-            let metadata = json!({ "name": format!("t-{n}"), "annotations": { "sleepmode.loft.sh/force": "true" } });
-            let spec = json!({ "templateRef": { "name": "small" }, "parameters": format!("team: t{n}") });
-            post(client, collection(n), json!({ "metadata": metadata, "spec": spec }))
+    let (tenants, awake, claims) = (options.tenants, options.awake, options.claims);
+    ensure!(awake <= tenants, "--awake must not exceed --tenants");
+    ensure!(awake > 0 || claims == 0, "--awake=0 needs --claims=0");
+    ensure!(options.agents >= REGIONS.len(), "--agents must be at least 3");
+    let mut curves = Curves::new("tenants");
+    options.setup.run(options.rtt, async |lab| {
+        let access = lab.access();
+        let agents = REGIONS.into_iter().cycle().take(options.agents).map(|region| {
+            let (intent, start_time) = (Default::default(), options.start_time);
+            (region, LightAgent { intent, start_time })
         });
-        iter(creates)
-            .buffer_unordered(CREATE_CONCURRENCY)
-            .try_collect::<()>()
-            .await?;
-        for n in batch.clone() {
-            let path = format!("{}/t-{n}", collection(n));
-            eventually_within("a tenant to sleep", SETTLE_TIMEOUT, || check_asleep(client, &path)).await?;
+        let agents = Vec::from_iter(agents);
+        let servers = REGIONS.iter().map(|region| access.server_pid(region));
+        let mut fleet = Fleet {
+            options,
+            client: access.client(CLIENT_REGION)?,
+            servers: servers.collect::<Result<_>>()?,
+            empty_mib: Vec::new(),
+            agents: &agents,
+            curves: &mut curves,
+        };
+        tokio::select! {
+            failed = try_join_all(REGIONS.map(|region| run_agents(&access, region, &agents))) => failed.map(drop),
+            measured = fleet.measure(lab) => measured,
         }
-        println!(
-            "{} tenant clusters are asleep after {:.0?}",
-            batch.end,
-            started.elapsed()
-        );
-    }
-    Ok(())
-}
-
-async fn check_asleep(client: &Client, path: &str) -> Result<()> {
-    let tenant: Value = serde_json::from_str(&get(client, path).await?)?;
-    let status = &tenant["status"];
-    ensure!(
-        status["phase"] == "Sleeping" && status["appliedTemplate"].is_object(),
-        "{path}: {status}"
+    })?;
+    let size = format!(
+        "{tenants} tenant clusters in {} projects, of which the last {awake} are awake, with {claims} node claims.\n\
+         - {} agents, on which a start takes {:?}. The round-trip time is {:?}",
+        options.projects, options.agents, options.start_time, options.rtt
     );
-    Ok(())
+    options.setup.write("fleet", &size, &curves)
 }
 
-async fn time_lists(client: &Client) -> Result<Duration> {
-    let mut times = Vec::new();
-    for _ in 0..LISTS {
-        let started = Instant::now();
-        get(client, &format!("{API}/virtualclusterinstances?limit={PAGE_SIZE}")).await?;
-        times.push(started.elapsed());
+async fn concurrently(requests: impl Iterator<Item = impl Future<Output = Result<()>>>) -> Result<()> {
+    iter(requests).buffer_unordered(CONCURRENCY).try_collect().await
+}
+
+/// Enrols the agents of `region`, and runs them in its network until the future is dropped.
+async fn run_agents(access: &Access, region: &'static str, agents: &[(&'static str, LightAgent)]) -> Result<()> {
+    let address = |region| anyhow::Ok(format!("{}:{TUNNEL_PORT}", access.ip(region)?));
+    let mut servers = Servers::default();
+    servers.preferred.insert(format!("{region}-1"));
+    for region in REGIONS {
+        let (name, address) = (format!("{region}-1"), address(region)?);
+        servers.all.push(ServerAddress { name, address });
     }
-    median(times)
-}
-
-/// Returns the median time of a request to a tenant cluster that has run before and is asleep.
-async fn time_wakes(installation: &Installation, wakes: usize) -> Result<Duration> {
-    let context = installation.create_tenant("sleeper", REGIONS[0])?;
-    let client = installation.client(&context).await?;
-    let mut times = Vec::new();
-    for _ in 0..wakes {
-        installation.hanse("sleep sleeper")?;
-        let started = Instant::now();
-        get(&client, FIRST_REQUEST).await?;
-        times.push(started.elapsed());
-    }
-    installation.hanse("sleep sleeper")?;
-    median(times)
-}
-
-/// Returns the median time until kube-apiserver is ready on an etcd that already has its data.
-async fn time_plain_starts(starts: usize) -> Result<Duration> {
-    let programs = StorePrograms {
-        etcd: tool("etcd"),
-        hanse: hanse_binary(),
-        data: std::env::temp_dir(),
+    let (client, address, agents) = (access.client(region)?, address(region)?, agents.to_vec());
+    let run = async move || {
+        let own = agents.into_iter().enumerate().filter(|(_, (own, _))| *own == region);
+        concurrently(own.map(async |(n, (_, agent))| {
+            let credentials = enrol(&client, &address, format!("c-{n}"), region).await?;
+            agent.start(servers.clone(), credentials).map(drop)
+        }))
+        .await?;
+        std::future::pending().await
     };
-    let etcd = StoreCluster::start(StoreKind::Etcd, &programs, 1).await?;
-    let mut times = Vec::new();
-    for _ in 0..=starts {
-        let started = Instant::now();
-        let mut server = ApiServer::start(&tool("kube-apiserver"), &etcd, &[])?;
-        while get(&server.client, "/readyz").await.is_err() {
-            server.ensure_running()?;
-            ensure!(started.elapsed() < SETTLE_TIMEOUT, "kube-apiserver is not ready");
-            sleep(Duration::from_millis(20)).await;
-        }
-        get(&server.client, FIRST_REQUEST).await?;
-        times.push(started.elapsed());
-    }
-    // The first start creates the data.
-    median(times.split_off(1))
+    access.run_in(region, run).await
 }
 
-fn median(mut times: Vec<Duration>) -> Result<Duration> {
-    times.sort();
-    times.get(times.len() / 2).copied().context("nothing was timed")
+/// A fleet that is being measured.
+struct Fleet<'a> {
+    options: &'a Options,
+    client: Client,
+    /// The PID of each region's server, and its memory before the first tenant cluster.
+    servers: Vec<u32>,
+    empty_mib: Vec<u64>,
+    /// The agents, each with its region.
+    agents: &'a [(&'static str, LightAgent)],
+    curves: &'a mut Curves,
+}
+
+impl Fleet<'_> {
+    async fn measure(&mut self, lab: &mut Lab) -> Result<()> {
+        let options = self.options;
+        self.prepare().await?;
+        self.measure_idle(0).await;
+        let (asleep, step) = (options.tenants - options.awake, options.step.get());
+        for first in (0..asleep).step_by(step) {
+            let end = asleep.min(first + step);
+            self.create_asleep(first..end).await?;
+            self.measure_idle(end).await;
+        }
+        let mut times = Vec::new();
+        for _ in 0..LISTS {
+            let started = Instant::now();
+            get(&self.client, &format!("{API}/{TENANTS}?limit={PAGE_SIZE}")).await?;
+            times.push(started.elapsed());
+        }
+        let (title, time) = (format!("List of up to {PAGE_SIZE} (ms)"), median_time(times)?);
+        self.curves.add(&title, "median", asleep, time.as_secs_f64() * 1000.0);
+        if options.awake > 0 {
+            self.create_awake(asleep..options.tenants).await?;
+            self.measure_idle(options.tenants).await;
+            self.fail_over(lab).await?;
+        }
+        Ok(())
+    }
+
+    /// Closes the real hosts, creates the projects and the node provider, and waits for the agents.
+    async fn prepare(&self) -> Result<()> {
+        let client = &self.client;
+        for cluster in REGIONS {
+            let request = Request::patch(format!("{API}/clusters/{cluster}"))
+                .header("content-type", "application/merge-patch+json")
+                .body(json!({ "spec": { "unusable": true } }).to_string().into_bytes())?;
+            client.request_text(request).await?;
+        }
+        concurrently((0..self.options.projects.get()).map(|n| create_project(client, format!("team-{n}")))).await?;
+        let node_type = json!({ "name": "gpu", "resources": { "cpu": "8", "memory": "32Gi", "nvidia.com/gpu": "1" } });
+        let simulated = json!({ "provisioningSeconds": 0, "gpuStartupSeconds": 0, "nodeTypes": [node_type] });
+        let provider = json!({ "metadata": { "name": "bench" }, "spec": { "simulated": simulated } });
+        post(client, &format!("{API}/nodeproviders"), provider).await?;
+        let clusters = self.agents.len() + REGIONS.len();
+        wait_for_status(client, ("clusters", ""), clusters, |status| status["online"] == true).await
+    }
+
+    async fn measure_idle(&mut self, tenants: usize) {
+        let divisor = if tenants == self.options.tenants { 1 } else { 10 };
+        let window = Duration::from_secs(self.options.idle_seconds.get()) / divisor;
+        let before = Vec::from_iter(self.servers.iter().map(|pid| cpu_time(&[*pid])));
+        tokio::time::sleep(window).await;
+        for (index, pid) in self.servers.iter().enumerate() {
+            let mut add = |title, value| self.curves.add(title, REGIONS[index], tenants, value);
+            let (cpu, memory) = (cpu_time(&[*pid]).saturating_sub(before[index]), memory_mib(&[*pid]));
+            add("Idle CPU (% of a core)", cpu.div_duration_f64(window) * 100.0);
+            add("Memory (MiB)", memory as f64);
+            if let Some(empty) = self.empty_mib.get(index) {
+                let kib = memory.saturating_sub(*empty) * 1024;
+                add("Memory per tenant cluster (KiB)", kib as f64 / tenants as f64);
+            } else {
+                self.empty_mib.push(memory);
+            }
+        }
+    }
+
+    /// Creates the tenant cluster with the number `n` and the label `batch`. Regions and projects take turns.
+    async fn create(&self, n: usize, batch: &str, mut annotations: Value, spec: Value) -> Result<()> {
+        annotations[ANNOTATION_REQUESTED_REGION] = REGIONS[n % REGIONS.len()].into();
+        let metadata = json!({ "name": format!("t-{n}"), "labels": { batch: "true" }, "annotations": annotations });
+        let path = format!("{API}/namespaces/p-team-{}/{TENANTS}", n % self.options.projects);
+        post(&self.client, &path, json!({ "metadata": metadata, "spec": spec })).await?;
+        Ok(())
+    }
+
+    async fn create_asleep(&mut self, numbers: Range<usize>) -> Result<()> {
+        let (started, batch, count) = (Instant::now(), format!("from-{}", numbers.start), numbers.len());
+        concurrently(numbers.clone().map(|n| {
+            let spec = json!({ "templateRef": { "name": "small" }, "parameters": format!("team: t{n}") });
+            self.create(n, &batch, json!({ "sleepmode.loft.sh/force": "true" }), spec)
+        }))
+        .await?;
+        let mut add = |series| {
+            self.curves
+                .add(CREATION, series, numbers.end, per_thousand(started, count))
+        };
+        add("stored");
+        let is_asleep = |status: &Value| status["phase"] == "Sleeping" && status["appliedTemplate"].is_object();
+        wait_for_status(&self.client, (TENANTS, &batch), count, is_asleep).await?;
+        add("asleep");
+        Ok(())
+    }
+
+    async fn create_awake(&mut self, numbers: Range<usize>) -> Result<()> {
+        let (started, count, claims) = (Instant::now(), numbers.len(), self.options.claims);
+        concurrently(numbers.clone().enumerate().map(|(index, n)| {
+            // These quantities add up to `claims`.
+            let pool = json!({ "name": "gpu", "quantity": (claims + index) / count });
+            let nodes = json!({ "enabled": true, "autoNodes": [{ "provider": "bench", "static": [pool] }] });
+            let values = (claims > 0).then(|| json!({ "privateNodes": nodes }).to_string());
+            let spec = json!({ "template": { "helmRelease": { "values": values.unwrap_or_default() } } });
+            self.create(n, "awake", json!({}), spec)
+        }))
+        .await?;
+        let mut add = |series, count| {
+            self.curves
+                .add(CREATION, series, numbers.end, per_thousand(started, count))
+        };
+        let is_ready = |status: &Value| status["phase"] == "Ready";
+        wait_for_status(&self.client, (TENANTS, "awake"), count, is_ready).await?;
+        add("awake and ready", count);
+        if claims > 0 {
+            let is_initialized = |status: &Value| {
+                let mut conditions = status["conditions"].as_array().into_iter().flatten();
+                conditions.any(|condition| condition["type"] == INITIALIZED && condition["status"] == "True")
+            };
+            wait_for_status(&self.client, ("nodeclaims", ""), claims, is_initialized).await?;
+            add("node claims", claims);
+        }
+        Ok(())
+    }
+
+    async fn fail_over(&mut self, lab: &mut Lab) -> Result<()> {
+        let (options, agents) = (self.options, self.agents);
+        let without_host = || {
+            let mut hosted = BTreeSet::new();
+            for (_, agent) in agents.iter().filter(|(region, _)| *region != LEADER) {
+                hosted.extend(agent.intent.borrow().tenants.iter().map(|tenant| tenant.name.clone()));
+            }
+            options.awake.saturating_sub(hosted.len())
+        };
+        let (lost, title) = (without_host(), options.setup.failover_title());
+        ensure!(lost > 0, "no tenant cluster runs in {LEADER}; raise --awake");
+        let lost_at = options.setup.lose_region(lab, LEADER).await?;
+        let mut add = |series: String| {
+            self.curves
+                .add(&title, &series, options.tenants, lost_at.elapsed().as_secs_f64())
+        };
+        for moved in [1, lost] {
+            poll(async || {
+                let left = without_host();
+                ensure!(left <= lost - moved, "{left} tenant clusters have no new host");
+                Ok(())
+            })
+            .await?;
+            add(format!("{moved} on a new host"));
+        }
+        let is_ready = |status: &Value| status["phase"] == "Ready" && status["placement"]["region"] != LEADER;
+        wait_for_status(&self.client, (TENANTS, "awake"), options.awake, is_ready).await?;
+        add(format!("{lost} ready"));
+        Ok(())
+    }
+}
+
+/// Returns the seconds per thousand objects, if `count` were created since `started`.
+fn per_thousand(started: Instant, count: usize) -> f64 {
+    started.elapsed().as_secs_f64() * 1000.0 / count as f64
 }

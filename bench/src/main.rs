@@ -1,7 +1,7 @@
 //! Command line of the benchmarks. `cargo xtask bench` installs the programs that they need and runs this binary.
 
 use clap::Parser;
-use hanse_bench::{api, fleet, gateway, nodes, noisy_neighbour, noisy_user, snapshot, soak, store, tunnel};
+use hanse_bench::{api, fleet, gateway, nodes, noisy_neighbour, noisy_user, snapshot, soak, store, tunnel, wan};
 
 /// Benchmarks of Hanse. HANSE_BIN names the binary to measure
 #[derive(Parser)]
@@ -10,7 +10,7 @@ enum Benchmark {
     Store(store::Options),
     /// The management API against kube-apiserver on etcd
     Api(api::command::Options),
-    /// Cost of many sleeping tenant clusters, and the time to wake one
+    /// Cost of a large fleet in distant regions, and its failover
     Fleet(fleet::Options),
     /// Latency that the gateway and the tunnel add to a tenant request, against nginx
     Gateway(gateway::Options),
@@ -26,6 +26,8 @@ enum Benchmark {
     Soak(soak::Options),
     /// Cost of many idle agents and their return after a restart, or the latency of the tunnel
     Tunnel(tunnel::Options),
+    /// Latency of tenant clusters by distance, against kube-apiserver on etcd
+    Wan(wan::Options),
 }
 
 fn main() -> anyhow::Result<()> {
@@ -41,6 +43,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Snapshot(options) => snapshot::run(&options),
         Benchmark::Soak(options) => soak::run(options),
         Benchmark::Tunnel(options) => tunnel::run(options),
+        Benchmark::Wan(options) => wan::run(&options),
     }
 }
 

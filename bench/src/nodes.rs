@@ -5,6 +5,8 @@
 //! cargo xtask bench nodes [--pods N] [--types N] [--cases N] [--launches N]
 //! ```
 
+use crate::measure::requests::{get, post};
+use crate::measure::stats::median_time;
 use crate::measure::table::machine;
 use anyhow::{Context as _, Result, ensure};
 use hanse_api::nodes::claim::LAUNCHED;
@@ -14,7 +16,6 @@ use hanse_api::nodes::scheduling::{Operator, Requirement};
 use hanse_api::nodes::{NodeClaim, NodeType};
 use hanse_autoscaler::scenario::{Scenario, cost_of, node_type, shape};
 use hanse_e2e::{Installation, MANAGEMENT};
-use http::Request;
 use kube::Client;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -146,7 +147,7 @@ fn time_plan(rng: &mut StdRng, options: &Options, shapes: u32, has_rules: bool) 
          {blocked} pods without a node",
         options.pods,
         scenario.types.len(),
-        median(times)?,
+        median_time(times)?,
         plan.create.len(),
     );
     Ok(())
@@ -192,9 +193,7 @@ async fn time_launches(launches: usize) -> Result<()> {
         });
         let spec = json!({ "containers": [container], "tolerations": [{ "operator": "Exists" }] });
         let pod = json!({ "metadata": { "name": format!("job-{index}") }, "spec": spec });
-        let request = Request::post(PODS).header("content-type", "application/json");
-        let request = request.body(pod.to_string().into_bytes())?;
-        tenant.request_text(request).await.context("create a pod")?;
+        post(&tenant, PODS, pod).await?;
         let started = Instant::now();
         while count_launches(&management).await? == before {
             ensure!(started.elapsed() < LAUNCH_TIMEOUT, "pod job-{index} got no node");
@@ -202,7 +201,10 @@ async fn time_launches(launches: usize) -> Result<()> {
         }
         times.push(started.elapsed());
     }
-    println!("from a pod to its provider: median {:.2?} (target 2s)", median(times)?);
+    println!(
+        "from a pod to its provider: median {:.2?} (target 2s)",
+        median_time(times)?
+    );
     installation.finish()
 }
 
@@ -212,16 +214,10 @@ async fn count_launches(client: &Client) -> Result<usize> {
     struct List {
         items: Vec<NodeClaim>,
     }
-    let response = client.request_text(Request::get(CLAIMS).body(Vec::new())?).await;
-    let list: List = serde_json::from_str(&response.context("list the node claims")?)?;
+    let list: List = serde_json::from_str(&get(client, CLAIMS).await?)?;
     let is_launching = |claim: &&NodeClaim| {
         let mut conditions = claim.status.conditions.iter();
         conditions.any(|c| c.kind == LAUNCHED && (c.is_true() || c.reason == "Launching"))
     };
     Ok(list.items.iter().filter(is_launching).count())
-}
-
-fn median(mut times: Vec<Duration>) -> Result<Duration> {
-    times.sort();
-    times.get(times.len() / 2).copied().context("nothing was timed")
 }

@@ -9,7 +9,7 @@ use hanse_state::pb::kv_client::KvClient;
 use hanse_state::pb::maintenance_client::MaintenanceClient;
 use hanse_testkit::{Run as _, eventually, lease_port};
 use std::fs::File;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -107,43 +107,58 @@ impl StoreCluster {
         nodes: usize,
         links: Option<Arc<Links>>,
     ) -> Result<Self> {
+        let mut cluster = Self::on_hosts(kind, programs, &vec![Ipv4Addr::LOCALHOST; nodes], links).await?;
+        for n in 0..nodes {
+            cluster.launch(n)?;
+        }
+        cluster.wait_ready().await?;
+        Ok(cluster)
+    }
+
+    /// Prepares a cluster with one member at each of `hosts`. [`StoreCluster::launch`] starts them.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the data directory or a relay cannot be created.
+    pub async fn on_hosts(
+        kind: StoreKind,
+        programs: &StorePrograms,
+        hosts: &[Ipv4Addr],
+        links: Option<Arc<Links>>,
+    ) -> Result<Self> {
         let dir = tempfile::Builder::new()
             .prefix("store-bench-")
             .tempdir_in(&programs.data)
             .context("create the data directory")?;
-        let ports = Vec::from_iter((0..nodes * 3).map(|_| lease_port()));
+        let ports = Vec::from_iter((0..hosts.len() * 3).map(|_| lease_port()));
         let program = match kind {
             StoreKind::Etcd => &programs.etcd,
             StoreKind::Hanse => &programs.hanse,
         };
         let mut members = Vec::new();
         for (n, ports) in ports.chunks(3).enumerate() {
+            let address = |port| SocketAddr::from((hosts[n], port));
             let mut advertised_port = ports[1];
             if let Some(links) = &links {
                 advertised_port = ports[2];
-                relay(links.clone(), n, loopback(advertised_port), loopback(ports[1])).await?;
+                relay(links.clone(), n, address(advertised_port), address(ports[1])).await?;
             }
             members.push(Member {
                 name: format!("m{n}"),
-                client_url: format!("http://{}", loopback(ports[0])),
-                listen_peer_url: format!("http://{}", loopback(ports[1])),
-                peer_url: format!("http://{}", loopback(advertised_port)),
+                client_url: format!("http://{}", address(ports[0])),
+                listen_peer_url: format!("http://{}", address(ports[1])),
+                peer_url: format!("http://{}", address(advertised_port)),
                 program: program.clone(),
                 child: None,
                 excluded: false,
             });
         }
-        let mut cluster = Self {
+        Ok(Self {
             kind,
             members,
             links,
             dir,
-        };
-        for n in 0..nodes {
-            cluster.launch(n)?;
-        }
-        cluster.wait_ready().await?;
-        Ok(cluster)
+        })
     }
 
     /// Starts or restarts member `n`.

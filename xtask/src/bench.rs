@@ -34,7 +34,7 @@ pub(crate) enum Benchmark {
     Store,
     /// The management API against kube-apiserver on etcd
     Api,
-    /// Cost of many sleeping tenant clusters, and the time to wake one
+    /// Cost of a large fleet in distant regions, and its failover
     Fleet,
     /// Latency that the gateway and the tunnel add to a tenant request, against nginx
     Gateway,
@@ -50,6 +50,8 @@ pub(crate) enum Benchmark {
     Soak,
     /// Cost of many idle agents and their return after a restart, or the latency of the tunnel
     Tunnel,
+    /// Latency of tenant clusters by distance, against kube-apiserver on etcd
+    Wan,
     /// Microbenchmarks of the state machine and the Raft log
     Micro,
 }

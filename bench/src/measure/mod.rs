@@ -7,12 +7,16 @@
 //! - [`priority`]: scheduling priorities for load generators and servers that share CPUs.
 //! - [`cpu_affinity`]: CPU pinning, so that they do not share CPUs.
 //! - [`table`]: tables, plots and the machine description.
+//! - `curves`: results that depend on one variable.
+//! - `requests`: creates objects and waits for them.
 
 pub mod closed_loop;
 pub mod cpu_affinity;
+pub(crate) mod curves;
 pub mod fan_out;
 pub mod pauses;
 pub mod priority;
+pub(crate) mod requests;
 pub mod stats;
 pub mod table;
 

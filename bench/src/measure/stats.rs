@@ -1,5 +1,6 @@
 //! Statistics of one benchmark run, and the comparison of all runs with the baseline system.
 
+use anyhow::{Context as _, Result};
 use hanse_e2e::usage::ResourceUsage;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -95,6 +96,11 @@ pub struct Comparison {
     pub peer: Vec<RunStats>,
     /// Runs of Hanse.
     pub hanse: Vec<RunStats>,
+}
+
+pub(crate) fn median_time(mut times: Vec<Duration>) -> Result<Duration> {
+    times.sort();
+    times.get(times.len() / 2).copied().context("nothing was timed")
 }
 
 fn median(runs: &[RunStats], metric: impl Fn(&RunStats) -> f64) -> f64 {

@@ -92,6 +92,15 @@ pub fn rates(lines: &[Comparison]) -> Vec<Bar> {
     lines.iter().map(bar).collect()
 }
 
+/// Returns the start of a plot that is 800 wide, with its background.
+pub(super) fn svg_start(height: usize, title: &str) -> String {
+    format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 800 {height}\" font-family=\"sans-serif\" \
+         font-size=\"12\" role=\"img\">\n<title>{title}</title>\n<rect width=\"800\" height=\"{height}\" \
+         fill=\"#fff\"/>\n"
+    )
+}
+
 /// Renders a bar chart of throughput ratios. A dashed line marks the baseline, and a tick marks each target. `ours` and
 /// `baseline` are the systems' names.
 pub fn svg(bars: &[Bar], ours: &str, baseline: &str) -> String {
@@ -104,12 +113,11 @@ pub fn svg(bars: &[Bar], ours: &str, baseline: &str) -> String {
     let left = LEFT as f64;
     let x = |ratio: f64| left + ratio / max_ratio * WIDTH;
     let height = TOP + bars.len() * ROW + 20;
-    let mut svg = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 800 {height}\" font-family=\"sans-serif\" \
-         font-size=\"12\" role=\"img\">\n<title>Throughput of {ours} as a multiple of {baseline}'s</title>\n<rect \
-         width=\"800\" height=\"{height}\" fill=\"#fff\"/>\n<text x=\"10\" y=\"20\" font-size=\"14\" \
-         font-weight=\"bold\">Throughput as a multiple of {baseline}'s (tick: target)</text>\n"
-    );
+    let mut svg = svg_start(height, &format!("Throughput of {ours} as a multiple of {baseline}'s"));
+    svg.push_str(&format!(
+        "<text x=\"10\" y=\"20\" font-size=\"14\" font-weight=\"bold\">Throughput as a multiple of {baseline}'s \
+         (tick: target)</text>\n"
+    ));
     // Workloads that were not measured get no bar.
     for (n, bar) in bars.iter().enumerate().filter(|(_, bar)| bar.ratio.is_finite()) {
         let (y, ratio) = (TOP + n * ROW, bar.ratio);

@@ -12,7 +12,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use kube::client::{Body, ConfigExt as _};
 use std::fs;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -57,6 +57,50 @@ impl Access {
         &self.layout.home
     }
 
+    /// Returns the address of the server and the agent of `region`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if there is no such region.
+    pub fn ip(&self, region: &str) -> Result<Ipv4Addr> {
+        Ok(network::address(network::region_index(region)?, network::MAIN_HOST))
+    }
+
+    /// Returns the process ID of the server of `region`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if its PID file cannot be read.
+    pub fn server_pid(&self, region: &str) -> Result<u32> {
+        let file = self.layout.in_region(region, "run/server.pid");
+        Ok(hanse_e2e::processes::read_pid_file(&file, "start")?.pid.try_into()?)
+    }
+
+    /// Runs `work` on an async runtime of its own, whose sockets and child processes are in the network of `region`.
+    /// Its tasks end when it returns, or when this future is dropped.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if there is no such region, or `work` fails.
+    pub async fn run_in<T: Send + 'static>(
+        &self,
+        region: &str,
+        work: impl AsyncFnOnce() -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let namespace = self.layout.namespace(region);
+        let (_alive, dropped) = tokio::sync::oneshot::channel::<()>();
+        let run = move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            Ok(runtime.block_on(async {
+                tokio::select! {
+                    outcome = work() => outcome,
+                    _ = dropped => anyhow::bail!("cancelled"),
+                }
+            }))
+        };
+        tokio::task::spawn_blocking(move || namespace.enter(run)).await??
+    }
+
     /// Returns a client of the management API that uses the gateway of `region`. It has neither retries nor timeouts.
     ///
     /// # Errors
@@ -76,8 +120,7 @@ impl Access {
     }
 
     fn gateway_client(&self, region: &str, prefix: &str) -> Result<kube::Client> {
-        let ip = network::address(network::region_index(region)?, network::MAIN_HOST);
-        let address = SocketAddr::from((ip, network::GATEWAY_PORT));
+        let address = SocketAddr::from((self.ip(region)?, network::GATEWAY_PORT));
         let mut config = kube::Config::new(format!("https://{address}{prefix}").parse()?);
         config.root_cert = Some(self.ca.clone());
         config.headers = vec![(AUTHORIZATION, self.authorization.clone())];

@@ -188,21 +188,30 @@ impl MachinePaths {
 }
 
 /// The signals that interrupt a run.
-struct Signals {
+pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
 }
 
 impl Signals {
-    fn listen() -> Result<Self> {
+    /// Handles the signals from now on.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a handler cannot be installed.
+    pub fn listen() -> Result<Self> {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt()).context("handle SIGINT")?,
             terminate: signal(SignalKind::terminate()).context("handle SIGTERM")?,
         })
     }
 
-    /// Runs `work`, or drops it and fails when a signal arrives.
-    async fn guard<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    /// Runs `work`, or drops it when a signal arrives.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `work`, or one that names the signal.
+    pub async fn guard<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             biased;
             _ = self.interrupt.recv() => Err(anyhow!("interrupted by SIGINT")),

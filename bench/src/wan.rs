@@ -1,0 +1,213 @@
+//! Benchmarks real tenant clusters against the distance between regions, beside kube-apiserver on an etcd that has one
+//! member in each region. `docs/bench/distance.md` describes the method.
+
+use crate::distance::{LEADER, Setup, TENANTS, create_project, parse_duration};
+use crate::measure::curves::Curves;
+use crate::measure::requests::{API, get, poll, post, wait_for_status};
+use crate::measure::stats::median_time;
+use crate::measure::{ClientOperation, Window, closed_loop};
+use anyhow::{Context as _, Result};
+use hanse_api::kinds::ANNOTATION_REQUESTED_REGION;
+use hanse_chaos_tests::lab::{Access, Lab, REGIONS};
+use hanse_e2e::api_server::ApiServer;
+use hanse_e2e::store_cluster::{StoreCluster, StoreKind, StorePrograms};
+use hanse_state::pb::MoveLeaderRequest;
+use hanse_state::pb::maintenance_client::MaintenanceClient;
+use hanse_testkit::{hanse_binary, tool};
+use kube::Client;
+use serde_json::json;
+use std::num::{NonZeroU32, NonZeroUsize};
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+
+const PROJECT: &str = "wan";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+/// The object that is read. A GET without a resourceVersion is one linearizable read of the store.
+const OBJECT: &str = "/api/v1/namespaces/default";
+/// Readiness of a kube-apiserver that has run before. An agent does not wait for its check of the roles either.
+const READY_AGAIN: &str = "/readyz?exclude=poststarthook/rbac/bootstrap-roles";
+/// Time that the controllers of a new tenant cluster get to start before requests are timed.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+/// Time after which the client repeats a write during a failover, in addition to four round trips.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+const CREATE: &str = "Create, or first start (s)";
+const WAKE: &str = "Wake, or later start (s)";
+
+/// Options of the benchmark.
+#[derive(Clone, clap::Args)]
+pub struct Options {
+    /// Round-trip times between regions
+    #[arg(long, default_value = "0,50ms,100ms,200ms,300ms", value_delimiter = ',', value_parser = parse_duration)]
+    rtt: Vec<Duration>,
+    /// Regions that get a tenant cluster. The first is lost at the end. The leaders are in eu
+    #[arg(long, default_values = REGIONS, value_delimiter = ',', value_parser = REGIONS)]
+    regions: Vec<String>,
+    /// Numbers of concurrent readers
+    #[arg(long, default_value = "1,8,64", value_delimiter = ',')]
+    clients: Vec<NonZeroUsize>,
+    /// Measured seconds per workload
+    #[arg(long, default_value = "5")]
+    seconds: NonZeroU32,
+    /// Number of timed wakes of each tenant cluster
+    #[arg(long, default_value = "3")]
+    wakes: NonZeroUsize,
+    /// Do not measure kube-apiserver on etcd
+    #[arg(long)]
+    no_baseline: bool,
+    #[command(flatten)]
+    setup: Setup,
+}
+
+/// The results of one system in one region, each with its title.
+type Figures = Vec<(String, f64)>;
+
+/// Runs the benchmark and writes its results.
+///
+/// # Errors
+///
+/// Returns an error if a system does not start or a workload fails. The results of earlier distances are kept.
+pub fn run(options: &Options) -> Result<()> {
+    let mut curves = Curves::new("ms round trip");
+    let (seconds, wakes) = (options.seconds, options.wakes);
+    let size = format!("Medians of {seconds} s of requests and of {wakes} wakes; one creation and one failover");
+    for rtt in &options.rtt {
+        let millis = usize::try_from(rtt.as_millis())?;
+        let mut add = |system: &str, region: &str, figures: Figures| {
+            for (title, value) in figures {
+                curves.add(&title, &format!("{system} in {region}"), millis, value);
+            }
+        };
+        options.setup.run(*rtt, async |lab| {
+            let access = lab.access();
+            for region in options.regions.iter().filter(|_| !options.no_baseline) {
+                add("kube-apiserver", region, baseline(&access, region, options).await?);
+            }
+            create_project(&access.client(LEADER)?, PROJECT.to_owned()).await?;
+            for region in &options.regions {
+                add("Hanse", region, tenant(&access, region, options).await?);
+            }
+            let lost = options.regions.first().context("--regions is empty")?;
+            add("Hanse", lost, fail_over(lab, lost, *rtt, &options.setup).await?);
+            Ok(())
+        })?;
+        options.setup.write("wan", &size, &curves)?;
+    }
+    Ok(())
+}
+
+/// Creates and measures a tenant cluster in `region`, which is also its name.
+async fn tenant(access: &Access, region: &str, options: &Options) -> Result<Figures> {
+    let (management, client) = (access.client(region)?, access.tenant_client(region, PROJECT, region)?);
+    let annotations = json!({ ANNOTATION_REQUESTED_REGION: region });
+    let metadata = json!({ "name": region, "labels": { region: "true" }, "annotations": annotations });
+    let object = json!({ "metadata": metadata, "spec": { "template": {} } });
+    let started = Instant::now();
+    post(&management, &format!("{API}/namespaces/p-{PROJECT}/{TENANTS}"), object).await?;
+    wait_for_status(&management, (TENANTS, region), 1, |status| status["phase"] == "Ready").await?;
+    poll(async || get(&client, OBJECT).await).await?;
+    let mut figures = vec![(CREATE.to_owned(), started.elapsed().as_secs_f64())];
+    sleep(SETTLE_TIME).await;
+    figures.extend(time_requests(&client, options).await?);
+    let mut times = Vec::new();
+    for _ in 0..options.wakes.get() {
+        access.hanse(&["sleep", region, "--project", PROJECT]).await?;
+        let started = Instant::now();
+        poll(async || get(&client, OBJECT).await).await?;
+        times.push(started.elapsed());
+    }
+    figures.push((WAKE.to_owned(), median_time(times)?.as_secs_f64()));
+    sleep(SETTLE_TIME).await;
+    Ok(figures)
+}
+
+/// Times the loss of `region` until its tenant cluster accepts a write through another one.
+async fn fail_over(lab: &mut Lab, region: &str, rtt: Duration, setup: &Setup) -> Result<Figures> {
+    let other = if region == LEADER { REGIONS[1] } else { LEADER };
+    let mut client = lab.access().tenant_client(other, PROJECT, region)?;
+    let lost_at = setup.lose_region(lab, region).await?;
+    poll(async || timeout(ATTEMPT_TIMEOUT + 4 * rtt, Operation::Write.execute(&mut client)).await?).await?;
+    Ok(vec![(setup.failover_title(), lost_at.elapsed().as_secs_f64())])
+}
+
+/// Starts a new etcd, and measures a kube-apiserver in `region` that uses the member there.
+async fn baseline(access: &Access, region: &str, options: &Options) -> Result<Figures> {
+    let programs = StorePrograms {
+        etcd: tool("etcd"),
+        hanse: hanse_binary(),
+        // The servers of the lab also have their data on tmpfs.
+        data: "/dev/shm".into(),
+    };
+    let hosts: Result<Vec<_>> = REGIONS.iter().map(|region| access.ip(region)).collect();
+    let mut etcd = StoreCluster::on_hosts(StoreKind::Etcd, &programs, &hosts?, None).await?;
+    for (n, region) in REGIONS.into_iter().enumerate() {
+        etcd = access
+            .run_in(region, async move || etcd.launch(n).map(|()| etcd))
+            .await?;
+    }
+    let member = REGIONS.iter().position(|name| *name == region);
+    let (member, options) = (member.context("unknown region")?, options.clone());
+    let measure = async move || {
+        etcd.wait_ready().await?;
+        let (target_id, leader) = (etcd.id(0).await?, etcd.leader().await?);
+        let mut leader = MaintenanceClient::new(etcd.channel(leader)?);
+        leader.move_leader(MoveLeaderRequest { target_id }).await?;
+        let (server, time) = start_api_server(&etcd, member, "/readyz").await?;
+        let mut figures = time_requests(&server.client, &options).await?;
+        figures.push((CREATE.to_owned(), time.as_secs_f64()));
+        drop(server);
+        let mut times = Vec::new();
+        for _ in 0..options.wakes.get() {
+            times.push(start_api_server(&etcd, member, READY_AGAIN).await?.1);
+        }
+        figures.push((WAKE.to_owned(), median_time(times)?.as_secs_f64()));
+        Ok(figures)
+    };
+    access.run_in(region, measure).await
+}
+
+/// Starts kube-apiserver, and returns it with the time until `probe` and a read have succeeded.
+async fn start_api_server(etcd: &StoreCluster, member: usize, probe: &str) -> Result<(ApiServer, Duration)> {
+    let started = Instant::now();
+    let mut server = ApiServer::start_on(&tool("kube-apiserver"), etcd.urls()[member], etcd.dir(), &[])?;
+    for path in [probe, OBJECT] {
+        poll(async || match server.ensure_running() {
+            Ok(()) => get(&server.client, path).await.map(|_| Ok(())),
+            exited => Ok(exited),
+        })
+        .await??;
+    }
+    Ok((server, started.elapsed()))
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Operation {
+    Read,
+    Write,
+}
+
+impl ClientOperation<Client> for Operation {
+    type Error = anyhow::Error;
+
+    async fn execute(&self, client: &mut Client) -> Result<()> {
+        let object = || json!({ "metadata": { "generateName": "bench-" } });
+        match self {
+            Self::Read => get(client, OBJECT).await.map(drop),
+            Self::Write => post(client, CONFIG_MAPS, object()).await.map(drop),
+        }
+    }
+}
+
+async fn time_requests(client: &Client, options: &Options) -> Result<Figures> {
+    let window = Window::from_seconds(options.seconds.get().into());
+    let reads = options.clients.iter().map(|clients| (Operation::Read, clients.get()));
+    let mut figures = Figures::new();
+    for (operation, clients) in reads.chain([(Operation::Write, 1)]) {
+        let stats = closed_loop(&[], vec![client.clone(); clients], window, operation).await?;
+        let title = format!("{operation:?}, {clients:3} at a time");
+        figures.push((format!("{title} (ms)"), stats.p50));
+        if stats.errors > 0 {
+            figures.push((format!("{title} (errors)"), stats.errors as f64));
+        }
+    }
+    Ok(figures)
+}
