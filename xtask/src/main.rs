@@ -18,6 +18,7 @@ mod e2e;
 mod local_clusters;
 mod prerequisites;
 mod record;
+mod sim;
 mod stages;
 mod step;
 mod test;
@@ -64,6 +65,8 @@ enum Task {
         #[command(flatten)]
         record: record::Record,
     },
+    /// Run the replicated store under simulated faults. One seed always gives the same run
+    Sim(sim::Options),
     /// Check formatting, project rules, lints and dependency licences
     Check,
     /// Check only the project rules: layers, import cycles, size limits and vocabulary (takes seconds)
@@ -111,6 +114,7 @@ fn run(task: Task) -> Result<ExitCode> {
             build::hanse(build::Profile::from_flag(release)).map(|path| println!("{}", path.display()))
         }
         Task::E2e(options) => e2e::run(&options),
+        Task::Sim(options) => sim::run(&options),
         Task::Check => stages::run(check::stages()),
         Task::Tidy => check::tidy(),
         Task::Bench(options) => bench::run(&options),

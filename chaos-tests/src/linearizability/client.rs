@@ -4,7 +4,8 @@ use super::{Model, OpInput, OpOutput, Operation, VersionedValue};
 use anyhow::{Context as _, Result, ensure};
 use hanse_runtime::rng::{Rng as _, SeededRng};
 use hanse_state::pb::kv_client::KvClient;
-use hanse_state::pb::{self, compare, request_op, response_op};
+use hanse_state::pb::{self, compare, request_op::Request, response_op::Response};
+use hanse_state::{Access, Store, StoreError};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -80,22 +81,16 @@ impl HistoryClients {
     /// a random member.
     pub async fn run(self: Arc<Self>, client: usize, seed: u64) -> Vec<Operation> {
         let generator = Generator(SeededRng::new(seed));
-        let mut last_read = None;
         let mut operations = Vec::new();
         while !self.stop.load(Ordering::SeqCst) {
             let member = generator.below(self.channels.len());
-            let input = generator.next_input(last_read.take(), || self.next_value.fetch_add(1, Ordering::SeqCst));
+            let input = generator.next_input(operations.last(), || self.next_value.fetch_add(1, Ordering::SeqCst));
             let Some(operation) = self.invoke(client, member, input).await else {
                 tokio::time::sleep(RECONNECT_DELAY).await;
                 continue;
             };
-            if let Some((_, output)) = &operation.completion {
+            if operation.completion.is_some() {
                 self.completed.fetch_add(1, Ordering::SeqCst);
-                let modified = |key: &u8| output.found.get(key).map_or(0, |value| value.mod_revision);
-                last_read = match &operation.input {
-                    OpInput::Get(key) | OpInput::Swap { key, .. } if !output.changed => Some((*key, modified(key))),
-                    _ => None,
-                };
             }
             operations.push(operation);
         }
@@ -135,10 +130,13 @@ fn never_sent(status: &Status) -> bool {
     })
 }
 
-struct Generator(SeededRng);
+/// A source of random operations.
+#[derive(Debug)]
+pub struct Generator(pub SeededRng);
 
 impl Generator {
-    fn below(&self, n: usize) -> usize {
+    /// Returns a number in `0..n`.
+    pub fn below(&self, n: usize) -> usize {
         let mut bytes = [0; 4];
         self.0.fill(&mut bytes);
         u32::from_le_bytes(bytes) as usize % n
@@ -148,9 +146,15 @@ impl Generator {
         u8::try_from(self.below(usize::from(KEY_COUNT))).unwrap_or(0)
     }
 
-    /// Generates the next operation. After a read, this is usually a compare-and-swap of the key at the revision in
-    /// `last_read`, which other clients may have changed since.
-    fn next_input(&self, last_read: Option<(u8, i64)>, value: impl FnOnce() -> u64) -> OpInput {
+    /// Generates the next operation. After a read, this is usually a compare-and-swap of the key at the revision that
+    /// it returned, which other clients may have changed since.
+    pub fn next_input(&self, previous: Option<&Operation>, value: impl FnOnce() -> u64) -> OpInput {
+        let last_read = previous.and_then(|previous| match (&previous.input, &previous.completion) {
+            (OpInput::Get(key) | OpInput::Swap { key, .. }, Some((_, output))) if !output.changed => {
+                Some((*key, output.found.get(key).map_or(0, |value| value.mod_revision)))
+            }
+            _ => None,
+        });
         let key = self.key();
         match (last_read, self.below(10)) {
             (Some((key, revision)), 0..7) => OpInput::Swap {
@@ -197,13 +201,11 @@ fn swap(key: u8, other: u8, revision: i64, value: u64) -> pb::TxnRequest {
     };
     let mut keys = vec![key, other];
     keys.dedup();
-    let puts = keys
-        .into_iter()
-        .map(|key| op(request_op::Request::RequestPut(put(key, value))));
+    let puts = keys.into_iter().map(|key| op(Request::RequestPut(put(key, value))));
     pb::TxnRequest {
         compare: vec![unchanged],
         success: puts.collect(),
-        failure: vec![op(request_op::Request::RequestRange(get(key)))],
+        failure: vec![op(Request::RequestRange(get(key)))],
     }
 }
 
@@ -224,55 +226,78 @@ fn decode_values(kvs: Vec<pb::KeyValue>) -> Option<BTreeMap<u8, VersionedValue>>
     kvs.into_iter().map(one).collect()
 }
 
-async fn execute(channel: Channel, input: &OpInput, serializable: bool) -> Result<OpOutput, Status> {
-    let mut kv = KvClient::new(channel);
-    let (header, changed, kvs) = match *input {
-        OpInput::Get(key) => {
-            let one = pb::RangeRequest {
-                serializable,
-                ..get(key)
-            };
-            let reply = kv.range(one).await?.into_inner();
-            (reply.header, false, reply.kvs)
-        }
-        OpInput::List => {
-            let all = pb::RangeRequest {
-                key: KEY_RANGE[0].into(),
-                range_end: KEY_RANGE[1].into(),
-                serializable,
-                ..Default::default()
-            };
-            let reply = kv.range(all).await?.into_inner();
-            (reply.header, false, reply.kvs)
-        }
-        OpInput::Put(key, value) => (kv.put(put(key, value)).await?.into_inner().header, true, Vec::new()),
-        OpInput::Delete(key) => {
-            let delete = pb::DeleteRangeRequest {
-                key: key_name(key),
-                ..Default::default()
-            };
-            let reply = kv.delete_range(delete).await?.into_inner();
-            (reply.header, reply.deleted > 0, Vec::new())
-        }
+fn request(input: &OpInput, serializable: bool) -> Request {
+    let range = |key, range_end| {
+        Request::RequestRange(pb::RangeRequest {
+            key,
+            range_end,
+            serializable,
+            ..Default::default()
+        })
+    };
+    match *input {
+        OpInput::Get(key) => range(key_name(key), bytes::Bytes::new()),
+        OpInput::List => range(KEY_RANGE[0].into(), KEY_RANGE[1].into()),
+        OpInput::Put(key, value) => Request::RequestPut(put(key, value)),
+        OpInput::Delete(key) => Request::RequestDeleteRange(pb::DeleteRangeRequest {
+            key: key_name(key),
+            ..Default::default()
+        }),
         OpInput::Swap {
             key,
             other,
-            expected_revision: revision,
+            expected_revision,
             value,
-        } => {
-            let reply = kv.txn(swap(key, other, revision, value)).await?.into_inner();
-            let responses = reply.responses.into_iter().filter_map(|op| op.response);
-            let read = responses.filter_map(|response| match response {
-                response_op::Response::ResponseRange(range) => Some(range.kvs),
-                _ => None,
-            });
-            (reply.header, reply.succeeded, read.flatten().collect())
+        } => Request::RequestTxn(swap(key, other, expected_revision, value)),
+    }
+}
+
+/// Decodes a response. Returns `None` if it is malformed.
+fn output(response: Response) -> Option<OpOutput> {
+    let (header, changed, kvs) = match response {
+        Response::ResponseRange(reply) => (reply.header, false, reply.kvs),
+        Response::ResponsePut(reply) => (reply.header, true, Vec::new()),
+        Response::ResponseDeleteRange(reply) => (reply.header, reply.deleted > 0, Vec::new()),
+        Response::ResponseTxn(reply) => match reply.responses.into_iter().next()?.response? {
+            Response::ResponseRange(range) => (reply.header, reply.succeeded, range.kvs),
+            Response::ResponseDeleteRange(delete) => (reply.header, delete.deleted > 0, Vec::new()),
+            Response::ResponsePut(_) | Response::ResponseTxn(_) => (reply.header, reply.succeeded, Vec::new()),
+        },
+    };
+    Some(OpOutput {
+        revision: header?.revision,
+        changed,
+        found: decode_values(kvs)?,
+    })
+}
+
+async fn execute(channel: Channel, input: &OpInput, serializable: bool) -> Result<OpOutput, Status> {
+    let mut kv = KvClient::new(channel);
+    let response = match request(input, serializable) {
+        Request::RequestRange(range) => Response::ResponseRange(kv.range(range).await?.into_inner()),
+        Request::RequestPut(put) => Response::ResponsePut(kv.put(put).await?.into_inner()),
+        Request::RequestDeleteRange(keys) => Response::ResponseDeleteRange(kv.delete_range(keys).await?.into_inner()),
+        Request::RequestTxn(txn) => Response::ResponseTxn(kv.txn(txn).await?.into_inner()),
+    };
+    output(response).ok_or_else(|| Status::internal("malformed response from the store"))
+}
+
+/// Executes one operation on a store in this process.
+///
+/// # Errors
+///
+/// Returns the error of the store, or [`StoreError::Corrupt`] if its response is malformed.
+pub async fn execute_on_store(store: &dyn Store, access: &Access, input: &OpInput) -> Result<OpOutput, StoreError> {
+    let response = match request(input, false) {
+        Request::RequestRange(range) => Response::ResponseRange(store.range(access, range).await?),
+        Request::RequestTxn(txn) => Response::ResponseTxn(store.txn(access, txn).await?),
+        write => {
+            let txn = pb::TxnRequest {
+                success: vec![pb::RequestOp { request: Some(write) }],
+                ..Default::default()
+            };
+            Response::ResponseTxn(store.txn(access, txn).await?)
         }
     };
-    let invalid = || Status::internal("malformed response from the store");
-    Ok(OpOutput {
-        revision: header.ok_or_else(invalid)?.revision,
-        changed,
-        found: decode_values(kvs).ok_or_else(invalid)?,
-    })
+    output(response).ok_or_else(|| StoreError::Corrupt("malformed response".to_owned()))
 }

@@ -14,7 +14,7 @@ mod client;
 mod search;
 mod state;
 
-pub use client::HistoryClients;
+pub use client::{Generator, HistoryClients, execute_on_store};
 pub use search::{CheckResult, check};
 pub use state::{Model, OpInput, OpOutput, VersionedValue};
 

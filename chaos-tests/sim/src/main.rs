@@ -1,0 +1,82 @@
+//! Deterministic simulation of the replicated store and the controllers' leases. See `docs/TESTING.md`.
+//!
+//! - `scenario` injects the faults of one seed, heals them, and checks the history.
+//! - `server` is the process of one server, and `workloads` are the clients in it.
+//! - `world` has everything that outlives a process, and stands in for the operating system.
+
+mod arguments;
+mod scenario;
+mod server;
+mod workloads;
+mod world;
+
+use anyhow::{Context as _, Result, ensure};
+use arguments::Arguments;
+use clap::Parser as _;
+use rand::SeedableRng as _;
+use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::format::Writer;
+
+fn main() -> Result<()> {
+    let Arguments { seed, seeds, trace } = Arguments::parse();
+    ensure!(cfg!(debug_assertions), "the simulation needs the dev profile");
+    if trace {
+        run_here(seed)
+    } else {
+        run_in_children(seed, seeds)
+    }
+}
+
+/// Runs each seed in a new process, because libraries keep random state in statics.
+fn run_in_children(first: u64, seeds: u64) -> Result<()> {
+    let (started, passed) = (AtomicU64::new(0), AtomicU64::new(0));
+    let program = std::env::current_exe()?;
+    let work = || {
+        let offsets = std::iter::repeat_with(|| started.fetch_add(1, Ordering::Relaxed));
+        for offset in offsets.take_while(|offset| *offset < seeds) {
+            let seed = first.wrapping_add(offset);
+            let mut child = Command::new(&program);
+            child
+                .args(["--trace", &format!("--seed={seed}")])
+                .env("RUST_LOG", "off");
+            match child.output() {
+                Ok(output) => {
+                    passed.fetch_add(output.status.success().into(), Ordering::Relaxed);
+                    let text = [output.stdout, output.stderr].concat();
+                    println!("seed {seed}: {}", String::from_utf8_lossy(&text).trim());
+                }
+                Err(error) => println!("seed {seed}: cannot start: {error}"),
+            }
+        }
+    };
+    let threads = thread::available_parallelism()?.get();
+    thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+    let failed = seeds - passed.into_inner();
+    ensure!(
+        failed == 0,
+        "{failed} of {seeds} seeds failed; repeat one with `cargo xtask sim --seed SEED --trace`"
+    );
+    println!("{seeds} seeds passed");
+    Ok(())
+}
+
+fn run_here(seed: u64) -> Result<()> {
+    // The servers sync a few real files, which is fastest in memory. Relative paths keep the name out of the trace.
+    let prefix = format!("hanse-sim-{}-", std::process::id());
+    let dir = tempfile::TempDir::with_prefix_in(&prefix, "/dev/shm");
+    let dir = dir.or_else(|_| tempfile::TempDir::with_prefix(&prefix))?;
+    std::env::set_current_dir(dir.path())?;
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| "hanse=info,turmoil::sim=info".into());
+    let time: fn(&mut Writer<'_>) -> std::fmt::Result = |out| write!(out, "{:7.3}", world::step_start().as_secs_f64());
+    let logs = tracing_subscriber::fmt().with_env_filter(filter).with_timer(time);
+    logs.with_ansi(false).init();
+    // This seeds hash maps, tokio's `select!` and openraft's timeouts, but only on threads that have not used them yet.
+    mad_turmoil::rand::set_rng(rand::rngs::StdRng::seed_from_u64(seed));
+    let _clocks = mad_turmoil::time::SimClocksGuard::init();
+    let simulation = thread::Builder::new().stack_size(16 << 20).spawn(scenario::run)?;
+    println!("{}", simulation.join().ok().context("the simulation panicked")??);
+    Ok(())
+}

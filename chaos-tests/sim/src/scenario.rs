@@ -1,0 +1,379 @@
+//! One run: forms a cluster, injects random faults, heals them, waits for recovery, and checks the history.
+
+use crate::server;
+use crate::workloads::TENANT;
+use crate::world::{
+    HOSTS, Machine, OperatingSystem, Process, Role, STEP_START, World, machine, member, random_millis, world,
+};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use hanse_chaos_tests::checkers::check_all;
+use hanse_chaos_tests::history::Watch;
+use hanse_chaos_tests::linearizability::{self, CheckResult, History, Model};
+use hanse_consensus::{ConsensusError, GROUPS, GroupId, JoinInfo, Member, MembershipChange, Node, NodeId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// Simulated time of one step. No message is faster, so none arrives before it was sent.
+const TICK: Duration = Duration::from_millis(5);
+/// Number of times that faults are injected and healed.
+const ROUNDS: usize = 6;
+/// Simulated time within which a cluster without faults must recover.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
+/// The revision of an empty store.
+const FIRST_REVISION: i64 = 1;
+
+/// Set if any task has panicked. tokio would only end that task.
+static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
+
+/// A fault of one server. It lasts until the end of the round.
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    /// All its links go silent, and deliver their messages when they heal.
+    Isolate,
+    /// The same for its link to one peer.
+    CutLink,
+    /// One peer's data to it is dropped and its connections are refused, so the peer takes it for dead.
+    Firewall,
+    /// Its messages are delayed by up to a second, like retransmissions.
+    LossyLinks,
+    SlowDisk,
+    /// Its process ends, and the operating system closes its connections.
+    Kill,
+    /// It goes silent and loses unsynced writes.
+    PowerLoss,
+    /// Every server loses unsynced writes and restarts at once.
+    Blackout,
+    TransferLeadership,
+    /// It restarts with an empty disk.
+    WipeDisk,
+    /// It is removed, or a spare machine is added.
+    ChangeMembers,
+}
+
+const FAULTS: [Fault; 13] = {
+    use Fault::*;
+    [
+        Isolate,
+        Isolate,
+        CutLink,
+        Firewall,
+        LossyLinks,
+        SlowDisk,
+        Kill,
+        PowerLoss,
+        Blackout,
+        TransferLeadership,
+        WipeDisk,
+        ChangeMembers,
+        ChangeMembers,
+    ]
+};
+
+struct Cluster {
+    sim: turmoil::Sim<'static>,
+    /// The shortest one-way delay of every link.
+    latency: Duration,
+}
+
+/// Runs the scenario that the process's seed determines, and returns its summary.
+pub(crate) fn run() -> Result<String> {
+    hanse_state::simulation::install(&OperatingSystem);
+    let print_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        HAS_PANICKED.store(true, Ordering::Relaxed);
+        print_panic(panic);
+    }));
+    let mut cluster = Cluster::new();
+    let outcome = cluster.run();
+    let (time, round_trip) = (cluster.sim.elapsed(), cluster.latency * 2);
+    let checked = check(world(std::mem::take))?;
+    outcome.with_context(|| format!("after {time:.1?}, with a round trip of {round_trip:?}"))?;
+    Ok(format!(
+        "passed: {time:.0?} with a round trip of {round_trip:?}, {checked}"
+    ))
+}
+
+fn pick<T: Copy>(choices: &[T]) -> T {
+    choices[rand::random_range(0..choices.len())]
+}
+
+fn hosts(select: impl Fn(&Machine) -> bool) -> Vec<usize> {
+    Vec::from_iter((0..HOSTS.len()).filter(|host| machine(*host, |machine| select(machine))))
+}
+
+fn peers(host: usize) -> impl Iterator<Item = &'static str> {
+    HOSTS.into_iter().filter(move |peer| *peer != HOSTS[host])
+}
+
+fn id(host: usize) -> Option<NodeId> {
+    machine(host, |machine| Some(machine.identity.as_ref()?.id))
+}
+
+fn members() -> BTreeMap<NodeId, Member> {
+    BTreeMap::from_iter((0..HOSTS.len()).filter_map(|host| Some((id(host)?, member(host)))))
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let mut builder = turmoil::Builder::new();
+        builder.rng_seed(rand::random()).tick_duration(TICK).tcp_capacity(4096);
+        let mut sim = builder.enable_random_order().build();
+        let founders = pick(&[3, 3, 3, 5]);
+        let members = BTreeMap::from_iter((1..).zip((0..founders).map(member)));
+        for (host, &id) in members.keys().enumerate() {
+            let members = members.clone();
+            machine(host, |machine| {
+                (machine.identity, machine.role) = (Some(JoinInfo { id, members }), Role::Founder)
+            });
+        }
+        for (host, name) in HOSTS.into_iter().enumerate() {
+            let watch = Watch {
+                target: TENANT.to_owned(),
+                region: name.to_owned(),
+                from: FIRST_REVISION,
+                events: Vec::new(),
+            };
+            world(|world| world.history.watches.push(watch));
+            sim.host(name, move || server::boot(host));
+        }
+        let latency = Duration::from_millis(pick(&[5, 5, 25, 50, 100, 150]));
+        Self { sim, latency }
+    }
+
+    fn run(&mut self) -> Result<()> {
+        self.recover().context("the cluster did not form")?;
+        for _ in 0..ROUNDS {
+            for _ in 0..rand::random_range(1..=3) {
+                self.inject(pick(&FAULTS))?;
+                self.advance(random_millis(0..=1000))?;
+            }
+            // The longest faults outlast a lease.
+            self.advance(random_millis(0..=pick(&[1000, 4000, 10_000])))?;
+            self.heal();
+            self.advance(random_millis(0..=3000))?;
+        }
+        self.recover().context("the cluster did not recover")
+    }
+
+    /// Heals all faults, and waits until every server has written and its watch has caught up.
+    fn recover(&mut self) -> Result<()> {
+        self.heal();
+        let healed_at = self.sim.elapsed();
+        let revision = world(|world| world.history.watches.iter().map(Watch::position).max());
+        loop {
+            self.advance(Duration::from_millis(100))?;
+            let recovered = check_membership().and_then(|()| {
+                for host in hosts(|machine| machine.identity.is_some()) {
+                    let position = world(|world| world.history.watches[host].position());
+                    let wrote_at = machine(host, |machine| machine.process.wrote_at);
+                    ensure!(wrote_at > healed_at, "{} cannot write", HOSTS[host]);
+                    ensure!(Some(position) > revision, "the watch on {} is stuck", HOSTS[host]);
+                }
+                let holders = hosts(|machine| machine.process.holds_lease).len();
+                ensure!(holders == 1, "{holders} servers hold the lease");
+                Ok(())
+            });
+            if recovered.is_ok() || self.sim.elapsed() > healed_at + RECOVERY_LIMIT {
+                return recovered;
+            }
+        }
+    }
+
+    fn advance(&mut self, time: Duration) -> Result<()> {
+        let end = self.sim.elapsed() + time;
+        while self.sim.elapsed() <= end {
+            self.sim.step().map_err(|error| anyhow!("{error}"))?;
+            STEP_START.set(self.sim.elapsed());
+            ensure!(!HAS_PANICKED.load(Ordering::Relaxed), "a task panicked");
+            for host in 0..HOSTS.len() {
+                if let Some(error) = machine(host, |machine| machine.process.exit.take()) {
+                    self.handle_exit(host, &error)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails unless the server had a reason to exit.
+    fn handle_exit(&mut self, host: usize, error: &str) -> Result<()> {
+        tracing::info!(host = HOSTS[host], error, "exited");
+        let id = id(host).context("a spare machine ran a server")?;
+        // The supervisor keeps only the text of an error.
+        let is = |expected: ConsensusError| error.contains(&expected.to_string());
+        match machine(host, |machine| machine.role) {
+            Role::Leaving if is(ConsensusError::Removed { id }) => {
+                machine(host, |machine| machine.identity = None);
+                self.wipe(host, Role::Member)
+            }
+            Role::Damaged
+                if GROUPS
+                    .into_iter()
+                    .any(|group| is(ConsensusError::DataGone { group, id })) =>
+            {
+                self.wipe(host, Role::Rejoining)
+            }
+            _ => bail!("{} exited: {error}", HOSTS[host]),
+        }
+    }
+
+    fn inject(&mut self, fault: Fault) -> Result<()> {
+        let mut servers = hosts(|machine| machine.identity.is_some());
+        let group = pick(&[GroupId::TENANTS, GroupId::TENANTS, GroupId::MANAGEMENT]);
+        let leads = |node: &Node| node.leadership(group).is_some_and(|leader| leader.borrow().is_local);
+        let leader = hosts(|machine| machine.process.node.as_ref().is_some_and(leads)).pop();
+        let host = leader.filter(|_| rand::random()).unwrap_or_else(|| pick(&servers));
+        servers.retain(|peer| *peer != host);
+        let (name, peer) = (HOSTS[host], pick(&servers));
+        // A second loss of a member before the first is repaired could destroy the majority.
+        if matches!(fault, Fault::WipeDisk | Fault::ChangeMembers) && check_membership().is_err() {
+            return Ok(());
+        }
+        tracing::info!(?fault, host = name, peer = HOSTS[peer], "injecting");
+        match fault {
+            Fault::Isolate => peers(host).for_each(|peer| self.sim.hold(name, peer)),
+            Fault::CutLink => self.sim.hold(name, HOSTS[peer]),
+            Fault::Firewall => self.sim.partition_oneway(HOSTS[peer], name),
+            Fault::LossyLinks => self.set_jitter(host, Duration::from_secs(1)),
+            Fault::SlowDisk => machine(host, |machine| machine.has_slow_disk = true),
+            Fault::Kill => self.reboot(host, true),
+            Fault::PowerLoss => {
+                peers(host).for_each(|peer| self.sim.hold(name, peer));
+                self.lose_power(host, true)?;
+            }
+            Fault::Blackout => (0..HOSTS.len()).try_for_each(|host| self.lose_power(host, false))?,
+            Fault::TransferLeadership => transfer_leadership(group, leader.unwrap_or(host), peer),
+            Fault::WipeDisk => {
+                // A real server keeps a list of its peers outside the store.
+                let identity = id(host).map(|id| JoinInfo { id, members: members() });
+                machine(host, |machine| machine.identity = identity);
+                self.wipe(host, Role::Damaged)?;
+            }
+            Fault::ChangeMembers => self.change_members(host),
+        }
+        Ok(())
+    }
+
+    fn change_members(&mut self, host: usize) {
+        let mut members = members();
+        let spare = hosts(|machine| machine.identity.is_none()).pop();
+        let change = if let Some(spare) = spare.filter(|_| members.len() == 3 || rand::random_bool(0.3)) {
+            let (id, member) = (rand::random_range(100..1 << 32), member(spare));
+            members.insert(id, member.clone());
+            machine(spare, |machine| machine.identity = Some(JoinInfo { id, members }));
+            self.reboot(spare, false);
+            Some(MembershipChange::Add {
+                id,
+                member,
+                learner: false,
+            })
+        } else {
+            machine(host, |machine| machine.role = Role::Leaving);
+            id(host).map(MembershipChange::Remove)
+        };
+        world(|world| world.change = change);
+    }
+
+    fn heal(&mut self) {
+        tracing::info!("healing");
+        for (host, name) in HOSTS.into_iter().enumerate() {
+            peers(host).for_each(|peer| self.sim.release(name, peer));
+            self.set_jitter(host, TICK * 4);
+            machine(host, |machine| machine.has_slow_disk = false);
+            if machine(host, |machine| machine.is_down) {
+                self.reboot(host, false);
+            }
+        }
+    }
+
+    fn set_jitter(&self, host: usize, jitter: Duration) {
+        for peer in peers(host) {
+            self.sim.set_link_latency(HOSTS[host], peer, self.latency);
+            self.sim
+                .set_link_max_message_latency(HOSTS[host], peer, self.latency + jitter);
+        }
+    }
+
+    /// Drops all tasks and sockets of a machine. Its server starts again in the next step, unless it stays down.
+    fn reboot(&mut self, host: usize, stays_down: bool) {
+        machine(host, |machine| {
+            (machine.process, machine.is_down) = (Process::default(), stays_down)
+        });
+        self.sim.bounce(HOSTS[host]);
+    }
+
+    fn lose_power(&mut self, host: usize, stays_down: bool) -> Result<()> {
+        self.reboot(host, stays_down);
+        machine(host, |machine| {
+            let survived = rand::random_range(machine.engine.surviving_batches());
+            machine.engine = Arc::new(machine.engine.recover(survived)?);
+            Ok(())
+        })
+    }
+
+    fn wipe(&mut self, host: usize, role: Role) -> Result<()> {
+        self.reboot(host, false);
+        machine(host, |machine| (machine.engine, machine.role) = (Arc::default(), role));
+        Ok(std::fs::remove_dir_all(HOSTS[host])?)
+    }
+}
+
+fn transfer_leadership(group: GroupId, from: usize, to: usize) {
+    if let (Some(node), Some(to)) = (machine(from, |machine| machine.process.node.clone()), id(to)) {
+        let transfer = async move {
+            let result = node.transfer_leadership(group, to).await;
+            assert!(result.is_ok(), "cannot transfer leadership: {result:?}");
+        };
+        machine(from, |machine| machine.process.spawn(Box::pin(transfer)));
+    }
+}
+
+/// Fails unless all servers run, and agree that they are the voters.
+fn check_membership() -> Result<()> {
+    if let Some(change) = world(|world| world.change.clone()) {
+        bail!("{change:?} has not succeeded");
+    }
+    let members = members();
+    for host in hosts(|machine| machine.identity.is_some()) {
+        let (node, role) = machine(host, |machine| (machine.process.node.clone(), machine.role));
+        let node = node.with_context(|| format!("{} ({role:?}) has not joined", HOSTS[host]))?;
+        let agrees = node.members() == members && members.keys().all(|id| node.is_voter(*id));
+        ensure!(
+            agrees && role != Role::Leaving,
+            "{} ({role:?}) has {:?}",
+            HOSTS[host],
+            node.membership()
+        );
+    }
+    Ok(())
+}
+
+/// Runs the checkers of the chaos tests, and describes what they have examined.
+fn check(world: World) -> Result<String> {
+    let history = History {
+        initial_state: Model {
+            revision: FIRST_REVISION,
+            ..Model::default()
+        },
+        operations: world.operations.into_values().collect(),
+    };
+    match linearizability::check(&history) {
+        CheckResult::Linearizable => {}
+        CheckResult::Violation(details) => bail!("the history is not linearizable: {details}"),
+        CheckResult::Unknown => bail!("the search for a linearization reached its limit"),
+    }
+    let mut summary = format!("{} operations, {} leases", history.operations.len(), world.tokens.len());
+    for result in check_all(&world.history) {
+        if matches!(result.name.as_str(), "watches" | "fencing") {
+            ensure!(
+                result.violations.is_empty(),
+                "{}: {}",
+                result.name,
+                result.violations.join("\n")
+            );
+            summary += &format!(", {} checks of {}", result.checked, result.name);
+        }
+    }
+    Ok(summary)
+}

@@ -1,0 +1,165 @@
+//! The machines and the history, which outlive the servers' processes. One thread runs all of them.
+
+use async_trait::async_trait;
+use futures::future::LocalBoxFuture;
+use hanse_chaos_tests::history::History;
+use hanse_chaos_tests::linearizability::Operation;
+use hanse_consensus::{JoinInfo, Member, MembershipChange, Node};
+use hanse_runtime::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
+use hanse_state::engine::crash::CrashEngine;
+use hanse_state::simulation::{Connection, Port, Simulator};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::{self, Handle};
+use tokio::sync::mpsc;
+use turmoil::net::{TcpListener, TcpStream};
+
+/// The names of the machines. Three or more of them are members.
+pub(crate) const HOSTS: [&str; 5] = ["a", "b", "c", "d", "e"];
+/// The Raft port.
+const PORT: u16 = 2380;
+
+thread_local! {
+    static WORLD: RefCell<World> = RefCell::default();
+    /// The simulated time at the start of the current step.
+    pub(crate) static STEP_START: Cell<Duration> = Cell::default();
+}
+
+#[derive(Default)]
+pub(crate) struct World {
+    pub(crate) machines: [Machine; HOSTS.len()],
+    /// The membership change that the administrator repeats until it succeeds.
+    pub(crate) change: Option<MembershipChange>,
+    /// The operations on the tenant group that may have had an effect, by number.
+    pub(crate) operations: BTreeMap<u64, Operation>,
+    pub(crate) last_operation: u64,
+    /// The watch of each machine, and the writes of lease holders.
+    pub(crate) history: History,
+    /// The machine that has acquired each fencing token.
+    pub(crate) tokens: BTreeMap<i64, usize>,
+}
+
+#[derive(Default)]
+pub(crate) struct Machine {
+    /// The server's ID and peers, or `None` for a spare machine.
+    pub(crate) identity: Option<JoinInfo>,
+    pub(crate) role: Role,
+    pub(crate) engine: Arc<CrashEngine>,
+    pub(crate) is_down: bool,
+    pub(crate) has_slow_disk: bool,
+    pub(crate) process: Process,
+}
+
+/// The state of a server's membership, which determines how its process starts and why it may exit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// It may bootstrap the cluster.
+    Founder,
+    #[default]
+    Member,
+    /// It has lost synced data, and has not noticed yet.
+    Damaged,
+    /// It has noticed, and needs a new ID.
+    Rejoining,
+    /// The administrator is removing it.
+    Leaving,
+}
+
+/// The part of a machine that a crash resets.
+#[derive(Default)]
+pub(crate) struct Process {
+    pub(crate) runtime: Option<(runtime::Id, mpsc::Sender<LocalBoxFuture<'static, ()>>)>,
+    /// Set once the server has joined every group.
+    pub(crate) node: Option<Node>,
+    /// The error with which the process has ended.
+    pub(crate) exit: Option<String>,
+    /// The call time of its latest acknowledged write.
+    pub(crate) wrote_at: Duration,
+    pub(crate) holds_lease: bool,
+}
+
+impl Process {
+    pub(crate) fn spawn(&self, task: LocalBoxFuture<'static, ()>) {
+        let is_queued = self
+            .runtime
+            .as_ref()
+            .is_some_and(|(_, tasks)| tasks.try_send(task).is_ok());
+        assert!(is_queued, "cannot start a task");
+    }
+}
+
+/// Calls `edit` with the world. Calls must not be nested.
+pub(crate) fn world<T>(edit: impl FnOnce(&mut World) -> T) -> T {
+    WORLD.with_borrow_mut(edit)
+}
+
+pub(crate) fn machine<T>(host: usize, edit: impl FnOnce(&mut Machine) -> T) -> T {
+    world(|world| edit(&mut world.machines[host]))
+}
+
+fn calling_machine<T>(edit: impl FnOnce(&mut Machine) -> T) -> T {
+    let current = Some(Handle::current().id());
+    let is_caller = |machine: &Machine| machine.process.runtime.as_ref().map(|(id, _)| *id) == current;
+    match world(|world| world.machines.iter().position(is_caller)) {
+        Some(host) => machine(host, edit),
+        None => panic!("the caller is not a simulated server"),
+    }
+}
+
+pub(crate) fn member(host: usize) -> Member {
+    Member {
+        name: HOSTS[host].to_owned(),
+        address: format!("{}:{PORT}", HOSTS[host]),
+    }
+}
+
+pub(crate) fn step_start() -> Duration {
+    STEP_START.get()
+}
+
+pub(crate) fn random_millis(range: RangeInclusive<u64>) -> Duration {
+    Duration::from_millis(rand::random_range(range))
+}
+
+/// Gives the servers turmoil's network, and tasks in place of threads.
+pub(crate) struct OperatingSystem;
+
+#[async_trait]
+impl Simulator for OperatingSystem {
+    fn spawn(&self, task: LocalBoxFuture<'static, ()>) {
+        calling_machine(|machine| machine.process.spawn(task));
+    }
+
+    async fn wait_for_disk(&self) {
+        let is_slow = calling_machine(|machine| machine.has_slow_disk);
+        tokio::time::sleep(random_millis(if is_slow { 20..=400 } else { 0..=10 })).await;
+    }
+
+    async fn listen(&self, _address: &str) -> io::Result<Box<dyn Port>> {
+        Ok(Box::new(RaftPort(
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?,
+        )))
+    }
+
+    async fn connect(&self, address: &str) -> io::Result<Box<dyn Connection>> {
+        Ok(Box::new(TcpStream::connect(address).await?))
+    }
+
+    fn is_planted(&self, bug: Bug) -> bool {
+        std::env::var_os(PLANTED_BUG_VARIABLE).is_some_and(|name| name == bug.name())
+    }
+}
+
+struct RaftPort(TcpListener);
+
+#[async_trait]
+impl Port for RaftPort {
+    async fn accept(&self) -> io::Result<Box<dyn Connection>> {
+        Ok(Box::new(self.0.accept().await?.0))
+    }
+}

@@ -1,0 +1,48 @@
+//! Runs a few seeds of the simulation. `cargo xtask sim` runs more.
+
+use anyhow::{Context as _, Result, bail, ensure};
+use hanse_runtime::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
+use std::process::Command;
+
+/// Runs the simulation and returns its output. A failed run returns it as the error.
+fn simulate(args: &[&str], bug: Option<Bug>) -> Result<String> {
+    let test = std::env::current_exe()?;
+    let profile_dir = test
+        .ancestors()
+        .nth(2)
+        .context("the test is not in a target directory")?;
+    let mut command = Command::new(profile_dir.join("hanse-sim"));
+    command.args(args).env_remove("RUST_LOG");
+    let output = command.env(PLANTED_BUG_VARIABLE, bug.map_or("", Bug::name)).output()?;
+    let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+    ensure!(output.status.success(), text);
+    Ok(text)
+}
+
+#[test]
+fn store_is_correct_under_faults() -> Result<()> {
+    simulate(&["--seed=2", "--seeds=3"], None).map(drop)
+}
+
+#[test]
+fn one_seed_gives_one_trace() -> Result<()> {
+    let (first, second) = (simulate(&["--trace"], None)?, simulate(&["--trace"], None)?);
+    assert!(
+        first.contains("injecting") && first.contains("done at revision"),
+        "{first}"
+    );
+    assert_eq!(first.lines().zip(second.lines()).find(|(a, b)| a != b), None);
+    Ok(())
+}
+
+#[test]
+fn leader_that_does_not_confirm_reads_is_caught() -> Result<()> {
+    // Any change of the code changes what a seed does, so the test takes the first one that shows the bug.
+    for seed in 1..=40 {
+        if let Err(error) = simulate(&[&format!("--seed={seed}"), "--seeds=1"], Some(Bug::StaleRead)) {
+            ensure!(error.to_string().contains("not linearizable"), error);
+            return Ok(());
+        }
+    }
+    bail!("every seed passed")
+}
