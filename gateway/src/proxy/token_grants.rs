@@ -45,7 +45,7 @@ impl TokenRequest {
             },
             ("", "secrets", _) => Tokens::InSecrets(namespace().to_owned()),
             ("authentication.k8s.io" | "authorization.k8s.io", ..) => return None,
-            // Whoever holds a token has been recorded for it.
+            // The holder of a token has been recorded for it.
             _ if matches!(admitted.credential, Credential::Token(_)) => return None,
             _ if info.verbs().iter().any(is_write) => Tokens::Certificates,
             _ => return None,
