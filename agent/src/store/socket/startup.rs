@@ -34,7 +34,7 @@ const MAX_DEFERRED: usize = 512;
 const MAX_DEFERRED_BYTES: usize = 32 << 10;
 /// Minimum time that deferring a write must save. The second pass over the default roles costs up to a second.
 const MIN_SAVING: Duration = Duration::from_millis(15);
-/// Maximum latency of a replica that counts as nearby. kube-apiserver exits unless that pass begins within 30 s.
+/// Maximum latency of a replica that counts as nearby. That pass reads every role again.
 const NEARBY: Duration = Duration::from_millis(50);
 /// Number of bytes of a response that contain its `ResponseHeader`.
 const HEADER_BYTES: usize = 64;
