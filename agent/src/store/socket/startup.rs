@@ -34,6 +34,8 @@ const MAX_DEFERRED: usize = 512;
 const MAX_DEFERRED_BYTES: usize = 32 << 10;
 /// Minimum time that deferring a write must save. The second pass over the default roles costs up to a second.
 const MIN_SAVING: Duration = Duration::from_millis(15);
+/// Cost of a write without distance, in reads. Load slows both, and a second pass would only add to it.
+const LOCAL_WRITE_COST: u32 = 5;
 /// Maximum latency of a replica that counts as nearby. That pass reads every role again.
 const NEARBY: Duration = Duration::from_millis(50);
 /// Number of bytes of a response that contain its `ResponseHeader`.
@@ -78,7 +80,7 @@ impl State {
     fn defer(&mut self, frame: &[u8]) -> bool {
         let latencies = self.fastest_read.zip(self.fastest_write);
         self.is_new
-            && latencies.is_some_and(|(read, write)| read <= NEARBY && write >= read + MIN_SAVING)
+            && latencies.is_some_and(|(read, write)| read <= NEARBY && write >= read * LOCAL_WRITE_COST + MIN_SAVING)
             && frame.len() <= MAX_DEFERRED_BYTES
             && self.deferred.len() < MAX_DEFERRED
             && key_space::creation(frame).is_some_and(|put| is_default_role(&put) && self.deferred.insert(put.key))

@@ -77,6 +77,7 @@ fn only_the_first_slow_creation_of_a_default_role_is_deferred() {
         ("roles/a/b", "rbac-defaults", 3, true, (1, 100), false),
         ("roles/a/b", "rbac-defaults", 0, false, (1, 100), false),
         ("roles/a/b", "rbac-defaults", 0, true, (1, 5), false),
+        ("roles/a/b", "rbac-defaults", 0, true, (20, 100), false),
         ("roles/a/b", "rbac-defaults", 0, true, (200, 400), false),
         ("roles/a/b", "other", 0, true, (1, 100), false),
         ("secrets/a/b", "rbac-defaults", 0, true, (1, 100), false),
