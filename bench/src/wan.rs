@@ -168,7 +168,12 @@ async fn baseline(access: &Access, region: &str, options: &Options) -> Result<Fi
 /// Starts kube-apiserver, and returns it with the time until `probe` and a read have succeeded.
 async fn start_api_server(etcd: &StoreCluster, member: usize, probe: &str) -> Result<(ApiServer, Duration)> {
     let started = Instant::now();
-    let mut server = ApiServer::start_on(&tool("kube-apiserver"), etcd.urls()[member], etcd.dir(), &[])?;
+    let mut server = ApiServer::start_on(
+        &tool("kube-apiserver"),
+        etcd.urls()[member],
+        etcd.dir(),
+        &["--advertise-address=127.0.0.1".into()],
+    )?;
     for path in [probe, OBJECT] {
         poll(async || match server.ensure_running() {
             Ok(()) => get(&server.client, path).await.map(|_| Ok(())),
