@@ -172,7 +172,8 @@ async fn start_api_server(etcd: &StoreCluster, member: usize, probe: &str) -> Re
         &tool("kube-apiserver"),
         etcd.urls()[member],
         etcd.dir(),
-        &["--advertise-address=127.0.0.1".into()],
+        // With RBAC, the first start creates the default roles, as in a tenant cluster.
+        &["--advertise-address=127.0.0.1", "--authorization-mode=RBAC"].map(Into::into),
     )?;
     for path in [probe, OBJECT] {
         poll(async || match server.ensure_running() {
