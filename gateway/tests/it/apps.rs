@@ -1,5 +1,6 @@
 //! Admission of apps and their instances, and the jobs that agents receive.
 
+use crate::access::grantors::set_members;
 use crate::fixture::{API, CLUSTER, Fixture};
 use crate::proxy::audit::event;
 use hanse_api::apps::protocol::AppCall;
@@ -184,6 +185,31 @@ async fn only_the_chosen_agent_gets_the_job_with_the_current_permissions_of_the_
         admin.get(&path("/a")).await.ok()["status"]["result"]["reason"],
         "Forbidden"
     );
+}
+
+#[tokio::test]
+async fn host_name_closes_when_the_author_of_a_deployed_app_leaves() {
+    let (fixture, gateway) = Fixture::with_gateway().await;
+    set_up(&fixture, "admin").await;
+    fixture
+        .put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", json!({}))
+        .await;
+    fixture.bob().post(&path(""), &instance("a", json!({}))).await.ok();
+    let erased = json!({ "metadata": { "annotations": null } });
+    fixture.bob().merge(&path("/a"), &erased).await.ok();
+    let status = json!({ "status": { "destinationUID": "uid-demo", "operation": { "id": "1", "cluster": CLUSTER } } });
+    fixture.admin().merge(&path("/a/status"), &status).await.ok();
+    let task = AppTask {
+        namespace: "p-default".into(),
+        name: "a".into(),
+        id: "1".into(),
+    };
+    let job = gateway.app_call(CLUSTER, AppCall { task, result: None }).await;
+    assert!(job.unwrap().is_some());
+    fixture.remove(&APP_INSTANCES, "p-default", "a").await;
+    assert!(gateway.authorizer().allows_passthrough("default", "demo").await);
+    set_members(&fixture, &[]).await;
+    assert!(!gateway.authorizer().allows_passthrough("default", "demo").await);
 }
 
 #[tokio::test]

@@ -203,6 +203,7 @@ async fn host_name_closes_when_a_possible_holder_of_credentials_leaves() {
         ("api/v1/secrets", true),
         (requests, true),
         ("owner", true),
+        ("objects", true),
     ] {
         let (fixture, gateway) = Fixture::with_gateway().await;
         let (admin, authorizer) = (fixture.admin(), gateway.authorizer());
@@ -212,6 +213,10 @@ async fn host_name_closes_when_a_possible_holder_of_credentials_leaves() {
                 let change = json!({ "spec": { "owner": { "user": user } } });
                 admin.merge(grantors::TENANT, &change).await.ok();
             }
+        } else if used == "objects" {
+            let objects = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: a\n";
+            let change = json!({ "spec": { "template": { "objects": objects } } });
+            fixture.bob().merge(grantors::TENANT, &change).await.ok();
         } else if used == requests {
             assert_eq!(
                 fixture.bob().merge(&format!("{DEMO}/{used}/a"), &json!({})).await.code,

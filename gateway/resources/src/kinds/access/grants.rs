@@ -1,9 +1,10 @@
 //! Defaulting and admission of an object's owner and access list, and the record of its grantors.
 
+use super::certificate_holders;
 use crate::admission::{AuthzContext, Written};
-use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Grantors, Grants, MACHINE, Tokens, WEBHOOK};
+use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Grantors, Grants, MACHINE, WEBHOOK};
 use hanse_api::access::{AccessEntry, Member, OWNERSHIP_OFFER, ObjectAccess, Owner, Principal, Subject};
-use hanse_api::kinds::{KindName, NODE_CLAIMS, PROJECTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES, WEBHOOKS};
+use hanse_api::kinds::{KindName, NODE_CLAIMS, PROJECTS, TEAMS, USERS, WEBHOOKS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::NodeClaim;
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -160,16 +161,7 @@ pub(crate) async fn record_grantors(
     let annotations = new.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     let take_over = annotations.and_then(|annotations| annotations.remove(ANNOTATION_TAKE_OVER));
     let (mut grantors, namespace) = (Grantors::of(old), meta_str(new, "namespace"));
-    // An owner administers the tenant cluster, and can get a certificate from within, unseen by the gateway.
-    let owner = |object: &Value| hanse_api::json::decode::<Owner>(object.pointer("/spec/owner")?).ok();
-    if *kind == VIRTUAL_CLUSTER_INSTANCES
-        && let Some(former) = owner(old).filter(|former| owner(new).as_ref() != Some(former))
-    {
-        let user = (!former.user.is_empty()).then(|| Owner::user(&former.user));
-        for former in user.into_iter().chain([former]) {
-            grantors.add_tokens(&Tokens::Certificates, &authz.authorizer.former_owner(former).await?);
-        }
-    }
+    certificate_holders::record_write(authz, kind, [old, &*new], &mut grantors).await?;
     if take_over.is_none() && after.iter().all(|(grant, content)| before.get(grant) == Some(content)) {
         grantors.update(&before, &after, None);
         return grantors.write_to(new);

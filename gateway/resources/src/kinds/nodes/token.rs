@@ -4,15 +4,15 @@ use super::claim::{NodeClaims, bind_to_tenant};
 use crate::admission::AuthzContext;
 use crate::admission::TypedKind;
 use crate::context::Context;
+use crate::kinds::access::certificate_holders::copy_to_tenant;
 use crate::kinds::access::credentials::TenantRef;
 use crate::request::SpecialRequest;
-use hanse_api::access::grantors::{Grantors, MACHINE, Tokens};
+use hanse_api::access::grantors::{Grantors, MACHINE};
 use hanse_api::kinds::{KindName, NODE_CLAIMS};
 use hanse_api::nodes::NodeClaim;
 use hanse_api::nodes::claim::NodeClaimSpec;
 use hanse_api::requests::{NodeTokenSpec, NodeTokenStatus};
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_api::tenants::VirtualClusterInstance;
 use hanse_apiserver::backend::new_meta;
 use hanse_apiserver::errors;
 use hanse_apiserver::kind::Subresource;
@@ -80,7 +80,7 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
         let mut ops = vec![Op::put(ObjectKey::new(KIND, &info.namespace, name), &claim, None)?];
         ops.extend(NodeClaims::admit_create(backend, &claim).await?);
         ops.extend(credential.iter().cloned());
-        ops.extend(Box::pin(record_certificate(context, &claim)).await?);
+        ops.extend(Box::pin(copy_to_tenant(backend, &claim.metadata, &info.name)).await?);
         backend.objects.commit(ops).await.map_err(|error| match error {
             ObjectError::PreconditionFailed { index: 0, .. } => {
                 Status::already_exists(KIND.group, KIND.plural, name).into()
@@ -96,22 +96,6 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
         expires: join.expires,
     };
     Ok(request.response(NODE_TOKEN.kind, json!({ "status": status })))
-}
-
-/// Returns the change that records who can read the kubelet's certificate, which outlasts `claim`.
-async fn record_certificate(context: &Context, claim: &NodeClaim) -> Result<Option<Op>, ObjectError> {
-    let Some(root) = Grantors::from_meta(&claim.metadata).get(MACHINE).cloned() else {
-        return Ok(None);
-    };
-    let tenants = context.backend.objects.api::<VirtualClusterInstance>();
-    let mut tenant = tenants.within(claim.namespace()).get(&claim.spec.v_cluster_ref).await?;
-    let mut grantors = Grantors::from_meta(&tenant.metadata);
-    if grantors.of_tokens(&Tokens::Certificates).contains(&root) {
-        return Ok(None);
-    }
-    grantors.add_tokens(&Tokens::Certificates, &root);
-    grantors.write_to_meta(&mut tenant.metadata)?;
-    Ok(Some(tenant.update()?))
 }
 
 /// Returns the claim that the `spec` of a request asks for.
