@@ -199,7 +199,9 @@ impl Signer {
             cache_key.extend(renewing.current().expires.as_millis().to_be_bytes());
         }
         let cached = self.cache.lock().get(&cache_key);
-        if let Some((_, assertion)) = cached.filter(|(not_after, _)| now.plus(MIN_REMAINING_TTL) <= *not_after) {
+        // After the clock was set back, a cached expiry can be so late that agents reject it.
+        let usable = now.plus(MIN_REMAINING_TTL)..=now.plus(SHARED_TTL);
+        if let Some((_, assertion)) = cached.filter(|(not_after, _)| usable.contains(not_after)) {
             return Ok(assertion);
         }
         claims.not_after = now.plus(SHARED_TTL);
@@ -518,6 +520,14 @@ mod tests {
             let got = verifier.verify(&bytes, expected(&good), NOW).unwrap_err().to_string();
             assert!(got.contains(want), "{want}: {got}");
         }
+    }
+
+    #[test]
+    fn shared_assertion_is_accepted_after_the_clock_was_set_back() {
+        let ((_, signer, verifier), good) = (setup(), claims());
+        let sign = |now| signer.sign_shared(good.principal.clone(), "eu", &good.target, now);
+        sign(NOW.plus(Duration::from_secs(300))).unwrap();
+        verifier.verify(&sign(NOW).unwrap(), expected(&good), NOW).unwrap();
     }
 
     #[test]
