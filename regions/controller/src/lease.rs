@@ -301,12 +301,14 @@ impl LeaseWriter {
                 renewed_at: started_at,
                 ..held
             }),
-            // An earlier renewal was committed but its response was lost. Continue from the stored revision.
+            // An earlier renewal has committed late, as after an election. It is adopted here, because
+            // `LeaseWatcher::adopt` ignores a revision that the holder already knows.
             Err(StepError::Conflict(_)) => {
                 let key = scope.renewal_key();
                 match timeout(self.clock.as_ref(), COMMIT_TIMEOUT, self.objects.get(&key)).await {
                     Ok(Ok(Some(stored))) => Ok(HeldLease {
                         renewal: stored.revision,
+                        renewed_at: started_at,
                         ..held
                     }),
                     Ok(Ok(None)) => Err(StepError::Fenced(scope.clone())),
