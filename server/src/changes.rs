@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// Delay before the watches are restarted.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of pending changes of one kind that count as one.
+const MAX_BURST: usize = 1024;
 
 /// Watches of some kinds, which restart when they end.
 pub(crate) struct Changes<'a> {
@@ -49,5 +51,41 @@ impl<'a> Changes<'a> {
 }
 
 async fn watch(objects: &Objects, kind: &KindName) -> Result<BoxStream<'static, ()>, ObjectError> {
-    Ok(objects.api_of::<Value>(kind).watch(0).await?.map(drop).boxed())
+    let changes = objects.api_of::<Value>(kind).watch(0).await?.map(drop);
+    Ok(changes.ready_chunks(MAX_BURST).map(drop).boxed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt as _;
+    use hanse_api::kinds::AGENT_KEYS;
+    use hanse_runtime::clock::SystemClock;
+    use hanse_runtime::rng::SystemRng;
+    use hanse_runtime::supervisor::Supervisor;
+    use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
+    use hanse_state::objects::{ObjectKey, Op};
+    use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
+    use std::sync::Arc;
+
+    #[tokio::test]
+    async fn pending_changes_do_not_cause_one_read_each() {
+        let clock = SystemClock::shared();
+        let deps = LocalStoreDeps {
+            writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
+            clock: Arc::clone(&clock),
+            rng: SystemRng::shared(),
+            supervisor: Supervisor::default(),
+        };
+        let objects = Objects::new(LocalStore::open(GroupId::MANAGEMENT, deps).unwrap());
+        let mut changes = Changes::new(&objects, &clock, &[AGENT_KEYS]);
+        changes.next().await;
+        let creations = ["a", "b", "c"].map(|name| Op::Create {
+            key: ObjectKey::new(&AGENT_KEYS, "", name),
+            value: "{}".into(),
+        });
+        objects.commit(creations.into()).await.unwrap();
+        changes.next().await;
+        assert_eq!(changes.next().now_or_never(), None);
+    }
 }

@@ -39,6 +39,10 @@ pub trait Cache: Default + Send + Sync + 'static {
     fn on_revision(&mut self, _revision: i64) {}
     /// Records that the deltas of all kinds up to `revision` have been applied.
     fn on_synced(&mut self, _revision: i64) {}
+    /// Returns false while controllers should start no plans. It may change again before a plan reads the cache.
+    fn can_plan(&self) -> bool {
+        true
+    }
 
     /// Applies a delta without a reflector, as tests do, and returns the changes.
     fn apply(&mut self, delta: &Delta) -> Vec<Self::Change> {
@@ -115,7 +119,12 @@ impl<C: Cache> Changes<C> {
     /// Returns the next change, or `None` if anything may have changed, because the cache was listed again or the
     /// subscriber has fallen behind. This method is cancel safe.
     pub async fn recv(&mut self) -> Option<C::Change> {
-        self.receiver.recv().await.ok().flatten()
+        let received = self.receiver.recv().await;
+        if received.is_err() {
+            // The resync covers the buffered changes. With a full buffer, each further change would cause another one.
+            self.receiver = self.receiver.resubscribe();
+        }
+        received.ok().flatten()
     }
 }
 
@@ -263,5 +272,20 @@ impl<C: Cache> SharedCache<C> {
     pub(crate) fn set_live(&self, live: bool) {
         self.live.send_replace(live);
         self.version.send_modify(|n| *n += 1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn subscriber_that_falls_behind_resyncs_once() {
+        let cache = Arc::new(SharedCache::new(NoCache));
+        let mut changes = cache.subscribe();
+        for (count, expected) in [(CHANGE_BUFFER + 1, None), (1, Some(()))] {
+            cache.update(|_| vec![(); count]);
+            assert_eq!(changes.recv().await, expected);
+        }
     }
 }

@@ -23,7 +23,7 @@ use hanse_state::objects::Conflict;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::cache::SharedCache;
+use crate::cache::{Cache, SharedCache};
 use crate::error::{StepError, chain};
 use crate::reconciler::{Commit, Plan, PlannedStep, Reconciler, StepCtx, StepOutcome};
 
@@ -121,8 +121,13 @@ impl<R: Reconciler> Controller<R> {
     pub async fn run(mut self, cancel: CancellationToken) -> ExitReason {
         let mut changes = self.cache.subscribe();
         let mut runs: FuturesUnordered<Run<R::Key>> = FuturesUnordered::new();
+        let cache = Arc::clone(&self.cache);
+        let can_plan = |contents: &R::Cache| cache.is_live() && contents.can_plan();
         loop {
-            self.start_due(&mut runs);
+            let is_ready = cache.read(can_plan);
+            if is_ready {
+                self.start_due(&mut runs);
+            }
             self.publish();
             let wait = self.time_until_next_wake();
             tokio::select! {
@@ -135,21 +140,21 @@ impl<R: Reconciler> Controller<R> {
                     if self.finish(&key, outcome, &mut runs) == Some(ExitReason::Fenced) {
                         return ExitReason::Fenced;
                     }
+                    // A plan without steps never waits, so a resync would keep this thread from Raft and requests.
+                    tokio::task::coop::consume_budget().await;
                 }
                 change = changes.recv() => match change {
                     Some(change) => self.wake(|reconciler, cache| reconciler.affected_keys(cache, &change)),
                     None => self.resync_at = Duration::ZERO,
                 },
-                () = self.ctx.clock.sleep(wait) => {}
+                () = self.ctx.clock.sleep(wait), if is_ready => {}
+                () = cache.wait_until(can_plan), if !is_ready => {}
             }
         }
     }
 
     fn start_due(&mut self, runs: &mut FuturesUnordered<Run<R::Key>>) {
         let now = self.ctx.clock.mono();
-        if !self.cache.is_live() {
-            return;
-        }
         if now >= self.resync_at {
             self.wake(R::keys);
             // Add jitter so that controllers on different servers do not resync at the same time.
@@ -181,9 +186,6 @@ impl<R: Reconciler> Controller<R> {
 
     fn time_until_next_wake(&self) -> Duration {
         let now = self.ctx.clock.mono();
-        if !self.cache.is_live() {
-            return BACKOFF_MIN;
-        }
         let next = self
             .queue
             .next_due()
@@ -353,7 +355,7 @@ async fn execute_steps<R: Reconciler>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cache::{Cache, Handlers};
+    use crate::cache::Handlers;
     use crate::reconciler::Fence;
     use crate::scope::Scope;
     use async_trait::async_trait;
@@ -458,7 +460,7 @@ mod tests {
         cancel: CancellationToken,
     }
 
-    fn start(keys: &[&str]) -> (Harness, impl Future<Output = ExitReason>) {
+    fn start(keys: &[&str]) -> (Harness, impl Future<Output = ExitReason> + use<>) {
         let (clock, log) = (
             ManualClock::new(Timestamp::from_millis(1_700_000_000_000)),
             Arc::new(Mutex::new(Log::default())),
@@ -528,6 +530,15 @@ mod tests {
             }
             panic!("timed out waiting for the condition; {:?}", self.stats.lock());
         }
+    }
+
+    #[tokio::test]
+    async fn resync_of_many_converged_keys_lets_other_tasks_run() {
+        let keys = Vec::from_iter((0..1000).map(|n| format!("key-{n}")));
+        let (harness, run) = start(&Vec::from_iter(keys.iter().map(String::as_str)));
+        harness.log.lock().done.extend(keys.iter().cloned());
+        assert_eq!(run.now_or_never(), None);
+        assert!((1..1000).contains(&harness.stats.lock().plans));
     }
 
     #[tokio::test]

@@ -18,6 +18,9 @@ use crate::object_ref::ObjectRef;
 
 /// The kinds whose objects have a definition.
 pub(crate) const DEFINED_KINDS: [KindName; 2] = [VIRTUAL_CLUSTER_INSTANCES, SPACE_INSTANCES];
+/// The field of the metadata that cached tenant clusters lack. No controller reads it, and decoded it takes several
+/// KiB. [`crate::StepCtx::commit`] restores it.
+pub(crate) const MANAGED_FIELDS: &str = "managedFields";
 
 /// An object that was listed, created, updated or deleted.
 pub struct Delta {
@@ -78,6 +81,14 @@ impl Delta {
                 .ok()?;
             object.metadata.name.clone_from(&self.key.name);
             object.metadata.namespace = Some(self.key.namespace.clone()).filter(|name| !name.is_empty());
+            if self.kind == VIRTUAL_CLUSTER_INSTANCES {
+                // `remove` would keep the map's allocation.
+                let other = std::mem::take(&mut object.metadata.other).into_iter();
+                object
+                    .metadata
+                    .other
+                    .extend(other.filter(|(name, _)| name != MANAGED_FIELDS));
+            }
             Some(Arc::new(object))
         };
         let shared = self.decoded.get_or_init(|| Box::new(decode()));

@@ -22,6 +22,7 @@ use hanse_state::objects::{Conflict, ObjectError, ObjectKey, Objects, Op};
 use serde::Serialize;
 
 use crate::cache::Cache;
+use crate::delta::MANAGED_FIELDS;
 use crate::error::StepError;
 use crate::events::Recorder;
 use crate::scope::Scope;
@@ -233,14 +234,14 @@ impl StepCtx {
     }
 
     /// Restores the user's spelling of the `spec` in an update. Encoding a Rust type drops zero values and adds
-    /// defaults, which Argo CD and OpenTofu would report as drift.
-    async fn keep_spec_as_written(&self, op: &mut Op) -> Result<(), ObjectError> {
+    /// defaults, which Argo CD and OpenTofu would report as drift. It also restores [`MANAGED_FIELDS`].
+    async fn keep_as_written(&self, op: &mut Op) -> Result<(), ObjectError> {
         // With another revision, the commit fails anyway.
         if let Op::Update { key, value, expected } = op
             && stored::is_user_written(&key.kind)
             && let Some(old) = self.objects.get_local(key).await?
             && old.revision == *expected
-            && let Some(object) = respell_spec(key, &old.value, value)
+            && let Some(object) = as_written(key, &old.value, value)
         {
             *value = object.to_string().into();
         }
@@ -262,7 +263,7 @@ impl StepCtx {
         }];
         let commit = async {
             for mut op in ops {
-                self.keep_spec_as_written(&mut op).await?;
+                self.keep_as_written(&mut op).await?;
                 fenced.push(op);
             }
             self.objects.commit(fenced).await
@@ -312,9 +313,23 @@ pub fn update_or_remove(
     }
 }
 
-/// Returns `new` with its `spec` spelled as in `old`, or `None` if it already is, or if either cannot be decoded.
-fn respell_spec(key: &ObjectKey, old: &[u8], new: &[u8]) -> Option<Value> {
+/// Returns `new` with the managed fields of `old` and its spelling of the `spec`, or `None` if it already has both, or
+/// if either cannot be decoded.
+fn as_written(key: &ObjectKey, old: &[u8], new: &[u8]) -> Option<Value> {
     let (old, mut new) = (json::parse_stored(old).ok()?, json::parse_stored(new).ok()?);
+    let is_respelled = respell_spec(key, &old, &mut new).is_some();
+    if let Some(managed) = old["metadata"].get(MANAGED_FIELDS)
+        && let Some(Value::Object(meta)) = new.get_mut("metadata")
+        && !meta.contains_key(MANAGED_FIELDS)
+    {
+        meta.insert(MANAGED_FIELDS.to_owned(), managed.clone());
+        return Some(new);
+    }
+    is_respelled.then_some(new)
+}
+
+/// Spells the `spec` of `new` as in `old`. Returns `None` if it already is, or if either cannot be decoded.
+fn respell_spec(key: &ObjectKey, old: &Value, new: &mut Value) -> Option<()> {
     let written = old.get("spec")?;
     let spec = new.get_mut("spec").filter(|spec| **spec != *written)?;
     let alone = |spec: &Value| serde_json::json!({ "spec": spec });
@@ -322,5 +337,26 @@ fn respell_spec(key: &ObjectKey, old: &[u8], new: &[u8]) -> Option<Value> {
         .ok()?
         .get_mut("spec")?
         .take();
-    Some(new)
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::delta::Delta;
+    use crate::object_ref::ObjectRef;
+    use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES as KIND;
+    use hanse_api::tenants::VirtualClusterInstance;
+
+    #[test]
+    fn managed_fields_of_a_tenant_are_not_cached_and_survive_an_update() {
+        let old = r#"{"metadata": {"managedFields": [{"manager": "argocd"}], "future": 1}}"#;
+        let delta = Delta::put(KIND, ObjectRef::new("p-a", "dev"), old, 1);
+        let cached: Arc<VirtualClusterInstance> = delta.object().unwrap();
+        assert_eq!(Vec::from_iter(cached.metadata.other.keys()), ["future"]);
+        assert!(stored::is_user_written(&KIND));
+        let new = serde_json::to_vec(&*cached).unwrap();
+        let written = as_written(&delta.key.key(KIND), old.as_bytes(), &new).unwrap();
+        assert_eq!(written["metadata"][MANAGED_FIELDS][0]["manager"], "argocd");
+    }
 }

@@ -299,6 +299,8 @@ impl Reflector {
             let mut next = Some(Page {
                 limit: PAGE_SIZE,
                 revision,
+                // This server has applied that revision, so no page needs a round trip.
+                local: true,
                 ..Page::default()
             });
             while let Some(page) = next {
