@@ -106,7 +106,7 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     /// Latest report about each tenant cluster's nodes and pending pods.
     NODE_OBSERVATIONS: server_written(nodes::report::NodeObservation) = internal("NodeObservation", "nodeobservations",
         Internal { namespaced: true, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
-    /// The one object that orders all allocations of machines.
+    /// Orders the allocations of machines that share a limit.
     NODE_LEDGERS: server_written(nodes::ledger::NodeLedger) = internal("NodeLedger", "nodeledgers",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
     /// Provisioning log of each claim and environment, by its UID. Served only as a subresource.

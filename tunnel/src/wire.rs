@@ -107,6 +107,11 @@ pub struct StoreHead {
     pub needs_leader: bool,
 }
 
+impl StoreHead {
+    /// Header that names the server for a streaming call. If that one is not connected and healthy, another is used.
+    pub const SERVER_HEADER: &str = "hanse-server";
+}
+
 /// A request for a relayed connection. Each hop sets only the fields that its receiver needs. A node sets none, because
 /// its only destination is the API server of its own tenant.
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -1,4 +1,4 @@
-//! `hanse.dev/v1` NodeLedger: the object that orders all allocations of machines.
+//! `hanse.dev/v1` NodeLedger: the object that orders the allocations of machines that share a limit.
 
 use crate::meta::Object;
 use serde::{Deserialize, Serialize};
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// saw, so that of two concurrent decisions only one is committed.
 pub type NodeLedger = Object<NodeLedgerSpec, ()>;
 
-/// Name of the only ledger.
+/// Name of the fleet's ledger. Changes of limits rewrite it, and allocations require it to be unchanged.
 pub const LEDGER_NAME: &str = "machines";
 
 /// Contents of the ledger's object.

@@ -1,30 +1,34 @@
 //! The two store calls of an agent: it follows a tenant cluster's intent, and reports its nodes and pending pods. Any
 //! server answers them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
+use hanse_api::fleet::RegionLease;
 use hanse_api::kinds::{NODE_OBSERVATIONS, TENANT_STORES};
 use hanse_api::nodes::intent::NodesIntent;
 use hanse_api::nodes::pool::MAX_NODES;
 use hanse_api::nodes::report::{MAX_REPORT_BYTES, MAX_SHAPES, NodeObservation, NodesReport};
-use hanse_controller::{COMMIT_TIMEOUT, Changes, ObjectRef, SharedCache, key_of};
+use hanse_controller::{COMMIT_TIMEOUT, Changes, ObjectRef, SharedCache};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::seal::Sealer;
 use hanse_state::objects::{ObjectError, Objects, Op};
 use parking_lot::Mutex;
 use serde_json::json;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::cache::reports::{KeptReport, summary};
 use crate::cache::{Change, NodesCache};
 use crate::intent;
 use crate::pacing::ReportRates;
 
 /// Delay after a change, so that a burst of changes results in one intent.
 const DEBOUNCE: Duration = Duration::from_millis(50);
-/// Interval at which an idle stream checks that this server is still current.
+/// Interval at which this server checks that it is still current enough to stream intents.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The tenant cluster that a call is about, as the tunnel has authenticated it.
@@ -51,6 +55,15 @@ impl Caller {
         let is_host = host.object.spec.tenant == self.tenant && host.object.spec.epoch == self.epoch;
         (is_host && tenant.private_nodes.is_some() && !tenant.is_deleted).then_some(host.revision)
     }
+}
+
+/// The response to a report.
+#[derive(Debug)]
+pub struct Receipt {
+    /// The server that should get the next report. It may be empty.
+    pub coordinator: String,
+    /// Set if the report is only in memory. The agent must send it again once this is cancelled or the server is lost.
+    pub dropped: Option<CancellationToken>,
 }
 
 /// Reason why an agent's call is rejected.
@@ -95,6 +108,8 @@ pub struct AgentCalls {
     /// Cancelled when the server drains, so that agents move to another one.
     stop: CancellationToken,
     rates: Mutex<ReportRates>,
+    /// Wakes the streams of each tenant cluster. Dropping a sender ends them.
+    streams: Mutex<BTreeMap<ObjectRef, watch::Sender<()>>>,
 }
 
 impl AgentCalls {
@@ -112,17 +127,60 @@ impl AgentCalls {
             clock,
             stop,
             rates: Mutex::default(),
+            streams: Mutex::default(),
         }
     }
 
-    /// Stores a report if it differs from the stored one. A tenant that exceeds its rate is made to wait, so the caller
-    /// must limit the number of its concurrent calls.
+    /// Passes each change on to the calls that it concerns, until the server drains.
+    pub(crate) async fn run(&self, mut changes: Changes<NodesCache>) {
+        let mut check = self.clock.sleep(CHECK_INTERVAL);
+        loop {
+            tokio::select! {
+                biased;
+                () = self.stop.cancelled() => return,
+                () = &mut check => {
+                    let is_current = self.is_current();
+                    self.streams.lock().retain(|_, streams| is_current && !streams.is_closed());
+                    check = self.clock.sleep(CHECK_INTERVAL);
+                }
+                change = changes.recv() => match change {
+                    Some(Change::Tenant(key) | Change::Pools(key)) => self.notify(Some(&key)),
+                    Some(Change::All | Change::Provider(_)) | None => self.notify(None),
+                    Some(_) => {}
+                },
+            }
+        }
+    }
+
+    /// Handles a change of one tenant cluster, or of all.
+    fn notify(&self, tenant: Option<&ObjectRef>) {
+        if tenant.is_none_or(|key| self.cache.read(|cache| cache.has_obsolete_report(key))) {
+            self.cache.update(|cache| {
+                cache.prune_reports(tenant);
+                Vec::new()
+            });
+        }
+        let (streams, wake) = (self.streams.lock(), |sender: &watch::Sender<()>| {
+            sender.send_replace(())
+        });
+        match tenant {
+            Some(key) => streams.get(key).into_iter().for_each(wake),
+            None => streams.values().for_each(wake),
+        }
+    }
+
+    fn is_current(&self) -> bool {
+        self.cache.is_live() && self.objects.store().has_leader()
+    }
+
+    /// Keeps a report in memory if this server is its coordinator and the agent `can_resend` it, and otherwise stores
+    /// it. A tenant that exceeds its rate is made to wait, so the caller must limit the number of its concurrent calls.
     ///
     /// # Errors
     ///
     /// Returns an error if the caller is not the host, if the report is invalid, if the project exceeds its rate, or
     /// if the store is unavailable.
-    pub async fn report(&self, caller: &Caller, body: &[u8]) -> Result<(), CallError> {
+    pub async fn report(&self, caller: &Caller, body: &[u8], can_resend: bool) -> Result<Receipt, CallError> {
         let pause = self.rates.lock().admit(&caller.key(), body.len(), self.clock.mono());
         let pause = pause.ok_or(CallError::Throttled)?;
         if !pause.is_zero() {
@@ -130,27 +188,59 @@ impl AgentCalls {
         }
         let host_revision = self.cache.read(|cache| caller.host_revision(cache));
         let host_revision = host_revision.ok_or(CallError::NotHost)?;
-        let storing = self.store(caller, host_revision, decode(caller, body)?);
+        let storing = self.store(caller, host_revision, decode(caller, body)?, can_resend);
         let stored = timeout(self.clock.as_ref(), COMMIT_TIMEOUT, storing).await;
         stored.map_err(|_| CallError::Timeout)?
     }
 
-    async fn store(&self, caller: &Caller, host_revision: i64, report: NodesReport) -> Result<(), CallError> {
-        let ObjectRef { namespace, name } = caller.key();
-        let observation = NodeObservation::new(&NODE_OBSERVATIONS, &namespace, name, report);
-        // The cache may lack a report that another server has just stored.
-        let stored = self.objects.get(&key_of(&observation)).await?;
-        let (old, expected) = stored.map(|old| (old.value, old.revision)).unzip();
-        let write = Op::put(key_of(&observation), &observation, expected)?;
-        if matches!(&write, Op::Update { value, .. } if Some(value) == old.as_ref()) {
-            return Ok(());
+    async fn store(
+        &self,
+        caller: &Caller,
+        host_revision: i64,
+        mut report: NodesReport,
+        can_resend: bool,
+    ) -> Result<Receipt, CallError> {
+        let key = caller.key();
+        if !self.cache.read(|cache| cache.is_from_host(&key, &report)) {
+            return Err(CallError::NotHost);
         }
-        let is_still_host = Op::Require {
-            key: caller.key().key(TENANT_STORES),
+        // The cache may lack a report that another server has just stored.
+        let stored = self.objects.get(&key.key(NODE_OBSERVATIONS)).await?;
+        let (old, expected) = stored.map(|old| (old.value, old.revision)).unzip();
+        let scope = self.cache.read(|cache| cache.scope_of(&key));
+        let leases = self.objects.api::<RegionLease>().local();
+        let lease = leases.get_readable(scope.lease_name()).await?;
+        let (holder, token) = lease.map(|lease| (lease.object.spec.holder, lease.revision)).unzip();
+        let is_coordinator = token == self.cache.read(|cache| cache.lease_token(&scope));
+        let mut ops = vec![Op::Require {
+            key: key.key(TENANT_STORES),
             revision: host_revision,
-        };
-        self.objects.commit(vec![is_still_host, write]).await?;
-        Ok(())
+        }];
+        let mut dropped = None;
+        if let Some(token) = token.filter(|_| can_resend && is_coordinator && !self.stop.is_cancelled()) {
+            let (summary, call) = (summary(&report, token), self.stop.child_token());
+            dropped = Some(call.clone());
+            let kept = KeptReport {
+                report: std::mem::replace(&mut report, summary),
+                token,
+                revision: expected.unwrap_or_default(),
+                _call: call.drop_guard(),
+            };
+            // This precedes the commit, so that no plan sees the summary without its report.
+            self.cache.update(|cache| cache.keep_report(&key, kept));
+            ops.push(Op::Require {
+                key: scope.lease_key(),
+                revision: token,
+            });
+        }
+        let observation = NodeObservation::new(&NODE_OBSERVATIONS, &key.namespace, &key.name, report);
+        let write = Op::put(key.key(NODE_OBSERVATIONS), &observation, expected)?;
+        if !matches!(&write, Op::Update { value, .. } if Some(value) == old.as_ref()) {
+            ops.push(write);
+            self.objects.commit(ops).await?;
+        }
+        let coordinator = holder.unwrap_or_default();
+        Ok(Receipt { coordinator, dropped })
     }
 
     /// Streams the intent as lines of JSON, at first and after each change. The stream ends if the tenant cluster
@@ -160,16 +250,16 @@ impl AgentCalls {
     ///
     /// Returns an error if the caller is not the host.
     pub fn watch(self: &Arc<Self>, caller: Caller) -> Result<BoxStream<'static, Bytes>, CallError> {
+        if !self.is_current() || self.cache.read(|cache| caller.host_revision(cache)).is_none() {
+            return Err(CallError::NotHost);
+        }
         let subscription = Subscription {
             calls: Arc::clone(self),
             // Subscribe before the first read, so that no change is missed.
-            changes: self.cache.subscribe(),
+            changes: self.streams.lock().entry(caller.key()).or_default().subscribe(),
             caller,
             sent: None,
         };
-        if !subscription.is_current() {
-            return Err(CallError::NotHost);
-        }
         let lines = stream::unfold(subscription, |mut subscription| async move {
             let stop = subscription.calls.stop.clone();
             let line = stop.run_until_cancelled(subscription.next()).await??;
@@ -197,28 +287,22 @@ fn decode(caller: &Caller, body: &[u8]) -> Result<NodesReport, CallError> {
 
 struct Subscription {
     calls: Arc<AgentCalls>,
-    changes: Changes<NodesCache>,
+    changes: watch::Receiver<()>,
     caller: Caller,
     /// The latest intent that was sent, without its revision.
     sent: Option<NodesIntent>,
 }
 
 impl Subscription {
-    fn is_current(&self) -> bool {
-        let AgentCalls { cache, objects, .. } = self.calls.as_ref();
-        let is_host = cache.read(|cache| self.caller.host_revision(cache).is_some());
-        is_host && cache.is_live() && objects.store().has_leader()
-    }
-
     /// Returns the next line, or `None` if the stream ends.
     async fn next(&mut self) -> Option<Bytes> {
         let (calls, key) = (Arc::clone(&self.calls), self.caller.key());
         loop {
             if self.sent.is_some() {
-                self.wait_for_change(&key).await?;
+                self.changes.changed().await.ok()?;
                 calls.clock.sleep(DEBOUNCE).await;
                 // The intent that is derived next includes all changes so far.
-                self.changes = calls.cache.subscribe();
+                self.changes.mark_unchanged();
             }
             let mut derived = None;
             let deriving = calls.cache.wait_until(|cache| {
@@ -238,25 +322,5 @@ impl Subscription {
                 return Some(format!("{line}\n").into());
             }
         }
-    }
-
-    /// Waits for a change that may affect the intent. Returns `None` if the stream ends.
-    async fn wait_for_change(&mut self, key: &ObjectRef) -> Option<()> {
-        let clock = Arc::clone(&self.calls.clock);
-        while self.is_current() {
-            let changed = async {
-                loop {
-                    match self.changes.recv().await {
-                        Some(Change::Tenant(other) | Change::Pools(other)) if other == *key => return Some(()),
-                        Some(Change::All | Change::Provider(_)) | None => return Some(()),
-                        Some(_) => {}
-                    }
-                }
-            };
-            if let Ok(changed) = timeout(clock.as_ref(), CHECK_INTERVAL, changed).await {
-                return changed;
-            }
-        }
-        None
     }
 }

@@ -1,26 +1,31 @@
 //! The cache that the node controllers plan from, and that intents are derived from. Each server has one.
 //!
 //! Each kind has its own watch, so the cache may briefly show only a part of a commit. Nothing is decided from it until
-//! it is [settled](NodesCache::is_settled). A plan that has seen a revision of the ledger has therefore also seen all
+//! it is [settled](NodesCache::is_settled). A plan that has seen a revision of a ledger has therefore also seen all
 //! claims that were allocated with it.
 
+pub(crate) mod reports;
+
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use hanse_api::access::Project;
 use hanse_api::access::quota::{Amounts, Holding, QuotaAccount, parse_compute_limits, raise};
-use hanse_api::fleet::{Cluster, Region, TenantStore};
+use hanse_api::fleet::version_skew::ANNOTATION_VERSION;
+use hanse_api::fleet::{Cluster, Region, Server, TenantStore};
 use hanse_api::kinds::{
     ANNOTATION_REGION, CLUSTERS, GPU_RESERVATIONS, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS, NODE_LEDGERS,
     NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROFILES, NODE_PROVIDERS, NODE_TYPES, PRICE_LISTS, PROJECTS,
-    QUOTA_ACCOUNTS, REGIONS, SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+    QUOTA_ACCOUNTS, REGIONS, SERVERS, SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
-use hanse_api::name::project_of_namespace;
+use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::nodes::catalog::split_type_name;
+use hanse_api::nodes::claim::Allocation;
 use hanse_api::nodes::pool::PrivateNodes;
 use hanse_api::nodes::profile::NodeProfileSpec;
 use hanse_api::nodes::provider::SimulatedProvider;
-use hanse_api::nodes::report::{NodeObservation, NodesReport};
+use hanse_api::nodes::report::NodeObservation;
 use hanse_api::nodes::{
     GpuReservation, Labels, NodeClaim, NodeCredential, NodeEnvironment, NodeLedger, NodePoolSet, NodeProfile,
     NodeProvider, NodeType, drift,
@@ -31,11 +36,12 @@ use hanse_api::tenants::kubernetes_version::Version;
 use hanse_api::tenants::virtual_cluster_instance::{find_definition, template_name};
 use hanse_api::tenants::{Definition, VirtualClusterInstance};
 use hanse_api::{Cause, Timestamp};
-use hanse_autoscaler::Ledger;
+use hanse_autoscaler::{Ledger, Usage};
 use hanse_controller::{Cache, CachedObject, Delta, Handlers, Index, KindCache, ObjectRef, Plan, Scope};
 use hanse_providers::TenantHost;
+use parking_lot::Mutex;
 
-/// Time after which a plan is tried again if the cache was not settled.
+/// Time after which a plan is tried again if the cache was not settled. Its controller then waits until it is.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A change to the cache.
@@ -54,8 +60,13 @@ pub enum Change {
     /// The status of a node type of the provider with this name.
     TypeStatus(String),
     /// A machine was allocated or released.
-    Allocation,
-    /// Something that any plan may depend on, such as a quota, a node type or a reservation.
+    Allocation {
+        /// Namespace of its claim.
+        namespace: String,
+        /// True if that may change what other projects can claim or must release.
+        is_shared: bool,
+    },
+    /// Something that any plan may depend on, such as a node type or a reservation.
     All,
 }
 
@@ -140,9 +151,18 @@ pub struct NodesCache {
     regions: KindCache<()>,
     /// The region that each connected cluster names.
     cluster_regions: KindCache<Option<String>>,
-    projects: KindCache<Project>,
+    /// Whether each server has the version of this one.
+    same_version: KindCache<bool>,
+    pub(crate) projects: KindCache<Project>,
     tenants: KindCache<Tenant>,
     claims_by_tenant: Index<ObjectRef>,
+    /// The sum of `claims`.
+    usage: Arc<Usage>,
+    /// The latest result of [`Self::ledger`], until one of its inputs changes.
+    latest_ledger: Mutex<Option<Arc<Ledger>>>,
+    /// The claims and the tenant clusters that wait for a machine, by namespace.
+    pub(crate) pending_claims: Index<String>,
+    pub(crate) blocked_tenants: Index<String>,
     pub(crate) stores: KindCache<TenantStore>,
     pub(crate) providers: KindCache<NodeProvider>,
     pub(crate) types: KindCache<NodeType>,
@@ -152,6 +172,7 @@ pub struct NodesCache {
     pub(crate) environments: KindCache<NodeEnvironment>,
     pub(crate) pool_sets: KindCache<NodePoolSet>,
     pub(crate) observations: KindCache<NodeObservation>,
+    reports: reports::Reports,
     pub(crate) ledgers: KindCache<NodeLedger>,
     pub(crate) reservations: KindCache<GpuReservation>,
     pub(crate) prices: KindCache<PriceList>,
@@ -171,6 +192,29 @@ pub(crate) fn tenant_of(claim: &NodeClaim) -> Option<ObjectRef> {
     (!name.is_empty()).then(|| ObjectRef::new(namespace, name))
 }
 
+/// Returns the objects of an index by namespace that a [`Change::Allocation`] may help.
+pub(crate) fn waiting_for(index: &Index<String>, namespace: &str, is_shared: bool) -> Vec<ObjectRef> {
+    match is_shared {
+        true => index.starting_at(String::new()).cloned().collect(),
+        false => index.get(namespace).to_vec(),
+    }
+}
+
+/// Returns true if a machine that another tenant cluster releases may help.
+fn is_blocked(NodePoolSet { status, .. }: &NodePoolSet) -> bool {
+    status.waiting.iter().any(|pods| pods.is_blocked) || status.pools.iter().any(|pool| !pool.reason.is_empty())
+}
+
+/// Returns what the ledger reads of a claim, or `None` if it has no machine.
+fn ledger_entry(claim: &NodeClaim) -> Option<(&Allocation, &str, bool)> {
+    let is_deleted = claim.metadata.deletion_timestamp.is_some();
+    Some((
+        claim.status.allocation.as_ref()?,
+        claim.spec.provider_ref.as_str(),
+        is_deleted,
+    ))
+}
+
 fn holding_of_space(space: &VirtualClusterInstance) -> Holding {
     let mut amounts = space.status.reserved_quota.clone();
     raise(&mut amounts, &space.status.host_quota.held);
@@ -184,6 +228,7 @@ fn accepts_claims(provider: &NodeProvider) -> bool {
 
 impl NodesCache {
     fn apply_type(&mut self, delta: &Delta) -> [Change; 1] {
+        *self.latest_ledger.get_mut() = None;
         let provider = split_type_name(&delta.key.name).map_or("", |(provider, _)| provider);
         let relevant = |t: &NodeType| (t.spec.clone(), Vec::from_iter(t.status.pause_ends()));
         match self.types.apply_and_compare(delta, relevant) {
@@ -193,12 +238,49 @@ impl NodesCache {
     }
 
     fn apply_claim(&mut self, delta: &Delta) -> Vec<Change> {
-        let held = |claim: &NodeClaim| claim.status.allocation.as_ref().map(|held| held.node_type.clone());
+        let (before, namespace) = (self.claims.apply(delta), &delta.key.namespace);
+        let (before, after) = (before.as_deref(), self.claims.object(&delta.key));
+        let (old, new) = (before.and_then(ledger_entry), after.and_then(ledger_entry));
         let mut changes = vec![Change::Claim(delta.key.clone())];
-        changes.extend(self.claims.apply_and_compare(delta, held).then_some(Change::Allocation));
-        let tenant = self.claims.object(&delta.key).and_then(tenant_of);
+        if old != new {
+            // The ledger shares the totals. It is dropped first, so that they are not copied.
+            *self.latest_ledger.get_mut() = None;
+            let usage = Arc::make_mut(&mut self.usage);
+            before.into_iter().for_each(|claim| usage.remove(claim));
+            after.into_iter().for_each(|claim| usage.add(claim));
+            // Only a reservation lets a new machine matter to projects that are not allocating.
+            let reserved = new.filter(|_| self.reservations.iter().next().is_some());
+            let mut machines = old.into_iter().chain(reserved);
+            changes.push(Change::Allocation {
+                namespace: namespace.clone(),
+                is_shared: machines.any(|(machine, ..)| self.capped_type(&machine.node_type).is_some()),
+            });
+        }
+        let is_pending = after.is_some_and(|claim| claim.status.phase == "Pending");
+        self.pending_claims
+            .set(&delta.key, is_pending.then(|| namespace.clone()));
+        let tenant = after.and_then(tenant_of);
         let tenants = self.claims_by_tenant.set(&delta.key, tenant);
         changes.extend(tenants.into_iter().map(Change::Pools));
+        changes
+    }
+
+    fn apply_pool_set(&mut self, delta: &Delta) -> [Change; 1] {
+        self.pool_sets.apply(delta);
+        let waits = self.pool_sets.object(&delta.key).is_some_and(is_blocked);
+        self.blocked_tenants
+            .set(&delta.key, waits.then(|| delta.key.namespace.clone()));
+        [Change::Pools(delta.key.clone())]
+    }
+
+    fn apply_project(&mut self, delta: &Delta) -> Vec<Change> {
+        let relevant = |project: &Project| (project.spec.clone(), project.metadata.deletion_timestamp);
+        let (namespace, mut changes) = (project_namespace(&delta.key.name), Vec::new());
+        if self.projects.apply_and_compare(delta, relevant) {
+            changes.extend(self.tenants.refs_in(&namespace).cloned().map(Change::Tenant));
+            changes.extend(self.claims.refs_in(&namespace).cloned().map(Change::Claim));
+            changes.extend(self.environments.refs_in(&namespace).cloned().map(Change::Environment));
+        }
         changes
     }
 
@@ -312,14 +394,6 @@ impl NodesCache {
         }
     }
 
-    /// Returns a tenant cluster's report, unless it is offline or the report is from an earlier host epoch.
-    pub(crate) fn report(&self, key: &ObjectRef) -> Option<&NodesReport> {
-        let (tenant, host) = (self.tenant(key)?, &self.host(key)?.object.spec);
-        let report = &self.observations.get(key)?.object.spec;
-        let is_current = report.tenant == host.tenant && report.epoch == host.epoch;
-        (is_current && tenant.is_online && !tenant.is_asleep).then_some(report)
-    }
-
     /// Returns the claims that name a tenant cluster, including those of an earlier one with the same name.
     pub(crate) fn claims_naming(&self, tenant: &ObjectRef) -> Vec<ObjectRef> {
         self.claims_by_tenant.get(tenant).to_vec()
@@ -339,12 +413,9 @@ impl NodesCache {
 
     /// Returns the environment for a claim's machine. Its controller deletes one of an earlier tenant cluster.
     pub(crate) fn environment_of(&self, claim: &NodeClaim) -> Option<&CachedObject<NodeEnvironment>> {
-        let mut environments = self.environments.iter().map(|(_, cached)| cached);
-        environments.find(|cached| {
-            let NodeEnvironment { metadata, spec, .. } = cached.object.as_ref();
-            metadata.namespace == claim.metadata.namespace
-                && spec.provider_ref == claim.spec.provider_ref
-                && spec.v_cluster_ref == claim.spec.v_cluster_ref
+        self.environments.of_namespace(claim.namespace()).find(|cached| {
+            let spec = &cached.object.spec;
+            spec.provider_ref == claim.spec.provider_ref && spec.v_cluster_ref == claim.spec.v_cluster_ref
         })
     }
 
@@ -360,15 +431,34 @@ impl NodesCache {
     }
 
     /// Returns the allocations of all claims.
-    pub(crate) fn ledger(&self, now: Timestamp) -> Ledger {
-        let (claims, reservations) = (all(&self.claims), all(&self.reservations));
-        let mut ledger = Ledger::new(now, &all(&self.types), &claims, &reservations);
+    pub(crate) fn ledger(&self, now: Timestamp) -> Arc<Ledger> {
+        let mut latest = self.latest_ledger.lock();
+        if let Some(ledger) = latest.as_ref().filter(|ledger| ledger.is_current(now)) {
+            return Arc::clone(ledger);
+        }
+        let (claims, reservations) = (|| all(&self.claims), all(&self.reservations));
+        let of_types =
+            |types: &[&NodeType]| Ledger::with_usage(now, types, Arc::clone(&self.usage), claims, &reservations);
+        let mut ledger = of_types(&all(&self.types));
         // A tenant can forge faults, so quarantine must not cost other projects their machines.
         if !ledger.reclaims().is_empty() {
             let types = Vec::from_iter(self.types.objects().map(|one| self.without_quarantine(one)));
-            ledger.take_reclaims(Ledger::new(now, &Vec::from_iter(&types), &claims, &reservations));
+            ledger.take_reclaims(of_types(&Vec::from_iter(&types)));
         }
+        let ledger = Arc::new(ledger);
+        *latest = Some(Arc::clone(&ledger));
         ledger
+    }
+
+    /// Returns the node type called `name`, if it has a `maxCapacity`.
+    pub(crate) fn capped_type(&self, name: &str) -> Option<&NodeType> {
+        let node_type = self.types.get_by_name(name)?.object.as_ref();
+        node_type.spec.max_capacity.is_some().then_some(node_type)
+    }
+
+    /// Returns true if some server, which may be offline, has another version than this one.
+    pub(crate) fn has_mixed_versions(&self) -> bool {
+        self.same_version.has_unreadable() || self.same_version.objects().any(|is_same| !*is_same)
     }
 
     /// Returns a node type with the capacity that its provider declares.
@@ -403,7 +493,7 @@ impl Cache for NodesCache {
             .store(TENANT_STORES, |c| &mut c.stores, Change::Tenant)
             .store(NODE_OBSERVATIONS, |c| &mut c.observations, Change::Tenant)
             .store(NODE_ENVIRONMENTS, |c| &mut c.environments, Change::Environment)
-            .store(NODE_POOL_SETS, |c| &mut c.pool_sets, Change::Pools)
+            .on(NODE_POOL_SETS, Self::apply_pool_set)
             .on(NODE_TYPES, Self::apply_type)
             .on(NODE_CLAIMS, Self::apply_claim)
             .on(NODE_CREDENTIALS, Self::apply_credential)
@@ -424,6 +514,7 @@ impl Cache for NodesCache {
                 None
             })
             .on(NODE_PROVIDERS, |c, delta| {
+                *c.latest_ledger.get_mut() = None;
                 let all = c
                     .providers
                     .apply_and_compare(delta, accepts_claims)
@@ -435,12 +526,17 @@ impl Cache for NodesCache {
                 c.profiles.apply_and_compare(delta, relevant).then_some(Change::All)
             })
             .on(GPU_RESERVATIONS, |c, delta| {
+                *c.latest_ledger.get_mut() = None;
                 let relevant = |one: &GpuReservation| (one.spec.clone(), one.metadata.deletion_timestamp);
                 c.reservations.apply_and_compare(delta, relevant).then_some(Change::All)
             })
-            .on(PROJECTS, |c, delta| {
-                let relevant = |project: &Project| (project.spec.clone(), project.metadata.deletion_timestamp);
-                c.projects.apply_and_compare(delta, relevant).then_some(Change::All)
+            .on(PROJECTS, Self::apply_project)
+            .on(SERVERS, |c, delta| {
+                c.same_version.summarize(delta, |server: &Server| {
+                    let version = server.metadata.annotations.get(ANNOTATION_VERSION);
+                    version.is_some_and(|version| version == hanse_runtime::version())
+                });
+                None
             })
             .on(REGIONS, |c, delta| {
                 c.regions.summarize(delta, |_: &Region| ()).then_some(Change::All)
@@ -453,6 +549,14 @@ impl Cache for NodesCache {
                 let is_changed = c.tenants.summarize(delta, |vci| Tenant::new(vci, &delta.config()));
                 is_changed.then(|| Change::Tenant(delta.key.clone()))
             })
+    }
+
+    fn inherit(&mut self, old: &mut Self) {
+        self.reports = std::mem::take(&mut old.reports);
+    }
+
+    fn can_plan(&self) -> bool {
+        self.is_settled()
     }
 
     fn on_revision(&mut self, revision: i64) {
@@ -475,6 +579,61 @@ mod tests {
         cache.apply(&Delta::put(NODE_CLAIMS, ObjectRef::new("p-a", "node"), "sealed", 1));
         assert!(cache.has_unreadable_nodes(&ObjectRef::new("p-a", "shop")));
         assert!(!cache.has_unreadable_nodes(&ObjectRef::new("p-b", "shop")));
+    }
+
+    #[test]
+    fn running_totals_equal_a_recount_after_any_sequence_of_changes() {
+        let holding = |provider: &str, node_type: &str, gpus| {
+            let mut claim = NodeClaim::default();
+            claim.spec.provider_ref = provider.into();
+            let machine = claim.status.allocation.insert(Allocation::default());
+            (machine.node_type, machine.gpu_model, machine.gpus) = (node_type.into(), "l4".into(), gpus);
+            json!(claim)
+        };
+        let (pending, unreadable) = (json!({}), json!({ "spec": 1 }));
+        let states = [
+            holding("x", "gpu", 8),
+            holding("y", "gpu", 8),
+            holding("x", "cpu", 0),
+            pending,
+            unreadable,
+        ];
+        let mut deltas = Vec::new();
+        for (namespace, name) in [("p-a", "1"), ("p-a", "2"), ("p-b", "1")] {
+            let key = ObjectRef::new(namespace, name);
+            for mut state in states.clone() {
+                state["metadata"] = json!({ "namespace": namespace, "name": name });
+                deltas.push(Delta::put(NODE_CLAIMS, key.clone(), state.to_string(), 1));
+            }
+            deltas.push(Delta::delete(NODE_CLAIMS, key, "{}", 1));
+        }
+        let (mut cache, n) = (NodesCache::default(), deltas.len());
+        for index in (0..n.pow(3)).flat_map(|triple| [triple % n, triple / n % n, triple / n / n]) {
+            cache.apply_claim(&deltas[index]);
+            let mut recount = Usage::default();
+            cache.claims.objects().for_each(|claim| recount.add(claim));
+            assert_eq!(*cache.usage, recount);
+            let machines = cache.claims.objects().filter_map(ledger_entry);
+            let expected = machines.filter(|(machine, ..)| machine.node_type == "gpu").count();
+            assert_eq!(cache.ledger(Timestamp::default()).claimed("gpu") as usize, expected);
+        }
+    }
+
+    #[test]
+    fn only_the_release_of_a_capped_machine_concerns_other_projects() {
+        for capacity in [None, Some(1)] {
+            let (mut cache, key) = (NodesCache::default(), ObjectRef::new("p-a", "node"));
+            let node_type = json!({ "spec": { "maxCapacity": capacity } }).to_string();
+            cache.apply(&Delta::put(NODE_TYPES, ObjectRef::cluster_scoped("t"), node_type, 1));
+            let claim = json!({ "status": { "allocation": { "nodeType": "t" } } }).to_string();
+            for (delta, is_shared) in [
+                (Delta::put(NODE_CLAIMS, key.clone(), claim, 2), false),
+                (Delta::delete(NODE_CLAIMS, key, "{}", 3), capacity.is_some()),
+            ] {
+                let namespace = "p-a".to_owned();
+                assert_eq!(cache.apply(&delta)[1], Change::Allocation { namespace, is_shared });
+            }
+        }
     }
 
     #[test]

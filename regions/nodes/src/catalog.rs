@@ -1,5 +1,7 @@
 //! The `node_catalog` controller: keeps each provider's node types and phase current.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use hanse_api::kinds::NODE_TYPES;
 use hanse_api::nodes::catalog::node_types;
@@ -11,6 +13,7 @@ use hanse_autoscaler::Ledger;
 use hanse_controller::{Plan, Reconciler, StepCtx, StepError, StepOutcome};
 
 use crate::cache::{Change, NodesCache, all};
+use crate::guard::LedgerGuard;
 use crate::writes::{self, MAX_WRITES, Write};
 
 /// Condition of a provider: no check shows that it may not work. Only its phase decides whether it accepts claims.
@@ -33,11 +36,12 @@ impl Reconciler for Catalog {
     type Step = Vec<Write>;
 
     const NAME: &'static str = "node_catalog";
+    const MAX_HOT_LOOP_DELAY: Duration = Duration::from_secs(5);
 
     fn affected_keys(&self, cache: &NodesCache, change: &Change) -> Vec<String> {
         match change {
             Change::Provider(name) | Change::TypeStatus(name) => vec![name.clone()],
-            Change::Allocation | Change::All => self.keys(cache),
+            Change::Allocation { .. } | Change::All => self.keys(cache),
             Change::Tenant(_) | Change::Pools(_) | Change::Claim(_) | Change::Environment(_) => Vec::new(),
         }
     }
@@ -55,15 +59,23 @@ impl Reconciler for Catalog {
             let cached = cache.providers.get_by_name(name);
             let provider = cached.map(|cached| cached.object.as_ref());
             let offered = provider.filter(|provider| provider.metadata.deletion_timestamp.is_none());
-            let mut writes = type_writes(cache, name, offered.map(node_types).unwrap_or_default(), now);
+            let wanted = offered.map(node_types).unwrap_or_default();
+            let own_types = Vec::from_iter(cache.types.objects().filter(|t| t.spec.provider_ref == *name));
+            let is_kept = |old: &&NodeType| wanted.iter().any(|t| t.name() == old.name() && t.spec == old.spec);
+            let changes_types = !own_types.iter().all(is_kept);
+            let mut writes = type_writes(cache, name, wanted, now);
             if let Some(cached) = cached {
                 // This comes after the types, so that an available provider has all of them.
                 let next = with_status(&cached.object, now);
                 let is_changed = next != *cached.object;
                 writes.extend(is_changed.then(|| Write::put(&next, Some(cached.revision))));
             }
-            let own_types = all(&cache.types).into_iter().filter(|t| t.spec.provider_ref == *name);
-            let pauses = own_types.flat_map(|t| t.status.pause_ends());
+            if changes_types {
+                // The guard is valid for one commit. The next plan has the rest.
+                writes.truncate(MAX_WRITES - 1);
+                writes.extend(LedgerGuard::for_types(cache).advance());
+            }
+            let pauses = own_types.iter().flat_map(|t| t.status.pause_ends());
             let mut plan = Plan::converged().with_requeue(pauses.filter(|until| *until > now).min());
             for batch in writes.chunks(MAX_WRITES) {
                 plan = plan.then("the provider or its claims have changed", batch.to_vec());

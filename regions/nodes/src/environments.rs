@@ -229,7 +229,10 @@ impl Environments {
     ) -> Plan<Step> {
         let before = cached.object.as_ref();
         let provider = cache.providers.get_by_name(&before.spec.provider_ref);
-        let users = cache.claims.iter().map(|(_, claim)| &claim.object.status);
+        let users = cache
+            .claims
+            .of_namespace(&key.namespace)
+            .map(|claim| &claim.object.status);
         let users = users.filter(|claim| claim.environment_uid == before.metadata.uid);
         let tenant = cache.running_tenant(before);
         let has_objects = provider.is_some_and(|provider| provider.object.spec.kubernetes_module().is_some());
@@ -290,18 +293,20 @@ impl Reconciler for Environments {
     const NAME: &'static str = "node_environments";
 
     fn affected_keys(&self, cache: &NodesCache, change: &Change) -> Vec<ObjectRef> {
-        let matching = |is_affected: &dyn Fn(&ObjectRef, &NodeEnvironment) -> bool| -> Vec<ObjectRef> {
-            let environments = cache.environments.iter();
-            let affected = environments.filter(|(key, cached)| is_affected(key, &cached.object));
-            affected.map(|(key, _)| key.clone()).collect()
+        let matching = |namespace: &str, is_affected: &dyn Fn(&NodeEnvironment) -> bool| -> Vec<ObjectRef> {
+            let keys = cache.environments.refs_in(namespace);
+            let affected = keys.filter(|key| cache.environments.object(key).is_some_and(is_affected));
+            affected.cloned().collect()
         };
         match change {
             Change::Environment(key) => vec![key.clone()],
-            Change::Tenant(tenant) => {
-                matching(&|key, e| key.namespace == tenant.namespace && e.spec.v_cluster_ref == tenant.name)
+            Change::Tenant(tenant) => matching(&tenant.namespace, &|e| e.spec.v_cluster_ref == tenant.name),
+            Change::Provider(name) => {
+                let environments = cache.environments.iter();
+                let own = environments.filter(|(_, cached)| cached.object.spec.provider_ref == *name);
+                own.map(|(key, _)| key.clone()).collect()
             }
-            Change::Provider(name) => matching(&|_, e| e.spec.provider_ref == *name),
-            Change::Allocation => matching(&|_, e| e.metadata.deletion_timestamp.is_some()),
+            Change::Allocation { namespace, .. } => matching(namespace, &|e| e.metadata.deletion_timestamp.is_some()),
             Change::All => self.keys(cache),
             Change::Pools(_) | Change::Claim(_) | Change::TypeStatus(_) => Vec::new(),
         }

@@ -182,7 +182,7 @@ fn validation(cache: &NodesCache, claim: &NodeClaim) -> Option<ValidationRequest
     let mut resources = match &claim.status.allocation {
         Some(held) => held.allocatable.clone(),
         None => {
-            let mut nodes = cache.report(&tenant_of(claim)?)?.nodes.iter();
+            let mut nodes = cache.stored_report(&tenant_of(claim)?)?.nodes.iter();
             nodes.find(|node| node.name == claim.metadata.name)?.allocatable.clone()
         }
     };

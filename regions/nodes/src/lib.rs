@@ -15,7 +15,7 @@
 //! - `pacing`: limits on the reports and the planning time of one project.
 //! - [`credentials`]: the join tokens and keys of real nodes.
 //! - [`withheld`]: the load balancer addresses that a clone must not use.
-//! - `writes`, `metrics`: commits and metrics.
+//! - `writes`, `guard`, `metrics`: commits, the preconditions of allocations, and metrics.
 
 mod agent_calls;
 mod cache;
@@ -26,6 +26,7 @@ mod connection_test;
 pub mod credentials;
 mod environments;
 pub mod gpu_activity;
+mod guard;
 mod inspector;
 mod intent;
 mod log;
@@ -44,7 +45,7 @@ mod tenure;
 pub mod withheld;
 mod writes;
 
-pub use agent_calls::{AgentCalls, CallError, Caller};
+pub use agent_calls::{AgentCalls, CallError, Caller, Receipt};
 pub use cache::{Change, NodesCache};
 pub use catalog::Catalog;
 pub use claims::Claims;

@@ -38,7 +38,7 @@ pub(crate) fn of_tenant(cache: &NodesCache, key: &ObjectRef) -> Option<PodQuota>
 }
 
 fn booked(cache: &NodesCache, key: &ObjectRef, names: &BTreeSet<String>) -> Option<Holding> {
-    let (report, waiting) = (cache.report(key)?, &cache.pool_sets.object(key)?.status.waiting);
+    let (report, waiting) = (cache.stored_report(key)?, &cache.pool_sets.object(key)?.status.waiting);
     let pods = waiting.iter().filter(|pods| pods.reason == CAPACITY_BOOKED);
     let pods = pods.filter_map(|pods| Some((report.shapes.get(&pods.shape)?, pods.count)));
     Some(Holding {

@@ -7,7 +7,6 @@ use async_trait::async_trait;
 use hanse_api::kinds::{NODE_CLAIMS, NODE_OBSERVATIONS, NODE_POOL_SETS};
 use hanse_api::name::LABEL_MAX;
 use hanse_api::nodes::claim::{FINALIZER, SCHEDULED};
-use hanse_api::nodes::pool_set::NodePoolSetStatus;
 use hanse_api::nodes::power::PowerState;
 use hanse_api::nodes::{Labels, NodeClaim, NodePoolSet};
 use hanse_api::{Condition, Conditions, Timestamp};
@@ -17,10 +16,11 @@ use hanse_runtime::clock::SharedClock;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::cache::{Change, NodesCache, all};
+use crate::cache::{Change, NodesCache, all, tenant_of, waiting_for};
+use crate::guard::LedgerGuard;
 use crate::pacing::PlanPauses;
 use crate::release::mark_deleted;
-use crate::writes::{self, LedgerGuard, MAX_WRITES, Write};
+use crate::writes::{self, MAX_WRITES, Write};
 
 /// Length of the random suffix of a claim's name.
 const SUFFIX_LEN: usize = 6;
@@ -62,7 +62,7 @@ enum Effect {
     Allocate(Box<Allocate>),
 }
 
-/// New claims, which are committed in batches as long as nothing else is allocated.
+/// New claims, which are committed in batches as long as nothing else is allocated within their limits.
 #[derive(Debug)]
 struct Allocate {
     /// The claims, without their names.
@@ -77,15 +77,21 @@ impl Reconciler for Pools {
     type Step = Step;
 
     const NAME: &'static str = "node_pools";
+    const CONCURRENCY: usize = 32;
 
     fn affected_keys(&self, cache: &NodesCache, change: &Change) -> Vec<ObjectRef> {
         match change {
             Change::Tenant(key) | Change::Pools(key) => vec![key.clone()],
-            // Reservations may now take other claims.
-            Change::Allocation if cache.reservations.iter().next().is_some() => self.keys(cache),
-            Change::Allocation => {
-                let blocked = cache.pool_sets.iter().filter(|(_, set)| is_blocked(&set.object.status));
-                blocked.map(|(key, _)| key.clone()).collect()
+            Change::Allocation { namespace, is_shared } => {
+                let mut keys = waiting_for(&cache.blocked_tenants, namespace, *is_shared);
+                if *is_shared {
+                    // Reservations may now take other claims.
+                    for reclaim in cache.ledger(self.clock.wall()).reclaims() {
+                        let claim = ObjectRef::new(&reclaim.namespace, &reclaim.name);
+                        keys.extend(cache.claims.object(&claim).and_then(tenant_of));
+                    }
+                }
+                keys
             }
             Change::All => self.keys(cache),
             Change::Claim(_) | Change::Environment(_) | Change::Provider(_) | Change::TypeStatus(_) => Vec::new(),
@@ -98,8 +104,15 @@ impl Reconciler for Pools {
 
     fn plan(&self, cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
         cache.plan_if_settled(now, || {
-            if cache.scope(cache.region_of(key).unwrap_or_default()) != self.scope {
+            if cache.scope_of(key) != self.scope {
                 return Plan::converged();
+            }
+            if let Some(deadline) = cache.report_awaited_until(key, now) {
+                return Plan::requeue(deadline);
+            }
+            if let Some((summary, revision)) = cache.summary_for_sleep(key) {
+                let writes = vec![Write::put(&summary, Some(revision))];
+                return Plan::one("its report is no longer needed", Step(Effect::Commit(writes)));
             }
             match cache.is_tenant_gone(key) {
                 true => plan_removal(cache, key),
@@ -115,11 +128,6 @@ impl Reconciler for Pools {
             Effect::Allocate(allocate) => create_claims(ctx, allocate).await,
         }
     }
-}
-
-/// Returns true if a machine that another tenant cluster releases may help.
-fn is_blocked(status: &NodePoolSetStatus) -> bool {
-    status.waiting.iter().any(|pods| pods.is_blocked) || status.pools.iter().any(|pool| !pool.reason.is_empty())
 }
 
 /// Plans the removal of a tenant cluster's pool status and report. Its claims release themselves.
@@ -246,10 +254,9 @@ fn allocation(
     let groups = groups
         .into_iter()
         .map(|group| group.into_iter().map(to_claim).collect::<Vec<_>>());
-    Allocate {
-        batches: batches(groups),
-        ledger: LedgerGuard::new(cache),
-    }
+    let batches = batches(groups);
+    let ledger = LedgerGuard::for_claims(cache, &key.namespace, &Vec::from_iter(batches.iter().flatten()));
+    Allocate { batches, ledger }
 }
 
 /// Packs groups into commits. A group is split only if it is larger than a commit. If the rest of such a gang is then
@@ -280,7 +287,7 @@ fn claim_name(tenant: &str, pool: &str, random: &str) -> String {
 async fn create_claims(ctx: &StepCtx, allocate: &Allocate) -> Result<StepOutcome, StepError> {
     let (mut ledger, mut outcome) = (allocate.ledger.clone(), StepOutcome::Done);
     for batch in &allocate.batches {
-        let mut writes = vec![ledger.advance()];
+        let mut writes = ledger.advance();
         for claim in batch {
             let mut claim = claim.clone();
             claim.metadata.name = claim_name(&claim.spec.v_cluster_ref, &claim.status.pool, &ctx.rng.uuid());

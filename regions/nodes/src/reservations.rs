@@ -30,7 +30,7 @@ impl Reconciler for Reservations {
 
     fn affected_keys(&self, cache: &NodesCache, change: &Change) -> Vec<&'static str> {
         match change {
-            Change::Allocation | Change::All => self.keys(cache),
+            Change::Allocation { is_shared: true, .. } | Change::All => self.keys(cache),
             _ => Vec::new(),
         }
     }

@@ -6,6 +6,7 @@ use hanse_controller::{Manager, Scope};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{self, Registry};
 use hanse_runtime::shutdown::Phase;
+use hanse_runtime::supervisor::TaskKind;
 use hanse_state::objects::Objects;
 
 use crate::agent_calls::AgentCalls;
@@ -38,6 +39,11 @@ impl Nodes {
             supervisor.shutdown_token().phase(Phase::Drain),
         );
         let calls = Arc::new(AgentCalls::new(cache, objects, issuer.sealer.clone(), clock, stop));
+        let (dispatcher, changes) = (Arc::clone(&calls), shared.cache.subscribe());
+        supervisor.spawn(TaskKind::Controller, "node calls", async move {
+            dispatcher.run(changes).await;
+            Ok(())
+        });
         let nodes = Self {
             shared: Arc::clone(&shared),
             calls,
@@ -75,6 +81,18 @@ fn run_controllers(shared: &Arc<Shared>, lease: &mut hanse_controller::Tenure) {
         running: Arc::clone(&lease.running),
     });
     let cache = &shared.cache;
+    cache.update(|cache| {
+        cache.begin_lease(&tenure.ctx.fence, tenure.ctx.clock.wall());
+        Vec::new()
+    });
+    let ending = Arc::clone(&tenure);
+    lease.spawn("node reports", async move {
+        ending.cancel.cancelled().await;
+        ending.shared.cache.update(|cache| {
+            cache.end_lease(&ending.ctx.fence);
+            Vec::new()
+        });
+    });
     lease.run(cache, Pools::new(lease.scope(), Arc::clone(&tenure.ctx.clock)));
     let operations = Operations::new(&tenure);
     lease.run(cache, Claims { operations });

@@ -169,6 +169,12 @@ impl Sweep {
         provider: &str,
         mut uids: BTreeSet<String>,
     ) -> Result<(), StepError> {
+        // Most of them were claimed while the inventory was read, and need no scan of the store.
+        self.tenure.shared.cache.read(|cache| {
+            for claim in cache.claims.objects().filter(|claim| may_have_machine(claim)) {
+                uids.remove(&claim.metadata.uid);
+            }
+        });
         if uids.is_empty() {
             return Ok(());
         }

@@ -1,17 +1,13 @@
 //! Changes of objects as plans describe them. A new object gets its UID and creation time when it is committed.
 
 use hanse_api::event::Notice;
-use hanse_api::kinds::{KindName, NODE_LEDGERS, NODE_LOGS};
+use hanse_api::kinds::{KindName, NODE_LOGS};
 use hanse_api::meta::Object;
-use hanse_api::nodes::NodeLedger;
-use hanse_api::nodes::ledger::LEDGER_NAME;
 use hanse_api::{ObjectMeta, Resource};
-use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, key_of};
+use hanse_controller::{StepCtx, StepError, StepOutcome, key_of};
 use hanse_state::objects::{ObjectKey, Op};
 use serde::Serialize;
 use serde_json::{Value, json};
-
-use crate::cache::NodesCache;
 
 /// Maximum number of objects that one commit writes. A transaction may have 64 audit events.
 pub(crate) const MAX_WRITES: usize = 64;
@@ -77,6 +73,11 @@ impl Write {
         Self(Content::Op(Op::Require { key, revision }))
     }
 
+    /// Requires that no object of a cluster-scoped kind was created or modified after `revision`.
+    pub(crate) fn none_modified_since(kind: &KindName, revision: i64) -> Self {
+        Self(Content::Op(Op::none_modified_since(kind, "", revision)))
+    }
+
     /// Records events about an object.
     pub(crate) fn events(kind: KindName, about: &ObjectMeta, notices: &[Notice]) -> Self {
         Self(Content::Events(kind, Box::new(about.clone()), notices.to_vec()))
@@ -120,34 +121,4 @@ pub(crate) async fn delete_log(ctx: &StepCtx, owner: &ObjectMeta) -> Result<Opti
         key,
         expected: stored.revision,
     }))
-}
-
-/// The ledger's object as a plan saw it. Of two commits that advance the same one, only the first succeeds.
-#[derive(Clone, Debug)]
-pub(crate) struct LedgerGuard {
-    object: NodeLedger,
-    revision: Option<i64>,
-}
-
-impl LedgerGuard {
-    pub(crate) fn new(cache: &NodesCache) -> Self {
-        let key = ObjectRef::cluster_scoped(LEDGER_NAME);
-        let cached = cache.ledgers.get(&key);
-        let new = || NodeLedger::new(&NODE_LEDGERS, "", LEDGER_NAME, Default::default());
-        Self {
-            object: cached.map_or_else(new, |cached| NodeLedger::clone(&cached.object)),
-            revision: cached.map(|cached| cached.revision),
-        }
-    }
-
-    /// Returns the write that a commit with allocations must include.
-    pub(crate) fn advance(&mut self) -> Write {
-        self.object.spec.sequence = self.object.spec.sequence.wrapping_add(1);
-        Write::put(&self.object, self.revision)
-    }
-
-    /// Records the revision at which the result of [`Self::advance`] was committed.
-    pub(crate) const fn committed(&mut self, revision: i64) {
-        self.revision = Some(revision);
-    }
 }

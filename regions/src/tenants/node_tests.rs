@@ -15,7 +15,7 @@ use hanse_api::nodes::provider::{requested_test, shown_phase};
 use hanse_api::nodes::{NodeClaim, NodeType};
 use hanse_api::tenants::loss::Operation;
 use hanse_controller::ObjectRef;
-use hanse_nodes::{CallError, Caller};
+use hanse_nodes::{CallError, Caller, Receipt};
 use hanse_runtime::clock::Clock;
 use hanse_state::objects::{Op, Page};
 use serde_json::{Value, json};
@@ -93,6 +93,8 @@ impl Tenant {
         }
         let shape = json!({ "requests": { "nvidia.com/gpu": "1", "pods": "1" } });
         let mut report = json!({ "shapes": { "job": shape }, "nodes": nodes });
+        // Every report differs, which must cause no write.
+        report["intentRevision"] = json!(now.as_millis() as u64);
         if self.pods > self.running {
             report["pending"] = json!({ "job": { "count": self.pods - self.running, "example": "default/job" } });
         }
@@ -186,9 +188,26 @@ impl World {
             let intent: NodesIntent = serde_json::from_slice(&line).unwrap();
             let report = self.tenants.get_mut(name).unwrap().report(&intent, &self.sim);
             // If a report cannot be stored, the next one replaces it.
-            let stored = calls.report(&caller, report.to_string().as_bytes()).await;
+            let stored = calls.report(&caller, report.to_string().as_bytes(), true).await;
             assert!(stored.as_ref().err().is_none_or(CallError::retryable), "{stored:?}");
         }
+    }
+
+    /// Sends `server` a report of eu with `count` pods that fit no node, and waits until its pools show them.
+    async fn report_pending(&self, server: &str, count: u32, can_resend: bool) -> Receipt {
+        let shapes = json!({ "job": { "requests": { "cpu": "999" } } });
+        let report = json!({ "shapes": shapes, "pending": { "job": { "count": count } } }).to_string();
+        let (calls, caller) = (
+            self.sim.nodes[server].regions.nodes().calls(),
+            self.caller("eu").await.unwrap(),
+        );
+        let receipt = calls.report(&caller, report.as_bytes(), can_resend).await.unwrap();
+        self.sim.advance(Duration::from_secs(5)).await;
+        assert_eq!(
+            self.list(NODE_POOL_SETS).await[0]["status"]["waiting"][0]["count"],
+            count
+        );
+        receipt
     }
 
     async fn advance(&mut self, seconds: u64) {
@@ -481,15 +500,56 @@ async fn calls_of_an_earlier_host_and_oversized_reports_are_rejected() {
     };
     assert!(matches!(calls.watch(earlier.clone()), Err(CallError::NotHost)));
     world.sim.advance(TICK).await;
-    assert!(matches!(calls.report(&earlier, b"{}").await, Err(CallError::NotHost)));
+    assert!(matches!(
+        calls.report(&earlier, b"{}", true).await,
+        Err(CallError::NotHost)
+    ));
     world.sim.advance(TICK).await;
     let large = json!({ "nodes": vec![json!({}); 1001] }).to_string();
     assert!(matches!(
-        calls.report(&current, large.as_bytes()).await,
+        calls.report(&current, large.as_bytes(), true).await,
         Err(CallError::TooLarge)
     ));
     // The tenant has used up its rate.
-    assert!(calls.report(&current, b"{").now_or_never().is_none());
+    assert!(calls.report(&current, b"{", true).now_or_never().is_none());
+}
+
+#[tokio::test]
+async fn changing_report_is_not_written_and_yields_to_one_that_another_server_stores() {
+    let world = World::new(in_cloud(), &["eu", "us"]).await;
+    let (key, mut revisions) = (tenant_ref("eu").key(NODE_OBSERVATIONS), Vec::new());
+    world.sim.advance(TICK).await;
+    for count in [1, 2] {
+        world.report_pending("eu-1", count, true).await;
+        revisions.push(world.sim.objects.get(&key).await.unwrap().unwrap().revision);
+    }
+    assert_eq!(revisions[0], revisions[1]);
+    // The agent does not reach the coordinator, or is older.
+    for (server, can_resend) in [("us-1", true), ("eu-1", false)] {
+        let dropped = world.report_pending("eu-1", 3, true).await.dropped.unwrap();
+        assert!(!dropped.is_cancelled());
+        assert_eq!(world.list(NODE_OBSERVATIONS).await[0]["spec"].get("pending"), None);
+        let receipt = world.report_pending(server, 4, can_resend).await;
+        assert!(dropped.is_cancelled() && receipt.dropped.is_none());
+        assert_eq!(receipt.coordinator, "eu-1");
+    }
+}
+
+#[tokio::test]
+async fn new_coordinator_without_the_report_neither_releases_nor_adds_a_node() {
+    let mut world = World::new(in_cloud(), &["eu"]).await;
+    world.tenant("eu").pods = 2;
+    world.until_running(2).await;
+    world.advance(10).await;
+    let before = (world.list(NODE_POOL_SETS).await, world.claims().await);
+    world.sim.kill("eu");
+    world.sim.start("eu").await;
+    world.sim.advance(Duration::from_secs(20)).await;
+    assert_eq!(world.list(NODE_POOL_SETS).await, before.0);
+    world.sim.advance(Duration::from_secs(40)).await;
+    assert_eq!(world.claims().await, before.1);
+    world.tenant("eu").pods = 0;
+    world.until_released().await;
 }
 
 #[tokio::test]

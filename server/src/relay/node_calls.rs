@@ -5,11 +5,11 @@ use bytes::Bytes;
 use futures::StreamExt;
 use hanse_api::nodes::intent::WATCH_PATH;
 use hanse_api::nodes::report::{MAX_REPORT_BYTES, REPORT_PATH};
-use hanse_nodes::{CallError, Caller};
+use hanse_nodes::{CallError, Caller, Receipt};
 use hanse_regions::Regions;
 use hanse_runtime::supervisor::error_chain;
-use hanse_tunnel::{Body, StoreHead, empty_body, full_body};
-use http::{Response, StatusCode};
+use hanse_tunnel::{Body, StoreHead, TunnelError, empty_body, full_body};
+use http::{HeaderValue, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt, Limited, StreamBody};
 
@@ -37,8 +37,9 @@ pub(crate) async fn serve(regions: &Regions, budgets: &AgentBudgets, head: Store
         let Ok(report) = Limited::new(body, MAX_REPORT_BYTES).collect().await else {
             return reject(&head.tenant, &CallError::TooLarge);
         };
-        return match calls.report(&caller, &report.to_bytes()).await {
-            Ok(()) => Response::new(empty_body()),
+        let can_resend = head.headers.contains_key(StoreHead::SERVER_HEADER);
+        return match calls.report(&caller, &report.to_bytes(), can_resend).await {
+            Ok(receipt) => acknowledge(receipt),
             Err(error) => reject(&head.tenant, &error),
         };
     }
@@ -52,6 +53,21 @@ pub(crate) async fn serve(regions: &Regions, budgets: &AgentBudgets, head: Store
         }
         Err(error) => reject(&head.tenant, &error),
     }
+}
+
+/// Returns the response to a report. With status 202, its body ends when this server drops or replaces the report.
+fn acknowledge(receipt: Receipt) -> Response<Body> {
+    let mut response = Response::new(empty_body());
+    if let Some(dropped) = receipt.dropped {
+        let frames =
+            futures::stream::pending::<Result<Frame<Bytes>, TunnelError>>().take_until(dropped.cancelled_owned());
+        *response.body_mut() = StreamBody::new(frames).boxed_unsync();
+        *response.status_mut() = StatusCode::ACCEPTED;
+    }
+    if let Ok(coordinator) = HeaderValue::try_from(receipt.coordinator) {
+        response.headers_mut().insert(StoreHead::SERVER_HEADER, coordinator);
+    }
+    response
 }
 
 fn reject(tenant: &str, error: &CallError) -> Response<Body> {

@@ -164,6 +164,16 @@ impl Inner {
         choose(&candidates).map(|index| links.swap_remove(index))
     }
 
+    /// Returns a healthy connection to the server that a call names.
+    fn named_link(&self, head: &StoreHead) -> Option<Arc<Link>> {
+        let server = head.headers.get(StoreHead::SERVER_HEADER)?.to_str().ok()?;
+        let now = self.deps.clock.mono();
+        self.links_of(Protocol::Store).into_iter().find(|link| {
+            let is_unusable = link.conn.is_closed() || link.is_draining() || link.is_suspect() || link.is_avoided(now);
+            link.server == server && !is_unusable
+        })
+    }
+
     /// Like [`Self::pick`], but waits for a connection to become available.
     async fn pick_or_wait(&self, tried: &BTreeSet<u64>) -> Result<Arc<Link>, TunnelError> {
         let mut changed = self.changed.subscribe();
@@ -187,7 +197,7 @@ impl Inner {
         let class = classify_call(&head.path);
         if class == CallClass::Stream {
             self.find_leader(&head).await?;
-            return self.stream(encode_head(&head)?, body).await;
+            return self.stream(self.named_link(&head), encode_head(&head)?, body).await;
         }
         let message =
             Limited::new(body, UNARY_MAX)
@@ -272,11 +282,14 @@ impl Inner {
         (link, serves)
     }
 
-    /// Sends a streaming call once, on the best connection that has a free stream.
-    async fn stream(&self, frame: BytesMut, body: Body) -> Outcome {
+    /// Sends a streaming call once, on `named` or else on the best connection that has a free stream.
+    async fn stream(&self, mut named: Option<Arc<Link>>, frame: BytesMut, body: Body) -> Outcome {
         let mut tried = BTreeSet::new();
         loop {
-            let link = self.pick_or_wait(&tried).await?;
+            let link = match named.take() {
+                Some(link) => link,
+                None => self.pick_or_wait(&tried).await?,
+            };
             match self.open(&link).await {
                 Ok(streams) => {
                     let call = client::call(streams, link.conn.peer(), frame, body, &self.deps.supervisor);

@@ -113,6 +113,22 @@ async fn many_watches_can_be_open_concurrently(transport: Transport) {
     );
 }
 
+#[tokio::test]
+async fn stream_goes_to_the_server_that_it_names_if_that_is_connected() {
+    let world = three_servers(Fixture::over(Transport::Quic)).await;
+    for name in ["s3", "s2", "s1", "absent"] {
+        let mut head = store_call(WATCH);
+        head.headers
+            .insert(crate::StoreHead::SERVER_HEADER, name.parse().unwrap());
+        eventually("the server to respond", async || {
+            let response = world.agent.dialer.store_call(head.clone(), full_body("q")).await;
+            response.is_ok_and(|response| name == "absent" || response.headers()["server"] == name)
+        })
+        .await
+        .unwrap();
+    }
+}
+
 struct ThreeServers {
     _world: Fixture,
     servers: Vec<ServerHandle>,

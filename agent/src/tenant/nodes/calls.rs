@@ -8,6 +8,8 @@ use hanse_k8s::{LineError, Lines};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::error_chain;
 use hanse_tunnel::{Body, StoreHead, TunnelError, full_body};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use http_body_util::BodyExt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +21,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 const QUIET_FAILURES: u32 = 3;
 /// Time between a change and its report, so that the pods of one job are usually planned together.
 const DEBOUNCE: Duration = Duration::from_millis(100);
-/// Pause after a report, and its increase per KiB. The servers store each report.
+/// Pause after a report, and its increase per KiB. Each report causes a plan.
 const REPORT_PAUSE: Duration = Duration::from_millis(150);
 const PAUSE_PER_KIB: Duration = Duration::from_millis(4);
 /// Interval at which the report is computed during a drain, whose end also depends on the time.
@@ -31,7 +33,7 @@ enum CallError {
     #[error("no server accepts the call")]
     Tunnel(#[from] TunnelError),
     #[error("the server responded with status {0}")]
-    Rejected(http::StatusCode),
+    Rejected(StatusCode),
     #[error("the server did not respond in time")]
     Timeout,
     #[error("the connection to the server ended")]
@@ -40,12 +42,12 @@ enum CallError {
     Malformed,
 }
 
-async fn call(session: &Session, path: &str, body: Vec<u8>) -> Result<Body, CallError> {
+async fn call(session: &Session, path: &str, headers: HeaderMap, body: Vec<u8>) -> Result<Response<Body>, CallError> {
     let head = StoreHead {
         tenant: session.tenant.clone(),
         epoch: session.epoch,
         path: path.to_owned(),
-        headers: http::HeaderMap::new(),
+        headers,
         needs_leader: false,
     };
     let response = timeout(
@@ -58,7 +60,7 @@ async fn call(session: &Session, path: &str, body: Vec<u8>) -> Result<Body, Call
     if !response.status().is_success() {
         return Err(CallError::Rejected(response.status()));
     }
-    Ok(response.into_body())
+    Ok(response)
 }
 
 fn log_failure(session: &Session, path: &str, failures: u32, error: &CallError) {
@@ -85,7 +87,8 @@ pub(super) async fn watch_intent(session: &Session) {
 }
 
 async fn receive_intents(session: &Session) -> Result<std::convert::Infallible, CallError> {
-    let mut lines = Lines::new(call(session, WATCH_PATH, Vec::new()).await?, MAX_INTENT_BYTES);
+    let response = call(session, WATCH_PATH, HeaderMap::new(), Vec::new()).await?;
+    let mut lines = Lines::new(response.into_body(), MAX_INTENT_BYTES);
     let mut is_first = true;
     loop {
         let line = match lines.next().await {
@@ -152,12 +155,41 @@ fn build(session: &Session, reporter: &mut Reporter) -> Option<(NodesReport, boo
     Some((report, intent.nodes.iter().any(NodeIntent::is_cordoned)))
 }
 
-/// Sends a report, and returns the pause that must follow it.
-async fn send(session: &Session, report: &NodesReport) -> Result<Duration, CallError> {
-    let body = serde_json::to_vec(report).map_err(|_unlikely| CallError::Malformed)?;
-    let pause = REPORT_PAUSE + PAUSE_PER_KIB * u32::try_from(body.len() >> 10).unwrap_or(u32::MAX);
-    call(session, REPORT_PATH, body).await?;
-    Ok(pause)
+/// Delivers reports to the coordinator, or to another server if that fails.
+#[derive(Default)]
+struct Delivery {
+    coordinator: Option<HeaderValue>,
+    /// The response of a server that has the latest report only in memory.
+    open: Option<Body>,
+}
+
+impl Delivery {
+    /// Sends a report, and returns the pause that must follow it.
+    async fn send(&mut self, session: &Session, report: &NodesReport) -> Result<Duration, CallError> {
+        let body = serde_json::to_vec(report).map_err(|_unlikely| CallError::Malformed)?;
+        let pause = REPORT_PAUSE + PAUSE_PER_KIB * u32::try_from(body.len() >> 10).unwrap_or(u32::MAX);
+        // Even an empty name tells the server that this agent repeats a report that was dropped.
+        let server = self.coordinator.take().unwrap_or(HeaderValue::from_static(""));
+        let mut headers = HeaderMap::new();
+        headers.insert(StoreHead::SERVER_HEADER, server.clone());
+        let response = call(session, REPORT_PATH, headers, body).await;
+        if matches!(response, Err(CallError::Rejected(StatusCode::TOO_MANY_REQUESTS))) {
+            self.coordinator = Some(server);
+        }
+        let (mut head, body) = response?.into_parts();
+        self.coordinator = head.headers.remove(StoreHead::SERVER_HEADER);
+        self.open = (head.status == StatusCode::ACCEPTED).then_some(body);
+        Ok(pause)
+    }
+
+    /// Waits until the server has dropped the latest report, or is lost. This method is cancel safe.
+    async fn dropped(&mut self) {
+        match &mut self.open {
+            Some(body) => while let Some(Ok(_)) = body.frame().await {},
+            None => std::future::pending::<()>().await,
+        }
+        self.open = None;
+    }
 }
 
 /// Reports each new state until the future is dropped. After a reconnect, the state is reported even if it is the same.
@@ -170,7 +202,7 @@ pub(super) async fn send_reports(session: &Session) {
     let (mut namespaces, mut claims) = (session.namespaces.subscribe(), session.claims.subscribe());
     let (mut classes, mut attach_limits) = (session.classes.subscribe(), session.attach_limits.subscribe());
     let mut requests = session.requests.subscribe();
-    let (mut reporter, mut backoff) = (Reporter::default(), session::backoff());
+    let (mut reporter, mut backoff, mut delivery) = (Reporter::default(), session::backoff(), Delivery::default());
     let mut sent: Option<(u64, NodesReport)> = None;
     loop {
         pods.mark_unchanged();
@@ -192,7 +224,7 @@ pub(super) async fn send_reports(session: &Session) {
         let is_draining = built.as_ref().is_some_and(|(_, is_draining)| *is_draining);
         let current = built.map(|(report, _)| (connection, report));
         if let Some(current) = current.filter(|current| sent.as_ref() != Some(current)) {
-            match send(session, &current.1).await {
+            match delivery.send(session, &current.1).await {
                 Ok(after_report) => {
                     backoff.reset();
                     sent = Some(current);
@@ -209,6 +241,7 @@ pub(super) async fn send_reports(session: &Session) {
         }
         session.clock.sleep(pause).await;
         tokio::select! {
+            () = delivery.dropped() => sent = None,
             _ = pods.changed() => {}
             _ = nodes.changed() => {}
             _ = daemon_sets.changed() => {}

@@ -10,7 +10,7 @@ use hanse_api::nodes::intent::WATCH_PATH;
 use hanse_api::nodes::report::{NodesReport, REPORT_PATH};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_testkit::{TIMEOUT, eventually, repo_path};
-use hanse_tunnel::{AgentEvents, Body, StoreHead, TunnelError, Uplink, empty_body};
+use hanse_tunnel::{AgentEvents, Body, StoreHead, TunnelError, Uplink};
 use http::Response;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
@@ -26,6 +26,7 @@ struct Server {
     /// The latest intent. Null ends the streams.
     intent: watch::Sender<Value>,
     reports: watch::Sender<Vec<NodesReport>>,
+    drop_report: watch::Sender<()>,
 }
 
 #[async_trait]
@@ -39,8 +40,12 @@ impl Uplink for Server {
         }
         if head.path == REPORT_PATH {
             let report = serde_json::from_slice(&body.collect().await?.to_bytes()).unwrap();
+            assert!(head.headers.contains_key(StoreHead::SERVER_HEADER));
+            let dropped = WatchStream::from_changes(self.drop_report.subscribe()).take(1);
             self.reports.send_modify(|reports| reports.push(report));
-            return Ok(Response::new(empty_body()));
+            let frames = dropped.map(|()| Ok::<_, TunnelError>(Frame::data(Bytes::new())));
+            let body = StreamBody::new(frames).boxed_unsync();
+            return Ok(Response::builder().status(202).body(body).unwrap());
         }
         self.etcd.store_call(head, body).await
     }
@@ -95,6 +100,7 @@ async fn nodes_follow_the_intent_from_pending_pod_to_release() {
     let server = Arc::new(Server {
         etcd: EtcdUplink::new(&fixture.etcd).await,
         intent: watch::Sender::new(json!({ "revision": 1 })),
+        drop_report: watch::Sender::new(()),
         reports: watch::Sender::new(Vec::new()),
     });
     agent.attach(server.clone());
@@ -261,13 +267,17 @@ async fn drain_gang(server: &Server, kubectl: &Kubectl) {
         .await;
 }
 
-/// Checks that a report is repeated after a reconnect, and that none was repeated before.
+/// Checks that a report is repeated after the server drops it and after a reconnect, and that none was repeated before.
 async fn repeat_report_after_reconnect(server: &Server) {
     let before = server.reports.borrow().clone();
     assert!(
         before.windows(2).all(|pair| pair[0] != pair[1]),
         "an unchanged state was reported again"
     );
+    server.drop_report.send_replace(());
+    let is_repeated = async || server.reports.borrow().len() > before.len();
+    eventually("the dropped report", is_repeated).await.unwrap();
+    let before = server.reports.borrow().clone();
     let intent = server.intent.send_replace(Value::Null);
     server.intent.closed().await;
     server.intent.send_replace(intent);

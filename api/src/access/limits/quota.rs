@@ -120,7 +120,7 @@ impl Quota {
         match *kind {
             // There is one small object per user or cluster, and writing it revokes access, which must always work.
             PASSWORDS | SIGN_OUTS | AGENT_KEYS => None,
-            // There is one ledger for everyone.
+            // Requests write only the fleet's ledger.
             crate::kinds::NODE_LEDGERS => None,
             ACCESS_KEYS if is_login() => Some(SESSIONS),
             ACCESS_KEYS => Some(ACCESS_KEY_QUOTA),

@@ -10,6 +10,7 @@ use hanse_api::nodes::claim::{Allocation, Release};
 use hanse_api::nodes::labels::GPU_QUOTA_PREFIX;
 use hanse_api::nodes::{GpuReservation, NodeClaim, NodeType};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// One limit on new machines. Machines that have a limit with the same key share it.
 pub(crate) struct Limit {
@@ -47,15 +48,15 @@ pub struct Reclaim {
     pub release: Release,
 }
 
-/// Sums of allocations.
-#[derive(Clone, Debug, Default)]
-struct Usage {
+/// Running totals of the allocations of claims. No entry is zero.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
     /// Machines by node type.
     machines: BTreeMap<String, u64>,
     projects: BTreeMap<String, ProjectUsage>,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ProjectUsage {
     /// Machines by node type.
     machines: BTreeMap<String, u64>,
@@ -70,21 +71,34 @@ fn count(counts: &BTreeMap<String, u64>, key: &str) -> u64 {
 }
 
 impl Usage {
-    fn add(&mut self, project: &str, provider: &str, machine: &Allocation) {
-        *self.machines.entry(machine.node_type.clone()).or_default() += 1;
-        let usage = self.projects.entry(project.to_owned()).or_default();
-        *usage.machines.entry(machine.node_type.clone()).or_default() += 1;
-        *usage.providers.entry(provider.to_owned()).or_default() += 1;
-        *usage.gpus.entry(machine.gpu_model.clone()).or_default() += u64::from(machine.gpus);
+    /// Counts the machine of `claim`, if it has one.
+    pub fn add(&mut self, claim: &NodeClaim) {
+        self.update(claim, u64::saturating_add);
     }
 
-    /// Frees a machine for reservations. It still counts for quotas.
-    fn remove(&mut self, project: &str, machine: &Allocation) {
-        let of_project = self.projects.get_mut(project).map(|usage| &mut usage.machines);
-        for machines in of_project.into_iter().chain([&mut self.machines]) {
-            if let Some(count) = machines.get_mut(&machine.node_type) {
-                *count = count.saturating_sub(1);
-            }
+    /// Undoes [`Self::add`] for the same version of `claim`.
+    pub fn remove(&mut self, claim: &NodeClaim) {
+        self.update(claim, u64::saturating_sub);
+    }
+
+    fn update(&mut self, claim: &NodeClaim, apply: fn(u64, u64) -> u64) {
+        let Some(machine) = &claim.status.allocation else {
+            return;
+        };
+        let usage = self.projects.entry(project_of(claim).to_owned()).or_default();
+        for (counts, key, amount) in [
+            (&mut self.machines, &machine.node_type, 1),
+            (&mut usage.machines, &machine.node_type, 1),
+            (&mut usage.providers, &claim.spec.provider_ref, 1),
+            (&mut usage.gpus, &machine.gpu_model, u64::from(machine.gpus)),
+        ] {
+            match apply(count(counts, key), amount) {
+                0 => counts.remove(key),
+                total => counts.insert(key.clone(), total),
+            };
+        }
+        if usage.machines.is_empty() {
+            self.projects.remove(project_of(claim));
         }
     }
 
@@ -184,9 +198,7 @@ const FOREVER: Timestamp = Timestamp::from_millis(i64::MAX);
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     now: Timestamp,
-    usage: Usage,
-    /// The provider of each node type.
-    providers: BTreeMap<String, String>,
+    usage: Arc<Usage>,
     models: BTreeMap<String, Model>,
     reclaims: Vec<Reclaim>,
     next_change: Option<Timestamp>,
@@ -195,11 +207,26 @@ pub struct Ledger {
 impl Ledger {
     /// Adds up the claims of all projects and regions.
     pub fn new(now: Timestamp, types: &[&NodeType], claims: &[&NodeClaim], reservations: &[&GpuReservation]) -> Self {
-        let mut ledger = Self { now, ..Self::default() };
-        let providers = types
-            .iter()
-            .map(|t| (t.metadata.name.clone(), t.spec.provider_ref.clone()));
-        ledger.providers = providers.collect();
+        let mut usage = Usage::default();
+        for claim in claims {
+            usage.add(claim);
+        }
+        Self::with_usage(now, types, Arc::new(usage), || claims.to_vec(), reservations)
+    }
+
+    /// Returns the ledger for `usage`, which is the sum of `claims`. They are read only if a reservation lacks GPUs.
+    pub fn with_usage<'a>(
+        now: Timestamp,
+        types: &[&NodeType],
+        usage: Arc<Usage>,
+        claims: impl Fn() -> Vec<&'a NodeClaim>,
+        reservations: &[&GpuReservation],
+    ) -> Self {
+        let mut ledger = Self {
+            now,
+            usage,
+            ..Self::default()
+        };
         for (model, supply) in Supply::by_model(types) {
             ledger.models.entry(model).or_default().supply = supply;
         }
@@ -221,9 +248,6 @@ impl Ledger {
             model.holds.sort_by(|a, b| (a.start, &a.name).cmp(&(b.start, &b.name)));
         }
         ledger.next_change = changes.into_iter().filter(|time| *time > now).min();
-        for (claim, machine) in allocated(claims) {
-            ledger.usage.add(project_of(claim), &claim.spec.provider_ref, machine);
-        }
         ledger.reclaims = ledger.find_reclaims(claims);
         ledger
     }
@@ -233,10 +257,9 @@ impl Ledger {
         self.reclaims = other.reclaims;
     }
 
-    /// Counts a machine that was allocated after the ledger was made.
-    pub fn add(&mut self, project: &str, machine: &Allocation) {
-        let provider = self.providers.get(&machine.node_type).map_or("", String::as_str);
-        self.usage.add(project, provider, machine);
+    /// Returns true if the time alone has not changed the ledger by `now`.
+    pub fn is_current(&self, now: Timestamp) -> bool {
+        self.now <= now && self.next_change.is_none_or(|change| now < change)
     }
 
     /// Returns the number of machines of a node type.
@@ -425,16 +448,16 @@ impl Ledger {
     }
 
     /// Chooses the newest claims that no reservation covers, until the reservations fit.
-    fn find_reclaims(&self, claims: &[&NodeClaim]) -> Vec<Reclaim> {
+    fn find_reclaims<'a>(&self, claims: impl Fn() -> Vec<&'a NodeClaim>) -> Vec<Reclaim> {
         let mut reclaims = Vec::new();
         for (name, model) in &self.models {
             if model.first_shortage(&self.usage).is_none() {
                 continue;
             }
-            let mut candidates = Vec::from_iter(allocated(claims));
+            let mut candidates = Vec::from_iter(allocated(&claims()));
             candidates.retain(|(_, machine)| model.supply.types.contains_key(&machine.node_type));
             candidates.sort_by_key(|&(claim, _)| (claim.metadata.creation_timestamp, &claim.metadata.name));
-            let (mut usage, reserved) = (self.usage.clone(), model.reserved(FOREVER));
+            let (mut usage, reserved) = (Usage::clone(&self.usage), model.reserved(FOREVER));
             // Claims that are being deleted come first. They are listed too, because a tenant can block a drain that
             // has no deadline.
             candidates.sort_by_key(|(claim, _)| is_deleted(claim));
@@ -447,7 +470,7 @@ impl Ledger {
                     .held(&model.supply, project)
                     .saturating_sub(u64::from(machine.gpus));
                 if is_deleted(claim) || kept >= reserved.get(project).copied().unwrap_or(0) {
-                    usage.remove(project, machine);
+                    usage.remove(claim);
                     reclaims.push(reclaim(claim, name, start.max(self.now)));
                 }
             }

@@ -49,11 +49,14 @@ impl Simulated {
         Ok(())
     }
 
-    /// Stores an incomplete machine, and returns the revision of its record.
-    async fn allocate(&self, key: &str, request: &MachineRequest) -> Result<i64, ProviderError> {
+    /// Stores an incomplete machine, and returns the revision of its record. One that starts at once needs none.
+    async fn allocate(&self, key: &str, request: &MachineRequest) -> Result<Option<i64>, ProviderError> {
         self.check_capacity(&request.declared_type(&self.spec.node_types)?.name)?;
+        if self.spec.provisioning_seconds == 0 {
+            return Ok(None);
+        }
         let machine = records::encode(&SimulatedMachine { is_running: false })?;
-        self.records.put(key, machine, None).await
+        self.records.put(key, machine, None).await.map(Some)
     }
 }
 
@@ -69,7 +72,7 @@ impl NodeProvider for Simulated {
                 if machine.is_running {
                     return Ok(machine.describe(uid));
                 }
-                record.revision
+                Some(record.revision)
             }
             None => self.allocate(&key, request).await?,
         };
@@ -82,9 +85,7 @@ impl NodeProvider for Simulated {
             operation.run(self.clock.sleep(delay)).await?;
         }
         let machine = SimulatedMachine { is_running: true };
-        self.records
-            .put(&key, records::encode(&machine)?, Some(revision))
-            .await?;
+        self.records.put(&key, records::encode(&machine)?, revision).await?;
         operation.log.line("The machine is running");
         Ok(machine.describe(uid))
     }

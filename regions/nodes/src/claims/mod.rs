@@ -17,12 +17,13 @@ use hanse_api::{ObjectMeta, Timestamp};
 use hanse_autoscaler::{Blocker, choose_type};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
 
-use crate::cache::{Change, NodesCache, tenant_of};
+use crate::cache::{Change, NodesCache, tenant_of, waiting_for};
 use crate::calls::Verb;
 use crate::credentials;
+use crate::guard::LedgerGuard;
 use crate::operations::{Action, Job, Operations, Task};
 use crate::release::{drain_deadline, is_releasing};
-use crate::writes::{self, LedgerGuard, Write};
+use crate::writes::{self, Write};
 use lifecycle::{Decision, Environment, Inputs, Node};
 
 /// Time for which a node type is not chosen after its provider had no capacity. It is Karpenter's.
@@ -56,21 +57,20 @@ impl Reconciler for Claims {
     type Step = Step;
 
     const NAME: &'static str = "node_claims";
-    const CONCURRENCY: usize = 32;
+    const CONCURRENCY: usize = 64;
 
     fn affected_keys(&self, cache: &NodesCache, change: &Change) -> Vec<ObjectRef> {
-        let matching = |is_affected: &dyn Fn(&ObjectRef, &NodeClaim) -> bool| -> Vec<ObjectRef> {
-            let claims = cache.claims.iter();
-            let affected = claims.filter(|(key, cached)| is_affected(key, &cached.object));
-            affected.map(|(key, _)| key.clone()).collect()
-        };
         match change {
             Change::Claim(key) => vec![key.clone()],
             Change::Tenant(tenant) => cache.claims_naming(tenant),
             Change::Environment(environment) => {
-                matching(&|key, claim| key.namespace == environment.namespace && claim.status.phase == "Provisioning")
+                let may_wait = |claim: &NodeClaim| claim.status.phase == "Provisioning";
+                let keys = cache.claims.refs_in(&environment.namespace);
+                keys.filter(|key| cache.claims.object(key).is_some_and(may_wait))
+                    .cloned()
+                    .collect()
             }
-            Change::Allocation => matching(&|_, claim| claim.status.phase == "Pending"),
+            Change::Allocation { namespace, is_shared } => waiting_for(&cache.pending_claims, namespace, *is_shared),
             Change::All => self.keys(cache),
             Change::Pools(_) | Change::Provider(_) | Change::TypeStatus(_) => Vec::new(),
         }
@@ -119,6 +119,9 @@ impl Claims {
         now: Timestamp,
     ) -> Plan<Step> {
         let claim = cached.object.as_ref();
+        if let Some(deadline) = tenant_of(claim).and_then(|tenant| cache.report_awaited_until(&tenant, now)) {
+            return Plan::requeue(deadline);
+        }
         let allocate = |region: &str| allocate(cache, key, claim, region, now);
         let inputs = Inputs {
             finished: self.operations.finished(key),
@@ -253,7 +256,7 @@ fn writes_for(cache: &NodesCache, cached: &CachedObject<NodeClaim>, decision: &D
         writes.push(Write::put(&new_environment(cache, after), None));
     }
     if before.status.allocation.is_none() && after.status.allocation.is_some() {
-        writes.push(LedgerGuard::new(cache).advance());
+        writes.extend(LedgerGuard::for_claims(cache, after.namespace(), &[after]).advance());
     }
     if before.status.environment_uid.is_empty()
         && !after.status.environment_uid.is_empty()

@@ -36,7 +36,8 @@ pub(super) async fn declared_types(backend: &Backend) -> ApiResult<Vec<NodeType>
         .collect())
 }
 
-/// Returns the operation that orders a commit among all allocations. Call it before reading what the commit relies on.
+/// Returns the operation that fails the allocations and reservations that were decided before its commit. Call it
+/// before reading what the commit relies on.
 async fn advance_ledger(backend: &Backend) -> ApiResult<Op> {
     let ledgers = backend.objects.api::<NodeLedger>();
     let Some(mut ledger) = ledgers.get_opt(LEDGER_NAME).await? else {

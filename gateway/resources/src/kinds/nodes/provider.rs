@@ -5,7 +5,7 @@ use crate::admission::{AuthzContext, Change, TypedKind};
 use crate::columns::{Column, cell, column, wide_column};
 use async_trait::async_trait;
 use hanse_api::access::PolicyRule;
-use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_PROVIDERS};
+use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_LEDGERS, NODE_PROVIDERS};
 use hanse_api::nodes::NodeProvider;
 use hanse_api::nodes::validation::validate_provider;
 use hanse_api::status::{ApiResult, Cause};
@@ -13,6 +13,7 @@ use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::{KindInfo, Listing};
+use hanse_state::objects::Op;
 use serde_json::{Value, json};
 
 const KIND: &KindName = &NODE_PROVIDERS;
@@ -74,13 +75,15 @@ impl TypedKind for NodeProviders {
     ) -> ApiResult<DeletePlan> {
         let name = object.name();
         let guard = advance_ledger(backend).await?;
+        // Every allocation advances some ledger.
+        let no_allocation = Op::none_modified_since(&NODE_LEDGERS, "", backend.objects.revision().await?);
         for kind in [&NODE_CLAIMS, &NODE_ENVIRONMENTS] {
             let prefix = format!("node provider {name:?} still has {}", kind.plural);
             let uses = |user: &Value| user["spec"]["providerRef"] == name;
             backend.ensure_unused(kind, &prefix, uses).await?;
         }
         Ok(DeletePlan {
-            guards: vec![guard],
+            guards: vec![guard, no_allocation],
             ..DeletePlan::default()
         })
     }
