@@ -138,7 +138,7 @@ impl StoreSocket {
 
     /// Declares that the tenant's only API server is about to start.
     pub(crate) fn begin_startup(&self, targets: &Arc<Targets>, clock: &SharedClock) {
-        self.forwarder.begin_startup(targets, clock);
+        self.forwarder.begin_startup(targets, clock, false);
     }
 
     /// Sets the host epoch for subsequent calls.
@@ -358,8 +358,13 @@ impl Forwarder {
         }
     }
 
-    pub(super) fn begin_startup(&self, targets: &Arc<Targets>, clock: &SharedClock) {
-        let startup = Startup::new(self.key_space(clock), targets.clone(), self.supervisor.clone());
+    pub(super) fn begin_startup(&self, targets: &Arc<Targets>, clock: &SharedClock, is_shared: bool) {
+        let startup = Startup::new(
+            self.key_space(clock),
+            targets.clone(),
+            self.supervisor.clone(),
+            is_shared,
+        );
         *self.startup.lock() = Some(startup);
     }
 

@@ -274,7 +274,7 @@ impl StoreGrant {
         let forwarder = &self.0.forwarder;
         self.0.started.call_once(|| {
             if is_starting {
-                forwarder.begin_startup(targets, self.clock());
+                forwarder.begin_startup(targets, self.clock(), true);
             }
         });
         if !is_starting {

@@ -42,6 +42,8 @@ const NEARBY: Duration = Duration::from_millis(50);
 const HEADER_BYTES: usize = 64;
 /// The encoded field `RangeRequest.serializable = true`.
 const SERIALIZABLE: &[u8] = &[7 << 3, 1];
+/// Keys that kube-apiserver serves under two APIs, each with its own connection.
+const SHARED_KEYS: [&str; 2] = ["/registry/events", "/registry/horizontalpodautoscalers"];
 /// Appears in the API server's log for each default role.
 const PENDING: &str = "hanse: this default object is still being replicated, which is normal in a new tenant cluster";
 
@@ -63,7 +65,7 @@ fn pending() -> Response<Body> {
 #[derive(Default)]
 struct State {
     deadline: Option<Duration>,
-    /// True if the barrier has succeeded. Concurrent reads share it.
+    /// True if the barrier allows nearby reads. Concurrent reads share it.
     barrier: Arc<OnceCell<bool>>,
     /// Highest revision of a barrier or a response. No later read may return a lower one.
     revision: i64,
@@ -92,15 +94,18 @@ pub(super) struct Startup {
     keys: KeySpace,
     targets: Arc<Targets>,
     supervisor: Supervisor,
+    /// True if the API server may also write through another pod of the agent.
+    is_shared: bool,
     state: Mutex<State>,
 }
 
 impl Startup {
-    pub(super) fn new(keys: KeySpace, targets: Arc<Targets>, supervisor: Supervisor) -> Arc<Self> {
+    pub(super) fn new(keys: KeySpace, targets: Arc<Targets>, supervisor: Supervisor, is_shared: bool) -> Arc<Self> {
         Arc::new(Self {
             keys,
             targets,
             supervisor,
+            is_shared,
             state: Mutex::default(),
         })
     }
@@ -138,6 +143,10 @@ impl Startup {
 
     /// Returns the response of the nearby replica, unless it fails or is behind.
     async fn read_nearby(&self, head: StoreHead, frame: &[u8]) -> Option<Response<Body>> {
+        let names = |key: &str| frame.windows(key.len()).any(|part| part == key.as_bytes());
+        if self.is_shared && SHARED_KEYS.into_iter().any(names) {
+            return None;
+        }
         let frame = key_space::frame(&[key_space::message(frame)?, SERIALIZABLE].concat());
         let barrier = self.state.lock().barrier.clone();
         if !*barrier.get_or_init(|| self.barrier()).await {
@@ -148,14 +157,16 @@ impl Startup {
         (revision? >= required).then_some(response)
     }
 
-    /// Makes a linearizable read of the binding that the agent creates after the first start. Returns true on success.
+    /// Makes a linearizable read of the binding that the agent creates after the first start. Returns true if nearby
+    /// reads may follow.
     async fn barrier(&self) -> bool {
         let key = format!("/registry/clusterrolebindings/{GROUP_TENANT_ADMINS}");
         match self.keys.look_up(&key).await {
             Ok((exists, revision)) => {
                 let mut state = self.state.lock();
                 (state.is_new, state.revision) = (!exists, state.revision.max(revision));
-                true
+                // With the binding, the other pod may have admitted a user, whose write can commit after this barrier.
+                !(self.is_shared && exists)
             }
             Err(error) => {
                 tracing::debug!(?error, "the read barrier of a starting API server failed");

@@ -9,6 +9,8 @@ use hanse_tunnel::Uplink;
 struct FakeStore {
     revisions: Mutex<(i64, i64)>,
     calls: Mutex<Vec<&'static str>>,
+    /// True if every key exists.
+    has_keys: bool,
 }
 
 #[async_trait::async_trait]
@@ -26,7 +28,9 @@ impl Uplink for FakeStore {
             return Ok(pending());
         }
         let header = ResponseHeader { revision }.encode_length_delimited_to_vec();
-        let body = full_body(key_space::frame(&[&[0x0a][..], &header].concat()));
+        // One empty entry in `kvs`, and a `count` of 1.
+        let found: &[u8] = if self.has_keys { &[0x12, 0, 0x20, 1] } else { &[] };
+        let body = full_body(key_space::frame(&[&[0x0a][..], &header, found].concat()));
         let trailers = std::future::ready(Some(Ok(status_headers(0, ""))));
         Ok(Response::new(body.with_trailers(trailers).boxed_unsync()))
     }
@@ -34,16 +38,45 @@ impl Uplink for FakeStore {
     fn report(&self, _report: Bytes) {}
 }
 
-#[tokio::test]
-async fn reads_are_never_older_than_the_barrier_or_an_earlier_response() {
-    let (store, clock) = (Arc::new(FakeStore::default()), ManualClock::new(Timestamp::default()));
+fn start(is_shared: bool, has_keys: bool) -> (Arc<Startup>, Arc<FakeStore>, ManualClock) {
+    let store = Arc::new(FakeStore {
+        has_keys,
+        ..FakeStore::default()
+    });
+    let clock = ManualClock::new(Timestamp::default());
     let keys = KeySpace {
         tenant: "t1".into(),
         epoch: 1,
         uplink: store.clone(),
         clock: Arc::new(clock.clone()),
     };
-    let startup = Startup::new(keys, Arc::default(), Supervisor::default());
+    let startup = Startup::new(keys, Arc::default(), Supervisor::default(), is_shared);
+    (startup, store, clock)
+}
+
+#[tokio::test]
+async fn reads_are_linearizable_if_a_user_may_write_through_another_pod() {
+    for (is_shared, has_binding, key, expected) in [
+        (true, true, "/registry/roles/a", "leader"),
+        (true, false, "/registry/events/a", "leader"),
+        (true, false, "/registry/roles/a", "replica"),
+        (false, true, "/registry/events/a", "replica"),
+    ] {
+        let (startup, store, _) = start(is_shared, has_binding);
+        *store.revisions.lock() = (5, 5);
+        let (head, body) = (startup.keys.head("Range"), full_body(key_space::frame(key.as_bytes())));
+        startup.call(head, body).await.unwrap();
+        assert_eq!(
+            store.calls.lock().pop(),
+            Some(expected),
+            "{is_shared} {has_binding} {key}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn reads_are_never_older_than_the_barrier_or_an_earlier_response() {
+    let (startup, store, clock) = start(false, false);
     assert!(!startup.is_over());
     for (case, method, revisions, calls, expected) in [
         ("no quorum", "Range", (0, 4), "leader leader", None),
