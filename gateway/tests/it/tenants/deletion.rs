@@ -1,7 +1,11 @@
 //! Tests of who may delete, restore and purge tenant clusters.
 
 use crate::fixture::{API, Client, Fixture};
-use hanse_api::kinds::{DELETED_VIRTUAL_CLUSTERS, RETAINED_STORES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
+use hanse_api::kinds::{
+    ANNOTATION_REQUESTED_REGION, DELETED_VIRTUAL_CLUSTERS, PLACEMENT_POLICIES, RETAINED_STORES, TENANT_STORES,
+    VIRTUAL_CLUSTER_INSTANCES,
+};
 use hanse_api::tenants::deletion::retention::record;
 use hanse_api::tenants::{DeletedVirtualClusterSpec, VirtualClusterInstance};
 use hanse_gateway::access_key;
@@ -254,6 +258,24 @@ async fn prevent_in_the_configuration_blocks_manual_forced_and_project_deletion(
             .unwrap()
             .contains("hanse undelete dev --project lab")
     );
+}
+
+#[tokio::test]
+async fn tenant_is_restored_although_its_region_is_no_longer_allowed() {
+    let fixture = start().await;
+    let (admin, path) = (fixture.admin(), create(&fixture, "dev", &["get"]).await);
+    admin
+        .merge(&path, &annotate(ANNOTATION_REQUESTED_REGION, "us"))
+        .await
+        .ok();
+    let record = retain(&fixture, "dev", DAY).await;
+    let policy = json!({ "allowedRegions": ["eu"] });
+    fixture.put(&PLACEMENT_POLICIES, "", "eu", policy).await;
+    admin
+        .merge(PROJECT, &annotate(ANNOTATION_PLACEMENT_POLICY, "eu"))
+        .await
+        .ok();
+    admin.post(&format!("{record}/restore"), &json!({})).await.ok();
 }
 
 #[tokio::test]

@@ -183,13 +183,24 @@ pub(in crate::kinds) async fn admit_tenant(
     if !is_selected && selected(&project.metadata).is_none() {
         return Ok(());
     }
-    let policies = backend.objects.api::<PlacementPolicy>().select(|_| true).await?;
-    let clusters = backend.objects.api::<Cluster>().select(|_| true).await?;
+    // Reading the project has brought the local replica up to date.
+    let policies = backend
+        .objects
+        .api::<PlacementPolicy>()
+        .local()
+        .select(|_| true)
+        .await?;
     let kind = &VIRTUAL_CLUSTER_INSTANCES;
-    let rules = rules(&policies, &project.metadata, &new.metadata)
-        .and_then(|rules| check_satisfiable(&rules, &project, &clusters).map(|()| rules))
-        .map_err(|reason| rejected_selection(kind, &new.metadata, &reason.0))?;
-    match conflicting_request(&rules, new, &clusters).filter(|_| !written.is_update()) {
+    let reject = |reason: PlacementError| rejected_selection(kind, &new.metadata, &reason.0);
+    let rules = rules(&policies, &project.metadata, &new.metadata).map_err(reject)?;
+    if rules.allowed_regions.is_none() {
+        return Ok(());
+    }
+    let clusters = backend.objects.api::<Cluster>().local().select(|_| true).await?;
+    check_satisfiable(&rules, &project, &clusters).map_err(reject)?;
+    // A deleted tenant cluster cannot be edited. It comes back unschedulable, and can then be moved.
+    let is_new = !written.is_update() && new.status.deletion.restores == 0;
+    match conflicting_request(&rules, new, &clusters).filter(|_| is_new) {
         Some((field, problem)) => Err(errors::invalid_field(kind, new.name(), &field, &problem)),
         None => Ok(()),
     }
