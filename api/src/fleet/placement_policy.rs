@@ -15,7 +15,7 @@ pub const DEFAULT_HELM_FAILOVER_AFTER_SECONDS: u32 = 60;
 /// Seconds for which a region must be healthy before its tenant clusters return, unless a policy says otherwise.
 pub const DEFAULT_FAILBACK_AFTER_SECONDS: u32 = 300;
 /// Shortest wait, in seconds. A shorter one would mistake a leader election or a burst of packet loss for a failure.
-pub const MIN_FAILOVER_AFTER_SECONDS: u32 = 5;
+pub const MIN_FAILOVER_AFTER_SECONDS: u32 = 3;
 /// Longest wait, in seconds.
 pub const MAX_FAILOVER_AFTER_SECONDS: u32 = 86_400;
 /// Maximum number of regions in each list of a policy.
@@ -57,7 +57,7 @@ pub struct FailoverPolicy {
     /// True if the tenant cluster restarts on another connected cluster. The default is true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
-    /// Seconds for which the host must be unreachable first, from 5 to 86400. The default is 10, or 60 under the
+    /// Seconds for which the host must be unreachable first, from 3 to 86400. The default is 10, or 60 under the
     /// `helm` runtime. A control plane that fails on a reachable host gets this time too, but at least 60 seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after_seconds: Option<u32>,
@@ -70,7 +70,7 @@ pub struct FailbackPolicy {
     /// True if the tenant cluster returns, which restarts its control plane. The default is true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
-    /// Seconds for which a host in the region must be connected first, from 5 to 86400. The default is 300.
+    /// Seconds for which a host in the region must be connected first, from 3 to 86400. The default is 300.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after_seconds: Option<u32>,
 }
@@ -139,7 +139,7 @@ mod tests {
         let many = Vec::from_iter((0..=MAX_POLICY_REGIONS).map(|n| format!("r{n}")));
         let cases = [
             (json!({}), ""),
-            (json!({"preferredRegions": ["eu"], "failover": {"afterSeconds": 5}}), ""),
+            (json!({"preferredRegions": ["eu"], "failover": {"afterSeconds": 3}}), ""),
             (json!({"allowedRegions": ["EU"]}), "spec.allowedRegions[0]"),
             (json!({"allowedRegions": ["eu", "eu"]}), "spec.allowedRegions[1]"),
             (json!({"allowedRegions": many}), "spec.allowedRegions"),
@@ -147,7 +147,7 @@ mod tests {
                 json!({"allowedRegions": ["eu"], "preferredRegions": ["us"]}),
                 "spec.preferredRegions[0]",
             ),
-            (json!({"failover": {"afterSeconds": 4}}), "spec.failover.afterSeconds"),
+            (json!({"failover": {"afterSeconds": 2}}), "spec.failover.afterSeconds"),
             (json!({"failback": {"afterSeconds": 0}}), "spec.failback.afterSeconds"),
         ];
         for (spec, expected) in cases {

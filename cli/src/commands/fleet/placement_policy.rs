@@ -58,13 +58,13 @@ pub(crate) struct CreateArgs {
     /// Restart a tenant cluster elsewhere if its host is unreachable; --failover=false turns that off [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     failover: Option<bool>,
-    /// Time for which the host must be unreachable first, from 5s to 24h [default: 10s; 60s for a vCluster]
+    /// Time for which the host must be unreachable first, from 3s to 24h [default: 10s; 60s for a vCluster]
     #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     failover_after: Option<Duration>,
     /// Return a tenant cluster to its requested region after a failover or a drain [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     failback: Option<bool>,
-    /// Time for which the region must be healthy first, from 5s to 24h [default: 5m]
+    /// Time for which the region must be healthy first, from 3s to 24h [default: 5m]
     #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     failback_after: Option<Duration>,
     /// Let a failover or a drain move a vCluster that has volume claims, which deletes its volumes [default: false]

@@ -5365,7 +5365,7 @@ export interface components {
                 discardVolumes?: boolean;
                 /** @description Whether a tenant cluster returns to its requested region after a failover or a drain. */
                 failback?: {
-                    /** @description Seconds for which a host in the region must be connected first, from 5 to 86400. The default is 300. */
+                    /** @description Seconds for which a host in the region must be connected first, from 3 to 86400. The default is 300. */
                     afterSeconds?: number;
                     /** @description True if the tenant cluster returns, which restarts its control plane. The default is true. */
                     enabled?: boolean;
@@ -5373,7 +5373,7 @@ export interface components {
                 /** @description What happens when the host becomes unreachable, or cannot run the control plane. */
                 failover?: {
                     /**
-                     * @description Seconds for which the host must be unreachable first, from 5 to 86400. The default is 10, or 60 under the
+                     * @description Seconds for which the host must be unreachable first, from 3 to 86400. The default is 10, or 60 under the
                      *     `helm` runtime. A control plane that fails on a reachable host gets this time too, but at least 60 seconds.
                      */
                     afterSeconds?: number;
