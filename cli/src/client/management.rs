@@ -185,7 +185,8 @@ pub(crate) fn status_error(server: &str, reply: &HttpResponse) -> Error {
             let status = serde_json::from_slice(&reply.body).ok();
             Error::usage(with_plain_kind(message)).with_refusal(status.as_ref().and_then(Refusal::from_status))
         }
-        429 | 502..=504 => Error::new(
+        429 => Error::new(ErrorClass::Unreachable, format!("{server}: {message}")),
+        502..=504 => Error::new(
             ErrorClass::Unreachable,
             format!("{server} is temporarily unavailable: {message}"),
         )
