@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 use crate::agents::intent_records::IntentCache;
 use crate::agents::observation::{MAX_TENANTS, Observation};
 use crate::app_cache::{AppCache, AppChange};
-use crate::placement::index::PlacementIndex;
+use crate::placement::index::{Awaited, PlacementIndex};
 use crate::space_cache::SpaceCache;
 use crate::tenants::node_kinds::NodeKinds;
 use crate::tenants::template_cache::TemplateCache;
@@ -221,14 +221,29 @@ impl ManagementCache {
     }
 
     fn index_activity(&mut self, key: &ObjectRef) {
-        self.placement
+        let freed = self
+            .placement
             .update(key, self.tenants.object(key), self.stores.object(key));
         let is_fast_asleep = self
             .placed(key)
             .is_some_and(|(tenant, _)| tenant.object.status.sleep.is_stopped());
         let store = self.stores.object(key).filter(|_| !is_fast_asleep);
-        self.active_by_cluster
-            .set(key, store.map(|store| store.spec.cluster.clone()));
+        let host = store.map(|store| &store.spec.cluster);
+        let hosts = self.active_by_cluster.set(key, host.cloned());
+        for cluster in hosts.iter().filter(|left| Some(*left) != host).chain(&freed) {
+            self.release_moves(cluster);
+        }
+    }
+
+    /// Releases the delayed moves that wait for a change on `cluster`.
+    pub(crate) fn release_moves(&self, cluster: &str) {
+        let mut delayed = self.placement.delayed.lock();
+        delayed.release(&Awaited::Host(cluster.to_owned()));
+        if self.session_state(cluster).connected && !self.is_draining(cluster) {
+            let region = self.region_of_cluster(cluster).unwrap_or_default();
+            delayed.release(&Awaited::Region(region.to_owned()));
+            delayed.release(&Awaited::Any);
+        }
     }
 
     /// Returns the parsed definition of a tenant cluster, or the defaults if the tenant cluster is not cached.

@@ -380,6 +380,12 @@ async fn only_one_of_two_racing_servers_gets_the_lease() {
             renewal,
             ..ObservedLease::default()
         };
+        // A renewal that conflicts with an earlier one, of which the holder has not learned, still extends the lease.
+        let (mut behind, started) = (held, winner.clock.mono());
+        behind.renewed_at = Duration::MAX;
+        let adopted = winner.renew(&scope, behind).await.unwrap();
+        assert_eq!(adopted.renewal, renewal);
+        assert!((started..=winner.clock.mono()).contains(&adopted.renewed_at));
         // A renewal after the rival's observation makes the rival's takeover fail.
         let again = winner
             .renew(&scope, hanse_controller::lease::HeldLease { renewal, ..held })

@@ -1,5 +1,7 @@
 //! The cached spaces and their templates, with indexes by UID and by host.
 
+use std::collections::BTreeSet;
+
 use hanse_api::access::Project;
 use hanse_api::fleet::intent::SpaceIntent;
 use hanse_api::name::project_of_namespace;
@@ -23,6 +25,8 @@ pub struct SpaceCache {
     derived: KindCache<(String, SharedConfig)>,
     by_uid: Index<String>,
     by_host: Index<String>,
+    /// The spaces without a host.
+    pub(crate) unplaced: BTreeSet<ObjectRef>,
 }
 
 /// Returns the connected cluster on which a space has been placed.
@@ -37,6 +41,10 @@ impl SpaceCache {
         let (key, space) = (&delta.key, self.instances.object(&delta.key));
         self.templates.index(key, space);
         self.by_uid.set(key, space.map(|space| space.metadata.uid.clone()));
+        match space.is_some_and(|space| host(space).is_none()) {
+            true => self.unplaced.insert(key.clone()),
+            false => self.unplaced.remove(key),
+        };
         let mut hosts = self.by_host.set(key, space.and_then(host).map(str::to_owned));
         self.derived
             .apply_with(delta, |space| (bundle(&space).digest(), delta.config()));

@@ -11,6 +11,7 @@ use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::sleep::{self, ActivityInfo, Client, WakeCause};
 use hanse_state::objects::{AuditAuthor, ObjectError, ObjectKey, Op, Stored, StoredObject, retry_on_conflict};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A request that may wake a tenant cluster.
 pub(crate) struct WakeRequest {
@@ -56,7 +57,9 @@ impl SleepTracker {
             return Err(status.clone());
         }
         let message = "the tenant cluster kept changing while it was being woken; try again";
-        let failure = match retry_on_conflict(|| self.try_wake(tenant, request)).await {
+        let is_first = AtomicBool::new(true);
+        let attempt = || self.try_wake(tenant, request, is_first.swap(false, Ordering::Relaxed));
+        let failure = match retry_on_conflict(attempt).await {
             Ok(()) => return Ok(()),
             Err(ObjectError::PreconditionFailed { .. }) => {
                 Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1))
@@ -67,11 +70,16 @@ impl SleepTracker {
         Err(failure)
     }
 
-    async fn try_wake(&self, tenant: &TrackedTenant, request: &WakeRequest) -> Result<(), ObjectError> {
+    async fn try_wake(&self, tenant: &TrackedTenant, request: &WakeRequest, is_first: bool) -> Result<(), ObjectError> {
         if !tenant.state().is_asleep() {
             return Ok(());
         }
-        let Some(stored) = self.objects.get(&tenant.key).await? else {
+        // The commit compares the revision, so the first attempt needs no linearizable read.
+        let stored = match self.objects.get_local(&tenant.key).await? {
+            Some(local) if is_first && local.revision >= tenant.state().revision => Some(local),
+            _ => self.objects.get(&tenant.key).await?,
+        };
+        let Some(stored) = stored else {
             return Ok(());
         };
         self.update(tenant, stored.revision, &stored.value).await;

@@ -14,15 +14,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use hanse_api::fleet::IntentObject;
 use hanse_api::fleet::intent::{Intent, TenantIntent};
-use hanse_controller::{CachedObject, SharedCache, StepError};
+use hanse_api::fleet::{IntentObject, TenantStoreSpec};
+use hanse_api::name::project_of_namespace;
+use hanse_controller::{CachedObject, ObjectRef, SharedCache, StepError};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::seal::Sealer;
 use hanse_tunnel::{AgentHub, SessionInfo};
 use tokio::task::coop::unconstrained;
 use tokio_util::sync::CancellationToken;
 
+use super::intents::should_run;
 use super::key_audit::KeyAudit;
 use crate::cache::{Change, ManagementCache};
 use crate::servers::key_rotation::{key_version, total_key_version};
@@ -56,12 +58,15 @@ struct Recipients {
     sent: BTreeMap<String, SentIntent>,
     /// The clusters whose agent may lack its latest intent.
     pending: BTreeSet<String>,
+    /// The tenant clusters that have changed since the last round.
+    changed: BTreeSet<ObjectRef>,
 }
 
 impl Recipients {
     fn note(&mut self, change: Option<Change>) {
         match change {
             Some(Change::Intent(cluster)) => self.pending.extend([cluster]),
+            Some(Change::Tenant(key) | Change::Store(key, _)) => self.changed.extend([key]),
             Some(_) => {}
             None => self.pending.extend(self.sessions.keys().cloned()),
         }
@@ -93,7 +98,8 @@ impl IntentSender {
             let queued = std::iter::from_fn(|| unconstrained(changes.recv()).now_or_never());
             queued.take(MAX_CHANGES).for_each(|change| recipients.note(change));
             let complete = self.deliver(&mut recipients);
-            if !complete && cancel.run_until_cancelled(self.audit.commit()).await == Some(true) {
+            let needs_audit = self.audit_early(&mut recipients) || !complete;
+            if needs_audit && cancel.run_until_cancelled(self.audit.commit()).await == Some(true) {
                 continue;
             }
             let retry = async {
@@ -121,6 +127,22 @@ impl IntentSender {
             }
         }
         recipients.pending.is_empty()
+    }
+
+    /// Prepares the audit events of the tenants that are about to enter an intent. Returns true if there are any.
+    fn audit_early(&self, recipients: &mut Recipients) -> bool {
+        let mut has_events = false;
+        for key in std::mem::take(&mut recipients.changed) {
+            if let Some(store) = self.cache.read(|cache| arriving(cache, &key))
+                && let Some(sessions) = recipients.sessions.get(&store.cluster)
+                && self.can_unseal(&store.tenant)
+            {
+                let project = project_of_namespace(&key.namespace).unwrap_or_default();
+                let name = format!("{project}/{}", key.name);
+                has_events |= self.audit.record_early(sessions, name, &store.sealed_pki);
+            }
+        }
+        has_events
     }
 
     /// Reads the sessions if they have changed, and marks the clusters that have new ones as pending.
@@ -219,6 +241,19 @@ impl IntentSender {
     }
 }
 
+/// Returns the host and the keys of a tenant cluster that the next intent of its host should add.
+fn arriving(cache: &ManagementCache, key: &ObjectRef) -> Option<TenantStoreSpec> {
+    let (tenant, store) = cache.placed(key)?;
+    let (status, spec) = (&tenant.object.status, &store.spec);
+    let listed = &cache.intents.get_by_name(&spec.cluster)?.object.spec.tenants;
+    let is_arriving = !status.online
+        && status.placement.epoch == spec.epoch
+        && should_run(&tenant.object, store)
+        && listed.iter().all(|other| other.tenant != spec.tenant)
+        && listed.len() < cache.capacity_of(&spec.cluster);
+    is_arriving.then(|| spec.clone())
+}
+
 /// Returns the intent of `cluster` with its sealed keys, or `None` if any of them is not cached yet.
 fn sealed_intent(cache: &ManagementCache, cluster: &str) -> Option<SealedIntent> {
     let intent = cache.intents.get_by_name(cluster)?.clone();
@@ -286,6 +321,10 @@ mod tests {
         for name in ["a", "b"] {
             fixture.tenant(&vci(name)).store(name, "eu");
         }
+        let mut new = vci("c");
+        new.status.placement.epoch = 1;
+        fixture.tenant(&new).store("c", "eu").intent("eu", &["a", "b", "c"]);
+        let next = serde_json::to_vec(&*fixture.cache.intents.get_by_name("eu").unwrap().object).unwrap();
         let revision = fixture.intent("eu", &["a", "b"]);
         let (hub, agent) = (Arc::new(LoopbackHub::new()), Agent::new("eu"));
         let connect = || hub.connect("eu", Arc::clone(&agent) as Arc<dyn AgentEvents>);
@@ -340,6 +379,15 @@ mod tests {
             revision,
             "a new session must receive the intent again"
         );
+
+        seal("c");
+        sent.note(Some(Change::Tenant(tenant_ref("c"))));
+        assert!(sender.audit_early(&mut sent) && sender.audit.commit().await);
+        let delta = Delta::put(INTENTS, ObjectRef::cluster_scoped("eu"), next, 901);
+        sender.cache.update(|cache| cache.apply(&delta));
+        sent.note(None);
+        assert!(sender.deliver(&mut sent), "the audit has overlapped with the intent");
+        assert_eq!(agent.last_intent().unwrap().tenants.len(), 3);
     }
 
     #[test]
@@ -348,7 +396,7 @@ mod tests {
         fixture.tenant(&vci("a")).store("a", "eu").intent("eu", &["a"]);
         let mut intent = fixture.cache.intents.get_by_name("eu").unwrap().object.as_ref().clone();
         set_key_version(&mut intent.metadata, 1);
-        fixture.put(INTENTS, &hanse_controller::ObjectRef::cluster_scoped("eu"), &intent);
+        fixture.put(INTENTS, &ObjectRef::cluster_scoped("eu"), &intent);
         assert!(sealed_intent(&fixture.cache, "eu").is_none());
         let mut store = fixture
             .cache

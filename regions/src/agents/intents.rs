@@ -313,7 +313,7 @@ fn is_tenant_known(cache: &ManagementCache, old: &TenantIntent) -> bool {
     })
 }
 
-fn should_run(tenant: &VirtualClusterInstance, store: &TenantStore) -> bool {
+pub(super) fn should_run(tenant: &VirtualClusterInstance, store: &TenantStore) -> bool {
     let is_stopped = tenant.status.is_asleep() || tenant.status.is_held_by_restore();
     (!is_stopped || tenant.status.helm.is_some())
         && tenant.metadata.deletion_timestamp.is_none()

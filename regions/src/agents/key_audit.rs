@@ -1,7 +1,7 @@
 //! Records in the audit log that an agent receives the keys of tenant clusters, before it receives them.
 //!
 //! Every intent carries the keys of all its tenants. A delivery is recorded once per session and set of keys, not once
-//! per intent.
+//! per intent. The record of a tenant that is about to start is written while its intent commits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,6 +19,8 @@ use parking_lot::Mutex;
 
 /// Maximum number of tenant clusters that one event names, so that it fits the store's size limit.
 const MAX_TENANTS_PER_EVENT: usize = 64;
+/// Maximum number of records per agent that precede their intent. Beyond it, deliveries may be recorded twice.
+const MAX_EARLY: usize = 1024;
 /// Timeout of one write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Sustained interval between the recorded sessions of one agent, which could otherwise flood the log by reconnecting.
@@ -33,10 +35,30 @@ struct Deliveries {
     sessions: Vec<SessionInfo>,
     /// Digests of the sealed keys whose delivery is in the log.
     recorded: BTreeSet<String>,
+    /// Digests of the keys that no intent has listed yet.
+    early: BTreeSet<String>,
     /// Tenant names, by digest, of the keys that wait for [`KeyAudit::commit`].
     waiting: BTreeMap<String, String>,
     /// Time at which the agent has saved up [`SESSION_BURST`] again.
     full_at: Duration,
+}
+
+impl Deliveries {
+    /// Starts over if one of the `sessions` is new. Returns false if the agent reconnects too often.
+    fn admit(&mut self, sessions: &[SessionInfo], now: Duration) -> bool {
+        if !sessions.iter().all(|session| self.sessions.contains(session)) {
+            let full_at = self.full_at.max(now) + SESSION_INTERVAL;
+            if full_at > now + SESSION_BURST {
+                return false;
+            }
+            *self = Self {
+                full_at,
+                ..Self::default()
+            };
+        }
+        self.sessions = sessions.to_vec();
+        true
+    }
 }
 
 /// Audit state of the key deliveries of one server.
@@ -81,17 +103,9 @@ impl KeyAudit {
         }
         let (mut clusters, now) = (self.clusters.lock(), self.clock.mono());
         let deliveries = clusters.entry(first.cluster.clone()).or_default();
-        if !sessions.iter().all(|session| deliveries.sessions.contains(session)) {
-            let full_at = deliveries.full_at.max(now) + SESSION_INTERVAL;
-            if full_at > now + SESSION_BURST {
-                return false;
-            }
-            *deliveries = Deliveries {
-                full_at,
-                ..Deliveries::default()
-            };
+        if !deliveries.admit(sessions, now) {
+            return false;
         }
-        deliveries.sessions = sessions.to_vec();
         let named = |(tenant, keys): (&TenantIntent, &String)| {
             (
                 sha256_hex(keys.as_bytes()),
@@ -104,15 +118,34 @@ impl KeyAudit {
             .filter(|(_, keys)| !keys.is_empty())
             .map(named)
             .collect();
-        deliveries.recorded.retain(|digest| current.remove(digest).is_some());
+        let Deliveries { recorded, early, .. } = &mut *deliveries;
+        early.retain(|digest| !current.contains_key(digest));
+        recorded.retain(|digest| current.remove(digest).is_some() || early.contains(digest));
         deliveries.waiting = current;
         deliveries.waiting.is_empty()
+    }
+
+    /// Lets the next [`Self::commit`] record that `sessions` receive the sealed `keys` of the tenant cluster `name`,
+    /// which their next intent will list. Returns true if that commit is needed.
+    pub(crate) fn record_early(&self, sessions: &[SessionInfo], name: String, keys: &str) -> bool {
+        let Some(first) = sessions.first() else { return false };
+        let (mut clusters, digest) = (self.clusters.lock(), sha256_hex(keys.as_bytes()));
+        let deliveries = clusters.entry(first.cluster.clone()).or_default();
+        if !deliveries.admit(sessions, self.clock.mono()) || deliveries.recorded.contains(&digest) {
+            return false;
+        }
+        if deliveries.early.len() >= MAX_EARLY {
+            deliveries.early.clear();
+        }
+        deliveries.early.insert(digest.clone());
+        deliveries.waiting.insert(digest, name);
+        true
     }
 
     /// Writes the events of the waiting deliveries. Returns true if there were any and all are now in the log.
     pub(crate) async fn commit(&self) -> bool {
         let (mut events, mut digests) = (Vec::new(), Vec::new());
-        for (cluster, deliveries) in self.clusters.lock().iter_mut() {
+        for (cluster, deliveries) in self.clusters.lock().iter_mut().filter(|(_, d)| !d.waiting.is_empty()) {
             let waiting = std::mem::take(&mut deliveries.waiting);
             let mut names = Vec::from_iter(waiting.values().map(String::as_str));
             names.sort_unstable();

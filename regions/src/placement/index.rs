@@ -5,7 +5,10 @@ use hanse_api::fleet::TenantStore;
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{Index, ObjectRef};
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
+
+use crate::tenants::conditions::SCHEDULED;
 
 /// Condition that is `True` after a change of host, and `False` if a change is due but cannot be made. It does not
 /// affect readiness.
@@ -13,11 +16,38 @@ pub(crate) const RELOCATED: &str = "Relocated";
 /// Reason of that condition if the requested region is healthy, but the tenant cluster cannot return.
 pub(crate) const FAILBACK_BLOCKED: &str = "FailbackBlocked";
 
+/// The hosts on which a change may let a delayed move proceed.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Awaited {
+    Host(String),
+    Region(String),
+    Any,
+}
+
+/// The delayed moves, like kube-scheduler's unschedulable pods. A burst of changes releases each of them once.
+#[derive(Debug, Default)]
+pub(crate) struct DelayedMoves {
+    pub(crate) waiting: Index<Awaited>,
+    /// Those that the `failover` controller has to plan again.
+    pub(crate) released: BTreeSet<ObjectRef>,
+}
+
+impl DelayedMoves {
+    pub(crate) fn release(&mut self, awaited: &Awaited) {
+        while let Some(key) = self.waiting.get(awaited).last().cloned() {
+            self.waiting.set(&key, None);
+            self.released.insert(key);
+        }
+    }
+}
+
 /// Tenant clusters by the state of their placement.
 #[derive(Debug, Default)]
 pub(crate) struct PlacementIndex {
     /// Those without a host.
     pub(crate) unplaced: BTreeSet<ObjectRef>,
+    /// The part of `unplaced` for which no host was found.
+    pub(crate) unschedulable: BTreeSet<ObjectRef>,
     /// Those with a [`refusal`] of anything but a failback.
     pub(crate) refused: BTreeSet<ObjectRef>,
     /// Those that fail on their host, or have failed on an earlier one.
@@ -26,22 +56,27 @@ pub(crate) struct PlacementIndex {
     pub(crate) starting: Index<String>,
     /// Those that had to leave their requested region, by that region.
     pub(crate) displaced: Index<String>,
+    pub(crate) delayed: Mutex<DelayedMoves>,
 }
 
 impl PlacementIndex {
+    /// Returns the hosts on which the tenant cluster has stopped holding up other moves.
     pub(crate) fn update(
         &mut self,
         key: &ObjectRef,
         tenant: Option<&VirtualClusterInstance>,
         store: Option<&TenantStore>,
-    ) {
+    ) -> Vec<String> {
+        let was_refused = self.refused.contains(key);
         let status = tenant.map(|tenant| &tenant.status);
         let placement = status.map(|status| &status.placement);
         let is_unplaced = tenant.is_some() && store.is_none_or(|store| store.spec.cluster.is_empty());
+        let is_unschedulable = is_unplaced && status.is_some_and(|s| s.conditions.unmet(SCHEDULED).is_some());
         let has_failed =
             placement.is_some_and(|p| p.failing_since.is_some() || p.history.iter().any(|c| !c.failure.is_empty()));
         for (set, is_member) in [
             (&mut self.unplaced, is_unplaced),
+            (&mut self.unschedulable, is_unschedulable),
             (
                 &mut self.refused,
                 status.and_then(refusal).is_some_and(|c| c.reason != FAILBACK_BLOCKED),
@@ -54,9 +89,13 @@ impl PlacementIndex {
             };
         }
         let starting = status.and_then(starting_since).and(placement);
-        self.starting.set(key, starting.map(|p| p.cluster.clone()));
+        let mut freed = self.starting.set(key, starting.map(|p| p.cluster.clone()));
+        freed.retain(|host| starting.is_none_or(|p| p.cluster != *host));
+        let newly_refused = placement.filter(|_| !was_refused && self.refused.contains(key));
+        freed.extend(newly_refused.map(|p| p.cluster.clone()));
         let displaced = placement.filter(|p| !p.displaced_from.is_empty());
         self.displaced.set(key, displaced.map(|p| p.displaced_from.clone()));
+        freed
     }
 }
 

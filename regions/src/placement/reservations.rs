@@ -19,7 +19,7 @@ use crate::cache::ManagementCache;
 
 /// Age at which an assignment whose step has ended, and that the cache still does not show, counts as failed.
 const MAX_AGE: Duration = Duration::from_secs(30);
-/// Interval at which a tenant cluster checks whether it is its turn.
+/// Interval at which a tenant cluster checks an assignment in flight, whose failure the cache does not show.
 pub(super) const PACING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reservations that the `placement` and `failover` controllers of one server share.
@@ -116,6 +116,11 @@ impl Reservations {
             .iter()
             .filter(move |r| r.starts_after_move && r.cluster == cluster);
         starts.filter(move |r| !r.is_in_status(cache)).map(|r| &r.key)
+    }
+
+    /// Returns true if anything is reserved on `cluster`.
+    pub(super) fn has_any_on(&self, cluster: &str) -> bool {
+        self.0.iter().any(|r| r.cluster == cluster)
     }
 
     /// Returns true if a host namespace is reserved for another tenant cluster than `key`.

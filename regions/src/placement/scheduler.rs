@@ -99,11 +99,13 @@ impl Reconciler for Placement {
     const CONCURRENCY: usize = 64;
 
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
+        // The other tenant clusters without a host are queued already.
+        let unschedulable = || Vec::from_iter(cache.placement.unschedulable.iter().cloned());
         match change {
             Change::Tenant(object_ref) if needs_placement(cache, object_ref) => vec![object_ref.clone()],
             // The intent changes when a tenant falls asleep, which frees capacity.
             Change::Project(_) | Change::Cluster(_) | Change::Region(_) | Change::Intent(_) | Change::Policy(_) => {
-                self.keys(cache)
+                unschedulable()
             }
             Change::Store(object_ref, _)
                 if needs_placement(cache, object_ref) && cache.stores.get(object_ref).is_some() =>
@@ -113,10 +115,10 @@ impl Reconciler for Placement {
             Change::Observation(cluster)
                 if cache.is_pod_host(cluster) || external::has_registrations(cache, cluster) =>
             {
-                self.keys(cache)
+                unschedulable()
             }
             // A deleted tenant frees capacity.
-            Change::Store(object_ref, _) if cache.stores.get(object_ref).is_none() => self.keys(cache),
+            Change::Store(object_ref, _) if cache.stores.get(object_ref).is_none() => unschedulable(),
             Change::Tenant(_)
             | Change::Store(..)
             | Change::Server(_)
@@ -654,6 +656,10 @@ mod tests {
         assert_eq!(reason, "ClustersFull");
         assert!(message.contains("limits.hanse.dev/tenants"), "{message}");
         let deleted = Change::Store(tenant_ref("gone"), vec!["us".into()]);
+        let Step::ReportUnschedulable { tenant, .. } = plan(&fixture, "new").remove(0) else {
+            panic!("it was placed")
+        };
+        fixture.tenant(&tenant).tenant(&vci("queued"));
         assert_eq!(
             Placement::default().affected_keys(&fixture.cache, &deleted),
             [tenant_ref("new")]

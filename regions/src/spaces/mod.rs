@@ -18,7 +18,7 @@ use async_trait::async_trait;
 use hanse_api::event::Notice;
 use hanse_api::fleet::Cluster;
 use hanse_api::kinds::{FINALIZER_SPACE, SPACE_INSTANCES, SPACE_TEMPLATES};
-use hanse_api::name::project_of_namespace;
+use hanse_api::name::project_namespace;
 use hanse_api::tenants::sleep::{self, AutoSleep, TimerOutcome};
 use hanse_api::tenants::virtual_cluster_instance::{definition, template_name};
 use hanse_api::tenants::{Phase, VirtualClusterInstance};
@@ -80,17 +80,13 @@ impl Reconciler for Spaces {
     const CONCURRENCY: usize = 1;
 
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
-        let all = cache.spaces.instances.iter();
+        let spaces = &cache.spaces;
         match change {
             Change::Space { key, .. } => vec![key.clone()],
             Change::SpaceTemplate(name) => cache.spaces.templates.tenants_of(name).cloned().collect(),
-            Change::Project(name) => {
-                let affected = all.filter(|(key, _)| project_of_namespace(&key.namespace) == Some(name));
-                affected.map(|(key, _)| key.clone()).collect()
-            }
+            Change::Project(name) => spaces.instances.refs_in(&project_namespace(name)).cloned().collect(),
             Change::Cluster(name) | Change::Observation(name) => {
-                let affected = all.filter(|(_, space)| host(&space.object).is_none_or(|host| host == name));
-                affected.map(|(key, _)| key.clone()).collect()
+                spaces.hosted_by(name).chain(&spaces.unplaced).cloned().collect()
             }
             Change::Region(_) | Change::Policy(_) => self.keys(cache),
             _ => Vec::new(),

@@ -39,6 +39,10 @@ pub(crate) async fn update_tenant(
     let mut ops = vec![Op::put(tenants.key(&object_ref.name), tenant, Some(expected))?];
     ops.extend(extra_ops);
     let before = tenants.local().get_opt(&object_ref.name).await?;
+    if before.as_ref().is_some_and(|before| before.revision > expected) {
+        // The cache lags behind the replica. The commit would fail too, but only after a round trip.
+        return Err(StepError::Conflict(format!("VirtualClusterInstance {object_ref}")));
+    }
     // If the stored revision differs, the commit fails anyway.
     if let Some(before) = before.filter(|before| before.revision == expected) {
         let (before, after) = (&before.status, &tenant.status);

@@ -37,7 +37,7 @@ use self::deletion::{plan_deletion, plan_finalization};
 use super::conditions::{self, ISOLATED, ONLINE, READY, RECONCILED, SCHEDULED, STORE_LIMITED, SYNCED};
 use super::events::update_tenant;
 use super::observed_conditions::{HostState, deployed, isolated, online, ready};
-use super::template_conditions::start_blocker;
+use super::template_conditions::{render_expected_by, start_blocker};
 use super::{helm, replicas, restore, sleep_status, upgrades};
 use crate::agents::intents::tenant_intent;
 use crate::cache::{Change, ManagementCache};
@@ -141,6 +141,10 @@ impl Reconciler for TenantLifecycle {
                 }
                 if let Some(deadline) = crate::placement::failover::expected_by(cache, key, now) {
                     // Reporting the lost host would conflict with the failover, and fail the requests that wait for it.
+                    return Plan::requeue(deadline);
+                }
+                if let Some(deadline) = render_expected_by(&tenant.object, now) {
+                    // A write would conflict with that of the template, which also makes it obsolete.
                     return Plan::requeue(deadline);
                 }
                 let plan = plan_status_update(key, tenant, "status changed", |status| {
@@ -571,5 +575,16 @@ mod tests {
             ("InvalidAnnotation", 0)
         );
         assert!(status.message.contains("simulated-nodes"), "{}", status.message);
+    }
+
+    #[test]
+    fn status_of_a_new_tenant_waits_for_its_template_but_not_for_ever() {
+        let (mut fixture, mut demo) = (Fixture::new(), vci("demo"));
+        demo.spec.template_ref = serde_json::from_str(r#"{"name": "small"}"#).unwrap();
+        demo.status.conditions.set(Condition::yes(SCHEDULED, "", ""), 1, START);
+        fixture.tenant(&demo).store("demo", "eu");
+        let plan_at = |now| lifecycle().plan(&fixture.cache, &tenant_ref("demo"), now);
+        assert!(plan_at(START).steps.is_empty());
+        assert_eq!(plan_at(plan_at(START).requeue_at.unwrap()).steps.len(), 1);
     }
 }

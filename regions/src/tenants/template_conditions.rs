@@ -1,18 +1,22 @@
 //! The conditions that describe how a tenant cluster relates to its template.
 
+use std::time::Duration;
+
 use hanse_api::tenants::virtual_cluster_instance::template_name;
 use hanse_api::tenants::{InstanceKind, VirtualClusterInstance};
-use hanse_api::{Condition, Conditions};
+use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_template::TemplateError;
 use hanse_template::update::{Action, Target};
 
-use super::conditions::SYNCED;
+use super::conditions::{SCHEDULED, SYNCED};
 use super::template_cache::CachedTemplate;
 
 /// The template exists, and can be rendered for the tenant cluster. It affects readiness only until the first start.
 pub const TEMPLATE_RESOLVED: &str = "TemplateResolved";
 /// The definition is that of the template's latest content. It never affects readiness.
 pub const TEMPLATE_SYNCED: &str = "TemplateSynced";
+/// Time for which the status of a new tenant cluster waits for its template.
+const RENDER_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Returns true if a tenant cluster may not start yet, because its template has not been applied.
 ///
@@ -20,6 +24,13 @@ pub const TEMPLATE_SYNCED: &str = "TemplateSynced";
 pub(crate) fn awaits_template(tenant: &VirtualClusterInstance) -> bool {
     let status = &tenant.status;
     template_name(tenant).is_some() && status.applied_template.is_none() && status.kubernetes_version.is_empty()
+}
+
+/// Returns the time by which the template of a newly placed tenant cluster should be rendered, if that is pending.
+pub(crate) fn render_expected_by(tenant: &VirtualClusterInstance, now: Timestamp) -> Option<Timestamp> {
+    let conditions = &tenant.status.conditions;
+    let deadline = conditions.find(SCHEDULED)?.last_transition_time.plus(RENDER_DEADLINE);
+    (awaits_template(tenant) && conditions.find(TEMPLATE_SYNCED).is_none() && now < deadline).then_some(deadline)
 }
 
 /// Returns the `VirtualClusterSynced` condition of a tenant cluster that [`awaits_template`].

@@ -1,4 +1,5 @@
 //! Drains a region and runs a drill, and checks that neither is accepted if it would endanger the quorum.
+//! The tenant fails back after the drain, and a user cancels its failback after the drill.
 
 use anyhow::{Context as _, Result, ensure};
 use hanse_e2e::{Background, Installation, ensure_fails};
@@ -61,6 +62,19 @@ fn check_drain(installation: &Installation, context: &str) -> Result<()> {
     installation.hanse("region undrain us").map(drop)
 }
 
+fn check_failback(installation: &Installation, context: &str) -> Result<()> {
+    installation.hanse("placement-policy create soon --failback-after 5s")?;
+    installation.hanse("update work --placement-policy soon")?;
+    eventually("the failback", || {
+        let tenant = installation.json("get work")?;
+        let change = &tenant["status"]["placement"]["history"][1];
+        ensure!(change["failback"] == true && change["to"] == "us", "{tenant}");
+        ensure!(change["readyAt"].is_string(), "{tenant}");
+        installation.kubectl(context, "get configmap drained")
+    })?;
+    installation.hanse("update work --placement-policy=").map(drop)
+}
+
 /// Waits until the only drill is in one of `phases`, and returns it.
 fn wait_for_drill(installation: &Installation, phases: &[&str]) -> Result<Value> {
     eventually("the drill", || {
@@ -110,6 +124,9 @@ fn region_is_drained_and_a_drill_ends_without_its_client() -> Result<()> {
     let context = installation.create_tenant("work", "us")?;
     check_bad_input(&installation)?;
     check_drain(&installation, &context)?;
+    check_failback(&installation, &context)?;
     check_drill(&installation, &context)?;
+    let output = installation.hanse(&format!("move work --to {}", host(&installation)?))?;
+    ensure!(output.contains("does not return to region us"), "{output}");
     installation.finish()
 }

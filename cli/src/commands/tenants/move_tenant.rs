@@ -62,6 +62,7 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
         && !to.is_empty()
         && host(&before) == to
         && placement.requested_cluster.is_empty()
+        && placement.displaced_from.is_empty()
     {
         return app.output.line(&format!("{name} is already on {to}"));
     }
@@ -85,6 +86,11 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
         .send(app, InstanceKind::Tenant, name, request)
         .await?;
     let MoveRequest { from, .. } = management.parse(&response)?;
+    if from == *to {
+        let (region, note) = (&placement.displaced_from, if args.dry_run { " (dry run)" } else { "" });
+        let outcome = format!("{name} stays on {to}, and does not return to region {region}{note}");
+        return app.output.line(&outcome);
+    }
     let route = match from.as_str() {
         "" => format!("to {to}"),
         from => format!("from {from} to {to}"),

@@ -286,6 +286,18 @@ async fn move_to_an_unfit_cluster_is_rejected_without_revealing_others() {
 }
 
 #[tokio::test]
+async fn move_to_the_current_host_cancels_a_failback() {
+    let fixture = start(|_| {}).await;
+    edit(&fixture, &VIRTUAL_CLUSTER_INSTANCES, "demo", |tenant| {
+        tenant["status"]["placement"] = json!({ "cluster": "eu", "displacedFrom": "us" });
+    })
+    .await;
+    move_to(&fixture.bob(), "eu").await.ok();
+    let tenant = fixture.bob().get(&format!("{TENANTS}/demo")).await.ok();
+    assert!(tenant["status"]["placement"]["displacedFrom"].is_null(), "{tenant}");
+}
+
+#[tokio::test]
 async fn members_cannot_move_a_tenant_cluster_too_often() {
     let fixture = start(|_| {}).await;
     let change = json!({ "reason": "Move", "movedAt": SystemClock::new().wall(), "asleep": true });

@@ -17,7 +17,7 @@ use hanse_controller::{CachedObject, ObjectRef};
 use super::{MOVE_REJECTED, announced_epoch, failback, health};
 use crate::agents::health::AGENT_CONNECTED;
 use crate::cache::ManagementCache;
-use crate::placement::index::{FAILBACK_BLOCKED, refusal, starting_since};
+use crate::placement::index::{Awaited, FAILBACK_BLOCKED, refusal, starting_since};
 use crate::placement::reservations::{PACING_INTERVAL, Reservations};
 use crate::placement::status::{self, INVALID_POLICY};
 use crate::tenants::conditions::{CONFIGURATION_APPLIED, READY};
@@ -37,8 +37,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const STARTUP_GRACE: Duration = Duration::from_secs(30);
 /// Time for which the status does not report a lost host, because the failover is about to replace it.
 const FAILOVER_DEADLINE: Duration = Duration::from_secs(10);
-/// Interval at which a blocked tenant cluster checks for free capacity.
-pub(super) const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
+/// Longest wait of a delayed move. It covers the rare changes that release none, such as a tenant that shrinks.
+pub(super) const RETRY: Duration = Duration::from_secs(60);
 
 /// A tenant cluster that has a host, and is neither external nor being deleted.
 pub(super) struct Subject<'a> {
@@ -135,8 +135,8 @@ impl<'a> Subject<'a> {
 pub(super) enum Decision {
     /// It has no cause to move. It may have one at the given time.
     Stay(Option<Timestamp>),
-    /// It has to move, but not before this time.
-    Wait(Timestamp),
+    /// It has to move, but waits for a change on these hosts, or until this time.
+    Wait(Awaited, Timestamp),
     /// It moves to the cluster `to`.
     Move { to: String, reason: HostChangeReason },
     /// It should move, but cannot. The message has the remedy.
@@ -159,6 +159,7 @@ pub(super) fn decide(
         Err(Decision::Stay(None)) => return failback::decide(cache, reserved, subject, now),
         Err(decision) => return decision,
     };
+    let retry_at = next_check(cache, subject, now);
     let blocked = |otherwise: &'static str, message: String| Decision::Blocked {
         reason: if reason == HostChangeReason::Move {
             MOVE_REJECTED
@@ -166,7 +167,7 @@ pub(super) fn decide(
             otherwise
         },
         message,
-        retry_at: Some(now.plus(BLOCKED_INTERVAL)),
+        retry_at: Some(retry_at),
     };
     let (project, rules) = match subject.rules(cache) {
         Ok(found) => found,
@@ -174,9 +175,8 @@ pub(super) fn decide(
     };
     // A planned move whose host is already fenced is an outage, and so it does not wait.
     let may_wait = reason == HostChangeReason::Failover || !subject.is_fenced();
-    let wait = Decision::Wait(now.plus(PACING_INTERVAL));
     if may_wait && is_deferred(cache, subject, reason, now) {
-        return wait;
+        return Decision::Wait(Awaited::Host(subject.host().to_owned()), retry_at);
     }
     let mut candidates = subject.candidates(cache, project, &rules);
     if reason == HostChangeReason::Failover
@@ -193,14 +193,23 @@ pub(super) fn decide(
     // The tenants of a lost host are down already, so they start as new or woken ones do.
     let is_lost = reason == HostChangeReason::Failover && !cache.session_state(subject.host()).connected;
     candidates.retain(|c| c.preference == best.preference);
-    keep_available(cache, reserved, subject, &mut candidates, may_wait && !is_lost, now);
+    let turn_at = keep_available(cache, reserved, subject, &mut candidates, may_wait && !is_lost, now);
+    let wait = Decision::Wait(Awaited::Any, turn_at.min(retry_at));
     target(subject, reason, &candidates).map_or(wait, |target| Decision::Move {
         to: target.cluster.clone(),
         reason,
     })
 }
 
+/// Returns the time at which a delayed move is decided again if nothing changes.
+fn next_check(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Timestamp {
+    let deadlines = [failover_due_at(cache, subject), upgrade_deadline(subject.status())];
+    let ahead = deadlines.into_iter().flatten().filter(|at| *at > now);
+    ahead.fold(now.plus(RETRY), Ord::min)
+}
+
 /// Adds the reserved load to `candidates`. If the move `is_paced`, removes those on which too many others start.
+/// Returns the time at which one may become available without a change of the cache.
 pub(super) fn keep_available(
     cache: &ManagementCache,
     reserved: &mut Reservations,
@@ -208,12 +217,20 @@ pub(super) fn keep_available(
     candidates: &mut Vec<Candidate>,
     is_paced: bool,
     now: Timestamp,
-) {
+) -> Timestamp {
     reserved.prune(cache, now);
+    let turn_at = if candidates.iter().any(|c| reserved.has_any_on(&c.cluster)) {
+        now.plus(PACING_INTERVAL)
+    } else {
+        let starting = candidates.iter().flat_map(|c| cache.placement.starting.get(&c.cluster));
+        let deadlines = starting.filter_map(|key| start_deadline(cache, key, now));
+        deadlines.fold(now.plus(RETRY), Ord::min)
+    };
     reserved.add_load(cache, subject.key, candidates);
     if is_paced && !subject.status().is_asleep() {
         candidates.retain(|c| starts_on(cache, reserved, &c.cluster, subject.key, now) < MAX_STARTS_PER_HOST);
     }
+    turn_at
 }
 
 /// Returns the time by which a tenant cluster should have a new host, if it is about to fail over from a lost one.
@@ -286,7 +303,7 @@ fn cause(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Resu
                  wait for the next attempt at {until}",
                 change.from, change.failure
             ),
-            retry_at: Some(now.plus(BLOCKED_INTERVAL)),
+            retry_at: Some(until.min(next_check(cache, subject, now))),
         });
     }
     if !is_due {
@@ -362,8 +379,18 @@ fn is_deferred(cache: &ManagementCache, subject: &Subject<'_>, reason: HostChang
 
 /// Returns true if a tenant cluster is being upgraded, and for less than [`MAX_UPGRADE_WAIT`].
 pub(super) fn is_upgrading(status: &VciStatus, now: Timestamp) -> bool {
-    let condition = status.conditions.find(CONFIGURATION_APPLIED);
-    condition.is_some_and(|c| c.reason == UPGRADING && now.since(c.last_transition_time) < MAX_UPGRADE_WAIT)
+    upgrade_deadline(status).is_some_and(|at| now < at)
+}
+
+fn upgrade_deadline(status: &VciStatus) -> Option<Timestamp> {
+    let condition = status.conditions.find(CONFIGURATION_APPLIED)?;
+    (condition.reason == UPGRADING).then(|| condition.last_transition_time.plus(MAX_UPGRADE_WAIT))
+}
+
+/// Returns the time until which the start of a moved control plane holds back other moves, if it still does.
+fn start_deadline(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Option<Timestamp> {
+    let deadline = starting_since(&cache.placed(key)?.0.object.status)?.plus(START_TIMEOUT);
+    (now < deadline).then_some(deadline)
 }
 
 /// Returns the requested host, or else the best one. The error has the reason and the remedy.
@@ -390,11 +417,8 @@ fn starts_on(
     own: &ObjectRef,
     now: Timestamp,
 ) -> usize {
-    let starting = cache.placement.starting.get(cluster).iter().filter(|key| {
-        let tenant = cache.placed(key).map(|(tenant, _)| &tenant.object);
-        let since = tenant.and_then(|tenant| starting_since(&tenant.status));
-        since.is_some_and(|since| now.since(since) < START_TIMEOUT)
-    });
+    let starting = cache.placement.starting.get(cluster).iter();
+    let starting = starting.filter(|key| start_deadline(cache, key, now).is_some());
     let planned = reserved.starts_on(cache, cluster).filter(|key| *key != own);
     count_starts(
         starting.chain(planned).map(|key| key.namespace.as_str()),

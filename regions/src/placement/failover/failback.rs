@@ -3,8 +3,6 @@
 //! Only the loss of a host and a drain set `status.placement.displacedFrom`. A tenant cluster that leaves because its
 //! control plane fails there stays away, so a failback that is undone is not repeated.
 
-use std::time::Duration;
-
 use hanse_api::Timestamp;
 use hanse_api::fleet::placement::{Candidate, PlacementRequest, Rules, choose};
 use hanse_api::fleet::{HostChange, HostChangeReason};
@@ -12,14 +10,11 @@ use hanse_api::kinds::ANNOTATION_REQUESTED_REGION;
 use hanse_api::tenants::Phase;
 
 use super::MOVE_REJECTED;
-use super::decision::{Decision, Subject, is_upgrading, keep_available};
+use super::decision::{Decision, RETRY, Subject, is_upgrading, keep_available};
 use super::health::suspect_hosts;
 use crate::cache::ManagementCache;
-use crate::placement::index::{FAILBACK_BLOCKED, refusal};
-use crate::placement::reservations::{PACING_INTERVAL, Reservations};
-
-/// Interval at which a blocked failback is checked again.
-pub(super) const RETRY: Duration = Duration::from_secs(60);
+use crate::placement::index::{Awaited, FAILBACK_BLOCKED, refusal};
+use crate::placement::reservations::Reservations;
 
 /// Returns true if `change` is a requested move that has succeeded.
 pub(super) fn sets_region(change: &HostChange) -> bool {
@@ -86,6 +81,7 @@ pub(super) fn decide(
     let mut candidates = subject.candidates(cache, project, &rules);
     candidates.retain(|c| c.region == *region && c.online && !c.must_download);
     let next_due = candidates.iter().map(due_at).min();
+    let later = candidates.iter().map(due_at).filter(|at| *at > now).min();
     let suspect = suspect_hosts(cache, &subject.tenant.object, now);
     candidates.retain(|c| due_at(c) <= now && !suspect.contains(&c.cluster.as_str()));
     if candidates.is_empty() || is_upgrading(status, now) {
@@ -99,8 +95,12 @@ pub(super) fn decide(
             retry_at: Some(now.plus(RETRY)),
         };
     }
-    keep_available(cache, reserved, subject, &mut candidates, !subject.is_fenced(), now);
-    choose(&any, &candidates).map_or(Decision::Wait(now.plus(PACING_INTERVAL)), |target| Decision::Move {
+    let turn_at = keep_available(cache, reserved, subject, &mut candidates, !subject.is_fenced(), now);
+    let wait = Decision::Wait(
+        Awaited::Region(region.clone()),
+        later.map_or(turn_at, |at| at.min(turn_at)),
+    );
+    choose(&any, &candidates).map_or(wait, |target| Decision::Move {
         to: target.cluster.clone(),
         reason: HostChangeReason::Move,
     })

@@ -3,6 +3,8 @@
 //! The volume claims are read from the tenant's key space when the step runs. Unlike a report of the agent, that is
 //! exact even if the host is unreachable or the tenant sleeps.
 
+use std::time::Duration;
+
 use hanse_api::fleet::HostChangeReason;
 use hanse_api::fleet::placement::HAS_VOLUMES;
 use hanse_api::tenants::loss::{Operation, WORK_IN_PROGRESS};
@@ -11,11 +13,13 @@ use hanse_controller::{Plan, StepCtx, StepError};
 use hanse_nodes::Inspector;
 use hanse_state::{Access, keys, pb};
 
-use super::decision::{BLOCKED_INTERVAL, Subject};
-use super::{MOVE_REJECTED, RELOCATED, Step, failback, plan_refusal, plan_reinstatement};
+use super::decision::{RETRY, Subject};
+use super::{MOVE_REJECTED, RELOCATED, Step, plan_refusal, plan_reinstatement};
 use crate::cache::ManagementCache;
 use crate::placement::index::{FAILBACK_BLOCKED, starting_since};
 
+/// Interval between checks of volume claims and work. They are in the tenant's key space, which no cache watches.
+const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
 /// Prefix of the keys under which kube-apiserver stores volume claims.
 const CLAIMS: &str = "/registry/persistentvolumeclaims/";
 
@@ -69,7 +73,7 @@ pub(super) fn plan_guarded(
         "move to cluster {}, unless that loses something",
         step.tenant.status.placement.cluster
     );
-    let interval = if is_failback { failback::RETRY } else { BLOCKED_INTERVAL };
+    let interval = if is_failback { RETRY } else { BLOCKED_INTERVAL };
     Plan::one(description, step).with_requeue(Some(now.plus(interval)))
 }
 

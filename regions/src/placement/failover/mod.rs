@@ -43,7 +43,7 @@ pub(crate) use self::decision::expected_by;
 use self::decision::{Decision, Subject, decide};
 pub(crate) use self::health::{probe_store, suspect_hosts};
 pub use self::metrics::FailoverMetrics;
-use super::index::{RELOCATED, refusal};
+use super::index::{Awaited, FAILBACK_BLOCKED, RELOCATED, refusal};
 use super::reservations::{Reservation, Reservations, SharedReservations};
 use super::status::set_host;
 use crate::audit::with_change_reason;
@@ -106,6 +106,7 @@ impl Reconciler for Failover {
         let mut keys: Vec<&ObjectRef> = match change {
             Change::Tenant(key) | Change::Store(key, _) => vec![key],
             Change::Cluster(name) | Change::SessionState(name) => {
+                cache.release_moves(name);
                 let displaced = index.displaced.get(cache.region_of_cluster(name).unwrap_or_default());
                 let hosted = cache.hosted_by(name).map(|(key, _)| key);
                 hosted.chain(displaced).chain(&index.refused).collect()
@@ -116,7 +117,8 @@ impl Reconciler for Failover {
             _ => Vec::new(),
         };
         keys.retain(|key| needs_attention(cache, key));
-        keys.into_iter().cloned().collect()
+        let released = std::mem::take(&mut index.delayed.lock().released);
+        keys.into_iter().cloned().chain(released).collect()
     }
 
     fn keys(&self, cache: &ManagementCache) -> Vec<ObjectRef> {
@@ -125,20 +127,31 @@ impl Reconciler for Failover {
     }
 
     fn plan(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        let wait_for = |awaited| cache.placement.delayed.lock().waiting.set(key, awaited);
+        wait_for(None);
         let Some(subject) = Subject::find(cache, key) else {
             return Plan::converged();
         };
         let mut reserved = self.reservations.lock();
         match decide(cache, &mut reserved, &subject, now) {
             Decision::Move { to, reason } => plan_move(cache, &mut reserved, &subject, &to, reason, now),
-            Decision::Wait(until) => Plan::requeue(until),
+            Decision::Wait(awaited, until) => {
+                wait_for(Some(awaited));
+                Plan::requeue(until)
+            }
             _ if subject.is_fenced() => plan_reinstatement(cache, &subject),
             Decision::Stay(check_at) => plan_stay(&subject, check_at, now),
             Decision::Blocked {
                 reason,
                 message,
                 retry_at,
-            } => plan_refusal(&subject, Condition::no(RELOCATED, reason, message), now).with_requeue(retry_at),
+            } => {
+                wait_for(Some(match reason {
+                    FAILBACK_BLOCKED => Awaited::Region(subject.status().placement.displaced_from.clone()),
+                    _ => Awaited::Any,
+                }));
+                plan_refusal(&subject, Condition::no(RELOCATED, reason, message), now).with_requeue(retry_at)
+            }
         }
     }
 
@@ -238,6 +251,9 @@ fn plan_move(
     let (is_failover, failure) = (reason == HostChangeReason::Failover, subject.failure(cache, now));
     let failing_since = failure.and(status.placement.failing_since.take());
     let is_return = health::undoable(&status.placement.history).is_some_and(|undone| undone.from == to);
+    // The time that a tenant cluster has slept on a lost host is not downtime.
+    let woken_at = status.sleep.last_wake.as_ref().map(|wake| wake.time);
+    let missed_since = cache.session_state(from).since.max(woken_at.unwrap_or_default());
     let change = HostChange {
         reason,
         from: from.to_owned(),
@@ -248,7 +264,7 @@ fn plan_move(
         to: to.to_owned(),
         to_region: cache.region_of_cluster(to).unwrap_or_default().to_owned(),
         epoch,
-        lost_at: is_failover.then(|| failing_since.unwrap_or_else(|| cache.session_state(from).since)),
+        lost_at: is_failover.then(|| failing_since.unwrap_or(missed_since)),
         moved_at: Some(now),
         ready_at: None,
         asleep: status.is_asleep(),

@@ -236,12 +236,28 @@ async fn mass_moves_respect_capacity_and_only_planned_ones_are_paced() {
             ["ap", "eu", "us"].map(|c| tenants_on(&sim, c)),
             [1, MAX_STARTS_PER_HOST + early, 3 - early]
         );
+        let plans = || {
+            let all = sim.status();
+            all.iter()
+                .find(|(_, s)| s.controller == "failover")
+                .unwrap()
+                .1
+                .stats
+                .plans
+        };
+        let before = plans();
+        advance(&sim, 10).await;
+        assert_eq!(plans(), before, "delayed moves do not poll");
         *sim.agents["eu"].behaviour.lock() = AgentBehaviour::Normal;
         advance(&sim, 10).await;
         assert_eq!(
             ["ap", "eu", "us"].map(|c| tenants_on(&sim, c)),
             [1, MAX_STARTS_PER_HOST + 2, 1]
         );
+        let moved = sim.agents["eu"].last_intent().unwrap().tenants.remove(0);
+        sim.delete_vci(&moved.name).await;
+        advance(&sim, 10).await;
+        assert_eq!(tenants_on(&sim, "us"), 0, "free capacity releases the blocked move");
     }
 }
 
@@ -335,6 +351,9 @@ async fn sleeping_tenant_leaves_a_lost_host_when_it_wakes_and_a_deleted_one_stay
         ("ap 2", Phase::Ready)
     );
     assert!(sim.vci("unwanted").await.is_none());
+    let moved = status(&sim).await;
+    let woken_at = moved.sleep.last_wake.as_ref().map(|wake| wake.time);
+    assert_eq!(moved.placement.history[0].lost_at, woken_at, "sleep is not downtime");
 
     sim.cluster_online("eu");
     sim.run_until_quiet().await;

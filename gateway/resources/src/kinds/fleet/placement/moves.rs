@@ -59,6 +59,13 @@ async fn request_move(
     let store: Option<Stored<TenantStore>> = context.api().within(&info.namespace).get_opt(&info.name).await?;
     let has_host = store.is_some_and(|store| !store.spec.cluster.is_empty());
     check_state(&tenant.object, has_host, sent)?;
+    if has_host && cluster == host(&tenant) && !tenant.status.placement.displaced_from.is_empty() {
+        // This only cancels the failback. The request makes the audit log show a move, and the controller removes it.
+        let placement = &mut tenant.status.placement;
+        (placement.requested_cluster, placement.displaced_from) = (cluster.clone(), String::new());
+        backend.objects.commit(vec![tenant.update()?]).await?;
+        return Ok(cluster.clone());
+    }
     if !is_admin(principal) {
         check_rate(&tenant.status.placement.history, backend.clock.wall())?;
     }
