@@ -61,6 +61,8 @@ fn run(mut arguments: Arguments) -> Result<Report> {
     let out = std::path::absolute(out).context("resolve --out")?;
     let options = RunOptions {
         seed,
+        rtt: arguments.rtt.unwrap_or_default(),
+        failover_seconds: arguments.failover_seconds,
         keep_logs: arguments.keep_logs,
         command: Some(command.clone()),
         ..RunOptions::new(name, schedule, &out)

@@ -21,7 +21,7 @@ pub enum Scenario {
     /// Overlapping faults of every kind, chosen by --seed, for --duration
     #[default]
     Random,
-    /// Kill the region that hosts the tenant, wait until the tenant serves from another, and restore the region
+    /// Isolate and kill the tenant's region, wait until the tenant serves from another, and restore the region
     RegionLoss,
     /// Kill a server, an agent, and both in different regions
     Crashes,
@@ -81,6 +81,12 @@ pub struct Arguments {
     /// Length of the `random` scenario, such as 90s, 10m or 1h [default: 10m]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub duration: Option<Duration>,
+    /// Round-trip time between regions, such as 100ms. Faults add to it [default: 0ms]
+    #[arg(long, value_name = "TIME", value_parser = parse_round_trip)]
+    pub rtt: Option<Duration>,
+    /// Seconds for which a host must be silent before its tenant clusters fail over [default: that of Hanse]
+    #[arg(long, value_name = "N")]
+    pub failover_seconds: Option<u32>,
     /// Directory for the reports [default: target/chaos/SCENARIO-SEED]
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
@@ -110,12 +116,14 @@ impl Arguments {
         self.duration.unwrap_or(DEFAULT_DURATION)
     }
 
-    /// Returns the arguments that select the schedule.
+    /// Returns the arguments that select the schedule and its conditions.
     pub fn schedule_args(&self) -> Vec<String> {
         let seed = self.seed.map(|seed| format!("--seed={seed}"));
         let rounds = self.rounds.map(|rounds| format!("--rounds={rounds}"));
         let duration = self.duration.map(|time| format!("--duration={}s", time.as_secs()));
-        let args = [Some(self.scenario.name()), seed, rounds, duration];
+        let rtt = self.rtt.map(|time| format!("--rtt={}ms", time.as_millis()));
+        let wait = self.failover_seconds.map(|wait| format!("--failover-seconds={wait}"));
+        let args = [Some(self.scenario.name()), seed, rounds, duration, rtt, wait];
         args.into_iter().flatten().collect()
     }
 }
@@ -130,6 +138,12 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     let duration = seconds.map(Duration::from_secs);
     let duration = duration.filter(|duration| !duration.is_zero() && *duration <= MAX_DURATION);
     duration.ok_or_else(|| "write a whole number and a unit, from 1s to 2h, such as 90s or 10m".to_owned())
+}
+
+fn parse_round_trip(text: &str) -> Result<Duration, &'static str> {
+    let millis = text.strip_suffix("ms").and_then(|number| number.parse::<u16>().ok());
+    let millis = millis.ok_or("write a whole number of milliseconds, such as 100ms")?;
+    Ok(Duration::from_millis(millis.into()))
 }
 
 #[cfg(test)]
@@ -155,6 +169,9 @@ mod tests {
             ("", Some("random")),
             ("--seed 7 --duration 2m", Some("random --seed=7 --duration=120s")),
             ("region-loss --rounds 30 --out x", Some("region-loss --rounds=30")),
+            ("--rtt 100ms", Some("random --rtt=100ms")),
+            ("--failover-seconds 5", Some("random --failover-seconds=5")),
+            ("--rtt 100", None),
             ("region-los", None),
             ("--rounds 2", None),
             ("pause --duration 1m", None),

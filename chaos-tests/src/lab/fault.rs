@@ -25,6 +25,11 @@ pub enum Fault {
         /// The region.
         region: String,
     },
+    /// A [`Fault::KillRegion`] behind a [`Fault::Partition`], so that no other region sees a connection close.
+    SilenceRegion {
+        /// The region.
+        region: String,
+    },
     /// SIGKILL of every process in every region.
     KillAll,
     /// SIGSTOP of a server.
@@ -120,6 +125,7 @@ impl Fault {
             Self::KillServer { region }
             | Self::KillAgent { region }
             | Self::KillRegion { region }
+            | Self::SilenceRegion { region }
             | Self::PauseServer { region }
             | Self::PauseAgent { region }
             | Self::PauseRegion { region }
@@ -145,6 +151,7 @@ impl fmt::Display for Fault {
             Self::KillServer { region } => write!(f, "kill the server of {region}"),
             Self::KillAgent { region } => write!(f, "kill the agent of {region}"),
             Self::KillRegion { region } => write!(f, "kill region {region}"),
+            Self::SilenceRegion { region } => write!(f, "isolate and kill region {region}"),
             Self::KillAll => write!(f, "kill every region"),
             Self::PauseServer { region } => write!(f, "pause the server of {region}"),
             Self::PauseAgent { region } => write!(f, "pause the agent of {region}"),

@@ -54,7 +54,7 @@ impl Links {
         let touches = |region: &str| region == source || region == destination;
         for (fault, since) in &self.faults {
             let is_cut = match fault {
-                Fault::Partition { region } => touches(region),
+                Fault::Partition { region } | Fault::SilenceRegion { region } => touches(region),
                 Fault::PartialPartition { a, b } => touches(a) && touches(b),
                 Fault::OneWayPartition { from, to } => from == source && to == destination,
                 Fault::FlappingPartition { region, period_ms } => {
@@ -164,6 +164,7 @@ mod tests {
         };
         for (fault, at, cut) in [
             (Fault::KillAll, 0, ""),
+            (Fault::SilenceRegion { region: eu() }, 0, "eu>us eu>ap us>eu ap>eu"),
             (Fault::Partition { region: eu() }, 0, "eu>us eu>ap us>eu ap>eu"),
             (Fault::PartialPartition { a: us(), b: eu() }, 0, "eu>us us>eu"),
             (Fault::OneWayPartition { from: us(), to: eu() }, 0, "us>eu"),

@@ -129,6 +129,12 @@ impl Lab {
         self.services.unexpected_exits()
     }
 
+    /// Adds `rtt` to the round trip between regions for the rest of the lab's life. It does not count as a fault.
+    pub fn add_round_trip(&self, rtt: Duration) {
+        let millis = u32::try_from(rtt.as_millis() / 2).unwrap_or(u32::MAX);
+        self.relay.add(&Fault::Delay { millis });
+    }
+
     /// Injects `fault`. The server of a [`Fault::MembershipChange`] joins in the background, as soon as it can.
     ///
     /// # Errors

@@ -47,7 +47,7 @@ fn target(faults: &[Fault], own: &str, role: Role) -> Target {
     let of_fault = |fault: &Fault| match (fault, role) {
         (_, Role::LoadBalancer) => Target::Running,
         (Fault::KillAll, _) => Target::Killed,
-        (Fault::KillRegion { region }, _)
+        (Fault::KillRegion { region } | Fault::SilenceRegion { region }, _)
         | (Fault::KillServer { region } | Fault::WipeDisk { region }, Role::Server)
         | (Fault::KillAgent { region }, Role::Agent)
             if region == own =>
@@ -372,6 +372,7 @@ mod tests {
             (vec![], [Running; 4]),
             (vec![Fault::KillRegion { region: "us".into() }], [Running; 4]),
             (vec![Fault::KillRegion { region: region() }], [Killed; 4]),
+            (vec![Fault::SilenceRegion { region: region() }], [Killed; 4]),
             (vec![Fault::KillAll, pause.clone()], [Killed; 4]),
             (vec![kill_server, pause], [Killed, Paused, Paused, Paused]),
             (

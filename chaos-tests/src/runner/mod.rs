@@ -6,6 +6,7 @@ mod tenants;
 use std::fs;
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -30,6 +31,10 @@ pub struct RunOptions {
     pub schedule: Schedule,
     /// Seed of the workloads and the network.
     pub seed: u64,
+    /// Round-trip time between regions without a fault.
+    pub rtt: Duration,
+    /// Wait before a failover, in seconds, if it is not the default.
+    pub failover_seconds: Option<u32>,
     /// The workloads.
     pub selection: Selection,
     /// Additional environment of every `hanse` process.
@@ -55,6 +60,8 @@ impl RunOptions {
             name: name.into(),
             schedule,
             seed: 1,
+            rtt: Duration::ZERO,
+            failover_seconds: None,
             selection: Selection::default(),
             env: Vec::new(),
             out: out.into(),
@@ -143,6 +150,10 @@ async fn run_and_check(options: &RunOptions, dir: &Path, signals: &mut Signals) 
 }
 
 async fn observe(options: &RunOptions, lab: &mut Lab) -> Result<(History, Observations)> {
+    if let Some(seconds) = options.failover_seconds {
+        Workloads::set_failover_wait(&lab.access(), seconds).await?;
+    }
+    lab.add_round_trip(options.rtt);
     progress("creating the tenant clusters and starting the clients");
     let recorder = Recorder::new();
     let workloads = Workloads::start(lab.access(), recorder.clone(), &options.selection, options.seed);

@@ -167,7 +167,7 @@ impl Action {
             Self::Fault(fault) => match fault {
                 Fault::KillServer { .. } => "kill-server",
                 Fault::KillAgent { .. } => "kill-agent",
-                Fault::KillRegion { .. } => "kill-region",
+                Fault::KillRegion { .. } | Fault::SilenceRegion { .. } => "kill-region",
                 Fault::KillAll => "kill-all",
                 Fault::PauseServer { .. } => "pause-server",
                 Fault::PauseAgent { .. } => "pause-agent",

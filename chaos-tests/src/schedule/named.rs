@@ -8,7 +8,7 @@ use crate::scenario::Scenario;
 pub(super) fn rounds(scenario: Scenario) -> Option<Vec<Round>> {
     let rounds = match scenario {
         Scenario::Random => return None,
-        Scenario::RegionLoss => vec![vec![region_loss()]],
+        Scenario::RegionLoss => vec![vec![Step::until_failover(Fault::SilenceRegion { region: HOST.into() })]],
         Scenario::Crashes => crashes(),
         Scenario::TotalOutage => vec![vec![Step::fault(1, 3, Fault::KillAll)]],
         Scenario::Pause => pauses(),

@@ -83,7 +83,7 @@ fn named_schedules_never_risk_data() {
 fn named_and_random_schedules_each_cover_every_action() {
     let random = Vec::from_iter((0..5).flat_map(|seed| random::rounds(seed, HOUR)));
     assert_eq!(kinds(&random), kinds(&named_rounds()));
-    // The 18 faults, a move and a drain.
+    // The 18 kinds of faults, a move and a drain.
     assert_eq!(kinds(&random).len(), 20);
 }
 
