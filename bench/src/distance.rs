@@ -1,7 +1,7 @@
 //! The installation of the benchmarks with distance: three regions of the chaos lab, with delayed links.
 
 use crate::measure::curves::Curves;
-use crate::measure::requests::{API, get, post};
+use crate::measure::requests::{API, create, get};
 use crate::measure::table::{machine, version};
 use anyhow::{Context as _, Result, ensure};
 use hanse_api::fleet::placement_policy::{ANNOTATION_PLACEMENT_POLICY, DEFAULT_FAILOVER_AFTER_SECONDS};
@@ -49,8 +49,7 @@ impl Setup {
         let run = Box::pin(async {
             let mut lab = Lab::start(options).await?;
             self.prepare(&lab).await?;
-            let millis = u32::try_from(rtt.as_millis() / 2)?;
-            lab.inject(&Fault::Delay { millis }).await?;
+            lab.add_round_trip(rtt);
             work(&mut lab).await?;
             let exits = lab.unexpected_exits();
             ensure!(exits.is_empty(), "the results are not valid: {exits:?}");
@@ -73,12 +72,11 @@ impl Setup {
         .await
     }
 
-    /// Makes `region` go silent, and returns that time. It is cut off first, so no peer sees a connection close.
+    /// Makes `region` go silent, and returns that time.
     pub(crate) async fn lose_region(&self, lab: &mut Lab, region: &str) -> Result<Instant> {
         let (lost_at, percent) = (Instant::now(), self.loss);
-        lab.inject(&Fault::Partition { region: region.into() }).await?;
         lab.inject(&Fault::PacketLoss { percent, jitter_ms: 0 }).await?;
-        lab.inject(&Fault::KillRegion { region: region.into() }).await?;
+        lab.inject(&Fault::SilenceRegion { region: region.into() }).await?;
         Ok(lost_at)
     }
 
@@ -88,19 +86,23 @@ impl Setup {
         format!("Failover with a wait of {wait} s and {loss} % packet loss (s)")
     }
 
-    /// Writes the results of the benchmark `name`, with its `size`, the build and the load of the machine.
-    pub(crate) fn write(&self, name: &str, size: &str, curves: &Curves) -> Result<()> {
+    /// Writes the results of the benchmark `name`, with its `size`, the build and the load of the machine. Returns
+    /// the `outcome` of the run, whose results are incomplete if it has failed.
+    pub(crate) fn write(&self, name: &str, size: &str, curves: &Curves, outcome: Result<()>) -> Result<()> {
         let binary = hanse_binary();
         let build = binary.iter().nth_back(1).unwrap_or_default().display();
         let load = std::fs::read_to_string("/proc/loadavg").context("read the load average")?;
-        let preface = format!(
+        let mut preface = format!(
             "# Results of `cargo xtask bench {name}`\n\n- {size}.\n- {}, from the directory `{build}`.\n- {}.\n\
              - Load averages at the end: {}.\n- The Raft leaders are in {LEADER}, and all data is on tmpfs.\n",
             version(&binary, &["--version"])?,
             machine(),
             Vec::from_iter(load.split(' ').take(3)).join(", "),
         );
-        curves.write(&self.out, name, &preface)
+        if let Err(error) = &outcome {
+            preface += &format!("- **The run has failed:** {error:#}\n");
+        }
+        outcome.and(curves.write(&self.out, name, &preface))
     }
 }
 
@@ -114,5 +116,5 @@ pub(crate) async fn create_project(client: &Client, name: String) -> Result<()> 
             "requireTemplate": { "disabled": true },
         },
     });
-    post(client, &format!("{API}/projects"), project).await.map(drop)
+    create(client, &format!("{API}/projects"), project).await
 }

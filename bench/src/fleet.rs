@@ -2,9 +2,9 @@
 //! of a lost region get new hosts. `docs/bench/distance.md` describes the method.
 
 use crate::distance::{LEADER, Setup, TENANTS, create_project, parse_duration};
-use crate::light_agent::{LightAgent, TUNNEL_PORT, enrol};
+use crate::light_agent::{ENROL_CONCURRENCY, LightAgent, TUNNEL_PORT, enrol, raise_file_limit};
 use crate::measure::curves::Curves;
-use crate::measure::requests::{API, get, poll, post, wait_for_status};
+use crate::measure::requests::{API, create, get, poll, wait_for_status};
 use crate::measure::stats::median_time;
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
@@ -13,7 +13,7 @@ use hanse_api::kinds::ANNOTATION_REQUESTED_REGION;
 use hanse_api::nodes::claim::INITIALIZED;
 use hanse_chaos_tests::lab::{Access, Lab, REGIONS};
 use hanse_e2e::usage::{cpu_time, memory_mib};
-use hanse_tunnel::{ServerAddress, Servers};
+use hanse_tunnel::{ServerAddress, Servers, Settings};
 use http::Request;
 use kube::Client;
 use serde_json::{Value, json};
@@ -77,7 +77,8 @@ pub fn run(options: &Options) -> Result<()> {
     ensure!(awake > 0 || claims == 0, "--awake=0 needs --claims=0");
     ensure!(options.agents >= REGIONS.len(), "--agents must be at least 3");
     let mut curves = Curves::new("tenants");
-    options.setup.run(options.rtt, async |lab| {
+    raise_file_limit()?;
+    let outcome = options.setup.run(options.rtt, async |lab| {
         let access = lab.access();
         let agents = REGIONS.into_iter().cycle().take(options.agents).map(|region| {
             let (intent, start_time) = (Default::default(), options.start_time);
@@ -97,13 +98,13 @@ pub fn run(options: &Options) -> Result<()> {
             failed = try_join_all(REGIONS.map(|region| run_agents(&access, region, &agents))) => failed.map(drop),
             measured = fleet.measure(lab) => measured,
         }
-    })?;
+    });
     let size = format!(
         "{tenants} tenant clusters in {} projects, of which the last {awake} are awake, with {claims} node claims.\n\
          - {} agents, on which a start takes {:?}. The round-trip time is {:?}",
         options.projects, options.agents, options.start_time, options.rtt
     );
-    options.setup.write("fleet", &size, &curves)
+    options.setup.write("fleet", &size, &curves, outcome)
 }
 
 async fn concurrently(requests: impl Iterator<Item = impl Future<Output = Result<()>>>) -> Result<()> {
@@ -122,11 +123,11 @@ async fn run_agents(access: &Access, region: &'static str, agents: &[(&'static s
     let (client, address, agents) = (access.client(region)?, address(region)?, agents.to_vec());
     let run = async move || {
         let own = agents.into_iter().enumerate().filter(|(_, (own, _))| *own == region);
-        concurrently(own.map(async |(n, (_, agent))| {
+        let starts = iter(own.map(async |(n, (_, agent))| {
             let credentials = enrol(&client, &address, format!("c-{n}"), region).await?;
-            agent.start(servers.clone(), credentials).map(drop)
-        }))
-        .await?;
+            agent.start(servers.clone(), credentials, Settings::default()).map(drop)
+        }));
+        starts.buffer_unordered(ENROL_CONCURRENCY).try_collect::<()>().await?;
         std::future::pending().await
     };
     access.run_in(region, run).await
@@ -184,7 +185,7 @@ impl Fleet<'_> {
         let node_type = json!({ "name": "gpu", "resources": { "cpu": "8", "memory": "32Gi", "nvidia.com/gpu": "1" } });
         let simulated = json!({ "provisioningSeconds": 0, "gpuStartupSeconds": 0, "nodeTypes": [node_type] });
         let provider = json!({ "metadata": { "name": "bench" }, "spec": { "simulated": simulated } });
-        post(client, &format!("{API}/nodeproviders"), provider).await?;
+        create(client, &format!("{API}/nodeproviders"), provider).await?;
         let clusters = self.agents.len() + REGIONS.len();
         wait_for_status(client, ("clusters", ""), clusters, |status| status["online"] == true).await
     }
@@ -213,8 +214,7 @@ impl Fleet<'_> {
         annotations[ANNOTATION_REQUESTED_REGION] = REGIONS[n % REGIONS.len()].into();
         let metadata = json!({ "name": format!("t-{n}"), "labels": { batch: "true" }, "annotations": annotations });
         let path = format!("{API}/namespaces/p-team-{}/{TENANTS}", n % self.options.projects);
-        post(&self.client, &path, json!({ "metadata": metadata, "spec": spec })).await?;
-        Ok(())
+        create(&self.client, &path, json!({ "metadata": metadata, "spec": spec })).await
     }
 
     async fn create_asleep(&mut self, numbers: Range<usize>) -> Result<()> {

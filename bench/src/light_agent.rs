@@ -1,7 +1,7 @@
 //! An agent that uses the real tunnel and reports as often as `hanse agent` does, but starts no control plane. One
 //! process can run thousands.
 
-use crate::measure::requests::{API, post};
+use crate::measure::requests::{API, create, post};
 use anyhow::{Context as _, Result, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -17,9 +17,10 @@ use hanse_tunnel::{
     AgentEvents, Body, Credentials, Dialer, DialerConfig, EnrolmentToken, RequestHead, Servers, Settings, StoreHead,
     TunnelDeps, UpgradeOutcome, Uplink as _, empty_body, full_body,
 };
-use http::Response;
+use http::{HeaderValue, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use kube::Client;
+use rustix::process::{Resource, getrlimit, setrlimit};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -31,6 +32,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 /// Port of a server's tunnel in a local installation.
 pub(crate) const TUNNEL_PORT: u16 = 8445;
+/// Number of agents that enrol at a time. A server rejects more than 16 from one address.
+pub(crate) const ENROL_CONCURRENCY: usize = 8;
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_REPORT_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,10 +42,17 @@ const QUIET_FAILURES: u32 = 60;
 /// The version that the agent claims to run.
 const KUBERNETES_VERSION: &str = "1.36.3";
 
+/// Raises this process's limit of open files. An agent has two sockets per server.
+pub(crate) fn raise_file_limit() -> Result<()> {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    setrlimit(Resource::Nofile, limit).context("raise the limit of open files")
+}
+
 /// Creates the connected cluster `name` in `region`, and enrols its agent at the tunnel with `address`.
 pub(crate) async fn enrol(client: &Client, address: &str, name: String, region: &str) -> Result<Credentials> {
     let metadata = json!({ "name": name, "annotations": { hanse_api::kinds::ANNOTATION_REGION: region } });
-    post(client, &format!("{API}/clusters"), json!({ "metadata": metadata })).await?;
+    create(client, &format!("{API}/clusters"), json!({ "metadata": metadata })).await?;
     let issued = post(client, &format!("{API}/clusters/{name}/enrolmenttoken"), json!({})).await?;
     let token = EnrolmentToken::parse(issued["status"]["token"].as_str().context("no token was issued")?)?;
     let (key, clock) = (generate_key_pair()?.key, SystemClock::shared());
@@ -85,14 +95,14 @@ impl AgentEvents for LightAgent {
 
 impl LightAgent {
     /// Connects to `servers`, and reports for as long as the async runtime lives.
-    pub(crate) fn start(self, servers: Servers, credentials: Credentials) -> Result<Dialer> {
+    pub(crate) fn start(self, servers: Servers, credentials: Credentials, settings: Settings) -> Result<Dialer> {
         let config = DialerConfig {
             servers,
             credentials,
             version: hanse_runtime::version().to_owned(),
             store: true,
             local: None,
-            settings: Settings::default(),
+            settings,
         };
         let deps = TunnelDeps {
             clock: SystemClock::shared(),
@@ -181,23 +191,29 @@ async fn run_nodes(dialer: Dialer, (tenant, epoch): (String, u64)) {
 
 /// Reports each simulated node that a server asks for as ready.
 async fn report_nodes(dialer: &Dialer, tenant: &str, epoch: u64) -> Result<Infallible> {
-    let call = |path: &'static str, body: Vec<u8>| async move {
-        let head = StoreHead {
+    let call = |path: &'static str, server: HeaderValue, body: Vec<u8>| async move {
+        let mut head = StoreHead {
             tenant: tenant.to_owned(),
             epoch,
             path: path.to_owned(),
             headers: http::HeaderMap::new(),
             needs_leader: false,
         };
+        head.headers.insert(StoreHead::SERVER_HEADER, server);
         let response = dialer.store_call(head, full_body(body)).await?;
         ensure!(response.status().is_success(), "{path}: {}", response.status());
-        Ok(response.into_body())
+        Ok(response)
     };
-    let chunks = call(WATCH_PATH, Vec::new()).await?.into_data_stream();
+    let (mut server, mut kept, mut is_kept) = (HeaderValue::from_static(""), empty_body(), false);
+    let response = call(WATCH_PATH, server.clone(), Vec::new()).await?;
+    let chunks = response.into_body().into_data_stream();
     let chunks = futures::TryStreamExt::map_err(chunks, std::io::Error::other);
     let mut lines = chunks.into_async_read().lines();
     loop {
-        let line = lines.try_next().await?.context("the watch has ended")?;
+        let line = tokio::select! {
+            line = lines.try_next() => line?.context("the watch has ended")?,
+            _ = kept.frame(), if is_kept => anyhow::bail!("the server has dropped the report"),
+        };
         if line.trim().is_empty() {
             continue;
         }
@@ -216,6 +232,9 @@ async fn report_nodes(dialer: &Dialer, tenant: &str, epoch: u64) -> Result<Infal
             nodes: nodes.collect(),
             ..NodesReport::default()
         };
-        call(REPORT_PATH, serde_json::to_vec(&report)?).await?;
+        let response = call(REPORT_PATH, server.clone(), serde_json::to_vec(&report)?).await?;
+        let (mut head, body) = response.into_parts();
+        server = head.headers.remove(StoreHead::SERVER_HEADER).unwrap_or(server);
+        (kept, is_kept) = (body, head.status == StatusCode::ACCEPTED);
     }
 }

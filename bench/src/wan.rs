@@ -65,7 +65,7 @@ type Figures = Vec<(String, f64)>;
 ///
 /// # Errors
 ///
-/// Returns an error if a system does not start or a workload fails. The results of earlier distances are kept.
+/// Returns an error if a system does not start or a workload fails. The results so far are kept.
 pub fn run(options: &Options) -> Result<()> {
     let mut curves = Curves::new("ms round trip");
     let (seconds, wakes) = (options.seconds, options.wakes);
@@ -77,7 +77,7 @@ pub fn run(options: &Options) -> Result<()> {
                 curves.add(&title, &format!("{system} in {region}"), millis, value);
             }
         };
-        options.setup.run(*rtt, async |lab| {
+        let outcome = options.setup.run(*rtt, async |lab| {
             let access = lab.access();
             for region in options.regions.iter().filter(|_| !options.no_baseline) {
                 add("kube-apiserver", region, baseline(&access, region, options).await?);
@@ -89,8 +89,8 @@ pub fn run(options: &Options) -> Result<()> {
             let lost = options.regions.first().context("--regions is empty")?;
             add("Hanse", lost, fail_over(lab, lost, *rtt, &options.setup).await?);
             Ok(())
-        })?;
-        options.setup.write("wan", &size, &curves)?;
+        });
+        options.setup.write("wan", &size, &curves, outcome)?;
     }
     Ok(())
 }

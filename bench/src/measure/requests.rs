@@ -6,7 +6,7 @@ use http::Request;
 use kube::Client;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 /// Path of the management API's main group.
@@ -14,6 +14,11 @@ pub(crate) const API: &str = "/apis/management.loft.sh/v1";
 /// Maximum time of a wait.
 const TIMEOUT: Duration = Duration::from_secs(1800);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Minimum interval at which a wait for many objects prints its progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
+/// Maximum number of attempts to create an object, and the delay between two.
+const MAX_ATTEMPTS: u32 = 60;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn get(client: &Client, path: &str) -> Result<String> {
     let response = client.request_text(Request::get(path).body(Vec::new())?).await;
@@ -24,6 +29,23 @@ pub(crate) async fn post(client: &Client, path: &str, object: Value) -> Result<V
     let request = Request::post(path).header("content-type", "application/json");
     let response = client.request(request.body(object.to_string().into_bytes())?).await;
     response.with_context(|| format!("POST {path}"))
+}
+
+/// Creates an object that has a name. It retries after an overload or an election, which must not end a long run.
+pub(crate) async fn create(client: &Client, path: &str, object: Value) -> Result<()> {
+    let mut attempts = 0;
+    while let Err(error) = post(client, path, object.clone()).await {
+        attempts += 1;
+        match error.downcast_ref::<kube::Error>() {
+            // An earlier attempt has committed.
+            Some(kube::Error::Api(status)) if status.reason == "AlreadyExists" && attempts > 1 => break,
+            Some(kube::Error::Api(status)) if !matches!(status.code, 409 | 429 | 500..) => return Err(error),
+            _ if attempts == MAX_ATTEMPTS => return Err(error),
+            _ => eprintln!("will retry: {error:#}"),
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Repeats `check` until it succeeds. Unlike `eventually`, it does not back off, so the wait can be timed.
@@ -49,7 +71,7 @@ pub(crate) async fn wait_for_status(
     is_done: impl Fn(&Value) -> bool,
 ) -> Result<()> {
     let path = format!("{API}/{resource}?watch=true&labelSelector={selector}");
-    let (mut done, mut pending) = (BTreeSet::new(), Value::Null);
+    let (mut done, mut pending, mut printed) = (BTreeSet::new(), Value::Null, Instant::now());
     let watched = poll(async || {
         let stream = client.request_stream(Request::get(&path).body(Vec::new())?).await?;
         let mut lines = std::pin::pin!(stream.lines());
@@ -60,6 +82,10 @@ pub(crate) async fn wait_for_status(
                 done.insert(event["object"]["metadata"]["uid"].to_string());
             } else {
                 pending = status;
+            }
+            if printed.elapsed() >= PROGRESS_INTERVAL {
+                println!("{} of {count} {resource} are done", done.len());
+                printed = Instant::now();
             }
         }
         Ok(())

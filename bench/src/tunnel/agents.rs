@@ -2,7 +2,7 @@
 //!
 //! The agents run in this process. Each enrols for its own cluster, and hosts no tenant.
 
-use crate::light_agent::{LightAgent, TUNNEL_PORT, enrol};
+use crate::light_agent::{ENROL_CONCURRENCY, LightAgent, TUNNEL_PORT, enrol, raise_file_limit};
 use crate::measure::table::machine;
 use anyhow::{Context as _, Result, ensure};
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
@@ -10,8 +10,7 @@ use hanse_api::Timestamp;
 use hanse_e2e::usage::{cpu_time, memory_mib};
 use hanse_e2e::{Installation, MANAGEMENT};
 use hanse_runtime::clock::SystemClock;
-use hanse_tunnel::{Credentials, Dialer, ServerAddress, Servers};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use hanse_tunnel::{Credentials, Dialer, ServerAddress, Servers, Settings};
 use serde_json::Value;
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::time::{Duration, Instant};
@@ -20,7 +19,10 @@ use tokio::time::sleep;
 const REGION: &str = "eu";
 /// An agent has a control connection and a store connection.
 const CONNECTIONS_PER_AGENT: usize = 2;
-const ENROL_CONCURRENCY: usize = 8;
+/// Number of agents that first connect at a time. A server allows 200 handshakes from one address.
+const CONNECT_CONCURRENCY: usize = 50;
+/// Number of agents that connect between two intermediate results.
+const STEP: usize = 500;
 /// Maximum time for the agents to connect, and for the writes that follow to end.
 const TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -34,20 +36,21 @@ pub(super) struct AgentOptions {
     /// Seconds for which Raft writes are counted, both without and with the agents
     #[arg(long, default_value = "20")]
     idle_seconds: NonZeroU64,
+    /// Send keep-alives this many times less often, for a machine that cannot run all agents. It also lowers the
+    /// server's CPU use
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
+    slowdown: u32,
 }
 
 /// Runs the measurement and prints its results.
 pub(super) async fn measure(options: &AgentOptions) -> Result<()> {
     println!("{}", machine());
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: maximum,
-            maximum,
-        },
-    )
-    .context("raise the limit of open files")?;
+    raise_file_limit()?;
+    let mut settings = Settings::default();
+    settings.store.keep_alive *= options.slowdown;
+    settings.suspect_after *= options.slowdown;
+    settings.watchdog_step *= options.slowdown;
+    println!("agents send a keep-alive every {:?}", settings.store.keep_alive);
     let (count, window) = (options.agents.get(), Duration::from_secs(options.idle_seconds.get()));
     let installation = Installation::up_with_regions(&[REGION])?;
     let client = installation.client(MANAGEMENT).await?;
@@ -66,10 +69,20 @@ pub(super) async fn measure(options: &AgentOptions) -> Result<()> {
     let (started, clock) = (Instant::now(), SystemClock::shared());
     let (mut servers, name) = (Servers::default(), format!("{REGION}-1"));
     servers.all.push(ServerAddress { name, address });
-    let dialers = credentials
-        .into_iter()
-        .map(|credentials| LightAgent::default().start(servers.clone(), credentials));
-    let dialers = dialers.collect::<Result<Vec<_>>>()?;
+    let mut dialers = Vec::new();
+    for credentials in credentials {
+        dialers.push(LightAgent::default().start(servers.clone(), credentials, settings.clone())?);
+        let agents = dialers.len();
+        if agents.is_multiple_of(CONNECT_CONCURRENCY) {
+            wait_for_connections(&dialers[agents - CONNECT_CONCURRENCY..], Timestamp::default()).await?;
+        }
+        if agents.is_multiple_of(STEP) {
+            println!(
+                "{agents} agents: server memory from {before} to {} MiB",
+                memory_mib(&pids)
+            );
+        }
+    }
     let connections = count * CONNECTIONS_PER_AGENT;
     wait_for_connections(&dialers, Timestamp::default()).await?;
     println!("{connections} connections after {:.1?}", started.elapsed());
