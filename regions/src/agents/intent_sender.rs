@@ -344,12 +344,8 @@ mod tests {
                 .cache
                 .read(|cache| cache.stores.get(&tenant_ref(name)).unwrap().object.as_ref().clone());
             store.spec.sealed_pki = sealed;
-            let delta = Delta::put(
-                TENANT_STORES,
-                tenant_ref(name),
-                serde_json::to_vec(&store).unwrap(),
-                900,
-            );
+            let stored = serde_json::to_vec(&store).unwrap();
+            let delta = Delta::put(TENANT_STORES, tenant_ref(name), stored, 900);
             sender.cache.update(|cache| cache.apply(&delta));
         };
         seal("a");
@@ -374,11 +370,8 @@ mod tests {
         connect();
         assert!(!sender.deliver(&mut sent) && sender.audit.commit().await);
         assert!(sender.deliver(&mut sent));
-        assert_eq!(
-            agent.last_intent().unwrap().revision,
-            revision,
-            "a new session must receive the intent again"
-        );
+        let resent = agent.last_intent().unwrap().revision;
+        assert_eq!(resent, revision, "a new session must receive the intent again");
 
         seal("c");
         sent.note(Some(Change::Tenant(tenant_ref("c"))));
