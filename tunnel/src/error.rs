@@ -307,6 +307,14 @@ impl TunnelError {
         }
     }
 
+    /// Returns true if the server refused the handshake, because it has too many in progress.
+    pub(crate) fn is_overload(&self) -> bool {
+        matches!(self, Self::Connect { reason, .. } if reason == Self::OVERLOADED)
+    }
+
+    /// Reason of a handshake that ends with `CONNECTION_REFUSED` (RFC 9000, section 5.2.2).
+    pub(crate) const OVERLOADED: &str = "too many clients are connecting to it; try again";
+
     pub(crate) fn lost(peer: &str, reason: impl ToString) -> Self {
         Self::Lost {
             peer: peer.to_owned(),

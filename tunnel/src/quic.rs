@@ -337,6 +337,11 @@ fn describe(error: &ConnectionError) -> String {
                 format!("{code}: {reason}")
             }
         }
+        ConnectionError::ConnectionClosed(close)
+            if close.error_code == quinn::TransportErrorCode::CONNECTION_REFUSED =>
+        {
+            TunnelError::OVERLOADED.to_owned()
+        }
         ConnectionError::TimedOut => "the peer stopped responding".to_owned(),
         ConnectionError::Reset => "the other end has restarted".to_owned(),
         ConnectionError::LocallyClosed => "closed by this end".to_owned(),

@@ -9,6 +9,7 @@
 
 mod balancer;
 mod link;
+mod redial;
 mod replica;
 mod store;
 mod transport;
@@ -543,8 +544,7 @@ impl Inner {
 
     /// Maintains one connection, reconnecting with backoff, until `removed` is cancelled.
     async fn maintain_connection(self: Arc<Self>, server: &str, protocol: Protocol, removed: &CancellationToken) {
-        let (min, max) = self.settings.backoff;
-        let mut backoff = Backoff::new(min, max);
+        let mut backoff = redial::Redial::new(self.settings.backoff);
         let stopping = self.stopping();
         let mut offered = None;
         loop {
@@ -563,8 +563,8 @@ impl Inner {
             if self.deps.clock.mono().saturating_sub(began) >= self.settings.stable_after {
                 backoff.reset();
             }
-            let first = backoff.attempts() == 0;
-            let mut wait = backoff.next(&*self.deps.rng);
+            let first = backoff.is_first();
+            let mut wait = backoff.next(end.as_ref().err(), &*self.deps.rng);
             match &end {
                 Ok(end) => {
                     tracing::info!(server, protocol = protocol.name(), reason = end.message, "disconnected");

@@ -63,7 +63,7 @@ pub(super) async fn open(dialer: &Inner, server: &str, protocol: Protocol) -> Re
             biased;
             connected = udp => match connected {
                 // UDP can fail at once, for example if only the proxy can resolve names.
-                Err(error @ TunnelError::Connect { .. }) if has_tcp => {
+                Err(error @ TunnelError::Connect { .. }) if has_tcp && !error.is_overload() => {
                     let rest = settings.dial_timeout.saturating_sub(clock.mono().saturating_sub(began));
                     timeout(clock, rest, &mut tcp).await.map_err(|_elapsed| error)
                 }

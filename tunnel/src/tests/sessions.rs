@@ -7,6 +7,16 @@ use crate::identity::Protocol;
 use crate::quic::Connector;
 use http_body_util::BodyExt;
 
+#[tokio::test]
+async fn server_without_a_free_handshake_reports_overload() {
+    let mut fixture = Fixture::new();
+    fixture.settings.handshakes_max = 0;
+    let server = fixture.server("s1");
+    let connector = Connector::new(&fixture.pki.agent("eu").unwrap(), &fixture.settings, None).unwrap();
+    let refused = connector.connect("s1", &server.dial_address, Protocol::Control).await;
+    assert!(refused.is_err_and(|error| error.is_overload()));
+}
+
 async fn foreign_and_mismatched_certificates_are_rejected(transport: Transport) {
     let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
