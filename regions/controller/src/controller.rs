@@ -44,6 +44,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks for a leader while draining.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Delay of a plan for each hundred objects that it visits. It keeps such plans below about 1 % of a core.
+const SCAN_DELAY: Duration = Duration::from_millis(20);
 /// Interval at which a busy controller counts the keys that are due.
 const BACKLOG_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -163,6 +165,12 @@ impl<R: Reconciler> Controller<R> {
         while let Some(key) = self.queue.take(now) {
             let (reconciler, cache, ctx) = (Arc::clone(&self.reconciler), Arc::clone(&self.cache), self.ctx.clone());
             runs.push(Box::pin(async move {
+                let hundreds = cache.read(|cache| reconciler.scanned_objects(cache, &key)) / 100;
+                if hundreds > 0 {
+                    ctx.clock
+                        .sleep(SCAN_DELAY * u32::try_from(hundreds).unwrap_or(u32::MAX))
+                        .await;
+                }
                 let now = ctx.clock.wall();
                 let plan = || cache.read(|cache| reconciler.plan(cache, &key, now));
                 let outcome = execute(reconciler.as_ref(), &cache, &ctx, &key, plan).await;
@@ -414,6 +422,10 @@ mod tests {
             self.keys.clone()
         }
 
+        fn scanned_objects(&self, _cache: &Keys, key: &String) -> usize {
+            usize::from(key == "scan") * 5000
+        }
+
         fn plan(&self, _cache: &Keys, key: &String, _now: Timestamp) -> Plan<String> {
             assert_ne!(key, "panic in plan");
             let done = self.log.lock().done.contains(key);
@@ -539,6 +551,18 @@ mod tests {
         harness.log.lock().done.extend(keys.iter().cloned());
         assert_eq!(run.now_or_never(), None);
         assert!((1..1000).contains(&harness.stats.lock().plans));
+    }
+
+    #[tokio::test]
+    async fn plan_that_visits_the_fleet_waits_without_delaying_others() {
+        let (harness, run) = start(&["scan", "small"]);
+        let watch = async {
+            harness.until(|log| log.done.len() == 2).await;
+            harness.cancel.cancel();
+        };
+        tokio::join!(harness.drive(run), watch);
+        let steps = &harness.log.lock().steps;
+        assert!(steps[1].1 == "scan" && steps[1].0 >= steps[0].0 + Duration::from_millis(900));
     }
 
     #[tokio::test]

@@ -55,6 +55,11 @@ pub trait Reconciler: Send + Sync + 'static {
     fn affected_keys(&self, cache: &Self::Cache, change: &<Self::Cache as Cache>::Change) -> Vec<Self::Key>;
     /// Returns all keys, for a full resync.
     fn keys(&self, cache: &Self::Cache) -> Vec<Self::Key>;
+    /// Returns the number of objects that the plan of `key` visits, if that grows with the fleet. The plan is delayed
+    /// in proportion, so that many changes share it.
+    fn scanned_objects(&self, _cache: &Self::Cache, _key: &Self::Key) -> usize {
+        0
+    }
     /// Plans the steps for `key`. The plan is empty if the actual state matches the desired state.
     fn plan(&self, cache: &Self::Cache, key: &Self::Key, now: Timestamp) -> Plan<Self::Step>;
     /// Executes one step.

@@ -31,6 +31,8 @@ use crate::cache::{Change, ManagementCache};
 
 /// Time that an agent may be without a session before its cluster counts as offline.
 pub const OFFLINE_GRACE: Duration = Duration::from_secs(10);
+/// Maximum number of offline agents that the status of a region names.
+const MAX_NAMED_AGENTS: usize = 10;
 /// Cluster condition: the agent is connected.
 pub const AGENT_CONNECTED: &str = "AgentConnected";
 /// Reason of that condition when the agent was revoked.
@@ -134,6 +136,13 @@ impl Reconciler for AgentHealth {
             .collect()
     }
 
+    fn scanned_objects(&self, cache: &ManagementCache, key: &HealthKey) -> usize {
+        match key {
+            HealthKey::Cluster(_) => 0,
+            HealthKey::Region(_) => cache.clusters.iter().count(),
+        }
+    }
+
     fn plan(&self, cache: &ManagementCache, key: &HealthKey, now: Timestamp) -> Plan<Step> {
         match key {
             HealthKey::Cluster(name) if cache.scope_of_cluster(name) == self.scope => {
@@ -234,10 +243,10 @@ impl AgentHealth {
                 "every agent of this region is connected",
             ),
             (_, false) => {
-                let message = format!(
-                    "not connected: {}; start them or restore their network",
-                    offline.join(", ")
-                );
+                // A count would make every agent that returns cause a write.
+                let (named, others) = offline.split_at(offline.len().min(MAX_NAMED_AGENTS));
+                let (named, others) = (named.join(", "), if others.is_empty() { "" } else { " and others" });
+                let message = format!("not connected: {named}{others}; start them or restore their network");
                 Condition::no(AGENTS_CONNECTED, "AgentsOffline", message)
             }
         };

@@ -26,12 +26,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::intents::should_run;
 use super::key_audit::KeyAudit;
+use super::liveness::MAX_PROMPT_AGENTS;
 use crate::cache::{Change, ManagementCache};
 use crate::servers::key_rotation::{key_version, total_key_version};
 use crate::tenant_pki;
 
 /// Interval between retries of undelivered intents when nothing changes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Time for which changes of the sessions of many agents are collected.
+const SESSION_BATCH: Duration = Duration::from_millis(250);
 /// Maximum number of changes of the cache that one round of deliveries takes in.
 const MAX_CHANGES: usize = 4096;
 
@@ -93,6 +96,10 @@ impl IntentSender {
         let (mut changes, mut connected) = (self.cache.subscribe(), self.hub.changes());
         let mut recipients = Recipients::default();
         loop {
+            // Reading all sessions for each new one would leave no time for handshakes when a fleet reconnects.
+            if recipients.sessions.len() > MAX_PROMPT_AGENTS && recipients.version != Some(*connected.borrow()) {
+                self.clock.sleep(SESSION_BATCH).await;
+            }
             connected.mark_unchanged();
             // One audit commit then covers all intents that have changed meanwhile.
             let queued = std::iter::from_fn(|| unconstrained(changes.recv()).now_or_never());

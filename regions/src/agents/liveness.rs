@@ -18,6 +18,8 @@ use crate::cache::ManagementCache;
 
 /// Interval between samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Number of agents up to which each change of a session causes a sample at once. A sample visits all agents.
+pub(super) const MAX_PROMPT_AGENTS: usize = 200;
 /// Silence after which an agent counts as disconnected. That alone causes no write, and the longer waits that do are
 /// counted from the start of the silence.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
@@ -120,7 +122,7 @@ pub(crate) async fn track_sessions(
         tokio::select! {
             () = cancel.cancelled() => return,
             () = clock.sleep(SAMPLE_INTERVAL) => {}
-            changed = changes.changed() => if changed.is_err() {
+            changed = changes.changed(), if detector.agents.len() <= MAX_PROMPT_AGENTS => if changed.is_err() {
                 return;
             }
         }

@@ -65,6 +65,10 @@ impl Reconciler for AgentUpgrades {
         vec![KEY]
     }
 
+    fn scanned_objects(&self, cache: &ManagementCache, _key: &&'static str) -> usize {
+        cache.clusters.iter().count()
+    }
+
     fn plan(&self, cache: &ManagementCache, _key: &&'static str, now: Timestamp) -> Plan<Self::Step> {
         let mut plan = Plan::converged();
         let Some(servers) = ServerVersions::of(cache) else {

@@ -19,6 +19,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Delay after a change, so that a burst of changes is handled once.
 const DEBOUNCE: Duration = Duration::from_millis(20);
+/// Longest pause after a sync. It can delay a revocation that closely follows another change.
+const MAX_REST: Duration = Duration::from_millis(300);
 /// Delay after a failed read.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -43,10 +45,13 @@ impl RegistrySync {
         let mut changes = Changes::new(&objects, &clock, self.kinds());
         let work = async {
             loop {
+                let began = clock.mono();
                 while let Err(error) = self.sync(&objects).await {
                     tracing::debug!(%error, "cannot sync keys and servers from the registry; will retry");
                     clock.sleep(RETRY_INTERVAL).await;
                 }
+                // A sync reads all keys, which would take a whole core while thousands of agents enrol.
+                clock.sleep(MAX_REST.min(clock.mono().saturating_sub(began) * 8)).await;
                 changes.next().await;
                 clock.sleep(DEBOUNCE).await;
             }
