@@ -15,7 +15,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("cargo::rerun-if-changed={file}");
     }
     let descriptors = protox::compile(files, ["proto"])?;
-    tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
+    // These are large and rare, and would enlarge every command and outcome.
+    tonic_prost_build::configure()
+        .boxed(".hanse.state.v1.Command.op.change_space")
+        .boxed(".hanse.state.v1.Outcome.result.space")
+        .bytes(".")
+        .compile_fds(descriptors)?;
     Ok(())
 }
 

@@ -44,6 +44,8 @@ pub enum Bug {
     SkippedWatchEvent,
     /// The previous host of a tenant can still write its store.
     NoFence,
+    /// A key space accepts writes after a migration has sealed it.
+    NoSeal,
     /// Concurrent requests can exceed a quota.
     QuotaRace,
     /// A machine outlives the object that claimed it.
@@ -62,6 +64,7 @@ impl Bug {
             Self::LostWrite => "LostWrite",
             Self::SkippedWatchEvent => "SkippedWatchEvent",
             Self::NoFence => "NoFence",
+            Self::NoSeal => "NoSeal",
             Self::QuotaRace => "QuotaRace",
             Self::LeakedMachine => "LeakedMachine",
             Self::BrokenAuditChain => "BrokenAuditChain",

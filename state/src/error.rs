@@ -8,6 +8,9 @@ use crate::pb::command::CommandError;
 use crate::request_limits::{MAX_LEASE_TTL, MAX_REQUEST_BYTES, MAX_TXN_OPS};
 use tonic::{Code, Status};
 
+/// The gRPC message of [`StoreError::NotOwner`].
+pub const NOT_OWNER: &str = "hanse: this store group does not serve the key space; try again";
+
 /// Error returned by store operations.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
@@ -147,6 +150,12 @@ pub enum StoreError {
     /// A compute quota does not allow the write. It had no effect. The text is meant for the tenant's users.
     #[error("{0}")]
     QuotaDenied(String),
+    /// The group does not serve the tenant's key space. The request had no effect.
+    #[error("the key space of tenant {0:?} is moving or is not in this store group; try again")]
+    NotOwner(String),
+    /// A migration cannot continue.
+    #[error("cannot move the key space: {0}")]
+    MigrationRejected(String),
     /// A peer returned an error that this version does not recognise.
     #[error("error {code} from a newer server: {text}")]
     Unknown {
@@ -163,7 +172,7 @@ impl StoreError {
     pub fn retryable(&self) -> bool {
         match self {
             Self::NoLeader | Self::LeaderChanged | Self::Timeout | Self::Overloaded | Self::Stopped => true,
-            Self::FutureRevision { .. } | Self::LevelTooLow { .. } | Self::Restoring(_) => true,
+            Self::FutureRevision { .. } | Self::LevelTooLow { .. } | Self::Restoring(_) | Self::NotOwner(_) => true,
             Self::Compacted { .. }
             | Self::Fenced { .. }
             | Self::WrongGroup { .. }
@@ -185,6 +194,7 @@ impl StoreError {
             | Self::CorruptAlarm
             | Self::UnsupportedLevel { .. }
             | Self::RestoreRejected(_)
+            | Self::MigrationRejected(_)
             | Self::OverBudget
             | Self::ResponseDropped
             | Self::QuotaDenied(_)
@@ -234,9 +244,13 @@ impl StoreError {
             Self::Overloaded => (Code::ResourceExhausted, "etcdserver: too many requests"),
             Self::NoSpace => (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
             Self::Corrupt(_) | Self::CorruptAlarm => (Code::DataLoss, "etcdserver: corrupt cluster"),
+            Self::NotOwner(_) => (Code::Unavailable, NOT_OWNER),
             Self::Restoring(_) => return Status::unavailable(format!("hanse: {self}")),
             Self::Fenced { .. } => return Status::permission_denied(format!("hanse: {self}")),
-            Self::LevelTooLow { .. } | Self::UnsupportedLevel { .. } | Self::RestoreRejected(_) => {
+            Self::LevelTooLow { .. }
+            | Self::UnsupportedLevel { .. }
+            | Self::RestoreRejected(_)
+            | Self::MigrationRejected(_) => {
                 return Status::failed_precondition(format!("hanse: {self}"));
             }
             // etcd's client does not retry this code. The agent's API proxy recognizes the prefix.
@@ -284,12 +298,7 @@ impl StoreError {
                 second: fence.cast_signed(),
                 text: tenant.clone(),
             },
-            Self::WrongGroup { requested, actual } => CommandError {
-                code: 4,
-                first: i64::from(requested.0),
-                second: i64::from(actual.0),
-                text: String::new(),
-            },
+            Self::WrongGroup { requested, actual } => pair(4, requested.0, actual.0),
             Self::InvalidTenant(tenant) => text(5, tenant),
             Self::EmptyKey => plain(6),
             Self::ValueProvided => plain(7),
@@ -318,6 +327,8 @@ impl StoreError {
             Self::OverBudget => plain(30),
             Self::ResponseDropped => plain(31),
             Self::QuotaDenied(reason) => text(32, reason),
+            Self::NotOwner(tenant) => text(33, tenant),
+            Self::MigrationRejected(reason) => text(34, reason),
             Self::Unknown { code, text: detail } => text(*code, detail),
         }
     }
@@ -381,6 +392,8 @@ impl StoreError {
             30 => Self::OverBudget,
             31 => Self::ResponseDropped,
             32 => Self::QuotaDenied(text),
+            33 => Self::NotOwner(text),
+            34 => Self::MigrationRejected(text),
             _ => Self::Unknown { code, text },
         }
     }
@@ -434,6 +447,8 @@ mod tests {
             E::RestoreRejected("step".into()),
             E::OverBudget,
             E::ResponseDropped,
+            E::NotOwner("t".into()),
+            E::MigrationRejected("hash".into()),
             E::QuotaDenied("exceeded quota".into()),
             E::Unknown {
                 code: 99,

@@ -9,7 +9,7 @@ pub struct GroupId(pub u32);
 impl GroupId {
     /// Group 0, which stores management objects.
     pub const MANAGEMENT: Self = Self(0);
-    /// Group 1, which stores the key spaces of tenant clusters.
+    /// Group 1, the built-in group for the key spaces of tenant clusters.
     pub const TENANTS: Self = Self(1);
 
     /// Returns the prefix of all engine keys of the group.

@@ -23,13 +23,13 @@ pub const MAX_TENANT_ID: usize = 253;
 pub enum KeySpace {
     /// Objects of the management API, in group 0.
     Registry,
-    /// The etcd data of one tenant cluster, in group 1.
+    /// The etcd data of one tenant cluster, in any other group.
     Tenant(String),
 }
 
 impl KeySpace {
-    /// Returns the group that stores the key space.
-    pub fn group(&self) -> GroupId {
+    /// Returns the built-in group for this type of key space.
+    pub fn default_group(&self) -> GroupId {
         match self {
             Self::Registry => GroupId::MANAGEMENT,
             Self::Tenant(_) => GroupId::TENANTS,
@@ -70,9 +70,23 @@ impl KeySpace {
         }
     }
 
+    /// Validates the tenant ID, and checks that `group` can store this type of key space.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StoreError::InvalidTenant`] or [`StoreError::WrongGroup`].
+    pub fn check_group(&self, group: GroupId) -> Result<(), StoreError> {
+        self.check()?;
+        if (*self == Self::Registry) == (group == GroupId::MANAGEMENT) {
+            return Ok(());
+        }
+        let (requested, actual) = (self.default_group(), group);
+        Err(StoreError::WrongGroup { requested, actual })
+    }
+
     /// Returns the prefix of the key space, including the group ID, in the column families `key`, `rev` and `lease`.
-    pub(crate) fn engine_prefix(&self) -> Vec<u8> {
-        let mut out = self.group().prefix().to_vec();
+    pub(crate) fn engine_prefix(&self, group: GroupId) -> Vec<u8> {
+        let mut out = group.prefix().to_vec();
         match self {
             Self::Registry => out.push(b'r'),
             Self::Tenant(id) => {
@@ -128,14 +142,16 @@ pub const META_MARKER: &[u8] = b"m/marker";
 pub(crate) const META_LEVEL: &[u8] = b"m/level";
 /// Name of the empty `meta` record that exists from a full restore until the next command.
 pub(crate) const META_RESTORED: &[u8] = b"m/restored";
+/// Name of the empty `meta` record that exists once group 1 serves only the key spaces that it owns.
+pub(crate) const META_OWNERSHIP: &[u8] = b"m/ownership";
 /// Name prefix of the key space records in the `meta` column family. The tenant ID follows it.
 pub(crate) const META_SPACE: &[u8] = b"m/space/";
 
 /// Returns the key of a key space's record in the `meta` column family.
-pub(crate) fn space_meta_key(space: &KeySpace) -> Vec<u8> {
+pub(crate) fn space_meta_key(group: GroupId, space: &KeySpace) -> Vec<u8> {
     let mut name = META_SPACE.to_vec();
     name.extend_from_slice(space.tenant().as_bytes());
-    meta_key(space.group(), &name)
+    meta_key(group, &name)
 }
 
 /// Returns the key of one version of a user key in the `key` column family. Zero bytes are escaped and two zero bytes
@@ -297,9 +313,14 @@ mod tests {
         let spaces = ["a", "ab", "b", "r"].map(|id| KeySpace::Tenant(id.into()));
         for one in &spaces {
             for other in &spaces {
-                assert_eq!(other.engine_prefix().starts_with(&one.engine_prefix()), one == other);
+                assert_eq!(
+                    other
+                        .engine_prefix(GroupId(2))
+                        .starts_with(&one.engine_prefix(GroupId(2))),
+                    one == other
+                );
             }
-            let key = [one.engine_prefix().as_slice(), b"rest"].concat();
+            let key = [one.engine_prefix(GroupId(2)).as_slice(), b"rest"].concat();
             assert_eq!(KeySpace::split(&key), Some((one.clone(), b"rest".as_slice())));
         }
         assert!(KeySpace::from_tenant(&"x".repeat(254)).is_err());

@@ -2,6 +2,7 @@
 //! serves any store through the etcd v3 API.
 //!
 //! - [`store`]: the [`Store`] trait that all higher layers use.
+//! - [`key_spaces`], [`migration`]: the key spaces of tenants in any group, and moving them between groups.
 //! - [`objects`]: the registry of management objects, built on a store.
 //! - [`sealed`]: a view of a store that seals the objects of some kinds.
 //! - [`mvcc`]: the deterministic MVCC state machine that applies commands.
@@ -21,9 +22,11 @@ pub mod engine;
 pub mod error;
 mod group;
 mod key_space;
+pub mod key_spaces;
 pub mod keys;
 pub mod local;
 pub mod metrics;
+pub mod migration;
 pub mod mvcc;
 pub mod objects;
 pub mod pb;
@@ -34,5 +37,6 @@ pub mod store;
 pub mod watch;
 
 pub use error::StoreError;
+pub use key_spaces::{KeySpaces, LocalKeySpaces};
 pub use local::{LocalStore, LocalStoreDeps};
 pub use store::{Access, GroupId, KeySpace, Role, Store, StoreStatus, WatchItem, WatchRequest};

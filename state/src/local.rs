@@ -452,6 +452,27 @@ impl Store for LocalStore {
             .map(|_| ())
     }
 
+    async fn change_space(
+        &self,
+        tenant: &str,
+        change: command::ChangeSpace,
+    ) -> Result<command::SpaceState, StoreError> {
+        let op = Op::ChangeSpace(Box::new(change));
+        // Right after the first start, the maintenance task may not have raised the level yet.
+        if self.machine.level() < supported_level() {
+            self.propose(&Access::registry(), feature_level::raise()).await?;
+        }
+        self.machine.check_level(&op)?;
+        match self.propose(&Access::tenant(tenant), op).await? {
+            CommandResult::Space(state) => Ok(*state),
+            _ => Err(unexpected_result()),
+        }
+    }
+
+    async fn linearize(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     async fn set_alarm(&self, access: &Access, member: u64, kind: i32, raised: bool) -> Result<(), StoreError> {
         let change = command::SetAlarm { member, kind, raised };
         self.propose(access, Op::SetAlarm(change)).await.map(|_| ())

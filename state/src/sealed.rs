@@ -216,6 +216,18 @@ impl Store for SealedStore {
         self.inner.drop_space(tenant).await
     }
 
+    async fn change_space(
+        &self,
+        tenant: &str,
+        change: pb::command::ChangeSpace,
+    ) -> Result<pb::command::SpaceState, StoreError> {
+        self.inner.change_space(tenant, change).await
+    }
+
+    async fn linearize(&self) -> Result<(), StoreError> {
+        self.inner.linearize().await
+    }
+
     async fn set_alarm(&self, access: &Access, member: u64, kind: i32, raised: bool) -> Result<(), StoreError> {
         self.inner.set_alarm(access, member, kind, raised).await
     }

@@ -159,6 +159,22 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// Returns an error if the tenant ID is invalid or the write fails.
     async fn drop_space(&self, tenant: &str) -> Result<(), StoreError>;
+    /// Creates a tenant's key space or executes one step of a [migration](crate::migration). Returns its new state.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the feature level is too low, the change is rejected, or the write fails.
+    async fn change_space(
+        &self,
+        tenant: &str,
+        change: pb::command::ChangeSpace,
+    ) -> Result<pb::command::SpaceState, StoreError>;
+    /// Waits until this member has applied every write that was acknowledged before the call.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the group is unavailable.
+    async fn linearize(&self) -> Result<(), StoreError>;
     /// Raises or disarms a member's alarm in the key space. Disarming [`pb::AlarmType::None`] disarms all alarms of
     /// that member.
     ///

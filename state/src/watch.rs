@@ -49,7 +49,7 @@ pub enum WatchItem {
     },
     /// The watch was cancelled because this member cannot continue it, for example because it is shutting down or
     /// failed to read past events. The stream ends. The caller can resume after the last revision that it saw, on any
-    /// member.
+    /// member, or in the group to which the key space moves.
     Lagged,
 }
 

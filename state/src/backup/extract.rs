@@ -22,9 +22,13 @@ pub fn extract(input: impl Read, space: &KeySpace, emit: &mut Emit<'_>) -> Resul
     };
     emit(encoder.frame(Frame::Header(header)))?;
     let (mut inside, mut found, mut available) = (false, false, Vec::new());
+    let mut head = None;
     while let Some(entry) = reader.next_entry()? {
         let frame = match entry {
-            BackupEntry::Group(group) => (group.group == space.group().0).then_some(Frame::Group(group)),
+            BackupEntry::Group(group) => {
+                head = Some(Frame::Group(group));
+                None
+            }
             BackupEntry::Space(name, header) => {
                 inside = name == *space;
                 found |= inside;
@@ -44,7 +48,7 @@ pub fn extract(input: impl Read, space: &KeySpace, emit: &mut Emit<'_>) -> Resul
                 hash: end.hash,
             })),
         };
-        if let Some(frame) = frame {
+        for frame in head.take_if(|_| frame.is_some()).into_iter().chain(frame) {
             emit(encoder.frame(frame))?;
         }
     }

@@ -230,7 +230,7 @@ impl<R: Read> BackupReader<R> {
                 },
                 frame::Frame::SpaceEnd(end),
             ) => {
-                let summary = finish_space(space, dropped, &totals, &end)?;
+                let summary = finish_space(group, space, dropped, &totals, &end)?;
                 (ReaderState::Group(group), Some(BackupEntry::SpaceEnd(summary)))
             }
             (ReaderState::Group(_), frame::Frame::Trailer(_)) => {
@@ -253,7 +253,7 @@ impl<R: Read> BackupReader<R> {
 
 fn begin_space(group: GroupId, header: Space) -> Result<(ReaderState, Option<BackupEntry>), BackupError> {
     let space = KeySpace::from_tenant(&header.tenant).map_err(|error| damaged(error.to_string()))?;
-    if space.group() != group {
+    if space.check_group(group).is_err() {
         return Err(damaged("a key space is in the wrong group"));
     }
     let state = ReaderState::Space {
@@ -279,6 +279,7 @@ fn add_rows(totals: &mut SpaceTotals, last_key: &mut Option<Bytes>, rows: &Rows)
 }
 
 fn finish_space(
+    group: GroupId,
     space: KeySpace,
     dropped: bool,
     totals: &SpaceTotals,
@@ -289,6 +290,7 @@ fn finish_space(
     }
     Ok(SpaceSummary {
         space,
+        group,
         dropped,
         keys: end.keys,
         leases: end.leases,

@@ -8,9 +8,11 @@
 //! - [`mod@format`]: the file format and its verification.
 //! - [`encryption`]: encryption with a passphrase.
 //! - [`restore_full`]: restores a full backup into an empty engine.
+//! - [`copies`]: finds the newest copy of a key space, and makes it the only one.
 //! - [`extract()`]: copies one key space into a separate backup.
 //! - [`restore_tenant`]: restores one key space into a running store.
 
+pub mod copies;
 pub mod encryption;
 pub mod extract;
 pub mod format;
@@ -46,6 +48,8 @@ pub const FORMAT: u32 = 1;
 pub struct SpaceSummary {
     /// The key space.
     pub space: KeySpace,
+    /// The group that had it.
+    pub group: GroupId,
     /// True if the key space was permanently deleted, in which case it is empty.
     pub dropped: bool,
     /// Number of keys.
@@ -119,8 +123,8 @@ pub enum BackupError {
     /// The passphrase is too short to be secure.
     #[error("the passphrase is too short: it needs {MIN_PASSPHRASE_CHARS} characters or more")]
     ShortPassphrase,
-    /// A full backup is required, but this one contains a single key space.
-    #[error("the backup contains only the key space of tenant {0}; restoring an installation requires a full backup")]
+    /// A full backup is required, but this one contains only the named part.
+    #[error("the backup contains only {0}; restoring an installation requires a full backup")]
     NotFullBackup(String),
     /// The backup does not contain the requested key space.
     #[error("the backup does not contain the key space of tenant {expected}; it contains {}", format_tenants(.available))]
@@ -169,6 +173,12 @@ pub enum BackupError {
         /// Hash in the backup.
         expected: u64,
     },
+    /// This server must not, or cannot, restore a key space of the named store group.
+    #[error(
+        "only a server of store group {0} can restore this tenant cluster: wait until `hanse store-group get {0}` \
+         lists only its own servers, and log in to one of them"
+    )]
+    NotMember(String),
     /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -188,6 +198,7 @@ impl BackupError {
             | Self::WrongPassphrase
             | Self::ShortPassphrase
             | Self::NotFullBackup(_)
+            | Self::NotMember(_)
             | Self::TenantNotFound { .. }
             | Self::TenantDropped(_)
             | Self::IncompleteSpace(_)

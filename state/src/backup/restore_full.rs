@@ -14,6 +14,7 @@ use crate::mvcc::record::{self, LeaseRecord, LevelRecord, SpaceRecord, StateReco
 use crate::mvcc::restore::RestoreState;
 use crate::mvcc::{Machine, after_restore};
 use crate::pb::backup::{Group, Rows, Space};
+use crate::pb::command::{Owner, Ownership};
 use crate::store::Access;
 use bytes::Bytes;
 use hanse_meta::StoreLimits;
@@ -43,7 +44,13 @@ pub fn restore_engine(engine: &SharedEngine, input: impl Read) -> Result<Restore
     let mut reader = BackupReader::new(input)?;
     let header = reader.header().clone();
     if !header.tenant.is_empty() {
-        return Err(BackupError::NotFullBackup(header.tenant));
+        return Err(BackupError::NotFullBackup(format!("tenant {}", header.tenant)));
+    }
+    if !header.store_group.is_empty() {
+        return Err(BackupError::NotFullBackup(format!(
+            "store group {}",
+            header.store_group
+        )));
     }
     let mut restored = RestoredEngine {
         summary: Summary {
@@ -52,7 +59,7 @@ pub fn restore_engine(engine: &SharedEngine, input: impl Read) -> Result<Restore
         },
         markers: BTreeMap::new(),
     };
-    let mut compact_revision = 0;
+    let (mut compact_revision, mut current) = (0, Group::default());
     let mut prefix = Vec::new();
     while let Some(entry) = reader.next_entry()? {
         let mut batch = WriteBatch::new();
@@ -61,11 +68,12 @@ pub fn restore_engine(engine: &SharedEngine, input: impl Read) -> Result<Restore
                 compact_revision = group.revision.saturating_add(REVISION_GAP);
                 restored.summary.groups.push((GroupId(group.group), group.revision));
                 write_group(&group, compact_revision, &mut batch);
-                restored.markers.insert(GroupId(group.group), group.marker);
+                restored.markers.insert(GroupId(group.group), group.marker.clone());
+                current = group;
             }
             BackupEntry::Space(name, header) => {
-                prefix = name.engine_prefix();
-                write_space(&name, &header, compact_revision, &mut batch);
+                prefix = name.engine_prefix(GroupId(current.group));
+                write_space(&current, &name, &header, compact_revision, &mut batch);
             }
             BackupEntry::Rows(rows) => write_rows(&prefix, rows, &mut batch),
             BackupEntry::SpaceEnd(space) => restored.summary.spaces.push(space),
@@ -91,12 +99,12 @@ pub fn mark_restored(engine: &SharedEngine, group: GroupId) -> Result<(), Backup
     for (name, mut record) in list_spaces(engine.as_ref(), group)? {
         record.compact_revision = revision;
         record.alarms.clear();
-        batch.put(Cf::Meta, keys::space_meta_key(&name), record.encode());
+        batch.put(Cf::Meta, keys::space_meta_key(group, &name), record.encode());
     }
     Ok(engine.write(batch, true)?)
 }
 
-fn write_group(group: &Group, revision: i64, batch: &mut WriteBatch) {
+pub(super) fn write_group(group: &Group, revision: i64, batch: &mut WriteBatch) {
     let record = StateRecord {
         revision,
         clock_millis: group.clock_millis,
@@ -111,12 +119,19 @@ fn write_group(group: &Group, revision: i64, batch: &mut WriteBatch) {
         LevelRecord { level }.encode(),
     );
     batch.put(Cf::Meta, keys::meta_key(id, keys::META_RESTORED), Bytes::new());
+    if group.requires_ownership {
+        batch.put(Cf::Meta, keys::meta_key(id, keys::META_OWNERSHIP), Bytes::new());
+    }
 }
 
-fn write_space(name: &KeySpace, header: &Space, compact_revision: i64, batch: &mut WriteBatch) {
+fn write_space(group: &Group, name: &KeySpace, header: &Space, compact_revision: i64, batch: &mut WriteBatch) {
     let record = SpaceRecord {
         compact_revision,
         fence: header.fence,
+        owner: match group.requires_ownership {
+            true => Owner::settled(Ownership::Active, 0),
+            false => Owner::default(),
+        },
         // Alarms refer to members that no longer exist.
         alarms: BTreeSet::new(),
         limits: StoreLimits {
@@ -128,7 +143,11 @@ fn write_space(name: &KeySpace, header: &Space, compact_revision: i64, batch: &m
         restore: (header.restore_id != 0)
             .then(|| RestoreState::in_progress(header.restore_id, header.restore_step, header.restore_revision)),
     };
-    batch.put(Cf::Meta, keys::space_meta_key(name), record.encode());
+    batch.put(
+        Cf::Meta,
+        keys::space_meta_key(GroupId(group.group), name),
+        record.encode(),
+    );
 }
 
 fn write_rows(prefix: &[u8], rows: Rows, batch: &mut WriteBatch) {
@@ -149,7 +168,7 @@ fn write_rows(prefix: &[u8], rows: Rows, batch: &mut WriteBatch) {
 fn verify_hashes(engine: &SharedEngine, summary: &Summary) -> Result<(), BackupError> {
     for (group, _) in &summary.groups {
         let machine = Machine::open(*group, Arc::clone(engine))?;
-        let in_group = |space: &&SpaceSummary| space.space.group() == *group && !space.dropped;
+        let in_group = |space: &&SpaceSummary| space.group == *group && !space.dropped;
         for space in summary.spaces.iter().filter(in_group) {
             let access = Access {
                 space: space.space.clone(),

@@ -7,6 +7,7 @@
 use super::format::{BackupEntry, BackupReader};
 use super::{BackupError, SpaceSummary};
 use crate::error::StoreError;
+use crate::key_spaces::{KeySpaces, LocalKeySpaces};
 use crate::mvcc::hash::Fnv;
 use crate::mvcc::index::{Version, stored_bytes};
 use crate::pb::KeyValue;
@@ -18,6 +19,7 @@ use hanse_runtime::clock::Clock;
 use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum time to retry one step while the store has no leader or is overloaded.
@@ -30,6 +32,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub struct ValidatedBackup {
     path: PathBuf,
     tenant: String,
+    /// Revision of its newest key. A group to which the tenant has moved since has reached it too.
     revision: i64,
     space: SpaceSummary,
 }
@@ -95,15 +98,18 @@ impl ValidatedBackup {
     /// Returns an error if the file is damaged, or does not contain exactly the complete key space of `tenant`.
     pub fn new(path: PathBuf, tenant: &str) -> Result<Self, BackupError> {
         let mut reader = BackupReader::new(open(&path)?)?;
-        let (mut revision, mut spaces) = (0, Vec::new());
+        let (mut group_revision, mut revision, mut spaces) = (0, 0, Vec::new());
         while let Some(entry) = reader.next_entry()? {
             match entry {
-                BackupEntry::Group(group) => revision = group.revision,
+                BackupEntry::Group(group) => group_revision = group.revision,
                 BackupEntry::Space(_, header) if header.restore_id != 0 => {
                     return Err(BackupError::IncompleteSpace(header.tenant));
                 }
                 BackupEntry::Space(..) => {}
-                BackupEntry::Rows(rows) => validate_rows(&rows, revision)?,
+                BackupEntry::Rows(rows) => {
+                    validate_rows(&rows, group_revision)?;
+                    revision = rows.keys.iter().map(|kv| kv.mod_revision).fold(revision, i64::max);
+                }
                 BackupEntry::SpaceEnd(space) => spaces.push(space),
             }
         }
@@ -154,19 +160,20 @@ impl ValidatedBackup {
     /// does not match. After the first step, an error leaves the key space closed.
     pub async fn restore(
         &self,
-        store: &dyn Store,
+        store: Arc<dyn Store>,
         clock: &dyn Clock,
         id: u64,
         conversion: &mut dyn Conversion,
         on_progress: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<RestoredSpace, BackupError> {
-        self.check_compatible(store)?;
+        self.check_compatible(store.as_ref())?;
         conversion.start().await?;
         let mut rows = FileRows::open(&self.path)?;
         while let Some(chunk) = rows.next().await? {
             conversion.convert(chunk.keys)?;
         }
-        let mut steps = StepRunner::new(store, clock, Access::tenant(&*self.tenant), id);
+        let spaces = LocalKeySpaces::shared(Arc::clone(&store));
+        let mut steps = StepRunner::new(spaces.as_ref(), clock, Access::tenant(&*self.tenant), id);
         steps.execute(Action::Begin(RestoreBegin {})).await?;
         // Leases come last in the file but must exist before their keys, so they have their own pass.
         let mut rows = FileRows::open(&self.path)?;
@@ -205,7 +212,7 @@ impl ValidatedBackup {
             }
             on_progress(bytes);
         }
-        self.verify_hash(store, hasher.value()).await?;
+        self.verify_hash(store.as_ref(), hasher.value()).await?;
         let revision = steps.execute(Action::End(RestoreEnd { keys })).await?;
         Ok(RestoredSpace {
             keys,
@@ -258,7 +265,7 @@ fn lease_step(chunk: Rows) -> Action {
 
 /// Proposes the steps of a restore in sequence.
 pub struct StepRunner<'a> {
-    store: &'a dyn Store,
+    store: &'a dyn KeySpaces,
     clock: &'a dyn Clock,
     access: Access,
     id: u64,
@@ -273,7 +280,7 @@ impl std::fmt::Debug for StepRunner<'_> {
 
 impl<'a> StepRunner<'a> {
     /// Creates the runner of one restore, whose `id` must be random.
-    pub fn new(store: &'a dyn Store, clock: &'a dyn Clock, access: Access, id: u64) -> Self {
+    pub fn new(store: &'a dyn KeySpaces, clock: &'a dyn Clock, access: Access, id: u64) -> Self {
         Self {
             store,
             clock,

@@ -1,13 +1,14 @@
 //! Streams a backup from an engine snapshot, one chunk at a time.
 
 use super::format::FrameEncoder;
-use super::{BackupError, Header, SpaceTotals};
+use super::{BackupError, Header, SpaceTotals, copies};
 use crate::engine::{Cf, Reader};
 use crate::error::StoreError;
 use crate::keys::{self, GroupId, KeySpace};
-use crate::mvcc::feature_level;
 use crate::mvcc::record::{self, LeaseRecord, SpaceRecord, StateRecord};
 use crate::mvcc::space::Space;
+use crate::mvcc::{feature_level, ownership};
+use crate::pb::KeyValue;
 use crate::pb::backup::{Group, Lease, Rows, Space as SpaceHead, frame::Frame};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -18,10 +19,10 @@ const CHUNK_SIZE: usize = 256 * 1024;
 /// The data to back up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// All key spaces of these groups.
+    /// The newest complete copy of each key space in these groups.
     Groups(Vec<GroupId>),
-    /// One key space.
-    Space(KeySpace),
+    /// One key space of a group.
+    Space(GroupId, KeySpace),
 }
 
 /// Callback that receives the next bytes of the file.
@@ -32,12 +33,12 @@ pub type Emit<'a> = dyn FnMut(Bytes) -> Result<(), BackupError> + 'a;
 ///
 /// # Errors
 ///
-/// Returns an error if the engine cannot be read, `emit` fails, or the single key space to back up is being restored.
+/// Returns an error if the engine cannot be read, `emit` fails, or the single key space to back up is incomplete.
 pub fn take(view: &dyn Reader, header: Header, scope: &Scope, emit: &mut Emit<'_>) -> Result<(), BackupError> {
     let mut encoder = FrameEncoder::new();
     let tenant = match scope {
         Scope::Groups(_) => String::new(),
-        Scope::Space(space) => space.tenant().to_owned(),
+        Scope::Space(_, space) => space.tenant().to_owned(),
     };
     let header = Header {
         format: super::FORMAT,
@@ -47,24 +48,34 @@ pub fn take(view: &dyn Reader, header: Header, scope: &Scope, emit: &mut Emit<'_
     emit(encoder.frame(Frame::Header(header)))?;
     match scope {
         Scope::Groups(groups) => {
+            let newest = copies::newest(view, groups)?;
             for group in groups {
                 emit(encoder.frame(Frame::Group(group_head(view, *group)?)))?;
                 for (name, record) in list_spaces(view, *group)? {
-                    write_space(view, &name, &record, &mut encoder, emit)?;
+                    if matches!(newest.get(name.tenant()), Some(Some(copy)) if copy.group == *group) {
+                        write_space(view, *group, &name, &record, &mut encoder, emit)?;
+                    }
                 }
             }
         }
-        Scope::Space(name) => {
-            emit(encoder.frame(Frame::Group(group_head(view, name.group())?)))?;
-            let raw = view.get(Cf::Meta, &keys::space_meta_key(name))?;
-            let record = raw.map_or_else(|| Ok(Space::default_record()), |raw| SpaceRecord::decode(&raw))?;
+        Scope::Space(group, name) => {
+            emit(encoder.frame(Frame::Group(group_head(view, *group)?)))?;
+            let record = space_record(view, *group, name)?;
+            if !copies::is_complete(view, *group, &record)? {
+                return Err(StoreError::NotOwner(name.tenant().to_owned()).into());
+            }
             if record.restore.is_some_and(|restore| !restore.is_done()) {
                 return Err(StoreError::Restoring(name.tenant().to_owned()).into());
             }
-            write_space(view, name, &record, &mut encoder, emit)?;
+            write_space(view, *group, name, &record, &mut encoder, emit)?;
         }
     }
     emit(encoder.trailer())
+}
+
+pub(super) fn space_record(view: &dyn Reader, group: GroupId, name: &KeySpace) -> Result<SpaceRecord, StoreError> {
+    let raw = view.get(Cf::Meta, &keys::space_meta_key(group, name))?;
+    raw.map_or_else(|| Ok(Space::default_record()), |raw| SpaceRecord::decode(&raw))
 }
 
 pub(super) fn group_head(view: &dyn Reader, group: GroupId) -> Result<Group, BackupError> {
@@ -81,6 +92,7 @@ pub(super) fn group_head(view: &dyn Reader, group: GroupId) -> Result<Group, Bac
         revision: state.revision,
         clock_millis: state.clock_millis,
         level: feature_level::load(group, view)?,
+        requires_ownership: ownership::is_required(group, view)?,
         marker: marker.unwrap_or_default(),
     })
 }
@@ -101,7 +113,7 @@ pub(super) fn list_spaces(view: &dyn Reader, group: GroupId) -> Result<BTreeMap<
         let mut cursor = view.bulk_cursor(family, &from, &keys::prefix_end(&from))?;
         while let Some((key, _)) = cursor.current() {
             let (name, _) = KeySpace::split(key).ok_or_else(|| malformed("a row"))?;
-            let next = keys::prefix_end(&name.engine_prefix());
+            let next = keys::prefix_end(&name.engine_prefix(group));
             found.entry(name).or_insert_with(Space::default_record);
             cursor.seek(&next)?;
         }
@@ -140,6 +152,7 @@ impl RowWriter<'_, '_> {
 
 fn write_space(
     view: &dyn Reader,
+    group: GroupId,
     name: &KeySpace,
     record: &SpaceRecord,
     encoder: &mut FrameEncoder,
@@ -164,16 +177,28 @@ fn write_space(
         encoder,
         emit,
     };
-    let prefix = name.engine_prefix();
-    write_latest_versions(view, &prefix, &mut writer)?;
+    let prefix = name.engine_prefix(group);
+    visit_latest(view, &prefix, b"", &mut |kv| {
+        writer.totals.add_key(&kv);
+        let bytes = kv.key.len() + kv.value.len();
+        writer.rows.keys.push(kv);
+        writer.account(bytes)
+    })?;
     write_leases(view, &prefix, &mut writer)?;
     writer.flush()?;
     let end = writer.totals.to_space_end();
     emit(encoder.frame(Frame::SpaceEnd(end)))
 }
 
-fn write_latest_versions(view: &dyn Reader, prefix: &[u8], writer: &mut RowWriter<'_, '_>) -> Result<(), BackupError> {
-    let mut cursor = view.bulk_cursor(Cf::Key, prefix, &keys::prefix_end(prefix))?;
+/// Visits the live keys that start with `key_prefix`, in the key space with the engine prefix `prefix`.
+pub(super) fn visit_latest(
+    view: &dyn Reader,
+    prefix: &[u8],
+    key_prefix: &[u8],
+    visit: &mut dyn FnMut(KeyValue) -> Result<(), BackupError>,
+) -> Result<(), BackupError> {
+    let from = [prefix, key_prefix].concat();
+    let mut cursor = view.bulk_cursor(Cf::Key, &from, &keys::prefix_end(&from))?;
     let mut last_key: Option<Bytes> = None;
     while let Some((raw_key, raw)) = cursor.current() {
         let split = raw_key.get(prefix.len()..).and_then(keys::split_version_key);
@@ -184,11 +209,7 @@ fn write_latest_versions(view: &dyn Reader, prefix: &[u8], writer: &mut RowWrite
             let version = record::decode_version(raw, modified)?;
             if !version.is_tombstone() {
                 let value = record::version_value(&Bytes::copy_from_slice(raw))?;
-                let kv = record::key_value(key, &version, value);
-                writer.totals.add_key(&kv);
-                let bytes = kv.key.len() + kv.value.len();
-                writer.rows.keys.push(kv);
-                writer.account(bytes)?;
+                visit(record::key_value(key, &version, value))?;
             }
         }
         cursor.advance()?;

@@ -154,7 +154,7 @@ async fn restored_store_has_same_contents_at_higher_revision_without_history() {
     for space in summary
         .spaces
         .iter()
-        .filter(|s| s.space.group() == GroupId::TENANTS && !s.dropped)
+        .filter(|s| s.group == GroupId::TENANTS && !s.dropped)
     {
         let found = before.hash_at(&access(&space.space), 0).unwrap();
         assert_eq!(found.hash, space.hash, "the backup has the same hash as the store");
@@ -221,7 +221,7 @@ async fn second_restore_of_a_backup_reuses_no_revision() {
 #[test]
 fn single_space_backup_cannot_restore_an_installation() {
     let engine = populated_engine();
-    let file = backup(&engine, &Scope::Space(tenant("a")));
+    let file = backup(&engine, &Scope::Space(GroupId::TENANTS, tenant("a")));
     let (part, whole) = (
         verify(file.as_slice()).unwrap(),
         verify(full_backup(&engine).as_slice()).unwrap(),
@@ -379,7 +379,8 @@ mod e2e_fuzz {
     #[test]
     fn snapshots() {
         let engine = populated_engine();
-        let seeds = [tenant("b"), KeySpace::Registry].map(|space| backup(&engine, &Scope::Space(space)));
+        let seeds =
+            [tenant("b"), KeySpace::Registry].map(|space| backup(&engine, &Scope::Space(space.default_group(), space)));
         hanse_testkit::Fuzzer::DOCUMENT.bytes(&seeds, |file| verify(file).is_ok());
     }
 }

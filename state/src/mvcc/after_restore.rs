@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// Feature level that introduced this step. A restored group has at least this level.
 pub(crate) const LEVEL: u32 = 4;
-const REVISIONS_PER_MILLISECOND: i64 = 1000;
+pub(crate) const REVISIONS_PER_MILLISECOND: i64 = 1000;
 
 /// Returns true if the group was restored and has not applied a command since.
 pub(crate) fn is_pending(group: GroupId, engine: &dyn Reader) -> Result<bool, StoreError> {

@@ -10,7 +10,7 @@ use crate::mvcc::index::stored_bytes;
 use crate::mvcc::record::Alarm;
 use crate::mvcc::space::Space;
 use crate::mvcc::{Machine, max_growth, restore};
-use crate::pb::command::{SetAlarm, command::Op};
+use crate::pb::command::{SetAlarm, change_space::Action, command::Op};
 use crate::pb::{self, AlarmType};
 
 /// Maximum number of alarms per key space: two for each member of the largest practical group.
@@ -24,6 +24,11 @@ fn classify(op: &Op) -> (bool, bool) {
         Op::LeaseGrant(_) => (true, true),
         Op::Compact(_) | Op::LeaseRevoke(_) => (true, false),
         Op::RestoreSpace(restore) => (true, !restore::is_last_step(restore)),
+        // The last page is small and ends a pause, so nothing may delay it.
+        Op::ChangeSpace(change) => (
+            false,
+            matches!(&change.action, Some(Action::AddPage(page)) if page.sealed.is_none()),
+        ),
         Op::LeaseKeepAlive(_)
         | Op::ExpireLeases(_)
         | Op::ExtendLeases(_)
@@ -102,7 +107,7 @@ impl Machine {
         };
         let spaces = self.shared.all_spaces().into_iter();
         spaces
-            .filter(|space| has_history(space))
+            .filter(|space| has_history(space) && space.check_serving().is_ok())
             .map(|space| space.name.clone())
             .collect()
     }
@@ -120,6 +125,7 @@ impl Machine {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::keys;
 
     fn raise(space: &Space, member: u64, kind: AlarmType) -> Result<bool, StoreError> {
         let kind = kind.into();
@@ -157,7 +163,7 @@ mod tests {
     #[test]
     fn nospace_alarm_rejects_only_growth() {
         use crate::pb::request_op::Request;
-        let space = Space::new(KeySpace::Registry, Space::default_record());
+        let space = Space::new(keys::GroupId::MANAGEMENT, KeySpace::Registry, Space::default_record());
         let put = txn(Request::RequestPut(pb::PutRequest::default()));
         let nested = txn(Request::RequestTxn(pb::TxnRequest {
             failure: vec![pb::RequestOp {
@@ -188,7 +194,7 @@ mod tests {
 
     #[test]
     fn alarms_are_bounded() {
-        let space = Space::new(KeySpace::Registry, Space::default_record());
+        let space = Space::new(keys::GroupId::MANAGEMENT, KeySpace::Registry, Space::default_record());
         for member in 0..MAX_ALARMS as u64 {
             assert_eq!(raise(&space, member, AlarmType::Nospace), Ok(true));
         }

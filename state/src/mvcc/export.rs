@@ -74,13 +74,14 @@ impl Machine {
     }
 }
 
-fn missing(revision: i64) -> StoreError {
-    StoreError::Corrupt(format!("the value of a change at revision {revision} is missing"))
+/// Reads a version record that must exist.
+pub(super) fn load_record(view: &dyn Reader, space: &Space, key: &[u8], revision: i64) -> Result<Bytes, StoreError> {
+    let raw = view.get(Cf::Key, &space.version_key(key, revision))?;
+    raw.ok_or_else(|| StoreError::Corrupt(format!("the value of a change at revision {revision} is missing")))
 }
 
 fn load(view: &dyn Reader, space: &Space, key: Bytes, revision: i64) -> Result<pb::KeyValue, StoreError> {
-    let raw = view.get(Cf::Key, &space.version_key(&key, revision))?;
-    let raw = raw.ok_or_else(|| missing(revision))?;
+    let raw = load_record(view, space, &key, revision)?;
     let version = record::decode_version(&raw, revision)?;
     Ok(record::key_value(key, &version, record::version_value(&raw)?))
 }

@@ -11,6 +11,7 @@
 //! - Level 4: transactions and leases that exceed their [budget](super::budget) are rejected, and the first command
 //!   after a full restore raises the revision.
 //! - Level 5: tenants have keys for their Secrets.
+//! - Level 6: further groups, ownership and migration (the `ChangeSpace` command and key space records of format 4).
 
 use crate::engine::Cf;
 use crate::engine::Reader;
@@ -24,9 +25,11 @@ use hanse_runtime::fault_injection::simulated_feature_level;
 /// Level of a group that has never raised it.
 pub const FIRST_LEVEL: u32 = 1;
 /// Highest level that this binary supports.
-pub const MAX_LEVEL: u32 = 5;
+pub const MAX_LEVEL: u32 = 6;
 /// Level from which tenants get encryption keys.
 pub const ENCRYPTION_LEVEL: u32 = 5;
+/// Level from which there can be further groups. They start at this level.
+pub const GROUPS_LEVEL: u32 = 6;
 
 /// Returns the highest level that this process supports. It is [`MAX_LEVEL`] unless a test simulates an older release.
 pub fn supported_level() -> u32 {
@@ -38,6 +41,7 @@ pub(crate) fn required_level(op: &Op) -> u32 {
     match op {
         Op::SetLimits(_) => 2,
         Op::RestoreSpace(_) => 3,
+        Op::ChangeSpace(_) => GROUPS_LEVEL,
         // A member that does not support the new level must stop.
         Op::SetLevel(set) => set.level.max(2),
         Op::Txn(_)
@@ -59,6 +63,7 @@ pub(crate) fn load(group: GroupId, engine: &dyn Reader) -> Result<u32, StoreErro
     let record = engine.get(Cf::Meta, &keys::meta_key(group, keys::META_LEVEL))?;
     let level = match record {
         Some(raw) => LevelRecord::decode(&raw)?.level,
+        None if group > GroupId::TENANTS => GROUPS_LEVEL,
         None => FIRST_LEVEL,
     };
     if level > supported_level() {

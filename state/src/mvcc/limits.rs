@@ -129,7 +129,11 @@ mod tests {
     use crate::keys::KeySpace;
 
     fn limited(bytes: u64, keys: u64) -> Space {
-        let space = Space::new(KeySpace::Tenant("t".into()), Space::default_record());
+        let space = Space::new(
+            crate::keys::GroupId::TENANTS,
+            KeySpace::Tenant("t".into()),
+            Space::default_record(),
+        );
         let set = SetLimits {
             bytes,
             keys,

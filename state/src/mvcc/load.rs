@@ -36,8 +36,8 @@ pub(crate) fn load(group: GroupId, engine: &dyn Reader) -> Result<(StateRecord, 
     Ok((state, spaces))
 }
 
-fn space<'a>(spaces: &'a mut Spaces, name: &KeySpace) -> &'a Arc<Space> {
-    let fresh = || Arc::new(Space::new(name.clone(), Space::default_record()));
+fn space<'a>(group: GroupId, spaces: &'a mut Spaces, name: &KeySpace) -> &'a Arc<Space> {
+    let fresh = || Arc::new(Space::new(group, name.clone(), Space::default_record()));
     spaces.entry(name.clone()).or_insert_with(fresh)
 }
 
@@ -50,7 +50,10 @@ fn load_records(group: GroupId, engine: &dyn Reader, spaces: &mut Spaces) -> Res
             .and_then(|tenant| std::str::from_utf8(tenant).ok());
         let tenant = tenant.ok_or_else(|| StoreError::Corrupt("a key space record has a malformed key".to_owned()))?;
         let name = KeySpace::from_tenant(tenant)?;
-        spaces.insert(name.clone(), Arc::new(Space::new(name, SpaceRecord::decode(value)?)));
+        spaces.insert(
+            name.clone(),
+            Arc::new(Space::new(group, name, SpaceRecord::decode(value)?)),
+        );
         cursor.advance()?;
     }
     Ok(())
@@ -63,7 +66,7 @@ fn load_leases(group: GroupId, engine: &dyn Reader, spaces: &mut Spaces) -> Resu
         let split = KeySpace::split(key).and_then(|(name, rest)| Some((name, keys::split_lease_key(rest)?)));
         let (name, id) = split.ok_or_else(|| StoreError::Corrupt("a lease has a malformed key".to_owned()))?;
         let lease = Lease::new(LeaseRecord::decode(value)?);
-        space(spaces, &name).leases.lock().insert(id, lease);
+        space(group, spaces, &name).leases.lock().insert(id, lease);
         cursor.advance()?;
     }
     Ok(())
@@ -99,6 +102,7 @@ impl Batch {
 
 /// Reads the versions of a group in batches.
 struct VersionReader<'a> {
+    group: GroupId,
     cursor: Box<dyn Cursor + 'a>,
     spaces: &'a mut Spaces,
     /// Revision of the group. No version may be newer.
@@ -121,7 +125,7 @@ impl VersionReader<'_> {
                 (Some(_), None) => return Ok(batch),
                 (None, _) => {
                     let (name, rest) = KeySpace::split(raw_key).ok_or_else(malformed)?;
-                    let space = space(self.spaces, &name).clone();
+                    let space = space(self.group, self.spaces, &name).clone();
                     let keys = Vec::with_capacity(BATCH_SIZE);
                     batch = Some(Batch { space, keys });
                     rest
@@ -156,6 +160,7 @@ impl VersionReader<'_> {
 fn load_versions(group: GroupId, engine: &dyn Reader, spaces: &mut Spaces, revision: i64) -> Result<(), StoreError> {
     let from = group.prefix();
     let mut versions = VersionReader {
+        group,
         cursor: engine.bulk_cursor(Cf::Key, &from, &keys::prefix_end(&from))?,
         spaces,
         revision,

@@ -19,6 +19,7 @@ pub(crate) mod index;
 mod key_map;
 pub mod limits;
 pub(crate) mod load;
+pub(crate) mod ownership;
 pub mod pending_responses;
 mod prune;
 mod read;
@@ -29,6 +30,7 @@ mod replay_cache;
 pub(crate) mod restore;
 pub(crate) mod space;
 mod stage;
+mod transfer;
 mod txn;
 mod validate;
 mod view;
@@ -38,6 +40,7 @@ mod watchable;
 pub use crate::request_limits::{MAX_LEASE_TTL, MAX_REQUEST_BYTES, MAX_TXN_DEPTH, MAX_TXN_OPS, MIN_LEASE_TTL};
 pub use alarm::may_grow;
 pub use audit::{MAX_EVENT_BYTES, MAX_EVENTS, check_audited};
+pub(crate) use transfer::MAX_PAGE_BYTES;
 pub use validate::{check_delete, check_put, check_range, check_txn, is_read_only, is_serializable, max_growth};
 
 use crate::engine::{Cf, EngineError, SharedEngine, WriteBatch};
@@ -55,7 +58,7 @@ use hanse_runtime::metrics::MetricFamily;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 
 /// Error from applying a command.
 #[derive(Debug)]
@@ -71,6 +74,7 @@ pub(crate) struct Shared {
     pub(crate) group: GroupId,
     pub(crate) engine: SharedEngine,
     published: AtomicI64,
+    requires_ownership: AtomicBool,
     spaces: RwLock<BTreeMap<KeySpace, Arc<Space>>>,
     /// Locked for reading during engine reads, and for writing while a snapshot is installed.
     pub(crate) install_lock: RwLock<()>,
@@ -91,7 +95,7 @@ impl Shared {
             return space.clone();
         }
         let mut spaces = self.spaces.write();
-        let fresh = || Arc::new(Space::new(name.clone(), Space::default_record()));
+        let fresh = || Arc::new(Space::new(self.group, name.clone(), Space::default_record()));
         spaces.entry(name.clone()).or_insert_with(fresh).clone()
     }
 
@@ -126,6 +130,9 @@ pub struct Staged {
     compactions: Vec<(Arc<Space>, i64)>,
     dropped: Vec<Arc<Space>>,
     closed: Vec<Arc<Space>>,
+    owners: Vec<(Arc<Space>, command::Owner)>,
+    /// Engine keys of the staged values.
+    values: Vec<Bytes>,
     revision: i64,
 }
 
@@ -142,6 +149,7 @@ impl Machine {
         stage.load_deadlines(&spaces);
         let shared = Arc::new(Shared {
             group,
+            requires_ownership: AtomicBool::new(ownership::is_required(group, engine.as_ref())?),
             engine,
             published: AtomicI64::new(state.revision),
             spaces: RwLock::new(spaces),
@@ -175,6 +183,25 @@ impl Machine {
             .shared
             .engine
             .get(Cf::Meta, &keys::meta_key(self.shared.group, keys::META_MARKER))?)
+    }
+
+    /// Returns the time of the last applied command, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the engine cannot be read.
+    pub fn last_write(&self) -> Result<Option<hanse_meta::Timestamp>, StoreError> {
+        let key = keys::meta_key(self.shared.group, keys::META_STATE);
+        let state = self
+            .shared
+            .engine
+            .get(Cf::Meta, &key)?
+            .map(|raw| StateRecord::decode(&raw));
+        let millis = state
+            .transpose()?
+            .map(|state| state.clock_millis)
+            .filter(|millis| *millis > 0);
+        Ok(millis.map(hanse_meta::Timestamp::from_millis))
     }
 
     /// Stages the commands, writes the batch without a sync, and publishes it. The marker is written in the same batch,
@@ -242,6 +269,8 @@ impl Machine {
             compactions: std::mem::take(&mut stage.compactions),
             dropped: std::mem::take(&mut stage.dropped),
             closed: std::mem::take(&mut stage.closed),
+            owners: std::mem::take(&mut stage.owners),
+            values: std::mem::take(&mut stage.pending.added),
             revision: stage.revision,
         })
     }
@@ -270,10 +299,13 @@ impl Machine {
             space.open_if_restored();
         }
         let mut stage = self.stage.lock();
-        for (_, commit) in &staged.commits {
-            stage.pending.remove(commit.revision);
+        for key in &staged.values {
+            stage.pending.remove(key);
         }
         published.fetch_max(staged.revision, Ordering::AcqRel);
+        for (space, owner) in &staged.owners {
+            space.publish_owner(owner);
+        }
         staged.outcomes
     }
 
@@ -297,9 +329,10 @@ impl Machine {
             let engine = self.shared.engine.as_ref();
             let level = feature_level::load(self.shared.group, engine)?;
             let restored = after_restore::is_pending(self.shared.group, engine)?;
-            Ok((load::load(self.shared.group, engine)?, level, restored))
+            let required = ownership::is_required(self.shared.group, engine)?;
+            Ok((load::load(self.shared.group, engine)?, level, restored, required))
         });
-        let ((state, loaded), level, restored) = match loaded {
+        let ((state, loaded), level, restored, required) = match loaded {
             Ok(loaded) => loaded,
             Err(error) => {
                 stage.failed = Some(error.clone());
@@ -312,16 +345,19 @@ impl Machine {
         let mut loaded_names = loaded.keys().cloned().collect::<Vec<_>>();
         loaded_names.sort();
         for (name, loaded_space) in loaded {
-            self.shared.space(&name).replace_contents(&loaded_space);
+            self.shared.space(&name).replace_contents(&self.shared, &loaded_space);
         }
         for space in self.shared.all_spaces() {
             if loaded_names.binary_search(&space.name).is_err() {
-                space.replace_contents(&Space::new(space.name.clone(), Space::default_record()));
+                let empty = Space::new(space.group, space.name.clone(), Space::default_record());
+                space.replace_contents(&self.shared, &empty);
             }
         }
+        self.shared.requires_ownership.store(required, Ordering::Release);
         self.shared.published.store(state.revision, Ordering::Release);
         for space in self.shared.all_spaces() {
             space.dispatcher.mark_all_unsynced();
+            space.publish_owner(&space.record().owner);
         }
         drop(guard);
         Ok(())
@@ -351,6 +387,7 @@ impl Machine {
         let spaces = self.shared.all_spaces();
         let usages = spaces
             .iter()
+            .filter(|space| self.shared.ownership(space) == command::Ownership::Active)
             .map(|space| (space.name.tenant().to_owned(), space.usage()));
         let mut families = self.shared.metrics.metric_families();
         families.extend(metrics::space_metrics(usages.collect()));

@@ -71,9 +71,12 @@ impl Machine {
 /// Performs one pruning step in a key space. Returns `None` if there is nothing to prune.
 fn prune_step(space: &Space, budget: usize) -> Option<WriteBatch> {
     let mut pruning = space.pruning.lock();
+    // A migration still needs the history above its floor. Read the floor last, because it is set before a compaction.
+    let compacted = space.compact_revision();
+    let target = compacted.min(space.owner.lock().floor.unwrap_or(i64::MAX));
     let (compact_revision, from) = match pruning.running.take() {
         Some(running) => running,
-        None if space.compact_revision() > pruning.done => (space.compact_revision(), Bytes::new()),
+        None if target > pruning.done => (target, Bytes::new()),
         None => return None,
     };
     let (removed, next) = space.update_index(|index| index.prune(&from, compact_revision, budget));

@@ -24,18 +24,15 @@ const MAX_RANGE_COST: u64 = 2 << 30;
 const MIN_LARGE_READ_BYTES: u32 = LARGE_READ_BYTES / 16;
 
 impl Machine {
-    /// Returns the key space of `access`, after checking its group and the host epoch.
+    /// Returns the key space of `access`, after checking the host epoch and that this group serves it.
     pub(crate) fn resolve_space(&self, access: &Access) -> Result<Arc<Space>, StoreError> {
-        access.space.check()?;
-        let requested = access.space.group();
-        if requested != self.shared.group {
-            return Err(StoreError::WrongGroup {
-                requested,
-                actual: self.shared.group,
-            });
-        }
+        access.space.check_group(self.shared.group)?;
         let space = self.shared.space(&access.space);
         space.check_epoch(access.epoch)?;
+        if self.shared.ownership(&space) != pb::command::Ownership::Active {
+            return Err(space.not_owner());
+        }
+        space.check_serving()?;
         Ok(space)
     }
 
@@ -145,7 +142,9 @@ impl Machine {
         let key = Bytes::copy_from_slice(&req.key);
         let range_end = Bytes::copy_from_slice(&req.range_end);
         let req = WatchRequest { key, range_end, ..req };
-        let (created, subscription) = Subscription::new(self.shared.clone(), space, req)?;
+        let (created, subscription) = Subscription::new(self.shared.clone(), space.clone(), req)?;
+        // A seal ends only the watches that are already registered.
+        space.check_serving()?;
         Ok(Watch::new(created, Box::new(subscription)))
     }
 

@@ -7,16 +7,20 @@ use crate::error::StoreError;
 use crate::mvcc::index::Version;
 use crate::mvcc::restore::RestoreState;
 use crate::pb;
+use crate::pb::command::Owner;
 use bytes::Bytes;
 use hanse_meta::StoreLimits;
+use prost::Message;
 use std::collections::BTreeSet;
 
-/// Format of all records, except key space records with limits or restore state. Unknown formats are rejected.
+/// Format of all records, except key space records with further fields. Unknown formats are rejected.
 const FORMAT: u8 = 1;
 /// Format of key space records with limits. Requires feature level 2.
 const FORMAT_WITH_LIMITS: u8 = 2;
 /// Format of key space records with restore state. Requires feature level 3.
 const FORMAT_WITH_RESTORE: u8 = 3;
+/// Format of key space records in which an [`Owner`] precedes a record of an older format. Requires feature level 6.
+const FORMAT_WITH_OWNER: u8 = 4;
 const VERSION_HEADER_SIZE: usize = 26;
 const EVENT_HEADER_SIZE: usize = 34;
 const PUT: u8 = 0;
@@ -230,7 +234,7 @@ impl LevelRecord {
 
 /// Metadata of a key space, in the `meta` column family. For backward compatibility, alarms follow the fixed fields,
 /// and the oldest format that can represent the record is used.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SpaceRecord {
     pub(crate) compact_revision: i64,
     pub(crate) fence: u64,
@@ -238,6 +242,7 @@ pub(crate) struct SpaceRecord {
     pub(crate) limits: StoreLimits,
     /// The latest restore of the key space, which may still be in progress.
     pub(crate) restore: Option<RestoreState>,
+    pub(crate) owner: Owner,
 }
 
 impl SpaceRecord {
@@ -264,10 +269,24 @@ impl SpaceRecord {
         } else if limited {
             out[0] = FORMAT_WITH_LIMITS;
         }
-        out
+        if self.owner == Owner::default() {
+            return out;
+        }
+        [
+            vec![FORMAT_WITH_OWNER],
+            self.owner.encode_length_delimited_to_vec(),
+            out,
+        ]
+        .concat()
     }
 
-    pub(crate) fn decode(raw: &[u8]) -> Result<Self, StoreError> {
+    pub(crate) fn decode(mut raw: &[u8]) -> Result<Self, StoreError> {
+        let mut owner = Owner::default();
+        if let Some(rest) = raw.strip_prefix(&[FORMAT_WITH_OWNER]) {
+            raw = rest;
+            owner = Owner::decode_length_delimited(&mut raw)
+                .map_err(|error| StoreError::Corrupt(format!("space record has a malformed owner: {error}")))?;
+        }
         let (mut fields, format) = match raw.split_first() {
             Some((&format @ (FORMAT_WITH_LIMITS | FORMAT_WITH_RESTORE), rest)) => (
                 FieldReader {
@@ -307,6 +326,7 @@ impl SpaceRecord {
             alarms,
             limits,
             restore,
+            owner,
         })
     }
 }
@@ -334,12 +354,13 @@ mod tests {
         #[test]
         fn space_record_round_trips(
             compact_revision: i64, fence: u64, alarms: BTreeSet<(u64, i32)>, limits: (u64, u64, u32),
-            restore: Option<(i64, i64, i64, bool)>,
+            restore: Option<(i64, i64, i64, bool)>, floor: Option<i64>,
         ) {
             let restore = restore.map(|(id, step, revision, done)| RestoreState::from_fields([id, step, revision, i64::from(done)]));
             let limits = StoreLimits { bytes: limits.0, keys: limits.1, writes_per_second: limits.2 };
             let alarms = alarms.into_iter().map(|(member, kind)| Alarm { member, kind }).collect();
-            let original = SpaceRecord { compact_revision, fence, alarms, limits, restore };
+            let owner = Owner { floor, ..Owner::default() };
+            let original = SpaceRecord { compact_revision, fence, alarms, limits, restore, owner };
             let raw = original.encode();
             prop_assert_eq!(SpaceRecord::decode(&raw).unwrap(), original);
             prop_assert!(SpaceRecord::decode(&raw[..raw.len() - 1]).is_err());

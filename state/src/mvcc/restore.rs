@@ -17,7 +17,8 @@ use crate::mvcc::watchable::Commit;
 use crate::mvcc::{ApplyError, Machine};
 use crate::pb::CommandResult;
 use crate::pb::command::restore_space::Action;
-use crate::pb::command::{RestoreEnd, RestoreRows, RestoreSpace, command::Op};
+use crate::pb::command::{LeaseGrant, RestoreEnd, RestoreRows, RestoreSpace, command::Op};
+use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -91,6 +92,7 @@ pub(crate) fn check(space: &Space, op: &Op) -> Result<(), StoreError> {
         | Op::DropSpace(_)
         | Op::SetAlarm(_)
         | Op::SetLimits(_)
+        | Op::ChangeSpace(_)
         | Op::SetLevel(_)
         | Op::RestoreSpace(_) => Ok(()),
     }
@@ -109,6 +111,7 @@ impl Space {
     /// Fails if the key space is closed. Otherwise returns the generation to pass to [`Space::validate_read`].
     pub(crate) fn begin_read(&self) -> Result<u64, StoreError> {
         let generation = self.restore_generation.load(Ordering::Acquire);
+        self.check_serving()?;
         if generation % 2 == 1 {
             Err(self.restoring_error())
         } else {
@@ -120,7 +123,7 @@ impl Space {
     pub(crate) fn validate_read(&self, generation: u64) -> Result<(), StoreError> {
         match self.restore_generation.load(Ordering::Acquire) == generation {
             true => Ok(()),
-            false => Err(self.restoring_error()),
+            false => self.check_serving().and(Err(self.restoring_error())),
         }
     }
 
@@ -197,8 +200,8 @@ impl Stage {
             self.batch.delete_range(cf, space.prefix.clone(), end.clone());
         }
         space.update_index(|index| *index = Index::default());
-        for (id, lease) in &mut *space.leases.lock() {
-            self.deadlines.remove(&(lease.record.deadline, space.name.clone(), *id));
+        self.pause_leases(space);
+        for lease in space.leases.lock().values_mut() {
             *lease = Lease::new(lease.record);
         }
         *space.pruning.lock() = PruneProgress {
@@ -211,15 +214,7 @@ impl Stage {
     fn restore_rows(&mut self, space: &Arc<Space>, rows: RestoreRows) -> Result<i64, ApplyError> {
         let revision = self.revision + 1;
         check_rows(space, &rows, revision).map_err(reject)?;
-        for lease in rows.leases {
-            let record = LeaseRecord {
-                ttl: lease.ttl_seconds,
-                deadline: self.deadline(lease.ttl_seconds),
-            };
-            space.leases.lock().entry(lease.id).or_insert(Lease::new(record)).record = record;
-            self.batch
-                .put(Cf::Lease, keys::lease_key(&space.prefix, lease.id), record.encode());
-        }
+        self.add_paused_leases(space, rows.leases);
         let mut versions = Vec::with_capacity(rows.keys.len());
         for kv in rows.keys {
             let version = Version {
@@ -230,8 +225,9 @@ impl Stage {
                 size: u32::try_from(kv.value.len()).unwrap_or(u32::MAX),
             };
             let row = record::encode_version(&version, &kv.value);
-            self.batch.put(Cf::Key, space.version_key(&kv.key, revision), row);
-            self.pending.insert(revision, kv.key.clone(), kv.value);
+            let key = Bytes::from(space.version_key(&kv.key, revision));
+            self.batch.put(Cf::Key, key.clone(), row);
+            self.pending.insert(key, kv.value);
             space.update_lease_attachment(&kv.key, None, &version);
             versions.push((kv.key, version));
         }
@@ -253,6 +249,33 @@ impl Stage {
         let revision = self.revision + 2;
         space.stage_compact_revision(revision);
         self.compactions.push((Arc::clone(space), revision));
+        self.restart_leases(space);
+        self.closed.push(Arc::clone(space));
+        self.advance_revision(space, revision);
+        Ok(revision)
+    }
+
+    /// Keeps the leases of a key space from expiring.
+    pub(crate) fn pause_leases(&mut self, space: &Space) {
+        for (id, lease) in &*space.leases.lock() {
+            self.deadlines.remove(&(lease.record.deadline, space.name.clone(), *id));
+        }
+    }
+
+    pub(crate) fn add_paused_leases(&mut self, space: &Space, leases: Vec<LeaseGrant>) {
+        for lease in leases {
+            let record = LeaseRecord {
+                ttl: lease.ttl_seconds,
+                deadline: self.deadline(lease.ttl_seconds),
+            };
+            space.leases.lock().entry(lease.id).or_insert(Lease::new(record)).record = record;
+            self.batch
+                .put(Cf::Lease, keys::lease_key(&space.prefix, lease.id), record.encode());
+        }
+    }
+
+    /// Gives paused leases their full TTL, because clients could not renew them.
+    pub(crate) fn restart_leases(&mut self, space: &Space) {
         let leases: Vec<_> = {
             let leases = space.leases.lock();
             leases.iter().map(|(id, lease)| (*id, lease.record.ttl)).collect()
@@ -265,9 +288,6 @@ impl Stage {
             }
             self.write_lease(space, id, record);
         }
-        self.closed.push(Arc::clone(space));
-        self.advance_revision(space, revision);
-        Ok(revision)
     }
 
     /// Advances the group's revision without producing an event.

@@ -2,7 +2,8 @@
 
 use crate::error::StoreError;
 use crate::key_space::SpaceUsage;
-use crate::keys::{self, KeySpace};
+use crate::keys::{self, GroupId, KeySpace};
+use crate::mvcc::Shared;
 use crate::mvcc::budget::change_cost;
 use crate::mvcc::index::{Index, Version};
 use crate::mvcc::limits::LiveUsage;
@@ -11,13 +12,14 @@ use crate::mvcc::record::{Alarm, LeaseRecord, SpaceRecord};
 use crate::mvcc::restore::RestoreState;
 use crate::mvcc::watch_budget::WatchBudget;
 use crate::mvcc::watchable::WatchDispatcher;
+use crate::pb::command::Owner;
 use bytes::Bytes;
 use hanse_meta::StoreLimits;
 use hanse_runtime::fault_injection::{Bug, planted};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::{Semaphore, watch};
 
 /// Compact revision of a key space that has never been compacted. Same as in etcd.
@@ -60,6 +62,7 @@ pub(crate) struct PruneProgress {
 /// A key space.
 #[derive(Debug)]
 pub(crate) struct Space {
+    pub(crate) group: GroupId,
     pub(crate) name: KeySpace,
     /// Prefix of the key space's engine keys.
     pub(crate) prefix: Vec<u8>,
@@ -75,10 +78,14 @@ pub(crate) struct Space {
     fence: AtomicU64,
     pub(crate) alarms: Mutex<BTreeSet<Alarm>>,
     pub(crate) limits: Mutex<StoreLimits>,
+    /// Ownership, including staged commands.
+    pub(crate) owner: Mutex<Owner>,
+    /// True while a migration keeps readers out.
+    pub(crate) closed: AtomicBool,
     /// State of the latest restore, including staged commands.
     pub(crate) restore: Mutex<Option<RestoreState>>,
     /// Incremented whenever a restore closes or reopens the key space, like a seqlock. It is odd while the key space is
-    /// closed.
+    /// closed. A migration that closes the key space adds two.
     pub(crate) restore_generation: AtomicU64,
     /// Cached size of the index, so that the quota check of a write does not wait for a long range read.
     bytes: AtomicU64,
@@ -94,9 +101,10 @@ pub(crate) struct Space {
 }
 
 impl Space {
-    pub(crate) fn new(name: KeySpace, record: SpaceRecord) -> Self {
+    pub(crate) fn new(group: GroupId, name: KeySpace, record: SpaceRecord) -> Self {
         Self {
-            prefix: name.engine_prefix(),
+            group,
+            prefix: name.engine_prefix(group),
             watch_budget: WatchBudget::new(&name),
             name,
             index: RwLock::default(),
@@ -113,6 +121,8 @@ impl Space {
             limits: Mutex::new(record.limits),
             restore_generation: AtomicU64::new(u64::from(record.restore.is_some_and(|restore| !restore.is_done()))),
             restore: Mutex::new(record.restore),
+            closed: AtomicBool::new(record.owner.is_closed()),
+            owner: Mutex::new(record.owner),
             bytes: AtomicU64::new(0),
             keys: AtomicUsize::new(0),
             live_bytes: AtomicU64::new(0),
@@ -130,6 +140,7 @@ impl Space {
             alarms: BTreeSet::new(),
             limits: StoreLimits::default(),
             restore: None,
+            owner: Owner::default(),
         }
     }
 
@@ -195,6 +206,7 @@ impl Space {
             alarms: self.alarms.lock().clone(),
             limits: *self.limits.lock(),
             restore: *self.restore.lock(),
+            owner: self.owner.lock().clone(),
         }
     }
 
@@ -237,7 +249,8 @@ impl Space {
 
 impl Space {
     /// Takes the contents of a reloaded key space. Existing watchers are kept.
-    pub(crate) fn replace_contents(&self, loaded: &Self) {
+    pub(crate) fn replace_contents(&self, shared: &Shared, loaded: &Self) {
+        self.stage_owner(shared, &loaded.record().owner);
         let content = loaded.update_index(std::mem::take);
         self.update_index(|index| *index = content);
         *self.leases.lock() = std::mem::take(&mut *loaded.leases.lock());

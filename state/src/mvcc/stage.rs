@@ -10,7 +10,7 @@ use crate::mvcc::space::{DROPPED_FENCE, Lease, Space};
 use crate::mvcc::txn::WriteTxn;
 use crate::mvcc::view::{StagedValues, header};
 use crate::mvcc::watchable::Commit;
-use crate::mvcc::{ApplyError, MAX_LEASE_TTL, MIN_LEASE_TTL, Shared, alarm, audit, restore, validate};
+use crate::mvcc::{ApplyError, MAX_LEASE_TTL, MIN_LEASE_TTL, Shared, alarm, audit, ownership, restore, validate};
 use crate::pb::CommandResult;
 use crate::pb::command::{self, command::Op};
 use crate::pb::{self, Command};
@@ -40,6 +40,8 @@ pub(crate) struct Stage {
     pub(crate) dropped: Vec<Arc<Space>>,
     /// Key spaces whose watches must end because a restore began or finished.
     pub(crate) closed: Vec<Arc<Space>>,
+    /// Changes of ownership to publish.
+    pub(crate) owners: Vec<(Arc<Space>, command::Owner)>,
     /// All leases, ordered by deadline.
     pub(crate) deadlines: BTreeSet<(i64, KeySpace, i64)>,
     /// The fatal error that stopped the state machine, if any.
@@ -50,6 +52,20 @@ fn unknown_command() -> ApplyError {
     ApplyError::Fatal(StoreError::Corrupt(
         "command is not supported by this server".to_owned(),
     ))
+}
+
+/// Returns the key space of a command, if its state allows the command.
+fn admit(shared: &Shared, tenant: &str, epoch: Option<u64>, op: &Op) -> Result<Arc<Space>, StoreError> {
+    let name = KeySpace::from_tenant(tenant)?;
+    name.check_group(shared.group)?;
+    let space = shared.space(&name);
+    if !matches!(op, Op::DropSpace(_)) {
+        space.check_epoch(epoch)?;
+    }
+    ownership::check(shared, &space, op)?;
+    restore::check(&space, op)?;
+    alarm::check(&space, op)?;
+    Ok(space)
 }
 
 impl Stage {
@@ -68,6 +84,7 @@ impl Stage {
             compactions: Vec::new(),
             dropped: Vec::new(),
             closed: Vec::new(),
+            owners: Vec::new(),
             deadlines: BTreeSet::new(),
             failed: None,
         }
@@ -94,20 +111,11 @@ impl Stage {
             _ => {}
         }
         feature_level::check(self.level, &op).map_err(ApplyError::Rejected)?;
-        let name = KeySpace::from_tenant(&command.tenant).map_err(ApplyError::Rejected)?;
-        if name.group() != shared.group {
-            return Err(ApplyError::Rejected(StoreError::WrongGroup {
-                requested: name.group(),
-                actual: shared.group,
-            }));
+        if let Op::ChangeSpace(change) = op {
+            let state = self.change_space(shared, &command.tenant, *change)?;
+            return Ok(CommandResult::Space(Box::new(state)));
         }
-        let space = shared.space(&name);
-        if let Op::DropSpace(_) = op {
-            return self.drop_space(&space);
-        }
-        space.check_epoch(command.epoch).map_err(ApplyError::Rejected)?;
-        restore::check(&space, &op).map_err(ApplyError::Rejected)?;
-        alarm::check(&space, &op).map_err(ApplyError::Rejected)?;
+        let space = admit(shared, &command.tenant, command.epoch, &op).map_err(ApplyError::Rejected)?;
         match op {
             Op::Txn(txn) => self.txn(space, txn, &command.tenant, command.epoch),
             Op::AuditedTxn(audited) => {
@@ -137,7 +145,8 @@ impl Stage {
                 }
                 Ok(CommandResult::Revision(self.revision))
             }
-            Op::DropSpace(_) | Op::ExpireLeases(_) | Op::ExtendLeases(_) | Op::SetLevel(_) => Err(unknown_command()),
+            Op::DropSpace(_) => self.drop_space(&space),
+            Op::ChangeSpace(_) | Op::ExpireLeases(_) | Op::ExtendLeases(_) | Op::SetLevel(_) => Err(unknown_command()),
         }
     }
 
@@ -155,8 +164,11 @@ impl Stage {
     }
 
     pub(crate) fn write_space_record(&mut self, space: &Space) {
-        self.batch
-            .put(Cf::Meta, keys::space_meta_key(&space.name), space.record().encode());
+        self.batch.put(
+            Cf::Meta,
+            keys::space_meta_key(space.group, &space.name),
+            space.record().encode(),
+        );
     }
 
     fn compact(&mut self, space: &Arc<Space>, revision: i64) -> Result<CommandResult, ApplyError> {
@@ -191,7 +203,7 @@ impl Stage {
         Ok(CommandResult::Txn(response))
     }
 
-    fn set_fence(&mut self, space: &Space, epoch: u64) -> Result<CommandResult, ApplyError> {
+    pub(crate) fn set_fence(&mut self, space: &Space, epoch: u64) -> Result<CommandResult, ApplyError> {
         if epoch == DROPPED_FENCE {
             let tenant = space.name.tenant().to_owned();
             return Err(ApplyError::Rejected(StoreError::Fenced {
@@ -213,16 +225,20 @@ impl Stage {
         *space.restore.lock() = None;
         space.stage_compact_revision(self.revision);
         self.write_space_record(space);
+        self.delete_data(space);
+        self.compactions.push((space.clone(), self.revision));
+        self.dropped.push(space.clone());
+        Ok(CommandResult::Revision(self.revision))
+    }
+
+    /// Deletes a key space's leases, and its versions and events in the engine.
+    pub(crate) fn delete_data(&mut self, space: &Space) {
         let end = keys::prefix_end(&space.prefix);
         for cf in [Cf::Key, Cf::Rev, Cf::Lease] {
             self.batch.delete_range(cf, space.prefix.clone(), end.clone());
         }
-        for (id, lease) in std::mem::take(&mut *space.leases.lock()) {
-            self.deadlines.remove(&(lease.record.deadline, space.name.clone(), id));
-        }
-        self.compactions.push((space.clone(), self.revision));
-        self.dropped.push(space.clone());
-        Ok(CommandResult::Revision(self.revision))
+        self.pause_leases(space);
+        space.leases.lock().clear();
     }
 
     pub(crate) fn deadline(&self, ttl: i64) -> i64 {
@@ -326,8 +342,9 @@ impl Stage {
 
     /// Rebuilds the index of lease deadlines.
     pub(crate) fn load_deadlines(&mut self, spaces: &BTreeMap<KeySpace, Arc<Space>>) {
-        // Leases of a key space that is being restored start when it reopens.
-        for (name, space) in spaces.iter().filter(|(_, space)| !space.is_restoring()) {
+        // Leases of a key space that is being restored or migrated start when it opens.
+        let is_open = |space: &Space| !space.is_restoring() && space.check_serving().is_ok();
+        for (name, space) in spaces.iter().filter(|(_, space)| is_open(space)) {
             for (id, lease) in &*space.leases.lock() {
                 self.deadlines.insert((lease.record.deadline, name.clone(), *id));
             }

@@ -234,7 +234,7 @@ impl<'a> WriteTxn<'a> {
     fn chain_head(&self) -> Result<Head, ApplyError> {
         let key: Bytes = keys::audit_chain_key(HEAD).into();
         let Some(version) = self.latest(&key) else {
-            return Ok(Head::start(self.space.name.group().0));
+            return Ok(Head::start(self.space.group.0));
         };
         let stored = self.key_value(&key, &version)?;
         let unreadable = || {
@@ -352,7 +352,6 @@ impl<'a> WriteTxn<'a> {
             lease,
             size: u32::try_from(value.len()).unwrap_or(u32::MAX),
         };
-        self.stage.pending.insert(modified, key.clone(), value.clone());
         self.record_change(key, value, version, previous, before.clone());
         Ok(pb::PutResponse {
             header: header(self.revision()),
@@ -406,7 +405,10 @@ impl<'a> WriteTxn<'a> {
     ) {
         let deleted = version.is_tombstone();
         let sub = u32::try_from(self.changes.len()).unwrap_or(u32::MAX);
-        let version_key = self.space.version_key(&key, version.modified);
+        let version_key = Bytes::from(self.space.version_key(&key, version.modified));
+        if !deleted {
+            self.stage.pending.insert(version_key.clone(), value.clone());
+        }
         let event_key = keys::event_key(&self.space.prefix, version.modified, sub);
         let (visible, before) = self.previous_for_watch(&key, previous, before);
         let event = EventRecord {

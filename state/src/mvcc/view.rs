@@ -9,30 +9,29 @@ use crate::mvcc::space::Space;
 use crate::pb::{self, compare, range_request};
 use bytes::Bytes;
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 /// Number of values from which one engine scan is cheaper than point reads.
 const MIN_VALUES_FOR_SCAN: usize = 12;
 /// Number of versions that a scan steps over before it seeks instead.
 const MAX_STEPS_BEFORE_SEEK: usize = 6;
 
-/// Values of revisions that are staged but not yet written.
+/// Values that are staged but not yet written, by engine key. After a migration, key spaces can share a revision.
 #[derive(Debug, Default)]
 pub(crate) struct StagedValues {
-    values: HashMap<i64, BTreeMap<Bytes, Bytes>>,
+    values: HashMap<Bytes, Bytes>,
+    /// Engine keys of the batch that is being staged.
+    pub(crate) added: Vec<Bytes>,
 }
 
 impl StagedValues {
-    pub(crate) fn insert(&mut self, revision: i64, key: Bytes, value: Bytes) {
-        self.values.entry(revision).or_default().insert(key, value);
+    pub(crate) fn insert(&mut self, version_key: Bytes, value: Bytes) {
+        self.added.push(version_key.clone());
+        self.values.insert(version_key, value);
     }
 
-    pub(crate) fn remove(&mut self, revision: i64) {
-        self.values.remove(&revision);
-    }
-
-    fn get(&self, revision: i64, key: &[u8]) -> Option<Bytes> {
-        self.values.get(&revision)?.get(key).cloned()
+    pub(crate) fn remove(&mut self, version_key: &[u8]) {
+        self.values.remove(version_key);
     }
 }
 
@@ -239,13 +238,11 @@ impl View<'_> {
 
     /// Returns the value of a version, or `None` if it has been pruned.
     pub(crate) fn value(&self, key: &Bytes, version: &Version) -> Result<Option<Bytes>, StoreError> {
-        if let Some(value) = self.pending.and_then(|pending| pending.get(version.modified, key)) {
-            return Ok(Some(value));
+        let key = self.space.version_key(key, version.modified);
+        if let Some(value) = self.pending.and_then(|pending| pending.values.get(key.as_slice())) {
+            return Ok(Some(value.clone()));
         }
-        match self
-            .engine
-            .get(Cf::Key, &self.space.version_key(key, version.modified))?
-        {
+        match self.engine.get(Cf::Key, &key)? {
             Some(raw) => Ok(Some(record::version_value(&raw)?)),
             None => Ok(None),
         }

@@ -134,6 +134,8 @@ struct Inbox {
     /// True while the watcher replays missed events from the engine.
     replaying: bool,
     closed: Option<WatchItem>,
+    /// Progress to report before `closed`.
+    last_progress: Option<i64>,
     /// True if an event was queued since the last progress notification round.
     active: bool,
     /// Position of the watcher among the watchers of the same range.
@@ -324,6 +326,23 @@ impl WatchDispatcher {
             let mut inbox = watcher.inbox.lock();
             inbox.closed = Some(last.clone());
             inbox.wake();
+        }
+    }
+
+    /// Ends all watches, so that they resume in another group. With `progress`, synced watchers first learn how far
+    /// they are, because the last event of an idle watch may be compacted.
+    pub(crate) fn hand_over(&self, shared: &Shared, progress: bool) {
+        for watcher in self.watchers.lock().all() {
+            let mut inbox = watcher.inbox.lock();
+            if inbox.closed.is_none() {
+                let pending = inbox.queue.iter().find_map(|entry| match entry {
+                    QueueEntry::Commit(commit) => Some(commit.revision - 1),
+                    QueueEntry::Progress(_) => None,
+                });
+                inbox.last_progress = (progress && !inbox.unsynced).then(|| pending.unwrap_or(shared.revision()));
+                inbox.closed = Some(WatchItem::Lagged);
+                inbox.wake();
+            }
         }
     }
 
@@ -540,7 +559,11 @@ impl Subscription {
     fn drain_inbox(&mut self, context: &Context<'_>) -> bool {
         let mut inbox = self.inbox.lock();
         if let Some(last) = inbox.closed.take() {
+            let progress = inbox.last_progress;
             drop(inbox);
+            if let Some(revision) = progress {
+                self.deliver(QueueEntry::Progress(revision));
+            }
             self.end(last);
             return true;
         }
@@ -659,7 +682,10 @@ impl Stream for Subscription {
             if this.ended {
                 return Poll::Ready(None);
             }
-            if this.replay.is_some() {
+            if this.replay.is_some() && this.inbox.lock().closed == Some(WatchItem::Lagged) {
+                // The history may have been erased, which a replay cannot tell from having no events.
+                this.end(WatchItem::Lagged);
+            } else if this.replay.is_some() {
                 ready!(this.poll_replay(context));
             } else if !this.drain_inbox(context) {
                 return Poll::Pending;

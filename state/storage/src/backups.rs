@@ -15,7 +15,6 @@ use std::time::Duration;
 
 pub use hanse_api::fleet::backup_status::Backup;
 
-const FOLDER: &str = "backups";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 /// Number of manifests that are read at a time.
 const CONCURRENT_READS: usize = 8;
@@ -30,10 +29,10 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
 pub async fn add(storage: &Storage, time: Timestamp, content: ByteStream) -> Result<Backup, StorageError> {
     let utc = jiff::Timestamp::from_millisecond(time.as_millis()).map_err(StorageError::interrupted)?;
     let name = format!("{}-{}", utc.strftime(TIME_FORMAT), &storage.deps.rng.uuid()[..8]);
-    let file = storage.put(&data_path(&name), content).await?;
+    let file = storage.put(&data_path(storage, &name), content).await?;
     let publish = async {
         storage.verify(&file).await?;
-        storage.put_manifest(&manifest_path(&name), &file).await
+        storage.put_manifest(&manifest_path(storage, &name), &file).await
     };
     if let Err(error) = publish.await {
         if let Err(error) = delete(storage, &name).await {
@@ -55,7 +54,7 @@ pub async fn add(storage: &Storage, time: Timestamp, content: ByteStream) -> Res
 ///
 /// Returns an error if the storage fails.
 pub async fn list(storage: &Storage) -> Result<Vec<Backup>, StorageError> {
-    let files = storage.list(FOLDER).await?;
+    let files = storage.list(&storage.backup_folder).await?;
     let mut entries = Vec::new();
     for file in &files {
         if let Some((name, time, "json")) = parse_file_name(file) {
@@ -118,37 +117,39 @@ pub async fn prune(storage: &Storage, retention: Retention, verified: &Backup) -
             backups.retain(|backup| backup.name != name);
         }
     }
-    let files = storage.list(FOLDER).await?;
+    let files = storage.list(&storage.backup_folder).await?;
     for file in &files {
         if let Some((name, time, "age" | "age.partial" | "json.partial")) = parse_file_name(file)
             && verified.time.since(time) > ABANDONED_AFTER
             && files.binary_search(&format!("{name}.json")).is_err()
         {
-            storage.delete_path(&format!("{FOLDER}/{file}")).await?;
+            storage
+                .delete_path(&format!("{}/{file}", storage.backup_folder))
+                .await?;
         }
     }
     Ok(backups)
 }
 
 async fn manifest(storage: &Storage, name: &str) -> Result<StoredFile, StorageError> {
-    let file = storage.get_manifest(&manifest_path(name)).await?;
-    if file.path != data_path(name) {
+    let file = storage.get_manifest(&manifest_path(storage, name)).await?;
+    if file.path != data_path(storage, name) {
         return Err(StorageError::Damaged("its manifest belongs to another file".into()));
     }
     Ok(file)
 }
 
 async fn delete(storage: &Storage, name: &str) -> Result<(), StorageError> {
-    storage.delete_path(&manifest_path(name)).await?;
-    storage.delete_path(&data_path(name)).await
+    storage.delete_path(&manifest_path(storage, name)).await?;
+    storage.delete_path(&data_path(storage, name)).await
 }
 
-fn data_path(name: &str) -> String {
-    format!("{FOLDER}/{name}.age")
+fn data_path(storage: &Storage, name: &str) -> String {
+    format!("{}/{name}.age", storage.backup_folder)
 }
 
-fn manifest_path(name: &str) -> String {
-    format!("{FOLDER}/{name}.json")
+fn manifest_path(storage: &Storage, name: &str) -> String {
+    format!("{}/{name}.json", storage.backup_folder)
 }
 
 /// Returns the name and time of the backup that a file belongs to, and the file's extensions.

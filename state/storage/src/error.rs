@@ -9,6 +9,12 @@ pub enum StorageError {
     /// The installation has no default storage.
     #[error("this installation has no default storage: ask an administrator to set storage.url in server.toml")]
     NotConfigured,
+    /// This server has no storage for the data of this region.
+    #[error(
+        "the data must stay in region {0}, whose storage is not available: ask an administrator to set \
+         regional_storage.url in server.toml on each of its servers"
+    )]
+    NoRegionalStorage(String),
     /// The URL, the credentials or a path is malformed, or the bucket does not exist.
     #[error("invalid storage settings: {0}")]
     Invalid(String),
@@ -52,6 +58,7 @@ impl StorageError {
         match self {
             Self::Unreachable(_) | Self::Failed(_) | Self::Interrupted(_) => true,
             Self::NotConfigured
+            | Self::NoRegionalStorage(_)
             | Self::Invalid(_)
             | Self::Denied(_)
             | Self::Full(_)
@@ -65,7 +72,7 @@ impl StorageError {
     /// Returns the reason for a condition.
     pub const fn reason(&self) -> &'static str {
         match self {
-            Self::NotConfigured => "StorageNotConfigured",
+            Self::NotConfigured | Self::NoRegionalStorage(_) => "StorageNotConfigured",
             Self::Invalid(_) => "InvalidStorage",
             Self::Denied(_) => "AccessDenied",
             Self::Full(_) => "StorageFull",

@@ -50,6 +50,8 @@ pub struct StorageDeps {
 pub struct Storage {
     url: String,
     backend: Arc<dyn Backend>,
+    /// Folder of the catalog in [`crate::backups`].
+    pub(crate) backup_folder: String,
     pub(crate) deps: StorageDeps,
 }
 
@@ -60,6 +62,13 @@ impl fmt::Debug for Storage {
 }
 
 impl Storage {
+    /// Returns this storage with the catalog of backups of the store group `name`, instead of the installation's.
+    #[must_use]
+    pub fn for_store_group(mut self, name: &str) -> Self {
+        self.backup_folder = format!("store-groups/{name}");
+        self
+    }
+
     /// Opens the absolute path or bucket URL that an administrator has configured, without accessing it. If
     /// `credentials` has no keys, the host's cloud identity is used.
     ///
@@ -75,7 +84,12 @@ impl Storage {
             rng: Arc::clone(&deps.rng),
         });
         let url = url.to_owned();
-        Ok(Self { url, backend, deps })
+        Ok(Self {
+            url,
+            backend,
+            backup_folder: "backups".into(),
+            deps,
+        })
     }
 
     pub(crate) fn in_bucket(
@@ -86,7 +100,12 @@ impl Storage {
     ) -> Result<Self, StorageError> {
         let backend = Arc::new(Bucket::new(url, credentials, owner, &deps.clock, &deps.supervisor)?);
         let url = url.to_owned();
-        Ok(Self { url, backend, deps })
+        Ok(Self {
+            url,
+            backend,
+            backup_folder: "backups".into(),
+            deps,
+        })
     }
 
     /// Returns the directory's path or the bucket's URL. It contains no credentials.

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 #[derive(Clone)]
 pub struct Storages {
     default: Option<Storage>,
+    regional: Option<(String, Storage)>,
     guard: Guard,
     deps: StorageDeps,
 }
@@ -17,7 +18,29 @@ pub struct Storages {
 impl Storages {
     /// Creates the provider. `guard` restricts the buckets of project members.
     pub const fn new(default: Option<Storage>, guard: Guard, deps: StorageDeps) -> Self {
-        Self { default, guard, deps }
+        Self {
+            default,
+            regional: None,
+            guard,
+            deps,
+        }
+    }
+
+    /// Adds the storage of this server's region.
+    pub fn set_regional(&mut self, region: &str, storage: Storage) {
+        self.regional = Some((region.to_owned(), storage));
+    }
+
+    /// Returns the storage for the data that must stay in `region`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if none is configured, or if this server is in another region.
+    pub fn regional_storage(&self, region: &str) -> Result<Storage, StorageError> {
+        match &self.regional {
+            Some((own, storage)) if own == region => Ok(storage.clone()),
+            _ => Err(StorageError::NoRegionalStorage(region.to_owned())),
+        }
     }
 
     /// Returns the installation's storage.

@@ -21,7 +21,7 @@ impl Member {
     /// Returns a member that has not raised its feature level.
     fn before_upgrade(access: Access) -> Self {
         let engine: SharedEngine = Arc::new(MemoryEngine::new());
-        let machine = Machine::open(access.space.group(), Arc::clone(&engine)).unwrap();
+        let machine = Machine::open(access.space.default_group(), Arc::clone(&engine)).unwrap();
         Self {
             machine,
             engine,
@@ -40,7 +40,7 @@ impl Member {
     }
 
     fn restart(&mut self) {
-        self.machine = Machine::open(self.access.space.group(), Arc::clone(&self.engine)).unwrap();
+        self.machine = Machine::open(self.access.space.default_group(), Arc::clone(&self.engine)).unwrap();
     }
 
     fn apply_at(&self, at: i64, op: Op) -> Result<CommandResult, StoreError> {

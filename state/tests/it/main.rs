@@ -7,6 +7,7 @@ mod budget;
 mod corruption;
 mod local_store;
 mod log_writer;
+mod migration;
 mod power_loss;
 mod restore;
 mod state_machine;

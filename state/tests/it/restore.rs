@@ -68,7 +68,7 @@ impl TestEnv {
         let backup = ValidatedBackup::new(path.to_owned(), tenant)?;
         let clock = SystemClock::new();
         backup
-            .restore(self.fixture.store.as_ref(), &clock, id, &mut (), &|_| {})
+            .restore(Arc::clone(self.store()) as _, &clock, id, &mut (), &|_| {})
             .await
     }
 
@@ -86,7 +86,7 @@ fn everything() -> pb::RangeRequest {
 }
 
 fn only(tenant: &str) -> Scope {
-    Scope::Space(KeySpace::Tenant(tenant.to_owned()))
+    Scope::Space(GroupId::TENANTS, KeySpace::Tenant(tenant.to_owned()))
 }
 
 async fn put_leased(store: &Arc<impl Store>, access: &Access, key: &str, lease: i64) {

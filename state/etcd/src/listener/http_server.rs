@@ -11,6 +11,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use hanse_runtime::cork::Cork;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
+use hanse_state::Access;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -52,10 +53,9 @@ fn http_builder(executor: InlineExecutor) -> auto::Builder<InlineExecutor> {
 /// Serves until `shutdown` completes and all calls in flight, including watches, have ended.
 pub(super) async fn serve(
     mut clients: BoxStream<'static, AcceptedClient>,
-    service: Service,
+    service_for: impl Fn(&Access) -> Result<Service, Status>,
     shutdown: impl Future<Output = ()>,
 ) {
-    let calls = Services::new(service.clone());
     let connections = Supervisor::default();
     let closing = CancellationToken::new();
     // Also close the connections if this future is dropped.
@@ -71,8 +71,11 @@ pub(super) async fn serve(
                 None => break,
             },
         };
-        let service = service.clone();
-        let calls = access.map(|access| EtcdRouter::new(calls.clone(), HttpEndpoints { service, access }));
+        let calls = access.and_then(|access| {
+            let service = service_for(&access)?;
+            let grpc = Services::new(service.clone());
+            Ok(EtcdRouter::new(grpc, HttpEndpoints { service, access }))
+        });
         let (open, served) = (open.clone(), serve_client(conn, calls, closing.clone()));
         connections.spawn(TaskKind::Request, "etcd client connection", async move {
             let _open = open;

@@ -29,6 +29,7 @@ use std::fmt;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
+use tonic::Status;
 
 /// Error from starting a listener.
 #[derive(Debug, thiserror::Error)]
@@ -114,6 +115,12 @@ pub trait ClientAuthorizer: fmt::Debug + Send + Sync {
     ///
     /// Returns a human-readable reason if the certificate grants no access.
     async fn authorize(&self, certificate: &CertificateDer<'_>) -> Result<Access, BoxError>;
+    /// Returns the store that has the key space of an authorized client.
+    ///
+    /// # Errors
+    ///
+    /// Returns a human-readable reason if this server has none.
+    fn store(&self, access: &Access) -> Result<Arc<dyn Store>, BoxError>;
 }
 
 /// Determines which key space a client may access.
@@ -152,7 +159,7 @@ impl EtcdListener {
         let tls = self.tls.as_ref().map(ListenerTls::acceptor).transpose()?;
         let service = Service::new(store, Arc::clone(&clock), self.admin, self.settings);
         let plain = limit_connections(accept_connections(self.socket, Arc::clone(&clock)));
-        let clients = match (tls, self.access_policy) {
+        let clients = match (tls, self.access_policy.clone()) {
             (None, AccessPolicy::Fixed(access)) => plain.map(move |conn| (conn, Ok(access.clone()))).boxed(),
             (None, AccessPolicy::ByCertificate(_)) => {
                 return Err(ListenerError::Tls(
@@ -167,7 +174,15 @@ impl EtcdListener {
                 clock,
             ),
         };
-        serve(clients, service, shutdown).await;
+        let service_for = move |access: &Access| {
+            let mut service = service.clone();
+            if let AccessPolicy::ByCertificate(authorizer) = &self.access_policy {
+                let store = authorizer.store(access);
+                service.store = store.map_err(|error| Status::failed_precondition(format!("hanse: {error}")))?;
+            }
+            Ok(service)
+        };
+        serve(clients, service_for, shutdown).await;
         Ok(())
     }
 }

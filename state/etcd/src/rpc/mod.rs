@@ -92,9 +92,10 @@ impl Service {
     /// Fails if the host epoch of `access` is fenced. The store checks it only when a watch is created, so a stream
     /// calls this after it has built a response. A member applies the fence before any write of the next host.
     fn check_fence(&self, access: &Access) -> Result<(), Status> {
-        match access.epoch {
-            Some(_) => self.store.machine().watchers(access).map(drop).map_err(to_status),
-            None => Ok(()),
+        match access.epoch.map(|_| self.store.machine().watchers(access)) {
+            // The watches of a migrating key space end by themselves, after the revision from which they resume.
+            None | Some(Ok(_) | Err(StoreError::NotOwner { .. })) => Ok(()),
+            Some(Err(error)) => Err(error.status()),
         }
     }
 
@@ -159,11 +160,13 @@ pub fn services(store: Arc<dyn Store>) -> Services {
     services_with_clock(store, SystemClock::shared())
 }
 
-/// Like [`services()`], but also returns the gRPC metrics.
-pub fn services_with_metrics(store: Arc<dyn Store>) -> (Services, Arc<GrpcMetrics>) {
-    let service = Service::new(store, SystemClock::shared(), None, ListenerSettings::default());
-    let grpc_metrics = Arc::clone(&service.grpc_metrics);
-    (Services::new(service), grpc_metrics)
+/// Like [`services()`], but counts the calls in `grpc_metrics`, which several stores may share.
+pub fn services_with_metrics(store: Arc<dyn Store>, grpc_metrics: Arc<GrpcMetrics>) -> Services {
+    let settings = ListenerSettings {
+        grpc_metrics,
+        ..ListenerSettings::default()
+    };
+    Services::new(Service::new(store, SystemClock::shared(), None, settings))
 }
 
 /// Like [`services()`], but with a custom clock.

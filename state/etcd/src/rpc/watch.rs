@@ -210,6 +210,8 @@ impl WatchSession {
             Err(error @ (StoreError::Fenced { .. } | StoreError::WrongGroup { .. } | StoreError::InvalidTenant(_))) => {
                 self.out.push_back(Err(to_status(error)));
             }
+            // The client retries after the end of a stream, but not after a rejected watch.
+            Err(error @ StoreError::NotOwner { .. }) => self.out.push_back(Err(to_status(error))),
             Err(error) => self.reject_create(error.status().message()),
         }
     }

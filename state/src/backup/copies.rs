@@ -1,0 +1,165 @@
+//! Finds and repairs the copies of key spaces in groups that were not saved at the same point of a migration.
+//!
+//! The functions that write bypass the log, so no state machine of their group may be in use. They are deterministic,
+//! because servers restore a backup independently.
+
+use super::restore_full::write_group;
+use super::take::{group_head, list_spaces, space_record, visit_latest};
+use super::{BackupError, version_of};
+use crate::engine::{Cf, Reader, SharedEngine, WriteBatch};
+use crate::keys::{self, GroupId, KeySpace};
+use crate::mvcc::record::{self, SpaceRecord};
+use crate::mvcc::restore::RestoreState;
+use crate::mvcc::space::DROPPED_FENCE;
+use crate::mvcc::{after_restore, ownership};
+use crate::pb::KeyValue;
+use crate::pb::command::{Owner, Ownership};
+use hanse_meta::StoreLimits;
+use std::collections::BTreeMap;
+
+/// ID of the unfinished restore that keeps a key space without data closed.
+const AWAITING_RESTORE: u64 = u64::MAX;
+
+/// A complete copy of a key space. A newer copy compares greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SpaceCopy {
+    is_live: bool,
+    migration: u64,
+    /// False at the source of a migration.
+    is_settled: bool,
+    /// True unless it is empty.
+    pub has_rows: bool,
+    /// The group that has it.
+    pub group: GroupId,
+}
+
+/// What a group must be to a key space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// It serves the key space. Without a complete copy, the key space stays closed until it is restored.
+    Owner,
+    /// It is the source of the migration with this number, whose target may be serving already.
+    Source(u64),
+    /// It has no data of the key space.
+    None,
+}
+
+/// Returns true if `group` has all data of the key space with `record`, or knows that it was deleted.
+pub(super) fn is_complete(view: &dyn Reader, group: GroupId, record: &SpaceRecord) -> Result<bool, BackupError> {
+    Ok(match record.owner.ownership() {
+        _ if record.fence == DROPPED_FENCE => true,
+        Ownership::Active | Ownership::Sealed => true,
+        Ownership::Absent => !ownership::is_required(group, view)?,
+        Ownership::Importing | Ownership::Moved => false,
+    })
+}
+
+/// Returns the newest complete copy in `groups` of each key space that one of them knows, by tenant ID.
+///
+/// # Errors
+///
+/// Returns an error if the engine cannot be read.
+pub fn newest(view: &dyn Reader, groups: &[GroupId]) -> Result<BTreeMap<String, Option<SpaceCopy>>, BackupError> {
+    let mut found = BTreeMap::<String, Option<SpaceCopy>>::new();
+    for group in groups.iter().copied() {
+        for (name, record) in list_spaces(view, group)? {
+            let prefix = name.engine_prefix(group);
+            let copy = SpaceCopy {
+                is_live: record.fence != DROPPED_FENCE,
+                migration: record.owner.number,
+                is_settled: record.owner.floor.is_none(),
+                has_rows: view
+                    .cursor(Cf::Key, &prefix, &keys::prefix_end(&prefix))?
+                    .current()
+                    .is_some(),
+                group,
+            };
+            let best = found.entry(name.tenant().to_owned()).or_default();
+            *best = is_complete(view, group, &record)?.then_some(copy).max(*best);
+        }
+    }
+    Ok(found)
+}
+
+/// Gives `group` its `part` in a tenant's key space, with `limits` and at least `fence`. Returns true if the key space
+/// has to be restored.
+///
+/// # Errors
+///
+/// Returns an error if the engine cannot be read or written.
+pub fn assign(
+    engine: &SharedEngine,
+    group: GroupId,
+    tenant: &str,
+    part: Part,
+    (fence, limits): (u64, StoreLimits),
+) -> Result<bool, BackupError> {
+    let (name, view) = (KeySpace::from_tenant(tenant)?, engine.as_ref());
+    let mut record = space_record(view, group, &name)?;
+    let (before, number) = (record.owner.ownership(), record.owner.number);
+    let keeps_data = part != Part::None && is_complete(view, group, &record)?;
+    let revision = group_head(view, group)?.revision;
+    record.owner = match (part, before) {
+        _ if record.fence == DROPPED_FENCE => return Ok(false),
+        (Part::None, Ownership::Absent) | (Part::None | Part::Source(_), Ownership::Moved) => return Ok(false),
+        (Part::None, _) => Owner::settled(Ownership::Moved, number),
+        (Part::Owner, _) => Owner::settled(Ownership::Active, number),
+        (Part::Source(number), _) => Owner {
+            floor: Some(revision),
+            sealed_at: revision,
+            ..Owner::settled(Ownership::Sealed, number)
+        },
+    };
+    let mut batch = WriteBatch::new();
+    if !keeps_data {
+        let prefix = name.engine_prefix(group);
+        for family in [Cf::Key, Cf::Rev, Cf::Lease] {
+            batch.delete_range(family, prefix.clone(), keys::prefix_end(&prefix));
+        }
+        record.compact_revision = revision;
+        record.restore = (part != Part::None).then(|| RestoreState::in_progress(AWAITING_RESTORE, 0, revision));
+    }
+    (record.fence, record.limits) = (record.fence.max(fence), limits);
+    batch.put(Cf::Meta, keys::space_meta_key(group, &name), record.encode());
+    engine.write(batch, false)?;
+    Ok(record.restore.is_some_and(|restore| restore.id == AWAITING_RESTORE))
+}
+
+/// Starts a lost group again without key spaces, at a revision that is higher than those in its backups.
+///
+/// # Errors
+///
+/// Returns an error if the engine cannot be read or written.
+pub fn recreate_group(engine: &SharedEngine, group: GroupId) -> Result<(), BackupError> {
+    let clock_millis = group_head(engine.as_ref(), GroupId::MANAGEMENT)?.clock_millis;
+    let revision = clock_millis.saturating_mul(after_restore::REVISIONS_PER_MILLISECOND);
+    let (head, mut batch) = (group_head(engine.as_ref(), group)?, WriteBatch::new());
+    write_group(&head, revision.max(head.revision), &mut batch);
+    Ok(engine.write(batch, false)?)
+}
+
+/// Returns the rows of the registry whose keys start with `prefix`, which must have no zero byte.
+///
+/// # Errors
+///
+/// Returns an error if the engine cannot be read.
+pub fn registry_rows(view: &dyn Reader, prefix: &str) -> Result<Vec<KeyValue>, BackupError> {
+    let (registry, mut rows) = (KeySpace::Registry.engine_prefix(GroupId::MANAGEMENT), Vec::new());
+    visit_latest(view, &registry, prefix.as_bytes(), &mut |row| {
+        rows.push(row);
+        Ok(())
+    })?;
+    Ok(rows)
+}
+
+/// Replaces the value of a row of [`registry_rows`], at the same revision. Clients must list again afterwards.
+///
+/// # Errors
+///
+/// Returns an error if the engine cannot be written.
+pub fn replace_registry_row(engine: &SharedEngine, row: &KeyValue) -> Result<(), BackupError> {
+    let (registry, mut batch) = (KeySpace::Registry.engine_prefix(GroupId::MANAGEMENT), WriteBatch::new());
+    let key = keys::version_key(&registry, &row.key, row.mod_revision);
+    batch.put(Cf::Key, key, record::encode_version(&version_of(row), &row.value));
+    Ok(engine.write(batch, false)?)
+}
