@@ -55,13 +55,13 @@ async fn txn(node: &Node, access: &Access, success: Vec<pb::RequestOp>) -> i64 {
         success,
         ..Default::default()
     };
-    let store = node.store(access.space.group()).unwrap();
+    let store = node.store(access.space.default_group()).unwrap();
     store.txn(access, txn).await.unwrap().header.unwrap().revision
 }
 
 /// Fills one key space with every kind of data that a store supports.
 async fn fill(node: &Node, access: &Access) {
-    let store = node.store(access.space.group()).unwrap();
+    let store = node.store(access.space.default_group()).unwrap();
     for n in 0..20 {
         txn(
             node,
@@ -131,20 +131,20 @@ async fn first_run(dir: &Path) {
             .unwrap();
     }
     let tenants = node.tenants();
-    tenants.set_fence("gold", 3).await.unwrap();
     let limits = StoreLimits {
         bytes: 64 << 20,
         keys: 5000,
         writes_per_second: 0,
     };
-    tenants.set_limits("gold", limits).await.unwrap();
+    let spaces = hanse_state::LocalKeySpaces::shared(node.tenants());
+    spaces.create("gold", 3, limits).await.unwrap();
     for access in describe::spaces() {
         fill(node, &access).await;
     }
     tenants.drop_space("gone").await.unwrap();
     restore(node).await;
     // A store handle keeps the engine open.
-    drop(tenants);
+    drop((tenants, spaces));
     server.stop().await;
 }
 

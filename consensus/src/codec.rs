@@ -24,7 +24,7 @@ pub mod pb {
 pub const FORMAT: u32 = 1;
 
 /// Rejects a record in an unknown format, such as one written by a newer version.
-fn check_format(item: &'static str, format: u32) -> Result<(), CodecError> {
+pub(crate) fn check_format(item: &'static str, format: u32) -> Result<(), CodecError> {
     if format == FORMAT {
         Ok(())
     } else {
@@ -93,6 +93,7 @@ pub fn member_info_to_pb(info: &MemberInfo) -> pb::Member {
         has_acknowledged: info.has_acknowledged,
         address_updated: info.address_updated,
         promoting: info.promoting,
+        demoting: info.demoting,
         replaces: info.replaces,
     }
 }
@@ -107,6 +108,7 @@ pub fn member_info_from_pb(record: pb::Member) -> MemberInfo {
         has_acknowledged: record.has_acknowledged,
         address_updated: record.address_updated,
         promoting: record.promoting,
+        demoting: record.demoting,
         replaces: record.replaces,
     }
 }
@@ -453,6 +455,7 @@ pub fn change_to_pb(change: &MembershipChange, is_retry: bool) -> pb::ChangeRequ
             learner,
         }),
         MembershipChange::Promote(id) => C::Promote(id),
+        MembershipChange::Demote(id) => C::Demote(id),
         MembershipChange::Remove(id) => C::Remove(id),
         MembershipChange::Update { id, address } => C::Update(Update { id, address }),
     };
@@ -476,6 +479,7 @@ pub fn change_from_pb(message: pb::ChangeRequest) -> Result<(MembershipChange, b
             learner,
         },
         C::Promote(id) => MembershipChange::Promote(id),
+        C::Demote(id) => MembershipChange::Demote(id),
         C::Remove(id) => MembershipChange::Remove(id),
         C::Update(Update { id, address }) => MembershipChange::Update { id, address },
     };
@@ -508,6 +512,10 @@ pub fn rejection_to_pb(rejection: &MembershipRejection) -> pb::change_reply::Rej
         MembershipRejection::Gone { id } => with_id(Reason::Gone, *id),
         MembershipRejection::StillRunning { id } => with_id(Reason::StillRunning, *id),
         MembershipRejection::WrongIdentity { id } => with_id(Reason::WrongIdentity, *id),
+        MembershipRejection::NeededByGroup { id, group } => Rejected {
+            group: group.clone(),
+            ..with_id(Reason::NeededByGroup, *id)
+        },
         MembershipRejection::AddressTaken { address } => Rejected {
             address: address.clone(),
             ..with_id(Reason::AddressTaken, 0)
@@ -544,6 +552,10 @@ pub fn rejection_from_pb(message: pb::change_reply::Rejected) -> MembershipRejec
         Reason::Gone => MembershipRejection::Gone { id },
         Reason::StillRunning => MembershipRejection::StillRunning { id },
         Reason::WrongIdentity => MembershipRejection::WrongIdentity { id },
+        Reason::NeededByGroup => MembershipRejection::NeededByGroup {
+            id,
+            group: message.group,
+        },
         Reason::AddressTaken => MembershipRejection::AddressTaken {
             address: message.address,
         },
@@ -583,6 +595,7 @@ mod tests {
             has_acknowledged: *id == 2,
             address_updated: *id == 3,
             promoting: *id == 4,
+            demoting: *id == 1,
             replaces: if *id == 5 { 2 } else { 0 },
         };
         let infos: BTreeMap<u64, MemberInfo> = configs.iter().flatten().map(|id| (*id, info(id))).collect();

@@ -59,6 +59,8 @@ pub struct Settings {
     pub max_retained_bytes: u64,
     /// Minimum number of entries to purge at once.
     pub purge_batch_size: u64,
+    /// Maximum number of learners that are not being promoted. The default is etcd's, and the minimum.
+    pub max_learners: usize,
     /// Limits for flow control between key spaces.
     pub flow_control: flow_control::Limits,
     /// Peer authentication mode. `hanse server` always uses [`Trust::Names`].
@@ -91,6 +93,7 @@ impl Default for Settings {
             keep_bytes: 128 << 20,
             max_retained_bytes: 1 << 30,
             purge_batch_size: 10_000,
+            max_learners: 1,
             flow_control: flow_control::Limits::default(),
             trust: Trust::Names,
             revoked: None,

@@ -5,13 +5,15 @@
 //! instead. The condition is not recorded in the log, so it clears by itself once space is freed.
 //! Tenant writes are rejected first. Management writes are accepted down to half the threshold, because freeing space
 //! depends on the control plane's leases.
+//! A group with named members depends only on the disks of its own voters.
 
 use crate::codec::pb;
 use crate::transport::peers::Peers;
 use crate::transport::status::fetch_statuses;
-use crate::types::{GroupId, Member, NodeId};
+use crate::types::{GroupId, Member, NodeId, quorum};
 use hanse_runtime::BoxError;
 use hanse_runtime::metrics::{MetricFamily, gauge_value};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,6 +45,8 @@ pub(crate) struct DiskMonitor {
     min_free: AtomicU64,
     /// Current threshold in bytes. It is raised while writes are rejected, to avoid flapping.
     threshold: AtomicU64,
+    /// Whether writes are rejected, for each local group with named members.
+    named_groups: Mutex<BTreeMap<GroupId, bool>>,
 }
 
 impl fmt::Debug for DiskMonitor {
@@ -60,6 +64,7 @@ impl Default for DiskMonitor {
             local_free: AtomicU64::new(UNKNOWN),
             min_free: AtomicU64::new(UNKNOWN),
             threshold: AtomicU64::new(0),
+            named_groups: Mutex::default(),
         }
     }
 }
@@ -76,8 +81,10 @@ fn threshold(limit: u64, previous: u64, min_free: u64) -> u64 {
 
 /// Returns true if `peer` has every entry that was applied in `earlier`. A voter that lags cannot replace another one.
 fn has_reached(peer: &pb::StatusReply, earlier: &pb::StatusReply) -> bool {
-    let mut groups = peer.groups.iter().zip(&earlier.groups);
-    groups.all(|(peer, earlier)| peer.last_index >= earlier.applied_index)
+    earlier.groups.iter().all(|earlier| {
+        let found = peer.groups.iter().find(|status| status.group == earlier.group);
+        found.is_none_or(|status| status.last_index >= earlier.applied_index)
+    })
 }
 
 impl DiskMonitor {
@@ -98,6 +105,9 @@ impl DiskMonitor {
 
     /// Returns true if writes that add data to `group` must be rejected.
     pub(crate) fn rejects_writes(&self, group: GroupId) -> bool {
+        if let Some(rejects) = self.named_groups.lock().get(&group) {
+            return *rejects;
+        }
         let threshold = self.threshold.load(Ordering::Relaxed);
         let threshold = if group == GroupId::MANAGEMENT {
             threshold / 2
@@ -141,13 +151,39 @@ impl DiskMonitor {
         local_free < limit / 2 && of_majority.is_some_and(|free| free >= current)
     }
 
+    /// Decides for each of `groups` whether a majority of its voters has space. `replies` includes this server's.
+    fn refresh_named(&self, groups: &[pb::GroupStatus], replies: &[pb::StatusReply]) {
+        let Some((_, limit)) = self.watched.get() else { return };
+        let mut rejecting = self.named_groups.lock();
+        let previous = std::mem::take(&mut *rejecting);
+        for status in groups {
+            let Some(voters) = status.membership.as_ref().and_then(|all| all.configs.last()) else {
+                continue;
+            };
+            let group = GroupId(status.group);
+            let rejected = previous.get(&group) == Some(&true);
+            let needed = limit.saturating_add(if rejected { limit / 4 } else { 0 });
+            let live = replies.iter().filter(|reply| voters.ids.contains(&reply.id));
+            let full = live
+                .clone()
+                .filter(|reply| (1..needed).contains(&reply.free_bytes))
+                .count();
+            let rejects = full > 0 && live.count() - full < quorum(voters.ids.len());
+            if rejects != rejected {
+                tracing::warn!(%group, rejects_writes = rejects, "the free disk space of a group crossed its limit");
+            }
+            rejecting.insert(group, rejects);
+        }
+    }
+
     /// Returns the disk metrics.
     pub(crate) fn families(&self) -> Vec<MetricFamily> {
         let local_free = self.local_free.load(Ordering::Relaxed);
         if local_free == UNKNOWN {
             return Vec::new();
         }
-        let rejects_writes = u64::from(self.rejects_writes(GroupId::TENANTS));
+        let named = self.named_groups.lock().values().any(|rejects| *rejects);
+        let rejects_writes = u64::from(named || self.rejects_writes(GroupId::TENANTS));
         vec![
             gauge_value(
                 "hanse_store_disk_free_bytes",
@@ -168,10 +204,13 @@ impl DiskMonitor {
         peers: &Peers,
         members: impl Fn() -> (BTreeMap<NodeId, Member>, BTreeSet<NodeId>),
         own_status: impl Fn() -> pb::StatusReply,
+        is_mirror: impl Fn(GroupId) -> bool,
         stop: CancellationToken,
     ) -> Result<(), BoxError> {
         loop {
-            let earlier = own_status();
+            let mut earlier = own_status();
+            let is_named = |status: &mut pb::GroupStatus| !is_mirror(GroupId(status.group));
+            let named: Vec<_> = earlier.groups.extract_if(.., is_named).collect();
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return Ok(()),
@@ -179,6 +218,9 @@ impl DiskMonitor {
             }
             let (members, voters) = members();
             let mut replies = fetch_statuses(peers, &members).await;
+            replies.push(own_status());
+            self.refresh_named(&named, &replies);
+            replies.pop();
             replies.retain(|reply| voters.contains(&reply.id) && has_reached(reply, &earlier));
             let others: Vec<u64> = replies.iter().map(|reply| reply.free_bytes).collect();
             if self.refresh(&others, voters.contains(&peers.me()), voters.len()) {

@@ -240,7 +240,7 @@ impl ConsensusError {
                 | MembershipRejection::AddressTaken { .. } => false,
                 MembershipRejection::NotLearner { .. } | MembershipRejection::TooManyLearners => false,
                 MembershipRejection::Gone { .. } | MembershipRejection::WrongIdentity { .. } => false,
-                MembershipRejection::StillRunning { .. } => true,
+                MembershipRejection::StillRunning { .. } | MembershipRejection::NeededByGroup { .. } => true,
             },
             Self::Listen { .. } | Self::File { .. } | Self::Raft { .. } | Self::Timeout { .. } => true,
             Self::RejoinFailed { .. } => true,

@@ -34,6 +34,10 @@ pub(crate) struct Group {
     pub(crate) id: GroupId,
     /// This server's member ID.
     pub(crate) me: NodeId,
+    /// Number of forced promotions that preceded this replica's data.
+    pub(crate) generation: u16,
+    /// The entry that a log needs to get this server's vote. See [`crate::log::erase`].
+    pub(crate) erased_at: Option<LogId>,
     /// The Raft instance.
     pub(crate) raft: GroupRaft,
     /// The replicated state.
@@ -210,6 +214,12 @@ impl Group {
         let metrics = self.raft.metrics();
         let observed = metrics.borrow_watched();
         observed.membership_config.log_id() != observed.committed_membership_config.log_id()
+    }
+
+    /// Returns true while this replica replays memberships from before it was erased. It must not campaign in them.
+    pub(crate) fn is_replaying(&self) -> bool {
+        let is_ahead = |at: LogId| *self.raft.metrics().borrow_watched().membership_config.log_id() < Some(at);
+        self.erased_at.is_some_and(is_ahead)
     }
 
     pub(crate) fn is_leader(&self) -> bool {

@@ -1,15 +1,16 @@
-//! Server identity: the ID stored in the data directory, and discovery of the ID that a running cluster has assigned.
+//! Server identity: the ID and groups stored in the data directory, and discovery of the ID that a cluster assigned.
 
-use crate::codec::{self, AppliedState};
+use crate::codec::{self, AppliedState, pb};
 use crate::config::{NodeConfig, Settings, TlsPem};
 use crate::error::ConsensusError;
 use crate::transport::peers::{Peers, TrafficClass};
 use crate::transport::tls::Tls;
-use crate::types::{ClusterMembership, GROUPS, GroupId, Member, NodeId};
+use crate::types::{ClusterMembership, GroupId, GroupMembers, GroupSpec, Member, NodeId};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_state::StoreError;
-use hanse_state::engine::{Cf, SharedEngine, marker_file};
+use hanse_state::engine::{Cf, SharedEngine, WriteBatch, marker_file};
 use hanse_state::keys::{META_MARKER, meta_key, prefix_end};
+use prost::Message as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -20,6 +21,8 @@ use std::{fs, io};
 const ID_FILE: &str = "server-id";
 /// First line of the file.
 const HEADER: &str = "hanse server id 1";
+/// Key of the specs of all groups. It is local to a server, and not part of a snapshot.
+const GROUPS_KEY: &[u8] = b"raft/groups";
 /// Interval between discovery attempts.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -53,22 +56,84 @@ pub fn stored_id(data_dir: &Path) -> Result<Option<NodeId>, ConsensusError> {
     read().map_err(map_error)
 }
 
-/// Returns the groups that have neither log entries nor applied state.
-pub(crate) fn empty_groups(engine: &SharedEngine) -> Result<BTreeSet<GroupId>, ConsensusError> {
-    let mut empty = BTreeSet::new();
-    for id in GROUPS {
-        let marker = engine
-            .get(Cf::Meta, &meta_key(id, META_MARKER))
-            .map_err(StoreError::from)?;
-        let prefix = id.prefix();
-        let last = engine
-            .last(Cf::Log, &prefix, &prefix_end(&prefix))
-            .map_err(StoreError::from)?;
-        if last.is_none() && AppliedState::decode(marker)?.last.is_none() {
-            empty.insert(id);
+/// Returns true if this server has log entries or applied state of a group.
+pub(crate) fn group_has_data(engine: &SharedEngine, id: GroupId) -> Result<bool, ConsensusError> {
+    let marker = engine
+        .get(Cf::Meta, &meta_key(id, META_MARKER))
+        .map_err(StoreError::from)?;
+    let last = engine.last(Cf::Log, &id.prefix(), &prefix_end(&id.prefix()));
+    Ok(last.map_err(StoreError::from)?.is_some() || AppliedState::decode(marker)?.last.is_some())
+}
+
+/// Returns the groups of which this server has data.
+///
+/// # Errors
+///
+/// Returns an error if the engine cannot be read.
+pub fn stored_groups(engine: &SharedEngine) -> Result<BTreeSet<GroupId>, ConsensusError> {
+    let mut groups = BTreeSet::new();
+    for family in [Cf::Log, Cf::Meta] {
+        let mut end = [u8::MAX; 4];
+        while end != [0; 4]
+            && let Some((key, _)) = engine.last(family, &[0; 4], &end).map_err(StoreError::from)?
+            && let Some(prefix) = key.first_chunk::<4>()
+        {
+            end = *prefix;
+            let id = GroupId(u32::from_be_bytes(end));
+            groups.extend(group_has_data(engine, id)?.then_some(id));
         }
     }
-    Ok(empty)
+    Ok(groups)
+}
+
+/// Returns the groups that this server was last given with [`crate::Node::set_groups`].
+///
+/// # Errors
+///
+/// Returns an error if the record cannot be read.
+pub fn stored_specs(engine: &SharedEngine) -> Result<Vec<GroupSpec>, ConsensusError> {
+    let stored = engine.get(Cf::Meta, &meta_key(GroupId::MANAGEMENT, GROUPS_KEY));
+    let Some(bytes) = stored.map_err(StoreError::from)? else {
+        return Ok(Vec::new());
+    };
+    let record: pb::GroupsRecord = codec::decode("group list", bytes)?;
+    codec::check_format("group list", record.format)?;
+    let spec = |group: pb::groups_record::Group| {
+        let (voters, learner) = (group.voters.into_iter().collect(), group.learner);
+        let named = GroupMembers::Named { voters, learner };
+        GroupSpec {
+            id: GroupId(group.id),
+            name: group.name,
+            members: if group.mirror { GroupMembers::Mirror } else { named },
+            founder: group.founder,
+            generation: u16::try_from(group.generation).unwrap_or(u16::MAX),
+        }
+    };
+    Ok(record.groups.into_iter().map(spec).collect())
+}
+
+/// Returns the batch that replaces [`stored_specs`].
+pub(crate) fn save_specs<'a>(specs: impl Iterator<Item = &'a GroupSpec>) -> WriteBatch {
+    let group = |spec: &GroupSpec| {
+        let (voters, learner) = match spec.members.clone() {
+            GroupMembers::Mirror => (Vec::new(), None),
+            GroupMembers::Named { voters, learner } => (voters.into_iter().collect(), learner),
+        };
+        pb::groups_record::Group {
+            id: spec.id.0,
+            name: spec.name.clone(),
+            mirror: spec.members == GroupMembers::Mirror,
+            voters,
+            learner,
+            founder: spec.founder,
+            generation: spec.generation.into(),
+        }
+    };
+    let (format, groups) = (codec::FORMAT, specs.map(group).collect());
+    let record = pb::GroupsRecord { format, groups }.encode_to_vec();
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Meta, meta_key(GroupId::MANAGEMENT, GROUPS_KEY), record);
+    batch
 }
 
 /// Returns true if this server has been part of a cluster, and so already knows the membership.
@@ -77,7 +142,7 @@ pub(crate) fn empty_groups(engine: &SharedEngine) -> Result<BTreeSet<GroupId>, C
 ///
 /// Returns an error if the engine cannot be read.
 pub fn has_data(engine: &SharedEngine) -> Result<bool, ConsensusError> {
-    Ok(!empty_groups(engine)?.contains(&GroupId::MANAGEMENT))
+    group_has_data(engine, GroupId::MANAGEMENT)
 }
 
 /// Verifies that the data directory belongs to this server. Creates it and stores the ID on first use.
@@ -182,7 +247,7 @@ impl Discovery {
 
     async fn fetch_membership(&self, peers: &Peers, id: NodeId, member: &Member) -> Option<ClusterMembership> {
         let mut client = peers.client(id, member, TrafficClass::Control).ok()?;
-        let call = client.status(codec::pb::StatusRequest {});
+        let call = client.status(pb::StatusRequest {});
         let reply = timeout(peers.clock().as_ref(), self.settings.status_timeout, call).await;
         let groups = reply.ok()?.ok()?.into_inner().groups;
         let management = groups

@@ -1,7 +1,7 @@
 //! Raft consensus between Hanse servers: logs, leader election, snapshots, and the [`ReplicatedStore`] built on them.
 //!
-//! This is the only crate that depends on openraft. The management group (0) and the tenant group (1) share the same
-//! servers, engine, log writer, port and connections. The code does not assume that there are exactly two groups.
+//! This is the only crate that depends on openraft. The management group (0) and the tenant group (1) are built in.
+//! [`Node::set_groups`] adds further groups. All share the same engine, log writer, port and connections.
 //!
 //! Start with [`Node`], which runs all groups of a server, and [`ReplicatedStore`], which implements `state::Store` for
 //! one group on any member. The modules, from the top layer down:
@@ -55,9 +55,9 @@ pub use identity::{Discovery, JoinInfo};
 pub use node::{Node, NodeDeps};
 pub use recovery::rejoin::Rejoin;
 pub use replicated_store::ReplicatedStore;
-pub use status::MemberStatus;
+pub use status::{GroupStatus, MemberStatus, ReplicaStatus};
 pub use transport::round_trips::RoundTrips;
 pub use types::{
-    ClusterMembership, GROUPS, GroupId, Leadership, Member, MemberInfo, MemberKeys, MembershipChange,
-    MembershipRejection, NodeId, PeerKeys,
+    ClusterMembership, GROUPS, GroupId, GroupMembers, GroupSpec, Leadership, Member, MemberInfo, MemberKeys,
+    MembershipChange, MembershipRejection, NodeId, PeerKeys,
 };

@@ -64,7 +64,7 @@ fn revision_of(response: &CommandResult) -> Result<i64, StoreError> {
 
 /// Returns true if `op` is subject to flow control. Administrative commands are exempt: a fence or a new limit must not
 /// queue behind the writes that it is meant to stop.
-const fn needs_permit(op: &Op) -> bool {
+fn needs_permit(op: &Op) -> bool {
     match op {
         Op::Txn(_)
         | Op::AuditedTxn(_)
@@ -74,6 +74,7 @@ const fn needs_permit(op: &Op) -> bool {
         | Op::LeaseKeepAlive(_)
         | Op::RestoreSpace(_)
         | Op::SetAlarm(_) => true,
+        Op::ChangeSpace(_) => may_grow(op),
         Op::SetFence(_)
         | Op::DropSpace(_)
         | Op::SetLimits(_)
@@ -156,16 +157,10 @@ impl ReplicatedStore {
     }
 
     fn check_space(&self, space: &KeySpace) -> Result<(), StoreError> {
-        space.check()?;
-        let requested = space.group();
-        if requested == self.replica.group.id {
-            Ok(())
-        } else {
-            Err(StoreError::WrongGroup {
-                requested,
-                actual: self.replica.group.id,
-            })
+        if self.replica.tasks.retired.is_cancelled() {
+            return Err(StoreError::NotOwner(space.tenant().to_owned()));
         }
+        space.check_group(self.replica.group.id)
     }
 
     /// Replicates a command through the log and returns its result.
@@ -177,7 +172,7 @@ impl ReplicatedStore {
         // The timestamp is left at 0, because the leader sets it.
         let flow_controlled = needs_permit(&op);
         let class = match op {
-            Op::RestoreSpace(_) => WriteClass::Admin,
+            Op::RestoreSpace(_) | Op::ChangeSpace(_) => WriteClass::Admin,
             _ => WriteClass::Tenant {
                 per_second: self.write_rate_limit(space),
             },
@@ -373,6 +368,24 @@ impl Store for ReplicatedStore {
         self.write(&space, None, Op::DropSpace(command::DropSpace {}))
             .await
             .map(|_| ())
+    }
+
+    async fn change_space(
+        &self,
+        tenant: &str,
+        change: command::ChangeSpace,
+    ) -> Result<command::SpaceState, StoreError> {
+        let op = Op::ChangeSpace(Box::new(change));
+        self.machine().check_level(&op)?;
+        match self.write_as(&Access::tenant(tenant), op).await? {
+            CommandResult::Space(state) => Ok(*state),
+            _ => Err(outcome_mismatch()),
+        }
+    }
+
+    async fn linearize(&self) -> Result<(), StoreError> {
+        self.replica.reader.linearize().await?;
+        Ok(())
     }
 
     async fn set_alarm(&self, access: &Access, member: u64, kind: i32, raised: bool) -> Result<(), StoreError> {

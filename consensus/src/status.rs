@@ -5,8 +5,8 @@ use crate::config::NodeConfig;
 use crate::disk::DiskMonitor;
 use crate::group::{role, role_name};
 use crate::recovery::startup_check::StartupGate;
-use crate::replica::Replica;
-use crate::types::{GroupId, Member, NodeId};
+use crate::replica::{Replica, Replicas};
+use crate::types::{GROUPS, GroupId, Member, NodeId, generation_of};
 use hanse_meta::GroupProgress;
 use hanse_state::mvcc::feature_level::supported_level;
 use openraft::async_runtime::WatchReceiver;
@@ -21,7 +21,7 @@ pub(crate) struct LocalStatus {
     id: NodeId,
     name: String,
     version: String,
-    pub(crate) replicas: Arc<BTreeMap<GroupId, Arc<Replica>>>,
+    pub(crate) replicas: Arc<Replicas>,
     /// Open once this server participates in Raft.
     pub(crate) gate: StartupGate,
     extra: OnceLock<ExtraStatusFn>,
@@ -39,7 +39,7 @@ impl fmt::Debug for LocalStatus {
 impl LocalStatus {
     pub(crate) fn new(
         config: &NodeConfig,
-        replicas: Arc<BTreeMap<GroupId, Arc<Replica>>>,
+        replicas: Arc<Replicas>,
         gate: StartupGate,
         disk_monitor: Arc<DiskMonitor>,
     ) -> Self {
@@ -65,10 +65,19 @@ impl LocalStatus {
 
     /// Returns the IDs removed from the management group, as applied on this server.
     pub(crate) fn removed(&self) -> BTreeSet<NodeId> {
-        let management = self.replicas.get(&GroupId::MANAGEMENT);
+        let management = self.replicas.get(GroupId::MANAGEMENT);
         management
             .map(|replica| replica.group.applied_membership.borrow().removed.clone())
             .unwrap_or_default()
+    }
+
+    /// Returns the groups that follow the management group's membership. A group that has not been initialized
+    /// according to `replies` is left out, because its founder may have died.
+    pub(crate) fn mirrored_groups(&self, replies: &[pb::StatusReply]) -> BTreeSet<GroupId> {
+        let mut groups: BTreeSet<GroupId> = self.replicas.desired.borrow().specs.keys().copied().collect();
+        groups.retain(|id| self.replicas.is_mirror(*id) && initialized_replicas(*id, replies).next().is_some());
+        groups.extend(GROUPS);
+        groups
     }
 
     /// Returns this server's current status.
@@ -77,7 +86,12 @@ impl LocalStatus {
             id: self.id,
             name: self.name.clone(),
             version: self.version.clone(),
-            groups: self.replicas.values().map(|replica| group_status(replica)).collect(),
+            groups: self
+                .replicas
+                .all()
+                .iter()
+                .map(|replica| group_status(replica))
+                .collect(),
             extra: self.extra.get().map(|extra| extra().into()).unwrap_or_default(),
             removed: self.removed().into_iter().collect(),
             feature_level: supported_level(),
@@ -99,7 +113,11 @@ impl LocalStatus {
                 ..pb::GroupStatus::default()
             }
         };
-        let groups = self.replicas.values().map(|replica| reduce(group_status(replica)));
+        let groups = self
+            .replicas
+            .all()
+            .into_iter()
+            .map(|replica| reduce(group_status(&replica)));
         pb::StatusReply {
             id: self.id,
             groups: groups.collect(),
@@ -126,6 +144,72 @@ pub struct MemberStatus {
     pub groups: Vec<GroupProgress>,
     /// Opaque status of the server's other components. See [`crate::Node::set_status_extra`].
     pub extra: Vec<u8>,
+}
+
+/// Status of a group, according to its most advanced replica that responded.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GroupStatus {
+    /// Name of the leader, if it has a quorum.
+    pub leader: Option<String>,
+    /// Number of forced promotions.
+    pub generation: u16,
+    /// The voters and learners, in the order of their IDs.
+    pub members: Vec<ReplicaStatus>,
+}
+
+/// A member of a group. [`MemberStatus`] has its progress.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaStatus {
+    /// Member ID.
+    pub id: NodeId,
+    /// Server name.
+    pub name: String,
+    /// False for a learner.
+    pub voter: bool,
+}
+
+/// Returns the servers that run a replica of `group`, each with the replica's status.
+pub(crate) fn replicas_of(
+    group: GroupId,
+    replies: &[pb::StatusReply],
+) -> impl Iterator<Item = (&pb::StatusReply, &pb::GroupStatus)> {
+    replies
+        .iter()
+        .filter_map(move |reply| Some((reply, reply.groups.iter().find(|status| status.group == group.0)?)))
+}
+
+/// Like [`replicas_of`], but only the replicas that know a membership.
+pub(crate) fn initialized_replicas(
+    group: GroupId,
+    replies: &[pb::StatusReply],
+) -> impl Iterator<Item = (&pb::StatusReply, &pb::GroupStatus)> {
+    replicas_of(group, replies).filter(|(_, status)| status.membership.iter().any(|all| !all.members.is_empty()))
+}
+
+/// Combines the responses into one status per group.
+pub(crate) fn group_statuses(replies: &[pb::StatusReply]) -> BTreeMap<GroupId, GroupStatus> {
+    let combine = |group: GroupId| {
+        let rank = |of: &pb::GroupStatus| (generation_of(of.term), of.leads_quorum, of.term, of.last_index);
+        let (server, best) = initialized_replicas(group, replies).max_by_key(|(_, status)| rank(status))?;
+        let (membership, generation) = (best.membership.as_ref()?, generation_of(best.term));
+        let member = |(id, member): (&NodeId, &pb::Member)| ReplicaStatus {
+            id: *id,
+            name: member.name.clone(),
+            voter: membership.configs.iter().any(|voters| voters.ids.contains(id)),
+        };
+        let status = GroupStatus {
+            leader: best.leads_quorum.then(|| server.name.clone()),
+            generation,
+            members: BTreeMap::from_iter(&membership.members)
+                .into_iter()
+                .map(member)
+                .collect(),
+        };
+        Some((group, status))
+    };
+    let statuses = replies.iter().flat_map(|reply| &reply.groups);
+    let groups: BTreeSet<GroupId> = statuses.map(|status| GroupId(status.group)).collect();
+    groups.into_iter().filter_map(combine).collect()
 }
 
 /// Combines the responses into one status per member. Lag is measured from the leader's last applied entry.
@@ -178,6 +262,7 @@ pub(crate) fn member_statuses(
 /// Returns this member's status as a message for peers. A leader includes its followers' progress.
 fn group_status(replica: &Replica) -> pb::GroupStatus {
     let group = &replica.group;
+    let leads_quorum = group.is_leader() && group.has_leader();
     let metrics = group.raft.metrics();
     let observed = metrics.borrow_watched();
     let matched: BTreeMap<u64, u64> = observed
@@ -187,6 +272,8 @@ fn group_status(replica: &Replica) -> pb::GroupStatus {
         .filter_map(|(id, matched)| matched.as_ref().map(|matched| (*id, matched.index)))
         .collect();
     let leader = group.leadership.borrow().leader;
+    let changed_at = *observed.membership_config.log_id();
+    let committed_at = changed_at.filter(|_| changed_at == *observed.committed_membership_config.log_id());
     pb::GroupStatus {
         group: group.id.0,
         role: role_name(role(observed.state)).to_owned(),
@@ -200,6 +287,8 @@ fn group_status(replica: &Replica) -> pb::GroupStatus {
         peer_positions: replica.peer_progress.report(observed.current_term, &matched),
         matched: matched.into_iter().collect(),
         membership: Some(codec::membership_to_pb(observed.membership_config.membership())),
+        membership_committed_at: committed_at.as_ref().map(codec::log_id_to_pb),
+        leads_quorum,
     }
 }
 

@@ -104,7 +104,7 @@ async fn replace_dead_leader(group: &Group, pre_votes: &PreVoteTracker, rng: &Sh
         }
         // If the term has advanced, another server is already campaigning, and would be deposed before its first
         // heartbeat.
-        if group.leadership.borrow().term == term {
+        if !group.is_replaying() && group.leadership.borrow().term == term {
             tracing::info!(group = %group.id, leader, "the leader's process has died; starting an election");
             group.raft.trigger().elect(true).await?;
         }

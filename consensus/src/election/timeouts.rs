@@ -45,6 +45,7 @@ pub(crate) async fn run_timeouts(
             || limit == settings.election_max
             || silence >= limit.mul_f64(jitter)
             || peer.is_some_and(|leader| !group.peers.round_trips().current().contains_key(&leader));
+        let may_campaign = may_campaign && !group.is_replaying();
         if group.raft.runtime_config().is_elect_enabled() != may_campaign {
             group.raft.runtime_config().elect(may_campaign);
         }

@@ -7,6 +7,7 @@
 //!   `watermark_sync` schedules its fsync.
 
 mod entry_cache;
+pub(crate) mod erase;
 pub(crate) mod purge;
 mod size;
 pub mod store;

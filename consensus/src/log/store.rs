@@ -6,6 +6,7 @@
 
 use crate::codec;
 use crate::error::{CodecError, ConsensusError};
+use crate::identity::group_has_data;
 use crate::log::entry_cache::EntryCache;
 use crate::log::size::LogSize;
 use crate::log::watermark::{DurablePosition, LogWatermark};
@@ -23,7 +24,7 @@ use prost::Message;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -72,6 +73,20 @@ pub(crate) fn log_key(group: GroupId, index: u64) -> Bytes {
     [group.prefix().as_slice(), &index.to_be_bytes()].concat().into()
 }
 
+pub(crate) fn watermark_path(data_dir: &Path, group: GroupId) -> PathBuf {
+    data_dir.join(format!("log-{}.mark", group_name(group)))
+}
+
+/// Returns the term of this server's vote in `group`, or `None` if it has no data of the group.
+pub(crate) fn stored_term(engine: &SharedEngine, group: GroupId) -> Result<Option<u64>, ConsensusError> {
+    if !group_has_data(engine, group)? {
+        return Ok(None);
+    }
+    let record = engine.get(Cf::Meta, &meta_key(group, VOTE_KEY));
+    let vote = record.map_err(StoreError::from)?.map(codec::decode_vote).transpose()?;
+    Ok(Some(vote.map_or(0, |vote| vote.leader_id.term)))
+}
+
 /// Returns the stored size of an entry, including its key.
 fn entry_bytes(value: usize) -> u64 {
     value as u64 + 12
@@ -84,7 +99,7 @@ impl LogStore {
     ///
     /// Returns an error if the log or the watermark cannot be read, or if entries or the vote have been lost.
     pub fn open(group: GroupId, writer: LogWriter, data_dir: Option<&Path>) -> Result<Self, ConsensusError> {
-        let path = data_dir.map(|dir| dir.join(format!("log-{}.mark", group_name(group))));
+        let path = data_dir.map(|dir| watermark_path(dir, group));
         let map_error =
             ConsensusError::from_file_error("read the log watermark", path.as_deref().unwrap_or(Path::new("")));
         let watermark = LogWatermark::open(path).map_err(map_error)?;

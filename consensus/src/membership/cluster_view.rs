@@ -13,6 +13,8 @@ pub(crate) struct ClusterView {
     pub(crate) observed: ObservedState,
     /// The name that each member reports.
     pub(crate) names: BTreeMap<NodeId, String>,
+    /// The groups that follow the membership of the management group.
+    pub(crate) mirrored: BTreeSet<GroupId>,
     /// Status of each group, as reported by its leader.
     pub(crate) groups: BTreeMap<GroupId, pb::GroupStatus>,
 }

@@ -5,6 +5,9 @@
 //! therefore completed by the next leader, and repeating a change is harmless. A change starts only after all groups
 //! have converged on the previous one, and completes when they have converged on it. Otherwise two consecutive removals
 //! could cost a lagging group its quorum.
+//!
+//! No change waits for a group with named members, so that its failure affects only itself. Instead, a server cannot be
+//! removed while such a group needs its vote.
 
 use crate::codec::{self, pb};
 use crate::election::transfer::transfer_leadership_to;
@@ -13,14 +16,15 @@ use crate::group::Group;
 use crate::membership::cluster_view::{ClusterView, build_view};
 use crate::membership::replace::{RejoinCandidate, replace, successor};
 use crate::membership::steps::{MembershipStep, has_converged, next_step};
-use crate::membership::validation::{MAX_PROMOTION_LAG, ObservedState, reconcile, validate_change};
+use crate::membership::validation::{MAX_PROMOTION_LAG, ObservedState, count_reachable, reconcile, validate_change};
 use crate::read::read_index::Reader;
 use crate::replica::Replica;
-use crate::status::LocalStatus;
+use crate::status::{LocalStatus, group_statuses};
 use crate::transport::peers::{Peers, TrafficClass, failed_before_send};
-use crate::transport::status::fetch_all_statuses;
+use crate::transport::status::fetch_statuses;
 use crate::types::{
-    ClusterMembership, GroupId, LogId, Member, MembershipChange, MembershipRejection, NodeId, TypeConfig,
+    ClusterMembership, GroupId, GroupMembers, LogId, Member, MembershipChange, MembershipRejection, NodeId, TypeConfig,
+    quorum,
 };
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
@@ -126,10 +130,21 @@ fn is_transient(rejection: &RaftChangeError) -> bool {
     }
 }
 
+/// Returns true if the voter that leaves the configuration with `step` stays as a learner.
+fn is_demotion(group: &Group, step: &MembershipStep) -> bool {
+    let stored = Arc::clone(&group.raft.metrics().borrow_watched().membership_config);
+    let leaving = match (step, &stored.get_joint_config()[..]) {
+        (MembershipStep::RemoveVoters(ids), _) => ids.clone(),
+        (MembershipStep::LeaveJoint, [old, new]) => old - new,
+        _ => return false,
+    };
+    stored.nodes().any(|(id, info)| info.demoting && leaving.contains(id))
+}
+
 /// Applies `step`, provided that the latest membership entry is still `at`.
 async fn apply_step(group: &Group, step: MembershipStep, at: Option<LogId>) -> Result<(), RaftChangeError> {
     tracing::info!(group = %group.id, ?step, "applying a membership change step");
-    // Removed voters are not retained as learners.
+    let retain = is_demotion(group, &step);
     let change = match step {
         MembershipStep::LeaveJoint => ChangeMembers::AddVoterIds(BTreeSet::new()),
         MembershipStep::SetMembers(infos) => ChangeMembers::SetNodes(infos),
@@ -157,7 +172,7 @@ async fn apply_step(group: &Group, step: MembershipStep, at: Option<LogId>) -> R
     };
     group
         .raft
-        .change_membership_if(change, false, [unchanged])
+        .change_membership_if(change, retain, [unchanged])
         .await
         .map(|_| ())
 }
@@ -198,14 +213,56 @@ impl MembershipManager {
         }
     }
 
-    async fn fetch_view(&self) -> ClusterView {
+    /// Returns the status of this server and of the other members that respond.
+    pub(crate) async fn fetch_replies(&self) -> Vec<pb::StatusReply> {
         let (membership, _) = self.management.membership();
         let members = membership.members.into_iter().map(|(id, info)| (id, info.member));
         let members: BTreeMap<NodeId, Member> = members.collect();
-        let responses = fetch_all_statuses(&self.peers, &members).await.into_iter();
-        let mut replies: Vec<_> = responses.filter_map(|(_, reply)| reply).collect();
+        let mut replies = fetch_statuses(&self.peers, &members).await;
         replies.push(self.local_status.reply());
-        build_view(&replies)
+        replies
+    }
+
+    async fn fetch_view(&self) -> ClusterView {
+        let mut replies = self.fetch_replies().await;
+        let mirrored = self.local_status.mirrored_groups(&replies);
+        for reply in &mut replies {
+            reply.groups.retain(|status| mirrored.contains(&GroupId(status.group)));
+        }
+        let mut view = build_view(&replies);
+        view.observed.max_learners = self.peers.settings().max_learners;
+        view.mirrored = mirrored;
+        view
+    }
+
+    /// Resolves `members` with the applied membership of the management group.
+    pub(crate) fn desired_membership(&self, members: &GroupMembers) -> Option<ClusterMembership> {
+        let applied = Arc::clone(&self.management.applied_membership.borrow());
+        members.resolve(ClusterMembership::from_raft(applied.membership.membership()))
+    }
+
+    /// Fails if a group with named members needs the vote of `id`, even if only to remove it.
+    async fn check_removal(&self, id: NodeId) -> Result<(), MembershipRejection> {
+        let mut specs = self.local_status.replicas.desired.borrow().specs.clone();
+        specs.retain(|_, spec| spec.members != GroupMembers::Mirror);
+        if specs.is_empty() || !self.management.membership().0.members.contains_key(&id) {
+            return Ok(());
+        }
+        let replies = self.fetch_replies().await;
+        let statuses = group_statuses(&replies);
+        for spec in specs.into_values() {
+            let voters: BTreeSet<NodeId> = match statuses.get(&spec.id) {
+                Some(status) => status.members.iter().filter(|m| m.voter).map(|m| m.id).collect(),
+                None => self.desired_membership(&spec.members).unwrap_or_default().voters,
+            };
+            let others = replies
+                .iter()
+                .filter(|reply| reply.id != id && voters.contains(&reply.id));
+            if voters.contains(&id) && others.count() < quorum(voters.len()) {
+                return Err(MembershipRejection::NeededByGroup { id, group: spec.name });
+            }
+        }
+        Ok(())
     }
 
     /// Applies a change, forwarding it to the leader if necessary. Returns when all groups have converged.
@@ -387,6 +444,9 @@ impl MembershipManager {
         request: MembershipRequest<'_>,
     ) -> Result<(ClusterMembership, BTreeSet<NodeId>), MembershipRejection> {
         let management = &self.management;
+        if let Some(id) = request.removed_member() {
+            self.check_removal(id).await?;
+        }
         let mut checks = 0;
         loop {
             checks += 1;
@@ -480,11 +540,7 @@ impl MembershipManager {
     /// Returns a group that has no leader or whose members differ from `desired`.
     async fn lagging_group(&self, desired: &ClusterMembership, leaving: Option<NodeId>) -> Option<GroupId> {
         let view = self.fetch_view().await;
-        let others = self
-            .local_status
-            .replicas
-            .keys()
-            .filter(|id| **id != self.management.id);
+        let others = view.mirrored.iter().filter(|id| **id != self.management.id);
         let has = |id: &GroupId| {
             let membership = view.groups.get(id).and_then(|status| status.membership.clone());
             let membership = membership.and_then(|record| codec::membership_from_pb(record).ok());
@@ -563,13 +619,9 @@ impl MembershipManager {
         Ok(true)
     }
 
-    /// Moves `group` one step toward the management group's membership. Returns true if it attempted a step.
+    /// Moves `group` one step toward its desired membership. Returns true if it attempted a step.
     async fn reconcile_group(&self, group: &Group) -> Result<bool, MembershipError> {
-        let desired = || {
-            let stored = self.management.applied_membership.borrow().membership.clone();
-            Some(ClusterMembership::from_raft(stored.membership()).without_management_flags())
-                .filter(|membership| !membership.joint && !membership.voters.is_empty())
-        };
+        let desired = || self.desired_membership(&self.local_status.replicas.members(group.id)?);
         if !self.management.has_leader() {
             let observed = self.fetch_view().await.observed;
             // This server may have been removed from the management group, which then no longer replicates to it.
@@ -580,11 +632,31 @@ impl MembershipManager {
             return Ok(false);
         }
         // This member may lag in the management group, and must not restore an outdated membership.
-        let linearized = self.management_reader.linearize().await;
+        // If it has just been removed, it never catches up, and must get back to the check above.
+        let limit = self
+            .peers
+            .round_trips()
+            .timeout(None, self.peers.settings().election_max * 2);
+        let read = self.management_reader.linearize();
+        let Ok(linearized) = timeout(group.clock().as_ref(), limit, read).await else {
+            return Ok(false);
+        };
         linearized.map_err(|error| retryable(error.to_string()))?;
         let Some(desired) = desired() else { return Ok(false) };
         let deadline = group.clock().mono() + group.settings().request_timeout;
-        match next_step(&current, &desired, group.me, &caught_up_members(group)) {
+        let step = next_step(&current, &desired, group.me, &caught_up_members(group));
+        let voters = match &step {
+            Some(MembershipStep::AddVoters(added)) => Some(&current.voters | added),
+            Some(MembershipStep::RemoveVoters(removed)) => Some(&current.voters - removed),
+            _ => None,
+        };
+        // Named voters have not been validated, and a change to voters that are down could not be undone.
+        if let Some(voters) = voters.filter(|_| !self.local_status.replicas.is_mirror(group.id))
+            && count_reachable(&self.fetch_view().await.observed, &voters) < quorum(voters.len())
+        {
+            return Ok(false);
+        }
+        match step {
             None | Some(MembershipStep::AwaitCatchUp(_)) => Ok(false),
             Some(MembershipStep::TransferLeadership) => {
                 let live = self.fetch_view().await.observed.live;

@@ -30,8 +30,9 @@ pub(crate) async fn watch_removal(
         let members = infos.nodes().map(|(id, info)| (*id, info.member.clone())).collect();
         if !group.has_leader() || round.is_multiple_of(INTERVALS_WITH_LEADER) {
             let mut replies = fetch_statuses(&group.peers, &members).await;
+            let groups = local_status.mirrored_groups(&replies);
             replies.push(local_status.reply());
-            if is_fully_removed(group.me, local_status.replicas.keys().copied(), &replies) {
+            if is_fully_removed(group.me, groups, &replies) {
                 return Err(Box::new(ConsensusError::Removed { id: group.me }));
             }
         }

@@ -7,8 +7,6 @@
 use crate::types::{ClusterMembership, Member, MemberInfo, MembershipChange, MembershipRejection, NodeId, quorum};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of learners that are not being promoted. This is etcd's default.
-pub(crate) const MAX_LEARNERS: usize = 1;
 /// Maximum lag, in entries, at which a learner may be promoted. It can catch up that much while the change replicates.
 pub(crate) const MAX_PROMOTION_LAG: u64 = 1000;
 
@@ -21,6 +19,8 @@ pub struct ObservedState {
     pub behind: BTreeMap<NodeId, u64>,
     /// IDs of removed members.
     pub removed: BTreeSet<NodeId>,
+    /// The leader's [`crate::Settings::max_learners`].
+    pub max_learners: usize,
 }
 
 /// Validates `change` on the leader `me` and returns the resulting membership. If `is_retry` is set, an earlier attempt
@@ -39,6 +39,7 @@ pub(crate) fn validate_change(
     match change {
         MembershipChange::Add { id, member, learner } => add(current, observed, (*id, member, *learner), is_retry),
         MembershipChange::Promote(id) => promote(current, observed, *id, is_retry),
+        MembershipChange::Demote(id) => demote(current, observed, me, *id),
         MembershipChange::Remove(id) => remove(current, observed, me, *id, is_retry),
         MembershipChange::Update { id, address } => update(current, *id, address),
     }
@@ -71,7 +72,9 @@ fn add(
         return Ok(current.clone());
     }
     let voting = current.voters_and_promoting();
-    let (voters, needed) = (voting.len() + 1, quorum(voting.len() + 1));
+    // etcd's only learner is a future voter. Where there are many, one more does not change the quorum.
+    let voters = voting.len() + usize::from(!learner || observed.max_learners <= 1);
+    let needed = quorum(voters);
     // A single-member cluster may always add a second member.
     if voting.len() > 1 {
         let present = count_started(current, observed, &voting);
@@ -98,7 +101,7 @@ fn add(
         let address = member.address.clone();
         return Err(MembershipRejection::AddressTaken { address });
     }
-    if learner && current.members.len() - voting.len() >= MAX_LEARNERS {
+    if learner && current.members.len() - voting.len() >= observed.max_learners.max(1) {
         return Err(MembershipRejection::TooManyLearners);
     }
     let mut desired = current.clone();
@@ -194,6 +197,24 @@ fn remove(
     Ok(desired)
 }
 
+/// The remaining voters must meet the same conditions as after a removal.
+fn demote(
+    current: &ClusterMembership,
+    observed: &ObservedState,
+    me: NodeId,
+    id: NodeId,
+) -> Result<ClusterMembership, MembershipRejection> {
+    let mut info = current
+        .members
+        .get(&id)
+        .ok_or(MembershipRejection::NoSuchMember { id })?
+        .clone();
+    (info.promoting, info.demoting) = (false, current.voters.contains(&id));
+    let mut desired = remove(current, observed, me, id, false)?;
+    desired.members.insert(id, info);
+    Ok(desired)
+}
+
 fn update(current: &ClusterMembership, id: NodeId, address: &str) -> Result<ClusterMembership, MembershipRejection> {
     let mut desired = current.clone();
     let Some(info) = desired.members.get_mut(&id) else {
@@ -229,6 +250,7 @@ pub(crate) fn reconcile(
     let mut desired = current.clone();
     for (id, info) in &mut desired.members {
         info.has_acknowledged |= acked.contains(id);
+        info.demoting = false;
         if let Some(name) = names.get(id).filter(|_| info.member.name.is_empty()) {
             info.member.name.clone_from(name);
         }
@@ -303,6 +325,7 @@ pub(super) mod tests {
             live: live.iter().copied().collect(),
             behind: behind.iter().copied().collect(),
             removed: BTreeSet::from([66]),
+            max_learners: 1,
         }
     }
 
@@ -408,7 +431,7 @@ pub(super) mod tests {
                 &membership(&[1], &[2], &[]),
                 observed_state(&[1, 2], &[]),
                 add_change(3, true),
-                "a learner already",
+                "too many learners",
             ),
         ];
         for (case, current, observed, change, rejection) in cases {

@@ -1,5 +1,6 @@
 //! The consensus node of a server. It runs all Raft groups on one engine, one log writer and one port.
 
+mod groups;
 mod startup;
 
 use crate::config::NodeConfig;
@@ -11,18 +12,19 @@ use crate::identity;
 use crate::membership::manager::MembershipManager;
 use crate::probe::{ProbeResponse, Prober, Probes};
 use crate::recovery::startup_check::{StartupCheck, StartupDecision, is_fully_removed};
-use crate::replica::Replica;
+use crate::replica::{Replica, Replicas};
 use crate::replicated_store::ReplicatedStore;
 use crate::rpc::server::Service;
 use crate::status::{LocalStatus, MemberStatus, member_statuses};
-use crate::transport::MemberStream;
 use crate::transport::incoming::Listener;
-use crate::transport::peers::Peers;
+use crate::transport::peers::{Peers, TrafficClass};
 use crate::transport::round_trips::RoundTrips;
-use crate::transport::status::{fetch_all_statuses, fetch_statuses};
+use crate::transport::status::fetch_all_statuses;
 use crate::transport::tls::Tls;
-use crate::types::{ClusterMembership, GroupId, Leadership, Member, MemberInfo, MembershipChange, NodeId, group_name};
+use crate::transport::{MemberStream, calls};
+use crate::types::{ClusterMembership, GROUPS, GroupId, Leadership, Member, MemberInfo, MembershipChange, NodeId};
 use futures::future::BoxFuture;
+use groups::Lifecycle;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{MetricFamily, with_label};
@@ -39,6 +41,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
+use tonic::body::Body;
 
 /// Polling interval while waiting for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -73,16 +76,17 @@ pub struct Node {
 
 struct Inner {
     config: NodeConfig,
-    replicas: Arc<BTreeMap<GroupId, Arc<Replica>>>,
+    replicas: Arc<Replicas>,
     local_status: Arc<LocalStatus>,
-    stores: BTreeMap<GroupId, Arc<ReplicatedStore>>,
+    stores: watch::Sender<BTreeMap<GroupId, Arc<ReplicatedStore>>>,
     membership_manager: Arc<MembershipManager>,
     startup_check: Arc<StartupCheck>,
     peers: Peers,
     clock: SharedClock,
     writer: LogWriter,
-    /// True once Raft has been stopped. The lock is held during shutdown.
-    stopped: tokio::sync::Mutex<bool>,
+    rng: SharedRng,
+    supervisor: Supervisor,
+    lifecycle: Arc<tokio::sync::Mutex<Lifecycle>>,
 }
 
 async fn listen(address: &str) -> Result<Listener, ConsensusError> {
@@ -125,45 +129,39 @@ impl Node {
     async fn start_groups(config: NodeConfig, deps: NodeDeps) -> Result<Self, ConsensusError> {
         config.validate()?;
         identity::claim(&config.data_dir, config.id)?;
+        let specs = identity::stored_specs(deps.writer.engine())?;
         // Open all logs first: a server that lost entries in one group must not vote in any other.
-        let logs = open_logs(&config, &deps.writer)?;
+        let mut logs = open_logs(&config, &deps.writer, &specs)?;
         let tls = Tls::from_settings(&config.settings, &config.tls, &config.name)?;
-        let NodeDeps {
-            writer,
-            supervisor,
-            clock,
-            rng,
-            listener,
-        } = deps;
-        let listener = match listener {
+        let (writer, supervisor, clock, rng) = (deps.writer, deps.supervisor, deps.clock, deps.rng);
+        let listener = match deps.listener {
             Some(listener) => Listener::Tcp(listener),
             None => listen(&config.listen).await?,
         };
         let peers = Peers::new(&config, tls.clone(), Arc::clone(&clock));
+        let (replicas, mut lifecycle) = (Arc::new(Replicas::default()), Lifecycle::default());
+        lifecycle.saved.extend(specs.iter().map(|spec| (spec.id, spec.clone())));
         let context = StartupContext {
             config: &config,
             peers: &peers,
             writer: &writer,
             rng: &rng,
             supervisor: &supervisor,
+            replicas: &replicas,
         };
-        context.verify_with_peers(&logs, &listener).await?;
+        context.verify_with_peers(&mut logs, specs, &listener).await?;
         let startup_check = context.startup_check().await?;
-        let replicas = Arc::new(context.replicas(logs).await?);
-        let local_status = Arc::new(LocalStatus::new(
-            &config,
-            Arc::clone(&replicas),
-            startup_check.gate.clone(),
-            Arc::default(),
-        ));
+        for (id, log) in logs {
+            context.replica(id, log).await?;
+        }
+        let gate = startup_check.gate.clone();
+        let local_status = Arc::new(LocalStatus::new(&config, Arc::clone(&replicas), gate, Arc::default()));
         let membership_manager = context.membership_manager(&local_status)?;
         let service = Service::new(Arc::clone(&local_status), Arc::clone(&membership_manager));
         context.spawn_server(listener, tls, service);
-        let stores = context.stores(&local_status);
-        let stopped = tokio::sync::Mutex::new(false);
+        let stop = supervisor.shutdown_token().phase(Phase::Consensus);
         if !startup_check.gate.is_open() {
-            let task =
-                Arc::clone(&startup_check).wait_until_member(supervisor.shutdown_token().phase(Phase::Consensus));
+            let task = Arc::clone(&startup_check).wait_until_member(stop.clone());
             supervisor.spawn(TaskKind::Consensus, "startup check", task);
         }
         let node = Self {
@@ -171,15 +169,21 @@ impl Node {
                 config,
                 replicas,
                 local_status,
-                stores,
+                stores: watch::Sender::default(),
                 membership_manager,
                 startup_check,
                 peers,
                 clock,
                 writer,
-                stopped,
+                rng,
+                supervisor: supervisor.clone(),
+                lifecycle: Arc::new(lifecycle.into()),
             }),
         };
+        for replica in node.inner.replicas.all() {
+            node.attach(&replica);
+        }
+        supervisor.spawn(TaskKind::Consensus, "groups", node.clone().run_groups(stop));
         node.register_shutdown(&supervisor);
         Ok(node)
     }
@@ -190,7 +194,7 @@ impl Node {
         let (node, drain) = (self.clone(), shutdown.phase(Phase::Drain));
         supervisor.spawn(TaskKind::Request, "close watches", async move {
             drain.cancelled().await;
-            for replica in node.inner.replicas.values() {
+            for replica in node.inner.replicas.all() {
                 replica.group.machine.close_watches();
             }
             Ok(())
@@ -207,9 +211,9 @@ impl Node {
         self.inner.config.id
     }
 
-    /// Returns the store of a group, or `None` if this version has no such group.
+    /// Returns the store of a group, or `None` unless it is among [`Node::stores`].
     pub fn store(&self, group: GroupId) -> Option<Arc<ReplicatedStore>> {
-        self.inner.stores.get(&group).cloned()
+        self.inner.stores.borrow().get(&group).cloned()
     }
 
     /// Returns the store of the management group.
@@ -232,12 +236,12 @@ impl Node {
     pub fn leadership(&self, group: GroupId) -> Option<watch::Receiver<Leadership>> {
         self.inner
             .replicas
-            .get(&group)
+            .get(group)
             .map(|replica| replica.group.leadership.subscribe())
     }
 
     /// Bootstraps a cluster of the configured members, or joins it if they already have. Returns when this server is
-    /// part of every group. It is safe to call at every start, and does not affect an existing cluster.
+    /// part of the built-in groups. It is safe to call at every start, and does not affect an existing cluster.
     ///
     /// A server without data bootstraps only if a majority of the members is up and none of them has data. This
     /// prevents a server that lost its data from starting a new cluster while the others are down.
@@ -260,7 +264,8 @@ impl Node {
 
     async fn bootstrap_or_join(&self, limit: Duration, may_bootstrap: bool) -> Result<(), ConsensusError> {
         let deadline = self.inner.clock.mono() + limit;
-        for (id, replica) in self.inner.replicas.iter() {
+        for id in &GROUPS {
+            let replica = self.replica(*id)?;
             let group = &replica.group;
             while !group
                 .raft
@@ -277,7 +282,9 @@ impl Node {
                     && uninitialized.contains(id)
                     && self.majority_is_up().await
                 {
-                    self.bootstrap(group).await?;
+                    let members = self.inner.config.members.clone().into_iter();
+                    let infos = members.map(|(id, member)| (id, MemberInfo::new(member))).collect();
+                    Self::bootstrap(group, infos).await?;
                 } else if self.inner.clock.mono() >= deadline {
                     let operation = "this server to join the cluster (is a majority of the servers up?)";
                     return Err(ConsensusError::Timeout {
@@ -300,9 +307,7 @@ impl Node {
         up > members.len() / 2
     }
 
-    async fn bootstrap(&self, group: &Group) -> Result<(), ConsensusError> {
-        let members = self.inner.config.members.clone().into_iter();
-        let infos: BTreeMap<NodeId, MemberInfo> = members.map(|(id, member)| (id, MemberInfo::new(member))).collect();
+    async fn bootstrap(group: &Group, infos: BTreeMap<NodeId, MemberInfo>) -> Result<(), ConsensusError> {
         match group.raft.initialize(infos).await {
             // `NotAllowed` means that another member bootstrapped first and has already replicated the first entry.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
@@ -310,14 +315,15 @@ impl Node {
         }
     }
 
-    /// Waits until this server is in contact with a leader of every group.
+    /// Waits until this server is in contact with a leader of each built-in group.
     ///
     /// # Errors
     ///
     /// Returns an error if `limit` elapses.
     pub async fn wait_for_leaders(&self, limit: Duration) -> Result<(), ConsensusError> {
         let deadline = self.inner.clock.mono() + limit;
-        for (id, replica) in self.inner.replicas.iter() {
+        for id in &GROUPS {
+            let replica = self.replica(*id)?;
             let group = &replica.group;
             while !group.has_leader() {
                 if self.inner.clock.mono() >= deadline {
@@ -351,9 +357,10 @@ impl Node {
                 local_status, peers, ..
             } = node.inner.as_ref();
             let members = || (node.members(), node.membership().voters);
+            let is_mirror = |group| local_status.replicas.is_mirror(group);
             local_status
                 .disk_monitor
-                .run(peers, members, || local_status.reply(), stop)
+                .run(peers, members, || local_status.reply(), is_mirror, stop)
                 .await
         });
     }
@@ -361,8 +368,9 @@ impl Node {
     /// Returns the metrics of all groups, labelled by group name, and those of the shared components.
     pub fn families(&self) -> Vec<MetricFamily> {
         let mut families = Vec::new();
-        for (id, store) in &self.inner.stores {
-            let (group, unlabelled) = (group_name(*id), store.group_families().into_iter());
+        let stores = self.inner.stores.borrow().clone();
+        for (id, store) in &stores {
+            let (group, unlabelled) = (self.group_name(*id), store.group_families().into_iter());
             families.extend(unlabelled.map(|family| with_label(family, "group", &group)));
         }
         families.extend(self.inner.writer.metrics().metric_families());
@@ -407,6 +415,34 @@ impl Node {
         self.inner.peers.relays().listen()
     }
 
+    /// Serves the calls of other members to the service `name`. The node owns `handler` for as long as it exists.
+    pub fn serve_calls(
+        &self,
+        name: &'static str,
+        handler: impl Fn(http::Request<Body>) -> BoxFuture<'static, http::Response<Body>> + Send + Sync + 'static,
+    ) {
+        self.inner.peers.handlers().insert(name, Arc::new(handler));
+    }
+
+    /// Calls the service `name` of member `id`. If the call does not reach the handler, the response has the header
+    /// `grpc-status`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if there is no response. See [`crate::transport::failed_before_send`].
+    pub async fn call_member(
+        &self,
+        id: NodeId,
+        name: &'static str,
+        headers: http::HeaderMap,
+        body: Body,
+    ) -> Result<http::Response<Body>, tonic::Status> {
+        let member = self.members().remove(&id);
+        let member = member.ok_or_else(|| calls::not_sent("the server is not a member"))?;
+        let channel = self.inner.peers.channel(id, &member, TrafficClass::Calls(name));
+        calls::call(channel.map_err(calls::not_sent)?, name, headers, body).await
+    }
+
     /// Returns a handle to the round-trip times from this server to its peers. It does not keep the node alive.
     pub fn round_trips(&self) -> RoundTrips {
         self.inner.peers.round_trips().clone()
@@ -414,16 +450,16 @@ impl Node {
 
     /// Returns the names of the servers that have stopped responding, if this server leads the management group.
     pub fn lost_members(&self) -> BTreeSet<String> {
-        let management = self.inner.replicas.get(&GroupId::MANAGEMENT);
+        let management = self.inner.replicas.get(GroupId::MANAGEMENT);
         management.map_or_else(BTreeSet::new, |replica| replica.group.lost_members())
     }
 
-    /// Returns the members of the management group as this server knows them. All groups have the same members.
+    /// Returns the members of the management group as this server knows them.
     pub fn members(&self) -> BTreeMap<NodeId, Member> {
         let found: BTreeMap<NodeId, Member> =
             self.inner
                 .replicas
-                .get(&GroupId::MANAGEMENT)
+                .get(GroupId::MANAGEMENT)
                 .map_or_else(BTreeMap::new, |replica| {
                     let metrics = replica.group.raft.metrics();
                     let observed = metrics.borrow_watched();
@@ -442,14 +478,14 @@ impl Node {
     pub fn membership(&self) -> ClusterMembership {
         self.inner
             .replicas
-            .get(&GroupId::MANAGEMENT)
+            .get(GroupId::MANAGEMENT)
             .map_or_else(ClusterMembership::default, |replica| replica.group.membership().0)
     }
 
-    /// Returns true if the local logs of all groups show that the promotion of `id` is complete. Only then can the
-    /// member make up for the loss of another one.
+    /// Returns true if the local logs of all mirrored groups show that the promotion of `id` is complete. Only then
+    /// can the member make up for the loss of another one.
     pub fn is_voter(&self, id: NodeId) -> bool {
-        self.inner.replicas.values().all(|replica| {
+        self.mirrored_replicas().iter().all(|replica| {
             let metrics = replica.group.raft.metrics();
             let observed = metrics.borrow_watched();
             let configs = observed.membership_config.membership().get_joint_config();
@@ -457,16 +493,25 @@ impl Node {
         })
     }
 
-    /// Returns the names of the servers that are in the latest or the applied membership of any group. A server that
-    /// is being removed is listed until no group can need it.
+    /// Returns the names of the servers that are in the latest or the applied membership of a mirrored group. A server
+    /// that is being removed is listed until no group can need it.
     pub fn member_names(&self) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
-        for Replica { group, .. } in self.inner.replicas.values().map(Arc::as_ref) {
+        for Replica { group, .. } in self.mirrored_replicas().iter().map(Arc::as_ref) {
             let applied = Arc::clone(&group.applied_membership.borrow());
             names.extend(applied.membership.nodes().map(|(_, info)| info.member.name.clone()));
             names.extend(group.membership().0.members.into_values().map(|info| info.member.name));
         }
         names
+    }
+
+    fn mirrored_replicas(&self) -> Vec<Arc<Replica>> {
+        let mut replicas = self.inner.replicas.all();
+        replicas.retain(|replica| {
+            let id = replica.group.id;
+            self.inner.replicas.is_mirror(id) && self.store(id).is_some()
+        });
+        replicas
     }
 
     /// Returns the IDs of removed members, as applied on this server. These IDs are never reused.
@@ -476,9 +521,8 @@ impl Node {
 
     /// Returns true if the server was removed and no group leader lists it any longer.
     pub async fn is_fully_removed(&self, id: NodeId) -> bool {
-        let mut replies = fetch_statuses(&self.inner.peers, &self.members()).await;
-        replies.push(self.inner.local_status.reply());
-        is_fully_removed(id, self.inner.replicas.keys().copied(), &replies)
+        let replies = self.inner.membership_manager.fetch_replies().await;
+        is_fully_removed(id, self.inner.local_status.mirrored_groups(&replies), &replies)
     }
 
     /// Replaces the set of revoked keys ([`hanse_runtime::pki::cert_key_sha256`]). Peers with one of these keys are
@@ -512,21 +556,19 @@ impl Node {
         Ok(self.replica(GroupId::MANAGEMENT)?.reader.linearize().await?)
     }
 
-    /// Like [`Node::catch_up`], but for every group.
+    /// Like [`Node::catch_up`], but for both built-in groups.
     ///
     /// # Errors
     ///
     /// Returns an error if no leader confirms the read index in time, or if Raft has stopped.
     pub async fn catch_up_all(&self) -> Result<(), ConsensusError> {
-        for replica in self.inner.replicas.values() {
-            replica.reader.linearize().await?;
-        }
-        Ok(())
+        self.catch_up().await?;
+        Ok(self.replica(GroupId::TENANTS)?.reader.linearize().await?)
     }
 
-    fn replica(&self, group: GroupId) -> Result<&Replica, ConsensusError> {
-        let found = self.inner.replicas.get(&group).map(Arc::as_ref);
-        found.ok_or_else(|| raft_error(group, "find the group")("this version has no such group"))
+    fn replica(&self, group: GroupId) -> Result<Arc<Replica>, ConsensusError> {
+        let found = self.inner.replicas.get(group);
+        found.ok_or_else(|| raft_error(group, "find the group")("this server has no replica of it"))
     }
 
     /// Starts a leadership transfer to `to`. Has no effect unless this server leads the group.
@@ -551,20 +593,18 @@ impl Node {
     ///
     /// Returns an error if Raft cannot be stopped or the final sync fails.
     pub async fn shutdown(&self) -> Result<(), ConsensusError> {
-        let mut stopped = self.inner.stopped.lock().await;
-        if std::mem::replace(&mut *stopped, true) {
+        let mut lifecycle = self.inner.lifecycle.lock().await;
+        if std::mem::replace(&mut lifecycle.stopped, true) {
             return Ok(());
         }
-        futures::future::join_all(
-            self.inner
-                .replicas
-                .values()
-                .map(|replica| self.transfer_before_shutdown(&replica.group)),
-        )
-        .await;
-        for (id, replica) in self.inner.replicas.iter() {
+        let replicas = self.inner.replicas.all();
+        let transfers = replicas
+            .iter()
+            .map(|replica| self.transfer_before_shutdown(&replica.group));
+        futures::future::join_all(transfers).await;
+        for replica in &replicas {
             let group = &replica.group;
-            group.raft.shutdown().await.map_err(raft_error(*id, "stop"))?;
+            group.raft.shutdown().await.map_err(raft_error(group.id, "stop"))?;
         }
         // The empty write is a barrier: when it completes, all earlier Raft writes are durable.
         let last = self.inner.writer.write(WriteBatch::new()).await;

@@ -144,12 +144,13 @@ impl StartupGate {
 }
 
 /// Fails if a peer remembers a longer durable log than this server has. Peers that do not respond in time are ignored.
+/// Returns the responses.
 pub(crate) async fn verify_logs_with_peers(
     peers: &Peers,
     config: &NodeConfig,
     engine: &SharedEngine,
     logs: &BTreeMap<GroupId, LogStore>,
-) -> Result<(), ConsensusError> {
+) -> Result<Vec<pb::StatusReply>, ConsensusError> {
     let applied = |id| {
         Ok::<_, ConsensusError>(AppliedState::decode(
             engine
@@ -165,7 +166,7 @@ pub(crate) async fn verify_logs_with_peers(
         // The server has a log but has applied none of it. It can still vote, so it must be checked.
         config.members.clone()
     } else {
-        return Ok(());
+        return Ok(Vec::new());
     };
     let replies = fetch_statuses(peers, &members).await;
     for (id, log) in logs {
@@ -177,7 +178,7 @@ pub(crate) async fn verify_logs_with_peers(
             log.verify_against_peer(applied(*id)?.last, reported)?;
         }
     }
-    Ok(())
+    Ok(replies)
 }
 
 /// Closes every incoming connection, so that peers do not wait for a server that is not serving yet. Never returns.

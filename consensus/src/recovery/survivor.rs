@@ -5,7 +5,7 @@ use crate::codec::{self, AppliedState};
 use crate::error::ConsensusError;
 use crate::log::store::log_key;
 use crate::snapshot::spool::Spool;
-use crate::types::{ClusterMembership, Entry, GroupId, Member, NodeId, StoredMembership};
+use crate::types::{ClusterMembership, Entry, GroupId, Member, NodeId, StoredMembership, first_term};
 use bytes::Bytes;
 use hanse_state::StoreError;
 use hanse_state::engine::{Cf, SharedEngine};
@@ -70,6 +70,26 @@ pub fn force_single_voter(
     })?;
     let mut batch = initial_records(group, end.encode(), &BTreeMap::from([(id, member)]))?;
     batch.delete_range(Cf::Log, group.prefix().to_vec(), prefix_end(&group.prefix()));
+    Ok(engine.write(batch, true).map_err(StoreError::from)?)
+}
+
+/// Moves a group into the terms of `generation`, after [`force_single_voter`]. Members of different generations reject
+/// each other's requests, so the former voters never learn of a term with which they could replace this log.
+///
+/// # Errors
+///
+/// Returns an error if the data cannot be read or written.
+pub fn begin_generation(
+    engine: &SharedEngine,
+    group: GroupId,
+    generation: u16,
+    voters: &BTreeMap<NodeId, Member>,
+) -> Result<(), ConsensusError> {
+    let mut end = visit_unapplied(engine, group, |_, _| Ok(()))?;
+    let (term, index) = end.last.map_or((0, 0), |last| (last.leader_id.term, last.index));
+    let term = term.max(first_term(generation));
+    end.last = Some(codec::log_id_from_pb(codec::pb::LogId { term, index }));
+    let batch = initial_records(group, end.encode(), voters)?;
     Ok(engine.write(batch, true).map_err(StoreError::from)?)
 }
 

@@ -12,7 +12,7 @@ use crate::transport::peers::{
 };
 use crate::transport::revocation::{Caller, authorized_caller};
 use crate::transport::tls::{RELAY_ALPN, Tls};
-use crate::types::GroupId;
+use crate::types::{GroupId, generation_of};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use hanse_runtime::BoxError;
@@ -29,8 +29,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Maximum number of concurrent calls per connection. Each group needs only a few streams.
-const MAX_CONCURRENT_CALLS: u32 = 1_024;
+/// Maximum number of concurrent calls per connection. A group needs only a few, but a relayed tenant about 100.
+const MAX_CONCURRENT_CALLS: u32 = 65_536;
 /// Maximum number of concurrent TLS handshakes.
 const MAX_HANDSHAKES: usize = 128;
 /// Timeout for a TLS handshake.
@@ -128,11 +128,27 @@ impl Service {
         Ok(replica)
     }
 
+    /// Returns the replica for a request that carries `vote`, unless a forced promotion separates it from the sender.
+    async fn replica_for(&self, id: u32, vote: Option<pb::Vote>) -> Result<Arc<Replica>, Status> {
+        let replica = self.participating_replica(id).await?;
+        if vote.is_some_and(|vote| generation_of(vote.term) != replica.group.generation) {
+            let reason = "one of the two replicas is from before a forced promotion";
+            return Err(Status::failed_precondition(reason));
+        }
+        Ok(replica)
+    }
+
+    async fn voting_replica(&self, request: &pb::VoteRequest) -> Result<Arc<Replica>, Status> {
+        let replica = self.replica_for(request.group, request.vote).await?;
+        if request.last.map(codec::log_id_from_pb) < replica.group.erased_at {
+            return Err(Status::failed_precondition("the candidate lacks committed entries"));
+        }
+        Ok(replica)
+    }
+
     fn replica(&self, id: u32) -> Result<Arc<Replica>, Status> {
-        let replica = self.local_status.replicas.get(&GroupId(id));
-        replica
-            .cloned()
-            .ok_or_else(|| Status::not_found(format!("Raft group {id} is not on this server")))
+        let replica = self.local_status.replicas.get(GroupId(id));
+        replica.ok_or_else(|| Status::not_found(format!("Raft group {id} is not on this server")))
     }
 
     /// Serves a replication stream. The first request identifies the group.
@@ -145,7 +161,7 @@ impl Service {
             return Ok(futures::stream::empty().boxed());
         };
         let first = first?;
-        let replica = self.participating_replica(first.group).await?;
+        let replica = self.replica_for(first.group, first.vote).await?;
         let group_id = first.group;
         let follower = Arc::clone(&replica);
         let requests = futures::stream::once(async { Ok(first) }).chain(requests);
@@ -181,14 +197,16 @@ impl Service {
         };
         let first = first?;
         let group_id = first.group;
-        let proposer = Arc::clone(&self.replica(group_id)?.proposer);
+        let replica = self.replica(group_id)?;
+        let (proposer, retired) = (Arc::clone(&replica.proposer), replica.tasks.retired.clone());
         let requests = futures::stream::once(async { Ok(first) }).chain(requests);
         // End the stream if it breaks or changes its group. The sender opens a new one.
         let requests = requests.scan((), move |(), request: Result<pb::ForwardRequest, Status>| {
             let request = request.ok().filter(|request| request.group == group_id);
             futures::future::ready(request.filter(|_| caller.is_authorized()))
         });
-        Ok(proposer.handle_forwarded(requests).map(Ok).boxed())
+        let failures = proposer.handle_forwarded(requests);
+        Ok(failures.take_until(retired.cancelled_owned()).map(Ok).boxed())
     }
 
     async fn serve_read_index(&self, request: pb::ReadIndexRequest) -> Result<pb::ReadIndexReply, Status> {
@@ -227,7 +245,7 @@ impl Service {
         let Some(Frame::Head(head)) = frames.message().await?.and_then(|frame| frame.frame) else {
             return Err(Status::invalid_argument("a snapshot must begin with a head frame"));
         };
-        let replica = self.participating_replica(head.group).await?;
+        let replica = self.replica_for(head.group, head.vote).await?;
         let group = &replica.group;
         let frames = frames.map(move |frame| caller.check().and(frame));
         group
@@ -259,7 +277,7 @@ impl Consensus for Service {
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
         self.check_target(&request)?;
         let request = request.into_inner();
-        let replica = self.participating_replica(request.group).await?;
+        let replica = self.voting_replica(&request).await?;
         let raft = &replica.group.raft;
         let own_vote = raft.metrics().borrow_watched().vote;
         let reply = raft
@@ -272,7 +290,7 @@ impl Consensus for Service {
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
         self.check_target(&request)?;
         let request = request.into_inner();
-        let replica = self.participating_replica(request.group).await?;
+        let replica = self.voting_replica(&request).await?;
         let request = codec::vote_request_from_pb(request, None)?;
         let term = request.vote.leader_id.term;
         let reply = replica.group.raft.pre_vote(request).await.map_err(raft_stopped)?;
@@ -310,7 +328,7 @@ impl Consensus for Service {
     ) -> Result<Response<pb::TransferReply>, Status> {
         self.check_target(&request)?;
         let request = request.into_inner();
-        let replica = self.participating_replica(request.group).await?;
+        let replica = self.replica_for(request.group, request.from).await?;
         let response = replica
             .group
             .raft
@@ -420,6 +438,7 @@ impl Server {
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
             .add_service(service)
+            .add_service(self.peers.handlers().clone())
             .serve_with_incoming(ReceiverStream::new(connections));
         tokio::select! {
             served = serve => served.map_err(Into::into),

@@ -98,7 +98,7 @@ impl Spool {
     }
 
     /// Removes the files whose suffix starts with `suffix`.
-    fn remove_files(&self, suffix: &str) -> Result<(), ConsensusError> {
+    pub(crate) fn remove_files(&self, suffix: &str) -> Result<(), ConsensusError> {
         let remove = |path: &PathBuf| fs::remove_file(path).map_err(file_error("remove", path));
         self.files(suffix)?.iter().try_for_each(remove)
     }

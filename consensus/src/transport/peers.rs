@@ -6,6 +6,7 @@
 use crate::codec::pb;
 use crate::config::{NodeConfig, Settings};
 use crate::error::ConsensusError;
+use crate::transport::calls::{self, CallHandlers};
 use crate::transport::outgoing::{MemberConnector, MemberStream};
 use crate::transport::relay::{self, RelayListener};
 use crate::transport::revocation::Revocations;
@@ -53,13 +54,13 @@ pub(crate) enum TrafficClass {
     /// Liveness probes. Calls on a broken connection reconnect one after another, at one round trip each, so a probe
     /// must not queue behind the reads and writes for a dead leader.
     Probe,
+    /// The [`calls`] of one service.
+    Calls(&'static str),
 }
 
 struct Peer {
     member: Member,
-    control: Channel,
-    bulk: Channel,
-    probe: Channel,
+    channels: HashMap<TrafficClass, Channel>,
 }
 
 /// Connections to the other servers. Cheap to clone.
@@ -84,6 +85,7 @@ struct Inner {
     disconnects: watch::Sender<u64>,
     round_trips: RoundTrips,
     relays: RelayListener,
+    handlers: CallHandlers,
 }
 
 impl fmt::Debug for Peers {
@@ -130,6 +132,7 @@ impl Peers {
                 disconnects: watch::Sender::new(0),
                 round_trips: RoundTrips::default(),
                 relays: RelayListener::default(),
+                handlers: CallHandlers::default(),
             }),
         }
     }
@@ -183,6 +186,11 @@ impl Peers {
     /// Returns the queue of incoming relay connections.
     pub(crate) fn relays(&self) -> &RelayListener {
         &self.inner.relays
+    }
+
+    /// Returns the services that other members can call.
+    pub(crate) fn handlers(&self) -> &CallHandlers {
+        &self.inner.handlers
     }
 
     /// Opens a relay connection to `member`.
@@ -263,28 +271,23 @@ impl Peers {
             .max_encoding_message_size(MAX_MESSAGE_BYTES))
     }
 
-    fn channel(&self, id: NodeId, member: &Member, class: TrafficClass) -> Result<Channel, ConsensusError> {
+    pub(crate) fn channel(&self, id: NodeId, member: &Member, class: TrafficClass) -> Result<Channel, ConsensusError> {
         let member = &self.resolve(id, member);
         let mut peers = self.inner.peers.lock();
-        let is_current = peers.get(&id).is_some_and(|peer| peer.member == *member);
-        if !is_current {
-            let connect = || channel(&self.inner.tls, member, self.inner.settings.connect_timeout);
-            peers.insert(
-                id,
-                Peer {
-                    member: member.clone(),
-                    control: connect()?,
-                    bulk: connect()?,
-                    probe: connect()?,
-                },
-            );
-        }
-        let channel = peers.get(&id).map(|peer| match class {
-            TrafficClass::Control => peer.control.clone(),
-            TrafficClass::Bulk => peer.bulk.clone(),
-            TrafficClass::Probe => peer.probe.clone(),
+        let peer = peers.entry(id).or_insert_with(|| Peer {
+            member: member.clone(),
+            channels: HashMap::new(),
         });
-        channel.ok_or_else(|| invalid_address(member, "was just added"))
+        if peer.member != *member {
+            peer.member = member.clone();
+            peer.channels.clear();
+        }
+        if let Some(channel) = peer.channels.get(&class) {
+            return Ok(channel.clone());
+        }
+        let channel = channel_for(class, &self.inner.tls, member, self.inner.settings.connect_timeout)?;
+        peer.channels.insert(class, channel.clone());
+        Ok(channel)
     }
 }
 
@@ -294,10 +297,23 @@ impl Peers {
 ///
 /// Returns an error if the member's address or the TLS configuration is invalid.
 pub fn channel(tls: &Tls, member: &Member, connect_timeout: Duration) -> Result<Channel, ConsensusError> {
+    channel_for(TrafficClass::Control, tls, member, connect_timeout)
+}
+
+fn channel_for(
+    class: TrafficClass,
+    tls: &Tls,
+    member: &Member,
+    connect_timeout: Duration,
+) -> Result<Channel, ConsensusError> {
+    let (stream_window, connection_window) = match class {
+        TrafficClass::Calls(_) => calls::WINDOWS,
+        _ => (STREAM_WINDOW, CONNECTION_WINDOW),
+    };
     let endpoint = Endpoint::from_shared(format!("{}://{}", tls.scheme(), member.address))
         .map_err(|error| invalid_address(member, &error.to_string()))?
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
+        .initial_stream_window_size(stream_window)
+        .initial_connection_window_size(connection_window)
         .http2_adaptive_window(false)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
@@ -341,7 +357,7 @@ fn invalid_address(member: &Member, reason: &str) -> ConsensusError {
 }
 
 /// Returns true if the call failed while connecting, so that no part of the request was sent.
-pub(crate) fn failed_before_send(status: &tonic::Status) -> bool {
+pub fn failed_before_send(status: &tonic::Status) -> bool {
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {
         if error.is::<tonic::ConnectError>() {

@@ -37,6 +37,7 @@ impl ClusterMembership {
         for info in self.members.values_mut() {
             info.has_acknowledged = false;
             info.promoting = false;
+            info.demoting = false;
         }
         self
     }
@@ -72,6 +73,8 @@ pub enum MembershipChange {
     },
     /// Promotes a learner to voter.
     Promote(NodeId),
+    /// Makes a voter a learner. Every server must support feature level 6.
+    Demote(NodeId),
     /// Removes a member permanently.
     Remove(NodeId),
     /// Updates a member's address.
@@ -119,7 +122,7 @@ pub enum MembershipRejection {
         behind: Option<u64>,
     },
     /// The maximum number of learners is reached.
-    #[error("there is a learner already: promote or remove it first")]
+    #[error("there are too many learners: promote or remove one first")]
     TooManyLearners,
     /// The member was removed, or has already rejoined under another ID.
     #[error("{id:x} is no longer a member: it was removed, or has already rejoined under another id")]
@@ -140,6 +143,17 @@ pub enum MembershipRejection {
     WrongIdentity {
         /// ID of the member that the request was for.
         id: NodeId,
+    },
+    /// A group with named members would have no quorum without the server.
+    #[error(
+        "store group {group} has no quorum without this server: first change its voters (hanse store-group update), \
+         promote a surviving member (hanse store-group promote), or delete the group"
+    )]
+    NeededByGroup {
+        /// ID of the server.
+        id: NodeId,
+        /// Name of the group.
+        group: String,
     },
     /// Too many voters have never been started.
     #[error(

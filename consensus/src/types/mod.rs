@@ -1,5 +1,6 @@
 //! Types that all modules share: groups, members, entry payloads and the openraft type configuration.
 
+mod groups;
 mod member_keys;
 mod membership;
 
@@ -8,15 +9,17 @@ use hanse_state::pb::Outcome;
 use std::fmt;
 use std::sync::Arc;
 
+pub(crate) use groups::{DesiredGroups, first_term, generation_of};
+pub use groups::{GroupMembers, GroupSpec};
 pub use hanse_state::keys::GroupId;
 pub use member_keys::{MemberKeys, PeerKeys};
 pub(crate) use membership::quorum;
 pub use membership::{ClusterMembership, MembershipChange, MembershipRejection};
 
-/// All Raft groups of this version. Every server runs all of them.
+/// The built-in groups, which every server runs. A [`GroupSpec`] describes each further group.
 pub const GROUPS: [GroupId; 2] = [GroupId::MANAGEMENT, GroupId::TENANTS];
 
-/// Returns the name of a group in logs, thread names, metric labels and file names.
+/// Returns the name of a group in logs, thread names and file names.
 pub fn group_name(group: GroupId) -> String {
     match group {
         GroupId::MANAGEMENT => "management".to_owned(),
@@ -48,6 +51,8 @@ pub struct MemberInfo {
     pub address_updated: bool,
     /// True if this learner is promoted as soon as it has caught up. Meaningless for a voter.
     pub promoting: bool,
+    /// True while this voter is demoted. A leader that completes the change must not take it for a removal.
+    pub demoting: bool,
     /// ID of the member that lost log entries and rejoined as this one, or 0.
     pub replaces: NodeId,
 }

@@ -185,7 +185,7 @@ async fn outgoing_connection_ends_when_the_peer_has_another_key_than_the_member(
 }
 
 #[tokio::test]
-async fn relay_connection_fails_once_its_peer_is_blocked_or_not_a_member() {
+async fn relays_and_calls_fail_once_their_peer_is_blocked_or_not_a_member() {
     use std::io::ErrorKind;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let keys = PeerKeys::new(MemberKeys::default());
@@ -205,6 +205,15 @@ async fn relay_connection_fails_once_its_peer_is_blocked_or_not_a_member() {
     let mut incoming = accepted.recv().await.unwrap();
     assert_eq!(incoming.name(), "s2");
     assert_eq!(incoming.read_u8().await.unwrap(), b'a');
+    first.serve_calls("echo", |request| {
+        Box::pin(async { http::Response::new(request.into_body()) })
+    });
+    let is_served = || async {
+        let call = second.call_member(1, "echo", http::HeaderMap::new(), tonic::body::Body::empty());
+        call.await
+            .is_ok_and(|response| !response.headers().contains_key("grpc-status"))
+    };
+    assert!(is_served().await);
 
     first.block_peers(["s2".to_owned()].into());
     assert_eq!(
@@ -212,6 +221,7 @@ async fn relay_connection_fails_once_its_peer_is_blocked_or_not_a_member() {
         ErrorKind::ConnectionAborted
     );
     first.connect_relay("s2").await.unwrap_err();
+    assert!(!is_served().await);
     first.block_peers(BTreeSet::new());
 
     accept_only(&["s1"]);
@@ -219,6 +229,7 @@ async fn relay_connection_fails_once_its_peer_is_blocked_or_not_a_member() {
         incoming.read_u8().await.unwrap_err().kind(),
         ErrorKind::PermissionDenied
     );
+    assert!(!is_served().await);
     let mut rejected = second.connect_relay("s1").await.unwrap();
     tokio::select! {
         closed = rejected.read_u8() => assert!(closed.is_err()),

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A disk whose free space the test controls.
 #[derive(Clone)]
-struct FakeDisk(Arc<AtomicU64>);
+pub(crate) struct FakeDisk(pub(crate) Arc<AtomicU64>);
 
 impl Disk for FakeDisk {
     fn free(&self) -> io::Result<u64> {
@@ -20,9 +20,9 @@ impl Disk for FakeDisk {
     }
 }
 
-const LIMIT: u64 = 1000;
+pub(crate) const LIMIT: u64 = 1000;
 
-async fn watch_disk(cluster: &Cluster, id: NodeId) -> FakeDisk {
+pub(crate) async fn watch_disk(cluster: &Cluster, id: NodeId) -> FakeDisk {
     let fake_disk = FakeDisk(Arc::new(AtomicU64::new(10 * LIMIT)));
     let (process, disk) = (&cluster.processes[&id], fake_disk.clone());
     let supervisor = process.supervisor.clone();

@@ -7,6 +7,7 @@ mod failure_detector;
 mod feature_levels;
 mod flow_control;
 mod forwarding;
+mod groups;
 mod harness;
 mod leadership_transfer;
 mod link;

@@ -20,7 +20,7 @@ fn lose_entries(cluster: &Cluster, id: NodeId) {
 }
 
 /// Requests a new ID with the certificate of the server `name`.
-async fn request_rejoin(
+pub(crate) async fn request_rejoin(
     cluster: &Cluster,
     old: NodeId,
     name: &str,

@@ -128,7 +128,7 @@ pub(crate) async fn describe(node: &Node) -> String {
         writeln!(text, "voter {member}").unwrap();
     }
     for access in spaces() {
-        let group = access.space.group();
+        let group = access.space.default_group();
         let store = node.store(group).unwrap();
         space(&mut text, &store, &access).await;
     }
@@ -147,7 +147,7 @@ pub(crate) async fn describe(node: &Node) -> String {
 }
 
 async fn space(text: &mut String, store: &ReplicatedStore, access: &Access) {
-    let name = if access.space.group() == GroupId::MANAGEMENT {
+    let name = if access.space.default_group() == GroupId::MANAGEMENT {
         "registry"
     } else {
         access.space.tenant()

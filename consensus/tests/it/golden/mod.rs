@@ -57,7 +57,7 @@ async fn put(server: &Server, access: &Access, key: &str) -> Result<i64, StoreEr
         success: vec![op],
         ..Default::default()
     };
-    let store = server.node.store(access.space.group()).unwrap();
+    let store = server.node.store(access.space.default_group()).unwrap();
     Ok(store.txn(access, txn).await?.header.unwrap().revision)
 }
 

@@ -1,0 +1,423 @@
+//! Starts, stops and erases the replicas of the groups that are not built in.
+//!
+//! A server erases a replica only if the group was removed, or if the group's leader shows that the replica is no
+//! longer needed. The desired state alone is never enough, because it may be stale.
+
+use super::startup::StartupContext;
+use super::{Node, POLL_INTERVAL, raft_error};
+use crate::codec::{self, pb};
+use crate::error::ConsensusError;
+use crate::group::Group;
+use crate::identity;
+use crate::log::erase::{Departure, erase_replica};
+use crate::log::store::{LogStore, stored_term};
+use crate::recovery::survivor;
+use crate::replica::Replica;
+use crate::replicated_store::ReplicatedStore;
+use crate::state_machine::AppliedMembership;
+use crate::status::{GroupStatus, group_statuses, initialized_replicas, replicas_of};
+use crate::transport::status::fetch_statuses;
+use crate::types::{ClusterMembership, GROUPS, GroupId, GroupSpec, NodeId, generation_of, group_name, quorum};
+use hanse_runtime::BoxError;
+use hanse_runtime::clock::timeout;
+use hanse_runtime::supervisor::error_chain;
+use hanse_state::engine::{EngineError, SharedEngine, WriteBatch};
+use hanse_state::mvcc::Machine;
+use hanse_state::simulation::run_blocking;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// Interval at which a server asks whether a replica that it should not have is still needed.
+const DEPARTURE_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which the founder of a group asks whether the other voters have started their replicas.
+const FOUNDING_INTERVAL: Duration = Duration::from_millis(100);
+
+/// State that is locked while replicas are started, stopped or rewritten.
+#[derive(Default)]
+pub(super) struct Lifecycle {
+    /// True once the node has shut down.
+    pub(super) stopped: bool,
+    /// The specs on disk.
+    pub(super) saved: BTreeMap<GroupId, GroupSpec>,
+    /// The state machines of stopped replicas. Callers may still be reading from them.
+    pub(super) retired: BTreeMap<GroupId, Arc<Machine>>,
+}
+
+/// What a server has to do with its replica of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Duty {
+    /// It has no data, and needs none.
+    Absent,
+    /// It is a member.
+    Member,
+    /// It keeps running until the group has removed it.
+    Leaving,
+    /// Its data is from before a forced promotion, and must not be served.
+    Superseded,
+}
+
+impl Duty {
+    /// Returns the duty of the server `name`, whose data has the given `term`.
+    pub(super) fn of(spec: &GroupSpec, name: &str, term: Option<u64>) -> Self {
+        match term {
+            Some(term) if generation_of(term) < spec.generation => Self::Superseded,
+            _ if spec.members.includes(name) => Self::Member,
+            Some(_) => Self::Leaving,
+            None => Self::Absent,
+        }
+    }
+
+    pub(super) fn runs(self) -> bool {
+        matches!(self, Self::Member | Self::Leaving)
+    }
+}
+
+/// Returns a leader's proof that the group does not rely on the data of `me`, which has the given `term`.
+fn find_departure(spec: &GroupSpec, me: NodeId, term: u64, replies: &[pb::StatusReply]) -> Option<Departure> {
+    let leaders = replicas_of(spec.id, replies).filter(|(_, status)| status.leads_quorum);
+    let (leader, status) = leaders.max_by_key(|(_, status)| status.term)?;
+    let generation = generation_of(status.term);
+    let is_needed = generation == generation_of(term) && status.membership.as_ref()?.members.contains_key(&me);
+    (status.term >= term && generation >= spec.generation && !is_needed).then_some(Departure {
+        leader: leader.id,
+        term: status.term,
+        membership: codec::log_id_from_pb(status.membership_committed_at?),
+    })
+}
+
+impl Node {
+    /// Adds or updates the desired groups, and erases those in `removed`. A group in neither stays as it is. The work
+    /// is done in the background. Every server needs the specs of all groups, and keeps them across restarts.
+    pub fn set_groups(&self, specs: Vec<GroupSpec>, removed: BTreeSet<GroupId>) {
+        self.inner.replicas.desired.send_if_modified(|desired| {
+            let before = desired.clone();
+            desired.update(specs, removed);
+            *desired != before
+        });
+    }
+
+    /// Subscribes to the stores of the local replicas. A new replica is listed once it has applied its own addition to
+    /// the group. If a replica is restarted, a new store replaces the old one.
+    pub fn stores(&self) -> watch::Receiver<BTreeMap<GroupId, Arc<ReplicatedStore>>> {
+        self.inner.stores.subscribe()
+    }
+
+    /// Returns the name of a group.
+    pub fn group_name(&self, group: GroupId) -> String {
+        self.inner
+            .replicas
+            .spec(group)
+            .map_or_else(|| group_name(group), |spec| spec.name)
+    }
+
+    /// Returns the latest membership of a group in the local log, if this server has a replica.
+    pub fn group_membership(&self, group: GroupId) -> Option<ClusterMembership> {
+        Some(self.inner.replicas.get(group)?.group.membership().0)
+    }
+
+    /// Asks all servers, and returns the status of every group of which a replica with data responds.
+    pub async fn group_statuses(&self) -> BTreeMap<GroupId, GroupStatus> {
+        group_statuses(&self.inner.membership_manager.fetch_replies().await)
+    }
+
+    /// Makes this server the only voter of `generation` of a group, unless it has that generation already. Writes that
+    /// it has not received are lost. Each generation must be given to one server only.
+    ///
+    /// `prepare` may change the group's state while it is stopped. It is repeated if the promotion is interrupted.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if this server has no data of the group, or if `prepare` or the disk fails.
+    pub async fn promote_group(
+        &self,
+        id: GroupId,
+        generation: u16,
+        prepare: impl FnOnce(&SharedEngine) -> Result<(), BoxError> + Send + 'static,
+    ) -> Result<(), ConsensusError> {
+        let inner = &self.inner;
+        let failed = |reason: &str| raft_error(id, "promote this server")(reason.to_owned());
+        let deadline = inner.clock.mono() + inner.config.settings.request_timeout;
+        let lifecycle = loop {
+            let lifecycle = Arc::clone(&inner.lifecycle).lock_owned().await;
+            let term = stored_term(inner.writer.engine(), id)?;
+            let term = term.ok_or_else(|| failed("it has no data of the group: promote another server"))?;
+            if generation_of(term) >= generation {
+                return Ok(());
+            }
+            // The saved spec keeps a half-promoted replica from starting after a crash.
+            let is_saved = lifecycle
+                .saved
+                .get(&id)
+                .is_some_and(|spec| spec.generation == generation);
+            if is_saved && inner.replicas.get(id).is_none() {
+                break lifecycle;
+            }
+            drop(lifecycle);
+            if inner.clock.mono() >= deadline {
+                return Err(failed("its replica has not stopped yet"));
+            }
+            inner.clock.sleep(POLL_INTERVAL).await;
+        };
+        let member = self
+            .members()
+            .remove(&self.id())
+            .ok_or_else(|| failed("it was removed"))?;
+        let inner = Arc::clone(inner);
+        let promote = move || -> Result<(), BoxError> {
+            let (_lifecycle, engine, me) = (lifecycle, inner.writer.engine(), inner.config.id);
+            let end = survivor::read_log_end(engine, &inner.config.data_dir, id)?;
+            survivor::force_single_voter(engine, id, me, member.clone())?;
+            prepare(engine)?;
+            survivor::begin_generation(engine, id, generation, &BTreeMap::from([(me, member)]))?;
+            tracing::warn!(group = %id, generation, last_index = end.index, "this server is now the only voter");
+            inner.replicas.desired.send_modify(|_| ());
+            Ok(())
+        };
+        let promoted = run_blocking(promote)
+            .await
+            .map_err(|error| failed(&error.to_string()))?;
+        promoted.map_err(|error| failed(&error_chain(error.as_ref())))
+    }
+
+    /// Keeps the local replicas in line with the desired groups until `stop` is cancelled.
+    pub(super) async fn run_groups(self, stop: CancellationToken) -> Result<(), BoxError> {
+        let mut changes = self.inner.replicas.desired.subscribe();
+        let mut replies = Vec::new();
+        loop {
+            let is_settled = self.reconcile_replicas(&replies).await?;
+            let next = async {
+                if is_settled {
+                    changes.changed().await.ok();
+                    return Vec::new();
+                }
+                timeout(self.inner.clock.as_ref(), DEPARTURE_INTERVAL, changes.changed())
+                    .await
+                    .ok();
+                fetch_statuses(&self.inner.peers, &self.members()).await
+            };
+            match stop.run_until_cancelled(next).await {
+                Some(fetched) => replies = fetched,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Returns false if a replica is waiting for its departure. `replies` must be newer than the previous call.
+    async fn reconcile_replicas(&self, replies: &[pb::StatusReply]) -> Result<bool, BoxError> {
+        let mut lifecycle = self.inner.lifecycle.lock().await;
+        if lifecycle.stopped {
+            return Ok(true);
+        }
+        let desired = self.inner.replicas.desired.borrow().clone();
+        for id in &desired.removed {
+            if lifecycle.saved.contains_key(id) || identity::group_has_data(self.inner.writer.engine(), *id)? {
+                self.stop_replica(&mut lifecycle, *id).await?;
+                self.erase(&mut lifecycle, *id, None).await?;
+            }
+        }
+        if lifecycle.saved != desired.specs {
+            let batch = identity::save_specs(desired.specs.values());
+            self.inner.writer.write(batch).await?;
+            lifecycle.saved.clone_from(&desired.specs);
+        }
+        let mut is_settled = true;
+        for spec in desired.specs.values() {
+            is_settled &= self.reconcile_replica(&mut lifecycle, spec, replies).await?;
+        }
+        Ok(is_settled)
+    }
+
+    async fn reconcile_replica(
+        &self,
+        lifecycle: &mut Lifecycle,
+        spec: &GroupSpec,
+        replies: &[pb::StatusReply],
+    ) -> Result<bool, BoxError> {
+        let (inner, id) = (&self.inner, spec.id);
+        let term = stored_term(inner.writer.engine(), id)?;
+        let duty = Duty::of(spec, &inner.config.name, term);
+        let unwanted = term.filter(|_| duty != Duty::Member);
+        let departure = unwanted.and_then(|term| find_departure(spec, self.id(), term, replies));
+        match inner.replicas.get(id).map(|replica| replica.group.generation) {
+            // The group may have added this server again since it responded. Ask once more after the replica has
+            // stopped, when it can no longer acknowledge entries.
+            Some(generation) if !duty.runs() || departure.is_some() || generation < spec.generation => {
+                self.stop_replica(lifecycle, id).await?;
+                return Ok(false);
+            }
+            None if departure.is_some() => self.erase(lifecycle, id, departure).await?,
+            None if duty.runs() => {
+                tracing::info!(group = %id, ?spec, "starting a replica");
+                let log = LogStore::open(id, inner.writer.clone(), Some(&inner.config.data_dir))?;
+                let replica = self.context().replica(id, log).await?;
+                lifecycle.retired.remove(&id);
+                self.attach(&replica);
+            }
+            Some(_) | None => {}
+        }
+        Ok(unwanted.is_none())
+    }
+
+    fn context(&self) -> StartupContext<'_> {
+        StartupContext {
+            config: &self.inner.config,
+            peers: &self.inner.peers,
+            writer: &self.inner.writer,
+            rng: &self.inner.rng,
+            supervisor: &self.inner.supervisor,
+            replicas: &self.inner.replicas,
+        }
+    }
+
+    /// Creates the store of a started replica, and the tasks that need the whole node.
+    pub(super) fn attach(&self, replica: &Arc<Replica>) {
+        let (inner, group, tasks) = (&self.inner, Arc::clone(&replica.group), &replica.tasks);
+        let store = ReplicatedStore::new(
+            Arc::clone(replica),
+            inner.writer.clone(),
+            Arc::clone(&inner.rng),
+            Arc::clone(&inner.local_status.disk_monitor),
+            inner.supervisor.clone(),
+        );
+        let counter = Arc::clone(store.metrics()).count_leader_changes(group.leadership.subscribe(), tasks.stop());
+        tasks.spawn("leader change counter", counter);
+        let reconciler = Arc::clone(&inner.membership_manager).run_reconciler(Arc::clone(&group), tasks.stop());
+        tasks.spawn("membership reconciler", reconciler);
+        let (id, me, mut applied) = (group.id, group.me, group.applied_membership.clone());
+        let is_member = move |applied: &Arc<AppliedMembership>| applied.membership.get_node(&me).is_some();
+        let publish = move |node: &Self| node.inner.stores.send_modify(|stores| stores.extend([(id, store)]));
+        if GROUPS.contains(&id) || is_member(&applied.borrow()) {
+            return publish(self);
+        }
+        let (node, stop) = (self.clone(), tasks.stop());
+        let join = async move {
+            node.found(&group).await?;
+            if applied.wait_for(is_member).await.is_ok() {
+                publish(&node);
+            }
+            Ok::<_, BoxError>(())
+        };
+        tasks.spawn("first start", async move {
+            let joined = stop.run_until_cancelled(join).await;
+            joined.filter(|_| !stop.is_cancelled()).unwrap_or(Ok(()))
+        });
+    }
+
+    /// Initializes the group if this server is its founder. That happens only once: a server that lost its data has
+    /// another ID, and one that left the group has kept its vote.
+    async fn found(&self, group: &Group) -> Result<(), BoxError> {
+        let is_founder = |spec: &GroupSpec| spec.founder == group.me && spec.generation == 0;
+        while let Some(spec) = self.inner.replicas.spec(group.id).filter(is_founder)
+            && !group.raft.is_initialized().await?
+        {
+            if let Some(mut first) = self.inner.membership_manager.desired_membership(&spec.members)
+                && first.members.contains_key(&group.me)
+            {
+                first.voters.insert(group.me);
+                let mut voters = self.members();
+                voters.retain(|id, _| first.voters.contains(id));
+                let replies = fetch_statuses(&group.peers, &voters).await;
+                if initialized_replicas(group.id, &replies).next().is_some() {
+                    break;
+                }
+                // An earlier election would fail, and be repeated only after a timeout.
+                if replicas_of(group.id, &replies).count() + 1 >= quorum(first.voters.len()) {
+                    tracing::info!(group = %group.id, voters = ?first.voters, "initializing the group");
+                    // The reconciler adds the learners.
+                    first.members.retain(|id, _| first.voters.contains(id));
+                    return Ok(Self::bootstrap(group, first.members).await?);
+                }
+            }
+            group.clock().sleep(FOUNDING_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Stops a replica, if it is running, and waits until it writes nothing more.
+    async fn stop_replica(&self, lifecycle: &mut Lifecycle, id: GroupId) -> Result<(), BoxError> {
+        let Some(replica) = self.inner.replicas.remove(id) else {
+            return Ok(());
+        };
+        tracing::info!(group = %id, "stopping a replica");
+        replica.tasks.retire().await;
+        self.inner
+            .stores
+            .send_if_modified(|stores| stores.remove(&id).is_some());
+        let group = &replica.group;
+        group.raft.shutdown().await.map_err(raft_error(id, "stop"))?;
+        // The state machine runs in a task of its own, and closes this channel when it ends.
+        let mut applied = group.applied_membership.clone();
+        while applied.changed().await.is_ok() {}
+        group
+            .leadership
+            .send_modify(|leadership| *leadership = Default::default());
+        group.machine.close_watches();
+        self.inner.writer.write(WriteBatch::new()).await?;
+        lifecycle.retired.insert(id, Arc::clone(&group.machine));
+        Ok(())
+    }
+
+    async fn erase(
+        &self,
+        lifecycle: &mut Lifecycle,
+        id: GroupId,
+        departure: Option<Departure>,
+    ) -> Result<(), BoxError> {
+        let (inner, machine) = (Arc::clone(&self.inner), lifecycle.retired.remove(&id));
+        let work = move || {
+            let mut erase = || {
+                let erased = erase_replica(inner.writer.engine(), &inner.config.data_dir, id, departure);
+                erased.map_err(|error| EngineError::Write(error_chain(error.as_ref())))
+            };
+            match machine {
+                // A late reader must find that its key space is gone, and not that it is empty.
+                Some(machine) => machine.replace_state(&mut erase),
+                None => erase().map_err(Into::into),
+            }
+        };
+        run_blocking(work).await??;
+        tracing::info!(group = %id, ?departure, "erased a replica");
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{GroupMembers, first_term};
+
+    #[test]
+    fn replica_is_erased_only_on_the_word_of_a_current_leader() {
+        for (case, generation, term, listed, committed, expected) in [
+            ("removed", 0, 5, 2, true, true),
+            ("still a member", 0, 5, 1, true, false),
+            ("the removal is not committed", 0, 5, 2, false, false),
+            ("a deposed leader", 0, 4, 2, true, false),
+            ("a leader from before the promotion", 1, 6, 2, true, false),
+            ("the promoted leader", 1, first_term(1), 1, true, true),
+        ] {
+            let spec = GroupSpec {
+                id: GroupId(2),
+                name: String::new(),
+                members: GroupMembers::Mirror,
+                founder: 1,
+                generation,
+            };
+            let mut status = pb::GroupStatus {
+                group: 2,
+                term,
+                leads_quorum: true,
+                membership_committed_at: committed.then(pb::LogId::default),
+                ..Default::default()
+            };
+            let members = &mut status.membership.get_or_insert_default().members;
+            members.insert(listed, pb::Member::default());
+            let mut reply = pb::StatusReply::default();
+            reply.groups.push(status);
+            assert_eq!(find_departure(&spec, 1, 5, &[reply]).is_some(), expected, "{case}");
+        }
+    }
+}
