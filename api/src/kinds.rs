@@ -122,6 +122,10 @@ pub const ANNOTATION_CHART_VERSION: &str = "hanse.dev/chart-version";
 pub const ANNOTATION_IGNORE_WATCHERS: &str = "hanse.dev/ignore-watchers-seconds";
 /// VirtualClusterInstance annotation: the requested region, if no cluster is named.
 pub const ANNOTATION_REQUESTED_REGION: &str = "hanse.dev/requested-region";
+/// VirtualClusterInstance annotation: the class of its first store group, `regional` or `multi-region`.
+pub const ANNOTATION_STORE: &str = "hanse.dev/store";
+/// VirtualClusterInstance annotation: the name of its first store group.
+pub const ANNOTATION_STORE_GROUP: &str = "hanse.dev/store-group";
 /// Annotation of the placeholder that lists and watches show for a stored object that cannot be decoded.
 pub const ANNOTATION_UNDECODABLE: &str = "hanse.dev/undecodable";
 /// Prefix of the finalizers that Hanse's controllers remove once they have released an object's resources.

@@ -77,6 +77,9 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     /// `TenantStore` of each deleted tenant cluster whose key space is not dropped yet.
     RETAINED_STORES: untyped() = internal("RetainedStore", "retainedstores",
         Internal { namespaced: true, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
+    /// The one object that records which IDs of store groups are in use.
+    STORE_GROUP_IDS: server_written(fleet::store_group::StoreGroupIds) = internal("StoreGroupIds", "storegroupids",
+        Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });
     /// Desired state for the agent of each connected cluster.
     INTENTS: server_written(fleet::internal::IntentObject) = internal("Intent", "intents",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: true });
@@ -272,6 +275,11 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
         shareable: false, sealed: false, secret: false });
     /// Servers.
     SERVERS: server_written(fleet::server::Server) = served(HANSE_GROUP, "Server", "servers", Traits {
+        audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
+        shareable: false, sealed: false, secret: false });
+    /// Raft groups that store the objects of tenant clusters.
+    STORE_GROUPS: user_written(fleet::store_group::StoreGroup) =
+        served(HANSE_GROUP, "StoreGroup", "storegroups", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
         shareable: false, sealed: false, secret: false });
     /// Rules for where tenant clusters run and fail over.

@@ -35,8 +35,10 @@ use std::time::Duration;
 /// Scope of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupScope {
-    /// All Raft groups.
+    /// The management group and all multi-region store groups.
     Everything,
+    /// The regional store group with this ID.
+    Group(u32),
     /// The key space of the tenant with this ID.
     Tenant(String),
 }
@@ -152,8 +154,8 @@ pub struct GatewayDeps {
     pub region: String,
     /// Object registry, backed by the management group's store.
     pub objects: Objects,
-    /// Store of the tenant group, in which the usage of a tenant cluster is counted before it is undeleted.
-    pub tenants: Arc<dyn hanse_state::Store>,
+    /// Key spaces of the tenants, in which the usage of a tenant cluster is counted before it is undeleted.
+    pub tenants: Arc<dyn hanse_state::KeySpaces>,
     /// Connections to the agents.
     pub hub: Arc<dyn AgentHub>,
     /// Signs the user assertions that are sent to agents.

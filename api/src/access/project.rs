@@ -2,6 +2,8 @@
 
 use super::quota::{QuotaStatus, Quotas};
 use crate::access::{AccessEntry, Member, Owner, ProjectAccess};
+use crate::fleet::placement_policy::validate_regions;
+use crate::fleet::residency::Residency;
 use crate::kinds::{LOFT_GROUP, STORAGE_GROUP, VIRTUAL_CLUSTER_TEMPLATES};
 use crate::meta::{Condition, Object, is_default};
 use crate::name;
@@ -113,6 +115,9 @@ pub struct ProjectSpec {
     /// Connected clusters that the project's tenant clusters may run on. An empty list allows none, and `*` allows all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_clusters: Vec<AllowedCluster>,
+    /// Binds the project's data to regions. Only an administrator of the installation may change it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub residency: Residency,
     /// Templates that the project's tenant clusters may be created from. An empty list allows none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_templates: Vec<AllowedTemplate>,
@@ -219,7 +224,7 @@ impl<'a> From<&'a ProjectSpec> for ProjectAccess<'a> {
 /// Validates a project and returns all errors. The namespace `p-<name>` must be a DNS label, so the name has at most 61
 /// characters.
 pub fn validate(project: &Project) -> Vec<Cause> {
-    let mut errors = Vec::new();
+    let mut errors = validate_regions("spec.residency.regions", &project.spec.residency.regions, &[]);
     if let Err(reason) = name::check_label(&name::project_namespace(&project.metadata.name)) {
         errors.push(Cause::invalid(
             "metadata.name",

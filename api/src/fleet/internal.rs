@@ -42,6 +42,24 @@ pub struct TenantStoreSpec {
     /// The key space that holds a snapshot while it is being restored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub staging: Option<StagingSpace>,
+    /// ID of the store group that owns the key space, unless it is the built-in one. Read it with [`Self::group_id`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<u32>,
+    /// The running migration. `group` becomes its target shortly after the target has taken over.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub migration: Option<StoreMigration>,
+}
+
+/// The migration of a key space to another store group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StoreMigration {
+    /// Number that is higher than that of every earlier migration of the key space.
+    pub number: u64,
+    /// ID of the new group.
+    pub target: u32,
+    /// ID of the previous group.
+    pub source: u32,
 }
 
 /// A temporary key space from which a restore fills that of the tenant.
@@ -55,6 +73,20 @@ pub struct StagingSpace {
 }
 
 impl TenantStoreSpec {
+    /// Returns the ID of the store group that has the key space.
+    pub fn group_id(&self) -> u32 {
+        self.group.unwrap_or(super::store_group::BUILT_IN_ID)
+    }
+
+    /// Iterates over the IDs of the store groups that may have data of the tenant.
+    pub fn group_ids(&self) -> impl Iterator<Item = u32> + use<> {
+        let group = self.group_id();
+        let other = self
+            .migration
+            .map(|m| if m.target == group { m.source } else { m.target });
+        std::iter::once(group).chain(other)
+    }
+
     /// Returns the generation of the encryption keys, or 0 if there are none.
     pub fn key_generation(&self) -> u64 {
         self.encryption.as_ref().map_or(0, |state| state.generation)

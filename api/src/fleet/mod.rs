@@ -12,8 +12,12 @@ pub mod placement_policy;
 pub mod placement_status;
 pub mod quorum;
 pub mod region;
+pub mod residency;
 pub mod server;
 pub mod server_list;
+pub mod store_choice;
+pub mod store_group;
+pub mod store_status;
 pub mod version_skew;
 
 pub use cluster::{Cluster, ClusterSpec, ClusterStatus};
@@ -26,4 +30,6 @@ pub use internal::{
 pub use placement_policy::{PlacementPolicy, PlacementPolicySpec};
 pub use placement_status::{HostChange, HostChangeReason, MoveRequest, PlacementStatus};
 pub use region::{RaftGroupName, Region, RegionSpec, RegionStatus};
-pub use server::{MemberRole, RoundTrip, Server, ServerSpec, ServerStatus};
+pub use server::{MemberRole, ReplicaStatus, RoundTrip, Server, ServerSpec, ServerStatus};
+pub use store_group::{StoreClass, StoreGroup, StoreGroupIds, StoreGroupSpec, StoreGroupStatus};
+pub use store_status::{MigrationPhase, MigrationStatus, StoreStatus};

@@ -67,6 +67,21 @@ impl Rules {
             .map(|wait| if uses_it { helm_default } else { wait })
     }
 
+    /// Narrows the regions to the project's residency, which overrides a policy that contradicts it, and then to the
+    /// region of the tenant cluster's regional store group, if that is among them.
+    #[must_use]
+    pub fn confined(mut self, project: &Project, tenant: &VirtualClusterInstance) -> Self {
+        let (bound, store_region) = (&project.spec.residency.regions, &tenant.status.store.region);
+        if !bound.is_empty() {
+            let shared = Vec::from_iter(bound.iter().filter(|region| self.allows_region(region)).cloned());
+            self.allowed_regions = Some(if shared.is_empty() { bound.clone() } else { shared });
+        }
+        if !store_region.is_empty() && self.allows_region(store_region) {
+            self.allowed_regions = Some(vec![store_region.clone()]);
+        }
+        self
+    }
+
     /// Returns true if the control plane may run in `region`.
     pub fn allows_region(&self, region: &str) -> bool {
         let allowed = self.allowed_regions.as_ref();
@@ -261,8 +276,8 @@ impl Candidate {
             ),
             (
                 !self.region_allowed,
-                "its region is not allowed by the placement policy",
-                "add the region to the policy's spec.allowedRegions",
+                "its region is not allowed by the placement policy, the residency or the store group",
+                "change the policy's spec.allowedRegions, the project's spec.residency or the regional store group",
             ),
             (self.unusable, "closed for new tenants (spec.unusable)", "reopen it"),
             (self.draining, "its region is drained", "run `hanse region undrain`"),

@@ -108,7 +108,7 @@ pub fn validate(policy: &PlacementPolicy) -> Vec<Cause> {
 }
 
 /// Validates a list of regions, which must be among `allowed` unless that is empty.
-fn validate_regions(field: &str, regions: &[String], allowed: &[String]) -> Vec<Cause> {
+pub(crate) fn validate_regions(field: &str, regions: &[String], allowed: &[String]) -> Vec<Cause> {
     if regions.len() > MAX_POLICY_REGIONS {
         let message = format!("Too many: must have at most {MAX_POLICY_REGIONS} items");
         return vec![Cause::invalid(field, message)];

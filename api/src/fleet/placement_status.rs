@@ -114,6 +114,12 @@ pub enum HostChangeReason {
 pub struct MoveRequest {
     /// Connected cluster to move the tenant cluster to.
     pub cluster: String,
+    /// Store group to move its data to, instead of moving the control plane. `from` then names a store group.
+    #[serde(skip_serializing_if = "is_default")]
+    pub store_group: String,
+    /// If true, the move to another store group is aborted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub abort: bool,
     /// Code with which the caller accepts what is lost. The response to a request that needs one has it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub confirm_loss: String,

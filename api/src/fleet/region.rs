@@ -58,8 +58,8 @@ pub struct DrainPlan {
     /// Reason why a drain would be rejected, with the remedy. Empty if it would be accepted.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub refusal: String,
-    /// Raft groups whose leader is in the region.
-    pub leaders: Vec<RaftGroupName>,
+    /// Raft groups whose leader is in the region, apart from its regional store groups.
+    pub leaders: Vec<String>,
     /// Coordinator leases that the region's servers hold.
     pub leases: Vec<String>,
     /// Tenant clusters that the region hosts.

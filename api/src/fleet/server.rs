@@ -81,6 +81,40 @@ pub struct ServerStatus {
     /// Round-trip times from this server to each other server that responds to it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub round_trips: Vec<RoundTrip>,
+    /// One entry per store group of which the server has a replica.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub replicas: Vec<ReplicaStatus>,
+    /// Space that its disk has left for the store, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub free_bytes: Option<u64>,
+}
+
+impl ServerStatus {
+    /// Returns the server's replica of the store group with this ID.
+    pub fn replica(&self, group: u32) -> Option<&ReplicaStatus> {
+        self.replicas.iter().find(|replica| replica.group == group)
+    }
+}
+
+/// A store group as one of its replicas sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ReplicaStatus {
+    /// ID of the group.
+    pub group: u32,
+    /// Name of the group.
+    pub name: String,
+    /// Names of the servers that vote.
+    pub voters: Vec<String>,
+    /// Names of the other members.
+    pub learners: Vec<String>,
+    /// Number of tenant clusters.
+    pub tenants: u64,
+    /// Size of their data.
+    pub bytes: u64,
+    /// Time of the last write that the replica has applied, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_write: Option<crate::time::Timestamp>,
 }
 
 /// The round-trip time to another server.

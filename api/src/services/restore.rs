@@ -54,6 +54,9 @@ pub struct RestoreStatus {
     /// UID of the snapshot.
     #[serde(rename = "snapshotUID")]
     pub snapshot_uid: String,
+    /// Region whose servers read the snapshot's file. Empty if any server can.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub snapshot_region: String,
     /// Kubernetes version that wrote the snapshot.
     pub kubernetes_version: String,
     /// Name of the tenant cluster that the snapshot was taken of, if this one is a clone of it.

@@ -94,6 +94,9 @@ pub struct SnapshotStatus {
     /// Bucket that holds the file. Absent for the installation's storage.
     #[serde(skip_serializing_if = "is_default")]
     pub bucket: Option<ProjectBucket>,
+    /// Region whose servers handle the file. Without a bucket, the file is in the storage of that region.
+    #[serde(skip_serializing_if = "is_default")]
+    pub region: String,
     /// Location, checksum and sealed key of the file, once it has completed.
     #[serde(skip_serializing_if = "is_default")]
     pub file: Option<StoredFile>,

@@ -233,6 +233,9 @@ pub struct VciStatus {
     /// Current host, and the latest failovers and moves.
     #[serde(skip_serializing_if = "is_default")]
     pub placement: PlacementStatus,
+    /// Store group that has its objects, and its move to another.
+    #[serde(skip_serializing_if = "is_default")]
+    pub store: Box<crate::fleet::store_status::StoreStatus>,
     /// The latest restore from a snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<Box<crate::services::restore::RestoreStatus>>,

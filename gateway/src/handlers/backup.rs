@@ -1,4 +1,5 @@
-//! `GET /backup`: streams a backup of the whole store, or of one tenant's key space (`?project=P&name=N`).
+//! `GET /backup`: streams a backup of the installation, of a regional store group (`?storeGroup=G`), or of one tenant's
+//! key space (`?project=P&name=N`).
 //!
 //! Only administrators may take backups, because no other role may read everything that one contains.
 
@@ -11,6 +12,7 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use hanse_api::access::Target;
 use hanse_api::fleet::TenantStore;
+use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::{check_label, project_namespace};
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -85,6 +87,14 @@ async fn backup(state: Arc<GatewayState>, caller: Authenticated, request: &Parts
 }
 
 async fn requested_scope(state: &GatewayState, query: &Query) -> ApiResult<BackupScope> {
+    if let Some(name) = query.non_empty("storeGroup") {
+        let group = state.deps.objects.api::<StoreGroup>().get(name).await?;
+        if !group.spec.is_regional() || !group.status.established {
+            let message = format!("store group {name} has no data outside the backup of the installation; take that");
+            return Err(Box::new(Status::new(Reason::BadRequest, message)));
+        }
+        return Ok(BackupScope::Group(group.status.id));
+    }
     let (project, name) = match (query.non_empty("project"), query.non_empty("name")) {
         (None, None) => return Ok(BackupScope::Everything),
         (Some(project), Some(name)) if check_label(project).is_ok() && check_label(name).is_ok() => (project, name),

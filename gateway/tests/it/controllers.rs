@@ -45,7 +45,7 @@ pub async fn acquire_fleet_lease(deps: &GatewayDeps) -> StepCtx {
     };
     StepCtx {
         objects: deps.objects.clone(),
-        tenants: deps.objects.store().clone(),
+        tenants: hanse_state::LocalKeySpaces::shared(deps.objects.store().clone()),
         sealer: deps.sealer.clone(),
         fence: Fence { scope, token },
         clock: deps.clock.clone(),

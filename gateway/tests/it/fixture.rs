@@ -263,7 +263,7 @@ impl Fixture {
         let mut deps = GatewayDeps {
             server: "eu-1".into(),
             region: "eu".into(),
-            tenants: LocalStore::open(GroupId::TENANTS, deps()).unwrap(),
+            tenants: hanse_state::LocalKeySpaces::shared(LocalStore::open(GroupId::TENANTS, deps()).unwrap()),
             objects: objects.clone(),
             hub: hub.clone(),
             outbound: hanse_runtime::http_client::Guard::new(Default::default(), clock.clone()),

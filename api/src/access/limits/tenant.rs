@@ -21,6 +21,8 @@ const FREE_ANNOTATIONS: &[&str] = &[
     crate::kinds::ANNOTATION_IGNORE_WATCHERS,
     crate::kinds::ANNOTATION_KUBERNETES_VERSION,
     ANNOTATION_REQUESTED_REGION,
+    crate::kinds::ANNOTATION_STORE,
+    crate::kinds::ANNOTATION_STORE_GROUP,
     crate::apps::app_instance::ANNOTATION_PRUNE_APPS,
     crate::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY,
 ];

@@ -19,10 +19,14 @@ pub struct InstallationFacts {
     pub observer: String,
     /// All members.
     pub servers: Vec<ServerFacts>,
+    /// Voters of each regional store group. Only a gateway reports them.
+    pub regional_groups: BTreeMap<String, Vec<String>>,
     /// All connected clusters. Only a gateway reports them.
     pub agents: Vec<AgentFacts>,
     /// Scheduled backups, if they are configured. Only a gateway reports them.
     pub backups: Option<BackupStatus>,
+    /// Scheduled backups of the regional store groups, by name.
+    pub group_backups: BTreeMap<String, BackupStatus>,
     /// Errors that occurred while the facts were collected.
     pub problems: Vec<Problem>,
 }

@@ -43,7 +43,7 @@ pub enum Severity {
 pub struct Finding {
     /// The topic.
     pub check: Check,
-    /// A server, `agents` or `installation`.
+    /// A server, a store group, `agents` or `installation`.
     pub subject: String,
     /// The outcome.
     pub status: Severity,
@@ -88,10 +88,15 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     for problem in &facts.problems {
         findings.push(Finding::new(problem.check, &facts.observer, &problem.message).fail_if(true, &problem.remedy));
     }
-    findings.extend(quorum(&facts.servers));
+    findings.extend(quorum(facts));
+    for (name, voters) in &facts.regional_groups {
+        findings.push(regional_quorum(name, voters, &facts.servers));
+    }
     findings.extend(versions(facts));
     findings.extend(agents(&facts.agents));
-    findings.extend(facts.backups.as_ref().map(|status| backups(status, now)));
+    findings.extend(facts.backups.as_ref().map(|status| backups(INSTALLATION, status, now)));
+    let of_group = |(name, status)| backups(&format!("store group {name}"), status, now);
+    findings.extend(facts.group_backups.iter().map(of_group));
     for server in &facts.servers {
         findings.extend(ports(server, &facts.observer));
         findings.extend(
@@ -114,7 +119,8 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     findings
 }
 
-fn quorum(servers: &[ServerFacts]) -> Option<Finding> {
+fn quorum(facts: &InstallationFacts) -> Option<Finding> {
+    let servers = &facts.servers;
     servers.first()?;
     let voters = || servers.iter().filter(|server| server.voter);
     let (total, up) = (
@@ -123,7 +129,9 @@ fn quorum(servers: &[ServerFacts]) -> Option<Finding> {
     );
     let needed = total / 2 + 1;
     let groups = || servers.iter().flat_map(|server| &server.groups);
-    let leaderless = groups().find(|(name, _)| !groups().any(|(other, state)| other == *name && state.leader));
+    let leaderless = groups()
+        .filter(|(name, _)| !facts.regional_groups.contains_key(*name))
+        .find(|(name, _)| !groups().any(|(other, state)| other == *name && state.leader));
     let state = match (up.checked_sub(needed), leaderless) {
         (None, _) => format!("a quorum needs {needed}"),
         (_, Some((name, _))) => format!("the {name} group has no leader"),
@@ -152,10 +160,30 @@ fn quorum(servers: &[ServerFacts]) -> Option<Finding> {
     Some(finding)
 }
 
+fn regional_quorum(name: &str, voters: &[String], servers: &[ServerFacts]) -> Finding {
+    let named = servers.iter().filter(|server| voters.contains(&server.name));
+    let replicas = Vec::from_iter(named.filter_map(|server| server.groups.get(name)));
+    let (up, total) = (replicas.len(), voters.len());
+    let is_stopped = up <= total / 2 || !replicas.iter().any(|replica| replica.leader);
+    let state = match (is_stopped, total < 3) {
+        (true, _) => "; it accepts no writes",
+        (false, true) => "; not redundant",
+        (false, false) => "",
+    };
+    let restart = "Start its voters. If they are lost for good, see \"Failures\" in docs/guides/store-groups.md.";
+    let message = format!("{up} of {total} voters are up{state}");
+    Finding::new(Check::Quorum, &format!("store group {name}"), message)
+        .fail_if(is_stopped, restart)
+        .warn_if(up < total, restart)
+        .warn_if(total < 3, "Give it three voters with `hanse store-group update`.")
+}
+
 fn lag(server: &ServerFacts, all: &[ServerFacts]) -> Option<Finding> {
     let others = all.iter().flat_map(|other| &other.groups);
     let applied = |name| server.groups.get(name).map_or(0, |own| own.applied_index);
+    // Not every server has a replica of every store group.
     let behind = others
+        .filter(|(name, _)| server.groups.contains_key(*name) || matches!(name.as_str(), "management" | "tenants"))
         .map(|(name, other)| other.applied_index.saturating_sub(applied(name)))
         .max()?;
     (server.raft.error.is_none() && behind >= MAX_LAG).then(|| {
@@ -177,20 +205,20 @@ fn settings(server: &ServerFacts) -> Option<Finding> {
     Some(finding.warn_if(true, remedy))
 }
 
-fn backups(status: &BackupStatus, now: Timestamp) -> Finding {
+fn backups(subject: &str, status: &BackupStatus, now: Timestamp) -> Finding {
     let mut message = match &status.latest {
         Some(latest) => format!("the newest backup is {} old", age(now.since(latest.time))),
         None => "there is no backup".to_owned(),
     };
     message.extend(status.failure().map(|failure| format!("; {}", failure.message)));
-    Finding::new(Check::Backups, INSTALLATION, message)
+    Finding::new(Check::Backups, subject, message)
         .fail_if(
             status.failure().is_some(),
             "See \"Troubleshooting\" in docs/guides/snapshot-storage.md.",
         )
         .fail_if(
             now.since(status.next_time) > MAX_BACKUP_DELAY,
-            "A backup is overdue. Read the log of the management group's leader.",
+            "A backup is overdue. Read the log of the leader of the management group, or of the store group.",
         )
 }
 

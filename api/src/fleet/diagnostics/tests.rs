@@ -19,7 +19,9 @@ fn healthy() -> Value {
         })
     };
     let agent = json!({"cluster": "host", "online": true, "version": "1.4.0"});
-    json!({"observer": "a", "servers": [server("a"), server("b"), server("c")], "agents": [agent]})
+    let mut servers = ["a", "b", "c"].map(server);
+    servers[0]["groups"]["local"] = json!({"leader": true, "appliedIndex": 50_000});
+    json!({"observer": "a", "servers": servers, "agents": [agent], "regionalGroups": {}})
 }
 
 #[test]
@@ -33,6 +35,9 @@ fn each_fault_is_reported_by_its_check_with_a_remedy() {
         ("/servers", json!([first, down]), "quorum Failed, ports Failed"),
         ("/servers/1", down, "quorum Warning, ports Failed"),
         ("/servers/0/groups/management/leader", json!(false), "quorum Failed"),
+        ("/regionalGroups", json!({"local": ["a"]}), "quorum Warning"),
+        ("/regionalGroups", json!({"local": ["a", "b", "c"]}), "quorum Failed"),
+        ("/regionalGroups", json!({"lost": ["b"]}), "quorum Failed"),
         ("voter", json!(false), "quorum Warning"),
         ("groups/management/appliedIndex", json!(1), "quorum Warning"),
         ("differingSettings", json!(["oidc"]), "configuration Warning"),

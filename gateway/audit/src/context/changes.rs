@@ -4,7 +4,7 @@ use hanse_api::audit_event::{ACTION, AuditEvent, CHANGES, FieldChange};
 use hanse_api::json;
 use hanse_api::kinds::{
     ANNOTATION_CHART_VERSION, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, GPU_RESERVATIONS, KindName, PLACEMENT_POLICIES,
-    PRICE_LISTS, PROJECTS, REGIONS, SPACE_INSTANCES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
+    PRICE_LISTS, PROJECTS, REGIONS, SPACE_INSTANCES, STORE_GROUPS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
@@ -24,16 +24,17 @@ const DEPTH: usize = 2;
 /// Fields of `metadata` that every write changes.
 const ROUTINE_FIELDS: [&str; 3] = ["generation", "managedFields", "resourceVersion"];
 /// The fields of `spec` whose values are recorded, because they hold only names, amounts and permissions.
-const PUBLIC_FIELDS: [(KindName, &str); 9] = [
+const PUBLIC_FIELDS: [(KindName, &str); 10] = [
     (
         PROJECTS,
         "access allowedClusters allowedNodeProfiles allowedNodeTypes allowedTemplates defaultNodeProfile displayName \
-         members owner quotas requireTemplate",
+         members owner quotas requireTemplate residency",
     ),
     (TEAMS, "access clusterRoles displayName groups owner users"),
     (USERS, "access clusterRoles disabled groups owner"),
     (CLUSTER_ACCESSES, "clusters"),
     (CLUSTER_ROLE_TEMPLATES, "management"),
+    (STORE_GROUPS, "class learner promoteLearner region voters"),
     (REGIONS, "drain leaderPreference"),
     (GPU_RESERVATIONS, "end gpus model project start"),
     (

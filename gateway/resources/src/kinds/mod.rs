@@ -96,6 +96,7 @@ static KINDS: &[&dyn KindHooks] = &[
     served::<services::cost::PriceLists>(),
     served::<fleet::drill::Drills>(),
     served::<fleet::server::Servers>(),
+    served::<fleet::store_group::StoreGroups>(),
 ];
 
 /// Everything that the management API serves.

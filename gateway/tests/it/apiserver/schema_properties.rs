@@ -218,7 +218,8 @@ async fn check(
 }
 
 async fn start() -> Fixture {
-    let fixture = Fixture::start().await;
+    let servers = std::sync::Arc::new(crate::fleet::drills::ThreeServers);
+    let fixture = Fixture::with(|deps| deps.cluster_status = servers).await;
     fixture.user("ann", &[]).await;
     make_bob_an_editor(&fixture).await;
     crate::nodes::put_provider(&fixture).await;

@@ -24,7 +24,7 @@ impl Backups for FakeBackups {
         let chunk = futures::stream::iter([Ok(Bytes::from_static(b"piece"))]);
         Ok(match scope {
             BackupScope::Everything => chunk.chain(futures::stream::pending()).boxed(),
-            BackupScope::Tenant(_) => chunk.boxed(),
+            BackupScope::Tenant(_) | BackupScope::Group(_) => chunk.boxed(),
         })
     }
 

@@ -5,4 +5,5 @@ pub(crate) mod backup;
 pub(crate) mod drills;
 pub(crate) mod placement;
 pub(crate) mod server_watches;
+pub(crate) mod store_groups;
 pub(crate) mod tcp_tunnel;

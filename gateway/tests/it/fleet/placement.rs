@@ -21,7 +21,8 @@ use std::time::Duration;
 
 const POLICIES: &str = "/kubernetes/management/apis/hanse.dev/v1/placementpolicies";
 const REGION_LIST: &str = "/kubernetes/management/apis/hanse.dev/v1/regions";
-const TENANTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances";
+pub(super) const TENANTS: &str =
+    "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances";
 const POLICY: &str = "hanse.dev/placement-policy";
 
 /// One online voter in each of `eu`, `us` and `ap`. The one in `eu` leads the tenant group.
@@ -66,7 +67,7 @@ async fn edit_op(fixture: &Fixture, key: ObjectKey, change: impl FnOnce(&mut Val
 }
 
 /// Changes a cluster-scoped object, or one in the default project. It retries, because the gateway records activity.
-async fn edit(fixture: &Fixture, kind: &KindName, name: &str, change: impl Fn(&mut Value)) {
+pub(super) async fn edit(fixture: &Fixture, kind: &KindName, name: &str, change: impl Fn(&mut Value)) {
     let key = ObjectKey::new(kind, if kind.namespaced { "p-default" } else { "" }, name);
     eventually("the object to be changed", async || {
         let op = edit_op(fixture, key.clone(), &change).await;
@@ -95,7 +96,7 @@ async fn change_host(fixture: &Fixture, to: &str) {
 
 /// Starts a gateway with the regions `eu`, `us` and `ap`, each with an online cluster, and `mars` without one. Bob is
 /// an administrator of the default project, which allows `eu` and `us`.
-async fn start(adapt: impl FnOnce(&mut GatewayDeps)) -> Fixture {
+pub(super) async fn start(adapt: impl FnOnce(&mut GatewayDeps)) -> Fixture {
     let fixture = Fixture::with(|deps| {
         deps.cluster_status = Arc::new(ThreeServers);
         adapt(deps);
@@ -118,7 +119,7 @@ async fn start(adapt: impl FnOnce(&mut GatewayDeps)) -> Fixture {
 }
 
 #[track_caller]
-fn assert_rejected(response: &TestResponse, code: u16, text: &str) {
+pub(super) fn assert_rejected(response: &TestResponse, code: u16, text: &str) {
     let status = response.fails(code);
     assert!(status["message"].as_str().unwrap().contains(text), "{status}");
 }
@@ -181,6 +182,44 @@ async fn members_cannot_escape_the_policy_of_their_project() {
     assert_rejected(&move_to(&bob, "us").await, 422, "placement policy");
     let tenant = json!({ "metadata": { "name": "new" }, "spec": { "clusterRef": { "cluster": "us" } } });
     assert_rejected(&bob.post(TENANTS, &tenant).await, 422, "only these regions: eu");
+}
+
+#[tokio::test]
+async fn only_administrators_set_a_residency_and_nothing_escapes_it() {
+    use hanse_api::kinds::{SERVERS, STORE_GROUPS};
+    let fixture = start(|_| {}).await;
+    let (admin, bob, project) = (fixture.admin(), fixture.bob(), format!("{API}/projects/default"));
+    let bind = |regions: &[&str]| json!({ "spec": { "residency": { "regions": regions } } });
+    assert_rejected(&admin.merge(&project, &bind(&["moon"])).await, 422, "no such region");
+    assert_rejected(&admin.merge(&project, &bind(&["eu"])).await, 422, "store-group create");
+    for (name, region) in [("eu-1", "eu"), ("us-1", "us")] {
+        fixture.put(&SERVERS, "", name, json!({ "region": region })).await;
+    }
+    let spec = json!({ "region": "eu", "voters": ["eu-1"] });
+    fixture.put(&STORE_GROUPS, "", "local", spec).await;
+    let status = json!({ "id": 2, "established": true });
+    edit(&fixture, &STORE_GROUPS, "local", |g| g["status"] = status.clone()).await;
+    edit(&fixture, &TENANT_STORES, "demo", |s| s["spec"]["group"] = 2.into()).await;
+    let all = json!([{ "verbs": ["*"], "subresources": ["*"], "users": ["bob"] }]);
+    edit(&fixture, &PROJECTS, "default", |p| p["spec"]["access"] = all.clone()).await;
+    admin.merge(&project, &bind(&["eu"])).await.ok();
+    assert_rejected(&bob.merge(&project, &bind(&[])).await, 403, "spec.residency");
+    assert_rejected(&move_to(&bob, "us").await, 422, "residency");
+    let values = "snapshots: {auto: {storage: {type: s3, s3: {url: 's3://b', credential: {secretName: s}}}}}";
+    for (spec, code, text) in [
+        (json!({ "clusterRef": { "cluster": "us" } }), 422, "residency"),
+        (
+            json!({ "template": { "helmRelease": { "values": values } } }),
+            403,
+            "own bucket",
+        ),
+    ] {
+        let tenant = json!({ "metadata": { "name": "new" }, "spec": spec });
+        assert_rejected(&bob.post(TENANTS, &tenant).await, code, text);
+    }
+    let group = "/kubernetes/management/apis/hanse.dev/v1/storegroups/local";
+    let learner = json!({ "spec": { "learner": "us-1" } });
+    assert_rejected(&admin.merge(group, &learner).await, 422, "project default");
 }
 
 #[tokio::test]

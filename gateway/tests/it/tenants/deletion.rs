@@ -15,7 +15,7 @@ use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::memory::MemoryEngine;
 use hanse_state::engine::{LogWriter, WriterOptions};
 use hanse_state::objects::{ObjectKey, Op};
-use hanse_state::{Access, GroupId, LocalStore, LocalStoreDeps, Store, pb};
+use hanse_state::{Access, GroupId, LocalKeySpaces, LocalStore, LocalStoreDeps, pb};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -306,7 +306,7 @@ async fn restore_cannot_exceed_the_projects_quotas() {
         rng: SystemRng::shared(),
         supervisor: Supervisor::default(),
     };
-    let tenants: Arc<dyn Store> = LocalStore::open(GroupId::TENANTS, deps).unwrap();
+    let tenants = LocalKeySpaces::shared(LocalStore::open(GroupId::TENANTS, deps).unwrap());
     let fixture = Fixture::with(|deps| deps.tenants = Arc::clone(&tenants)).await;
     let (admin, bob) = (fixture.admin(), fixture.bob());
     admin.post(&format!("{API}/projects"), &project()).await.ok();

@@ -2332,6 +2332,11 @@ export interface components {
                     /** @description If true, no template is required. */
                     disabled?: boolean;
                 };
+                /** @description Binds the project's data to regions. Only an administrator of the installation may change it. */
+                residency?: {
+                    /** @description Regions that may have the project's stores, snapshots, backups and control planes. Empty means all regions. */
+                    regions?: string[];
+                };
                 /** @description A field of vCluster Platform that has no effect: secrets are not read from Vault; write them as project secrets. */
                 vault?: Record<string, unknown>;
             };
@@ -4014,6 +4019,8 @@ export interface components {
                     safetySnapshot?: string;
                     /** @description Name of the snapshot. */
                     snapshot?: string;
+                    /** @description Region whose servers read the snapshot's file. Empty if any server can. */
+                    snapshotRegion?: string;
                     /** @description UID of the snapshot. */
                     snapshotUID?: string;
                     /**
@@ -4223,6 +4230,45 @@ export interface components {
                 };
                 /** @description Objects applied in the host namespace. */
                 spaceObjects?: Record<string, unknown>;
+                /** @description Store group that has its objects, and its move to another. */
+                store?: {
+                    /** @description Reason why the last move was not made, or why the running one is delayed. */
+                    error?: string;
+                    /**
+                     * Format: date-time
+                     * @description Time at which the last move failed or was aborted.
+                     */
+                    failedAt?: string;
+                    /** @description Name of the store group. Empty until it has a host, and until every server supports store groups. */
+                    group?: string;
+                    /** @description The move that is waiting or running. */
+                    migration?: {
+                        /** @description True if no user asked for it. */
+                        automatic?: boolean;
+                        /** @description Size of what is copied so far. */
+                        copiedBytes?: number;
+                        /**
+                         * @description Current phase.
+                         * @enum {string}
+                         */
+                        phase?: "Pending" | "Copying" | "Aborting";
+                        /**
+                         * Format: date-time
+                         * @description Time of the last progress. The move is aborted after five minutes without any.
+                         */
+                        progressedAt?: string;
+                        /** @description Name of the new group. */
+                        target?: string;
+                        /** @description Estimated size of all that is to be copied. */
+                        totalBytes?: number;
+                    };
+                    /** @description True if a user has moved it to that group, so that it does not leave for the default one. */
+                    pinned?: boolean;
+                    /** @description Region of that group, if it is regional. The control plane then runs only there. */
+                    region?: string;
+                    /** @description Times of the latest requests for a move, oldest first. */
+                    requests?: string[];
+                };
                 /** @description Version to which the tenant cluster is being upgraded. Empty if it runs the requested one. */
                 targetKubernetesVersion?: string;
                 /** @description Definition that was rendered from the template. */
@@ -5507,6 +5553,8 @@ export interface components {
                 agents?: string[];
                 /** @description Settings that must be the same on every server, and in which this server differs from most of the others. */
                 differingSettings?: string[];
+                /** @description Space that its disk has left for the store, if known. */
+                freeBytes?: number;
                 /** @description One entry per Raft group. */
                 groups?: {
                     /** @description Last applied log index. */
@@ -5529,6 +5577,26 @@ export interface components {
                 }[];
                 /** @description True if the server responded to the status request. */
                 online?: boolean;
+                /** @description One entry per store group of which the server has a replica. */
+                replicas?: {
+                    /** @description Size of their data. */
+                    bytes?: number;
+                    /** @description ID of the group. */
+                    group?: number;
+                    /**
+                     * Format: date-time
+                     * @description Time of the last write that the replica has applied, if known.
+                     */
+                    lastWrite?: string;
+                    /** @description Names of the other members. */
+                    learners?: string[];
+                    /** @description Name of the group. */
+                    name?: string;
+                    /** @description Number of tenant clusters. */
+                    tenants?: number;
+                    /** @description Names of the servers that vote. */
+                    voters?: string[];
+                }[];
                 /**
                  * @description The server's role in the Raft membership.
                  * @enum {string}
@@ -5543,6 +5611,82 @@ export interface components {
                 }[];
                 /** @description Version of the server binary. */
                 version?: string;
+            };
+        };
+        /** @description A Raft group that stores the objects of tenant clusters. It cannot be deleted while it has any, including deleted ones that can be restored. Its status is queried on each read. */
+        "dev.hanse.v1.StoreGroup": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description Desired state of a store group. */
+            spec?: {
+                /**
+                 * @description The servers that have a replica. Immutable.
+                 * @enum {string}
+                 */
+                class?: "Regional" | "MultiRegion";
+                /** @description Server in another region that keeps a copy of a regional group. Writes do not wait for it. */
+                learner?: string;
+                /** @description Set it to make the learner the only voter of a group without quorum. Writes that the learner lacks are lost. */
+                promoteLearner?: boolean;
+                /** @description Region of the voters, or of the leader of a multi-region group. Only a promotion changes it. */
+                region?: string;
+                /** @description Servers that vote in a regional group. The default is up to three servers of the region. */
+                voters?: string[];
+            };
+            /** @description Observed state of a store group. Only `id`, `founder`, `established`, `promotions` and `promoted` are stored. */
+            status?: {
+                /** @description Size of their data. */
+                bytes?: number;
+                /** @description True once its first voters have joined. Until then it takes no tenant clusters. */
+                established?: boolean;
+                /** @description Raft node ID of the server that creates the group. */
+                founder?: number;
+                /** @description ID of the Raft group, or 0 until it has one. It is never reused. */
+                id?: number;
+                /** @description Server that leads it. */
+                leader?: string;
+                /** @description Servers that have a replica, or should have one. */
+                members?: {
+                    /** @description Number of log entries by which it lags behind the leader, if known. */
+                    lag?: number;
+                    /**
+                     * Format: date-time
+                     * @description Time of the last write that it has applied, if known.
+                     */
+                    lastWrite?: string;
+                    /** @description True if the server responds and runs its replica. */
+                    online?: boolean;
+                    /** @description Region of the server. */
+                    region?: string;
+                    /**
+                     * Format: int64
+                     * @description Store revision of its replica.
+                     */
+                    revision?: number;
+                    /**
+                     * @description Its role in this group.
+                     * @enum {string}
+                     */
+                    role?: "Voter" | "Promoting" | "Learner" | "None";
+                    /** @description Name of the server. */
+                    server?: string;
+                }[];
+                /** @description Reason why it is not ready. */
+                message?: string;
+                /** @description Raft node ID of the learner that was promoted last. */
+                promoted?: number;
+                /** @description Number of times that a learner was promoted. */
+                promotions?: number;
+                /** @description True if it is established, and has a leader and a quorum. */
+                ready?: boolean;
+                /** @description True if it has enough voters to keep its quorum without one of them. */
+                redundant?: boolean;
+                /** @description Number of tenant clusters that it stores. */
+                tenants?: number;
             };
         };
         /** @description An encrypted copy of all objects of a tenant cluster. Creating this object takes it, and deleting the object deletes its file. Both need `update` on the tenant cluster, and cluster-admin inside it. */
@@ -5626,6 +5770,8 @@ export interface components {
                 phase?: "Pending" | "Running" | "Completed" | "Failed";
                 /** @description Address range of the tenant cluster's pods, if it has private nodes. */
                 podCIDR?: string;
+                /** @description Region whose servers handle the file. Without a bucket, the file is in the storage of that region. */
+                region?: string;
                 /**
                  * @description Runtime of the tenant cluster.
                  * @enum {string}

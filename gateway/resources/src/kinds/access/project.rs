@@ -119,6 +119,7 @@ impl TypedKind for Projects {
     /// as the allowed clusters, requires `update` on `projects/<field>`.
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Project>) -> ApiResult<()> {
         let Change { old, new, written } = change;
+        crate::kinds::fleet::residency::admit_project(authz, &change).await?;
         crate::kinds::fleet::placement::policy::admit_project(authz, &change).await?;
         if !written.is_update() {
             if !new.spec.access.is_empty() {

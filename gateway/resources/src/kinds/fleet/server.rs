@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Interval at which a watch looks for changes of the status.
-const STATUS_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) struct Servers;
 

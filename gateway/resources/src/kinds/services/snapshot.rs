@@ -9,7 +9,8 @@ use crate::kinds::access::project::require_active_project;
 use crate::limits;
 use async_trait::async_trait;
 use hanse_api::access::limits::MANUAL_SNAPSHOTS;
-use hanse_api::access::{Action, CLUSTER_ADMIN, Principal, ProjectSecret, Target, decide, tenant_roles};
+use hanse_api::access::{Action, CLUSTER_ADMIN, Principal, Project, ProjectSecret, Target, decide, tenant_roles};
+use hanse_api::fleet::residency::OWN_BUCKET_PROBLEM;
 use hanse_api::kinds::{KindName, PROJECT_SECRETS, PROJECTS, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::services::snapshot::{
@@ -267,6 +268,11 @@ pub(crate) async fn admit_settings(
     if let Some(bucket) = after.bucket.as_ref().filter(|_| after.bucket != before.bucket) {
         let secret = Some(bucket.secret_name.as_str());
         authz.require("get", &PROJECT_SECRETS, None, namespace, secret).await?;
+        let project = project_of_namespace(namespace).unwrap_or_default();
+        let project = find(authz.backend.objects.api::<Project>(), project).await?;
+        if project.is_some_and(|project| project.spec.residency.is_bound()) {
+            return Err(errors::forbidden(TENANTS, new.name(), OWN_BUCKET_PROBLEM));
+        }
     }
     let Some(old) = old else {
         return Ok(());

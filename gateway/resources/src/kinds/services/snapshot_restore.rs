@@ -10,6 +10,7 @@ use crate::request::SpecialRequest;
 use hanse_api::access::Principal;
 use hanse_api::fleet::intent::Runtime;
 use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
+use hanse_api::fleet::store_group::StoreClass;
 use hanse_api::kinds::{self, KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::services::restore::{RestorePhase, RestoreRequest, RestoreStatus};
 use hanse_api::services::snapshot::{Snapshot, SnapshotTrigger};
@@ -197,6 +198,7 @@ impl Call<'_> {
             id: backend.rng.uuid(),
             snapshot: snapshot.metadata.name.clone(),
             snapshot_uid: snapshot.metadata.uid.clone(),
+            snapshot_region: snapshot.status.region.clone(),
             kubernetes_version: written.clone(),
             started_at: backend.clock.wall(),
             ..RestoreStatus::default()
@@ -221,6 +223,11 @@ impl Call<'_> {
             namespace,
             name,
         );
+        if !source.region.is_empty() {
+            let annotations = &mut tenant["metadata"]["annotations"];
+            annotations[kinds::ANNOTATION_STORE] = StoreClass::Regional.as_str().into();
+            annotations[kinds::ANNOTATION_REQUESTED_REGION] = source.region.as_str().into();
+        }
         let now = context.backend.clock.wall();
         object::init_metadata(&mut tenant, context.backend.rng.uuid(), now);
         kind.prepare(None, &mut tenant, principal)?;

@@ -9,6 +9,7 @@ use crate::context::Context;
 use crate::kinds::access::grants::{admit_grants, prepare_owner, suspension_warning};
 use crate::kinds::access::project::require_active_project;
 use crate::kinds::deletion_protection::check_tenant_protection;
+use crate::kinds::fleet::placement::stores;
 use async_trait::async_trait;
 use hanse_api::Condition;
 use hanse_api::access::{Action, ObjectAccess, Owner, Principal, Target, decide};
@@ -163,6 +164,7 @@ impl TypedKind for VirtualClusterInstances {
         admit_version(authz.backend, old, new).await?;
         super::helm::admit_release(authz.backend, old, new).await?;
         crate::kinds::fleet::placement::policy::admit_tenant(authz.backend, &change).await?;
+        Box::pin(stores::admit_tenant(authz.backend, &change)).await?;
         crate::kinds::access::project::argocd::admit_tenant(authz, &change).await?;
         crate::kinds::access::project::quotas::admit_owner(authz, &change).await?;
         admit_grants(authz, &VIRTUAL_CLUSTER_INSTANCES, written).await
@@ -178,6 +180,7 @@ impl TypedKind for VirtualClusterInstances {
 
     async fn warnings(backend: &Backend, old: Option<&Self::Object>, new: &Self::Object) -> Vec<String> {
         let mut warnings = config_rules::warnings(old, new);
+        warnings.extend(old.and_then(|old| stores::warning(old, new)));
         if old.is_none_or(|old| old.spec != new.spec) {
             warnings.extend(property_warnings(backend, new).await);
         }
@@ -323,6 +326,10 @@ fn validate_placement(old: &VirtualClusterInstance, new: &VirtualClusterInstance
             "status.restore",
             "Forbidden: only the server writes it; use `hanse snapshot restore`",
         )];
+    }
+    if old.status.store != new.status.store {
+        let reason = "Forbidden: only the server writes it; use `hanse move NAME --store-group GROUP`";
+        return vec![Cause::forbidden("status.store", reason)];
     }
     if old.status.placement == new.status.placement {
         return Vec::new();

@@ -8,7 +8,8 @@ use hanse_api::fleet::placement::{HAS_VOLUMES, PlacementRequest, choose};
 use hanse_api::fleet::placement_status::DRAIN_UNDONE;
 use hanse_api::fleet::quorum::check_region_loss;
 use hanse_api::fleet::region::{DrainPlan, PlannedMove};
-use hanse_api::fleet::{Drill, RaftGroupName, Region, RegionLease, Server, TenantStore};
+use hanse_api::fleet::store_group::{BUILT_IN_ID, BUILT_IN_NAME};
+use hanse_api::fleet::{Drill, Region, RegionLease, Server, StoreGroup, TenantStore};
 use hanse_api::kinds::REGIONS;
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -91,9 +92,11 @@ pub(crate) async fn plan(context: &Context, request: &SpecialRequest<'_>) -> Api
         servers.iter().any(|server| server.name() == lease.spec.holder) && !lease.name().ends_with(RENEWAL_SUFFIX)
     };
     let leases = context.api().select(is_held_here).await?;
+    let can_leave = |group: &StoreGroup| group.status.id > BUILT_IN_ID && !group.spec.is_regional();
+    let groups = context.api().select(can_leave).await?;
     let plan = DrainPlan {
         refusal: refusal.unwrap_or_default(),
-        leaders: leaders(&servers),
+        leaders: leaders(&servers, &groups),
         leases: leases.into_iter().map(|lease| lease.key.name).collect(),
         tenants: plan_tenants(&backend.objects, name).await?,
     };
@@ -101,16 +104,16 @@ pub(crate) async fn plan(context: &Context, request: &SpecialRequest<'_>) -> Api
 }
 
 /// Returns the Raft groups that one of `servers` leads.
-fn leaders(servers: &[Server]) -> Vec<RaftGroupName> {
+fn leaders(servers: &[Server], others: &[hanse_state::objects::Stored<StoreGroup>]) -> Vec<String> {
     let is_led = |id: u32| {
         let mut groups = servers.iter().flat_map(|server| &server.status.groups);
         groups.any(|progress| progress.group == id && progress.role == "Leader")
     };
-    let groups = [(0, RaftGroupName::Management), (1, RaftGroupName::Tenants)];
-    groups
+    [(0, "management"), (BUILT_IN_ID, BUILT_IN_NAME)]
         .into_iter()
+        .chain(others.iter().map(|group| (group.status.id, group.name())))
         .filter(|(id, _)| is_led(*id))
-        .map(|(_, name)| name)
+        .map(|(_, name)| name.to_owned())
         .collect()
 }
 
@@ -174,6 +177,9 @@ fn destination(
     candidates.retain(|candidate| candidate.region != region);
     match choose(&PlacementRequest::default(), &candidates) {
         Ok(chosen) => Ok(chosen.cluster.clone()),
+        Err(_) if tenant.status.store.region == region => {
+            Err("its data is stored only in this region; run `hanse move NAME --store-group GROUP`".to_owned())
+        }
         Err(reason) => Err(format!("{reason}; make a cluster in another region available to it")),
     }
 }

@@ -96,7 +96,7 @@ impl Inventory {
         project: &Project,
         tenant: &VirtualClusterInstance,
     ) -> Result<Vec<Candidate>, PlacementError> {
-        let rules = rules(&self.policies, &project.metadata, &tenant.metadata)?;
+        let rules = rules(&self.policies, &project.metadata, &tenant.metadata)?.confined(project, tenant);
         let config = TenantConfig::of(tenant);
         let version = required_version(tenant, config.requested_version(&tenant.metadata));
         let is_simulated = tenant.status.nodes.is_some_and(NodeKind::has_simulated);

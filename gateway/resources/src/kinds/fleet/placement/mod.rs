@@ -3,6 +3,7 @@
 //!
 //! - `policy`: the PlacementPolicy kind, and the admission of the annotation that selects one.
 //! - `moves`: the `move` subresource of a tenant cluster.
+//! - `stores`: the store group that a tenant cluster requests or moves to.
 //! - `drain`: the admission of a region's drain, and its `drainplan` subresource.
 //! - `inventory`: the connected clusters and their load.
 
@@ -10,6 +11,7 @@ pub(crate) mod drain;
 mod inventory;
 pub(crate) mod moves;
 pub(crate) mod policy;
+pub(crate) mod stores;
 
 use serde_json::Value;
 

@@ -1,12 +1,13 @@
 //! The `move` subresource of a tenant cluster. It records the request in the status, and a controller makes the move.
 
 use super::inventory::Inventory;
+use super::stores;
 use crate::context::Context;
 use crate::kinds::confirmation;
 use crate::request::SpecialRequest;
 use hanse_api::access::{Principal, Project};
 use hanse_api::fleet::placement::check_target;
-use hanse_api::fleet::{HostChange, MoveRequest, TenantStore};
+use hanse_api::fleet::{HostChange, MigrationStatus, MoveRequest, TenantStore};
 use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
@@ -15,6 +16,7 @@ use hanse_api::tenants::virtual_cluster_instance::{definition, host, template_na
 use hanse_api::tenants::{VirtualClusterInstance, instance_metadata};
 use hanse_api::{Conditions as _, Timestamp};
 use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors::invalid_field;
 use hanse_apiserver::kind::Subresource;
 use hanse_auth::authz::is_admin;
 use hanse_state::objects::{ObjectError, Stored, retry_on_conflict};
@@ -31,7 +33,8 @@ pub(crate) const MOVE: Subresource = Subresource {
          `from`. A request that sets `from` fails unless that is the current host. It requires `update` on this \
          tenant cluster. `status.placement` shows the progress. If the move loses volumes or running work, \
          `confirmLoss` must have the code from the refusal. For a tenant cluster that cannot be placed, it replaces \
-         the requested cluster and region, and `from` is empty.",
+         the requested cluster and region, and `from` is empty. With `storeGroup` or `abort` instead of `cluster`, \
+         it begins or aborts a move of the data, whose progress is in `status.store`.",
 };
 /// Number of moves within [`MOVE_WINDOW`] after which only administrators may ask for another. Each move starts a
 /// control plane, which is expensive for the host.
@@ -42,7 +45,16 @@ const MOVE_WINDOW: Duration = Duration::from_secs(600);
 /// Handles an authorized request for the subresource.
 pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let mut sent: MoveRequest = request.decode(request.flat_document::<MoveRequest>()?)?;
-    sent.from = retry_on_conflict(|| request_move(context, request, &sent)).await?;
+    sent.from = match (sent.cluster.is_empty(), sent.store_group.is_empty(), sent.abort) {
+        (_, true, false) => retry_on_conflict(|| request_move(context, request, &sent)).await?,
+        (true, false, false) | (true, true, true) => {
+            retry_on_conflict(|| Box::pin(request_store_move(context, request, &sent))).await?
+        }
+        _ => {
+            let problem = "set only one of cluster, storeGroup and abort";
+            return Err(invalid_field(KIND, &request.info.name, "storeGroup", problem));
+        }
+    };
     sent.confirm_loss.clear();
     Ok(request.flat_response(MOVE.kind, sent))
 }
@@ -84,6 +96,46 @@ async fn request_move(
     (placement.requested_cluster, placement.loss_confirmed) = (cluster.clone(), is_confirmed);
     backend.objects.commit(vec![tenant.update()?]).await?;
     Ok(host(&tenant).to_owned())
+}
+
+/// Checks and records a move to another store group, or its abort. Returns the current group.
+async fn request_store_move(
+    context: &Context,
+    request: &SpecialRequest<'_>,
+    sent: &MoveRequest,
+) -> Result<String, ObjectError> {
+    let (info, target) = (request.info, &sent.store_group);
+    let (is_admin, now) = (is_admin(request.principal), context.backend.clock.wall());
+    let mut tenant: Stored<VirtualClusterInstance> = context.api().within(&info.namespace).get(&info.name).await?;
+    let running = tenant.status.store.migration.as_ref();
+    if running.is_some_and(|running| running.target == *target) {
+        return Ok(tenant.status.store.group.clone());
+    }
+    let problem = match sent.abort {
+        true => stores::abort(&mut tenant.status.store, is_admin, now),
+        false => stores::state_problem(&tenant, &sent.from, is_admin),
+    };
+    if let Some(problem) = problem {
+        return Err(Status::new(Reason::Conflict, format!("tenant cluster {:?} {problem}", info.name)).into());
+    }
+    if !sent.abort {
+        if !is_admin {
+            check_times(tenant.status.store.requests.iter().copied(), now)?;
+        }
+        if let Some(problem) = stores::target_problem(context, &tenant, target).await? {
+            return Err(invalid_field(KIND, &info.name, "storeGroup", &problem).into());
+        }
+        let status = &mut tenant.status.store;
+        status.requests.push(now);
+        status.requests = status.requests[status.requests.len().saturating_sub(MAX_MOVES)..].to_vec();
+        status.error.clear();
+        status.migration = Some(MigrationStatus {
+            target: target.clone(),
+            ..MigrationStatus::default()
+        });
+    }
+    context.backend.objects.commit(vec![tenant.update()?]).await?;
+    Ok(tenant.status.store.group.clone())
 }
 
 /// Returns the requested region, if it is the one that the template of `tenant` sets.
@@ -129,8 +181,12 @@ fn check_state(tenant: &VirtualClusterInstance, has_host: bool, sent: &MoveReque
 
 /// Fails with 429 if `history` has too many recent moves. With `Retry-After`, clients would wait silently.
 fn check_rate(history: &[HostChange], now: Timestamp) -> ApiResult<()> {
-    let moves = history.iter().rev().filter(|change| change.is_requested());
-    let oldest = moves.filter_map(|change| change.moved_at).nth(MAX_MOVES - 1);
+    let moves = history.iter().filter(|change| change.is_requested());
+    check_times(moves.filter_map(|change| change.moved_at), now)
+}
+
+fn check_times(mut moves: impl DoubleEndedIterator<Item = Timestamp>, now: Timestamp) -> ApiResult<()> {
+    let oldest = moves.nth_back(MAX_MOVES - 1);
     let Some(until) = oldest.map(|time| time.plus(MOVE_WINDOW)).filter(|until| now < *until) else {
         return Ok(());
     };

@@ -149,7 +149,8 @@ fn annotation_field(annotation: &str) -> String {
 pub(in crate::kinds) async fn admit_project(authz: AuthzContext<'_>, change: &Change<'_, Project>) -> ApiResult<()> {
     let Change { old, new, written } = *change;
     let is_repair = written.is_update() && is_stand_in(&old.metadata);
-    if selected_by(&old.metadata) == selected_by(&new.metadata) && !is_repair {
+    let is_same = selected_by(&old.metadata) == selected_by(&new.metadata) && old.spec.residency == new.spec.residency;
+    if is_same && !is_repair {
         return Ok(());
     }
     if written.is_update() {
@@ -180,7 +181,7 @@ pub(in crate::kinds) async fn admit_tenant(
     let Some(project) = find(backend.objects.api::<Project>(), name).await? else {
         return Ok(());
     };
-    if !is_selected && selected(&project.metadata).is_none() {
+    if !is_selected && selected(&project.metadata).is_none() && !project.spec.residency.is_bound() {
         return Ok(());
     }
     // Reading the project has brought the local replica up to date.
@@ -193,11 +194,12 @@ pub(in crate::kinds) async fn admit_tenant(
     let kind = &VIRTUAL_CLUSTER_INSTANCES;
     let reject = |reason: PlacementError| rejected_selection(kind, &new.metadata, &reason.0);
     let rules = rules(&policies, &project.metadata, &new.metadata).map_err(reject)?;
-    if rules.allowed_regions.is_none() {
+    if rules.allowed_regions.is_none() && !project.spec.residency.is_bound() {
         return Ok(());
     }
     let clusters = backend.objects.api::<Cluster>().local().select(|_| true).await?;
     check_satisfiable(&rules, &project, &clusters).map_err(reject)?;
+    let rules = rules.confined(&project, new);
     // A deleted tenant cluster cannot be edited. It comes back unschedulable, and can then be moved.
     let is_new = !written.is_update() && new.status.deletion.restores == 0;
     match conflicting_request(&rules, new, &clusters).filter(|_| is_new) {
@@ -221,13 +223,14 @@ fn check_satisfiable(rules: &Rules, project: &Project, clusters: &[Stored<Cluste
     let Some(regions) = &rules.allowed_regions else {
         return Ok(());
     };
-    let fits = |c: &Stored<Cluster>| project.spec.allows_cluster(&c.metadata.name) && rules.allows_region(region_of(c));
+    let allows = |region: &str| rules.allows_region(region) && project.spec.residency.allows_region(region);
+    let fits = |c: &Stored<Cluster>| project.spec.allows_cluster(&c.metadata.name) && allows(region_of(c));
     if project.spec.allowed_clusters.is_empty() || clusters.iter().any(fits) {
         return Ok(());
     }
     Err(PlacementError(format!(
         "the project allows no connected cluster in the policy's regions ({}); choose another policy, or ask an \
-         administrator to change the project's spec.allowedClusters",
+         administrator to change the project's spec.allowedClusters or spec.residency",
         regions.join(", ")
     )))
 }
@@ -239,7 +242,8 @@ fn conflicting_request(
     clusters: &[Stored<Cluster>],
 ) -> Option<(String, String)> {
     let allowed = rules.allowed_regions.as_ref()?.join(", ");
-    let problem = |value: &str| format!("{value:?}: the placement policy allows only these regions: {allowed}");
+    let problem =
+        |value: &str| format!("{value:?}: the residency or placement policy allows only these regions: {allowed}");
     let host = &tenant.spec.cluster_ref.cluster;
     let is_excluded = |c: &Stored<Cluster>| c.metadata.name == *host && !rules.allows_region(region_of(c));
     if clusters.iter().any(is_excluded) {

@@ -1,0 +1,263 @@
+//! `hanse.dev/v1` StoreGroup: a Raft group that stores the objects of tenant clusters.
+
+use super::server::{MemberRole, Server};
+use crate::meta::{Object, is_default};
+use crate::name;
+use crate::status::Cause;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// Name of the built-in group.
+pub const BUILT_IN_NAME: &str = "tenants";
+/// ID of the built-in group.
+pub const BUILT_IN_ID: u32 = 1;
+/// Maximum number of store groups, with the built-in one.
+pub const MAX_STORE_GROUPS: usize = 20;
+/// Maximum number of voters of a regional group.
+const MAX_VOTERS: usize = 7;
+/// Finalizer that keeps a group until no tenant cluster uses it.
+pub const FINALIZER_STORE_GROUP: &str = "hanse.dev/store-group";
+/// Name of the only [`StoreGroupIds`].
+pub const IDS_NAME: &str = "ids";
+
+/// A store group.
+pub type StoreGroup = Object<StoreGroupSpec, StoreGroupStatus>;
+
+/// The servers that have a replica of a store group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum StoreClass {
+    /// The named servers of one region, and optionally a learner elsewhere.
+    #[default]
+    Regional,
+    /// Every server, with the role that it has in the management group.
+    MultiRegion,
+}
+
+impl StoreClass {
+    /// Returns the value of the annotation `hanse.dev/store` that requests the class.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Regional => "regional",
+            Self::MultiRegion => "multi-region",
+        }
+    }
+}
+
+/// Desired state of a store group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StoreGroupSpec {
+    /// The servers that have a replica. Immutable.
+    pub class: StoreClass,
+    /// Region of the voters, or of the leader of a multi-region group. Only a promotion changes it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub region: String,
+    /// Servers that vote in a regional group. The default is up to three servers of the region.
+    #[serde(skip_serializing_if = "is_default")]
+    pub voters: Vec<String>,
+    /// Server in another region that keeps a copy of a regional group. Writes do not wait for it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub learner: String,
+    /// Set it to make the learner the only voter of a group without quorum. Writes that the learner lacks are lost.
+    #[serde(skip_serializing_if = "is_default")]
+    pub promote_learner: bool,
+}
+
+impl StoreGroupSpec {
+    /// Returns true if only the named servers have a replica.
+    pub fn is_regional(&self) -> bool {
+        self.class == StoreClass::Regional
+    }
+
+    /// Returns true if the server with this name should have a replica.
+    pub fn has_member(&self, server: &str) -> bool {
+        !self.is_regional() || self.learner == server || self.voters.iter().any(|name| name == server)
+    }
+}
+
+/// Observed state of a store group. Only `id`, `founder`, `established`, `promotions` and `promoted` are stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StoreGroupStatus {
+    /// ID of the Raft group, or 0 until it has one. It is never reused.
+    pub id: u32,
+    /// Raft node ID of the server that creates the group.
+    #[serde(skip_serializing_if = "is_default")]
+    pub founder: u64,
+    /// True once its first voters have joined. Until then it takes no tenant clusters.
+    pub established: bool,
+    /// Number of times that a learner was promoted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub promotions: u32,
+    /// Raft node ID of the learner that was promoted last.
+    #[serde(skip_serializing_if = "is_default")]
+    pub promoted: u64,
+    /// True if it is established, and has a leader and a quorum.
+    pub ready: bool,
+    /// Reason why it is not ready.
+    #[serde(skip_serializing_if = "is_default")]
+    pub message: String,
+    /// True if it has enough voters to keep its quorum without one of them.
+    pub redundant: bool,
+    /// Server that leads it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub leader: String,
+    /// Number of tenant clusters that it stores.
+    pub tenants: u64,
+    /// Size of their data.
+    pub bytes: u64,
+    /// Servers that have a replica, or should have one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub members: Vec<StoreGroupMember>,
+}
+
+/// One server of a store group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StoreGroupMember {
+    /// Name of the server.
+    pub server: String,
+    /// Region of the server.
+    pub region: String,
+    /// Its role in this group.
+    pub role: MemberRole,
+    /// True if the server responds and runs its replica.
+    pub online: bool,
+    /// Store revision of its replica.
+    pub revision: i64,
+    /// Time of the last write that it has applied, if known.
+    #[serde(skip_serializing_if = "is_default")]
+    pub last_write: Option<crate::time::Timestamp>,
+    /// Number of log entries by which it lags behind the leader, if known.
+    #[serde(skip_serializing_if = "is_default")]
+    pub lag: Option<u64>,
+}
+
+/// The allocation of group IDs. It changes in one commit with the StoreGroup, and is absent until every server supports
+/// store groups.
+pub type StoreGroupIds = Object<StoreGroupIdsSpec, ()>;
+
+/// The IDs that were given out, and those that are still in use.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoreGroupIdsSpec {
+    /// Highest ID so far.
+    pub last: u32,
+    /// IDs of the groups that exist.
+    pub live: BTreeSet<u32>,
+}
+
+impl StoreGroupIdsSpec {
+    /// Returns true if the replicas of a group may be deleted. A stale copy never says so of a group that exists.
+    pub fn is_removed(&self, id: u32) -> bool {
+        id > BUILT_IN_ID && id <= self.last && !self.live.contains(&id)
+    }
+}
+
+/// Returns true if `group` takes tenant clusters.
+pub const fn is_open(group: &StoreGroup) -> bool {
+    group.status.established && group.metadata.deletion_timestamp.is_none()
+}
+
+/// Records that the learner of `group`, which is in `region`, has become its only voter.
+pub fn complete_promotion(group: &mut StoreGroup, region: &str) {
+    let spec = &mut group.spec;
+    spec.voters = vec![std::mem::take(&mut spec.learner)];
+    (spec.region, spec.promote_learner) = (region.to_owned(), false);
+    group.status.promotions += 1;
+    group.metadata.generation += 1;
+}
+
+/// Returns the status of `group`, completed from the live status of all `servers`.
+pub fn live_status(group: &StoreGroup, servers: &[Server]) -> StoreGroupStatus {
+    let mut status = group.status.clone();
+    let id = Some(status.id).filter(|id| *id != 0);
+    let progress = |server: &Server| server.status.groups.iter().find(|g| Some(g.group) == id).cloned();
+    let replicas = servers.iter().filter_map(|server| Some((server, progress(server)?)));
+    let best = replicas.max_by_key(|(_, p)| (p.role == "Leader", p.term, p.applied_index));
+    let view = best.as_ref().and_then(|(server, _)| server.status.replica(status.id));
+    let view = view.cloned().unwrap_or_default();
+    let member = |server: &Server| {
+        let (name, progress) = (&server.metadata.name, progress(server));
+        let role = match (view.voters.contains(name), view.learners.contains(name)) {
+            (true, _) => MemberRole::Voter,
+            (_, true) => MemberRole::Learner,
+            _ => MemberRole::None,
+        };
+        (role != MemberRole::None || group.spec.has_member(name)).then(|| StoreGroupMember {
+            server: name.clone(),
+            region: server.spec.region.clone(),
+            role,
+            online: progress.is_some(),
+            revision: progress.as_ref().map_or(0, |p| p.revision),
+            last_write: server.status.replica(group.status.id).and_then(|r| r.last_write),
+            lag: progress.and_then(|p| p.lag),
+        })
+    };
+    status.members = servers.iter().filter_map(member).collect();
+    let votes = status
+        .members
+        .iter()
+        .filter(|m| m.online && m.role == MemberRole::Voter)
+        .count();
+    let has_quorum = 2 * votes > view.voters.len();
+    let leader = best.filter(|(_, progress)| has_quorum && progress.role == "Leader");
+    status.leader = leader
+        .map(|(server, _)| server.metadata.name.clone())
+        .unwrap_or_default();
+    (status.tenants, status.bytes, status.redundant) = (view.tenants, view.bytes, view.voters.len() >= 3);
+    let problems = [
+        (id.is_none(), "waiting until every server supports store groups"),
+        (!status.established, "waiting for its servers to join"),
+        (!has_quorum, "it has no quorum; start its servers"),
+        (status.leader.is_empty(), "it is electing a leader"),
+    ];
+    let problem = problems.into_iter().find(|(applies, _)| *applies);
+    status.message = problem.map(|(_, text)| text.to_owned()).unwrap_or_default();
+    status.ready = problem.is_none();
+    status
+}
+
+/// Validates a store group and returns all errors.
+pub fn validate(old: Option<&StoreGroup>, new: &StoreGroup) -> Vec<Cause> {
+    let (spec, before) = (&new.spec, old.unwrap_or(new));
+    let is_reserved = old.is_none() && [BUILT_IN_NAME, "management"].contains(&new.name());
+    let repeats = BTreeSet::from_iter(&spec.voters).len() < spec.voters.len();
+    let names_servers = !spec.voters.is_empty() || !spec.learner.is_empty();
+    let is_promoting = before.spec.promote_learner || spec.promote_learner;
+    let changes_servers = (&before.spec.voters, &before.spec.learner) != (&spec.voters, &spec.learner);
+    let can_promote = old.is_some() && before.status.established && !spec.learner.is_empty();
+    let is_withdrawn = before.spec.promote_learner && !spec.promote_learner;
+    let immutable = "field is immutable; create another group, and move the tenant clusters to it";
+    let too_many = format!("must name at most {MAX_VOTERS} servers, each once");
+    let bad_name = name::check_label(new.name()).err();
+    let mut causes = Vec::new();
+    let mut reject = |fails: bool, field: &str, rule: &str| {
+        causes.extend(fails.then(|| Cause::invalid(field, format!("Invalid value: {rule}"))));
+    };
+    if let Some(reason) = bad_name {
+        reject(true, "metadata.name", &format!("{:?}: {reason}", new.name()));
+    }
+    reject(is_reserved, "metadata.name", "a built-in group has this name");
+    reject(old.is_none() && spec.region.is_empty(), "spec.region", "must be set");
+    reject(before.spec.class != spec.class, "spec.class", immutable);
+    reject(before.spec.region != spec.region, "spec.region", immutable);
+    reject(repeats || spec.voters.len() > MAX_VOTERS, "spec.voters", &too_many);
+    reject(
+        names_servers && !spec.is_regional(),
+        "spec",
+        "only a regional group has voters and a learner of its own",
+    );
+    reject(
+        is_promoting && changes_servers || is_withdrawn,
+        "spec",
+        "cannot change until the learner is promoted",
+    );
+    reject(
+        spec.promote_learner && !can_promote,
+        "spec.promoteLearner",
+        "the group has no learner",
+    );
+    causes
+}

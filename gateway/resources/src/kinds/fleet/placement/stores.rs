@@ -1,0 +1,179 @@
+//! Admission of the store group that a new tenant cluster requests, and of a move to another one.
+
+use super::inventory::{Inventory, region_of};
+use crate::admission::{Change, find};
+use crate::context::Context;
+use hanse_api::Timestamp;
+use hanse_api::access::Project;
+use hanse_api::fleet::store_choice::{StoreChoice, StoreRequest};
+use hanse_api::fleet::store_status::ABORTED;
+use hanse_api::fleet::{Cluster, MigrationPhase, Server, StoreGroup, StoreStatus};
+use hanse_api::kinds::{
+    ANNOTATION_REQUESTED_REGION, ANNOTATION_STORE, ANNOTATION_STORE_GROUP, VIRTUAL_CLUSTER_INSTANCES,
+};
+use hanse_api::name::project_of_namespace;
+use hanse_api::quantity::format_bytes;
+use hanse_api::status::ApiResult;
+use hanse_api::tenants::virtual_cluster_instance::{definition, template_name};
+use hanse_api::tenants::{VirtualClusterInstance, instance_metadata};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors;
+use hanse_state::objects::{ObjectError, Objects};
+
+/// Free space that each server of the target needs, as a multiple of the data: it is in the log and in the store.
+const SPACE_FACTOR: u64 = 2;
+
+/// Returns the groups that `project` may use, including those that are still being created.
+async fn allowed_groups(objects: &Objects, project: &Project) -> Result<Vec<StoreGroup>, ObjectError> {
+    let servers = objects.api::<Server>().select(|_| true).await?;
+    let region_of = |name: &str| {
+        servers
+            .iter()
+            .find(|s| s.name() == name)
+            .map(|s| s.spec.region.as_str())
+    };
+    let mut groups = objects.api::<StoreGroup>().local().select(|_| true).await?;
+    groups.retain(|g| g.metadata.deletion_timestamp.is_none() && project.spec.residency.allows_group(g, region_of));
+    Ok(groups.into_iter().map(|group| group.object).collect())
+}
+
+/// Rejects a new tenant cluster for which there is no store group. A restored one keeps its group.
+pub(in crate::kinds) async fn admit_tenant(
+    backend: &Backend,
+    change: &Change<'_, VirtualClusterInstance>,
+) -> ApiResult<()> {
+    let (objects, tenant, request) = (&backend.objects, change.new, StoreRequest::of(&change.new.metadata));
+    if change.written.is_update() || tenant.status.deletion.restores > 0 {
+        return Ok(());
+    }
+    // The admission of the placement policy has brought the local replica up to date.
+    let name = project_of_namespace(tenant.namespace()).unwrap_or_default();
+    let project = find(objects.api::<Project>().local(), name).await?;
+    let Some(project) = project.filter(|p| p.spec.residency.is_bound() || request != StoreRequest::default()) else {
+        return Ok(());
+    };
+    let host = find(objects.api::<Cluster>().local(), &tenant.spec.cluster_ref.cluster).await?;
+    let host = host.as_ref().filter(|host| project.spec.allows_cluster(host.name()));
+    let requested = tenant.metadata.annotations.get(ANNOTATION_REQUESTED_REGION);
+    let region = host.map(|host| region_of(host)).or(requested.map(String::as_str));
+    let all = allowed_groups(objects, &project).await?;
+    let (residency, groups) = (&project.spec.residency, all.iter().collect());
+    let chosen = StoreChoice { residency, groups }.choose(request, region.filter(|region| !region.is_empty()));
+    chosen.map(drop).map_err(|problem| {
+        let key = if request.group.is_empty() {
+            ANNOTATION_STORE
+        } else {
+            ANNOTATION_STORE_GROUP
+        };
+        errors::invalid_field(
+            &VIRTUAL_CLUSTER_INSTANCES,
+            tenant.name(),
+            &format!("metadata.annotations[{key}]"),
+            &problem,
+        )
+    })
+}
+
+/// Returns a warning if the request of a tenant cluster changes after it has had its effect.
+pub(in crate::kinds) fn warning(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> Option<String> {
+    let is_late =
+        !old.status.placement.cluster.is_empty() && StoreRequest::of(&old.metadata) != StoreRequest::of(&new.metadata);
+    is_late
+        .then(|| "the annotations choose only the first store group; run `hanse move NAME --store-group GROUP`".into())
+}
+
+/// Aborts the move in `status`, or returns the reason why that is not possible.
+pub(super) fn abort(status: &mut StoreStatus, is_admin: bool, now: Timestamp) -> Option<&'static str> {
+    match status
+        .migration
+        .as_mut()
+        .filter(|migration| migration.target != status.group)
+    {
+        None => return Some("is not moving to another store group"),
+        Some(migration) if migration.automatic && !is_admin => {
+            return Some("is moving automatically, which only an administrator can abort");
+        }
+        Some(migration) if migration.phase == MigrationPhase::Pending => status.fail(ABORTED, now),
+        Some(migration) => (migration.phase, status.error) = (MigrationPhase::Aborting, ABORTED.to_owned()),
+    }
+    None
+}
+
+/// Returns the reason why `tenant` cannot move to another store group at present, with the remedy.
+pub(super) fn state_problem(tenant: &VirtualClusterInstance, from: &str, is_admin: bool) -> Option<&'static str> {
+    let (status, defined) = (&tenant.status, instance_metadata::of(definition(tenant)).annotations);
+    let is_defined = [ANNOTATION_STORE, ANNOTATION_STORE_GROUP]
+        .iter()
+        .any(|key| defined.contains_key(*key));
+    Some(if tenant.metadata.deletion_timestamp.is_some() {
+        "is being deleted, so it cannot be moved"
+    } else if status.store.group.is_empty() {
+        "has no store group yet; wait until it is placed and every server is upgraded"
+    } else if !from.is_empty() && from != status.store.group {
+        "is in another store group; correct or omit `from`"
+    } else if status.store.migration.is_some() {
+        "is moving to another store group; wait, or run `hanse move NAME --abort`"
+    } else if is_defined && template_name(tenant).is_some() && !is_admin {
+        "has its store from its template; ask an administrator to move it"
+    } else {
+        return None;
+    })
+}
+
+/// Returns the reason why the store group `name` cannot take `tenant`, with the remedy.
+pub(super) async fn target_problem(
+    context: &Context,
+    tenant: &VirtualClusterInstance,
+    name: &str,
+) -> Result<Option<String>, ObjectError> {
+    if name == tenant.status.store.group {
+        return Ok(Some(
+            "it already stores the tenant cluster; choose another store group".to_owned(),
+        ));
+    }
+    let project = project_of_namespace(tenant.namespace()).unwrap_or_default();
+    let (objects, project) = (&context.backend.objects, context.api::<Project>().get(project).await?);
+    let all = allowed_groups(objects, &project).await?;
+    let groups = all.iter().filter(|group| group.status.established).collect();
+    let choice = StoreChoice {
+        residency: &project.spec.residency,
+        groups,
+    };
+    let target = match choice.choose(StoreRequest::named(name), None) {
+        Ok(target) => target,
+        Err(problem) => return Ok(Some(problem)),
+    };
+    let region = target
+        .filter(|group| group.spec.is_regional())
+        .map(|group| &group.spec.region);
+    if let Some(region) = region.filter(|region| **region != tenant.status.placement.region) {
+        let mut moved = Box::new(tenant.clone());
+        moved.status.store.region.clone_from(region);
+        let hosts = match Inventory::read(objects).await?.candidates(&project, &moved) {
+            Ok(hosts) => hosts,
+            Err(problem) => return Ok(Some(problem.0)),
+        };
+        if !hosts
+            .iter()
+            .any(|h| h.region == *region && h.allowed && h.region_allowed && h.runtime_problem.is_none())
+        {
+            return Ok(Some(format!(
+                "the control plane cannot follow it to region {region}; choose another group"
+            )));
+        }
+    }
+    let state = context.inspector.tenants.describe(&tenant.metadata.uid).await?;
+    let (needed, mut servers) = (
+        state.bytes * SPACE_FACTOR,
+        context.cluster_status.sampled_servers().await,
+    );
+    servers.retain(|server| target.is_none_or(|group| group.spec.has_member(server.name())));
+    let is_full = servers
+        .iter()
+        .filter_map(|server| server.status.free_bytes)
+        .any(|free| free < needed);
+    Ok(is_full.then(|| {
+        let needed = format_bytes(needed);
+        format!("each of its servers needs {needed} of free space; ask an administrator for more, or choose another")
+    }))
+}

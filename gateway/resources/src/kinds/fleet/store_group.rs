@@ -1,0 +1,224 @@
+//! Store groups. Most of their status is queried on each read.
+
+use crate::admission::{AuthzContext, Change, TypedKind};
+use crate::columns::{Column, cell, column};
+use crate::context::Context;
+use async_trait::async_trait;
+use hanse_api::fleet::store_group::{self, BUILT_IN_NAME, MAX_STORE_GROUPS, live_status};
+use hanse_api::fleet::{MemberRole, Server, StoreGroup, TenantStore};
+use hanse_api::kinds::{RETAINED_STORES, STORE_GROUPS, TENANT_STORES};
+use hanse_api::quantity::format_bytes;
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors;
+use hanse_apiserver::hooks::{Caller, DeletePlan, Statuses};
+use hanse_apiserver::kind::KindInfo;
+use hanse_state::mvcc::feature_level::GROUPS_LEVEL;
+use hanse_state::objects::Op;
+use serde_json::{Value, json};
+
+/// Number of voters that a regional group gets by default, if its region has that many servers.
+const DEFAULT_VOTERS: usize = 3;
+
+pub(crate) struct StoreGroups;
+
+#[async_trait]
+impl TypedKind for StoreGroups {
+    type Object = StoreGroup;
+
+    const INFO: KindInfo = KindInfo {
+        description: "A Raft group that stores the objects of tenant clusters. It cannot be deleted while it has any, \
+            including deleted ones that can be restored. Its status is queried on each read.",
+        example: || json!({ "metadata": { "name": "eu-local" }, "spec": { "class": "Regional", "region": "eu" } }),
+        status_interval: Some(super::server::STATUS_INTERVAL),
+        ..KindInfo::of::<Self::Object>(&STORE_GROUPS)
+    };
+    const COLUMNS: &[Column<Self::Object>] = &[
+        column("Class", "Regional or MultiRegion", |group| cell(group.spec.class)),
+        column("Region", "Region of the leader", |group| cell(&group.spec.region)),
+        column("Ready", "Whether it has a quorum", |group| cell(group.status.ready)),
+        column("Leader", "Server that leads it", |group| cell(&group.status.leader)),
+        column("Tenants", "Tenant clusters", |group| cell(group.status.tenants)),
+        column("Size", "Data size", |group| cell(format_bytes(group.status.bytes))),
+    ];
+    const KEPT_FIELDS: &[&str] = &["voters"];
+
+    fn validate(old: Option<&StoreGroup>, new: &StoreGroup) -> Vec<Cause> {
+        store_group::validate(old, new)
+    }
+
+    async fn mutate(authz: AuthzContext<'_>, old: Option<&StoreGroup>, new: &mut StoreGroup) -> ApiResult<()> {
+        if old.is_none() && new.spec.is_regional() && new.spec.voters.is_empty() {
+            let mut servers = authz.context.cluster_status.servers().await;
+            servers.retain(|server| server.spec.region == new.spec.region && server.status.role != MemberRole::None);
+            servers.sort_by_key(|server| (!server.status.online, server.status.replicas.len()));
+            new.spec.voters = servers
+                .into_iter()
+                .take(DEFAULT_VOTERS)
+                .map(|s| s.metadata.name)
+                .collect();
+        }
+        Ok(())
+    }
+
+    async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, StoreGroup>) -> ApiResult<()> {
+        let Change { old, new, written } = change;
+        if written.keeps_spec() {
+            return Ok(());
+        }
+        let servers = authz.context.cluster_status.servers().await;
+        if let Some((field, problem)) = server_problem(old, new, &servers) {
+            return Err(errors::invalid_field(&STORE_GROUPS, new.name(), field, &problem));
+        }
+        super::residency::admit_group(&authz.backend.objects, old, new).await
+    }
+
+    async fn admit_create(backend: &Backend, new: &StoreGroup) -> ApiResult<Vec<Op>> {
+        let mut count = 0;
+        let visit = |_| {
+            count += 1;
+            Ok(())
+        };
+        let revision = backend.objects.api::<StoreGroup>().scan(visit).await?;
+        if backend.objects.store().machine().level() < GROUPS_LEVEL {
+            return Err(conflict(new, "cannot be created yet; upgrade every server first"));
+        }
+        if count >= MAX_STORE_GROUPS {
+            return Err(conflict(
+                new,
+                &format!("would exceed the limit of {MAX_STORE_GROUPS}; delete one first"),
+            ));
+        }
+        Ok(vec![Op::none_created_since(&STORE_GROUPS, "", revision)])
+    }
+
+    /// If a tenant cluster arrives after this check, the controller moves it away before it releases the group.
+    async fn admit_delete(
+        backend: &Backend,
+        _authz: Option<AuthzContext<'_>>,
+        group: &StoreGroup,
+    ) -> ApiResult<DeletePlan> {
+        for (kind, noun, remedy) in [
+            (
+                TENANT_STORES,
+                "tenant clusters",
+                "move them with `hanse move NAME --store-group GROUP`",
+            ),
+            (
+                RETAINED_STORES,
+                "deleted tenant clusters",
+                "purge them, or wait until they expire",
+            ),
+        ] {
+            let mut count = 0;
+            let is_first = |store: &TenantStore| {
+                let is_here = store.spec.group_ids().any(|id| id == group.status.id);
+                count += usize::from(is_here);
+                is_here && count == 1
+            };
+            let found = backend.objects.api_of(&kind).select(is_first).await?;
+            if let Some(first) = found.first() {
+                let (namespace, name) = (first.namespace(), first.name());
+                let problem = format!("still has {noun} ({count}, such as {namespace}/{name}); {remedy}");
+                return Err(conflict(group, &problem));
+            }
+        }
+        let servers = backend.objects.api::<Server>().select(|_| true).await?;
+        let inside = servers
+            .iter()
+            .filter(|server| server.spec.region == group.name())
+            .count();
+        if group.name() == BUILT_IN_NAME || !group.spec.is_regional() && (1..servers.len()).contains(&inside) {
+            return Err(conflict(
+                group,
+                "is a default group, which is needed for as long as its servers exist",
+            ));
+        }
+        Ok(DeletePlan::default())
+    }
+
+    async fn decorate(context: &Context, _caller: Caller<'_>, objects: &mut [Value]) {
+        if objects.is_empty() {
+            return;
+        }
+        let servers = context.cluster_status.servers().await;
+        for object in objects {
+            if let Ok(group) = hanse_api::json::decode::<StoreGroup>(object) {
+                object["status"] = json!(live_status(&group, &servers));
+            }
+        }
+    }
+
+    async fn sample_statuses(context: &Context) -> Statuses {
+        let servers = context.cluster_status.sampled_servers().await;
+        // The watch lists the groups next, and reports the error then.
+        let groups = context.api::<StoreGroup>().local().select(|_| true).await;
+        let groups = groups.into_iter().flatten();
+        groups
+            .map(|group| (group.name().to_owned(), json!(live_status(&group, &servers))))
+            .collect()
+    }
+}
+
+fn conflict(group: &StoreGroup, problem: &str) -> Box<Status> {
+    Box::new(Status::new(
+        Reason::Conflict,
+        format!("store group {:?} {problem}", group.name()),
+    ))
+}
+
+/// Returns the field and the problem if the change from `old` to `new` does not fit the live `servers`.
+fn server_problem(old: &StoreGroup, new: &StoreGroup, servers: &[Server]) -> Option<(&'static str, String)> {
+    let (spec, region, is_new) = (&new.spec, &new.spec.region, old.name().is_empty());
+    let region_of = |name: &str| {
+        servers
+            .iter()
+            .find(|server| server.name() == name)
+            .map(|server| &server.spec.region)
+    };
+    let has_servers = |region: &str| servers.iter().any(|server| server.spec.region == region);
+    if is_new && !has_servers(region) {
+        return Some((
+            "spec.region",
+            format!("{region:?}: it has no server; see `hanse server list`"),
+        ));
+    }
+    if is_new && has_servers(new.name()) {
+        return Some((
+            "metadata.name",
+            "the name of a region is reserved for its default group".to_owned(),
+        ));
+    }
+    let mut added = spec.voters.iter().filter(|name| !old.spec.voters.contains(name));
+    if spec.is_regional() && spec.voters.is_empty() || added.any(|name| region_of(name) != Some(region)) {
+        return Some((
+            "spec.voters",
+            format!("must name servers of region {region}; see `hanse server list`"),
+        ));
+    }
+    let has_new_learner = !spec.learner.is_empty() && spec.learner != old.spec.learner;
+    if has_new_learner && region_of(&spec.learner).is_none_or(|other| other == region) {
+        return Some((
+            "spec.learner",
+            format!("must name a server outside region {region}; see `hanse server list`"),
+        ));
+    }
+    let members = live_status(old, servers).members;
+    let (online, offline): (Vec<_>, Vec<_>) = members
+        .iter()
+        .filter(|m| m.role == MemberRole::Voter)
+        .partition(|m| m.online);
+    let problem = if !spec.promote_learner || old.spec.promote_learner {
+        return None;
+    } else if online.len() > offline.len() {
+        "the group has a quorum; to leave the region without loss, move its tenant clusters to another group"
+    } else if !members
+        .iter()
+        .any(|m| m.server == spec.learner && m.online && m.role == MemberRole::Learner)
+    {
+        "the learner is offline or has no copy; start it, or restore a backup of the group"
+    } else {
+        return None;
+    };
+    Some(("spec.promoteLearner", problem.to_owned()))
+}

@@ -1,0 +1,74 @@
+//! Tests of the admission of store groups, and of moves between them. The tests play the part of the controllers.
+
+use super::placement::{TENANTS, assert_rejected, edit, start};
+use crate::fixture::Fixture;
+use hanse_api::kinds::{RETAINED_STORES, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use serde_json::{Value, json};
+
+const GROUPS: &str = "/kubernetes/management/apis/hanse.dev/v1/storegroups";
+
+async fn add_group(fixture: &Fixture, region: &str, id: u32) {
+    let name = format!("{region}-local");
+    let group = json!({ "metadata": { "name": name }, "spec": { "region": region } });
+    fixture.bob().post(GROUPS, &group).await.fails(403);
+    let created = fixture.admin().post(GROUPS, &group).await.ok();
+    assert_eq!(created["spec"]["voters"], json!([format!("{region}-1")]));
+    let establish = |group: &mut Value| group["status"] = json!({ "id": id, "established": true });
+    edit(fixture, &STORE_GROUPS, &name, establish).await;
+}
+
+#[tokio::test]
+async fn group_keeps_to_its_region_and_is_deleted_only_when_empty() {
+    let fixture = start(|_| {}).await;
+    let (admin, path) = (fixture.admin(), format!("{GROUPS}/eu-local"));
+    let annotations = json!({ "hanse.dev/store": "regional" });
+    let bank = json!({ "metadata": { "name": "bank", "annotations": annotations }, "spec": { "template": {} } });
+    assert_rejected(&admin.post(TENANTS, &bank).await, 422, "no regional store group");
+    add_group(&fixture, "eu", 2).await;
+    admin.post(TENANTS, &bank).await.ok();
+    admin.merge(&path, &json!({ "spec": { "learner": "ap-1" } })).await.ok();
+    for (spec, text) in [
+        (json!({ "region": "us" }), "immutable"),
+        (json!({ "voters": ["eu-1", "us-1"] }), "servers of region eu"),
+        (json!({ "learner": "eu-1" }), "outside region eu"),
+        (json!({ "promoteLearner": true }), "has no copy"),
+    ] {
+        assert_rejected(&admin.merge(&path, &json!({ "spec": spec })).await, 422, text);
+    }
+    for (kind, spec, remedy) in [
+        (TENANT_STORES, json!({ "migration": { "target": 2 } }), "--store-group"),
+        (RETAINED_STORES, json!({ "group": 2 }), "purge"),
+    ] {
+        fixture.put(&kind, "p-default", "bank", spec).await;
+        assert_rejected(&admin.delete(&path).await, 409, remedy);
+        fixture.remove(&kind, "p-default", "bank").await;
+    }
+    admin.delete(&path).await.ok();
+}
+
+#[tokio::test]
+async fn moves_of_members_are_checked_and_limited() {
+    let fixture = start(|_| {}).await;
+    add_group(&fixture, "eu", 2).await;
+    add_group(&fixture, "ap", 3).await;
+    let set_group = |tenant: &mut Value| tenant["status"]["store"] = json!({ "group": "tenants" });
+    edit(&fixture, &VIRTUAL_CLUSTER_INSTANCES, "demo", set_group).await;
+    let (bob, path) = (fixture.bob(), format!("{TENANTS}/demo/move"));
+    bob.wait_for_code(&format!("{TENANTS}/demo"), 200).await;
+    let (to, abort) = (|group: &str| json!({ "storeGroup": group }), json!({ "abort": true }));
+    for (group, text) in [
+        ("tenants", "already"),
+        ("x", "no store group"),
+        ("ap-local", "cannot follow"),
+    ] {
+        assert_rejected(&bob.post(&path, &to(group)).await, 422, text);
+    }
+    for _ in 0..3 {
+        assert_rejected(&bob.post(&path, &abort).await, 409, "not moving");
+        assert_eq!(bob.post(&path, &to("eu-local")).await.ok()["from"], "tenants");
+        assert_rejected(&bob.post(&path, &to("ap-local")).await, 409, "--abort");
+        bob.post(&path, &abort).await.ok();
+    }
+    assert_rejected(&bob.post(&path, &to("eu-local")).await, 429, "try again");
+    fixture.admin().post(&path, &to("eu-local")).await.ok();
+}
