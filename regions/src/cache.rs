@@ -15,8 +15,8 @@ use hanse_api::fleet::{AgentKey, Cluster, PlacementPolicy, Region, RegionLease, 
 use hanse_api::kinds::{
     AGENT_KEYS, ANNOTATION_REGION, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS,
     INTENT_RECORDS, INTENTS, KUBERNETES_VERSIONS, NODE_CLAIMS, NODE_PROVIDERS, OBSERVATIONS, PLACEMENT_POLICIES,
-    PROJECTS, REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS, SPACE_INSTANCES, SPACE_TEMPLATES, TENANT_STORES,
-    VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    PROJECTS, REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS, SPACE_INSTANCES, SPACE_TEMPLATES, STORE_GROUP_IDS,
+    STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::{SharedConfig, TenantConfig};
@@ -33,6 +33,7 @@ use crate::agents::observation::{MAX_TENANTS, Observation};
 use crate::app_cache::{AppCache, AppChange};
 use crate::placement::index::{Awaited, PlacementIndex};
 use crate::space_cache::SpaceCache;
+use crate::store_groups::index::GroupCache;
 use crate::tenants::node_kinds::NodeKinds;
 use crate::tenants::template_cache::TemplateCache;
 
@@ -56,6 +57,8 @@ pub enum Change {
     Tenant(ObjectRef),
     /// A tenant's `TenantStore`, with the names of its previous and current host.
     Store(ObjectRef, Vec<String>),
+    /// A store group, or whether it is down.
+    StoreGroups,
     /// A template.
     Template {
         /// Name of the template.
@@ -154,8 +157,7 @@ pub struct ManagementCache {
     started: Timestamp,
     /// Time before which this server's view of the agents was in doubt.
     observing_since: Timestamp,
-    /// Time at which this server last found the tenant store down or slow.
-    pub(crate) store_failed_at: Timestamp,
+    pub(crate) groups: GroupCache,
 }
 
 impl ManagementCache {
@@ -211,6 +213,7 @@ impl ManagementCache {
     fn apply_store(&mut self, delta: &Delta) -> [Change; 1] {
         self.stores.apply(delta);
         let (key, store) = (&delta.key, self.stores.object(&delta.key));
+        self.groups.index(key, store);
         self.by_tenant.set(key, store.map(|store| store.spec.tenant.clone()));
         let clusters = self.by_cluster.set(key, store.map(|store| store.spec.cluster.clone()));
         self.index_activity(key);
@@ -508,6 +511,8 @@ impl Cache for ManagementCache {
                 c.node_kinds.apply_claim(delta).into_iter().map(Change::Tenant)
             })
             .on(TENANT_STORES, Self::apply_store)
+            .store(STORE_GROUPS, |c| &mut c.groups.all, |_| Change::StoreGroups)
+            .store(STORE_GROUP_IDS, |c| &mut c.groups.ids, |_| Change::StoreGroups)
             .on(VIRTUAL_CLUSTER_TEMPLATES, |c, delta| {
                 let (name, all) = (delta.key.name.clone(), c.templates.apply(delta));
                 [Change::Template { name, all }]
@@ -529,7 +534,7 @@ impl Cache for ManagementCache {
 
     fn inherit(&mut self, old: &mut Self) {
         (self.started, self.observing_since) = (old.started, old.observing_since);
-        self.store_failed_at = old.store_failed_at;
+        self.groups.probes = std::mem::take(&mut old.groups.probes);
         self.sessions = std::mem::take(&mut old.sessions);
         self.tenant_domain = old.tenant_domain.take();
         self.intents.inherit(&old.intents);

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use hanse_controller::{ControllerStats, Controllers, Fence, Scope, SharedCache, StepCtx, StepError, Tenure};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::Supervisor;
-use hanse_state::Store;
+use hanse_state::KeySpaces;
 use hanse_state::objects::Objects;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -43,8 +43,8 @@ pub struct CoordinatorDeps {
     pub lost_servers: LostServers,
     /// Object store of the management group.
     pub objects: Objects,
-    /// Store of the tenant group.
-    pub tenants: Arc<dyn Store>,
+    /// Key spaces of the tenant clusters.
+    pub tenants: Arc<dyn KeySpaces>,
     /// Cache of management objects.
     pub cache: Arc<SharedCache<ManagementCache>>,
     /// The controllers to run.

@@ -6,6 +6,7 @@
 //! - [`cache`], [`space_cache`], [`app_cache`]: the management objects from which most controllers plan.
 //! - [`tenants`]: the lifecycle, status, templates, sleep, upgrades and deletion of tenant clusters.
 //! - [`placement`]: chooses, fences and replaces the host of each tenant cluster.
+//! - `store_groups`: the default store groups, and the moves of key spaces between groups.
 //! - [`agents`]: the enrolment, health, reports and intents of agents.
 //! - [`servers`]: the initial objects, joining and key rotation.
 //! - [`spaces`], [`apps`]: the controllers of spaces and app instances.
@@ -27,6 +28,7 @@ pub mod servers;
 pub mod service;
 pub mod space_cache;
 pub mod spaces;
+mod store_groups;
 pub mod tenants;
 
 #[cfg(test)]

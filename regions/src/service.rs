@@ -10,7 +10,7 @@ use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
-use hanse_state::Store;
+use hanse_state::KeySpaces;
 use hanse_state::objects::Objects;
 use hanse_tunnel::AgentHub;
 
@@ -22,10 +22,14 @@ use crate::agents::{AgentHealth, AgentUpgrades, IntentCompiler};
 use crate::cache::ManagementCache;
 use crate::coordinator::{ControllerStatus, CoordinatorDeps, Coordinators, LostServers, SharedTenures};
 use crate::metrics::{LifecycleMetrics, controller_families, fleet_families};
-use crate::placement::failover::probe_store;
 use crate::placement::hosts::Hosts;
+use crate::placement::residency::{Locations, ResidencyStatus};
 use crate::placement::{Failover, FailoverMetrics, Placement};
 use crate::servers::KeyRotation;
+use crate::store_groups::allocation::StoreGroups;
+use crate::store_groups::migration::{self, Migrations};
+use crate::store_groups::moves::StoreMoves;
+use crate::store_groups::probe::{await_support, probe_groups};
 use crate::tenants::{
     AutoDeletion, DeletionMetrics, Encryption, Retention, RetentionCache, Rollouts, Sleep, Templates, TenantLifecycle,
 };
@@ -43,8 +47,8 @@ pub struct RegionsDeps {
     pub tenant_domain: Option<hanse_api::tenants::host_name::TenantDomain>,
     /// Object store of the management group.
     pub objects: Objects,
-    /// Store of the tenant group.
-    pub tenants: Arc<dyn Store>,
+    /// Key spaces of the tenant clusters.
+    pub tenants: Arc<dyn KeySpaces>,
     /// Tunnel hub with the agents connected to this server.
     pub hub: Arc<dyn AgentHub>,
     /// The node pools.
@@ -96,6 +100,7 @@ impl Regions {
         register_regional_controllers(&deps, &mut manager, &cache);
         register_fleet_controllers(&deps, &mut manager, &cache);
         register_deletion_controllers(&deps, &mut manager, &cache);
+        register_store_groups(&deps, &mut manager, &cache);
         spawn_agent_tasks(&deps, &cache);
         let reports = Reports::new(objects.clone(), Arc::clone(&cache), Arc::clone(clock), Arc::clone(rng));
         let regions = Self {
@@ -227,7 +232,9 @@ fn register_fleet_controllers(deps: &RegionsDeps, manager: &mut Manager, cache: 
         external_url: deps.external_url.clone(),
         reservations: Arc::default(),
     };
+    let locations = manager.cache(Locations::default());
     manager.on_fleet_lease(move |tenure| {
+        tenure.run(&locations, ResidencyStatus);
         tenure.run(&cache, placement.clone());
         let failover = Failover {
             reservations: Arc::clone(&placement.reservations),
@@ -278,6 +285,29 @@ fn register_deletion_controllers(deps: &RegionsDeps, manager: &mut Manager, cach
     });
 }
 
+/// Registers the controllers of store groups and migrations, and spawns the probe of the groups.
+fn register_store_groups(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<SharedCache<ManagementCache>>) {
+    let (shared, ended) = (Arc::clone(cache), migration::register_metrics(&deps.metrics, cache));
+    manager.on_every_lease(move |tenure| {
+        let (scope, ended) = (tenure.scope(), ended.clone());
+        if scope == hanse_controller::Scope::Fleet {
+            tenure.run(&shared, StoreGroups);
+            tenure.run(&shared, StoreMoves::default());
+        }
+        tenure.run(&shared, Migrations { scope, ended });
+    });
+    let (cache, clock) = (Arc::clone(cache), Arc::clone(&deps.clock));
+    let (management, tenants) = (Arc::clone(deps.objects.store()), Arc::clone(&deps.tenants));
+    let stop = deps.supervisor.shutdown_token().phase(Phase::Agents);
+    deps.supervisor
+        .spawn(TaskKind::Apply, "tenant store probe", async move {
+            let support = await_support(&cache, management.as_ref(), tenants.as_ref(), &clock);
+            let probes = futures::future::join(support, probe_groups(&cache, tenants.as_ref(), &clock));
+            stop.run_until_cancelled(probes).await;
+            Ok(())
+        });
+}
+
 /// Spawns the intent sender, and the task that records agents' sessions in the cache.
 fn spawn_agent_tasks(deps: &RegionsDeps, cache: &Arc<SharedCache<ManagementCache>>) {
     let (cache, hub, clock) = (Arc::clone(cache), Arc::clone(&deps.hub), Arc::clone(&deps.clock));
@@ -295,12 +325,6 @@ fn spawn_agent_tasks(deps: &RegionsDeps, cache: &Arc<SharedCache<ManagementCache
     };
     let supervisor = &deps.supervisor;
     let stop = supervisor.shutdown_token().phase(Phase::Agents);
-    let probe = probe_store(Arc::clone(&cache), Arc::clone(&deps.tenants), Arc::clone(&clock));
-    let probe = stop.clone().run_until_cancelled_owned(probe);
-    supervisor.spawn(TaskKind::Apply, "tenant store probe", async move {
-        probe.await;
-        Ok(())
-    });
     let stop_tracking = stop.clone();
     supervisor.spawn(TaskKind::Apply, "agent session tracker", async move {
         track_sessions(&cache, hub.as_ref(), &clock, stop_tracking).await;

@@ -309,7 +309,7 @@ async fn paused_coordinator_is_fenced_after_takeover() {
     let paused = &sim.nodes["eu-1"];
     let ctx = |sim: &Simulation| StepCtx {
         objects: hanse_state::objects::Objects::new(paused.management.clone()),
-        tenants: paused.tenants.clone(),
+        tenants: hanse_state::LocalKeySpaces::shared(paused.tenants.clone()),
         sealer: sim.sealer().clone(),
         fence: Fence {
             scope: region("eu"),

@@ -486,7 +486,7 @@ mod tests {
         };
         let objects = Objects::new(LocalStore::open(GroupId::MANAGEMENT, deps).unwrap());
         let ctx = StepCtx {
-            tenants: Arc::clone(objects.store()),
+            tenants: hanse_state::LocalKeySpaces::shared(Arc::clone(objects.store())),
             objects,
             sealer: Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap(),
             fence: Fence {

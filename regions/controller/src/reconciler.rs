@@ -17,7 +17,7 @@ use hanse_api::{Resource, Timestamp, json, stored};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
-use hanse_state::Store;
+use hanse_state::KeySpaces;
 use hanse_state::objects::{Conflict, ObjectError, ObjectKey, Objects, Op};
 use serde::Serialize;
 
@@ -166,8 +166,8 @@ pub struct Fence {
 pub struct StepCtx {
     /// Object store of the management group.
     pub objects: Objects,
-    /// Store of the tenant group.
-    pub tenants: Arc<dyn Store>,
+    /// Key spaces of the tenant clusters.
+    pub tenants: Arc<dyn KeySpaces>,
     /// Seals the tenants' private keys.
     pub sealer: Sealer,
     /// Lease that every commit requires.

@@ -178,7 +178,7 @@ mod tests {
             let (store, scope) = (LocalStore::open(GroupId::MANAGEMENT, deps).unwrap(), Scope::Fleet);
             let ctx = StepCtx {
                 objects: Objects::new(store.clone()),
-                tenants: store,
+                tenants: hanse_state::LocalKeySpaces::shared(store),
                 sealer: Sealer::from_key(&Sealer::generate(SystemRng::shared().as_ref())).unwrap(),
                 fence: Fence { scope, token: 0 },
                 clock: SystemClock::shared(),

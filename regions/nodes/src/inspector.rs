@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hanse_api::Conditions;
 use hanse_api::access::{GROUP_AUTHENTICATED, GROUP_TENANT_ROLE_PREFIX, Principal};
+use hanse_api::fleet::TenantStore;
 use hanse_api::nodes::NodeClaim;
 use hanse_api::nodes::claim::{DRAINED, REGISTERED};
 use hanse_api::nodes::labels::DO_NOT_DISRUPT;
@@ -22,7 +23,7 @@ use hanse_k8s::{Recipient, Selection, TunnelClusterApi};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_state::objects::{ObjectError, Objects};
-use hanse_state::{Access, Store, keys, pb};
+use hanse_state::{Access, KeySpaces, keys, pb};
 use hanse_tunnel::Target;
 use prost::Message;
 use serde::Deserialize;
@@ -67,8 +68,8 @@ impl Resource {
 pub struct Inspector {
     /// Object store of the management group.
     pub objects: Objects,
-    /// Store of the tenant group.
-    pub tenants: Arc<dyn Store>,
+    /// Key spaces of the tenants.
+    pub tenants: Arc<dyn KeySpaces>,
     /// The API servers behind the agents. Simulations have none.
     pub clusters: Option<Arc<TunnelClusterApi>>,
     /// Source of time.
@@ -141,6 +142,11 @@ impl Inspector {
             into.nodes_with_volumes = nodes.map(|node| node.name).collect();
         }
         let is_stored = InstanceKind::of(instance) == InstanceKind::Tenant && !status.has_state_in_cluster();
+        let stores = self.objects.api::<TenantStore>().within(instance.namespace()).local();
+        if is_stored && stores.get_opt(instance.name()).await?.is_none() {
+            // It has no key space before it is placed.
+            return Ok(());
+        }
         let has_run = !status.kubernetes_version.is_empty() || space::has_condition(instance, space::INITIALIZED);
         for resource in [Resource::Volumes, Resource::Jobs, Resource::Pods] {
             if is_stored {

@@ -1,13 +1,13 @@
 //! Watches a tenant's key space until its account is out of date. An idle tenant causes no reads and no writes.
 
-use crate::count::{FENCE_KEY, measure, read};
+use crate::count::{FENCE_KEY, measure};
 use crate::usage::{resource_of, resources_for, usage};
 use bytes::Bytes;
 use futures::StreamExt;
 use hanse_api::access::quota::{Account, Amounts, growth};
 use hanse_runtime::clock::{Clock, timeout};
 use hanse_state::objects::ObjectError;
-use hanse_state::{Access, Store, StoreError, WatchItem, WatchRequest, keys, pb};
+use hanse_state::{Access, KeySpaces, StoreError, WatchItem, WatchRequest, keys, pb};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -23,21 +23,17 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(PartialEq, Eq)]
 enum End {
     Changed,
-    /// Changes may have been missed, for example because the key space was compacted or restored.
+    /// Changes may have been missed, for example because the key space was compacted, restored or migrated.
     Interrupted,
 }
 
 /// Completes when a tenant should be counted again. `readers` limits how many key spaces are read at once.
-pub(crate) async fn outdated(tenants: &dyn Store, clock: &dyn Clock, readers: &Semaphore, account: &Account) {
+pub(crate) async fn outdated(tenants: &dyn KeySpaces, clock: &dyn Clock, readers: &Semaphore, account: &Account) {
     let (access, started) = (Access::tenant(account.tenant.clone()), clock.mono());
     let mut after = account.fence;
     // This loop repeats only while the watches fail.
     while !matches!(watch(tenants, clock, &access, account, after).await, Ok(End::Changed)) {
-        let verified = {
-            let _permit = readers.acquire().await;
-            verify(tenants, &access, account).await
-        };
-        match verified {
+        match verify(tenants, readers, &access, account).await {
             Ok(Some(revision)) => after = revision,
             Ok(None) => break,
             Err(error) => tracing::debug!(tenant = account.tenant, %error, "cannot read a tenant's usage"),
@@ -51,9 +47,21 @@ pub(crate) async fn outdated(tenants: &dyn Store, clock: &dyn Clock, readers: &S
 
 /// Returns a revision at which the account was still right, or `None` if it is not. It writes nothing, so that a new
 /// coordinator does not rewrite the accounts of idle tenants.
-async fn verify(tenants: &dyn Store, access: &Access, account: &Account) -> Result<Option<i64>, ObjectError> {
-    let fence = read(tenants, access, Bytes::from_static(FENCE_KEY), false).await?;
-    let revision = tenants.revision();
+async fn verify(
+    tenants: &dyn KeySpaces,
+    readers: &Semaphore,
+    access: &Access,
+    account: &Account,
+) -> Result<Option<i64>, ObjectError> {
+    // This comes before the permit, so that the tenants of a store group without quorum hold none.
+    let request = pb::RangeRequest {
+        key: Bytes::from_static(FENCE_KEY),
+        ..Default::default()
+    };
+    let mut response = tenants.range(access, request).await?;
+    let fence = response.kvs.pop().unwrap_or_default();
+    let revision = response.header.unwrap_or_default().revision;
+    let _permit = readers.acquire().await;
     let names: BTreeSet<String> = account.counted.keys().cloned().collect();
     let is_right = fence.mod_revision == account.fence && measure(tenants, access, &names).await? == account.counted;
     Ok(is_right.then_some(revision))
@@ -62,7 +70,7 @@ async fn verify(tenants: &dyn Store, access: &Access, account: &Account) -> Resu
 /// Waits for a change after revision `after`. Freed quota ends the wait at once. Growth is normally reserved already,
 /// so counting it can wait.
 async fn watch(
-    tenants: &dyn Store,
+    tenants: &dyn KeySpaces,
     clock: &dyn Clock,
     access: &Access,
     account: &Account,

@@ -5,6 +5,7 @@
 use crate::changes::{RESERVATION_TTL, outdated};
 use crate::count::{UNFENCED, count};
 use crate::ledger::TenantPolicy;
+use crate::table::Table;
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::{AbortHandle, abortable};
@@ -20,7 +21,7 @@ use hanse_controller::{
     StepOutcome,
 };
 use hanse_runtime::clock::{Clock, timeout};
-use hanse_state::Store;
+use hanse_state::KeySpaces;
 use hanse_state::objects::ObjectError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,6 +32,8 @@ use tokio::sync::Semaphore;
 const COUNT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of key spaces that are read at once after their watches were interrupted.
 const MAX_READERS: usize = 2;
+/// Maximum number of tenants of one store group that are counted at once.
+const MAX_COUNTS: usize = 8;
 
 /// What the `quota` controller knows. Its changes are the tenant clusters that they affect.
 #[derive(Debug, Default)]
@@ -40,6 +43,8 @@ struct QuotaCache {
     policies: KindCache<TenantPolicy>,
     /// IDs of the key spaces.
     stores: KindCache<String>,
+    /// IDs of their store groups.
+    groups: KindCache<u32>,
     accounts: KindCache<Account>,
     /// Fences of the accounts that no longer match their key spaces.
     outdated: BTreeMap<ObjectRef, i64>,
@@ -101,6 +106,7 @@ impl Cache for QuotaCache {
                 c.policies.summarize(delta, TenantPolicy::of).then(|| delta.key.clone())
             })
             .on(TENANT_STORES, |c, delta| {
+                c.groups.summarize(delta, |store: &TenantStore| store.spec.group_id());
                 let id = |store: &TenantStore| store.spec.tenant.clone();
                 c.stores.summarize(delta, id).then(|| delta.key.clone())
             })
@@ -116,7 +122,7 @@ impl Cache for QuotaCache {
 pub fn register(manager: &mut Manager) {
     let cache = manager.cache(QuotaCache::default());
     manager.on_fleet_lease(move |tenure| {
-        tenure.run(&cache, QuotaController);
+        tenure.run(&cache, QuotaController(Table::default()));
         let (cache, ctx, cancel) = (Arc::clone(&cache), tenure.ctx.clone(), tenure.cancel.clone());
         tenure.spawn("quota watches", async move {
             let watches = watch_key_spaces(&cache, ctx.tenants.as_ref(), ctx.clock.as_ref());
@@ -126,7 +132,7 @@ pub fn register(manager: &mut Manager) {
 }
 
 /// Watches the key space of every account, and marks the account in the cache when it is out of date.
-async fn watch_key_spaces(cache: &Arc<SharedCache<QuotaCache>>, tenants: &dyn Store, clock: &dyn Clock) {
+async fn watch_key_spaces(cache: &Arc<SharedCache<QuotaCache>>, tenants: &dyn KeySpaces, clock: &dyn Clock) {
     let readers = &Semaphore::new(MAX_READERS);
     let mut changes = cache.subscribe();
     let mut watched: BTreeMap<ObjectRef, (i64, AbortHandle)> = BTreeMap::new();
@@ -173,17 +179,27 @@ async fn watch_key_spaces(cache: &Arc<SharedCache<QuotaCache>>, tenants: &dyn St
 }
 
 /// Reconciler that counts the usage of tenant clusters.
-#[derive(Debug)]
-struct QuotaController;
+struct QuotaController(Table<Turns>);
+
+/// Limits the counts in one store group, so that a group without quorum delays no other.
+struct Turns(Semaphore);
+
+impl Default for Turns {
+    fn default() -> Self {
+        Self(Semaphore::new(MAX_COUNTS))
+    }
+}
 
 #[async_trait]
 impl Reconciler for QuotaController {
     type Cache = QuotaCache;
     type Key = ObjectRef;
-    /// The tenant cluster to count.
-    type Step = ObjectRef;
+    /// The tenant cluster to count, and its store group.
+    type Step = (ObjectRef, u32);
 
     const NAME: &'static str = "quota";
+    /// Nearly all steps only wait for their turn.
+    const CONCURRENCY: usize = 1 << 16;
 
     fn affected_keys(&self, _cache: &QuotaCache, change: &ObjectRef) -> Vec<ObjectRef> {
         vec![change.clone()]
@@ -193,7 +209,7 @@ impl Reconciler for QuotaController {
         cache.tenants()
     }
 
-    fn plan(&self, cache: &QuotaCache, key: &ObjectRef, now: Timestamp) -> Plan<ObjectRef> {
+    fn plan(&self, cache: &QuotaCache, key: &ObjectRef, now: Timestamp) -> Plan<Self::Step> {
         let limited = cache.limited(key);
         let reason = match cache.accounts.object(key) {
             None if cache.accounts.is_unreadable(key) => "the account cannot be decoded",
@@ -212,10 +228,12 @@ impl Reconciler for QuotaController {
                 expiry => return Plan::converged().with_requeue(expiry),
             },
         };
-        Plan::one(reason, key.clone())
+        Plan::one(reason, (key.clone(), cache.groups.object(key).copied().unwrap_or(0)))
     }
 
-    async fn step(&self, ctx: &StepCtx, tenant: &ObjectRef) -> Result<StepOutcome, StepError> {
+    async fn step(&self, ctx: &StepCtx, step: &Self::Step) -> Result<StepOutcome, StepError> {
+        let (tenant, turns) = (&step.0, self.0.get(&step.1.to_string()));
+        let _turn = turns.0.acquire().await;
         let counting = count(&ctx.objects, ctx.tenants.as_ref(), &tenant.namespace, &tenant.name);
         let count = match timeout(ctx.clock.as_ref(), COUNT_TIMEOUT, counting).await {
             Ok(Ok(count)) => count,

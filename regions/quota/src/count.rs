@@ -13,7 +13,7 @@ use hanse_api::quantity::Quantity;
 use hanse_api::{Reason, json};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use hanse_state::pb::{self, compare, request_op::Request};
-use hanse_state::{Access, Store, StoreError, keys};
+use hanse_state::{Access, KeySpaces, StoreError, keys};
 use std::collections::BTreeSet;
 
 /// The fence key. It exists while the tenant has an account, and its value lists the counted names, one per line.
@@ -39,7 +39,7 @@ pub(crate) fn has_revision(key: Bytes, revision: i64) -> pb::Compare {
 
 /// Reads one key of a tenant. A missing key has revision 0.
 pub(crate) async fn read(
-    store: &dyn Store,
+    store: &dyn KeySpaces,
     access: &Access,
     key: Bytes,
     local: bool,
@@ -63,7 +63,7 @@ pub(crate) fn txn(compare: Vec<pb::Compare>, request: Request) -> pb::TxnRequest
 
 /// Returns the usage of each of `names` in the local replica of a tenant's key space.
 pub(crate) async fn measure(
-    store: &dyn Store,
+    store: &dyn KeySpaces,
     access: &Access,
     names: &BTreeSet<String>,
 ) -> Result<Amounts, ObjectError> {
@@ -112,7 +112,7 @@ pub(crate) struct Count {
 impl Count {
     /// Removes the fence key of a tenant that no longer has quotas. Call it only after the transaction has committed,
     /// because other tenants trust an account as long as it exists.
-    pub(crate) async fn finish(&self, tenants: &dyn Store) -> Result<(), StoreError> {
+    pub(crate) async fn finish(&self, tenants: &dyn KeySpaces) -> Result<(), StoreError> {
         if let Some((access, revision)) = &self.obsolete_fence {
             let delete = Request::RequestDeleteRange(pb::DeleteRangeRequest {
                 key: Bytes::from_static(FENCE_KEY),
@@ -129,7 +129,7 @@ impl Count {
 /// may do this at any time.
 pub(crate) async fn count(
     objects: &Objects,
-    tenants: &dyn Store,
+    tenants: &dyn KeySpaces,
     namespace: &str,
     name: &str,
 ) -> Result<Count, ObjectError> {
@@ -193,7 +193,7 @@ pub(crate) async fn count(
 
 /// Rewrites the fence key, and returns an account with the usage after that.
 async fn fence_and_measure(
-    tenants: &dyn Store,
+    tenants: &dyn KeySpaces,
     tenant: String,
     access: Access,
     names: &BTreeSet<String>,

@@ -11,7 +11,7 @@ use hanse_api::name::project_of_namespace;
 use hanse_api::quantity::Quantity;
 use hanse_api::tenants::{InstanceKind, VirtualClusterInstance};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Stored, StoredObject, retry_on_conflict};
-use hanse_state::{Access, Store, StoreError, WatchItem, WatchRequest, keys, pb};
+use hanse_state::{Access, KeySpaces, StoreError, WatchItem, WatchRequest, keys, pb};
 
 /// A vCluster or a space whose host asks for its limits.
 #[derive(Clone, Debug)]
@@ -52,7 +52,7 @@ impl Hosted {
     pub async fn grant(
         &self,
         objects: &Objects,
-        tenants: &dyn Store,
+        tenants: &dyn KeySpaces,
         usage: &HostUsage,
     ) -> Result<(Grant, i64), ObjectError> {
         let granted = retry_on_conflict(|| self.attempt(objects, tenants, usage)).await;
@@ -87,7 +87,7 @@ impl Hosted {
     async fn attempt(
         &self,
         objects: &Objects,
-        tenants: &dyn Store,
+        tenants: &dyn KeySpaces,
         usage: &HostUsage,
     ) -> Result<(Grant, i64), ObjectError> {
         let revision = objects.revision().await?;
@@ -126,7 +126,7 @@ impl Hosted {
         Ok((grant, revision))
     }
 
-    async fn count_pods(&self, tenants: &dyn Store) -> Result<u64, StoreError> {
+    async fn count_pods(&self, tenants: &dyn KeySpaces) -> Result<u64, StoreError> {
         let prefix = CountedResource::PODS.prefix.as_bytes();
         let request = pb::RangeRequest {
             key: Bytes::from_static(prefix),

@@ -18,7 +18,7 @@ use hanse_api::{Reason, Status};
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_runtime::metrics::{IntCounter, Registry, counter, register};
 use hanse_state::objects::{CommitHook, Conflict, ObjectError, ObjectKey, Objects, Op, retry_on_conflict};
-use hanse_state::{Access, Store};
+use hanse_state::{Access, KeySpaces};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -217,7 +217,7 @@ async fn move_accounts(
 
 /// Checks the compute quotas if `ops` restore a deleted tenant cluster, whose key space still holds its pods.
 /// Returns the operations that charge them. No host can write to that key space before the restore has committed.
-async fn admit_restore(objects: &Objects, tenants: &dyn Store, ops: &[Op]) -> Result<Vec<Op>, ObjectError> {
+async fn admit_restore(objects: &Objects, tenants: &dyn KeySpaces, ops: &[Op]) -> Result<Vec<Op>, ObjectError> {
     let (Some((key, instance)), Some((_, store))) =
         (created(ops, VIRTUAL_CLUSTER_INSTANCES), created(ops, TENANT_STORES))
     else {
@@ -316,14 +316,14 @@ async fn commit_in_turn(objects: &Objects, ops: Vec<Op>, hook: Option<&InstanceQ
 
 /// The commit hook that enforces instance quotas for all requests to one server.
 pub struct InstanceQuotas {
-    tenants: Arc<dyn Store>,
+    tenants: Arc<dyn KeySpaces>,
     turns: Table<tokio::sync::Mutex<()>>,
     rejections: IntCounter,
 }
 
 impl InstanceQuotas {
     /// Creates the hook and registers its metric. `tenants` is the store of the tenant group.
-    pub fn new(tenants: Arc<dyn Store>, metrics: &Registry) -> Self {
+    pub fn new(tenants: Arc<dyn KeySpaces>, metrics: &Registry) -> Self {
         let help = "Changes of tenant clusters that were rejected because of a project's quota.";
         Self {
             tenants,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use hanse_api::access::quota::CountedResource;
 use hanse_api::nodes::labels::GPU_RESOURCES;
 use hanse_api::quantity::Quantity;
-use hanse_state::{Access, Store, StoreError, keys, pb};
+use hanse_state::{Access, KeySpaces, StoreError, keys, pb};
 
 /// The requests of the pods of one tenant that have a node and have not ended.
 #[derive(Clone, Copy, Debug, Default)]
@@ -24,12 +24,12 @@ pub struct PodRequests {
 }
 
 impl PodRequests {
-    /// Updates the sums from the local replica. If no pod has changed, it reads only the index.
+    /// Updates the sums from the nearest replica. If no pod has changed, it reads only the index.
     ///
     /// # Errors
     ///
     /// Returns an error if the key space cannot be read. The sums are then unchanged.
-    pub async fn refresh(&mut self, store: &dyn Store, access: &Access) -> Result<(), StoreError> {
+    pub async fn refresh(&mut self, store: &dyn KeySpaces, access: &Access) -> Result<(), StoreError> {
         let prefix = CountedResource::PODS.prefix.as_bytes();
         let mut request = pb::RangeRequest {
             key: Bytes::from_static(prefix),

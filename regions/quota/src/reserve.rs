@@ -14,7 +14,7 @@ use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::metrics::IntCounter;
 use hanse_runtime::rate_limiter::RateLimiter;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects};
-use hanse_state::{Access, Store};
+use hanse_state::{Access, KeySpaces};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -92,7 +92,7 @@ enum Attempt {
 /// Makes the reservations of one server.
 pub(crate) struct Reserver {
     objects: Objects,
-    tenants: Arc<dyn Store>,
+    tenants: Arc<dyn KeySpaces>,
     clock: SharedClock,
     transactions: IntCounter,
     queues: Table<Queue>,
@@ -101,7 +101,12 @@ pub(crate) struct Reserver {
 }
 
 impl Reserver {
-    pub(crate) fn new(objects: Objects, tenants: Arc<dyn Store>, clock: SharedClock, transactions: IntCounter) -> Self {
+    pub(crate) fn new(
+        objects: Objects,
+        tenants: Arc<dyn KeySpaces>,
+        clock: SharedClock,
+        transactions: IntCounter,
+    ) -> Self {
         Self {
             objects,
             tenants,

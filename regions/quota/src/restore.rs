@@ -9,7 +9,7 @@ use hanse_api::access::quota::{Account, check, check_tenant};
 use hanse_api::kinds::QUOTA_ACCOUNTS;
 use hanse_controller::ObjectRef;
 use hanse_state::objects::{ObjectError, Objects, Op};
-use hanse_state::{Access, Store};
+use hanse_state::{Access, KeySpaces};
 
 /// Checks that `tenant` may replace its objects with those in the key space `staging`. Returns the operations that
 /// charge it for them. They belong in the transaction that commits the staging key space and updates the tenant.
@@ -20,7 +20,7 @@ use hanse_state::{Access, Store};
 /// project's usage is being counted. Otherwise returns the error of a store.
 pub async fn admit_staged(
     objects: &Objects,
-    tenants: &dyn Store,
+    tenants: &dyn KeySpaces,
     tenant: &ObjectRef,
     staging: &Access,
 ) -> Result<Vec<Op>, ObjectError> {

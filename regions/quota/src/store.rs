@@ -17,7 +17,7 @@ use hanse_state::mvcc::Machine;
 use hanse_state::objects::Objects;
 use hanse_state::pb::{self, compare, request_op::Request, response_op::Response};
 use hanse_state::store::{SpaceHash, Watch};
-use hanse_state::{Access, Store, StoreError, StoreStatus, WatchRequest};
+use hanse_state::{Access, KeySpaces, LocalKeySpaces, Store, StoreError, StoreStatus, WatchRequest};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,11 +40,12 @@ pub struct Subject {
 /// makes every server enforce the quota.
 pub type Directory = Box<dyn Fn(&str) -> Option<Subject> + Send + Sync>;
 
-/// A [`Store`] of the tenant group that enforces compute quotas.
+/// A [`Store`] of one store group that enforces compute quotas.
+#[derive(Clone)]
 pub struct QuotaStore {
     inner: Arc<dyn Store>,
-    directory: Directory,
-    reserver: Reserver,
+    directory: Arc<Directory>,
+    reserver: Arc<Reserver>,
     rejections: IntCounterVec,
 }
 
@@ -90,9 +91,11 @@ fn expected_revision(request: &pb::TxnRequest, key: &Bytes) -> Option<i64> {
 }
 
 impl QuotaStore {
-    /// Wraps the store of the tenant group, and registers the metrics. `objects` is the management group.
+    /// Wraps the store of one group, and registers the metrics. `tenants` reaches the key spaces of all groups, and
+    /// `objects` is the management group.
     pub fn new(
         inner: Arc<dyn Store>,
+        tenants: Arc<dyn KeySpaces>,
         objects: Objects,
         directory: Directory,
         clock: SharedClock,
@@ -103,11 +106,17 @@ impl QuotaStore {
         let help = "Writes of tenants that were rejected because of a compute quota.";
         let rejections = counter_vec("hanse_quota_compute_rejections_total", help, &["reason"]);
         Self {
-            reserver: Reserver::new(objects, Arc::clone(&inner), clock, reservations),
+            reserver: Arc::new(Reserver::new(objects, tenants, clock, reservations)),
             rejections: register(metrics, rejections),
             inner,
-            directory,
+            directory: Arc::new(directory),
         }
+    }
+
+    /// Wraps the store of another group. Both share their reservations and metrics.
+    #[must_use]
+    pub fn with_store(&self, inner: Arc<dyn Store>) -> Self {
+        Self { inner, ..self.clone() }
     }
 
     /// Returns the error that rejects a write, with the message of a Kubernetes 403 response.
@@ -153,7 +162,8 @@ impl QuotaStore {
         write: &Write,
         local: bool,
     ) -> Result<Vec<pb::Compare>, StoreError> {
-        let old = read(self.inner.as_ref(), access, write.key.clone(), local).await?;
+        let group = LocalKeySpaces::shared(Arc::clone(&self.inner));
+        let old = read(group.as_ref(), access, write.key.clone(), local).await?;
         let mut guards = vec![has_revision(write.key.clone(), old.mod_revision)];
         if write.expected.is_some_and(|expected| expected != old.mod_revision) {
             // The put will not happen, and the API server should see its own conflict.
@@ -178,7 +188,7 @@ impl QuotaStore {
         if growth.is_empty() {
             return Ok(guards);
         }
-        let fence = read(self.inner.as_ref(), access, Bytes::from_static(FENCE_KEY), local).await?;
+        let fence = read(group.as_ref(), access, Bytes::from_static(FENCE_KEY), local).await?;
         let fenced: BTreeSet<&[u8]> = fence.value.split(|byte| *byte == b'\n').collect();
         let mut revision = fence.mod_revision;
         // A fence that no known quota explains may be obsolete. A reservation finds out, and then removes it.
@@ -200,7 +210,11 @@ impl QuotaStore {
                 .await
                 .map_err(|denial| match denial {
                     Denial::Exceeded(message) => self.deny(write, "exceeded", &message),
-                    Denial::Unknown(problem) => self.deny_unknown(write, &problem),
+                    Denial::Unknown(problem) => match self.inner.machine().check_open(access) {
+                        // The write is repeated in the key space's next group.
+                        Err(error @ StoreError::NotOwner(_)) => error,
+                        _ => self.deny_unknown(write, &problem),
+                    },
                 })?;
         }
         guards.push(has_revision(Bytes::from_static(FENCE_KEY), revision));
@@ -306,6 +320,18 @@ impl Store for QuotaStore {
 
     async fn drop_space(&self, tenant: &str) -> Result<(), StoreError> {
         self.inner.drop_space(tenant).await
+    }
+
+    async fn change_space(
+        &self,
+        tenant: &str,
+        change: pb::command::ChangeSpace,
+    ) -> Result<pb::command::SpaceState, StoreError> {
+        self.inner.change_space(tenant, change).await
+    }
+
+    async fn linearize(&self) -> Result<(), StoreError> {
+        self.inner.linearize().await
     }
 
     async fn set_alarm(&self, access: &Access, member: u64, kind: i32, raised: bool) -> Result<(), StoreError> {

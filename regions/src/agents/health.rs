@@ -118,6 +118,7 @@ impl Reconciler for AgentHealth {
             | Change::Intent(_)
             | Change::Lease(_)
             | Change::Role(_)
+            | Change::StoreGroups
             | Change::Versions
             | Change::Space { .. }
             | Change::SpaceTemplate(_)

@@ -26,7 +26,7 @@ impl Host {
         let (management, tenants) = stores(&clock, &rng);
         let ctx = StepCtx {
             objects: Objects::new(management),
-            tenants,
+            tenants: hanse_state::LocalKeySpaces::shared(tenants),
             sealer: Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap(),
             fence: Fence {
                 scope: Scope::Region("eu".into()),

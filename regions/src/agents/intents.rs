@@ -111,6 +111,7 @@ impl Reconciler for IntentCompiler {
             | Change::Lease(_)
             | Change::Observation(_)
             | Change::Policy(_)
+            | Change::StoreGroups
             | Change::Template { .. }
             | Change::RegionStatus(_)
             | Change::SessionState(_) => Vec::new(),

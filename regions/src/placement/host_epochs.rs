@@ -5,13 +5,13 @@ use hanse_api::fleet::TenantStore;
 use hanse_api::kinds::{RETAINED_STORES, TENANT_STORES};
 use hanse_runtime::BoxError;
 use hanse_state::objects::Objects;
-use hanse_state::{Store, StoreError};
+use hanse_state::{KeySpaces, StoreError};
 
 /// Minimum increase of an epoch. It exceeds the number of times that a tenant cluster can have moved unobserved.
 const EPOCH_GAP: u64 = 1_000_000;
 
 /// Returns an epoch that no host has had. The time keeps two recoveries from the same data apart.
-fn unused_epoch(known: u64, now: Timestamp) -> u64 {
+pub fn unused_epoch(known: u64, now: Timestamp) -> u64 {
     known
         .saturating_add(EPOCH_GAP)
         .max(now.as_millis().try_into().unwrap_or(0))
@@ -25,13 +25,16 @@ fn unused_epoch(known: u64, now: Timestamp) -> u64 {
 /// # Errors
 ///
 /// Returns an error if an object cannot be decoded, or a store fails.
-pub async fn raise_all(objects: &Objects, tenants: &dyn Store, now: Timestamp) -> Result<Vec<String>, BoxError> {
+pub async fn raise_all(objects: &Objects, tenants: &dyn KeySpaces, now: Timestamp) -> Result<Vec<String>, BoxError> {
     let mut dropped = Vec::new();
     for kind in [TENANT_STORES, RETAINED_STORES] {
         for mut store in objects.api_of::<TenantStore>(&kind).list().await? {
             store.spec.epoch = unused_epoch(store.spec.epoch, now);
-            match tenants.set_fence(&store.spec.tenant, store.spec.epoch).await {
+            let group = tenants.in_group(hanse_state::GroupId(store.spec.group_id()));
+            match group.set_fence(&store.spec.tenant, store.spec.epoch).await {
                 Err(StoreError::Fenced { .. }) => dropped.push(format!("{}/{}", store.key.namespace, store.key.name)),
+                // The lost majority had created the key space.
+                Err(StoreError::NotOwner { .. }) => {}
                 outcome => outcome?,
             }
             objects.commit(vec![store.update()?]).await?;

@@ -3,6 +3,7 @@
 //! Hosts are chosen one at a time, under a lock, and each choice counts the earlier ones. The assignments then commit
 //! concurrently. Raft batches them, but each is a transaction of its own, so one tenant cluster fails alone.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -27,7 +28,11 @@ pub type SharedReservations = Arc<Mutex<Reservations>>;
 
 /// The reservations, at most one per tenant cluster and host.
 #[derive(Debug, Default)]
-pub struct Reservations(Vec<Arc<Reservation>>);
+pub struct Reservations {
+    hosts: Vec<Arc<Reservation>>,
+    /// The store group that was last chosen for each tenant cluster without a host, by its UID.
+    groups: BTreeMap<String, (ObjectRef, String)>,
+}
 
 /// What one assignment takes. It ends with the step that holds it, unless that step has tried to commit.
 #[derive(Debug)]
@@ -71,8 +76,8 @@ impl Reservations {
         now: Timestamp,
     ) -> Arc<Reservation> {
         let cluster = &assigned.status.placement.cluster;
-        let earlier = self.0.iter().position(|r| r.key == *key && r.cluster == *cluster);
-        let is_kept = earlier.is_some_and(|at| self.0.swap_remove(at).is_kept.load(Ordering::Relaxed));
+        let earlier = self.hosts.iter().position(|r| r.key == *key && r.cluster == *cluster);
+        let is_kept = earlier.is_some_and(|at| self.hosts.swap_remove(at).is_kept.load(Ordering::Relaxed));
         let host = cache.clusters.get_by_name(cluster);
         let reservation = Arc::new(Reservation {
             key: key.clone(),
@@ -84,13 +89,24 @@ impl Reservations {
             planned_at: now,
             is_kept: is_kept.into(),
         });
-        self.0.push(Arc::clone(&reservation));
+        self.hosts.push(Arc::clone(&reservation));
         reservation
+    }
+
+    /// Records the store group in which the key space of `tenant` is about to be created, so that a retry uses it too.
+    pub(super) fn attempt_group(&mut self, key: &ObjectRef, tenant: &VirtualClusterInstance, group: &str) {
+        self.groups
+            .insert(tenant.metadata.uid.clone(), (key.clone(), group.to_owned()));
+    }
+
+    pub(super) fn attempted_group(&self, tenant: &VirtualClusterInstance) -> Option<&str> {
+        self.groups.get(&tenant.metadata.uid).map(|(_, group)| group.as_str())
     }
 
     /// Removes the reservations that have failed, or that the cache shows in full.
     pub(super) fn prune(&mut self, cache: &ManagementCache, now: Timestamp) {
-        self.0.retain(|r| {
+        self.groups.retain(|_, (key, _)| cache.placement.unplaced.contains(key));
+        self.hosts.retain(|r| {
             let is_held =
                 Arc::strong_count(r) > 1 || r.is_kept.load(Ordering::Relaxed) && now.since(r.planned_at) < MAX_AGE;
             let may_commit = cache.tenants.get(&r.key).map(|tenant| tenant.revision) == r.revision;
@@ -101,7 +117,7 @@ impl Reservations {
 
     /// Adds what is reserved for other tenant clusters than `key` to the load of its `candidates`.
     pub(super) fn add_load(&self, cache: &ManagementCache, key: &ObjectRef, candidates: &mut [Candidate]) {
-        for other in self.0.iter().filter(|r| r.key != *key && !r.is_in_store(cache)) {
+        for other in self.hosts.iter().filter(|r| r.key != *key && !r.is_in_store(cache)) {
             if let Some(candidate) = candidates.iter_mut().find(|c| c.cluster == other.cluster) {
                 // Sleeping tenants are spread by their number.
                 candidate.tenants += if candidate.slots == 0 { 1 } else { other.slots };
@@ -112,7 +128,7 @@ impl Reservations {
     /// Iterates over the tenant clusters that are about to start on `cluster` after a move.
     pub(super) fn starts_on(&self, cache: &ManagementCache, cluster: &str) -> impl Iterator<Item = &ObjectRef> {
         let starts = self
-            .0
+            .hosts
             .iter()
             .filter(move |r| r.starts_after_move && r.cluster == cluster);
         starts.filter(move |r| !r.is_in_status(cache)).map(|r| &r.key)
@@ -120,12 +136,12 @@ impl Reservations {
 
     /// Returns true if anything is reserved on `cluster`.
     pub(super) fn has_any_on(&self, cluster: &str) -> bool {
-        self.0.iter().any(|r| r.cluster == cluster)
+        self.hosts.iter().any(|r| r.cluster == cluster)
     }
 
     /// Returns true if a host namespace is reserved for another tenant cluster than `key`.
     pub(super) fn has_namespace(&self, key: &ObjectRef, namespace: &str) -> bool {
-        let mut others = self.0.iter().filter(|r| r.key != *key);
+        let mut others = self.hosts.iter().filter(|r| r.key != *key);
         others.any(|r| r.namespace.as_deref() == Some(namespace))
     }
 }

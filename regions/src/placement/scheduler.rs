@@ -14,8 +14,8 @@
 //! **Assumptions.** The UID of a tenant cluster is never reused, because it names the key space.
 //!
 //! **Caveats.** Placement happens once. Moving a tenant to another host, with a higher epoch, is left to the `failover`
-//! controller. If a tenant cluster is deleted between the fence and the commit, the fence of the unused key space is
-//! left behind.
+//! controller. If a tenant cluster is deleted between the fence and the commit, the unused key space is left behind.
+//! So is one in another store group, if the lease changes hands at that point and the next holder chooses otherwise.
 
 use std::sync::Arc;
 
@@ -26,30 +26,26 @@ use hanse_api::fleet::intent::BackingStore;
 use hanse_api::fleet::placement::{
     Candidate, NO_NODES, PlacementRequest, choose, full_clusters, only_revoked, remedy_for_no_nodes, runtime_on,
 };
-use hanse_api::fleet::{Cluster, StoreLimits, TenantStore, TenantStoreSpec};
-use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, CLUSTERS, FINALIZER_TENANT, PROJECTS, TENANT_STORES};
+use hanse_api::fleet::store_group::BUILT_IN_NAME;
+use hanse_api::fleet::{Cluster, StoreGroup};
+use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, CLUSTERS, FINALIZER_TENANT, PROJECTS, STORE_GROUPS};
 use hanse_api::name::project_of_namespace;
+use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::external::{ExternalRelease, is_external};
-use hanse_api::tenants::virtual_cluster_instance::store_limits;
-use hanse_api::tenants::{VirtualClusterInstance, issuer};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
-use hanse_state::StoreError;
 use hanse_state::objects::Op;
 
 use super::failover::suspect_hosts;
+use super::first_store::{FIRST_EPOCH, assign_store};
 use super::reservations::{PACING_INTERVAL, Reservation, Reservations, SharedReservations};
 use super::status;
 use crate::agents::health::AGENT_REVOKED;
 use crate::cache::{Change, ManagementCache};
-use crate::servers::key_rotation::{read_key_version, set_key_version};
-use crate::tenant_pki;
+use crate::store_groups::choice::FirstGroup;
 use crate::tenants::conditions::{self, RECONCILED, SCHEDULED};
 use crate::tenants::events::update_tenant;
 use crate::tenants::external;
-
-/// Initial host epoch of a key space.
-const FIRST_EPOCH: u64 = 1;
 
 /// Reconciler that chooses hosts for tenant clusters.
 #[derive(Clone, Debug, Default)]
@@ -75,6 +71,8 @@ pub enum Step {
         cluster: (String, i64),
         /// Name and revision of the project.
         project: (String, i64),
+        /// Its store group, unless that has no object yet.
+        group: Option<CachedObject<StoreGroup>>,
         /// What the tenant cluster takes on that cluster.
         reservation: Arc<Reservation>,
     },
@@ -117,6 +115,7 @@ impl Reconciler for Placement {
             {
                 unschedulable()
             }
+            Change::StoreGroups => unschedulable(),
             // A deleted tenant frees capacity.
             Change::Store(object_ref, _) if cache.stores.get(object_ref).is_none() => unschedulable(),
             Change::Tenant(_)
@@ -173,10 +172,12 @@ impl Reconciler for Placement {
                 revision,
                 cluster,
                 project,
+                group,
                 reservation,
             } => {
-                let extra_ops = vec![
-                    assign_store(ctx, object_ref, tenant, &cluster.0, &self.external_url).await?,
+                let id = group.as_ref().map(|group| group.object.status.id);
+                let mut extra_ops = vec![
+                    assign_store(ctx, object_ref, tenant, &cluster.0, id, &self.external_url).await?,
                     Op::Require {
                         key: ObjectRef::cluster_scoped(&cluster.0).key(CLUSTERS),
                         revision: cluster.1,
@@ -186,6 +187,10 @@ impl Reconciler for Placement {
                         revision: project.1,
                     },
                 ];
+                extra_ops.extend(group.as_ref().map(|group| Op::Require {
+                    key: ObjectRef::cluster_scoped(group.object.name()).key(STORE_GROUPS),
+                    revision: group.revision,
+                }));
                 reservation.keep();
                 update_tenant(ctx, object_ref, tenant, *revision, extra_ops).await
             }
@@ -218,10 +223,18 @@ struct Unschedulable {
     message: String,
 }
 
+const fn no_group(message: String) -> Unschedulable {
+    Unschedulable {
+        reason: "NoStoreGroup",
+        message,
+    }
+}
+
 struct ChosenHost<'a> {
     project: &'a CachedObject<Project>,
     cluster: &'a CachedObject<Cluster>,
     backing_store: BackingStore,
+    group: Option<&'a CachedObject<StoreGroup>>,
     /// The vCluster, if the tenant cluster is external.
     external: Option<&'a ExternalRelease>,
 }
@@ -248,8 +261,9 @@ fn find_host<'a>(
             "project {name:?} does not exist; placement continues once it is created"
         ))
     })?;
+    let groups = FirstGroup::new(cache, &project.object, tenant, reserved.attempted_group(tenant));
     if is_external(tenant) {
-        return find_external_host(cache, project, tenant);
+        return find_external_host(cache, project, tenant, &groups);
     }
     let request = PlacementRequest {
         cluster: Some(tenant.spec.cluster_ref.cluster.clone()).filter(|c| !c.is_empty()),
@@ -266,6 +280,9 @@ fn find_host<'a>(
     })?;
     let mut candidates = status::candidates(cache, object_ref, tenant, &project.object, &rules);
     reserved.add_load(cache, object_ref, &mut candidates);
+    let region = cache.region_of_cluster(&tenant.spec.cluster_ref.cluster);
+    groups.choose(region.or(request.region.as_deref())).map_err(no_group)?;
+    groups.narrow(&mut candidates);
     let (suspect, mut sound) = (suspect_hosts(cache, tenant, now), candidates.clone());
     for candidate in &mut sound {
         candidate.unusable |= suspect.contains(&candidate.cluster.as_str());
@@ -281,6 +298,7 @@ fn find_host<'a>(
         project,
         cluster,
         backing_store: rules.backing_store.unwrap_or_default(),
+        group: groups.choose(Some(&chosen.region)).map_err(no_group)?,
         external: None,
     })
 }
@@ -318,6 +336,7 @@ fn find_external_host<'a>(
     cache: &'a ManagementCache,
     project: &'a CachedObject<Project>,
     tenant: &VirtualClusterInstance,
+    groups: &FirstGroup<'a, '_>,
 ) -> Result<ChosenHost<'a>, Unschedulable> {
     let found = external::locate(cache, &project.object, tenant);
     let (cluster, release) = found.map_err(|(reason, message)| Unschedulable { reason, message })?;
@@ -325,6 +344,9 @@ fn find_external_host<'a>(
         project,
         cluster,
         backing_store: BackingStore::Cluster,
+        group: groups
+            .choose(cache.region_of_cluster(cluster.object.name()))
+            .map_err(no_group)?,
         external: Some(release),
     })
 }
@@ -409,6 +431,14 @@ fn plan_assignment(
     if hosted.status.deletion.restores == 0 {
         hosted.status.encryption = crate::tenants::encryption::can_encrypt(cache, &hosted, cluster).then(Box::default);
     }
+    if let Some(group) = choice.group {
+        hosted.status.store.set_group(&group.object);
+    }
+    reserved.attempt_group(
+        object_ref,
+        &hosted,
+        choice.group.map_or(BUILT_IN_NAME, |g| g.object.name()),
+    );
     hosted.status.conditions.unset(RECONCILED);
     let placed = Condition::yes(SCHEDULED, "ClusterChosen", format!("placed on cluster {cluster}"));
     conditions::update_status(&mut hosted.status, &hosted.metadata, now, vec![placed], false);
@@ -419,6 +449,7 @@ fn plan_assignment(
             reservation: reserved.reserve(cache, object_ref, &hosted, now),
             tenant: Box::new(hosted),
             revision: tenant.revision,
+            group: choice.group.cloned(),
             cluster: (cluster.clone(), choice.cluster.revision),
             project: (project_name.clone(), choice.project.revision),
         },
@@ -450,86 +481,12 @@ fn plan_unschedulable(
     Plan::one(reason, step)
 }
 
-/// Returns the operation that assigns the tenant's key space to `cluster`. A new tenant gets its keys with it.
-async fn assign_store(
-    ctx: &StepCtx,
-    object_ref: &ObjectRef,
-    tenant: &VirtualClusterInstance,
-    cluster: &str,
-    external_url: &str,
-) -> Result<Op, StepError> {
-    let (id, key) = (&tenant.metadata.uid, object_ref.key(TENANT_STORES));
-    if tenant.status.deletion.restores == 0 {
-        let version = read_key_version(ctx).await?;
-        let mut store = tenant_store(ctx, object_ref, id, cluster)?;
-        set_key_version(&mut store.metadata, version);
-        if tenant.status.helm.is_none() && !is_external(tenant) {
-            store.spec.issuer = issuer::public_url(external_url, id);
-        }
-        Box::pin(prepare_key_space(ctx, tenant, &mut store.spec)).await?;
-        return Ok(Op::put(key, &store, None)?);
-    }
-    let stores = ctx.objects.api::<TenantStore>().within(&key.namespace);
-    let stored = stores.get_opt(&key.name).await?;
-    let mut store = stored
-        .filter(|store| store.spec.tenant == *id && store.spec.cluster.is_empty())
-        .ok_or_else(|| StepError::Conflict(format!("the TenantStore {object_ref}")))?;
-    cluster.clone_into(&mut store.spec.cluster);
-    Ok(store.update()?)
-}
-
-/// Gives a new key space its fence, its limits and its first encryption key, and records them in `store`.
-async fn prepare_key_space(
-    ctx: &StepCtx,
-    tenant: &VirtualClusterInstance,
-    store: &mut TenantStoreSpec,
-) -> Result<(), StepError> {
-    // The `tenant_lifecycle` controller reports limits that are invalid, or that not all servers support yet.
-    let (id, limits) = (&tenant.metadata.uid, store_limits(&tenant.metadata).unwrap_or_default());
-    let first_key = async {
-        match tenant.status.encryption {
-            Some(_) => crate::tenants::encryption::first_key(ctx, &tenant.metadata, store).await,
-            None => Ok(()),
-        }
-    };
-    let (fenced, limited, encrypted) = tokio::join!(
-        ctx.tenants.set_fence(id, FIRST_EPOCH),
-        ctx.tenants.set_limits(id, limits),
-        first_key
-    );
-    fenced.map_err(StepError::TenantStore)?;
-    match limited {
-        Ok(()) => store.limits = limits,
-        Err(StoreError::LevelTooLow { .. }) => {}
-        Err(error) => return Err(StepError::TenantStore(error)),
-    }
-    encrypted
-}
-
-fn tenant_store(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, cluster: &str) -> Result<TenantStore, StepError> {
-    let now = ctx.clock.wall();
-    let pki = tenant_pki::generate(id, now)?;
-    let spec = TenantStoreSpec {
-        limits: StoreLimits::default(),
-        force_deletion: false,
-        staging: None,
-        issuer: String::new(),
-        ca_expires: Some(tenant_pki::ca_expiry(&pki)?),
-        encryption: None,
-        tenant: id.to_owned(),
-        cluster: cluster.to_owned(),
-        epoch: FIRST_EPOCH,
-        sealed_pki: tenant_pki::seal(&ctx.sealer, ctx.rng.as_ref(), id, &pki)?,
-    };
-    Ok(TenantStore::new(&TENANT_STORES, &object_ref.namespace, &object_ref.name, spec).created(ctx.rng.uuid(), now))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::{Fixture, START, tenant_ref, vci};
     use hanse_api::access::Owner;
-    use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
+    use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
     use hanse_api::tenants::Phase;
     use serde_json::json;
 

@@ -29,6 +29,7 @@ pub(crate) fn rules(
             .get_by_name(name)
             .map(|policy| policy.object.spec.clone())
     })
+    .map(|rules| rules.confined(project, tenant))
 }
 
 /// Describes every connected cluster as a host for a tenant cluster.
@@ -160,6 +161,7 @@ pub(crate) fn observe(
     let stays = status.is_asleep() || status.helm.is_some() && report.is_some_and(|report| report.crashing);
     status.placement.failing_since = (!stays && is_failing(cache, store, report)).then_some(since);
     set_host(cache, status, &store.cluster, store.epoch);
+    cache.groups.observe(store, &mut status.store);
     let (is_ready, is_asleep) = (status.phase == Phase::Ready, status.is_asleep());
     let latest = status.placement.history.last_mut();
     if let Some(change) = latest.filter(|change| change.ready_at.is_none() && !change.asleep) {

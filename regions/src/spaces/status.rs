@@ -106,7 +106,7 @@ fn obstacle(cache: &ManagementCache, cluster: &Cluster, rules: &Rules) -> Option
     let obstacles = [
         (
             !rules.allows_region(cache.region_of_cluster(name).unwrap_or_default()),
-            "is not in a region that the placement policy allows",
+            "is not in a region that the residency and the placement policy allow",
         ),
         (!cluster.status.online || cache.is_revoked(name), "is offline"),
         (

@@ -73,6 +73,11 @@ pub(crate) fn locate<'a>(
         );
         return Err(("ClusterNotAllowed", message));
     }
+    let region = cache.region_of_cluster(name).unwrap_or_default();
+    if !project.spec.residency.allows_region(region) {
+        let message = format!("its cluster {name} is outside the project's spec.residency; use another project");
+        return Err(("ClusterNotAllowed", message));
+    }
     Ok((cluster, release))
 }
 

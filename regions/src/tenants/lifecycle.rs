@@ -96,7 +96,7 @@ impl Reconciler for TenantLifecycle {
                 .hosted_by(cluster)
                 .map(|(object_ref, _)| object_ref.clone())
                 .collect(),
-            Change::Region(_) | Change::Versions => return self.keys(cache),
+            Change::Region(_) | Change::Versions | Change::StoreGroups => return self.keys(cache),
             Change::Template { .. } | Change::Policy(_) => Vec::new(),
             Change::Project(_)
             | Change::Server(_)
@@ -152,7 +152,8 @@ impl Reconciler for TenantLifecycle {
                 });
                 // Set limits last. During a rolling upgrade the store may reject them for a while, and that must not
                 // block the status.
-                match limits_step(key, &tenant.object, store) {
+                let is_down = cache.groups.is_down(store.object.spec.group_id());
+                match limits_step(key, &tenant.object, store).filter(|_| !is_down) {
                     Some(step) => plan.then("its limits have changed", step),
                     None => plan,
                 }

@@ -466,8 +466,10 @@ async fn machine_whose_claim_a_recovery_lost_stays_until_an_administrator_releas
     let is_released = |world: &World, _: &[NodeClaim]| world.sim.cloud.0.lock().machines.is_empty();
     world.until("the machine is released", is_released).await;
 
-    // A recovery that has lost no claim needs no decision.
-    hanse_nodes::keep_unclaimed_machines(&world.sim.objects).await.unwrap();
+    // A recovery that has lost no claim needs no decision. Unlike a real one, it can conflict with the controllers.
+    while let Err(error) = hanse_nodes::keep_unclaimed_machines(&world.sim.objects).await {
+        assert!(format!("{error:?}").contains("PreconditionFailed"), "{error}");
+    }
     world.advance(5).await;
     assert!(world.list(NODE_PROVIDERS).await[0]["metadata"]["annotations"].is_null());
 }
@@ -589,7 +591,7 @@ async fn sleep_loses_a_machine_that_is_still_being_drained() {
     world.until("the drain has begun", is_draining).await;
     let inspector = hanse_nodes::Inspector {
         objects: world.sim.objects.clone(),
-        tenants: world.sim.nodes["eu-1"].tenants.clone(),
+        tenants: hanse_state::LocalKeySpaces::shared(world.sim.nodes["eu-1"].tenants.clone()),
         clusters: None,
         clock: hanse_runtime::clock::SystemClock::shared(),
     };

@@ -282,8 +282,9 @@ impl Retention {
             return Ok(StepOutcome::Converged);
         };
         let staging = store.spec.staging.as_ref().map(|staging| staging.id.clone());
+        let group = ctx.tenants.in_group(hanse_state::GroupId(store.spec.group_id()));
         for space in staging.into_iter().chain([store.spec.tenant.clone()]) {
-            ctx.tenants.drop_space(&space).await.map_err(StepError::TenantStore)?;
+            group.drop_space(&space).await.map_err(StepError::TenantStore)?;
         }
         // The host of a vCluster then deletes its namespace and its volumes.
         let mut ops = crate::agents::intent_records::remove_tenant(ctx, &store.spec.tenant).await?;

@@ -201,6 +201,20 @@ impl Store for FaultyStore {
         self.inner.drop_space(tenant).await
     }
 
+    async fn change_space(
+        &self,
+        tenant: &str,
+        change: pb::command::ChangeSpace,
+    ) -> Result<pb::command::SpaceState, StoreError> {
+        let _in_flight = self.enter().await?;
+        self.inner.change_space(tenant, change).await
+    }
+
+    async fn linearize(&self) -> Result<(), StoreError> {
+        let _in_flight = self.enter().await?;
+        self.inner.linearize().await
+    }
+
     async fn set_alarm(&self, access: &Access, member: u64, kind: i32, raised: bool) -> Result<(), StoreError> {
         let _in_flight = self.enter().await?;
         self.inner.set_alarm(access, member, kind, raised).await

@@ -40,6 +40,11 @@ pub(crate) const START: Timestamp = Timestamp::from_millis(1_700_000_000_000);
 
 /// Returns in-memory stores for the management group and the tenant group.
 pub(crate) fn stores(clock: &SharedClock, rng: &SharedRng) -> (Arc<dyn Store>, Arc<dyn Store>) {
+    open_groups(clock, rng, [GroupId::MANAGEMENT, GroupId::TENANTS]).into()
+}
+
+/// Returns an in-memory store for each of `ids`.
+fn open_groups<const N: usize>(clock: &SharedClock, rng: &SharedRng, ids: [GroupId; N]) -> [Arc<dyn Store>; N] {
     let writer = LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap();
     let open = |group| {
         let deps = LocalStoreDeps {
@@ -50,7 +55,7 @@ pub(crate) fn stores(clock: &SharedClock, rng: &SharedRng) -> (Arc<dyn Store>, A
         };
         LocalStore::open(group, deps).unwrap() as Arc<dyn Store>
     };
-    (open(GroupId::MANAGEMENT), open(GroupId::TENANTS))
+    ids.map(open)
 }
 
 /// Returns an empty management store.

@@ -192,6 +192,8 @@ pub(crate) struct Simulation {
     sealer: Sealer,
     management: Arc<dyn Store>,
     tenants: Arc<dyn Store>,
+    /// The store groups from ID 2 on. All servers share one link to each.
+    pub(crate) groups: Vec<Arc<FaultyStore>>,
     pub(crate) objects: Objects,
     pub(crate) nodes: BTreeMap<String, Node>,
     pub(crate) agents: BTreeMap<String, Arc<Agent>>,
@@ -216,6 +218,7 @@ impl Simulation {
             rng,
             management,
             tenants,
+            groups: Vec::new(),
             nodes: BTreeMap::new(),
             agents: BTreeMap::new(),
             cloud: Arc::default(),
@@ -236,12 +239,25 @@ impl Simulation {
         sim
     }
 
+    /// Opens the stores of the groups 2 to 5, for the servers that start afterwards.
+    pub(crate) fn open_store_groups(&mut self) {
+        let stores = super::open_groups(&self.shared, &self.rng, [2, 3, 4, 5].map(hanse_state::GroupId));
+        self.groups = stores.map(|store| FaultyStore::new(store, Arc::default())).into();
+    }
+
+    /// Returns the key spaces of `built_in` and of the other groups.
+    pub(crate) fn key_spaces(&self, built_in: Arc<dyn Store>) -> Arc<dyn hanse_state::KeySpaces> {
+        let others = self.groups.iter().map(|group| Arc::clone(group) as Arc<dyn Store>);
+        hanse_state::LocalKeySpaces::of_groups(std::iter::once(built_in).chain(others).collect())
+    }
+
     /// Starts the server `<region>-1`, as its process would.
     pub(crate) async fn start(&mut self, region: &str) {
         let server = format!("{region}-1");
         let management = FaultyStore::new(Arc::clone(&self.management), Arc::clone(&self.writes));
         let tenants = FaultyStore::new(Arc::clone(&self.tenants), Arc::default());
         let objects = Objects::new(Arc::clone(&management) as Arc<dyn Store>);
+        let key_spaces = self.key_spaces(Arc::clone(&tenants) as Arc<dyn Store>);
         self.ids += 1;
         let seed = Seed {
             server: server.clone(),
@@ -274,7 +290,7 @@ impl Simulation {
             tenant_domain: None,
             inspector: hanse_nodes::Inspector {
                 objects: objects.clone(),
-                tenants: Arc::clone(&tenants) as Arc<dyn Store>,
+                tenants: Arc::clone(&key_spaces),
                 clusters: None,
                 clock: Arc::clone(&self.shared),
             },
@@ -283,7 +299,7 @@ impl Simulation {
             objects: audited.clone(),
             step_objects: audited,
             metrics: Default::default(),
-            tenants: Arc::clone(&tenants) as Arc<dyn Store>,
+            tenants: Arc::clone(&key_spaces),
             hub: Arc::clone(&hub) as Arc<dyn hanse_tunnel::AgentHub>,
             api_server: Arc::new(NoApiServer),
             sealer: self.sealer.clone(),
@@ -393,6 +409,7 @@ impl Simulation {
                 .nodes
                 .values()
                 .any(|node| node.management.is_busy() || node.tenants.is_busy())
+                || self.groups.iter().any(|group| group.is_busy())
                 || hanse_runtime::cpu_shares::is_busy()
             {
                 // The store's log writer and the parsers run on other threads.

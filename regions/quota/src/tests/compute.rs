@@ -13,8 +13,9 @@ use hanse_runtime::metrics::Registry;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::Supervisor;
+use hanse_state::migration::{Migration, Progress};
 use hanse_state::objects::{ObjectKey, Op};
-use hanse_state::{Access, Store};
+use hanse_state::{Access, GroupId, Store};
 use hanse_testkit::eventually;
 use serde_json::json;
 use std::sync::Arc;
@@ -190,4 +191,31 @@ async fn usage_follows_a_new_owner_and_a_restored_tenant_only_if_it_fits() {
     assert!(error.to_string().contains("exceeded quota: user cy"), "{error}");
     objects.commit(vec![own("again", "bob", None), store]).await.unwrap();
     assert_eq!(world.charged(CPU).await, Quantity::whole(6));
+}
+
+#[tokio::test]
+async fn quota_stays_exact_across_a_migration() {
+    let world = World::new(&[("a", "ann"), ("b", "ann")]).await;
+    let before = world.server(&["pods"], SystemClock::shared());
+    let after = before.with_store(Arc::clone(&world.groups[1]));
+    world.set_quotas(json!({ "project": { "pods": "3" } })).await;
+    with_controller(&world, async {
+        for tenant in ["a", "b"] {
+            write(&before, (tenant, "1"), pod("1"), 0).await.unwrap();
+        }
+        hanse_state::key_spaces::require_ownership(world.groups[0].as_ref())
+            .await
+            .unwrap();
+        let [source, target] = [1, 2].map(|id| world.tenants.in_group(GroupId(id)));
+        let migration = Migration::new(source.as_ref(), target.as_ref(), "a", 1);
+        let is_done = async || matches!(migration.step().await.unwrap(), Progress::Activated);
+        eventually("the migration", is_done).await.unwrap();
+        migration.finish().await.unwrap();
+        write(&after, ("a", "2"), pod("1"), 0).await.unwrap();
+        let denied = write(&before, ("b", "2"), pod("1"), 0).await.unwrap_err();
+        assert!(denied.contains("exceeded"), "{denied}");
+        world.delete_pod("a", "1").await;
+        until_charged(&world, "pods", 2).await;
+    })
+    .await;
 }

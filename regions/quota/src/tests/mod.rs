@@ -1,4 +1,4 @@
-//! Tests of the whole crate: several servers over one management store and one tenant store.
+//! Tests of the whole crate: several servers over one management store and two store groups.
 
 mod compute;
 mod hosts;
@@ -19,7 +19,7 @@ use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
 use hanse_state::objects::{ObjectKey, Objects, Op};
 use hanse_state::pb::{self, request_op::Request};
-use hanse_state::{Access, GroupId, LocalStore, LocalStoreDeps, Store};
+use hanse_state::{Access, GroupId, KeySpaces, LocalKeySpaces, LocalStore, LocalStoreDeps, Store};
 use prost::Message as _;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -29,7 +29,9 @@ const NAMESPACE: &str = "p-lab";
 /// The project `lab`. The ID of each tenant's key space is its name.
 struct World {
     objects: Objects,
-    tenants: Arc<dyn Store>,
+    /// The built-in store group, and another.
+    groups: [Arc<dyn Store>; 2],
+    tenants: Arc<dyn KeySpaces>,
     _supervisor: Supervisor,
 }
 
@@ -46,10 +48,11 @@ impl World {
             };
             LocalStore::open(group, deps).unwrap()
         };
-        let (management, store) = (open(GroupId::MANAGEMENT), open(GroupId::TENANTS));
+        let (management, groups) = (open(GroupId::MANAGEMENT), [GroupId::TENANTS, GroupId(2)].map(open));
         let world = Self {
             objects: Objects::new(management),
-            tenants: store,
+            tenants: LocalKeySpaces::of_groups(groups.to_vec()),
+            groups,
             _supervisor: supervisor,
         };
         for (name, owner) in tenants {
@@ -82,6 +85,7 @@ impl World {
             })
         });
         QuotaStore::new(
+            Arc::clone(&self.groups[0]),
             Arc::clone(&self.tenants),
             self.objects.clone(),
             directory,

@@ -107,6 +107,16 @@ impl<'a> Subject<'a> {
         may_return && status::is_absent_from_host(self.status())
     }
 
+    /// Returns true if the project's residency or its regional store group requires a host in another region.
+    pub(super) fn is_misplaced(&self, cache: &ManagementCache) -> bool {
+        let Some((project, region)) = self.project.zip(cache.region_of_cluster(self.host())) else {
+            return false;
+        };
+        let is_apart = !["", region].contains(&self.status().store.region.as_str());
+        !project.spec.residency.allows_region(region)
+            || is_apart && self.rules(cache).is_ok_and(|(_, rules)| !rules.allows_region(region))
+    }
+
     /// Describes the other connected clusters as its next host.
     pub(super) fn candidates(&self, cache: &ManagementCache, project: &Project, rules: &Rules) -> Vec<Candidate> {
         let mut candidates = status::candidates(cache, self.key, &self.tenant.object, project, rules);
@@ -285,11 +295,14 @@ fn cause(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Resu
     let has_failed = subject.failure(cache, now).is_some();
     let is_due = match has_failed {
         // A tenant that has stopped failing over must not hold up a drain.
-        true => !cache.is_draining(host),
+        true => !cache.is_draining(host) && !subject.is_misplaced(cache),
         false => due_at.is_some_and(|at| at <= now) && is_confirmed_offline(cache, host),
     };
     if is_due && (!cache.most_agents_lost() || lost_before_wake(cache, subject).is_some()) {
         return Ok(HostChangeReason::Failover);
+    }
+    if subject.is_misplaced(cache) {
+        return Ok(HostChangeReason::Drain);
     }
     if cache.is_draining(host) {
         let undone = health::undone_drain(&subject.status().placement.history);
@@ -330,7 +343,9 @@ fn failover_due_at(cache: &ManagementCache, subject: &Subject<'_>) -> Option<Tim
         return health::due_at(
             subject.status(),
             wait,
-            cache.observing_since().max(cache.store_failed_at),
+            cache
+                .observing_since()
+                .max(cache.groups.failed_at(subject.store.object.spec.group_id())),
         );
     }
     let due_at = session.since.max(cache.observing_since()).plus(wait);

@@ -35,7 +35,7 @@ fn requested_region<'a>(subject: &Subject<'a>, rules: &'a Rules) -> Option<&'a S
 /// Returns the region to return to after `change`, or an empty string.
 pub(super) fn displaced_from(cache: &ManagementCache, subject: &Subject<'_>, change: &HostChange) -> String {
     let is_requested = |(_, rules): (_, Rules)| requested_region(subject, &rules) == Some(&change.from_region);
-    if change.reason == HostChangeReason::Move {
+    if change.reason == HostChangeReason::Move || subject.is_misplaced(cache) {
         String::new()
     } else if change.failure.is_empty() && subject.rules(cache).is_ok_and(is_requested) {
         change.from_region.clone()
@@ -71,7 +71,8 @@ pub(super) fn decide(
     let Ok((project, rules)) = subject.rules(cache) else {
         return Decision::Stay(None);
     };
-    let is_requested = requested_region(subject, &rules) == Some(region);
+    let confined = Rules::default().confined(project, &subject.tenant.object);
+    let is_requested = requested_region(subject, &rules) == Some(region) && confined.allows_region(region);
     let Some(wait) = rules.failback_after.filter(|_| is_requested) else {
         return Decision::Stay(None);
     };

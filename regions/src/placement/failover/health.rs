@@ -3,16 +3,13 @@
 //! Members can make their own control plane fail. No tenant therefore moves because of the health of another.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use hanse_api::access::Owner;
 use hanse_api::fleet::{HostChange, HostChangeReason};
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
 use hanse_api::{Conditions, Timestamp};
-use hanse_controller::{ObjectRef, SharedCache};
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_state::{Access, Store, pb};
+use hanse_controller::ObjectRef;
 
 use crate::cache::ManagementCache;
 use crate::tenants::conditions::READY;
@@ -27,8 +24,6 @@ pub(super) const MAX_FAILED_HOSTS: usize = 3;
 const FAILURE_RETENTION: Duration = Duration::from_secs(3600);
 /// Time after which a drain that was undone is tried again. Each attempt is an outage.
 const DRAIN_RETRY: Duration = Duration::from_secs(24 * 3600);
-/// Interval and timeout of the probe of the tenant store. `/readyz` of kube-apiserver has the same timeout.
-const STORE_PROBE: Duration = Duration::from_secs(2);
 
 /// Returns the time from which a failing tenant cluster may move. No wait begins before `trusted_since`.
 pub(super) fn due_at(status: &VciStatus, policy_wait: Duration, trusted_since: Timestamp) -> Option<Timestamp> {
@@ -69,7 +64,11 @@ pub(crate) fn suspect_hosts<'a>(
     for (key, tenant) in failed_tenants(cache) {
         let (status, owner) = (&tenant.status, tenant.spec.owner.as_ref());
         let host = status.placement.cluster.as_str();
-        let is_due = due_at(status, Duration::ZERO, cache.store_failed_at).is_some_and(|at| at <= now);
+        let failed_at = cache
+            .stores
+            .object(key)
+            .map(|store| cache.groups.failed_at(store.spec.group_id()));
+        let is_due = due_at(status, Duration::ZERO, failed_at.unwrap_or_default()).is_some_and(|at| at <= now);
         let current = status.placement.failing_since.filter(|_| is_due).map(|at| (host, at));
         let left = failures(&status.placement.history, now).into_iter();
         let left = left.filter_map(|change| Some((change.from.as_str(), change.lost_at.or(change.moved_at)?)));
@@ -110,33 +109,6 @@ pub(super) fn undone_drain(history: &[HostChange]) -> Option<(&HostChange, Times
     let (latest, earlier) = history.split_last().filter(|(latest, _)| latest.rollback)?;
     let was_drain = undoable(earlier)?.reason == HostChangeReason::Drain;
     was_drain.then_some((latest, latest.moved_at?.plus(DRAIN_RETRY)))
-}
-
-/// Records in `cache` when the tenant store is down or slow, which no other host would remedy. It never returns.
-pub(crate) async fn probe_store(cache: Arc<SharedCache<ManagementCache>>, store: Arc<dyn Store>, clock: SharedClock) {
-    // No tenant has this key space, so no tenant's limits apply.
-    let access = Access::tenant("failover-probe");
-    loop {
-        clock.sleep(STORE_PROBE).await;
-        if !cache.read(|cache| failed_tenants(cache).any(|(_, t)| t.status.placement.failing_since.is_some())) {
-            continue;
-        }
-        let request = pb::RangeRequest {
-            key: "health".into(),
-            ..Default::default()
-        };
-        let result = timeout(clock.as_ref(), STORE_PROBE, store.range(&access, request)).await;
-        if !matches!(result, Ok(Ok(_))) {
-            tracing::info!(
-                ?result,
-                "the tenant store is down or slow, so failing tenant clusters keep their hosts"
-            );
-            cache.update(|cache| {
-                cache.store_failed_at = clock.wall();
-                Vec::new()
-            });
-        }
-    }
 }
 
 #[cfg(test)]

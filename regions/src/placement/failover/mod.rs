@@ -13,7 +13,7 @@
 //! **Assumptions.** Each agent keeps a session with every server.
 //!
 //! **Caveats.** A tenant cluster that is being deleted does not move. A policy is checked when a host is chosen, so a
-//! change of policy alone moves nothing. See docs/design/0045-failover.md.
+//! change of policy alone moves nothing. A residency does, as a drain. See docs/design/0045-failover.md.
 
 mod decision;
 mod failback;
@@ -41,7 +41,7 @@ use hanse_state::objects::Op;
 
 pub(crate) use self::decision::expected_by;
 use self::decision::{Decision, Subject, decide};
-pub(crate) use self::health::{probe_store, suspect_hosts};
+pub(crate) use self::health::suspect_hosts;
 pub use self::metrics::FailoverMetrics;
 use super::index::{Awaited, FAILBACK_BLOCKED, RELOCATED, refusal};
 use super::reservations::{Reservation, Reservations, SharedReservations};
@@ -113,7 +113,7 @@ impl Reconciler for Failover {
             }
             Change::RegionStatus(name) => index.displaced.get(name).iter().collect(),
             Change::Project(name) => cache.stores.refs_in(&project_namespace(name)).collect(),
-            Change::Region(_) | Change::Policy(_) => return self.keys(cache),
+            Change::Region(_) | Change::Policy(_) | Change::StoreGroups => return self.keys(cache),
             _ => Vec::new(),
         };
         keys.retain(|key| needs_attention(cache, key));
@@ -133,7 +133,11 @@ impl Reconciler for Failover {
             return Plan::converged();
         };
         let mut reserved = self.reservations.lock();
+        let is_store_down = cache.groups.is_down(subject.store.object.spec.group_id());
         match decide(cache, &mut reserved, &subject, now) {
+            // The fence cannot be raised.
+            Decision::Move { .. } if is_store_down => Plan::converged(),
+            _ if is_store_down && subject.is_fenced() => Plan::converged(),
             Decision::Move { to, reason } => plan_move(cache, &mut reserved, &subject, &to, reason, now),
             Decision::Wait(awaited, until) => {
                 wait_for(Some(awaited));
@@ -216,6 +220,7 @@ fn needs_attention(cache: &ManagementCache, key: &ObjectRef) -> bool {
         !cache.session_state(host).connected && !subject.ignores_lost_host(cache)
             || !status.placement.displaced_from.is_empty()
             || cache.is_draining(host)
+            || subject.is_misplaced(cache)
             || subject.is_fenced()
             || status.placement.failing_since.is_some()
             || !status.placement.requested_cluster.is_empty()
@@ -273,7 +278,7 @@ fn plan_move(
         failback: subject.is_failback(reason),
     };
     status.placement.displaced_from = failback::displaced_from(cache, subject, &change);
-    let event = move_event(&change);
+    let event = move_event(&change, subject.is_misplaced(cache));
     record(&mut status.placement.history, change);
     status.placement.end_request();
     set_host(cache, status, to, epoch);
@@ -309,7 +314,7 @@ fn record(history: &mut Vec<HostChange>, change: HostChange) {
     }
 }
 
-fn move_event(change: &HostChange) -> Notice {
+fn move_event(change: &HostChange, is_misplaced: bool) -> Notice {
     let HostChange { from, to, failure, .. } = change;
     let failed = format!("because the control plane did not run on {from}: {failure}");
     let (reason, why) = match change.reason {
@@ -318,6 +323,7 @@ fn move_event(change: &HostChange) -> Notice {
         HostChangeReason::Failover => ("FailedOver", "because the agent was unreachable"),
         HostChangeReason::Move if change.failback => ("FailedBack", "because its region is available again"),
         HostChangeReason::Move => ("Moved", "on request"),
+        HostChangeReason::Drain if is_misplaced => ("Moved", "because its data is bound to that region"),
         HostChangeReason::Drain => ("Drained", "because the region is drained"),
     };
     Notice::new(

@@ -216,6 +216,20 @@ async fn tenant_stays_if_its_policy_forbids_the_move_or_is_missing() {
 }
 
 #[tokio::test]
+async fn residency_moves_a_tenant_despite_its_policy_and_limits_failover() {
+    let (mut sim, _) = tenant_in("us").await;
+    sim.set_project_policy(json!({ "allowedRegions": ["us"] })).await;
+    let key = ObjectRef::cluster_scoped("default").key(hanse_api::kinds::PROJECTS);
+    let bind = |project: &mut Value| project["spec"]["residency"] = json!({ "regions": ["eu"] });
+    sim.edit(key, bind).await;
+    advance(&sim, 5).await;
+    assert_eq!(host(&sim).await, "eu 2");
+    sim.cluster_offline("eu");
+    advance(&sim, 15).await;
+    assert_eq!(refusal_reason(&sim).await, "FailoverBlocked");
+}
+
+#[tokio::test]
 async fn mass_moves_respect_capacity_and_only_planned_ones_are_paced() {
     for is_planned in [true, false] {
         let (mut sim, _) = tenant_in("us").await;

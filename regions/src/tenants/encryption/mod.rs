@@ -71,6 +71,7 @@ impl Reconciler for Encryption {
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
         match change {
             Change::Tenant(key) | Change::Store(key, _) => vec![key.clone()],
+            Change::StoreGroups => self.keys(cache),
             Change::Cluster(cluster) => cache.hosted_by(cluster).map(|(key, _)| key.clone()).collect(),
             Change::Observation(cluster) => {
                 let is_rotating = |state: &EncryptionState| state.status.phase != EncryptionPhase::Encrypted;
@@ -93,7 +94,7 @@ impl Reconciler for Encryption {
         };
         let (tenant, store) = (cached.object.as_ref(), &store.spec);
         let act = |reason, action| one(cache, key, reason, action);
-        if !is_supported_by(cache, &store.cluster) {
+        if !is_supported_by(cache, &store.cluster) || cache.groups.is_down(store.group_id()) {
             return Plan::converged();
         }
         let state = store.encryption.as_deref();

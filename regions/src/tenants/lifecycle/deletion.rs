@@ -66,7 +66,8 @@ pub(super) fn plan_deletion(
     // An undelete must not find a key space that is only partly restored.
     let restoring = tenant.and(store.object.spec.staging.as_ref());
     let restoring = restoring.map(|_| Condition::no(CLEANED_UP, "Restoring", "a restore is finishing"));
-    let Some(waiting) = restoring.or_else(|| deletion_blocker(cache, store)) else {
+    let waiting = restoring.or_else(|| deletion_blocker(cache, store));
+    let Some(waiting) = waiting.or_else(|| store_blocker(cache, &store.object)) else {
         let step = Step::Retire {
             object_ref: object_ref.clone(),
             tenant: tenant.cloned(),
@@ -85,6 +86,19 @@ pub(super) fn plan_deletion(
         tenant.status.online = false;
         conditions::update_status(&mut tenant.status, &tenant.metadata, now, vec![waiting], false);
     })
+}
+
+/// Returns a condition that explains why the key space cannot be fenced yet.
+fn store_blocker(cache: &ManagementCache, store: &TenantStore) -> Option<Condition> {
+    if store.spec.group_ids().any(|id| cache.groups.is_down(id)) {
+        let message = "its store group has no quorum; ask an administrator to check `hanse store-group list`";
+        return Some(Condition::no(CLEANED_UP, "StoreUnavailable", message));
+    }
+    let message = "its move to another store group is ending";
+    store
+        .spec
+        .migration
+        .map(|_| Condition::no(CLEANED_UP, "StoreMoving", message))
 }
 
 /// Returns a condition that explains why a deleted tenant may still be running. Returns `None` if it has certainly
@@ -202,9 +216,10 @@ async fn retire(
     spec.cluster.clear();
     spec.force_deletion = false;
     // A removed host may still be running. The fence rejects its late writes.
-    match ctx.tenants.set_fence(&spec.tenant, spec.epoch).await {
-        // The key space may be dropped already, for example in a restored backup.
-        Ok(()) | Err(StoreError::Fenced { .. }) => {}
+    let group = ctx.tenants.in_group(hanse_state::GroupId(spec.group_id()));
+    match group.set_fence(&spec.tenant, spec.epoch).await {
+        // The key space may be dropped or missing, for example in a restored backup.
+        Ok(()) | Err(StoreError::Fenced { .. } | StoreError::NotOwner { .. }) => {}
         Err(error) => return Err(StepError::TenantStore(error)),
     }
     let target = ObjectRef::new(

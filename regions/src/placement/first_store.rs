@@ -1,0 +1,91 @@
+//! The key space, the keys and the `TenantStore` that a tenant cluster gets with its first host.
+
+use hanse_api::fleet::store_group::BUILT_IN_ID;
+use hanse_api::fleet::{TenantStore, TenantStoreSpec};
+use hanse_api::kinds::TENANT_STORES;
+use hanse_api::tenants::external::is_external;
+use hanse_api::tenants::virtual_cluster_instance::store_limits;
+use hanse_api::tenants::{VirtualClusterInstance, issuer};
+use hanse_controller::{ObjectRef, StepCtx, StepError, tenant_pki};
+use hanse_state::objects::Op;
+use hanse_state::{GroupId, StoreError};
+
+use crate::servers::key_rotation::{read_key_version, set_key_version};
+use crate::tenants::encryption::first_key;
+
+/// Initial host epoch of a key space.
+pub(super) const FIRST_EPOCH: u64 = 1;
+
+/// Returns the operation that assigns the tenant's key space to `cluster`. A new tenant gets its keys with it.
+pub(super) async fn assign_store(
+    ctx: &StepCtx,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    cluster: &str,
+    group: Option<u32>,
+    external_url: &str,
+) -> Result<Op, StepError> {
+    let (id, key) = (&tenant.metadata.uid, object_ref.key(TENANT_STORES));
+    if tenant.status.deletion.restores == 0 {
+        let version = read_key_version(ctx).await?;
+        let mut store = tenant_store(ctx, object_ref, id, cluster)?;
+        set_key_version(&mut store.metadata, version);
+        if tenant.status.helm.is_none() && !is_external(tenant) {
+            store.spec.issuer = issuer::public_url(external_url, id);
+        }
+        store.spec.group = group.filter(|id| *id != BUILT_IN_ID);
+        let tenants = ctx.tenants.in_group(GroupId(store.spec.group_id()));
+        let in_group = StepCtx { tenants, ..ctx.clone() };
+        Box::pin(prepare_key_space(&in_group, tenant, &mut store.spec)).await?;
+        return Ok(Op::put(key, &store, None)?);
+    }
+    let stores = ctx.objects.api::<TenantStore>().within(&key.namespace);
+    let stored = stores.get_opt(&key.name).await?;
+    let mut store = stored
+        .filter(|store| store.spec.tenant == *id && store.spec.cluster.is_empty())
+        .filter(|store| group.is_none_or(|id| id == store.spec.group_id()))
+        .ok_or_else(|| StepError::Conflict(format!("the TenantStore {object_ref}")))?;
+    cluster.clone_into(&mut store.spec.cluster);
+    Ok(store.update()?)
+}
+
+/// Gives a new key space its fence, its limits and its first encryption key, and records them in `store`.
+async fn prepare_key_space(
+    ctx: &StepCtx,
+    tenant: &VirtualClusterInstance,
+    store: &mut TenantStoreSpec,
+) -> Result<(), StepError> {
+    // The `tenant_lifecycle` controller reports limits that are invalid, or that not all servers support yet.
+    let (id, limits) = (&tenant.metadata.uid, store_limits(&tenant.metadata).unwrap_or_default());
+    let key = async {
+        match tenant.status.encryption {
+            Some(_) => first_key(ctx, &tenant.metadata, store).await,
+            None => Ok(()),
+        }
+    };
+    let (created, encrypted) = tokio::join!(ctx.tenants.create(id, FIRST_EPOCH, limits), key);
+    match created {
+        Ok(()) => store.limits = limits,
+        Err(StoreError::LevelTooLow { .. }) => {}
+        Err(error) => return Err(StepError::TenantStore(error)),
+    }
+    match encrypted {
+        // The key has overtaken the creation.
+        Err(StepError::TenantStore(StoreError::NotOwner { .. })) => first_key(ctx, &tenant.metadata, store).await,
+        result => result,
+    }
+}
+
+fn tenant_store(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, cluster: &str) -> Result<TenantStore, StepError> {
+    let now = ctx.clock.wall();
+    let pki = tenant_pki::generate(id, now)?;
+    let spec = TenantStoreSpec {
+        ca_expires: Some(tenant_pki::ca_expiry(&pki)?),
+        tenant: id.to_owned(),
+        cluster: cluster.to_owned(),
+        epoch: FIRST_EPOCH,
+        sealed_pki: tenant_pki::seal(&ctx.sealer, ctx.rng.as_ref(), id, &pki)?,
+        ..TenantStoreSpec::default()
+    };
+    Ok(TenantStore::new(&TENANT_STORES, &object_ref.namespace, &object_ref.name, spec).created(ctx.rng.uuid(), now))
+}

@@ -1,0 +1,281 @@
+//! The `store_migration` controller: carries out the migrations that `store_moves` has begun.
+//!
+//! **Flow.** It runs under the lease of the target's region, and repeats [`Migration::step`] until the target is active
+//! or the migration is aborted. It then records the new group, erases the source, and ends the migration.
+//!
+//! **Guarantees.** The two groups alone decide who owns the key space, so any server can continue at any point. The
+//! fence moves with the data, so a failover need not wait. A deletion aborts the migration, and waits for its end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use hanse_api::Timestamp;
+use hanse_api::event::Notice;
+use hanse_api::fleet::internal::StoreMigration;
+use hanse_api::fleet::store_status::ABORTED;
+use hanse_api::fleet::{MigrationPhase, StoreGroup, StoreStatus, TenantStore, TenantStoreSpec};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, SharedCache, StepCtx, StepError, StepOutcome};
+use hanse_runtime::metrics::{self, IntCounterVec, Registry};
+use hanse_state::migration::{Migration, Progress};
+use hanse_state::objects::retry_on_conflict;
+use hanse_state::pb::command::Ownership;
+use hanse_state::{GroupId, StoreError};
+
+use super::choice::{may_use, project_of};
+use crate::cache::{Change, ManagementCache};
+
+/// Reason of the event about a move that was not made.
+pub(super) const FAILED: &str = "StoreMoveFailed";
+/// Time between two reports of progress.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two attempts. There is no backoff, because the tenant's writes may be paused.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Time without progress after which a migration is aborted, because its source cannot free its history meanwhile.
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Exports the metrics of migrations, and returns the counter for [`Migrations`].
+pub(crate) fn register_metrics(registry: &Registry, cache: &Arc<SharedCache<ManagementCache>>) -> IntCounterVec {
+    let help = "Moves of tenant clusters to another store group that this server has ended, by result.";
+    let ended = metrics::counter_vec("hanse_store_migrations_total", help, &["result"]);
+    for result in ["completed", "aborted"] {
+        ended.with_label_values(&[result]).reset();
+    }
+    metrics::register(registry, ended.clone());
+    cache.export_gauges(registry, "store_migrations", |cache| {
+        let help = "Number of tenant clusters that are moving to another store group.";
+        vec![metrics::gauge_value(
+            "hanse_store_migrations_in_progress",
+            help,
+            cache.groups.migrating.len() as u64,
+        )]
+    });
+    ended
+}
+
+/// Reconciler that carries out migrations.
+pub(crate) struct Migrations {
+    pub(crate) scope: Scope,
+    pub(crate) ended: IntCounterVec,
+}
+
+/// Advances one migration.
+#[derive(Debug)]
+pub(crate) struct Step {
+    key: ObjectRef,
+    tenant: String,
+    migration: StoreMigration,
+    target: Option<Arc<StoreGroup>>,
+    /// True if the `TenantStore` names the target already.
+    is_switched: bool,
+    /// Reason to abort it.
+    abort: Option<String>,
+}
+
+/// What a step has achieved.
+#[derive(Debug)]
+enum Advance {
+    Made(Progress),
+    Finished,
+    Failed(StoreError),
+}
+
+#[async_trait]
+impl Reconciler for Migrations {
+    type Cache = ManagementCache;
+    type Key = ObjectRef;
+    type Step = Step;
+
+    const NAME: &'static str = "store_migration";
+    const CONCURRENCY: usize = 32;
+
+    fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
+        match change {
+            Change::Store(key, _) if cache.groups.migrating.contains(key) => vec![key.clone()],
+            Change::StoreGroups | Change::Region(_) => self.keys(cache),
+            _ => Vec::new(),
+        }
+    }
+
+    fn keys(&self, cache: &ManagementCache) -> Vec<ObjectRef> {
+        cache.groups.migrating.iter().cloned().collect()
+    }
+
+    fn plan(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        let store = cache.stores.object(key).map(|store| &store.spec);
+        let Some((store, migration)) = store.and_then(|store| Some((store, store.migration?))) else {
+            return Plan::converged();
+        };
+        let target = cache
+            .groups
+            .by_id(migration.target)
+            .map(|group| Arc::clone(&group.object));
+        let region = target.as_ref().map(|group| group.spec.region.as_str());
+        if self.scope.region() != region.filter(|region| cache.regions.get_by_name(region).is_some()) {
+            return Plan::converged();
+        }
+        let step = Step {
+            key: key.clone(),
+            tenant: store.tenant.clone(),
+            migration,
+            is_switched: store.group_id() == migration.target,
+            abort: abort_reason(cache, key, target.as_deref(), now),
+            target,
+        };
+        Plan::one("its migration has advanced", step).with_requeue(Some(now.plus(RETRY_INTERVAL)))
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        let advance = Box::pin(advance(ctx, step)).await.unwrap_or_else(Advance::Failed);
+        let outcome = retry_on_conflict(|| Box::pin(record(ctx, step, &advance))).await?;
+        if matches!(outcome, StepOutcome::Committed(_)) {
+            tracing::info!(tenant = %step.key, migration = ?step.migration, ?advance, "migration step");
+            match advance {
+                Advance::Finished => self.ended.with_label_values(&["completed"]).inc(),
+                Advance::Made(Progress::Aborted { .. }) => self.ended.with_label_values(&["aborted"]).inc(),
+                Advance::Made(Progress::Activated) => {}
+                // A long copy must not be throttled like a controller that does not converge.
+                Advance::Made(Progress::Copying { .. }) | Advance::Failed(_) => return Ok(StepOutcome::Converged),
+            }
+        }
+        Ok(outcome)
+    }
+}
+
+fn abort_reason(cache: &ManagementCache, key: &ObjectRef, to: Option<&StoreGroup>, now: Timestamp) -> Option<String> {
+    let Some((tenant, _)) = cache.placed(key) else {
+        return Some("the tenant cluster was deleted".to_owned());
+    };
+    let status = &tenant.object.status.store;
+    let migration = status.migration.as_ref()?;
+    if migration.phase == MigrationPhase::Aborting {
+        return Some(if status.error.is_empty() {
+            ABORTED.to_owned()
+        } else {
+            status.error.clone()
+        });
+    }
+    if !may_use(cache, project_of(cache, key)?, to?) {
+        return Some(format!(
+            "the project can no longer use store group {}; choose another",
+            migration.target
+        ));
+    }
+    let is_stalled = now.since(migration.progressed_at?) >= STALL_TIMEOUT;
+    is_stalled.then(|| "the move made no progress; ask an administrator to check `hanse store-group list`".to_owned())
+}
+
+async fn advance(ctx: &StepCtx, step: &Step) -> Result<Advance, StoreError> {
+    let StoreMigration { number, source, target } = step.migration;
+    let [source, target] = [source, target].map(|id| ctx.tenants.in_group(GroupId(id)));
+    let migration = Migration::new(source.as_ref(), target.as_ref(), &step.tenant, number);
+    if step.is_switched {
+        return migration.finish().await.map(|()| Advance::Finished);
+    }
+    if let Some(reason) = step.abort.clone() {
+        // A group that has lost the key space rejects even the abort.
+        if source.describe(&step.tenant).await?.ownership() == Ownership::Absent {
+            return Ok(Advance::Made(Progress::Aborted { reason }));
+        }
+        return migration.abort().await.map(Advance::Made);
+    }
+    let report_at = ctx.clock.mono() + REPORT_INTERVAL;
+    loop {
+        match migration.step().await? {
+            Progress::Copying { .. } if ctx.clock.mono() < report_at => {}
+            progress => return Ok(Advance::Made(progress)),
+        }
+    }
+}
+
+/// Writes `advance` to the current objects, which may have changed since the plan.
+async fn record(ctx: &StepCtx, step: &Step, advance: &Advance) -> Result<StepOutcome, StepError> {
+    let (namespace, name) = (&step.key.namespace, &step.key.name);
+    let store = ctx
+        .objects
+        .api::<TenantStore>()
+        .within(namespace)
+        .local()
+        .get_opt(name)
+        .await?;
+    let Some(mut store) = store.filter(|store| store.spec.migration == Some(step.migration)) else {
+        return Ok(StepOutcome::Converged);
+    };
+    let tenants = ctx.objects.api::<VirtualClusterInstance>().within(namespace).local();
+    let tenant = tenants
+        .get_readable(name)
+        .await?
+        .filter(|tenant| tenant.metadata.uid == step.tenant);
+    let mut status = tenant
+        .as_ref()
+        .map(|tenant| tenant.status.store.clone())
+        .unwrap_or_default();
+    let (before, mut ops) = (store.spec.clone(), Vec::new());
+    let notice = apply(step, advance, &mut store.spec, &mut status, ctx.clock.wall());
+    if let Some(mut tenant) = tenant.filter(|tenant| tenant.status.store != status) {
+        tenant.status.store = status;
+        ops = ctx
+            .update_ops(tenant.key.clone(), &tenant.object, tenant.revision, notice.as_slice())
+            .await?;
+    } else if store.spec == before {
+        return Ok(StepOutcome::Converged);
+    }
+    ops.push(if store.spec == before {
+        store.require()
+    } else {
+        store.update()?
+    });
+    ctx.commit(ops).await
+}
+
+/// Applies `advance` to a `TenantStore` and a status, and returns the event to record.
+fn apply(
+    step: &Step,
+    advance: &Advance,
+    store: &mut TenantStoreSpec,
+    status: &mut StoreStatus,
+    now: Timestamp,
+) -> Option<Notice> {
+    match advance {
+        Advance::Made(Progress::Copying { copied, total }) => {
+            let shown = status
+                .migration
+                .as_mut()
+                .filter(|shown| shown.phase == MigrationPhase::Copying)?;
+            // Verifying the copy is progress too, although it adds no bytes.
+            (shown.copied_bytes, shown.total_bytes, shown.progressed_at) = (*copied, *total, Some(now));
+            status.error.clear();
+        }
+        Advance::Made(Progress::Activated) => {
+            store.group = Some(step.migration.target);
+            status.set_group(step.target.as_deref()?);
+        }
+        Advance::Made(Progress::Aborted { reason }) => {
+            store.migration = None;
+            status.fail(step.abort.as_ref().unwrap_or(reason), now);
+            return Some(Notice::warning(FAILED, &status.error));
+        }
+        Advance::Finished => {
+            store.migration = None;
+            status.pinned = status.migration.take().is_some_and(|shown| !shown.automatic);
+            (status.error, status.failed_at) = (String::new(), None);
+            return Some(Notice::normal(
+                "StoreMoved",
+                format!("moved its data to store group {}", status.group),
+            ));
+        }
+        Advance::Failed(error) => {
+            let shown = status
+                .migration
+                .as_mut()
+                .filter(|shown| shown.phase == MigrationPhase::Copying)?;
+            let reason = step.abort.clone().filter(|_| !step.is_switched);
+            if reason.is_some() || matches!(error, StoreError::MigrationRejected(_)) {
+                shown.phase = MigrationPhase::Aborting;
+            }
+            status.error = reason.unwrap_or_else(|| error.to_string());
+        }
+    }
+    None
+}

@@ -1,0 +1,238 @@
+//! The `store_moves` controller: decides which key spaces migrate, and when.
+//!
+//! A tenant cluster migrates on request, out of a group that it may no longer use, and from the built-in group to the
+//! default group of its region. A change of host migrates nothing. A migration and a restore both begin with a write of
+//! the `TenantStore`, so they exclude each other.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use hanse_api::Timestamp;
+use hanse_api::access::Project;
+use hanse_api::event::Notice;
+use hanse_api::fleet::internal::StoreMigration;
+use hanse_api::fleet::store_choice::StoreRequest;
+use hanse_api::fleet::store_group::{BUILT_IN_ID, BUILT_IN_NAME};
+use hanse_api::fleet::store_status::ABORTED;
+use hanse_api::fleet::{MigrationPhase, MigrationStatus, StoreClass, StoreGroup, TenantStore};
+use hanse_api::name::project_namespace;
+use hanse_api::tenants::{Phase, VirtualClusterInstance};
+use hanse_controller::reconciler::key_of;
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_state::objects::Op;
+use parking_lot::Mutex;
+
+use super::choice::{available, may_use, project_of};
+use super::migration::FAILED;
+use crate::cache::{Change, ManagementCache};
+
+/// Maximum number of migrations that run at once. One project has at most half of them.
+const MAX_RUNNING: usize = 4;
+/// Interval at which a migration that is requested or required looks for its turn.
+const TURN_INTERVAL: Duration = Duration::from_secs(2);
+/// Time after a failure or an abort for which no automatic migration of that tenant cluster begins.
+const RETRY_AFTER: Duration = Duration::from_secs(600);
+/// The same if it must leave its group. Members cannot abort moves often enough to keep it there.
+const REQUIRED_RETRY_AFTER: Duration = Duration::from_secs(30);
+
+/// Reconciler that begins migrations.
+#[derive(Default)]
+pub(crate) struct StoreMoves {
+    /// Tenant clusters that wait to leave the built-in group. There may be thousands, so only the first are woken.
+    waiting: Mutex<BTreeSet<ObjectRef>>,
+}
+
+/// Begins the migration to `target`, or ends the request with the reason in it.
+#[derive(Debug)]
+pub(crate) struct Step {
+    tenant: CachedObject<VirtualClusterInstance>,
+    store: CachedObject<TenantStore>,
+    target: Result<CachedObject<StoreGroup>, String>,
+}
+
+#[async_trait]
+impl Reconciler for StoreMoves {
+    type Cache = ManagementCache;
+    type Key = ObjectRef;
+    type Step = Step;
+
+    const NAME: &'static str = "store_moves";
+    // Each plan counts the migrations that the previous ones have begun.
+    const CONCURRENCY: usize = 1;
+
+    fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
+        match change {
+            _ if cache.groups.allocated().is_none() => Vec::new(),
+            Change::Tenant(key) => vec![key.clone()],
+            Change::Store(key, _) => self
+                .waiting
+                .lock()
+                .iter()
+                .take(MAX_RUNNING)
+                .chain([key])
+                .cloned()
+                .collect(),
+            Change::Project(name) if cache.projects.get_by_name(name).is_some_and(is_bound) => {
+                cache.stores.refs_in(&project_namespace(name)).cloned().collect()
+            }
+            Change::StoreGroups => self.keys(cache),
+            _ => Vec::new(),
+        }
+    }
+
+    fn keys(&self, cache: &ManagementCache) -> Vec<ObjectRef> {
+        cache.stores.object_refs()
+    }
+
+    fn plan(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        self.waiting.lock().remove(key);
+        self.plan_move(cache, key, now).unwrap_or(Plan::converged())
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        let (mut tenant, mut store) = (step.tenant.object.as_ref().clone(), step.store.object.as_ref().clone());
+        let (status, now, mut ops) = (&mut tenant.status.store, ctx.clock.wall(), Vec::new());
+        let notice = match &step.target {
+            Ok(CachedObject {
+                object: target,
+                revision,
+            }) => {
+                store.spec.migration = Some(StoreMigration {
+                    number: step.store.revision.unsigned_abs(),
+                    source: store.spec.group_id(),
+                    target: target.status.id,
+                });
+                status.error.clear();
+                status.migration = Some(MigrationStatus {
+                    target: target.name().to_owned(),
+                    phase: MigrationPhase::Copying,
+                    automatic: status.migration.as_ref().is_none_or(|requested| requested.automatic),
+                    progressed_at: Some(now),
+                    ..MigrationStatus::default()
+                });
+                ops.push(Op::Require {
+                    key: key_of(target.as_ref()),
+                    revision: *revision,
+                });
+                Notice::normal(
+                    "StoreMoveStarted",
+                    format!("moving its data to store group {}", target.name()),
+                )
+            }
+            Err(reason) => {
+                status.fail(reason, now);
+                Notice::warning(FAILED, reason)
+            }
+        };
+        ops.push(Op::put(key_of(&store), &store, Some(step.store.revision))?);
+        ops.extend(
+            ctx.update_ops(key_of(&tenant), &tenant, step.tenant.revision, &[notice])
+                .await?,
+        );
+        ctx.commit(ops).await
+    }
+}
+
+impl StoreMoves {
+    fn plan_move(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Option<Plan<Step>> {
+        let ((tenant, _), store, project) = (cache.placed(key)?, cache.stores.get(key)?, project_of(cache, key)?);
+        let (spec, status) = (&store.object.spec, &tenant.object.status);
+        let current = cache.groups.by_id(spec.group_id())?.object.as_ref();
+        if spec.migration.is_some() || spec.cluster.is_empty() {
+            return None;
+        }
+        let step = |target| Step {
+            tenant: tenant.clone(),
+            store: store.clone(),
+            target,
+        };
+        // A member must not postpone the project's residency by requesting moves and aborting them.
+        let may_wait = status.store.error != ABORTED || may_use(cache, project, current);
+        let may_stay = may_use(cache, project, current);
+        let pause = if may_stay { RETRY_AFTER } else { REQUIRED_RETRY_AFTER };
+        let target = match &status.store.migration {
+            Some(request) => match requested_target(cache, project, current, request) {
+                Ok(id) => id,
+                Err(reason) => return Some(Plan::one(reason.clone(), step(Err(reason)))),
+            },
+            None => match status.store.failed_at.map(|at| at.plus(pause)) {
+                Some(retry_at) if may_wait && now < retry_at => return Some(Plan::requeue(retry_at)),
+                _ => automatic_target(cache, project, &tenant.object, current)?,
+            },
+        };
+        if spec.staging.is_some() || status.is_held_by_restore() || cache.groups.is_down(spec.group_id()) {
+            return None;
+        }
+        // A migration that waits for a group without quorum must not hold up the others.
+        let is_stuck = |store: &TenantStore| store.spec.group_ids().any(|id| cache.groups.is_down(id));
+        let mut running = Vec::from_iter(&cache.groups.migrating);
+        running.retain(|other| !cache.stores.object(other).is_some_and(is_stuck));
+        if !running.is_empty() && status.store.migration.is_none() && may_stay {
+            self.waiting.lock().insert(key.clone());
+            return None;
+        }
+        let of_project = running.iter().filter(|other| other.namespace == key.namespace).count();
+        if running.len() >= MAX_RUNNING || of_project >= MAX_RUNNING / 2 {
+            return Some(Plan::requeue(now.plus(TURN_INTERVAL)));
+        }
+        let target = cache.groups.by_id(target)?;
+        let reason = format!(
+            "migrate from store group {} to {}",
+            current.name(),
+            target.object.name()
+        );
+        Some(Plan::one(reason, step(Ok(target.clone()))))
+    }
+}
+
+fn is_bound(project: &CachedObject<Project>) -> bool {
+    project.object.spec.residency.is_bound()
+}
+
+fn requested_target(
+    cache: &ManagementCache,
+    project: &Project,
+    current: &StoreGroup,
+    request: &MigrationStatus,
+) -> Result<u32, String> {
+    // The restore of a backup leaves such a status behind.
+    if request.phase == MigrationPhase::Aborting || request.target == current.name() {
+        return Err(format!(
+            "the move was interrupted, and its data is in store group {}",
+            current.name()
+        ));
+    }
+    let chosen = available(cache, project).choose(StoreRequest::named(&request.target), None)?;
+    Ok(chosen.map_or(BUILT_IN_ID, |group| group.status.id))
+}
+
+/// Returns the group to which a tenant cluster should migrate from `current` without a request.
+fn automatic_target(
+    cache: &ManagementCache,
+    project: &Project,
+    tenant: &VirtualClusterInstance,
+    current: &StoreGroup,
+) -> Option<u32> {
+    let (status, placement) = (&tenant.status, &tenant.status.placement);
+    let is_pinned = status.store.pinned || StoreRequest::of(&tenant.metadata).group == BUILT_IN_NAME;
+    // A control plane that is starting or moving is not disturbed without need.
+    let stays = current.status.id != BUILT_IN_ID || is_pinned || status.phase == Phase::Pending;
+    if stays && may_use(cache, project, current) {
+        return None;
+    }
+    let home = Some(&placement.displaced_from)
+        .filter(|region| !region.is_empty())
+        .unwrap_or(&placement.region);
+    let class = if current.spec.is_regional() {
+        StoreClass::Regional.as_str()
+    } else {
+        ""
+    };
+    let (choice, request) = (available(cache, project), StoreRequest { class, group: "" });
+    let chosen = match choice.choose(request, Some(home)) {
+        Err(_) if project.spec.residency.is_bound() => choice.choose(request, None).ok()?,
+        chosen => chosen.ok()?,
+    };
+    Some(chosen.map_or(BUILT_IN_ID, |group| group.status.id)).filter(|id| *id != current.status.id)
+}

@@ -1,0 +1,97 @@
+//! Asks the store groups whether they work, and records the results in the cache.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use hanse_api::fleet::store_group::BUILT_IN_ID;
+use hanse_controller::SharedCache;
+use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_state::mvcc::feature_level::GROUPS_LEVEL;
+use hanse_state::pb::command::Ownership;
+use hanse_state::{GroupId, KeySpaces, Store};
+
+use crate::cache::{Change, ManagementCache};
+
+/// Interval and timeout of a probe. `/readyz` of kube-apiserver has the same timeout.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval at which a server looks for the feature level. It delays the default groups of a new installation.
+const SUPPORT_INTERVAL: Duration = Duration::from_millis(200);
+/// A key space that no tenant has, so that no tenant's limits apply.
+const KEY_SPACE: &str = "failover-probe";
+
+/// Waits until every server supports store groups, and records that.
+pub(crate) async fn await_support(
+    cache: &SharedCache<ManagementCache>,
+    management: &dyn Store,
+    tenants: &dyn KeySpaces,
+    clock: &SharedClock,
+) {
+    let built_in = tenants.in_group(GroupId::TENANTS);
+    while cache.read(|cache| cache.groups.allocated().is_none()) {
+        clock.sleep(SUPPORT_INTERVAL).await;
+        // Until the built-in group requires ownership, every key space is active in it.
+        if management.machine().level() >= GROUPS_LEVEL
+            && built_in
+                .describe(KEY_SPACE)
+                .await
+                .is_ok_and(|state| state.ownership() == Ownership::Absent)
+        {
+            break;
+        }
+    }
+    cache.update(|cache| {
+        cache.groups.probes.is_supported = true;
+        vec![Change::StoreGroups]
+    });
+}
+
+/// Records when a group is down or slow, which no other host would remedy. It never returns.
+pub(crate) async fn probe_groups(cache: &SharedCache<ManagementCache>, tenants: &dyn KeySpaces, clock: &SharedClock) {
+    loop {
+        clock.sleep(PROBE_INTERVAL).await;
+        let probes = cache
+            .read(probed_groups)
+            .into_iter()
+            .map(|id| probe(cache, tenants, clock, id));
+        futures::future::join_all(probes).await;
+    }
+}
+
+fn probed_groups(cache: &ManagementCache) -> BTreeSet<u32> {
+    let mut failed = cache
+        .placement
+        .failed
+        .iter()
+        .filter_map(|key| cache.tenants.object(key));
+    if !cache.groups.has_several() && !failed.any(|tenant| tenant.status.placement.failing_since.is_some()) {
+        return BTreeSet::new();
+    }
+    let established = cache.groups.all.objects().filter(|group| group.status.established);
+    let ids = established.map(|group| group.status.id).chain([BUILT_IN_ID]);
+    ids.collect()
+}
+
+async fn probe(cache: &SharedCache<ManagementCache>, tenants: &dyn KeySpaces, clock: &SharedClock, id: u32) {
+    let group = tenants.in_group(GroupId(id));
+    let result = timeout(clock.as_ref(), PROBE_INTERVAL, group.describe(KEY_SPACE)).await;
+    let before = cache.read(|cache| cache.groups.probes.failures.get(&id).copied().unwrap_or_default());
+    let after = match result {
+        Ok(Ok(_)) if before.1 == 0 => return,
+        Ok(Ok(_)) => (before.0, 0),
+        _ => (clock.wall(), before.1.saturating_add(1)),
+    };
+    match after.1 {
+        0 => tracing::info!(group = id, "a store group responds again"),
+        1 => tracing::info!(
+            group = id,
+            ?result,
+            "a store group is down or slow, so its tenants keep their hosts"
+        ),
+        _ => {}
+    }
+    cache.update(|cache| {
+        let was_down = cache.groups.is_down(id);
+        cache.groups.probes.failures.insert(id, after);
+        Vec::from_iter((was_down != cache.groups.is_down(id)).then_some(Change::StoreGroups))
+    });
+}

@@ -1,0 +1,151 @@
+//! Tests of store groups in the simulation. They play the part of the gateway, and of the servers that found groups.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hanse_api::fleet::store_group::IDS_NAME;
+use hanse_api::fleet::{StoreGroupIds, StoreStatus};
+use hanse_api::kinds::{PROJECTS, STORE_GROUPS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_controller::ObjectRef;
+use hanse_state::GroupId;
+use hanse_state::key_spaces::require_ownership;
+use hanse_state::objects::{ObjectKey, Op};
+use hanse_state::pb::command::Ownership;
+use serde_json::{Value, json};
+
+use crate::testing::faulty_store::LinkState;
+use crate::testing::simulation::Simulation;
+use crate::testing::tenant_ref;
+
+/// IDs of the groups `eu`, `us` and `eu-local`.
+const EU: u32 = 3;
+const US: u32 = 4;
+const LOCAL: u32 = 5;
+
+fn group(name: &str) -> ObjectKey {
+    ObjectRef::cluster_scoped(name).key(STORE_GROUPS)
+}
+
+/// Upgrades an installation that has the tenant cluster `shop` in `eu`, and adds the regional group `eu-local`.
+async fn upgraded() -> Simulation {
+    let mut sim = Simulation::new().await;
+    sim.open_store_groups();
+    for region in ["ap", "eu", "us"] {
+        sim.start(region).await;
+        sim.cluster_online(region);
+    }
+    sim.create_vci("shop", Some("eu")).await;
+    sim.run_until_quiet().await;
+    sim.put_job("shop", true).await;
+    require_ownership(sim.tenant_store().as_ref()).await.unwrap();
+    sim.run_until_quiet().await;
+    let local = json!({ "metadata": { "name": "eu-local" }, "spec": { "region": "eu", "voters": ["eu-1"] } });
+    let create = Op::put(group("eu-local"), &local, None).unwrap();
+    sim.objects.commit(vec![create]).await.unwrap();
+    sim.run_until_quiet().await;
+    assert_stored(&sim, "shop", 1, "tenants").await;
+    for name in ["ap", "eu", "us", "eu-local"] {
+        sim.edit(group(name), |g| g["status"]["established"] = true.into())
+            .await;
+    }
+    sim.run_until_quiet().await;
+    assert_stored(&sim, "shop", EU, "eu").await;
+    sim
+}
+
+/// Checks that the group with this ID and name is the only one that has a tenant cluster's key space.
+async fn assert_stored(sim: &Simulation, tenant: &str, id: u32, name: &str) -> StoreStatus {
+    let store = sim.store(tenant).await.unwrap().spec;
+    let status = *sim.vci(tenant).await.unwrap().status.store;
+    assert_eq!((store.group_id(), status.group.as_str()), (id, name), "{status:?}");
+    assert!(store.migration.is_none() && status.migration.is_none(), "{status:?}");
+    let all = sim.key_spaces(Arc::clone(sim.tenant_store()));
+    for other in 1..=LOCAL {
+        let state = all.in_group(GroupId(other)).describe(&store.tenant).await.unwrap();
+        match state.ownership() {
+            Ownership::Absent | Ownership::Moved => assert_ne!(other, id),
+            ownership => assert_eq!((other, ownership, state.fence), (id, Ownership::Active, store.epoch)),
+        }
+    }
+    status
+}
+
+async fn request(sim: &Simulation, field: &str, value: &str) {
+    let set = |tenant: &mut Value| tenant["status"]["store"]["migration"][field] = value.into();
+    sim.edit(tenant_ref("shop").key(VIRTUAL_CLUSTER_INSTANCES), set).await;
+}
+
+/// Sets the link of `eu-local`, and lets time pass.
+async fn set_local(sim: &Simulation, link: LinkState, seconds: u64) {
+    sim.groups[3].set(link);
+    sim.advance(Duration::from_secs(seconds)).await;
+}
+
+#[tokio::test]
+async fn data_stays_in_its_group_through_a_failover_and_after_a_request() {
+    let mut sim = upgraded().await;
+    request(&sim, "target", "tenants").await;
+    set_local(&sim, LinkState::Partitioned, 10).await;
+    sim.create_vci("web", Some("us")).await;
+    sim.run_until_quiet().await;
+    sim.cluster_offline("us");
+    sim.advance(Duration::from_secs(30)).await;
+    assert_eq!(sim.store("web").await.unwrap().spec.cluster, "ap");
+    set_local(&sim, LinkState::Open, 1).await;
+    assert_stored(&sim, "web", US, "us").await;
+    assert_stored(&sim, "shop", 1, "tenants").await;
+}
+
+#[tokio::test]
+async fn migration_can_be_aborted_and_is_finished_by_another_server() {
+    let mut sim = upgraded().await;
+    request(&sim, "target", "eu-local").await;
+    set_local(&sim, LinkState::Partitioned, 2).await;
+    request(&sim, "phase", "Aborting").await;
+    set_local(&sim, LinkState::Open, 5).await;
+    assert!(assert_stored(&sim, "shop", EU, "eu").await.failed_at.is_some());
+
+    request(&sim, "target", "eu-local").await;
+    set_local(&sim, LinkState::Partitioned, 2).await;
+    sim.kill("eu");
+    set_local(&sim, LinkState::Open, 60).await;
+    assert_eq!(assert_stored(&sim, "shop", LOCAL, "eu-local").await.error, "");
+    sim.cluster_offline("eu");
+    sim.advance(Duration::from_secs(60)).await;
+    assert_eq!(sim.store("shop").await.unwrap().spec.cluster, "eu");
+}
+
+#[tokio::test]
+async fn deletion_waits_for_the_migration_and_only_empty_groups_are_released() {
+    let sim = upgraded().await;
+    request(&sim, "target", "eu-local").await;
+    set_local(&sim, LinkState::Partitioned, 2).await;
+    sim.delete_vci("shop").await;
+    for name in ["eu", "eu-local"] {
+        sim.edit(group(name), |g| {
+            g["metadata"]["deletionTimestamp"] = json!(crate::testing::START)
+        })
+        .await;
+    }
+    for (link, is_done) in [(LinkState::Partitioned, false), (LinkState::Open, true)] {
+        set_local(&sim, link, 70).await;
+        let ids = sim.objects.api::<StoreGroupIds>().get(IDS_NAME).await.unwrap();
+        assert_eq!([EU, LOCAL].map(|id| ids.spec.is_removed(id)), [false, is_done]);
+        assert_eq!(sim.store("shop").await.is_none(), is_done);
+    }
+}
+
+#[tokio::test]
+async fn residency_applies_to_existing_and_new_tenants() {
+    let sim = upgraded().await;
+    let bind = |project: &mut Value| project["spec"]["residency"] = json!({ "regions": ["eu", "us"] });
+    sim.edit(ObjectRef::cluster_scoped("default").key(PROJECTS), bind).await;
+    sim.run_until_quiet().await;
+    sim.create_vci("bank", None).await;
+    sim.create_vci("far", Some("us")).await;
+    sim.run_until_quiet().await;
+    for name in ["shop", "bank"] {
+        assert_eq!(assert_stored(&sim, name, LOCAL, "eu-local").await.region, "eu");
+    }
+    assert_eq!(sim.vci("far").await.unwrap().status.reason, "NoStoreGroup");
+}
