@@ -41,7 +41,7 @@ impl Fixture {
         let store: Arc<dyn Store> = LocalStore::open(GroupId::MANAGEMENT, deps).unwrap();
         let ctx = StepCtx {
             objects: with_outbox(&Objects::new(Arc::clone(&store)), &clock, &rng),
-            tenants: store,
+            tenants: hanse_state::LocalKeySpaces::shared(store),
             sealer: Sealer::from_key(&[1; 32]).unwrap(),
             fence: Fence {
                 scope: Scope::Fleet,

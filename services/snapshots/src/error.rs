@@ -23,6 +23,9 @@ pub enum SnapshotError {
     /// An object that sets the project's limits cannot be decoded.
     #[error("the project's limits are unknown: {0}")]
     LimitsUnreadable(String),
+    /// The project is bound to regions, and the snapshot is for its own bucket.
+    #[error("{}", hanse_api::fleet::residency::OWN_BUCKET_PROBLEM)]
+    OwnBucket,
     /// The snapshot has not completed.
     #[error("the snapshot has no file; use one that has completed")]
     NoFile,
@@ -55,6 +58,7 @@ impl SnapshotError {
             Self::SecretUnreadable(_) => true,
             Self::SecretMissing(_)
             | Self::LimitsUnreadable(_)
+            | Self::OwnBucket
             | Self::NoFile
             | Self::TenantDeleted
             | Self::Interrupted(_)

@@ -30,6 +30,8 @@ pub trait Sources: Send + Sync + 'static {
 /// Access to the files of snapshots.
 #[derive(Clone)]
 pub struct Files {
+    /// Region of this server.
+    pub region: String,
     /// The installation's storage, and the clients for the buckets of projects.
     pub storages: Storages,
     /// Provides the data of tenants and the credentials of buckets.
@@ -46,7 +48,10 @@ impl Files {
     /// Returns the storage that holds the file of a snapshot.
     pub(crate) async fn storage(&self, snapshot: &Snapshot) -> Result<Storage, SnapshotError> {
         let Some(bucket) = &snapshot.status.bucket else {
-            return Ok(self.storages.default_storage()?);
+            return Ok(match snapshot.status.region.as_str() {
+                "" => self.storages.default_storage()?,
+                region => self.storages.regional_storage(region)?,
+            });
         };
         let namespace = snapshot.metadata.namespace.as_deref().unwrap_or_default();
         let secret = self.sources.project_secret(namespace, &bucket.secret_name).await;

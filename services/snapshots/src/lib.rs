@@ -1,4 +1,5 @@
 //! Snapshots of tenant clusters (docs/design/0060-tenant-snapshots.md). The controllers run under the fleet lease.
+//! Data that must stay in a region is transferred under that region's lease, and only by a server of that region.
 //!
 //! - [`transfers`]: writes and deletes the files. `queue` shares the capacity for that among projects, and
 //!   `failure_budget` slows down a tenant cluster whose snapshots keep failing.
@@ -30,7 +31,7 @@ pub use retention::SnapshotRetention;
 pub use schedules::Schedules;
 pub use transfers::Transfers;
 
-use hanse_controller::Manager;
+use hanse_controller::{Manager, Scope};
 use hanse_runtime::metrics::Registry;
 use restore::RestoreCache;
 use std::sync::Arc;
@@ -43,11 +44,21 @@ pub fn register(manager: &mut Manager, files: Files, registry: &Registry) {
     cache.export_gauges(registry, "snapshots", SnapshotCache::gauges);
     let restore_cache = manager.cache(RestoreCache::default());
     restore_cache.export_gauges(registry, "restores", RestoreCache::gauges);
-    manager.on_fleet_lease(move |tenure| {
-        tenure.run(&restore_cache, restores.clone());
-        let transfers = Transfers::new(files.clone(), metrics.clone(), Arc::clone(&cache));
-        tenure.run(&cache, transfers);
-        tenure.run(&cache, Schedules);
-        tenure.run(&cache, SnapshotRetention);
+    // A cache exports its gauges while it is in use, and only the fleet's coordinator should.
+    let regional = manager.cache(SnapshotCache::default());
+    let regional_restores = manager.cache(RestoreCache::default());
+    manager.on_every_lease(move |tenure| {
+        let (region, cache, restore_cache) = match tenure.scope() {
+            Scope::Fleet => ("", &cache, &restore_cache),
+            Scope::Region(name) if name == files.region => (files.region.as_str(), &regional, &regional_restores),
+            Scope::Region(_) => return,
+        };
+        tenure.run(restore_cache, restores.for_region(region));
+        let transfers = Transfers::new(files.clone(), region, metrics.clone(), Arc::clone(cache));
+        tenure.run(cache, transfers);
+        if region.is_empty() {
+            tenure.run(cache, Schedules);
+            tenure.run(cache, SnapshotRetention);
+        }
     });
 }

@@ -212,3 +212,23 @@ fn padding_in_the_owner_is_not_copied_to_snapshots() {
         json!({ "user": "ann" })
     );
 }
+
+#[test]
+fn regional_data_is_handled_by_its_region() {
+    use crate::transfers::{ABANDON_AFTER, responsible_from};
+    let mut snapshot = hanse_api::services::Snapshot::default();
+    snapshot.status.region = "eu".into();
+    let owners = ["eu", "us", ""].map(|region| responsible_from(region, &snapshot).is_some());
+    assert_eq!(owners, [true, false, false]);
+    snapshot.metadata.deletion_timestamp = Some(day(1));
+    assert_eq!(responsible_from("", &snapshot), Some(day(1).plus(ABANDON_AFTER)));
+    for (phase, file, expected) in [
+        ("Verifying", "uk", "uk"),
+        ("Verifying", "", "eu"),
+        ("Saving", "uk", "eu"),
+    ] {
+        let status = json!({ "store": { "region": "eu" }, "restore": { "phase": phase, "snapshotRegion": file } });
+        let tenant = serde_json::from_value(json!({ "status": status })).unwrap();
+        assert_eq!(crate::restore::working_region(&tenant), Some(expected));
+    }
+}

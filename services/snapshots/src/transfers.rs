@@ -2,7 +2,8 @@
 //!
 //! **Flow.** A step waits for its project's turn, counts the attempt in the status, streams the tenant's key space to
 //! the storage, and records the file. The next coordinator starts an unfinished snapshot again. Deleting a snapshot
-//! cancels its upload.
+//! cancels its upload. `status.region` names the lease that is responsible, and a step hands a snapshot over if its
+//! data belongs elsewhere.
 //!
 //! **Guarantees.** `Completed` is committed only after the whole file is stored. The tenant's object is never written,
 //! and its control plane is never contacted. No file is deleted while a restore uses it.
@@ -21,8 +22,10 @@ use crate::records::require_no_tenant;
 use async_trait::async_trait;
 use futures::StreamExt as _;
 use hanse_api::Timestamp;
+use hanse_api::access::Project;
 use hanse_api::access::limits::{SNAPSHOT_STORAGE_BYTES, UNLIMITED};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
+use hanse_api::name::project_of_namespace;
 use hanse_api::services::Snapshot;
 use hanse_api::services::snapshot::{FINALIZER_SNAPSHOT, SnapshotPhase, SnapshotStatus};
 use hanse_api::services::snapshot_rules::{is_used_by, record_source};
@@ -34,7 +37,7 @@ use hanse_controller::{
     key_of, update_or_remove,
 };
 use hanse_runtime::clock::timeout;
-use hanse_state::objects::{ObjectKey, Stored, retry_on_conflict};
+use hanse_state::objects::{ObjectError, ObjectKey, Stored, retry_on_conflict};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -55,6 +58,8 @@ const MAX_MESSAGE_CHARS: usize = 600;
 /// Reconciler that writes and deletes the files of snapshots.
 pub struct Transfers {
     files: Files,
+    /// Region of the lease. Empty for the fleet.
+    region: String,
     metrics: SnapshotMetrics,
     cache: Arc<SharedCache<SnapshotCache>>,
     uploads: FairQueue,
@@ -78,6 +83,16 @@ fn is_wanted(snapshot: &Snapshot) -> bool {
 fn awaits_cleanup(snapshot: &Snapshot) -> bool {
     let meta = &snapshot.metadata;
     meta.deletion_timestamp.is_some() && meta.finalizers.iter().any(|name| name == FINALIZER_SNAPSHOT)
+}
+
+/// Returns the time from which the lease of `region` is responsible for a snapshot, if it ever is. The fleet takes over
+/// a deletion that a region has not finished, because the region may be gone.
+pub(crate) fn responsible_from(region: &str, snapshot: &Snapshot) -> Option<Timestamp> {
+    let deleted = snapshot.metadata.deletion_timestamp.filter(|_| region.is_empty());
+    match snapshot.status.region == region {
+        true => Some(Timestamp::default()),
+        false => deleted.map(|at| at.plus(ABANDON_AFTER)),
+    }
 }
 
 fn key_with_work(cached: &CachedObject<Snapshot>) -> Option<ObjectRef> {
@@ -112,6 +127,10 @@ impl Reconciler for Transfers {
     }
 
     fn plan(&self, cache: &SnapshotCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        let from = (cache.snapshots.object(key)).and_then(|snapshot| responsible_from(&self.region, snapshot));
+        if from.is_none_or(|from| now < from) {
+            return Plan::converged().with_requeue(from);
+        }
         match cache.snapshots.get(key) {
             Some(cached) if is_wanted(&cached.object) => {
                 Plan::one("it was requested", Step::Take(key.clone(), Arc::clone(&cached.object)))
@@ -150,9 +169,10 @@ impl Reconciler for Transfers {
 
 impl Transfers {
     /// Creates the reconciler for one tenure. `cache` is the one that its controller plans from.
-    pub fn new(files: Files, metrics: SnapshotMetrics, cache: Arc<SharedCache<SnapshotCache>>) -> Self {
+    pub fn new(files: Files, region: &str, metrics: SnapshotMetrics, cache: Arc<SharedCache<SnapshotCache>>) -> Self {
         Self {
             files,
+            region: region.to_owned(),
             metrics,
             cache,
             uploads: FairQueue::default(),
@@ -171,15 +191,46 @@ impl Transfers {
             let slot = self.uploads.acquire(namespace, snapshot.status.bucket.is_some()).await;
             let delay = self.failures.delay(&snapshot.spec.tenant_uid, ctx.clock.mono());
             if delay.is_zero() {
-                return Box::pin(self.take(ctx, namespace, snapshot)).await;
+                return Box::pin(self.take_or_hand_over(ctx, namespace, snapshot)).await;
             }
             drop(slot);
             ctx.clock.sleep(delay).await;
         }
     }
 
-    async fn take(&self, ctx: &StepCtx, namespace: &str, snapshot: &Snapshot) -> Result<StepOutcome, StepError> {
-        let (started, attempt) = (ctx.clock.mono(), AtomicU32::new(0));
+    async fn take_or_hand_over(
+        &self,
+        ctx: &StepCtx,
+        namespace: &str,
+        snapshot: &Snapshot,
+    ) -> Result<StepOutcome, StepError> {
+        let name = project_of_namespace(namespace).unwrap_or_default();
+        let residency = match ctx.objects.api::<Project>().get_opt(name).await {
+            Err(error @ ObjectError::Json { .. }) => {
+                let refusal = SnapshotError::LimitsUnreadable(error.to_string());
+                return Box::pin(self.take(ctx, snapshot, Some(refusal))).await;
+            }
+            project => project?.map(|found| found.object.spec.residency).unwrap_or_default(),
+        };
+        let tenants = ctx.objects.api::<VirtualClusterInstance>().within(namespace).local();
+        let tenant = tenants.get_opt(&snapshot.spec.tenant).await?;
+        let store = tenant.map(|found| found.object.status.store).unwrap_or_default();
+        let region = residency.snapshot_region(&store.region);
+        if region == self.region {
+            let is_refused = residency.is_bound() && snapshot.status.bucket.is_some();
+            return Box::pin(self.take(ctx, snapshot, is_refused.then_some(SnapshotError::OwnBucket))).await;
+        }
+        tracing::info!(namespace, snapshot = snapshot.name(), region, "handing a snapshot over");
+        update_status(ctx, snapshot, |status| region.clone_into(&mut status.region)).await
+    }
+
+    async fn take(
+        &self,
+        ctx: &StepCtx,
+        snapshot: &Snapshot,
+        refusal: Option<SnapshotError>,
+    ) -> Result<StepOutcome, StepError> {
+        let (namespace, started, attempt) = (snapshot.namespace(), ctx.clock.mono(), AtomicU32::new(0));
         let start = update_status(ctx, snapshot, |status| {
             status.attempts += 1;
             (status.phase, status.bytes) = (SnapshotPhase::Running, 0);
@@ -195,10 +246,11 @@ impl Transfers {
             .api_of::<Box<VirtualClusterInstance>>(&VIRTUAL_CLUSTER_INSTANCES);
         let tenant = tenants.within(namespace).get_opt(&snapshot.spec.tenant).await?;
         let tenant = tenant.filter(|tenant| tenant.metadata.uid == snapshot.spec.tenant_uid);
-        let result = match &tenant {
-            None => Err(SnapshotError::TenantDeleted),
-            Some(_) if attempt > MAX_ATTEMPTS => Err(SnapshotError::Interrupted(MAX_ATTEMPTS)),
-            Some(_) => match self.quota(ctx, namespace, snapshot).await {
+        let result = match refusal {
+            _ if tenant.is_none() => Err(SnapshotError::TenantDeleted),
+            Some(error) => Err(error),
+            None if attempt > MAX_ATTEMPTS => Err(SnapshotError::Interrupted(MAX_ATTEMPTS)),
+            None => match self.quota(ctx, namespace, snapshot).await {
                 Ok((used, max)) => within(ctx, UPLOAD_MINUTES, Box::pin(self.upload(ctx, snapshot, used, max))).await,
                 Err(StepError::Unreadable(error)) => Err(SnapshotError::LimitsUnreadable(error.to_string())),
                 Err(error) => return Err(error),
@@ -226,11 +278,9 @@ impl Transfers {
         let outcome = finish.await?;
         if let StepOutcome::Committed(commit) = &outcome {
             self.metrics.finished(snapshot.status.trigger, result.is_ok()).inc();
+            let elapsed = ctx.clock.mono().saturating_sub(started);
             match &result {
-                Ok(_) => self
-                    .metrics
-                    .duration
-                    .observe(ctx.clock.mono().saturating_sub(started).as_secs_f64()),
+                Ok(_) => self.metrics.duration.observe(elapsed.as_secs_f64()),
                 Err(error) => {
                     self.failures.charge(&snapshot.spec.tenant_uid, ctx.clock.mono());
                     tracing::warn!(namespace, snapshot = snapshot.metadata.name, error, "snapshot failed");
@@ -349,16 +399,18 @@ async fn report_progress(ctx: &StepCtx, snapshot: &Snapshot, written: &AtomicU64
     }
 }
 
-/// Changes the latest status of a snapshot. Commits nothing if the snapshot has finished or was deleted.
+/// Changes the latest status of a snapshot. Commits nothing if the snapshot has finished, was deleted or was handed
+/// over.
 async fn update_status(
     ctx: &StepCtx,
     snapshot: &Snapshot,
     change: impl Fn(&mut SnapshotStatus),
 ) -> Result<StepOutcome, StepError> {
     let snapshots = ctx.objects.api::<Snapshot>().within(snapshot.namespace());
+    let is_same = |s: &Snapshot| s.metadata.uid == snapshot.metadata.uid && s.status.region == snapshot.status.region;
     retry_on_conflict(|| async {
         let update = match snapshots.get_opt(snapshot.name()).await? {
-            Some(mut latest) if latest.metadata.uid == snapshot.metadata.uid && is_wanted(&latest) => {
+            Some(mut latest) if is_same(&latest) && is_wanted(&latest) => {
                 change(&mut latest.status);
                 latest.update()?
             }

@@ -2,6 +2,7 @@
 
 use crate::ledger::{Change, Ledger};
 use crate::meter::{Activity, Requests};
+use hanse_api::fleet::TenantStore;
 use hanse_controller::{ObjectRef, StepCtx};
 use hanse_quota::PodRequests;
 use hanse_runtime::clock::timeout;
@@ -32,23 +33,26 @@ pub(crate) struct Sampler(BTreeMap<String, Sample>);
 impl Sampler {
     /// Takes the samples that are due. A tenant cluster that cannot be read keeps its previous requests.
     pub(crate) async fn sample(&mut self, ctx: &StepCtx, ledger: &Ledger, failures: &IntCounter) -> Vec<Change> {
-        let (started, mut changes) = (ctx.clock.mono(), Vec::new());
-        for (_, key, uid) in self.due(ledger, started) {
-            if ctx.clock.mono() >= started + PASS_BUDGET {
-                break;
+        let mut groups = BTreeMap::<Option<u32>, Vec<_>>::new();
+        for (_, key, uid) in self.due(ledger, ctx.clock.mono()) {
+            let stores = ctx.objects.api::<TenantStore>().within(&key.namespace).local();
+            let group = match stores.get_opt(&key.name).await {
+                // It has no key space before it is placed.
+                Ok(None) => continue,
+                Ok(Some(store)) => Some(store.spec.group_id()),
+                Err(_) => None,
+            };
+            let pods = self.0.get(uid).map(|sample| sample.pods).unwrap_or_default();
+            groups.entry(group).or_default().push((key, uid, pods));
+        }
+        let passes = Vec::from_iter(groups.into_values().map(|due| sample_group(ctx, due, failures)));
+        let (mut changes, sampled) = (Vec::new(), futures::future::join_all(passes).await);
+        let due = ctx.clock.mono() + INTERVAL;
+        for ((key, uid, pods), is_read) in sampled.into_iter().flatten() {
+            self.0.insert(uid.to_owned(), Sample { due, pods });
+            if is_read {
+                changes.extend(ledger.observe_requests(key, Requests::new(pods.cpu, pods.memory, pods.gpus)));
             }
-            let (sample, access) = (self.0.entry(uid.to_owned()).or_default(), Access::tenant(uid));
-            let refresh = sample.pods.refresh(ctx.tenants.as_ref(), &access);
-            let result = timeout(ctx.clock.as_ref(), SAMPLE_TIMEOUT, refresh).await;
-            sample.due = ctx.clock.mono() + INTERVAL;
-            if !matches!(result, Ok(Ok(()))) {
-                tracing::warn!(tenant = uid, ?result, "cannot sample the requests of a tenant cluster");
-                failures.inc();
-                continue;
-            }
-            let requests = Requests::new(sample.pods.cpu, sample.pods.memory, sample.pods.gpus);
-            changes.extend(ledger.observe_requests(key, requests));
-            tokio::task::coop::consume_budget().await;
         }
         changes
     }
@@ -72,4 +76,29 @@ impl Sampler {
         due.truncate(MAX_SAMPLES);
         due
     }
+}
+
+/// A tenant cluster, its UID and its requests.
+type Sampled<'a> = (&'a ObjectRef, &'a str, PodRequests);
+
+/// Samples the tenant clusters of one store group, and tells of each whether it was read. Each group has its own
+/// budget, so one that is unavailable takes no samples from the others.
+async fn sample_group<'a>(ctx: &StepCtx, due: Vec<Sampled<'a>>, failures: &IntCounter) -> Vec<(Sampled<'a>, bool)> {
+    let (deadline, mut sampled) = (ctx.clock.mono() + PASS_BUDGET, Vec::new());
+    for (key, uid, mut pods) in due {
+        if ctx.clock.mono() >= deadline {
+            break;
+        }
+        let access = Access::tenant(uid);
+        let refresh = pods.refresh(ctx.tenants.as_ref(), &access);
+        let result = timeout(ctx.clock.as_ref(), SAMPLE_TIMEOUT, refresh).await;
+        let is_read = matches!(result, Ok(Ok(())));
+        if !is_read {
+            tracing::warn!(tenant = uid, ?result, "cannot sample the requests of a tenant cluster");
+            failures.inc();
+        }
+        sampled.push(((key, uid, pods), is_read));
+        tokio::task::coop::consume_budget().await;
+    }
+    sampled
 }

@@ -1,11 +1,11 @@
 //! The phases of one restore. Each can be repeated from its start by another server.
 
 use super::copy::{self, Progress};
-use super::{Failure, Restores};
+use super::{Failure, Restores, working_region};
 use bytes::Bytes;
 use hanse_api::Reason;
-use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::internal::StagingSpace;
+use hanse_api::fleet::{StoreLimits, TenantStore};
 use hanse_api::services::restore::{RESTORED_KEY, RestorePhase, RestoreStatus};
 use hanse_api::services::snapshot::{Snapshot, SnapshotPhase, SnapshotTrigger};
 use hanse_api::services::snapshot_rules::{self, check_version};
@@ -13,8 +13,8 @@ use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::virtual_cluster_instance::{DEFAULT_STORE_LIMITS, store_limits};
 use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, key_of};
-use hanse_state::Access;
 use hanse_state::objects::{ObjectError, Op, Stored, retry_on_conflict};
+use hanse_state::{Access, GroupId};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -44,6 +44,11 @@ pub(super) async fn advance(restores: &Restores, ctx: &StepCtx, key: &ObjectRef)
     // In this order, a staging key space without an active restore belongs to one that has ended.
     let mut store = stores.get_opt(&key.name).await?;
     let tenant = tenants.get_opt(&key.name).await?.map(|tenant| tenant.object);
+    let mut pinned = Box::new(ctx.clone());
+    if let Some(store) = &store {
+        pinned.tenants = ctx.tenants.in_group(GroupId(store.spec.group_id()));
+    }
+    let ctx = &*pinned;
     let restore = tenant.as_ref().and_then(|tenant| tenant.status.restore.clone());
     let restore = restore.filter(|restore| restore.is_active());
     let needed = restore.as_deref().map(staging_id);
@@ -82,7 +87,7 @@ fn abort_reason(tenant: &VirtualClusterInstance, phase: RestorePhase, elapsed: D
         RestorePhase::Replacing | RestorePhase::Completed | RestorePhase::Failed => None,
         _ if tenant.metadata.deletion_timestamp.is_some() => Some("the tenant cluster is being deleted"),
         RestorePhase::Verifying if elapsed > VERIFY_TIMEOUT => {
-            Some("the snapshot was not read in time; check its storage, and that the tenant cluster has a host")
+            Some("the snapshot was not read in time; check its storage, and the tenant cluster's host and store group")
         }
         RestorePhase::Stopping if elapsed > STOP_TIMEOUT => {
             Some("the host did not stop the control plane in time; check that its agent is connected")
@@ -112,7 +117,9 @@ struct Job<'a> {
 impl Job<'_> {
     async fn run_phase(&self) -> Result<StepOutcome, Failure> {
         self.check_abort(&self.tenant)?;
-        let Some(store) = self.store.clone() else {
+        let is_own = working_region(&self.tenant) == Some(self.restores.region.as_str());
+        let is_ready = |store: &Stored<TenantStore>| is_own && store.spec.migration.is_none();
+        let Some(store) = self.store.clone().filter(is_ready) else {
             return Ok(StepOutcome::Converged);
         };
         match self.restore.phase {
@@ -142,6 +149,8 @@ impl Job<'_> {
         store.spec.staging = Some(StagingSpace { id, committed });
         let attempt = self.begin_attempt(&store).await?;
         let staging = self.staging.clone().with_epoch(attempt.cast_unsigned());
+        let (id, fence) = (staging.space.tenant(), attempt.cast_unsigned());
+        ctx.tenants.create(id, fence, StoreLimits::default()).await?;
         let file = self.restores.files.read(&snapshot).await;
         let file = file.map_err(|error| Failure::Fatal(crate::transfers::message(&error)))?;
         let progress = Progress::default();
@@ -183,7 +192,7 @@ impl Job<'_> {
         store.spec.epoch = store.spec.epoch.saturating_add(1);
         self.begin_attempt(&store).await?;
         let (target, progress) = (self.target.clone().with_epoch(store.spec.epoch), Progress::default());
-        let total = self.ctx.tenants.machine().usage(&self.staging)?.live_bytes;
+        let total = self.ctx.tenants.describe(self.staging.space.tenant()).await?.live_bytes;
         let work = copy::replace(self.ctx, &self.staging, &target, &progress);
         self.with_progress(Box::pin(work), &progress, total).await??;
         let stores = self.ctx.objects.api::<TenantStore>().within(&self.key.namespace);
@@ -259,7 +268,7 @@ impl Job<'_> {
         check_version(&self.restore.kubernetes_version, version).map_err(|error| Failure::Fatal(error.0))?;
         // This read fails unless the staging key space is complete.
         copy::get(ctx, &self.staging, RESTORED_KEY.as_bytes()).await?;
-        let usage = ctx.tenants.machine().usage(&self.staging)?;
+        let usage = ctx.tenants.describe(self.staging.space.tenant()).await?;
         let limits = store_limits(&tenant.metadata).unwrap_or(DEFAULT_STORE_LIMITS);
         for (unit, used, limit) in [
             ("bytes", usage.live_bytes, limits.bytes),
@@ -313,12 +322,13 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// Reads the tenant cluster again. Fails with a conflict unless this restore is still in the same phase.
+    /// Reads the tenant cluster again. Fails with a conflict unless this restore is still in the same phase and region.
     async fn reload(&self) -> Result<Box<Stored<VirtualClusterInstance>>, StepError> {
         let tenants = self.ctx.objects.api::<VirtualClusterInstance>();
         let found = tenants.within(&self.key.namespace).get_opt(&self.key.name).await?;
         let is_same = |now: &RestoreStatus| now.id == self.restore.id && now.phase == self.restore.phase;
         let found = found.filter(|tenant| tenant.status.restore.as_deref().is_some_and(is_same));
+        let found = found.filter(|tenant| working_region(tenant) == working_region(&self.tenant));
         found.map(Box::new).ok_or_else(|| self.conflict())
     }
 

@@ -5,6 +5,7 @@
 //!
 //! **Guarantees.** Before that transaction, the tenant's data is unchanged. After it, the restore needs only the
 //! replicated store, so any server can finish it. Each attempt fences the earlier ones.
+//! The staging key space is in the tenant's store group, and no migration runs while it exists.
 //!
 //! - `job`: the phases of one restore.
 //! - `copy`: moves keys from a file or from another key space.
@@ -20,7 +21,7 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::fleet::TenantStore;
 use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::services::restore::RestoreStatus;
+use hanse_api::services::restore::RestorePhase;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::{Cache, Handlers, KindCache, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_runtime::metrics::{self, Histogram, IntCounterVec, MetricFamily, Registry, register};
@@ -61,6 +62,8 @@ impl From<StoreError> for Failure {
 #[derive(Clone)]
 pub struct Restores {
     files: Files,
+    /// Region of the lease. Empty for the fleet, which also ends the restores of a region that does not finish them.
+    region: String,
     /// Namespaces of the projects for which a snapshot is being read.
     reading: Arc<Mutex<BTreeSet<String>>>,
     results: IntCounterVec,
@@ -95,10 +98,17 @@ impl Restores {
         let duration = metrics::histogram("hanse_restore_duration_seconds", help, buckets);
         Self {
             files,
+            region: String::new(),
             reading: Arc::default(),
             results: register(registry, results),
             duration: register(registry, duration),
         }
+    }
+
+    /// Returns the reconciler for the lease of `region`.
+    pub(crate) fn for_region(&self, region: &str) -> Self {
+        let region = region.to_owned();
+        Self { region, ..self.clone() }
     }
 
     fn take_turn<'a>(&'a self, namespace: &'a str) -> Option<Turn<'a>> {
@@ -107,22 +117,32 @@ impl Restores {
     }
 }
 
+/// Returns the region that runs the current phase of a tenant cluster's active restore. It is empty for the fleet.
+pub(crate) fn working_region(tenant: &VirtualClusterInstance) -> Option<&str> {
+    let restore = tenant.status.restore.as_deref().filter(|restore| restore.is_active())?;
+    match restore.phase == RestorePhase::Verifying && !restore.snapshot_region.is_empty() {
+        true => Some(&restore.snapshot_region),
+        false => Some(&tenant.status.store.region),
+    }
+}
+
 /// The tenant clusters that have an unfinished restore or a staging key space. Steps read everything else from the
 /// store, because a stale view must never cause a key space to be replaced or dropped.
 #[derive(Debug, Default)]
 pub struct RestoreCache {
-    active: KindCache<bool>,
+    /// Results of `working_region`.
+    active: KindCache<Option<String>>,
     staged: KindCache<bool>,
 }
 
 impl RestoreCache {
     fn has_work(&self, key: &ObjectRef) -> bool {
-        [self.active.object(key), self.staged.object(key)].contains(&Some(&true))
+        self.active.object(key).is_some_and(Option::is_some) || self.staged.object(key) == Some(&true)
     }
 
     pub(crate) fn gauges(&self) -> Vec<MetricFamily> {
         let help = "Restores that have not ended. It is 0 except on the fleet coordinator.";
-        let count = self.active.objects().filter(|is_active| **is_active).count();
+        let count = self.active.objects().flatten().count();
         vec![metrics::gauge_value("hanse_restores_in_progress", help, count as u64)]
     }
 }
@@ -134,7 +154,7 @@ impl Cache for RestoreCache {
         Handlers::<Self>::default()
             .on(VIRTUAL_CLUSTER_INSTANCES, |c, delta| {
                 c.active.summarize(delta, |vci: &VirtualClusterInstance| {
-                    vci.status.restore.as_deref().is_some_and(RestoreStatus::is_active)
+                    working_region(vci).map(str::to_owned)
                 });
                 c.has_work(&delta.key).then(|| delta.key.clone())
             })
@@ -161,12 +181,13 @@ impl Reconciler for Restores {
     }
 
     fn keys(&self, cache: &RestoreCache) -> Vec<ObjectRef> {
-        let keys = cache.active.iter().chain(cache.staged.iter()).map(|(key, _)| key);
-        keys.filter(|key| cache.has_work(key)).cloned().collect()
+        let keys = [cache.active.object_refs(), cache.staged.object_refs()].concat();
+        keys.into_iter().filter(|key| cache.has_work(key)).collect()
     }
 
     fn plan(&self, cache: &RestoreCache, key: &ObjectRef, now: Timestamp) -> Plan<ObjectRef> {
-        if !cache.has_work(key) {
+        let is_own = self.region.is_empty() || cache.active.object(key).and_then(Option::as_ref) == Some(&self.region);
+        if !is_own || !cache.has_work(key) {
             return Plan::converged();
         }
         Plan::one("a restore is in progress", key.clone()).with_requeue(Some(now.plus(POLL_INTERVAL)))

@@ -80,7 +80,7 @@ impl World {
         };
         let ctx = StepCtx {
             objects: Objects::new(open(GroupId::MANAGEMENT)),
-            tenants: open(GroupId::TENANTS),
+            tenants: hanse_state::LocalKeySpaces::shared(open(GroupId::TENANTS)),
             sealer: Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap(),
             // This token is valid until the lease is first written.
             fence: Fence {
