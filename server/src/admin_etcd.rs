@@ -16,19 +16,22 @@ use hanse_api::Timestamp;
 use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::intent::KeyPair;
 use hanse_api::name::project_namespace;
+use hanse_consensus::{Node, ReplicatedStore};
 use hanse_etcd::{AccessPolicy, ClientAuthorizer, EtcdListener, ListenerSettings, ListenerTls};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::pki::{self, Ca, LeafSpec, PkiError};
 use hanse_runtime::supervisor::{Supervisor, error_chain};
 use hanse_state::objects::Objects;
-use hanse_state::{Access, Store};
+use hanse_state::{Access, GroupId, Store, StoreError};
 use hanse_tunnel::identity::Identity;
 use rustls::pki_types::CertificateDer;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 
 /// Lifetime of a client certificate in days. It cannot be revoked.
 const CERT_VALIDITY_DAYS: u32 = 1;
@@ -40,23 +43,27 @@ pub(crate) fn open(
     config: &ServerConfig,
     listener: TcpListener,
     tls: ListenerTls,
-    store: Arc<dyn Store>,
+    node: &Node,
     objects: Objects,
     supervisor: &Supervisor,
     clock: &SharedClock,
 ) {
-    let server_key = tls.key.clone();
+    let (server_key, stores) = (tls.key.clone(), node.stores());
     let etcd_listener = EtcdListener {
         socket: listener.into(),
         tls: Some(tls),
-        access_policy: AccessPolicy::ByCertificate(Arc::new(TenantCertAuthorizer { objects, server_key })),
+        access_policy: AccessPolicy::ByCertificate(Arc::new(TenantCertAuthorizer {
+            objects,
+            server_key,
+            stores,
+        })),
         admin: None,
         settings: ListenerSettings {
             spool: Some(config.data_dir.join("snapshots")),
             ..ListenerSettings::default()
         },
     };
-    etcd_listener::spawn_listener(etcd_listener, store, "admin etcd endpoint", supervisor, clock);
+    etcd_listener::spawn_listener(etcd_listener, node.tenants(), "admin etcd endpoint", supervisor, clock);
 }
 
 /// Authorizes a client for the key space of the tenant cluster that its certificate names.
@@ -64,6 +71,7 @@ struct TenantCertAuthorizer {
     objects: Objects,
     /// This server's private key, in PEM format.
     server_key: String,
+    stores: watch::Receiver<BTreeMap<GroupId, Arc<ReplicatedStore>>>,
 }
 
 impl fmt::Debug for TenantCertAuthorizer {
@@ -134,6 +142,15 @@ impl ClientAuthorizer for TenantCertAuthorizer {
         tracing::info!(project, tenant, "an administrator connected to a tenant's store");
         Ok(Access::tenant(store.object.spec.tenant))
     }
+
+    fn store(&self, access: &Access) -> Result<Arc<dyn Store>, BoxError> {
+        let stores = self.stores.borrow();
+        let mut groups = stores.range(GroupId::TENANTS..).map(|(_, store)| store);
+        let owner = groups.rfind(|store| !matches!(store.machine().check_open(access), Err(StoreError::NotOwner(_))));
+        let remedy = "this server has no replica of the tenant cluster's data: use a server of its store group (see \
+                      `hanse store-group list`), or wait until its move has ended";
+        Ok(Arc::clone(owner.ok_or(remedy)?) as _)
+    }
 }
 
 /// Returns true if a certificate was issued before a tenant's store was `created`, and so for an earlier tenant cluster
@@ -201,7 +218,7 @@ mod tests {
     use hanse_runtime::pki::load_certs;
     use hanse_runtime::rng::SystemRng;
     use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
-    use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
+    use hanse_state::{LocalStore, LocalStoreDeps};
     use hanse_tunnel::testing::TestPki;
     use std::time::Duration;
 
@@ -234,7 +251,12 @@ mod tests {
             supervisor: Supervisor::default(),
         };
         let objects = Objects::new(LocalStore::open(GroupId::MANAGEMENT, deps).unwrap());
-        let authorizer = TenantCertAuthorizer { objects, server_key };
+        let stores = watch::channel(BTreeMap::new()).1;
+        let authorizer = TenantCertAuthorizer {
+            objects,
+            server_key,
+            stores,
+        };
         for cert in forged {
             let error = authorizer.authorize(&der(&cert)).await.unwrap_err();
             assert!(error.to_string().contains("not issued for this server"), "{error}");

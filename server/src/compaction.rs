@@ -6,10 +6,12 @@
 use crate::config::HistorySection;
 use crate::standalone::RevisionHistory;
 use futures::StreamExt;
-use hanse_consensus::Node;
+use futures::stream::FuturesUnordered;
+use hanse_consensus::{GroupId, Node};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::{Access, KeySpace, Role, Store, StoreError};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,27 +22,41 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of compactions in flight, so that a throttled tenant does not hold up the others.
 const MAX_CONCURRENT_COMPACTIONS: usize = 16;
 
-/// Starts the compaction tasks of both groups.
+/// Starts the compaction of the groups of which this server has a replica.
 pub(crate) fn spawn(settings: HistorySection, node: &Node, clock: &SharedClock, supervisor: &Supervisor) {
-    let groups: [(Arc<dyn Store>, u64); 2] = [
-        (node.management(), settings.management_seconds),
-        (node.tenants(), settings.tenant_seconds),
-    ];
-    for (store, seconds) in groups {
-        let (kind, clock) = (TaskKind::BestEffort, Arc::clone(clock));
-        let stop = supervisor.shutdown_token().phase(kind.phase());
-        let name = format!("compaction of group {}", store.machine().group());
-        supervisor.spawn(kind, name, async move {
-            stop.run_until_cancelled(run(store.as_ref(), Duration::from_secs(seconds), &clock))
-                .await;
-            Ok(())
-        });
+    let (kind, node, clock) = (TaskKind::BestEffort, node.clone(), Arc::clone(clock));
+    let stop = supervisor.shutdown_token().phase(kind.phase());
+    supervisor.spawn(kind, "compaction", async move {
+        stop.run_until_cancelled(run_all(settings, &node, &clock)).await;
+        Ok(())
+    });
+}
+
+/// Runs one loop per group, so that a group without quorum does not hold up the others.
+async fn run_all(settings: HistorySection, node: &Node, clock: &SharedClock) {
+    let (mut stores, mut started, mut loops) = (node.stores(), BTreeSet::new(), FuturesUnordered::new());
+    loop {
+        let groups = Vec::from_iter(stores.borrow_and_update().keys().copied());
+        for group in groups.into_iter().filter(|group| started.insert(*group)) {
+            let seconds = match group {
+                GroupId::MANAGEMENT => settings.management_seconds,
+                _ => settings.tenant_seconds,
+            };
+            loops.push(run(node, group, Duration::from_secs(seconds), clock));
+        }
+        tokio::select! {
+            Some(group) = loops.next() => { started.remove(&group); }
+            Ok(()) = stores.changed() => {}
+            else => return,
+        }
     }
 }
 
-async fn run(store: &dyn Store, retention: Duration, clock: &SharedClock) {
+/// Compacts `group`, and returns it when this server no longer has a replica.
+async fn run(node: &Node, group: GroupId, retention: Duration, clock: &SharedClock) -> GroupId {
     let mut history = RevisionHistory::default();
-    loop {
+    while let Some(store) = node.store(group) {
+        let store: &dyn Store = store.as_ref();
         history.record(clock.mono(), store.revision());
         if let Some(revision) = history.revision_before(retention, clock.mono())
             && store.status().role == Role::Leader
@@ -53,13 +69,14 @@ async fn run(store: &dyn Store, retention: Duration, clock: &SharedClock) {
             .sleep(MAX_CHECK_INTERVAL.min(retention / CHECKS_PER_RETENTION))
             .await;
     }
+    group
 }
 
 async fn compact(store: &dyn Store, space: KeySpace, revision: i64) {
     let access = Access { space, epoch: None };
     match store.compact(&access, revision).await {
-        // The key space was compacted or dropped in the meantime.
-        Ok(_) | Err(StoreError::Compacted { .. } | StoreError::Fenced { .. }) => {}
+        // The key space was compacted, dropped or moved in the meantime.
+        Ok(_) | Err(StoreError::Compacted { .. } | StoreError::Fenced { .. } | StoreError::NotOwner { .. }) => {}
         Err(error) => tracing::warn!(
             keyspace = access.space.tenant(),
             %error,

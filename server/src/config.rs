@@ -71,6 +71,9 @@ pub struct ServerConfig {
     /// Default storage for snapshots, and the storage for scheduled backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<StorageSection>,
+    /// Storage inside this server's region, for the snapshots and backups of regional store groups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub regional_storage: Option<StorageSection>,
     /// Scheduled backups. Disabled if the section is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupSection>,
@@ -426,8 +429,8 @@ impl Validate for ServerConfig {
         self.validate_members(errors);
         self.validate_bootstrap(errors);
         self.validate_oidc(errors);
-        if let Some(storage) = &self.storage {
-            storage.validate(&self.data_dir, errors);
+        for (name, section) in [("storage", &self.storage), ("regional_storage", &self.regional_storage)] {
+            section.iter().for_each(|s| s.validate(name, &self.data_dir, errors));
         }
         if let Some(backup) = &self.backup {
             backup.validate(self.storage.is_some(), errors);

@@ -5,7 +5,8 @@
 //! - [`membership`] founds, joins and recovers the Raft groups, and places their leaders.
 //! - [`keys`] loads and rotates certificates and keys.
 //! - [`relay`] serves the calls of agents and nodes, and relays them between servers.
-//! - [`backup`] takes and restores backups. `compaction` removes old revisions of both groups.
+//! - `stores` takes each call for a tenant's data to the store group that has it.
+//! - [`backup`] takes and restores backups. `compaction` removes old revisions of every group.
 //! - [`readiness`] decides when a started server may receive traffic. `systemd` reports that it is ready.
 //! - [`status`], [`diagnostics`] and `metrics` report to `hanse status`, `hanse doctor` and Prometheus.
 //! - `drill` isolates a region for a drill, and measures what the other regions serve meanwhile.
@@ -40,6 +41,7 @@ mod snapshots;
 pub mod standalone;
 mod startup;
 pub mod status;
+mod stores;
 mod systemd;
 
 pub use config::ServerConfig;

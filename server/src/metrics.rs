@@ -25,8 +25,10 @@ pub(crate) async fn start(
     let node = node.clone();
     metrics::register_callback(registry, "raft", move || {
         let mut families = peer_families(&node);
-        families.extend(group_families("management", &*node.management()));
-        families.extend(group_families("tenants", &*node.tenants()));
+        let stores = node.stores().borrow().clone();
+        for (id, store) in stores {
+            families.extend(group_families(&node.group_name(id), &*store));
+        }
         let help = "Size of the engine's files and memtables in bytes, including the Raft log.";
         families.push(gauge_value(
             "etcd_mvcc_db_total_size_in_bytes",
@@ -96,18 +98,22 @@ fn group_families(group: &str, store: &dyn Store) -> [MetricFamily; 4] {
 
 /// Returns this server's view of the other members, from the status requests that it sends anyway.
 fn peer_families(node: &Node) -> Vec<MetricFamily> {
-    let (round_trips, voters) = (node.round_trips().current(), node.membership().voters);
-    let reachable = voters
-        .iter()
-        .filter(|id| **id == node.id() || round_trips.contains_key(id));
-    let mut families = vec![
-        gauge_value("hanse_raft_voters", "Number of voters.", voters.len() as u64),
-        gauge_value(
-            "hanse_raft_reachable_voters",
-            "Number of voters that respond to this server, including itself.",
-            reachable.count() as u64,
-        ),
-    ];
+    let (round_trips, mut families) = (node.round_trips().current(), Vec::new());
+    let groups = Vec::from_iter(node.stores().borrow().keys().copied());
+    for (group, voters) in groups
+        .into_iter()
+        .filter_map(|id| Some((id, node.group_membership(id)?.voters)))
+    {
+        let reachable = voters
+            .iter()
+            .filter(|id| **id == node.id() || round_trips.contains_key(id));
+        let help = "Number of voters that respond to this server, including itself.";
+        let gauges = [
+            gauge_value("hanse_raft_voters", "Number of voters.", voters.len() as u64),
+            gauge_value("hanse_raft_reachable_voters", help, reachable.count() as u64),
+        ];
+        families.extend(gauges.map(|family| with_label(family, "group", &node.group_name(group))));
+    }
     // A server that rejoins may briefly have two IDs.
     let mut peers = BTreeMap::<String, Option<Duration>>::new();
     for (id, member) in node.members().into_iter().filter(|(id, _)| *id != node.id()) {

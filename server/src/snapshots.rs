@@ -14,7 +14,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// Returns the controllers' access to the files of snapshots.
-pub(crate) fn files(backups: &Arc<LiveBackups>, storage: &ServerStorage, gateway: &Gateway) -> Files {
+pub(crate) fn files(backups: &Arc<LiveBackups>, storage: &ServerStorage, gateway: &Gateway, region: &str) -> Files {
     let sources = LocalSources {
         backups: Arc::clone(backups),
         // The thread of a cancelled snapshot may still be running when the next one starts.
@@ -22,6 +22,7 @@ pub(crate) fn files(backups: &Arc<LiveBackups>, storage: &ServerStorage, gateway
         gateway: gateway.clone(),
     };
     Files {
+        region: region.to_owned(),
         storages: storage.storages.clone(),
         sources: Arc::new(sources),
     }

@@ -16,9 +16,10 @@ use crate::gateway_settings::{audit_sinks, identity_providers, limits};
 use crate::keys::certificates;
 use crate::keys::rotation::KeyRotation;
 use crate::keys::secrets::{Secrets, agent_authority, fingerprint, read_secrets, tls_pem, tunnel_credentials};
+use crate::membership::groups::StoreGroups;
 use crate::membership::join::JoinHandler;
 use crate::membership::recovery::{self, RejoinRecord, server_config};
-use crate::membership::{founding, leader_placement, objects, shared_settings};
+use crate::membership::{founding, leader_placement, objects, shared_settings, voters};
 use crate::readiness::await_agents;
 use crate::relay::agent_budget::AgentBudgets;
 use crate::relay::agent_sync::RegistrySync;
@@ -26,6 +27,7 @@ use crate::relay::tunnel_handlers::TunnelHandlers;
 use crate::relay::{node_relay, peer_relay};
 use crate::signals;
 use crate::status::{self, LiveStatus};
+use crate::stores::{Directory, RoutedKeySpaces, Router, TenantEtcd};
 use crate::systemd;
 use hanse_api::fleet::ServerSpec;
 use hanse_api::fleet::diagnostics::facts::DIRECTORY_SETTING;
@@ -50,6 +52,7 @@ use hanse_runtime::rng::{SharedRng, SystemRng};
 use hanse_runtime::shutdown::Shutdown;
 use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
 use hanse_runtime::telemetry;
+use hanse_state::KeySpaces;
 use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
 use hanse_state::objects::Objects;
 use hanse_state::sealed::SealedStore;
@@ -121,7 +124,12 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
     let sealed = Vec::from_iter(kinds::ALL.iter().copied().filter(|kind| kind.traits.sealed));
     let store = SealedStore::new(node.management(), &sealed, secrets.sealer.clone(), context.rng.clone());
     let author = server_author(&config.name, &context.clock, &context.rng);
+    let mut manager = Manager::default();
+    let directory = manager.cache(Directory::default());
+    let router = Router::new(&node, directory, &context.clock, &context.metrics);
     let startup = Startup {
+        key_spaces: RoutedKeySpaces::start(&router),
+        router,
         config: &config,
         context: &context,
         secrets: &secrets,
@@ -132,7 +140,7 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
         supervisor: &context.supervisor,
         objects: &Objects::new(Arc::new(store)).with_author(author),
     };
-    let outcome = startup.serve(engine, gateway_listener).await;
+    let outcome = startup.serve(engine, gateway_listener, manager).await;
     // The consensus layer transfers leadership in its own shutdown phase.
     context.supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
     hanse_runtime::traces::shut_down().await;
@@ -251,6 +259,7 @@ fn settings(config: &ServerConfig, secrets: &Secrets) -> Settings {
     }
     Settings {
         flow_control: limits,
+        max_learners: voters::MAX_LEARNERS,
         peer_keys: Some(secrets.member_keys.peer_keys()),
         renewing: Some(secrets.certificate.clone()),
         heartbeat: Duration::from_millis(config.raft.heartbeat_ms),
@@ -267,6 +276,8 @@ struct Startup<'a> {
     context: &'a ProcessContext,
     secrets: &'a Secrets,
     node: &'a Node,
+    router: Arc<Router>,
+    key_spaces: Arc<dyn KeySpaces>,
     objects: &'a Objects,
     clock: &'a SharedClock,
     rng: &'a SharedRng,
@@ -275,7 +286,7 @@ struct Startup<'a> {
 }
 
 impl Startup<'_> {
-    async fn serve(&self, engine: SharedEngine, gateway_listener: TcpListener) -> Result<(), ServerError> {
+    async fn serve(&self, engine: SharedEngine, listener: TcpListener, manager: Manager) -> Result<(), ServerError> {
         let (credentials, signer) = credentials_and_signer(self.secrets)?;
         self.open_admin_etcd().await?;
         let (backups, storage) = self.start_backups(engine).await?;
@@ -286,7 +297,7 @@ impl Startup<'_> {
             server: self.config.name.clone(),
             region: self.config.region.clone(),
             objects: self.objects.clone(),
-            tenants: self.node.tenants(),
+            tenants: Arc::clone(&self.key_spaces),
             hub: Arc::clone(&hub) as _,
             signer: Arc::clone(&signer),
             clock: Arc::clone(self.clock),
@@ -311,11 +322,11 @@ impl Startup<'_> {
             limits: limits(self.config),
         });
         node_relay::start(&hub, &handlers, gateway.authorizer(), self.metrics, self.supervisor);
-        self.listen(&gateway, gateway_listener)?;
+        self.listen(&gateway, listener)?;
         let clusters = cluster_api(self.context, &hub, &signer);
         let argocd = crate::argocd::controller(self.config, self.secrets, &gateway, Arc::clone(&clusters));
-        let files = crate::snapshots::files(&backups, &storage, &gateway);
-        let mut manager = register_services(self.context, &gateway, argocd, files);
+        let files = crate::snapshots::files(&backups, &storage, &gateway, &self.config.region);
+        let mut manager = register_services(manager, self.context, &gateway, argocd, files);
         let node = self.node.clone();
         let deps = RegionsDeps {
             lost_servers: Box::new(move || node.lost_members()),
@@ -323,7 +334,7 @@ impl Startup<'_> {
             tenant_domain: self.config.gateway.tenant_domain.clone(),
             server: self.config.name.clone(),
             objects: self.objects.clone(),
-            tenants: self.node.tenants(),
+            tenants: Arc::clone(&self.key_spaces),
             hub: Arc::clone(&hub) as _,
             nodes: self.register_nodes(&mut manager, &gateway, clusters)?,
             inspector: gateway.inspector(),
@@ -385,7 +396,7 @@ impl Startup<'_> {
         let regions = Arc::new(OnceLock::new());
         Ok(Arc::new(TunnelHandlers {
             etcd: self.instrumented_etcd(Arc::clone(&regions)),
-            tenants: self.node.tenants(),
+            tenants: Arc::clone(&self.key_spaces),
             objects: self.objects.clone(),
             authority: agent_authority(self.config, self.secrets),
             clock: Arc::clone(self.clock),
@@ -468,16 +479,8 @@ impl Startup<'_> {
             revoked: None,
             renewing: Some(self.secrets.certificate.clone()),
         };
-        let (tenants, supervisor, clock) = (self.node.tenants(), self.supervisor, self.clock);
-        admin_etcd::open(
-            self.config,
-            listener,
-            tls,
-            tenants,
-            self.objects.clone(),
-            supervisor,
-            clock,
-        );
+        let (objects, supervisor) = (self.objects.clone(), self.supervisor);
+        admin_etcd::open(self.config, listener, tls, self.node, objects, supervisor, self.clock);
         tracing::info!(address = %store.listen, "the admin etcd endpoint is open");
         Ok(())
     }
@@ -505,6 +508,7 @@ impl Startup<'_> {
             &self.secrets.keyring,
             inbox,
         ));
+        backups.serve_members();
         let deps = hanse_storage::StorageDeps {
             sealer: self.secrets.sealer.clone(),
             clock: Arc::clone(self.clock),
@@ -524,12 +528,16 @@ impl Startup<'_> {
     }
 
     /// Creates the tenants' etcd service, which enforces their compute quotas, and registers the store's metrics.
-    fn instrumented_etcd(&self, regions: Arc<OnceLock<Regions>>) -> hanse_etcd::Services {
+    fn instrumented_etcd(&self, regions: Arc<OnceLock<Regions>>) -> Arc<TenantEtcd> {
         let directory: hanse_quota::Directory =
             Box::new(move |tenant: &str| regions.get()?.hosts().quota_subject(tenant));
         let (objects, clock) = (Objects::new(Arc::clone(self.objects.store())), Arc::clone(self.clock));
-        let store = hanse_quota::QuotaStore::new(self.node.tenants(), objects, directory, clock, self.metrics);
-        let (services, calls) = hanse_etcd::services_with_metrics(Arc::new(store));
+        let (spaces, calls) = (Arc::clone(&self.key_spaces), Arc::<hanse_etcd::GrpcMetrics>::default());
+        let quota = hanse_quota::QuotaStore::new(self.node.tenants(), spaces, objects, directory, clock, self.metrics);
+        let shared = Arc::clone(&calls);
+        let build = move |store| hanse_etcd::services_with_metrics(Arc::new(quota.with_store(store)), shared.clone());
+        let services = TenantEtcd::start(&self.router, Box::new(build));
+        spawn_until_shutdown(self.context, "etcd services", Arc::clone(&services).release_replicas());
         let (metrics_node, data_dir) = (self.node.clone(), self.config.data_dir.clone());
         metrics::register_callback(self.metrics, "store", move || {
             let own = recovery::metric_families(&data_dir);
@@ -595,7 +603,7 @@ impl Startup<'_> {
         }
     }
 
-    /// Starts the tasks for Server object cleanup, join progress and leader placement.
+    /// Starts the tasks for Server object cleanup, join progress, leader placement, store groups and voters.
     fn spawn_membership_tasks(&self) {
         let spawn = |kind: TaskKind, name: &'static str, task: futures::future::BoxFuture<'static, _>| {
             self.supervisor.spawn(kind, name, task);
@@ -608,9 +616,18 @@ impl Startup<'_> {
         spawn(kind, "server cleanup", Box::pin(sweep));
         let progress = objects::log_join_progress(self.node.clone(), clock(), stop(kind));
         spawn(kind, "join progress", Box::pin(progress));
-        let leaders =
-            leader_placement::run_leader_placement(self.node.clone(), self.objects.clone(), clock(), stop(kind));
-        spawn(kind, "leader placement", Box::pin(leaders));
+        let groups = StoreGroups {
+            server: self.config.name.clone(),
+            region: self.config.region.clone(),
+            node: self.node.clone(),
+            objects: self.objects.clone(),
+            clock: clock(),
+        };
+        let leaders = leader_placement::run(self.node.clone(), self.objects.clone(), clock(), groups.region.clone());
+        spawn_until_shutdown(self.context, "leader placement", leaders);
+        spawn_until_shutdown(self.context, "store groups", groups.run());
+        let voters = voters::run(self.node.clone(), self.objects.clone(), clock());
+        spawn_until_shutdown(self.context, "choice of voters", voters);
     }
 
     /// Bootstraps or joins the cluster and creates the initial objects. This runs in the background, so the other
@@ -669,14 +686,14 @@ fn cluster_api(context: &ProcessContext, hub: &Arc<Hub>, signer: &Arc<Signer>) -
     })
 }
 
-/// Returns a manager with the controllers of the installation's services.
+/// Adds the controllers of the installation's services.
 fn register_services(
+    mut manager: Manager,
     context: &ProcessContext,
     gateway: &Gateway,
     argocd: hanse_argocd::ArgoCd,
     files: hanse_snapshots::Files,
 ) -> Manager {
-    let mut manager = Manager::default();
     hanse_quota::register(&mut manager);
     hanse_usage::register(&mut manager, &context.metrics);
     hanse_snapshots::register(&mut manager, files, &context.metrics);

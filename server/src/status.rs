@@ -8,12 +8,14 @@ use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use hanse_api::fleet::diagnostics::{facts::Health, rules};
-use hanse_api::fleet::{RoundTrip, Server, ServerStatus};
-use hanse_consensus::{ClusterMembership, MemberStatus, Node, NodeId};
+use hanse_api::fleet::store_group::StoreGroup;
+use hanse_api::fleet::{ReplicaStatus, RoundTrip, Server, ServerStatus};
+use hanse_consensus::{ClusterMembership, GROUPS, GroupId, MemberStatus, Node, NodeId};
 use hanse_gateway::{ClusterStatus, MembershipError};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{self, Registry};
 use hanse_runtime::rng::SharedRng;
+use hanse_state::Store as _;
 use hanse_state::objects::{Objects, Stored};
 use hanse_tunnel::{AgentHub, Hub};
 use serde::{Deserialize, Serialize};
@@ -75,8 +77,14 @@ pub(crate) async fn servers(node: &Node, objects: &Objects) -> Vec<Server> {
         tracing::warn!(%error, "cannot list the servers");
         Vec::new()
     });
+    let mut mirrored = Vec::from(GROUPS.map(|group| group.0));
+    let is_mirrored = |group: &StoreGroup| group.status.established && !group.spec.is_regional();
+    match objects.api().local().select(is_mirrored).await {
+        Ok(groups) => mirrored.extend(groups.iter().map(|group| group.status.id)),
+        Err(error) => tracing::warn!(%error, "cannot list the store groups"),
+    }
     let (live, membership) = (node.cluster_status().await, node.membership());
-    let describe = |server: Stored<Server>| with_live_status(server.object, &live, &membership);
+    let describe = |server: Stored<Server>| with_live_status(server.object, &live, &membership, &mirrored);
     registered.into_iter().map(describe).collect()
 }
 
@@ -126,6 +134,11 @@ struct StatusExtra {
     /// Round-trip time to each peer, in microseconds.
     #[serde(default)]
     round_trips: BTreeMap<NodeId, u64>,
+    #[serde(default)]
+    replicas: Vec<ReplicaStatus>,
+    /// Free disk space above the store's reserve.
+    #[serde(default)]
+    free_bytes: Option<u64>,
     /// Time of the server's clock. Only [`diagnostics`] reads this and the health.
     #[serde(skip_deserializing)]
     clock_millis: i64,
@@ -134,6 +147,53 @@ struct StatusExtra {
     /// Read by [`crate::keys::rotation`].
     #[serde(skip_deserializing)]
     keyring: KeyReport,
+}
+
+/// The number and total size of the key spaces of each group, and the monotonic time until which they are reused.
+type SharedTotals = parking_lot::Mutex<(BTreeMap<GroupId, (u64, u64)>, Duration)>;
+
+/// Describes this server's replicas of store groups.
+fn replicas(node: &Node, totals: &SharedTotals, clock: &SharedClock) -> Vec<ReplicaStatus> {
+    let stores = node.stores().borrow().clone().split_off(&GroupId::TENANTS);
+    let (mut totals, began) = (totals.lock(), clock.mono());
+    if began >= totals.1 {
+        let counted = BTreeMap::from_iter(stores.iter().map(|(id, store)| {
+            let spaces = store.machine().tenants();
+            (
+                *id,
+                (
+                    spaces.len() as u64,
+                    spaces.iter().map(|(_, space)| space.live_bytes).sum(),
+                ),
+            )
+        }));
+        // Counting visits every key space, so it gets about 1 % of the time.
+        *totals = (
+            counted,
+            began + SAMPLE_LIFETIME.min(clock.mono().saturating_sub(began) * 100),
+        );
+    }
+    let described = stores.into_iter().map(|(id, store)| {
+        let ClusterMembership { members, voters, .. } = node.group_membership(id).unwrap_or_default();
+        let names = |votes: bool| {
+            let matching = members.iter().filter(|(id, _)| voters.contains(id) == votes);
+            Vec::from_iter(matching.map(|(_, info)| info.member.name.clone()))
+        };
+        let (tenants, bytes) = totals.0.get(&id).copied().unwrap_or_default();
+        ReplicaStatus {
+            group: id.0,
+            name: node.group_name(id),
+            voters: names(true),
+            learners: names(false),
+            tenants,
+            bytes,
+            last_write: store.machine().last_write().unwrap_or_else(|error| {
+                tracing::warn!(%id, %error, "cannot read the state of a store group");
+                None
+            }),
+        }
+    });
+    described.collect()
 }
 
 /// Includes this server's agents, round-trip times, health and the digests of its settings in its status responses.
@@ -145,14 +205,17 @@ pub(crate) fn report_extra(
     clock: SharedClock,
     keyring: impl Fn() -> KeyReport + Send + Sync + 'static,
 ) {
-    let round_trips = node.round_trips();
+    let (round_trips, own, totals) = (node.round_trips(), node.clone(), SharedTotals::default());
     node.set_status_extra(move || {
         let agents = connected_agents(hub.as_ref())
             .into_iter()
             .take(MAX_REPORTED_AGENTS)
             .collect();
         let in_micros = |(id, time): (NodeId, Duration)| (id, u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+        let disk = health.borrow().disk;
         let extra = StatusExtra {
+            replicas: replicas(&own, &totals, &clock),
+            free_bytes: disk.map(|disk| disk.free_bytes.saturating_sub(crate::files::LOW_FREE_SPACE)),
             agents,
             settings: settings.clone(),
             clock_millis: clock.wall().as_millis(),
@@ -230,17 +293,26 @@ fn reported_round_trips(member: &MemberStatus, live: &[MemberStatus]) -> Vec<Rou
 }
 
 /// Fills in the status of a Server object.
-fn with_live_status(mut server: Server, live: &[MemberStatus], membership: &ClusterMembership) -> Server {
+fn with_live_status(
+    mut server: Server,
+    live: &[MemberStatus],
+    membership: &ClusterMembership,
+    mirrored: &[u32],
+) -> Server {
     let member = live.iter().find(|member| member.id == server.spec.id);
+    let extra = member.and_then(|member| serde_json::from_slice::<StatusExtra>(&member.extra).ok());
+    let extra = extra.unwrap_or_default();
     server.status = member.map_or_else(ServerStatus::default, |member| ServerStatus {
         online: member.online,
-        role: objects::reported_role(membership, member.id, &member.groups),
+        role: objects::reported_role(membership, member.id, &member.groups, mirrored),
         address: member.address.clone(),
         version: member.version.clone(),
         groups: member.groups.clone(),
         agents: reported_agents(member),
         differing_settings: differing_settings(member, live),
         round_trips: reported_round_trips(member, live),
+        replicas: extra.replicas,
+        free_bytes: extra.free_bytes,
     });
     server
 }
@@ -260,7 +332,7 @@ mod tests {
             ..MemberStatus::default()
         }];
         assert!(
-            !with_live_status(server.clone(), &live, &ClusterMembership::default())
+            !with_live_status(server.clone(), &live, &ClusterMembership::default(), &[])
                 .status
                 .online
         );
@@ -271,7 +343,7 @@ mod tests {
             extra: br#"{"agents": ["eu"], "newer": 1}"#.to_vec(),
             ..MemberStatus::default()
         }];
-        let joined = with_live_status(server, &live, &ClusterMembership::default());
+        let joined = with_live_status(server, &live, &ClusterMembership::default(), &[]);
         assert!(joined.status.online && joined.status.version == "x" && joined.status.agents == ["eu"]);
     }
 

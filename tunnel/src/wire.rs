@@ -110,6 +110,9 @@ pub struct StoreHead {
 impl StoreHead {
     /// Header that names the server for a streaming call. If that one is not connected and healthy, another is used.
     pub const SERVER_HEADER: &str = "hanse-server";
+    /// Response header with the ID of the tenant's store group, and the names of its voters unless every server has a
+    /// replica. Spaces separate them.
+    pub const GROUP_HEADER: &str = "hanse-store-group";
 }
 
 /// A request for a relayed connection. Each hop sets only the fields that its receiver needs. A node sets none, because

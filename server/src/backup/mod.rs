@@ -1,11 +1,14 @@
 //! Backups of the installation, and their restore.
 //!
 //! - [`online`] takes a backup. [`restore`] creates a data directory from one.
+//! - `forward` fetches a backup from another server. `ownership` gives each restored key space one owner.
 //! - [`restore_staging`] stages uploads for an online restore, and `restore_secrets` encrypts their Secrets with the
 //!   current key.
 //! - [`storage`] opens the directory or bucket for snapshots, to which `scheduled` also writes backups.
 
+mod forward;
 pub mod online;
+pub(crate) mod ownership;
 pub mod restore;
 pub(crate) mod restore_secrets;
 pub mod restore_staging;

@@ -2,22 +2,26 @@
 //! reads it. A restore replaces one tenant's key space at a time.
 
 use super::restore_staging::RestoreStaging;
+use super::{forward, ownership};
 use crate::VERSION;
 use crate::keys::keyring::SharedKeyring;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt as _;
-use hanse_consensus::{ConsensusError, GROUPS, Node};
+use hanse_api::fleet::TenantStore;
+use hanse_api::fleet::store_group::StoreGroup;
+use hanse_consensus::{GROUPS, GroupId, Node};
 use hanse_gateway::{BackupScope, BackupStream, Backups, PreparedRestore};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_state::backup::{self, BackupError, Header, Scope};
-use hanse_state::engine::SharedEngine;
-use hanse_state::{Access, KeySpace, Store as _, StoreError};
+use hanse_state::engine::{Reader, SharedEngine};
+use hanse_state::objects::{ObjectError, Objects};
+use hanse_state::{Access, KeySpace, Store, StoreError};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 /// Maximum number of concurrent backups. Each holds an engine snapshot, which keeps deleted data on disk.
 const MAX_CONCURRENT_BACKUPS: usize = 2;
@@ -25,6 +29,12 @@ const MAX_CONCURRENT_BACKUPS: usize = 2;
 const READ_AHEAD_CHUNKS: usize = 4;
 /// Time after which a backup is aborted if the client reads nothing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Number of attempts to start a backup while a key space changes its group.
+const MAX_ATTEMPTS: u32 = 20;
+/// Delay between these attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Maximum number of concurrent backups for other servers.
+const MAX_FORWARDED_BACKUPS: usize = 8;
 
 /// Backup and restore service for this server's store.
 pub struct LiveBackups {
@@ -55,25 +65,96 @@ impl LiveBackups {
         }
     }
 
+    /// Takes backups for the servers that have no replica of a group.
+    pub(crate) fn serve_members(self: &Arc<Self>) {
+        let (backups, permits) = (Arc::downgrade(self), Arc::new(Semaphore::new(MAX_FORWARDED_BACKUPS)));
+        forward::serve(&self.node, move |group, scope| {
+            let (backups, permit) = (backups.upgrade(), acquire(&permits));
+            async move { backups.ok_or(StoreError::Stopped)?.start(group, &scope, permit?).await }
+        });
+    }
+
     /// Starts a backup, which holds one of `permits` until its thread ends.
     pub(crate) async fn stream(
         &self,
-        requested_scope: BackupScope,
+        scope: BackupScope,
         permits: &Arc<Semaphore>,
     ) -> Result<BackupStream, StoreError> {
-        let permit = Arc::clone(permits).try_acquire_owned();
-        let permit = permit.map_err(|_| StoreError::Overloaded)?;
-        let scope = match &requested_scope {
-            BackupScope::Everything => Scope::Groups(GROUPS.to_vec()),
-            BackupScope::Tenant(id) => Scope::Space(KeySpace::from_tenant(id)?),
-        };
-        self.node.catch_up_all().await.map_err(|error| match error {
-            ConsensusError::Store(error) => error,
-            other => StoreError::Corrupt(other.to_string()),
-        })?;
-        if let BackupScope::Tenant(id) = requested_scope {
-            self.node.tenants().machine().check_open(&Access::tenant(id))?;
+        let (permit, mut attempts) = (acquire(permits)?, 0);
+        loop {
+            self.node.management().linearize().await?;
+            let group = match &scope {
+                BackupScope::Everything => GroupId::MANAGEMENT,
+                BackupScope::Group(id) => GroupId(*id),
+                BackupScope::Tenant(id) => self.group_of(id).await?,
+            };
+            if self.node.store(group).is_none() {
+                return forward::fetch(&self.node, group, &scope).await.map_err(|error| {
+                    tracing::warn!(%group, %error, "cannot fetch a backup of a store group");
+                    StoreError::NoLeader
+                });
+            }
+            attempts += 1;
+            match self.start(group, &scope, Arc::clone(&permit)).await {
+                Err(StoreError::NotOwner(_)) if attempts < MAX_ATTEMPTS => self.clock.sleep(RETRY_DELAY).await,
+                started => return started,
+            }
         }
+    }
+
+    async fn group_of(&self, tenant: &str) -> Result<GroupId, StoreError> {
+        let objects = Objects::new(self.node.management());
+        let is_own = |store: &TenantStore| store.spec.tenant == tenant;
+        let found = objects
+            .api()
+            .local()
+            .select(is_own)
+            .await
+            .map_err(|error| match error {
+                ObjectError::Store(error) => error,
+                other => StoreError::Corrupt(other.to_string()),
+            })?;
+        let group = found.first().map(|store| GroupId(store.spec.group_id()));
+        group.ok_or_else(|| StoreError::NotOwner(tenant.to_owned()))
+    }
+
+    /// Returns the replica of `group`, once it has every acknowledged write.
+    async fn caught_up(&self, group: GroupId) -> Result<Arc<dyn Store>, StoreError> {
+        let store = self.node.store(group).ok_or(StoreError::NoLeader)?;
+        store.linearize().await?;
+        Ok(store)
+    }
+
+    /// Returns the replica in which a tenant may be restored. Uploads are staged on disk, and a recovered group can
+    /// still be on other servers than its own, so both must be where the data is allowed.
+    async fn restore_target(&self, tenant: &str) -> Result<Arc<dyn Store>, BackupError> {
+        let id = self.group_of(tenant).await?;
+        let groups = ownership::store_groups(self.engine.as_ref())?;
+        if let Some(group) = groups.iter().find(|group| group.status.id == id.0) {
+            let members = self.node.group_membership(id).unwrap_or_default().members;
+            if members.is_empty() || !members.values().all(|info| group.spec.has_member(&info.member.name)) {
+                return Err(BackupError::NotMember(group.name().to_owned()));
+            }
+        }
+        Ok(self.caught_up(id).await?)
+    }
+
+    /// Starts a backup from this server's replicas. [`StoreError::NotOwner`] means that a key space is moving.
+    async fn start(&self, group: GroupId, requested: &BackupScope, permit: Permit) -> Result<BackupStream, StoreError> {
+        let store = self.caught_up(group).await?;
+        let scope = match requested {
+            BackupScope::Everything => {
+                let groups = everywhere(&ownership::store_groups(self.engine.as_ref()).map_err(store_error)?);
+                let waits = Vec::from_iter(groups.iter().map(|group| self.caught_up(*group)));
+                futures::future::try_join_all(waits).await?;
+                Scope::Groups(groups)
+            }
+            BackupScope::Group(_) => Scope::Groups(vec![group]),
+            BackupScope::Tenant(id) => {
+                store.machine().check_open(&Access::tenant(id.as_str()))?;
+                Scope::Space(group, KeySpace::from_tenant(id)?)
+            }
+        };
         let header = Header {
             program: VERSION.to_owned(),
             taken_at_millis: self.clock.wall().as_millis(),
@@ -90,10 +171,12 @@ impl LiveBackups {
         };
         // Use a dedicated thread, because a snapshot borrows the engine and a slow client must not block the runtime.
         let thread = std::thread::Builder::new().name("backup".to_owned());
-        thread.spawn(move || job.run(header, &scope)).map_err(|error| {
+        let (report, started) = oneshot::channel();
+        thread.spawn(move || job.run(header, &scope, report)).map_err(|error| {
             tracing::error!(%error, "cannot start the backup thread");
             StoreError::Overloaded
         })?;
+        started.await.unwrap_or(Err(StoreError::Stopped))?;
         let stream = futures::stream::unfold(receiver, |mut receiver| async move {
             let item = receiver.recv().await?;
             Some((item, receiver))
@@ -109,14 +192,58 @@ impl Backups for LiveBackups {
     }
 
     async fn stage_restore(&self, tenant: &str, file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError> {
+        let store = self.restore_target(tenant).await?;
         let received = self.staging.receive(tenant, file, &self.clock).await?;
         Ok(Box::new(received.into_store(
             &self.node,
+            store,
             tenant,
             self.keyring.sealer(),
             Arc::clone(&self.clock),
         )))
     }
+}
+
+type Permit = Arc<OwnedSemaphorePermit>;
+
+fn acquire(permits: &Arc<Semaphore>) -> Result<Permit, StoreError> {
+    let permit = Arc::clone(permits).try_acquire_owned();
+    permit.map(Arc::new).map_err(|_| StoreError::Overloaded)
+}
+
+fn store_error(error: BackupError) -> StoreError {
+    match error {
+        BackupError::Store(error) => error,
+        other => StoreError::Corrupt(other.to_string()),
+    }
+}
+
+/// Returns the groups of which every server has a replica.
+fn everywhere(groups: &[StoreGroup]) -> Vec<GroupId> {
+    let mirrored = groups.iter().filter(|group| !group.spec.is_regional());
+    GROUPS
+        .into_iter()
+        .chain(mirrored.map(|group| GroupId(group.status.id)))
+        .collect()
+}
+
+/// Names the regional groups in `header`, and fails if a backup of `view` would lack anything else.
+fn check_complete(view: &dyn Reader, scope: &Scope, header: &mut Header) -> Result<(), BackupError> {
+    let Scope::Groups(ids) = scope else { return Ok(()) };
+    let groups = ownership::store_groups(view)?;
+    let mut regional = groups.iter().filter(|group| group.spec.is_regional());
+    let is_current = if *ids == everywhere(&groups) {
+        header.omitted_groups = regional.map(|group| group.name().to_owned()).collect();
+        true
+    } else {
+        let own = regional.find(|group| *ids == [GroupId(group.status.id)]);
+        header.store_group = own.map(|group| group.name().to_owned()).unwrap_or_default();
+        own.is_some()
+    };
+    if is_current && !ownership::is_in_transit(view, ids)? {
+        return Ok(());
+    }
+    Err(StoreError::NotOwner(String::new()).into())
 }
 
 /// One backup in progress. It runs on its own thread and sends chunks to the response stream.
@@ -125,12 +252,17 @@ struct BackupJob {
     clock: SharedClock,
     runtime: Handle,
     sender: mpsc::Sender<Result<Bytes, BoxError>>,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 impl BackupJob {
-    fn run(self, header: Header, scope: &Scope) {
+    fn run(self, mut header: Header, scope: &Scope, report: oneshot::Sender<Result<(), StoreError>>) {
         let snapshot = self.engine.snapshot();
+        let checked = check_complete(snapshot.as_ref(), scope, &mut header).map_err(store_error);
+        let is_incomplete = checked.is_err();
+        if report.send(checked).is_err() || is_incomplete {
+            return;
+        }
         let mut bytes = 0;
         let result = backup::take(snapshot.as_ref(), header, scope, &mut |chunk| {
             bytes += chunk.len();

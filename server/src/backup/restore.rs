@@ -25,6 +25,8 @@ pub struct RestoreSummary {
     pub summary: Summary,
     /// Names of the servers in the restored installation. The restore must be run on each of them.
     pub servers: Vec<String>,
+    /// One warning for each tenant cluster whose data is not in the backup.
+    pub warnings: Vec<String>,
 }
 
 /// Opens a backup file for reading.
@@ -149,7 +151,9 @@ fn build(config: &ServerConfig, dir: &Path, input: Box<dyn Read>, path: &Path) -
             initial_records(group, marker, &members).map_err(|error| ServerError::component("consensus", error))?;
         engine.write(batch, true).map_err(map_error)?;
     }
+    let warnings = super::ownership::settle(&engine, config.id, &members);
     Ok(RestoreSummary {
+        warnings: warnings.map_err(|error| ServerError::component("the store", error))?,
         summary: filled.summary,
         servers: config.members.iter().map(|m| m.name.clone()).collect(),
     })

@@ -154,6 +154,7 @@ impl VerifiedUpload {
     pub(crate) fn into_store(
         self,
         node: &Node,
+        store: Arc<dyn Store>,
         tenant: &str,
         sealer: Sealer,
         clock: SharedClock,
@@ -161,7 +162,7 @@ impl VerifiedUpload {
         StagedRestore {
             secrets: SecretConversion::new(tenant, Objects::new(node.management()), sealer, Arc::clone(&self.rng)),
             upload: self,
-            store: node.tenants(),
+            store,
             clock,
         }
     }
@@ -180,7 +181,7 @@ impl PreparedRestore for StagedRestore {
         let mut id = [0; 8];
         self.upload.rng.fill(&mut id);
         let id = u64::from_le_bytes(id).max(1);
-        let (store, clock) = (self.store.as_ref(), self.clock.as_ref());
+        let (store, clock) = (Arc::clone(&self.store), self.clock.as_ref());
         self.upload
             .checked
             .restore(store, clock, id, &mut self.secrets, on_progress.as_ref())

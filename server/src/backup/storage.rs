@@ -42,35 +42,45 @@ pub(crate) async fn start(
             Err(error) => tracing::error!(url = storage.url(), %error, "cannot use the storage directory"),
         }
     }
-    let storages = Storages::new(default, guard.clone(), deps);
+    let mut storages = Storages::new(default, guard.clone(), deps.clone());
+    if let Some(section) = &config.regional_storage {
+        storages.set_regional(&config.region, open(section, deps)?);
+    }
     Ok(ServerStorage { storages, directory_id })
 }
 
-/// Opens the storage with only a server's configuration and keys, for when the installation is lost.
+/// Opens the storage with only a server's configuration and keys, for when the installation is lost. With
+/// `store_group`, it is the regional storage with the backups of that group.
 ///
 /// # Errors
 ///
 /// Returns an error if the configuration has no storage, or if it or one of its files is invalid.
-pub fn open_offline(path: &Path, clock: &SharedClock) -> Result<Storage, ServerError> {
+pub fn open_offline(path: &Path, store_group: Option<&str>, clock: &SharedClock) -> Result<Storage, ServerError> {
     let config: ServerConfig = hanse_runtime::config::load(path)?;
+    let (name, section) = match store_group {
+        Some(_) => ("regional_storage", &config.regional_storage),
+        None => ("storage", &config.storage),
+    };
     let missing = || {
         ServerError::Restore(format!(
-            "{} has no [storage] section: add the one that the servers had",
+            "{} has no [{name}] section: add the one that the servers had",
             path.display()
         ))
     };
-    let section = config.storage.as_ref().ok_or_else(missing)?;
+    let section = section.as_ref().ok_or_else(missing)?;
     let deps = StorageDeps {
         sealer: Keyring::load(&config.tls)?.sealer()?,
         clock: Arc::clone(clock),
         rng: SystemRng::shared(),
         supervisor: Supervisor::default(),
     };
-    open(section, deps)
+    Ok(store_group
+        .into_iter()
+        .fold(open(section, deps)?, Storage::for_store_group))
 }
 
 fn open(section: &StorageSection, deps: StorageDeps) -> Result<Storage, ServerError> {
-    let invalid = |error| ServerError::component("loading the [storage] section", error);
+    let invalid = |error| ServerError::component("loading the [storage] or [regional_storage] section", error);
     let mut credentials = match &section.credentials_file {
         Some(path) => Credentials::parse(&files::read_secret("storage.credentials_file", path)?).map_err(invalid)?,
         None => Credentials::default(),

@@ -6,7 +6,7 @@ use hanse_runtime::config::ConfigErrors;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// The installation's storage for snapshots and scheduled backups.
+/// Storage for snapshots and scheduled backups, of the installation or of one region.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StorageSection {
@@ -21,21 +21,23 @@ pub struct StorageSection {
 }
 
 impl StorageSection {
-    pub(super) fn validate(&self, data_dir: &Path, errors: &mut ConfigErrors) {
+    pub(super) fn validate(&self, section: &str, data_dir: &Path, errors: &mut ConfigErrors) {
+        let url = format!("{section}.url");
         if self.url.starts_with('/') {
             errors.require(
                 !Path::new(&self.url).starts_with(data_dir),
-                "storage.url",
+                url.as_str(),
                 "must be outside data_dir",
             );
-            for (key, file) in [
-                ("storage.credentials_file", &self.credentials_file),
-                ("storage.ca_file", &self.ca_file),
-            ] {
-                errors.require(file.is_none(), key, "applies only to a bucket");
+            for (key, file) in [("credentials_file", &self.credentials_file), ("ca_file", &self.ca_file)] {
+                errors.require(
+                    file.is_none(),
+                    format!("{section}.{key}").as_str(),
+                    "applies only to a bucket",
+                );
             }
         } else if let Err(reason) = BucketUrl::parse(&self.url) {
-            errors.add("storage.url", format!("is not an absolute path, so it {reason}"));
+            errors.add(url.as_str(), format!("is not an absolute path, so it {reason}"));
         }
     }
 }

@@ -10,8 +10,8 @@ pub mod local;
 mod ports;
 mod servers;
 
-use hanse_api::fleet::Cluster;
 use hanse_api::fleet::diagnostics::facts::{AgentFacts, Check, InstallationFacts, Problem};
+use hanse_api::fleet::{Cluster, StoreGroup};
 use hanse_consensus::Node;
 use hanse_runtime::clock::SharedClock;
 use hanse_state::objects::Objects;
@@ -35,8 +35,22 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
             .problems
             .push(Problem::new(Check::Agents, &error, "Read this server's log.")),
     }
-    match crate::backup::scheduled::status(objects).await {
-        Ok(status) => facts.backups = status,
+    match objects
+        .api()
+        .local()
+        .select(|group: &StoreGroup| group.spec.is_regional())
+        .await
+    {
+        Ok(list) => {
+            let groups = list.into_iter().map(|group| group.object);
+            facts.regional_groups = groups.map(|group| (group.metadata.name, group.spec.voters)).collect();
+        }
+        Err(error) => facts
+            .problems
+            .push(Problem::new(Check::Quorum, &error, "Read this server's log.")),
+    }
+    match crate::backup::scheduled::statuses(objects).await {
+        Ok(mut statuses) => (facts.backups, facts.group_backups) = (statuses.remove(""), statuses),
         Err(error) => facts
             .problems
             .push(Problem::new(Check::Backups, &error, "Read this server's log.")),

@@ -2,6 +2,7 @@
 
 use super::ports;
 use crate::membership::shared_settings::{SettingDigests, differing};
+use hanse_api::fleet::ReplicaStatus;
 use hanse_api::fleet::diagnostics::facts::{GroupFacts, Health, Port, ServerFacts};
 use hanse_consensus::probe::{ProbeResponse, Probes};
 use hanse_consensus::types::group_name;
@@ -18,6 +19,7 @@ struct Reported {
     round_trips: BTreeMap<NodeId, u64>,
     clock_millis: Option<i64>,
     health: Option<Health>,
+    replicas: Vec<ReplicaStatus>,
 }
 
 /// Decodes a server's report. A server that is starting has none.
@@ -64,6 +66,11 @@ fn from_probes(members: &BTreeMap<NodeId, Member>, probes: &Probes) -> Vec<Serve
     let settings = probes.values().flatten().map(|response| reported(response).settings);
     let settings: Vec<_> = settings.filter(|settings| !settings.is_empty()).collect();
     let membership = latest_membership(probes);
+    let replicas = probes
+        .values()
+        .flatten()
+        .flat_map(|response| reported(response).replicas);
+    let names = BTreeMap::from_iter(replicas.map(|replica| (GroupId(replica.group), replica.name)));
     let mut servers = Vec::new();
     for (id, probe) in probes {
         let Some(member) = members.get(id) else { continue };
@@ -84,7 +91,8 @@ fn from_probes(members: &BTreeMap<NodeId, Member>, probes: &Probes) -> Vec<Serve
                     last_index: state.last_index,
                     applied_index: state.applied_index,
                 };
-                server.groups.insert(group_name(*group), facts);
+                let name = names.get(group).cloned().unwrap_or_else(|| group_name(*group));
+                server.groups.insert(name, facts);
             }
             let report = reported(response);
             let named = |(id, micros): (NodeId, u64)| Some((members.get(&id)?.name.clone(), micros.div_ceil(1000)));

@@ -2,10 +2,10 @@
 //!
 //! [`request_join`] is the new server's side, and [`build_config`] turns the response into its configuration.
 //! `JoinHandler` is the existing members' side: it binds the token to the new server's key, adds the server as a
-//! learner that is promoted once it has caught up, and signs its certificate. The response carries the CA key and the
+//! learner that may vote once it has caught up, and signs its certificate. The response carries the CA key and the
 //! encryption keys, so it must never be logged. The new server's own key is not sent.
 
-use super::shared_settings;
+use super::{shared_settings, voters};
 use crate::VERSION;
 use crate::config::{InitialClusterState, MemberConfig, ServerConfig, TlsConfig};
 use crate::error::ServerError;
@@ -354,7 +354,7 @@ impl JoinHandler {
                 None => MembershipChange::Add {
                     id: spec.id,
                     member: member.clone(),
-                    learner: false,
+                    learner: voters::joins_as_learner(&self.node),
                 },
             };
             let is_new = matches!(change, MembershipChange::Add { .. });
@@ -482,7 +482,8 @@ mod tests {
 
     #[test]
     fn joined_server_has_a_valid_config_with_all_shared_settings() {
-        let first: ServerConfig = parse_text(FIRST, Path::new("first.toml")).unwrap();
+        let first = format!("{FIRST}\n[regional_storage]\nurl = \"s3://eu\"\n");
+        let first: ServerConfig = parse_text(&first, Path::new("first.toml")).unwrap();
         let description = description();
         let member = |id: u64, name: &str| MemberConfig {
             id,
@@ -507,7 +508,7 @@ mod tests {
         assert_eq!((read.id, read.raft.election_ms), (4, 200));
         assert_eq!(read.raft.initial_cluster_state, InitialClusterState::Existing);
         assert_eq!(read.tunnel.listen.to_string(), "127.0.2.1:8445");
-        assert!(!read.gateway.password_logins && read.store.is_none());
+        assert!(!read.gateway.password_logins && read.store.is_none() && read.regional_storage.is_none());
         assert_eq!((&read.audit, &read.oidc), (&first.audit, &first.oidc));
         assert_eq!(shared_settings::extract(&read).unwrap(), assignment.settings);
         assert_eq!(assignment.files(), ["/s".into(), "/t".into()].into());

@@ -1,19 +1,19 @@
-//! Leader placement: moves each Raft group's leader to a preferred region (`spec.leaderPreference` of a Region), if a
-//! server there can lead. It also moves leaders out of drained regions, whose preferences do not count.
+//! Leader placement: moves each Raft group's leader to a preferred region, if a server there can lead. That is the
+//! `spec.region` of a StoreGroup, or for the built-in groups a Region with `spec.leaderPreference`. It also moves
+//! leaders out of drained regions, whose preferences do not count.
 //!
 //! A write travels to the leader and from there to a majority, so the leader's location determines each region's write
 //! latency.
 
 use crate::status::servers;
+use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::fleet::{MemberRole, RaftGroupName, Region, Server};
 use hanse_consensus::{GroupId, Node, NodeId};
-use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::{ObjectError, Objects};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio_util::sync::CancellationToken;
 
 /// Interval between placement checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,32 +23,48 @@ const REQUIRED_CHECKS: u32 = 3;
 /// Maximum lag of the target in entries. The old leader sends the missing ones before it steps down.
 const MAX_LAG: u64 = 1000;
 
-const GROUPS: [(GroupId, RaftGroupName); 2] = [
-    (GroupId::MANAGEMENT, RaftGroupName::Management),
-    (GroupId::TENANTS, RaftGroupName::Tenants),
-];
+/// The regions from which a group should and should not be led.
+struct Rule {
+    preferred: Vec<String>,
+    drained: Vec<String>,
+}
+
+impl Rule {
+    /// Returns the rule of `group`, whose StoreGroup has the region `home`.
+    fn new(group: GroupId, home: Option<&str>, regions: &[Region]) -> Self {
+        let prefers = |region: &Region| match group {
+            GroupId::MANAGEMENT => region.spec.leader_preference.contains(&RaftGroupName::Management),
+            GroupId::TENANTS => region.spec.leader_preference.contains(&RaftGroupName::Tenants),
+            _ => home == Some(region.name()),
+        };
+        let name = |region: &Region| region.metadata.name.clone();
+        Self {
+            preferred: regions
+                .iter()
+                .filter(|r| !r.spec.drain && prefers(r))
+                .map(name)
+                .collect(),
+            drained: regions.iter().filter(|r| r.spec.drain).map(name).collect(),
+        }
+    }
+
+    fn accepts(&self, region: &str) -> bool {
+        let is_in = |names: &[String]| names.iter().any(|name| name == region);
+        !is_in(&self.drained) && (self.preferred.is_empty() || is_in(&self.preferred))
+    }
+}
 
 /// Returns the server to which the leader `me` should transfer `group`, or `None` if it should stay leader.
-fn transfer_target(
-    me: NodeId,
-    group: GroupId,
-    led: RaftGroupName,
-    regions: &[Region],
-    servers: &[Server],
-) -> Option<NodeId> {
-    let spec = |server: &Server| {
-        let region = regions.iter().find(|region| region.metadata.name == server.spec.region);
-        region.map(|region| &region.spec)
-    };
-    let is_drained = |server: &Server| spec(server).is_some_and(|spec| spec.drain);
-    let is_preferred =
-        |server: &Server| spec(server).is_some_and(|spec| !spec.drain && spec.leader_preference.contains(&led));
+fn transfer_target(me: NodeId, group: GroupId, rule: &Rule, servers: &[Server]) -> Option<NodeId> {
+    let is_drained = |server: &Server| rule.drained.contains(&server.spec.region);
+    let is_preferred = |server: &Server| rule.preferred.contains(&server.spec.region);
     let own = servers.iter().find(|server| server.spec.id == me);
     if own.is_some_and(is_preferred) {
         return None;
     }
     let lag = |server: &Server| {
         let progress = server.status.groups.iter().find(|progress| progress.group == group.0);
+        let progress = progress.filter(|progress| progress.role != "Learner");
         progress.and_then(|progress| progress.lag).filter(|lag| *lag <= MAX_LAG)
     };
     let can_lead =
@@ -67,50 +83,41 @@ fn transfer_target(
     least_lag.map(|(_, id)| id)
 }
 
-/// Returns the regions that have a leader preference or are drained.
-async fn regions_with_rules(objects: &Objects) -> Result<Vec<Region>, ObjectError> {
-    let has_rule = |region: &Region| region.spec.drain || !region.spec.leader_preference.is_empty();
-    let regions = objects.api().local().select(has_rule).await?;
-    Ok(regions.into_iter().map(|region| region.object).collect())
+/// Returns the groups that this server leads although its `region` should not.
+async fn misplaced(node: &Node, objects: &Objects, region: &str) -> Result<BTreeMap<GroupId, Rule>, ObjectError> {
+    let mut led = Vec::from_iter(node.stores().borrow().keys().copied());
+    led.retain(|id| node.leadership(*id).is_some_and(|observed| observed.borrow().is_local));
+    let regions = objects.api::<Region>().local().select(|_| true).await?;
+    let regions = Vec::from_iter(regions.into_iter().map(|region| region.object));
+    let groups = objects.api::<StoreGroup>().local().select(|_| true).await?;
+    let with_rule = |id: GroupId| {
+        let spec = groups
+            .iter()
+            .find(|group| group.status.id == id.0 && id != GroupId::MANAGEMENT)
+            .map(|group| &group.spec);
+        let rule = Rule::new(id, spec.map(|spec| spec.region.as_str()), &regions);
+        // All voters of a regional group are in one region.
+        (!rule.accepts(region) && !spec.is_some_and(|spec| spec.is_regional())).then_some((id, rule))
+    };
+    Ok(led.into_iter().filter_map(with_rule).collect())
 }
 
-/// Applies the leader preferences to the groups that this server leads, until `stop` is cancelled.
-pub(crate) async fn run_leader_placement(
-    node: Node,
-    objects: Objects,
-    clock: SharedClock,
-    stop: CancellationToken,
-) -> Result<(), BoxError> {
+/// Moves the leadership of groups away from this server in `region`, until the future is dropped.
+pub(crate) async fn run(node: Node, objects: Objects, clock: SharedClock, region: String) {
     let mut targets: BTreeMap<GroupId, (NodeId, u32)> = BTreeMap::new();
     loop {
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => return Ok(()),
-            () = clock.sleep(CHECK_INTERVAL) => {}
-        }
-        let is_leader = |(id, _): &(GroupId, RaftGroupName)| {
-            node.leadership(*id).is_some_and(|observed| observed.borrow().is_local)
-        };
-        let led: Vec<_> = GROUPS.into_iter().filter(is_leader).collect();
-        targets.retain(|id, _| led.iter().any(|(led, _)| led == id));
+        clock.sleep(CHECK_INTERVAL).await;
+        let led = misplaced(&node, &objects, &region).await.unwrap_or_else(|error| {
+            tracing::debug!(error = error_chain(&error), "cannot list the regions and store groups");
+            BTreeMap::new()
+        });
+        targets.retain(|id, _| led.contains_key(id));
         if led.is_empty() {
             continue;
         }
-        let regions = match regions_with_rules(&objects).await {
-            Ok(regions) => regions,
-            Err(error) => {
-                tracing::debug!(error = error_chain(&error), "cannot list the regions");
-                continue;
-            }
-        };
-        // Skip the status requests if no region has a preference or is drained.
-        let servers = if regions.is_empty() {
-            Vec::new()
-        } else {
-            servers(&node, &objects).await
-        };
-        for (group, name) in led {
-            let Some(to) = transfer_target(node.id(), group, name, &regions, &servers) else {
+        let servers = servers(&node, &objects).await;
+        for (group, rule) in led {
+            let Some(to) = transfer_target(node.id(), group, &rule, &servers) else {
                 targets.remove(&group);
                 continue;
             };
@@ -165,7 +172,7 @@ mod tests {
 
     #[test]
     fn leadership_leaves_a_drained_region_and_does_not_return() {
-        let (id, led) = (GroupId::TENANTS, RaftGroupName::Tenants);
+        let id = GroupId::TENANTS;
         let mut drained = region("us", &[RaftGroupName::Tenants]);
         drained.spec.drain = true;
         let regions = [drained, region("ap", &[RaftGroupName::Tenants])];
@@ -182,17 +189,23 @@ mod tests {
                 (4, "ap", ap_online),
             ];
             let servers = rows.map(|(id, home, online)| server((id, home, online, MemberRole::Voter, Some(0))));
-            assert_eq!(transfer_target(me, id, led, &regions, &servers), expected, "{case}");
+            assert_eq!(
+                transfer_target(me, id, &Rule::new(id, None, &regions), &servers),
+                expected,
+                "{case}"
+            );
         }
     }
 
     #[test]
     fn leadership_moves_to_an_eligible_server_in_a_preferred_region() {
-        let (id, led) = (GroupId::TENANTS, RaftGroupName::Tenants);
+        let id = GroupId::TENANTS;
         let regions = [
             region("eu", &[RaftGroupName::Tenants]),
             region("us", &[RaftGroupName::Management]),
         ];
+        let own_region = Rule::new(GroupId(2), Some("us"), &regions);
+        assert!(own_region.accepts("us") && !own_region.accepts("eu"));
         let me: Row = (1, "us", true, MemberRole::Voter, Some(0));
         let cases: [(&str, &[Row], Option<NodeId>); 6] = [
             (
@@ -219,7 +232,11 @@ mod tests {
         ];
         for (name, others, expected) in cases {
             let servers: Vec<Server> = others.iter().copied().chain([me]).map(server).collect();
-            assert_eq!(transfer_target(1, id, led, &regions, &servers), expected, "{name}");
+            assert_eq!(
+                transfer_target(1, id, &Rule::new(id, None, &regions), &servers),
+                expected,
+                "{name}"
+            );
         }
         let servers = [
             (1, "eu", true, MemberRole::Voter, Some(0)),
@@ -227,7 +244,7 @@ mod tests {
         ]
         .map(server);
         assert_eq!(
-            transfer_target(1, id, led, &regions, &servers),
+            transfer_target(1, id, &Rule::new(id, None, &regions), &servers),
             None,
             "the leader is already in a preferred region"
         );

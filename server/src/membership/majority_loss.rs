@@ -4,13 +4,14 @@
 //! all of them are complete.
 
 use super::recovery::server_config;
+use crate::backup::ownership;
 use crate::config::ServerConfig;
 use crate::diagnostics::local::peer_access;
 use crate::error::ServerError;
 use crate::files::{self, DataDirLock, RECOVERY_MARKER};
 use hanse_api::fleet::Server;
 use hanse_api::kinds::SERVERS;
-use hanse_consensus::identity::stored_id;
+use hanse_consensus::identity::{stored_groups, stored_id};
 use hanse_consensus::probe::ProbeResponse;
 use hanse_consensus::recovery::survivor::{LogEnd, force_single_voter, read_log_end};
 use hanse_consensus::{ClusterMembership, GROUPS, GroupId, NodeId};
@@ -23,10 +24,10 @@ use hanse_runtime::fs::{FileMode, sync_parent_dir, write_atomic};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Shutdown;
 use hanse_runtime::supervisor::Supervisor;
-use hanse_state::backup::mark_restored;
+use hanse_state::backup::{self, BackupError, Header, Scope, mark_restored, take::Emit};
 use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
 use hanse_state::objects::{Objects, Page, Stored};
-use hanse_state::{LocalStore, LocalStoreDeps};
+use hanse_state::{LocalKeySpaces, LocalStore, LocalStoreDeps, Store};
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -59,10 +60,12 @@ fn decide(
     logs: &BTreeMap<GroupId, LogEnd>,
     responses: &BTreeMap<String, ProbeResponse>,
 ) -> Result<(), Refusal> {
-    if logs.values().any(|log| log.membership.members.is_empty()) {
+    // Other groups may have their own servers, and a quorum of those does not help the installation.
+    let built_in = || GROUPS.iter().filter_map(|group| logs.get(group));
+    if built_in().any(|log| log.membership.members.is_empty()) {
         return Err(Refusal::NoData);
     }
-    let is_member = logs.values().all(|log| log.membership.members.contains_key(&id));
+    let is_member = built_in().all(|log| log.membership.members.contains_key(&id));
     if !is_member || responses.values().any(|response| response.removed.contains(&id)) {
         return Err(Refusal::Removed);
     }
@@ -77,8 +80,10 @@ fn decide(
         let own = usize::from(!was_interrupted && membership.voters.contains(&id));
         others > 0 && others + own > membership.voters.len() / 2
     };
-    let reported = responses.values().flat_map(|response| response.groups.values());
-    if reported.map(|group| &group.membership).any(has_quorum) {
+    let reported = responses
+        .values()
+        .flat_map(|response| response.groups.range(..=GroupId::TENANTS));
+    if reported.map(|(_, group)| &group.membership).any(has_quorum) {
         return Err(if was_interrupted {
             Refusal::QuorumReturned
         } else {
@@ -126,7 +131,7 @@ impl Survivor {
         let engine = RocksEngine::open(&store_dir, &RocksOptions::default());
         let engine: SharedEngine = Arc::new(engine.map_err(|error| ServerError::component("the store", error))?);
         let mut logs = BTreeMap::new();
-        for group in GROUPS {
+        for group in &stored_groups(&engine).map_err(read_error)? | &BTreeSet::from(GROUPS) {
             logs.insert(group, read_log_end(&engine, &raft_dir, group).map_err(read_error)?);
         }
         Ok(Self {
@@ -140,6 +145,41 @@ impl Survivor {
     /// Returns the server's name.
     pub fn name(&self) -> &str {
         &self.config.name
+    }
+
+    /// Returns the store groups by name, each with its ID if this server has a copy.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the data cannot be read.
+    pub fn store_groups(&self) -> Result<BTreeMap<String, Option<GroupId>>, BackupError> {
+        let if_stored = |id| Some(GroupId(id)).filter(|id| self.logs.contains_key(id));
+        let groups = ownership::store_groups(self.engine.as_ref())?.into_iter();
+        Ok(groups
+            .map(|group| (group.metadata.name, if_stored(group.status.id)))
+            .collect())
+    }
+
+    /// Passes a backup of what this server has applied of the store group `name` to `emit`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if this server has no copy of the group, or reading or `emit` fails.
+    pub fn back_up(&self, name: &str, clock: &SharedClock, emit: &mut Emit<'_>) -> Result<(), BoxError> {
+        let group = self.store_groups()?.remove(name).flatten();
+        let group = group.ok_or("this server has no copy of that store group: use one of its own servers")?;
+        let header = Header {
+            program: crate::VERSION.to_owned(),
+            taken_at_millis: clock.wall().as_millis(),
+            store_group: name.to_owned(),
+            ..Header::default()
+        };
+        Ok(backup::take(
+            self.engine.as_ref(),
+            header,
+            &Scope::Groups(vec![group]),
+            emit,
+        )?)
     }
 
     /// Contacts the other servers. Returns the state of each, by name, as text for the administrator.
@@ -165,8 +205,7 @@ impl Survivor {
         Ok(states)
     }
 
-    /// Checks again, and makes this server the only member. Returns the tenant clusters whose data the lost majority
-    /// had already deleted.
+    /// Checks again, and makes this server the only member. Returns a warning for each tenant cluster without data.
     ///
     /// # Errors
     ///
@@ -182,10 +221,12 @@ impl Survivor {
         let own = own.ok_or("the configuration has no [[member]] section for this server")?;
         let marker = self.config.data_dir.join(RECOVERY_MARKER);
         write_atomic(&marker, b"", FileMode::Umask)?;
-        for group in GROUPS {
-            force_single_voter(&self.engine, group, self.config.id, own.clone())?;
+        for group in self.logs.keys() {
+            force_single_voter(&self.engine, *group, self.config.id, own.clone())?;
         }
-        // The management group comes first, so that the changes below get unused revisions. The tenant group comes
+        let mut warnings = ownership::settle(&self.engine, self.config.id, &[(self.config.id, own)].into())?;
+        let tenant_groups = stored_groups(&self.engine)?.split_off(&GroupId::TENANTS);
+        // The management group comes first, so that the changes below get unused revisions. The other groups come
         // last, because a fence may create a key space, whose clients have to list again too.
         mark_restored(&self.engine, GroupId::MANAGEMENT)?;
         let deps = LocalStoreDeps {
@@ -194,23 +235,30 @@ impl Survivor {
             rng: Arc::clone(rng),
             supervisor: Supervisor::new(Shutdown::new()),
         };
-        let outcome = self.lock_out(&deps).await;
+        let outcome = self.lock_out(&deps, &tenant_groups).await;
         deps.supervisor.shut_down(SHUTDOWN_TIMEOUT).await;
-        let dropped = outcome?;
+        let deleted = |tenant| format!("the data of {tenant} had already been deleted; delete it again");
+        warnings.extend(outcome?.into_iter().map(deleted));
         if let Some(failure) = deps.supervisor.failure() {
             return Err(failure.into());
         }
-        mark_restored(&self.engine, GroupId::TENANTS)?;
+        for group in tenant_groups {
+            mark_restored(&self.engine, group)?;
+        }
         std::fs::remove_file(&marker)?;
         sync_parent_dir(&marker)?;
-        Ok(dropped)
+        Ok(warnings)
     }
 
     /// Revokes the keys of all other servers, fences the hosts that they may have chosen, and keeps their machines.
-    async fn lock_out(&self, deps: &LocalStoreDeps) -> Result<Vec<String>, BoxError> {
+    async fn lock_out(&self, deps: &LocalStoreDeps, groups: &BTreeSet<GroupId>) -> Result<Vec<String>, BoxError> {
         let author = server_author(self.name(), &deps.clock, &deps.rng);
         let objects = Objects::new(LocalStore::open(GroupId::MANAGEMENT, deps.clone())?).with_author(author);
-        let tenants = LocalStore::open(GroupId::TENANTS, deps.clone())?;
+        let mut stores = Vec::<Arc<dyn Store>>::new();
+        for group in groups {
+            stores.push(LocalStore::open(*group, deps.clone())?);
+        }
+        let tenants = LocalKeySpaces::of_groups(stores);
         for stored in objects.list(&SERVERS, None, Page::default()).await?.items {
             // The survivor's own object is not decoded, because it could not be repaired without a quorum.
             if stored.name != self.name() {

@@ -1,6 +1,7 @@
 //! The members of the Raft groups: founding, joining, recovery and the placement of leaders.
 //!
 //! - [`founding`] lets the first server bootstrap the cluster exactly once. [`join`] adds the others.
+//! - `voters` chooses the servers that vote. `groups` starts, stops and promotes the replicas of store groups.
 //! - `objects` keeps the Server objects in line with the Raft membership.
 //! - `shared_settings` defines the settings that all servers must share, and reports differences.
 //! - `recovery` lets a member that lost data rejoin under a new ID. [`majority_loss`] makes one survivor the only
@@ -8,9 +9,11 @@
 //! - `leader_placement` moves Raft leaders to their preferred regions, and out of drained ones.
 
 pub mod founding;
+pub(crate) mod groups;
 pub mod join;
 pub(crate) mod leader_placement;
 pub mod majority_loss;
 pub(crate) mod objects;
 pub(crate) mod recovery;
 pub(crate) mod shared_settings;
+pub(crate) mod voters;

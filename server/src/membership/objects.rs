@@ -33,10 +33,16 @@ fn member_role(membership: &ClusterMembership, id: NodeId) -> MemberRole {
 }
 
 /// Returns the role to show for a server. The management group promotes it first, but an operator can rely on its vote
-/// only when it is a learner in none of its `groups`.
-pub(crate) fn reported_role(membership: &ClusterMembership, id: NodeId, groups: &[GroupProgress]) -> MemberRole {
+/// only when it also votes in the `mirrored` groups. `groups` is what it reports, which is nothing if it is offline.
+pub(crate) fn reported_role(
+    membership: &ClusterMembership,
+    id: NodeId,
+    groups: &[GroupProgress],
+    mirrored: &[u32],
+) -> MemberRole {
     let role = member_role(membership, id);
-    if role == MemberRole::Voter && groups.iter().any(|group| group.role == "Learner") {
+    let votes_in = |id: &u32| groups.iter().any(|group| group.group == *id && group.role != "Learner");
+    if role == MemberRole::Voter && !groups.is_empty() && !mirrored.iter().all(votes_in) {
         return MemberRole::Promoting;
     }
     role
@@ -248,11 +254,12 @@ mod tests {
             ]
         );
         for (in_tenant_group, expected) in [("Learner", MemberRole::Promoting), ("Follower", MemberRole::Voter)] {
-            let groups = ["Follower", in_tenant_group].map(|role| GroupProgress {
+            let groups = [(0, "Follower"), (1, in_tenant_group), (2, "Learner")].map(|(group, role)| GroupProgress {
+                group,
                 role: role.to_owned(),
                 ..GroupProgress::default()
             });
-            assert_eq!(reported_role(&membership, 1, &groups), expected);
+            assert_eq!(reported_role(&membership, 1, &groups, &[0, 1]), expected);
         }
     }
 

@@ -15,6 +15,7 @@ const PER_SERVER: &[&str] = &[
     "name",
     "id",
     "region",
+    "regional_storage",
     "data_dir",
     "log_format",
     "tls",

@@ -6,6 +6,7 @@ mod quota;
 use super::agent_budget::AgentBudgets;
 use super::node_calls;
 use crate::membership::join::JoinHandler;
+use crate::stores::TenantEtcd;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -15,7 +16,6 @@ use hanse_api::kinds::AGENT_KEYS;
 use hanse_api::tenants::InstanceKind;
 use hanse_api::tenants::config::objects as tenant_objects;
 use hanse_api::tenants::secret_sync::{FOLLOW_SECRETS_PATH, MAX_REQUEST_BYTES, SecretSyncRequest};
-use hanse_etcd::Services;
 use hanse_gateway::Gateway;
 use hanse_regions::agents::reports::ReportError;
 use hanse_regions::{HostCheckError, Regions};
@@ -24,20 +24,19 @@ use hanse_runtime::clock::SharedClock;
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::{ObjectKey, Objects};
-use hanse_state::{Access, Store, StoreError};
+use hanse_state::{KeySpaces, StoreError};
 use hanse_tunnel::enrol::EnrolmentToken;
 use hanse_tunnel::{AgentAuthority, Body, EnrolledAgent, EnrolledServer, ServerEvents, StoreHead, TunnelError};
 use http_body::Frame;
 use http_body_util::{BodyExt, BodyStream, Limited, StreamBody};
 use std::sync::{Arc, OnceLock};
-use tower::ServiceExt;
 
 /// Dispatches tunnel requests to the server's components.
 pub struct TunnelHandlers {
-    /// The etcd v3 service of the tenant group, called in process.
-    pub etcd: Services,
-    /// The tenant group's store.
-    pub tenants: Arc<dyn Store>,
+    /// The tenants' etcd API.
+    pub(crate) etcd: Arc<TenantEtcd>,
+    /// The tenants' key spaces.
+    pub tenants: Arc<dyn KeySpaces>,
     /// The registry.
     pub objects: Objects,
     /// Signs the certificates of agents and joining servers.
@@ -57,15 +56,8 @@ pub struct TunnelHandlers {
 impl TunnelHandlers {
     /// Verifies that `cluster` hosts the tenant. Otherwise returns the response that rejects the call.
     fn check_host(&self, cluster: &str, head: &StoreHead) -> Result<(), Box<http::Response<Body>>> {
-        let try_another_server = |reason: String| {
-            let error = TunnelError::NotDialed {
-                peer: "this server".to_owned(),
-                reason,
-            };
-            Box::new(hanse_tunnel::refuse(error))
-        };
         let Some(regions) = self.regions.get() else {
-            return Err(try_another_server("it is starting".to_owned()));
+            return Err(Box::new(try_another_server("it is starting".to_owned())));
         };
         // A space has no key space, so its host may make only these calls.
         let is_for_spaces = [
@@ -89,7 +81,7 @@ impl TunnelHandlers {
         Err(match rejection {
             // Nothing was executed, and this server may just be lagging, so the agent may retry on another one.
             HostCheckError::UnknownTenant { .. } | HostCheckError::UnknownEpoch { .. } => {
-                try_another_server(rejection.to_string())
+                Box::new(try_another_server(rejection.to_string()))
             }
             HostCheckError::WrongHost { .. } | HostCheckError::StaleEpoch { .. } => {
                 let fence = regions.hosts().host(&head.tenant).map_or(0, |(_, epoch)| epoch);
@@ -180,7 +172,7 @@ impl TunnelHandlers {
         Ok(http::Response::new(body.boxed_unsync()))
     }
 
-    async fn call_etcd(&self, cluster: &str, head: StoreHead, body: Body) -> Result<http::Response<Body>, http::Error> {
+    async fn call_etcd(&self, cluster: &str, head: StoreHead, body: Body) -> http::Response<Body> {
         let charge = self.budgets.store_call(cluster);
         let request_charge = Arc::clone(&charge);
         let frames = BodyStream::new(body).map(move |frame| -> Result<_, BoxError> {
@@ -190,26 +182,32 @@ impl TunnelHandlers {
             }
             Ok(frame)
         });
-        let mut request = http::Request::builder()
-            .method("POST")
-            .uri(&head.path)
-            .body(tonic::body::Body::new(StreamBody::new(frames)))?;
-        *request.headers_mut() = head.headers;
-        *request.version_mut() = http::Version::HTTP_2;
-        request
-            .extensions_mut()
-            .insert(Access::tenant(head.tenant).with_epoch(head.epoch));
-        let response = match self.etcd.clone().oneshot(request).await {
+        let body = tonic::body::Body::new(StreamBody::new(frames));
+        let response = match self.etcd.call(head, body).await {
             Ok(response) => response,
-            Err(never) => match never {},
+            Err(StoreError::NoLeader) => return no_leader(),
+            // The directory of this server may be stale.
+            Err(error @ StoreError::NotOwner(_)) => return try_another_server(error.to_string()),
+            Err(error) => return grpc_status(error.status()),
         };
         let to_tunnel_error = move |error: tonic::Status| {
             // The call is charged until its response body is dropped.
             let _charge = &charge;
             TunnelError::Body(error.into())
         };
-        Ok(response.map(|body| body.map_err(to_tunnel_error).boxed_unsync()))
+        response.map(|body| body.map_err(to_tunnel_error).boxed_unsync())
     }
+}
+
+/// Rejects a call that has had no effect, so that the agent may repeat it elsewhere.
+fn try_another_server(reason: String) -> http::Response<Body> {
+    let peer = "this server".to_owned();
+    hanse_tunnel::refuse(TunnelError::NotDialed { peer, reason })
+}
+
+fn no_leader() -> http::Response<Body> {
+    let peer = "this server".to_owned();
+    hanse_tunnel::refuse(TunnelError::NoLeader { peer })
 }
 
 /// Returns a response with an empty body.
@@ -250,9 +248,10 @@ impl ServerEvents for TunnelHandlers {
     }
 
     async fn store_call(&self, cluster: &str, head: StoreHead, body: Body) -> http::Response<Body> {
-        if head.needs_leader && !self.tenants.has_leader() {
-            let peer = "this server".to_owned();
-            return hanse_tunnel::refuse(TunnelError::NoLeader { peer });
+        // An etcd call of a known host needs only the leader of its own group.
+        let needs_management = || !head.path.starts_with("/etcdserverpb.") || self.check_host(cluster, &head).is_err();
+        if head.needs_leader && !self.objects.store().has_leader() && needs_management() {
+            return no_leader();
         }
         if head.path == APP_CALL_PATH {
             return Box::pin(self.app_call(cluster, body))
@@ -276,10 +275,7 @@ impl ServerEvents for TunnelHandlers {
         if let Some(regions) = self.regions.get().filter(|_| node_calls::handles(&head.path)) {
             return node_calls::serve(regions, &self.budgets, head, body).await;
         }
-        match self.call_etcd(cluster, head, body).await {
-            Ok(response) => response,
-            Err(error) => grpc_status(tonic::Status::invalid_argument(error.to_string())),
-        }
+        self.call_etcd(cluster, head, body).await
     }
 
     async fn enrol(&self, token: &str, csr_pem: &str) -> Result<EnrolledAgent, BoxError> {

@@ -94,9 +94,9 @@ fn to_member_error(error: ConsensusError) -> MemberChangeError {
         MembershipRejection::NotCaughtUp { .. } => MemberErrorKind::NotReady,
         MembershipRejection::TooManyLearners => MemberErrorKind::TooManyLearners,
         MembershipRejection::TooFewStarted { .. } => MemberErrorKind::NotEnoughStarted,
-        MembershipRejection::TooFewReachable { .. } | MembershipRejection::StillRunning { .. } => {
-            MemberErrorKind::Unhealthy
-        }
+        MembershipRejection::TooFewReachable { .. }
+        | MembershipRejection::StillRunning { .. }
+        | MembershipRejection::NeededByGroup { .. } => MemberErrorKind::Unhealthy,
     };
     MemberChangeError::rejected(kind, rejection)
 }
@@ -176,7 +176,7 @@ impl EtcdMemberAdmin {
         let is_guarded = match change {
             MembershipChange::Add { .. } => true,
             MembershipChange::Remove(id) => voting.contains(id),
-            MembershipChange::Promote(_) | MembershipChange::Update { .. } => false,
+            MembershipChange::Promote(_) | MembershipChange::Demote(_) | MembershipChange::Update { .. } => false,
         };
         let age = self.clock.mono().saturating_sub(self.serving_since);
         if !self.strict || !is_guarded || unstarted || voting.len() < 2 || age >= MIN_UPTIME {
@@ -219,6 +219,7 @@ fn member_id_of(change: &MembershipChange) -> NodeId {
     match change {
         MembershipChange::Add { id, .. }
         | MembershipChange::Promote(id)
+        | MembershipChange::Demote(id)
         | MembershipChange::Remove(id)
         | MembershipChange::Update { id, .. } => *id,
     }

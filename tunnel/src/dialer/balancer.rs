@@ -68,7 +68,9 @@ pub(super) async fn run(dialer: &Arc<Inner>, protocol: Protocol) -> Infallible {
         let (now, known) = (clock.mono(), dialer.servers.read().all.len());
         let links = dialer.links_of(protocol).into_iter();
         let healthy = links
-            .filter(|link| !link.is_draining() && !link.is_suspect() && !link.is_avoided(now))
+            .filter(|link| {
+                !link.is_draining() && !link.is_suspect() && !link.stores[super::groups::ANY].is_avoided(now)
+            })
             .count();
         if before.replace((healthy, known)) != Some((healthy, known)) {
             backoff = Backoff::new(min, if healthy == 0 { max } else { CONNECTED_BACKOFF_MAX });

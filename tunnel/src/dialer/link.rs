@@ -1,5 +1,6 @@
 //! Lifecycle of one connection from the agent to one server.
 
+use super::groups::SLOTS;
 use super::{ConnectionInfo, Inner, transport, watchdog};
 use crate::error::TunnelError;
 use crate::error_code::Code;
@@ -36,11 +37,8 @@ pub(super) struct Link {
     pub(super) check_path: AtomicBool,
     draining: AtomicBool,
     reconnect_delay_millis: AtomicU32,
-    // These deadlines are on the monotonic clock.
-    avoid_until_millis: AtomicU64,
-    doubt_until_millis: AtomicU64,
-    // Monotonic time since which the server has known of no leader, or 0 if it is serving.
-    leaderless_since_millis: AtomicU64,
+    /// Health of the server's stores, by slot.
+    pub(super) stores: [StoreHealth; SLOTS],
     connected_at: Timestamp,
     version: String,
     wants_ca_generation: bool,
@@ -86,7 +84,19 @@ impl Link {
     pub(super) fn is_suspect(&self) -> bool {
         self.suspect.load(Ordering::Relaxed)
     }
+}
 
+/// What recent calls say about one store group on one server.
+#[derive(Default)]
+pub(super) struct StoreHealth {
+    // These deadlines are on the monotonic clock.
+    avoid_until_millis: AtomicU64,
+    doubt_until_millis: AtomicU64,
+    // Monotonic time since which the server has known of no leader, or 0 if it is serving.
+    leaderless_since_millis: AtomicU64,
+}
+
+impl StoreHealth {
     /// Deprioritizes this link until the monotonic time `mono`.
     pub(super) fn avoid_until(&self, mono: Duration) {
         self.avoid_until_millis.store(millis(mono), Ordering::Relaxed);
@@ -176,9 +186,7 @@ pub(super) async fn connect(
         check_path: AtomicBool::new(false),
         draining: AtomicBool::new(false),
         reconnect_delay_millis: AtomicU32::new(0),
-        avoid_until_millis: AtomicU64::new(0),
-        doubt_until_millis: AtomicU64::new(0),
-        leaderless_since_millis: AtomicU64::new(0),
+        stores: Default::default(),
         connected_at: dialer.deps.clock.wall(),
         version: welcome.version,
         wants_ca_generation: welcome.wants_ca_generation && protocol != Protocol::Store,

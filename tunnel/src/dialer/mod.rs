@@ -8,6 +8,7 @@
 //! A node uses the same dialer. It has one connection to each server, which carries only relayed connections.
 
 mod balancer;
+mod groups;
 mod link;
 mod redial;
 mod replica;
@@ -223,7 +224,8 @@ struct Inner {
     trusted: watch::Sender<CaBundle>,
     next_link: AtomicU64,
     // Monotonic time at which the last round of leader probes ended. The lock is held during a round.
-    last_probe_round: futures::lock::Mutex<Duration>,
+    last_probe_round: [futures::lock::Mutex<Duration>; groups::SLOTS],
+    groups: groups::Groups,
 }
 
 /// The agent's end of all tunnels. Cheap to clone.
@@ -289,7 +291,8 @@ impl Dialer {
             certificates: watch::Sender::default(),
             trusted: watch::Sender::new(config.credentials.ca.clone()),
             next_link: AtomicU64::new(1),
-            last_probe_round: futures::lock::Mutex::default(),
+            last_probe_round: Default::default(),
+            groups: groups::Groups::default(),
         });
         inner.spawn_tasks();
         inner.set_servers(config.servers);

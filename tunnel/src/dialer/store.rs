@@ -11,9 +11,12 @@
 //! More often, a server knows of no leader because the leader has just died, and the connection to the dead leader
 //! still looks healthy. So once one server cannot serve, the others are in doubt: they are probed with a read-only call
 //! first, and the real call goes to one that has responded.
+//!
+//! All of this is tracked per store group, so that a group without a quorum does not divert the calls of other tenants.
 
 use super::Inner;
-use super::link::Link;
+use super::groups::{ANY, Group};
+use super::link::{Link, StoreHealth};
 use crate::error::TunnelError;
 use crate::exchange::client;
 use crate::identity::Protocol;
@@ -125,6 +128,21 @@ fn cannot_serve(outcome: &Outcome) -> bool {
         .map_or_else(|error| matches!(error, TunnelError::NoLeader { .. }), is_unavailable)
 }
 
+fn record_health(health: &StoreHealth, outcome: &Outcome, now: Duration) {
+    match outcome {
+        Err(TunnelError::NoLeader { .. }) => health.mark_leaderless(now),
+        // A rejected watch is not retried here, so its client's next attempt must go to another server.
+        Err(TunnelError::Busy { .. }) => return health.avoid_until(now + AVOID_DURATION),
+        Err(_no_response) => return,
+        Ok(response) if is_unavailable(response) => {}
+        Ok(_) => health.mark_serving(),
+    }
+    health.require_probe_until(Duration::ZERO);
+    if cannot_serve(outcome) {
+        health.avoid_until(now + AVOID_DURATION);
+    }
+}
+
 /// Waits for a link change after which all of `links` are suspect or closed.
 async fn all_suspect(links: &[Arc<Link>], changed: &mut watch::Receiver<u64>) {
     loop {
@@ -144,19 +162,38 @@ fn encode_head(head: &StoreHead) -> Result<BytesMut, TunnelError> {
 }
 
 impl Inner {
+    pub(super) async fn store_call(&self, head: StoreHead, body: Body) -> Outcome {
+        let (tenant, group) = (head.tenant.clone(), self.groups.of(&head.tenant));
+        let call = Call { dialer: self, group };
+        let response = call.send(head, body).await?;
+        self.groups.learn(tenant, &call.group, response.headers());
+        Ok(response)
+    }
+}
+
+/// One call, which sees the health of the servers in its tenant's group.
+struct Call<'a> {
+    dialer: &'a Inner,
+    group: Group,
+}
+
+impl Call<'_> {
     /// Returns the best store connection that is not in `tried`.
     fn pick(&self, tried: &BTreeSet<u64>) -> Option<Arc<Link>> {
-        let mut links = self.links_of(Protocol::Store);
+        let mut links = self.dialer.links_of(Protocol::Store);
         links.retain(|link| !tried.contains(&link.id) && !link.conn.is_closed());
-        let now = self.deps.clock.mono();
+        let now = self.dialer.deps.clock.mono();
         let candidates: Vec<Candidate> = links
             .iter()
             .map(|link| Candidate {
-                preferred: self.prefers(link),
+                preferred: self
+                    .group
+                    .has_voter(&link.server)
+                    .unwrap_or_else(|| self.dialer.prefers(link)),
                 suspect: link.is_suspect(),
-                doubted: link.needs_probe(now),
-                avoided: link.is_avoided(now),
-                leaderless_since: link.leaderless_since(now),
+                doubted: link.stores[self.group.slot].needs_probe(now),
+                avoided: link.stores[self.group.slot].is_avoided(now),
+                leaderless_since: link.stores[self.group.slot].leaderless_since(now),
                 draining: link.is_draining(),
                 rtt: link.conn.rtt(),
             })
@@ -167,16 +204,19 @@ impl Inner {
     /// Returns a healthy connection to the server that a call names.
     fn named_link(&self, head: &StoreHead) -> Option<Arc<Link>> {
         let server = head.headers.get(StoreHead::SERVER_HEADER)?.to_str().ok()?;
-        let now = self.deps.clock.mono();
-        self.links_of(Protocol::Store).into_iter().find(|link| {
-            let is_unusable = link.conn.is_closed() || link.is_draining() || link.is_suspect() || link.is_avoided(now);
+        let now = self.dialer.deps.clock.mono();
+        self.dialer.links_of(Protocol::Store).into_iter().find(|link| {
+            let is_unusable = link.conn.is_closed()
+                || link.is_draining()
+                || link.is_suspect()
+                || link.stores[self.group.slot].is_avoided(now);
             link.server == server && !is_unusable
         })
     }
 
     /// Like [`Self::pick`], but waits for a connection to become available.
     async fn pick_or_wait(&self, tried: &BTreeSet<u64>) -> Result<Arc<Link>, TunnelError> {
-        let mut changed = self.changed.subscribe();
+        let mut changed = self.dialer.changed.subscribe();
         let waiting = async {
             loop {
                 if let Some(link) = self.pick(tried) {
@@ -187,13 +227,13 @@ impl Inner {
                 }
             }
         };
-        let found = timeout(&*self.deps.clock, self.settings.connect_timeout, waiting).await;
+        let found = timeout(&*self.dialer.deps.clock, self.dialer.settings.connect_timeout, waiting).await;
         found.ok().flatten().ok_or_else(|| TunnelError::NotConnected {
             peer: "any server".into(),
         })
     }
 
-    pub(super) async fn store_call(&self, mut head: StoreHead, body: Body) -> Outcome {
+    async fn send(&self, mut head: StoreHead, body: Body) -> Outcome {
         let class = classify_call(&head.path);
         if class == CallClass::Stream {
             self.find_leader(&head).await?;
@@ -230,9 +270,11 @@ impl Inner {
     /// Returns true if the best server is believed to know of a leader. If no server is known to be serving, probes
     /// them first, on behalf of `call`'s tenant.
     async fn find_leader(&self, call: &StoreHead) -> Result<bool, TunnelError> {
-        let (clock, best) = (&*self.deps.clock, || self.pick(&BTreeSet::new()));
+        let (clock, best) = (&*self.dialer.deps.clock, || self.pick(&BTreeSet::new()));
         let now = clock.mono();
-        if best().is_none_or(|link| !link.is_avoided(now) && !link.needs_probe(now)) {
+        if best().is_none_or(|link| {
+            !link.stores[self.group.slot].is_avoided(now) && !link.stores[self.group.slot].needs_probe(now)
+        }) {
             return Ok(true);
         }
         let probe_head = encode_head(&StoreHead {
@@ -242,7 +284,7 @@ impl Inner {
         })?;
         // One round of probes serves all waiting calls, to limit the load on servers during an election.
         let round = async {
-            let mut last_round = self.last_probe_round.lock().await;
+            let mut last_round = self.dialer.last_probe_round[self.group.slot].lock().await;
             if *last_round <= now {
                 self.probe_all(probe_head).await;
                 *last_round = clock.mono();
@@ -250,13 +292,15 @@ impl Inner {
         };
         // Boxed, because this path is rare and its state would otherwise enlarge every call's future. Servers that do
         // not respond in time remain in doubt.
-        timeout(clock, self.settings.hedge_after, Box::pin(round)).await.ok();
-        Ok(best().is_none_or(|link| link.leaderless_since(clock.mono()).is_zero()))
+        timeout(clock, self.dialer.settings.hedge_after, Box::pin(round))
+            .await
+            .ok();
+        Ok(best().is_none_or(|link| link.stores[self.group.slot].leaderless_since(clock.mono()).is_zero()))
     }
 
     /// Probes all servers concurrently, until one is serving or each has responded or become suspect.
     async fn probe_all(&self, probe_head: BytesMut) {
-        let mut pending = self.links_of(Protocol::Store);
+        let mut pending = self.dialer.links_of(Protocol::Store);
         pending.retain(|link| !link.is_draining() && !link.is_suspect());
         let mut probes = FuturesUnordered::new();
         for link in &pending {
@@ -274,11 +318,11 @@ impl Inner {
     /// Probes the server of `link` after `pause`, and returns the link and whether the server is serving.
     async fn probe(&self, link: Arc<Link>, probe_head: BytesMut, pause: Option<Duration>) -> (Arc<Link>, bool) {
         if let Some(pause) = pause {
-            self.deps.clock.sleep(pause).await;
+            self.dialer.deps.clock.sleep(pause).await;
         }
         let outcome = self.exchange(&link, probe_head, Bytes::from_static(PROBE.1)).await;
         self.record_server_outcome(&link, &outcome);
-        let serves = outcome.is_ok() && !link.is_avoided(self.deps.clock.mono());
+        let serves = outcome.is_ok() && !link.stores[self.group.slot].is_avoided(self.dialer.deps.clock.mono());
         (link, serves)
     }
 
@@ -292,7 +336,7 @@ impl Inner {
             };
             match self.open(&link).await {
                 Ok(streams) => {
-                    let call = client::call(streams, link.conn.peer(), frame, body, &self.deps.supervisor);
+                    let call = client::call(streams, link.conn.peer(), frame, body, &self.dialer.deps.supervisor);
                     return self.record_outcome(&link, call.await);
                 }
                 Err(error) if tried.len() + 1 >= ATTEMPTS_MAX => return Err(error),
@@ -322,7 +366,7 @@ impl Inner {
     /// connection is tried when the current ones fail, become suspect, are slow, or report that their store cannot
     /// serve.
     async fn read(&self, frame: BytesMut, message: Bytes) -> Outcome {
-        let mut changed = self.changed.subscribe();
+        let mut changed = self.dialer.changed.subscribe();
         let mut tried = BTreeSet::new();
         let mut used_links: Vec<Arc<Link>> = Vec::new();
         let mut running = FuturesUnordered::new();
@@ -361,7 +405,7 @@ impl Inner {
                     outcome => return outcome,
                 },
                 () = all_suspect(&used_links, &mut changed) => {}
-                () = self.deps.clock.sleep(self.settings.hedge_after), if used_links.len() < 2 => {}
+                () = self.dialer.deps.clock.sleep(self.dialer.settings.hedge_after), if used_links.len() < 2 => {}
             }
         }
     }
@@ -376,19 +420,22 @@ impl Inner {
 
     async fn exchange(&self, link: &Link, frame: BytesMut, message: Bytes) -> Outcome {
         let (streams, body) = (self.open(link).await?, full_body(message));
-        client::call(streams, link.conn.peer(), frame, body, &self.deps.supervisor).await
+        client::call(streams, link.conn.peer(), frame, body, &self.dialer.deps.supervisor).await
     }
 
     /// Updates the health of the call's server from its outcome. If that server cannot serve, puts the others in doubt.
     fn record_outcome(&self, link: &Link, outcome: Outcome) -> Outcome {
         if cannot_serve(&outcome) {
-            let until = self.deps.clock.mono() + AVOID_DURATION;
+            let until = self.dialer.deps.clock.mono() + AVOID_DURATION;
             for other in self
+                .dialer
                 .links_of(Protocol::Store)
                 .iter()
                 .filter(|other| other.id != link.id)
             {
-                other.require_probe_until(until);
+                for slot in [self.group.slot, ANY] {
+                    other.stores[slot].require_probe_until(until);
+                }
             }
         }
         self.record_server_outcome(link, &outcome);
@@ -397,23 +444,14 @@ impl Inner {
 
     /// Updates the health of the call's server from its outcome.
     fn record_server_outcome(&self, link: &Link, outcome: &Outcome) {
-        let now = self.deps.clock.mono();
-        match outcome {
-            Err(TunnelError::NoLeader { .. }) => link.mark_leaderless(now),
-            // A rejected watch is not retried here, so its client's next attempt must go to another server.
-            Err(TunnelError::Busy { .. }) => return link.avoid_until(now + AVOID_DURATION),
-            Err(_no_response) => return,
-            Ok(response) if is_unavailable(response) => {}
-            Ok(_) => link.mark_serving(),
-        }
-        link.require_probe_until(Duration::ZERO);
-        if cannot_serve(outcome) {
-            link.avoid_until(now + AVOID_DURATION);
+        let now = self.dialer.deps.clock.mono();
+        for slot in [self.group.slot, ANY] {
+            record_health(&link.stores[slot], outcome, now);
         }
     }
 
     async fn open(&self, link: &Link) -> Result<(crate::quic::QuicSend, crate::quic::QuicRecv), TunnelError> {
-        timeout(&*self.deps.clock, STREAM_WAIT, link.conn.open(0))
+        timeout(&*self.dialer.deps.clock, STREAM_WAIT, link.conn.open(0))
             .await
             .map_err(|_elapsed| TunnelError::Busy {
                 peer: link.conn.peer().to_owned(),

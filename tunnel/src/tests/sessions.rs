@@ -10,11 +10,17 @@ use http_body_util::BodyExt;
 #[tokio::test]
 async fn server_without_a_free_handshake_reports_overload() {
     let mut fixture = Fixture::new();
-    fixture.settings.handshakes_max = 0;
+    fixture.settings.handshakes_max = 2;
     let server = fixture.server("s1");
     let connector = Connector::new(&fixture.pki.agent("eu").unwrap(), &fixture.settings, None).unwrap();
-    let refused = connector.connect("s1", &server.dial_address, Protocol::Control).await;
-    assert!(refused.is_err_and(|error| error.is_overload()));
+    let attempts = (0..4).map(|_| connector.connect("s1", &server.dial_address, Protocol::Control));
+    let results = soon("the handshakes", futures::future::join_all(attempts)).await;
+    assert!(
+        results
+            .into_iter()
+            .filter_map(Result::err)
+            .any(|error| error.is_overload())
+    );
 }
 
 async fn foreign_and_mismatched_certificates_are_rejected(transport: Transport) {

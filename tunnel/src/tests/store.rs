@@ -315,6 +315,38 @@ async fn leaderless_server_is_avoided_unless_all_are_leaderless(transport: Trans
     assert_eq!(waiting_calls.load(Ordering::SeqCst), 2);
 }
 
+async fn each_store_group_has_its_own_choice_of_server(transport: Transport) {
+    let fixture = Fixture::over(transport);
+    // The ID of a tenant is also the header of its group. Group 2 is down on s1. A first call learns the group.
+    let [one, two] = ["s1", "s2"].map(|name| {
+        let handler: StoreHandler = Box::new(move |head, _| {
+            let is_down = name == "s1" && head.tenant == "2";
+            let response = Response::builder()
+                .header("server", name)
+                .header("grpc-status", if is_down { "14" } else { "0" })
+                .header(StoreHead::GROUP_HEADER, head.tenant.replace('-', " "));
+            Box::pin(async { response.body(full_body("")).unwrap() })
+        });
+        fixture.server_at(name, any_port(), handler)
+    });
+    let agent = fixture.agent("eu", &[("s1", one.address), ("s2", two.address)], echo());
+    agent.connected(4).await;
+    for (tenant, server) in [
+        ("1", "s1"),
+        ("3-s2", "s1"),
+        ("3-s2", "s2"),
+        ("2", "s1"),
+        ("2", "s1"),
+        ("2", "s2"),
+        ("1", "s1"),
+    ] {
+        let mut head = store_call(WRITE);
+        head.tenant = tenant.into();
+        let response = soon("call", agent.dialer.store_call(head, full_body("q"))).await;
+        assert_eq!(response.unwrap().headers()["server"], server, "{tenant}");
+    }
+}
+
 /// Servers detect their leader's death long before an agent considers its connection suspect.
 async fn during_an_election_no_call_goes_to_the_dead_leader(transport: Transport) {
     for elected in [true, false] {
@@ -360,5 +392,6 @@ over_both_transports! {
     rejected_call_is_retried_on_the_next_server,
     without_any_server_a_call_fails_as_undelivered,
     leaderless_server_is_avoided_unless_all_are_leaderless,
+    each_store_group_has_its_own_choice_of_server,
     during_an_election_no_call_goes_to_the_dead_leader,
 }

@@ -1,0 +1,199 @@
+//! Hands the StoreGroup objects to the consensus node, and completes the creation and promotion of groups.
+
+use crate::backup::ownership;
+use crate::changes::Changes;
+use hanse_api::fleet::store_group::{BUILT_IN_ID, IDS_NAME, StoreGroup, StoreGroupIds, complete_promotion};
+use hanse_api::fleet::{MigrationPhase, TenantStore};
+use hanse_api::kinds::{STORE_GROUP_IDS, STORE_GROUPS};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_consensus::{GroupId, GroupMembers, GroupSpec, Node};
+use hanse_regions::placement::host_epochs::unused_epoch;
+use hanse_runtime::BoxError;
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::supervisor::error_chain;
+use hanse_state::engine::SharedEngine;
+use hanse_state::key_spaces::require_ownership;
+use hanse_state::mvcc::feature_level::GROUPS_LEVEL;
+use hanse_state::objects::{ObjectError, Objects, Stored};
+use hanse_state::{Role, Store as _};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Interval between checks of conditions in memory.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Delay after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// This server's part in the life of store groups.
+pub(crate) struct StoreGroups {
+    pub(crate) server: String,
+    pub(crate) region: String,
+    pub(crate) node: Node,
+    pub(crate) objects: Objects,
+    pub(crate) clock: SharedClock,
+}
+
+fn spec_of(group: &StoreGroup) -> GroupSpec {
+    let named = || GroupMembers::Named {
+        voters: group.spec.voters.iter().cloned().collect(),
+        learner: Some(group.spec.learner.clone()).filter(|name| !name.is_empty()),
+    };
+    GroupSpec {
+        id: GroupId(group.status.id),
+        name: group.metadata.name.clone(),
+        members: if group.spec.is_regional() {
+            named()
+        } else {
+            GroupMembers::Mirror
+        },
+        founder: group.status.founder,
+        generation: ownership::generation(group),
+    }
+}
+
+impl StoreGroups {
+    /// Runs until the future is dropped. Only `follow` is needed to serve, and it never waits for a quorum.
+    pub(crate) async fn run(self) {
+        let (sender, groups) = watch::channel(Vec::new());
+        tokio::join!(self.enable(), self.follow(sender), self.advance_all(groups));
+    }
+
+    /// Makes the built-in group require ownership once every server supports that. Other groups exist only afterwards.
+    async fn enable(&self) {
+        let (management, tenants) = (self.node.management(), self.node.tenants());
+        while !tenants.machine().requires_ownership() {
+            if management.machine().level().min(tenants.machine().level()) >= GROUPS_LEVEL
+                && tenants.status().role == Role::Leader
+                && let Err(error) = require_ownership(tenants.as_ref()).await
+            {
+                tracing::info!(%error, "cannot enable store groups yet");
+                self.clock.sleep(RETRY_INTERVAL).await;
+            }
+            self.clock.sleep(CHECK_INTERVAL).await;
+        }
+        tracing::info!("store groups are enabled");
+    }
+
+    async fn follow(&self, sender: watch::Sender<Vec<Stored<StoreGroup>>>) {
+        let mut changes = Changes::new(&self.objects, &self.clock, &[STORE_GROUPS, STORE_GROUP_IDS]);
+        loop {
+            match self.hand_over().await {
+                Ok(groups) => {
+                    sender.send_replace(groups);
+                    changes.next().await;
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot read the store groups; will retry");
+                    self.clock.sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    async fn hand_over(&self) -> Result<Vec<Stored<StoreGroup>>, ObjectError> {
+        let ids = self.objects.api::<StoreGroupIds>().local().get_opt(IDS_NAME).await?;
+        let ids = ids.map(|ids| ids.object.spec).unwrap_or_default();
+        let has_own_id = |group: &StoreGroup| group.status.id > BUILT_IN_ID;
+        let groups = self.objects.api().local().select(has_own_id).await?;
+        let removed = (0..=ids.last).filter(|id| ids.is_removed(*id)).map(GroupId);
+        let specs = groups.iter().map(|group| spec_of(group));
+        self.node.set_groups(specs.collect(), removed.collect());
+        Ok(groups)
+    }
+
+    async fn advance_all(&self, mut latest: watch::Receiver<Vec<Stored<StoreGroup>>>) {
+        loop {
+            let groups = latest.borrow_and_update().clone();
+            let mut is_waiting = groups.iter().any(|group| !group.status.established);
+            for group in groups {
+                let name = group.key.name.clone();
+                if let Err(error) = self.advance(group).await {
+                    tracing::warn!(
+                        name,
+                        error = error_chain(&*error),
+                        "cannot update a store group; will retry"
+                    );
+                    self.clock.sleep(RETRY_INTERVAL).await;
+                    is_waiting = true;
+                }
+            }
+            if is_waiting {
+                self.clock.sleep(CHECK_INTERVAL).await;
+            } else if latest.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn advance(&self, mut group: Stored<StoreGroup>) -> Result<(), BoxError> {
+        let id = GroupId(group.status.id);
+        if !group.status.established && self.leads_all_voters(&group) {
+            group.status.established = true;
+            self.objects.commit(vec![group.update()?]).await?;
+            tracing::info!(name = group.key.name, %id, "a store group is established");
+        } else if group.spec.promote_learner && group.spec.learner == self.server {
+            if self.node.store(id).is_none() {
+                // The request must not take effect later, when the voters have returned and sent a copy.
+                group.spec.promote_learner = false;
+                self.objects.commit(vec![group.update()?]).await?;
+                return Err("the promotion was cancelled, because this learner has no copy of the group".into());
+            }
+            self.fence_tenants(id).await?;
+            complete_promotion(&mut group, &self.region);
+            group.status.promoted = self.node.id();
+            self.objects.commit(vec![group.update()?]).await?;
+            tracing::warn!(name = group.key.name, %id, "this learner becomes the only voter of a store group");
+        } else if group.status.promoted == self.node.id() {
+            // This server may have handed the group back since, and erased its replica.
+            let (generation, live) = (ownership::generation(&group), self.node.group_statuses().await);
+            if live.get(&id).is_some_and(|status| status.generation >= generation) {
+                return Ok(());
+            }
+            let prepare = move |engine: &SharedEngine| ownership::settle_promoted(engine, id);
+            self.node.promote_group(id, generation, prepare).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns true if this server leads `group`, and every server that should vote in it does.
+    fn leads_all_voters(&self, group: &StoreGroup) -> bool {
+        let (id, all) = (GroupId(group.status.id), self.node.membership());
+        let mut expected = all.members.iter().filter(|(id, info)| match group.spec.is_regional() {
+            true => group.spec.voters.contains(&info.member.name),
+            false => all.voters.contains(id),
+        });
+        let actual = self.node.group_membership(id).unwrap_or_default();
+        let leads = self
+            .node
+            .store(id)
+            .is_some_and(|store| store.status().role == Role::Leader);
+        leads && !actual.joint && expected.all(|(id, _)| actual.voters.contains(id))
+    }
+
+    /// Gives the tenants of a group new host epochs, and aborts their migrations, which may rely on lost writes.
+    async fn fence_tenants(&self, group: GroupId) -> Result<(), ObjectError> {
+        let uses_group = |store: &TenantStore| store.spec.group_ids().any(|id| id == group.0);
+        for mut store in self.objects.api().select(uses_group).await? {
+            if store.spec.group_id() == group.0 {
+                store.spec.epoch = unused_epoch(store.spec.epoch, self.clock.wall());
+            }
+            let mut ops = Vec::new();
+            if let Some(migration) = store.spec.migration {
+                // The learner may lack its activation. If it has it, the abort completes the migration instead.
+                if migration.target == group.0 {
+                    store.spec.group = Some(migration.source);
+                }
+                let tenants = self.objects.api::<VirtualClusterInstance>();
+                if let Some(mut tenant) = tenants.within(&store.key.namespace).get_readable(store.name()).await?
+                    && let Some(shown) = &mut tenant.status.store.migration
+                {
+                    shown.phase = MigrationPhase::Aborting;
+                    ops.push(tenant.update()?);
+                }
+            }
+            ops.push(store.update()?);
+            self.objects.commit(ops).await?;
+        }
+        Ok(())
+    }
+}

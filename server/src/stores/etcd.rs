@@ -1,0 +1,166 @@
+//! Routes the etcd calls of tenants' API servers.
+//!
+//! A unary call is buffered, so that it can be held and repeated. A stream cannot be repeated, so a probe is routed in
+//! its place, and the stream follows the probe. A migration ends open streams with `Unavailable`. etcd's client then
+//! resumes its watches after their last revision, which the new owner has in its history.
+
+use super::remote::{self, Head};
+use super::router::{Mode, Replica, Router};
+use bytes::{Bytes, BytesMut};
+use hanse_etcd::{MAX_RECV_MESSAGE_SIZE, Services};
+use hanse_state::error::NOT_OWNER;
+use hanse_state::{Store, StoreError};
+use hanse_tunnel::StoreHead;
+use hanse_tunnel::dialer::{CallClass, classify_call};
+use http::{HeaderMap, HeaderValue, Request, Response};
+use http_body_util::{BodyExt as _, Full};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tonic::Status;
+use tonic::body::Body;
+use tower::ServiceExt as _;
+
+const SERVICE: &str = "etcd";
+/// The method that only checks whether a replica owns the key space.
+const PROBE: &str = "";
+/// Maximum length of a method's path. The agent chooses it, and it becomes part of a header.
+const MAX_PATH_BYTES: usize = 128;
+/// The only metadata that is relayed. With `grpc-timeout`, the transport would respond in place of the store.
+const HAS_LEADER: &str = "hasleader";
+
+type Outcome = Result<Response<Body>, StoreError>;
+type Build = Box<dyn Fn(Arc<dyn Store>) -> Services + Send + Sync>;
+type Served = (Arc<dyn Store>, Services);
+
+/// The etcd API of all store groups.
+pub(crate) struct TenantEtcd {
+    router: Arc<Router>,
+    build: Build,
+    local: Mutex<BTreeMap<u32, Served>>,
+}
+
+impl TenantEtcd {
+    /// Starts serving the calls that other members relay. `build` returns the service for one local replica.
+    pub(crate) fn start(router: &Arc<Router>, build: Build) -> Arc<Self> {
+        let (router, local) = (Arc::clone(router), Mutex::default());
+        let etcd = Arc::new(Self { router, build, local });
+        remote::serve(&etcd, |etcd| &etcd.router.node, SERVICE, Self::serve_relayed);
+        etcd
+    }
+
+    /// Releases the replicas that this server no longer has, until the future is dropped.
+    pub(crate) async fn release_replicas(self: Arc<Self>) {
+        let mut stores = self.router.node.stores();
+        while stores.changed().await.is_ok() {
+            self.local.lock().clear();
+        }
+    }
+
+    /// Serves a call of a tenant's host. After [`StoreError::NoLeader`] and [`StoreError::NotOwner`], it had no effect.
+    pub(crate) async fn call(&self, call: StoreHead, body: Body) -> Outcome {
+        if call.path.len() > MAX_PATH_BYTES {
+            return Ok(Status::unimplemented("").into_http());
+        }
+        let (class, headers) = (classify_call(&call.path), &call.headers);
+        let mode = if call.needs_leader {
+            Mode::OwnerWithLeader
+        } else {
+            Mode::Owner
+        };
+        let mut head = Head {
+            tenant: call.tenant,
+            epoch: Some(call.epoch),
+            is_read: class != CallClass::Write,
+            has_leader: headers.get(HAS_LEADER).is_some_and(|value| value == "true"),
+            ..Head::default()
+        };
+        if class == CallClass::Stream {
+            let probe = |replica: Replica, head: Head| async move {
+                let probed = self.send(replica.clone(), head.clone(), headers, Body::empty()).await;
+                probed.map(|_| (replica, head))
+            };
+            let (replica, mut head) = Box::pin(self.router.route(&head, mode, probe)).await?;
+            (head.method, head.is_read) = (call.path, false);
+            return self.send(replica, head, headers, body).await;
+        }
+        head.method = call.path;
+        let message = match read_message(body).await {
+            Ok(message) => message,
+            Err(status) => return Ok(status.into_http()),
+        };
+        let attempt = |replica, head| self.send(replica, head, headers, Body::new(Full::new(message.clone())));
+        self.router.route(&head, mode, attempt).await
+    }
+
+    /// Makes one attempt, and tells the agent about the group.
+    async fn send(&self, replica: Replica, head: Head, headers: &HeaderMap, body: Body) -> Outcome {
+        let mut response = match replica {
+            Replica::Local(store) => self.serve(store, &head, headers.clone(), body).await?,
+            Replica::Remote(member) => self.router.relay(member, SERVICE, &head, body).await?,
+        };
+        let group = self.router.directory.read(|directory| {
+            let voters = directory.voters(head.group).iter();
+            voters.fold(head.group.to_string(), |text, voter| text + " " + voter.as_str())
+        });
+        if let Ok(group) = HeaderValue::try_from(group) {
+            response.headers_mut().insert(StoreHead::GROUP_HEADER, group);
+        }
+        Ok(response)
+    }
+
+    async fn serve_relayed(self: Arc<Self>, store: Arc<dyn Store>, head: Head, body: Body) -> Outcome {
+        let mut headers = HeaderMap::new();
+        if head.has_leader {
+            headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
+        }
+        self.serve(store, &head, headers, body).await
+    }
+
+    async fn serve(&self, store: Arc<dyn Store>, head: &Head, headers: HeaderMap, body: Body) -> Outcome {
+        if head.method == PROBE {
+            return match store.machine().check_open(&head.access()) {
+                Err(error @ StoreError::NotOwner { .. }) => Err(error),
+                // The stream itself reports any other error.
+                _ => Ok(Response::new(Body::empty())),
+            };
+        }
+        let request = Request::post(&head.method).version(http::Version::HTTP_2);
+        let mut request = match request.extension(head.access()).body(body) {
+            Ok(request) => request,
+            Err(error) => return Ok(Status::invalid_argument(error.to_string()).into_http()),
+        };
+        *request.headers_mut() = headers;
+        let Ok(response) = self.services(head.group, store).oneshot(request).await;
+        match Status::from_header_map(response.headers()) {
+            Some(status) if status.message() == NOT_OWNER => Err(StoreError::NotOwner(head.tenant.clone())),
+            _ => Ok(response),
+        }
+    }
+
+    fn services(&self, group: u32, store: Arc<dyn Store>) -> Services {
+        let mut local = self.local.lock();
+        // A promotion replaces the store of a group.
+        if let Some((_, services)) = local.get(&group).filter(|(served, _)| Arc::ptr_eq(served, &store)) {
+            return services.clone();
+        }
+        let services = (self.build)(Arc::clone(&store));
+        local.insert(group, (store, services.clone()));
+        services
+    }
+}
+
+/// Buffers the request of a unary call. It stops beyond the first message, which is what the agent is charged for, and
+/// at the header of an oversized one, which the decoder rejects.
+async fn read_message(mut body: Body) -> Result<Bytes, Status> {
+    let mut buffer = BytesMut::new();
+    while let Some(frame) = body.frame().await {
+        buffer.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        if let [_, a, b, c, d, ref message @ ..] = buffer[..]
+            && !(message.len()..=MAX_RECV_MESSAGE_SIZE).contains(&(u32::from_be_bytes([a, b, c, d]) as usize))
+        {
+            break;
+        }
+    }
+    Ok(buffer.freeze())
+}
