@@ -175,6 +175,13 @@ fn path(path: &Path) -> String {
 const FILE_HEADER: &str =
     "# Written by `hanse up` when it was missing; edits are kept. Check it with `hanse config check FILE`.\n";
 
+/// Unoptimized servers that share a machine would spend most of it on the heartbeats of their five Raft groups.
+const RAFT_TIMING: &str = if cfg!(debug_assertions) {
+    "heartbeat_ms = 300\nelection_ms = 900\n"
+} else {
+    ""
+};
+
 fn server_toml(layout: &Layout, plan: &Plan, region: &Region, admin_sha256: &str) -> String {
     let name = region.server();
     let mut text = format!(
@@ -194,7 +201,7 @@ fn server_toml(layout: &Layout, plan: &Plan, region: &Region, admin_sha256: &str
     ));
     text.push_str(&format!(
         "\n[gateway]\nlisten = \"{}\"\nexternal_url = \"{}\"\ntenant_domain = \"tenants.localhost:{}\"\n\
-         \n[raft]\nlisten = \"{}\"\n\n[tunnel]\nlisten = \"{}\"\n\n[store]\nlisten = \"{}\"\n",
+         \n[raft]\nlisten = \"{}\"\n{RAFT_TIMING}\n[tunnel]\nlisten = \"{}\"\n\n[store]\nlisten = \"{}\"\n",
         region.gateway(),
         plan.url(),
         plan.load_balancer().port(),
@@ -207,6 +214,8 @@ fn server_toml(layout: &Layout, plan: &Plan, region: &Region, admin_sha256: &str
         "\n[gateway.trusted_proxies]\nproxy_protocol = [\"{}\"]\n",
         plan.load_balancer_source()
     ));
+    let regional = path(&layout.region(&region.name, "storage"));
+    text.push_str(&format!("\n[regional_storage]\nurl = {regional}\n"));
     text.push_str(&format!("\n[storage]\nurl = {}\n", path(&layout.storage())));
     text.push_str(&format!(
         "\n[bootstrap]\nadmin_key_id = {}\nadmin_key_sha256 = {}\n",

@@ -136,6 +136,7 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
             "ClusterRoleTemplate" => "role",
             "GpuReservation" => "reservation",
             "PlacementPolicy" => "placement policy",
+            "StoreGroup" => "store group",
             "NodeProvider" => "provider",
             "ProjectInvitation" => "invitation",
             "VirtualClusterTemplate" => "template",

@@ -119,6 +119,9 @@ pub(crate) enum Command {
     /// List regions, or drain one for maintenance
     #[command(subcommand)]
     Region(fleet::drain::RegionCommand),
+    /// Choose the servers that store the objects of tenant clusters
+    #[command(subcommand)]
+    StoreGroup(fleet::store_group::StoreGroupCommand),
     /// Rehearse the loss of a region, and show the results
     #[command(subcommand)]
     Drill(fleet::drill::DrillCommand),
@@ -241,6 +244,7 @@ fn run_command(app: &App, command: Command) -> Result<()> {
         Command::PlacementPolicy(command) => block_on(fleet::placement_policy::placement_policy(app, &command)),
         Command::Cluster(command) => block_on(fleet::cluster::cluster(app, &command)),
         Command::Region(command) => block_on(fleet::drain::region(app, &command)),
+        Command::StoreGroup(command) => block_on(fleet::store_group::run(app, &command)),
         Command::Drill(command) => block_on(fleet::drill::drill(app, &command)),
         Command::Migrate(command) => tenants::migrate::run(app, &command),
         Command::Template(command) => block_on(tenants::template::template(app, &command)),

@@ -67,21 +67,40 @@ pub(crate) enum ProjectCommand {
         #[command(flatten)]
         templates: TemplatePolicyArgs,
         #[command(flatten)]
-        placement: PlacementPolicyArgs,
+        placement: PlacementArgs,
     },
-    /// Change the allowed, default and required templates, or the placement policy, of a project (administrators only)
+    /// Change the templates, the placement policy or the residency of a project (administrators only)
     Update {
         /// Name of the project
         name: String,
         #[command(flatten)]
         templates: TemplatePolicyArgs,
         #[command(flatten)]
-        placement: PlacementPolicyArgs,
+        placement: PlacementArgs,
     },
     /// Delete a project and everything in it, including its tenant clusters
     Delete(ProjectDeleteArgs),
     /// Restore a deleted project with its members, tenant clusters, secrets and snapshots (administrators only)
     Undelete(deleted::ProjectUndeleteArgs),
+}
+
+/// The flags that say where the tenant clusters of a project run and keep their data.
+#[derive(Debug, Args)]
+pub(crate) struct PlacementArgs {
+    #[command(flatten)]
+    policy: PlacementPolicyArgs,
+    /// Comma-separated regions to which its stores, snapshots and control planes are bound; '' removes the binding
+    #[arg(long, value_delimiter = ',', value_name = "REGIONS")]
+    residency: Option<Vec<String>>,
+}
+
+impl PlacementArgs {
+    fn apply(&self, project: &mut Project) {
+        self.policy.apply(&mut project.metadata);
+        if let Some(regions) = &self.residency {
+            project.spec.residency.regions = regions.iter().filter(|name| !name.is_empty()).cloned().collect();
+        }
+    }
 }
 
 /// Options of `project delete`.
@@ -126,11 +145,11 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
             check_label(&name)
                 .map_err(|reason| Error::usage(format!("{name:?} is not a valid project name: {reason}")))?;
             templates.check_names(&management).await?;
-            placement.check_name(&management).await?;
+            placement.policy.check_name(&management).await?;
             let mut project = new_project(&name, display_name.unwrap_or_default());
             project.spec.require_template.disabled = true;
             templates.apply(&mut project.spec);
-            placement.apply(&mut project.metadata);
+            placement.apply(&mut project);
             objects::create(management.api(), &project).await?;
             app.output.line(&format!("{name} created"))?;
             app.output.note(&format!(
@@ -206,16 +225,17 @@ async fn update(
     management: &ManagementClient,
     name: &str,
     templates: &TemplatePolicyArgs,
-    placement: &PlacementPolicyArgs,
+    placement: &PlacementArgs,
 ) -> Result<()> {
-    if !templates.is_set() && !placement.is_set() {
-        return Err(Error::usage("nothing to change")
-            .with_hint("pass --allowed-templates, --default-template, --require-template or --placement-policy"));
+    if !templates.is_set() && !placement.policy.is_set() && placement.residency.is_none() {
+        return Err(Error::usage("nothing to change").with_hint(
+            "pass --allowed-templates, --default-template, --require-template, --placement-policy or --residency",
+        ));
     }
     templates.check_names(management).await?;
-    placement.check_name(management).await?;
+    placement.policy.check_name(management).await?;
     let edit = |project: &mut Project| {
-        placement.apply(&mut project.metadata);
+        placement.apply(project);
         templates.apply(&mut project.spec);
     };
     management.api().update_with(name, edit).await

@@ -16,11 +16,13 @@ use hanse_api::name::check_label;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
+use hanse_runtime::BoxError;
 use hanse_runtime::rate_limiter::RateLimiter;
 use hanse_runtime::supervisor::error_chain;
 use hanse_server::ServerError;
 use hanse_server::backup::restore;
 use hanse_server::backup_file::{BackupError, EncryptingWriter, Passphrase, SpaceSummary, Summary, encrypt};
+use hanse_server::membership::majority_loss::Survivor;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -41,6 +43,12 @@ pub(crate) struct BackupArgs {
     pub(crate) tenant: Option<String>,
     #[command(flatten)]
     pub(crate) project: ProjectArgs,
+    /// Back up this regional store group, which the backup of the installation does not contain
+    #[arg(long, value_name = "GROUP", value_parser = flags::parse_name, conflicts_with = "tenant")]
+    pub(crate) store_group: Option<String>,
+    /// Read the store group from the data of the stopped server with this configuration
+    #[arg(long, value_name = "FILE", requires = "store_group", conflicts_with_all = ["rate", "tenant"])]
+    pub(crate) config: Option<PathBuf>,
     /// Limit the transfer rate, in MiB per second, to reduce the impact on tenants
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) rate: Option<u32>,
@@ -94,7 +102,12 @@ pub(crate) async fn backup(app: &App, args: &BackupArgs) -> Result<()> {
     let passphrase = args.encryption.passphrase()?;
     let mut partial = PartialFile::create(&args.file)?;
     let sink = partial.sink(passphrase.as_ref())?;
-    download(app, args, sink).await?;
+    match args.config.as_ref().zip(args.store_group.as_ref()) {
+        Some((config, group)) => {
+            read_stopped_server(app, config, group, sink).map_err(|error| Error::failed(error_chain(&*error)))?
+        }
+        None => download(app, args, sink).await?,
+    }
     partial.sync()?;
     // Verify the data on disk before giving the file its final name.
     let mut step = Step::start(app.output, &app.clock, "verify");
@@ -103,6 +116,19 @@ pub(crate) async fn backup(app: &App, args: &BackupArgs) -> Result<()> {
     partial.persist(&args.file)?;
     step.done("read back from disk and complete");
     print_summary(&app.output, args.output.output, &args.file, &summary, &tenants)
+}
+
+fn read_stopped_server(
+    app: &App,
+    config: &Path,
+    group: &str,
+    mut sink: BackupWriter,
+) -> std::result::Result<(), BoxError> {
+    let server = Survivor::open(config)?;
+    server.back_up(group, &app.clock, &mut |chunk| {
+        sink.write_all(&chunk).map_err(BackupError::Io)
+    })?;
+    Ok(sink.finish()?)
 }
 
 fn exists_error(path: &Path) -> Error {
@@ -136,6 +162,9 @@ pub(crate) type TenantNames = BTreeMap<String, String>;
 /// Fetches the names of the tenant clusters, so that the summary can show them. Fails if the requested one does not
 /// exist.
 async fn tenant_names(app: &App, args: &BackupArgs) -> Result<TenantNames> {
+    if args.config.is_some() {
+        return Ok(TenantNames::new());
+    }
     let management = app.management()?;
     let instances = match &args.tenant {
         Some(name) => vec![
@@ -166,6 +195,9 @@ pub(crate) fn backup_error(error: ServerError) -> Error {
 }
 
 fn backup_request(args: &BackupArgs) -> Result<HttpRequest> {
+    if let Some(group) = &args.store_group {
+        return Ok(HttpRequest::get(format!("/backup?storeGroup={group}")));
+    }
     let Some(tenant) = &args.tenant else {
         return Ok(HttpRequest::get("/backup"));
     };
@@ -315,6 +347,11 @@ pub(crate) fn print_summary(
     summary: &Summary,
     tenants: &TenantNames,
 ) -> Result<()> {
+    for group in &summary.header.omitted_groups {
+        output.note(&format!(
+            "warning: this file does not contain store group {group}, which has its own backups (--store-group {group})"
+        ));
+    }
     if output.print_document(format, &document(file, summary, tenants))? {
         return Ok(());
     }
@@ -368,5 +405,6 @@ fn document(file: &Path, summary: &Summary, tenants: &TenantNames) -> Value {
         "bytes": summary.bytes(),
         "hash": format!("{:016x}", summary.hash()),
         "spaces": spaces,
+        "omittedStoreGroups": summary.header.omitted_groups,
     })
 }

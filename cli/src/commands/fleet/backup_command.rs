@@ -3,7 +3,7 @@
 use super::backup::{BackupArgs, EncryptionArgs, PartialFile, backup, backup_error, check_new_file};
 use super::restore::{RestoreArgs, restore};
 use crate::app::App;
-use crate::flags::OutputArgs;
+use crate::flags::{self, OutputArgs};
 use crate::output::Format;
 use crate::output::progress::{Step, age, format_mib};
 use crate::output::table::Table;
@@ -29,6 +29,9 @@ pub(crate) enum BackupCommand {
         /// Read the storage with this server configuration and its keys, instead of asking a running server
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
+        /// Use the backups of this regional store group
+        #[arg(long, value_name = "GROUP", value_parser = flags::parse_name)]
+        store_group: Option<String>,
         #[command(flatten)]
         output: OutputArgs,
     },
@@ -42,6 +45,9 @@ pub(crate) enum BackupCommand {
         /// Server configuration that names the storage and the keys
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
+        /// Use the backups of this regional store group
+        #[arg(long, value_name = "GROUP", value_parser = flags::parse_name)]
+        store_group: Option<String>,
         #[command(flatten)]
         encryption: EncryptionArgs,
     },
@@ -52,26 +58,44 @@ pub(crate) async fn run(app: &App, command: &BackupCommand) -> Result<()> {
     match command {
         BackupCommand::Create(args) => Box::pin(backup(app, args)).await,
         BackupCommand::Restore(args) => Box::pin(restore(app, args)).await,
-        BackupCommand::List { config, output } => match config {
-            Some(config) => list_from_storage(app, config, output.output).await,
-            None => list_from_server(app, output.output).await,
+        BackupCommand::List {
+            config,
+            store_group,
+            output,
+        } => match config {
+            Some(config) => list_from_storage(app, config, store_group.as_deref(), output.output).await,
+            None => list_from_server(app, store_group.as_deref(), output.output).await,
         },
         BackupCommand::Download {
             file,
             name,
             config,
+            store_group,
             encryption,
-        } => download(app, config, name.as_deref(), file, encryption).await,
+        } => download(app, config, store_group.as_deref(), name.as_deref(), file, encryption).await,
     }
 }
 
-async fn list_from_server(app: &App, format: Format) -> Result<()> {
+async fn list_from_server(app: &App, store_group: Option<&str>, format: Format) -> Result<()> {
     let facts: InstallationFacts = app.management()?.fetch("/diagnostics").await?;
-    let status = facts.backups.ok_or_else(|| {
+    let status = match store_group {
+        Some(name) => facts.group_backups.get(name),
+        None => facts.backups.as_ref(),
+    };
+    for name in facts
+        .group_backups
+        .keys()
+        .filter(|_| store_group.is_none() || status.is_none())
+    {
+        app.output.note(&format!(
+            "a regional store group has its own backups: --store-group {name}"
+        ));
+    }
+    let status = status.ok_or_else(|| {
         Error::not_found("no scheduled backup has finished yet")
             .with_hint("if server.toml has no [backup] section, add one on every server (docs/guides/backup.md)")
     })?;
-    if app.output.print_document(format, &status)? {
+    if app.output.print_document(format, status)? {
         return Ok(());
     }
     print_table(app, &status.settings.url, &status.backups)?;
@@ -82,8 +106,8 @@ async fn list_from_server(app: &App, format: Format) -> Result<()> {
     Ok(())
 }
 
-async fn list_from_storage(app: &App, config: &Path, format: Format) -> Result<()> {
-    let storage = open_offline(config, &app.clock).map_err(backup_error)?;
+async fn list_from_storage(app: &App, config: &Path, store_group: Option<&str>, format: Format) -> Result<()> {
+    let storage = open_offline(config, store_group, &app.clock).map_err(backup_error)?;
     let backups = backups::list(&storage)
         .await
         .map_err(|error| failed(storage.url(), error))?;
@@ -118,13 +142,14 @@ fn print_table(app: &App, url: &str, backups: &[Backup]) -> Result<()> {
 async fn download(
     app: &App,
     config: &Path,
+    store_group: Option<&str>,
     name: Option<&str>,
     file: &Path,
     encryption: &EncryptionArgs,
 ) -> Result<()> {
     check_new_file(file)?;
     let passphrase = encryption.passphrase()?;
-    let storage = open_offline(config, &app.clock).map_err(backup_error)?;
+    let storage = open_offline(config, store_group, &app.clock).map_err(backup_error)?;
     let name = match name {
         Some(name) => name.to_owned(),
         None => {

@@ -232,10 +232,7 @@ fn blocked(plan: &DrainPlan) -> impl Iterator<Item = &PlannedMove> {
 
 /// Names everything in `plan` that can move.
 fn movable(plan: &DrainPlan) -> Vec<String> {
-    let leaders = plan
-        .leaders
-        .iter()
-        .map(|group| format!("leader of {}", group_name(*group)));
+    let leaders = plan.leaders.iter().map(|group| format!("leader of {group}"));
     let leases = plan.leases.iter().map(|lease| format!("lease {lease}"));
     let tenants = plan.tenants.iter().filter(|tenant| tenant.blocked.is_empty());
     let tenants = tenants.map(|tenant| format!("{}/{}", tenant.project, tenant.name));
@@ -274,7 +271,7 @@ fn check_unblocked(plan: &DrainPlan, region: &str) -> Result<()> {
 fn table(plan: &DrainPlan) -> Table {
     let mut table = Table::new(&["KIND", "NAME", "FROM", "TO", "NOTE"]);
     for group in &plan.leaders {
-        table.row(vec!["Leader".to_owned(), group_name(*group).to_owned()]);
+        table.row(vec!["Leader".to_owned(), group.clone()]);
     }
     for lease in &plan.leases {
         table.row(vec!["Lease".to_owned(), lease.clone()]);

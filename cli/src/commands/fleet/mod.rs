@@ -27,6 +27,7 @@ pub(crate) mod server;
 pub(crate) mod status;
 #[cfg(feature = "server")]
 pub(crate) mod store;
+pub(crate) mod store_group;
 pub(crate) mod support_bundle;
 #[cfg(feature = "server")]
 pub(crate) mod up;

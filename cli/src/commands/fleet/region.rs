@@ -59,7 +59,7 @@ fn consequence(region: &str, running: usize, total: usize) -> String {
     if running > total / 2 {
         format!(
             "the tenant clusters of {region} fail over to other regions after {DEFAULT_FAILOVER_AFTER_SECONDS} s, \
-             unless a placement policy says otherwise"
+             unless a placement policy or a regional store prevents it"
         )
     } else {
         format!("{running} of {total} local servers are running; without a quorum, nothing is written or fails over")

@@ -7,7 +7,7 @@
 use super::backup::{PassphraseArgs, TenantNames, backup_error, is_encrypted, print_summary, read_passphrase};
 use crate::app::App;
 use crate::client::Served;
-use crate::client::http::HttpRequest;
+use crate::client::http::{HttpClient, HttpRequest};
 use crate::client::management::status_error;
 use crate::client::watch::LineDecoder;
 use crate::confirm::ConfirmArgs;
@@ -18,7 +18,10 @@ use crate::tenant::{self, Instance};
 use ::http::Method;
 use bytes::Bytes;
 use clap::Args;
+use hanse_api::fleet::Server;
+use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::name::check_label;
+use hanse_api::tenants::VirtualClusterInstance;
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_runtime::supervisor::error_chain;
 use hanse_server::backup::restore as offline;
@@ -26,12 +29,15 @@ use hanse_server::backup_file::{self, BackupError, KeySpace, Passphrase, Summary
 use serde::Deserialize;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// Number of chunks that are read ahead of the upload.
 const READ_AHEAD_CHUNKS: usize = 4;
 /// Maximum number of key spaces listed in an error.
 const MAX_LISTED_KEY_SPACES: usize = 8;
+/// Columns of the result of an online restore.
+const COLUMNS: [&str; 6] = ["TENANT", "KEYS", "LEASES", "BYTES", "HASH", "REVISION"];
 
 /// Options of `backup restore`.
 #[derive(Clone, Debug, Args)]
@@ -39,7 +45,7 @@ pub(crate) struct RestoreArgs {
     /// Backup file written by `hanse backup create`
     pub(crate) file: PathBuf,
     /// Configuration of the server whose empty data directory is restored (see docs/guides/backup.md)
-    #[arg(long, value_name = "FILE", required_unless_present_any = ["check", "tenant"])]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["check", "tenant", "store_group"])]
     pub(crate) config: Option<PathBuf>,
     /// Only verify the file and show a summary of its contents
     #[arg(long, conflicts_with = "config")]
@@ -48,6 +54,10 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = flags::TENANT, value_parser = flags::parse_name, group = flags::IN_PROJECT)]
     #[arg(conflicts_with_all = ["config", "check"])]
     pub(crate) tenant: Option<String>,
+    /// Restore every tenant cluster of this store group in the running installation, replacing their current data
+    #[arg(long, value_name = "GROUP", value_parser = flags::parse_name)]
+    #[arg(conflicts_with_all = ["config", "check", "tenant"])]
+    pub(crate) store_group: Option<String>,
     #[command(flatten)]
     pub(crate) project: ProjectArgs,
     #[command(flatten)]
@@ -65,11 +75,15 @@ pub(crate) async fn restore(app: &App, args: &RestoreArgs) -> Result<()> {
         None if is_encrypted(&args.file)? => Some(read_passphrase(&args.passphrase, false)?),
         None => None,
     };
+    let passphrase = passphrase.map(Arc::new);
+    if let Some(group) = &args.store_group {
+        return restore_group(app, args, group, passphrase).await;
+    }
     if let Some(tenant) = &args.tenant {
         return restore_tenant(app, args, tenant, passphrase).await;
     }
     let Some(config) = &args.config else {
-        let summary = offline::verify(&args.file, passphrase.as_ref()).map_err(backup_error)?;
+        let summary = offline::verify(&args.file, passphrase.as_deref()).map_err(backup_error)?;
         return print_summary(
             &app.output,
             args.output.output,
@@ -79,8 +93,11 @@ pub(crate) async fn restore(app: &App, args: &RestoreArgs) -> Result<()> {
         );
     };
     let step = Step::start(app.output, &app.clock, "restore");
-    let restored = offline::restore(config, &args.file, passphrase.as_ref()).map_err(backup_error)?;
+    let restored = offline::restore(config, &args.file, passphrase.as_deref()).map_err(backup_error)?;
     step.done(&format!("hash {:016x} matches the backup", restored.summary.hash()));
+    for warning in &restored.warnings {
+        app.output.note(&format!("warning: {warning}"));
+    }
     app.output
         .note("next, run `hanse server recover` here, start this server, and let the others join it");
     if restored.servers.len() > 1 {
@@ -99,13 +116,13 @@ pub(crate) async fn restore(app: &App, args: &RestoreArgs) -> Result<()> {
 }
 
 /// Restores one tenant's key space into the running installation.
-async fn restore_tenant(app: &App, args: &RestoreArgs, name: &str, passphrase: Option<Passphrase>) -> Result<()> {
+async fn restore_tenant(app: &App, args: &RestoreArgs, name: &str, passphrase: Option<Arc<Passphrase>>) -> Result<()> {
     let project = &args.project.project;
     for name in [project.as_str(), name] {
         check_label(name).map_err(|reason| Error::usage(format!("{name:?} is not a valid name: {reason}")))?;
     }
     let step = Step::start(app.output, &app.clock, "verify");
-    let summary = offline::verify(&args.file, passphrase.as_ref()).map_err(backup_error)?;
+    let summary = offline::verify(&args.file, passphrase.as_deref()).map_err(backup_error)?;
     step.done("the backup is complete");
     let management = app.management()?;
     let vci = Instance::tenant(&management, project, name).require().await?;
@@ -119,17 +136,61 @@ async fn restore_tenant(app: &App, args: &RestoreArgs, name: &str, passphrase: O
          created later are deleted for good"
     );
     args.confirm.ask(app, &warning, "tenant cluster", name)?;
-    let restored = upload(app, args, path, id, passphrase).await?;
-    let mut table = Table::new(&["TENANT", "KEYS", "LEASES", "BYTES", "HASH", "REVISION"]);
-    table.row(vec![
-        format!("{project}/{name}"),
-        restored.keys.to_string(),
-        restored.leases.to_string(),
-        restored.bytes.to_string(),
-        restored.hash.clone(),
-        restored.revision.to_string(),
-    ]);
+    let http = member_client(app, &vci.status.store.group).await?;
+    let restored = upload(app, &http, args, path, id, passphrase).await?;
+    let mut table = Table::new(&COLUMNS);
+    table.row(restored.cells(format!("{project}/{name}")));
     app.output.list(args.output.output, &restored, &table)
+}
+
+/// Restores the tenant clusters that are in a store group now, and fails afterwards if any of them was left out.
+async fn restore_group(app: &App, args: &RestoreArgs, group: &str, passphrase: Option<Arc<Passphrase>>) -> Result<()> {
+    let summary = offline::verify(&args.file, passphrase.as_deref()).map_err(backup_error)?;
+    let mut tenants = app.management()?.api::<VirtualClusterInstance>().list().await?;
+    tenants.retain(|vci| vci.status.store.group == group && !vci.status.has_state_in_cluster());
+    if tenants.is_empty() {
+        return Err(Error::not_found(format!("no tenant cluster is in store group {group}")));
+    }
+    let warning = format!("this replaces the objects of every tenant cluster in {group} with those in the backup");
+    args.confirm.ask(app, &warning, "store group", group)?;
+    let http = member_client(app, group).await?;
+    let (mut table, mut results, mut failures) = (Table::new(&COLUMNS), Vec::new(), Vec::new());
+    for vci in &tenants {
+        let (project, name, id) = (crate::objects::project(&vci.metadata), vci.name(), &vci.metadata.uid);
+        if !summary.spaces.iter().any(|space| space.space.tenant() == id) {
+            failures.push(format!("{project}/{name}: it is not in this file"));
+            continue;
+        }
+        let path = format!("/restore?project={project}&name={name}");
+        match upload(app, &http, args, path, id.clone(), passphrase.clone()).await {
+            Ok(restored) => {
+                table.row(restored.cells(format!("{project}/{name}")));
+                results.push(restored);
+            }
+            Err(error) => failures.push(format!("{project}/{name}: {error}")),
+        }
+    }
+    app.output.list(args.output.output, &results, &table)?;
+    if failures.is_empty() {
+        return Ok(());
+    }
+    let hint = "restore each of them with --tenant, from a backup that contains it";
+    Err(Error::failed(format!("not restored:\n  {}", failures.join("\n  "))).with_hint(hint))
+}
+
+/// Returns a client for the leader of `group` if that is regional, because a server keeps the upload on its disk.
+async fn member_client(app: &App, group: &str) -> Result<HttpClient> {
+    let (mut login, management) = (app.login()?, app.management()?);
+    if !group.is_empty() && app.server.is_none() {
+        let groups = management.api::<StoreGroup>().list().await?;
+        if let Some(regional) = groups.iter().find(|one| one.name() == group && one.spec.is_regional()) {
+            let servers = management.api::<Server>().list().await?;
+            let leader = servers.iter().find(|server| server.name() == regional.status.leader);
+            let no_leader = || Error::failed(format!("store group {group} is not ready: {}", regional.status.message));
+            login.server.clone_from(&leader.ok_or_else(no_leader)?.spec.gateway);
+        }
+    }
+    app.http(&login)
 }
 
 /// Checks that the backup contains the tenant's key space, before anything is uploaded.
@@ -162,12 +223,12 @@ fn check_contains_tenant(args: &RestoreArgs, summary: &Summary, name: &str, id: 
 /// Uploads the tenant's part of the file, and returns the server's final result.
 async fn upload(
     app: &App,
+    http: &HttpClient,
     args: &RestoreArgs,
     path: String,
     id: String,
-    passphrase: Option<Passphrase>,
+    passphrase: Option<Arc<Passphrase>>,
 ) -> Result<Served<Restored>> {
-    let http = app.http(&app.login()?)?;
     let (sender, chunks) = mpsc::channel(READ_AHEAD_CHUNKS);
     let reader = BackupReader {
         file: args.file.clone(),
@@ -215,7 +276,7 @@ fn with_retry_hint(error: Error) -> Error {
 /// Reads the tenant's part of a backup file and sends it to the upload.
 struct BackupReader {
     file: PathBuf,
-    passphrase: Option<Passphrase>,
+    passphrase: Option<Arc<Passphrase>>,
     sender: mpsc::Sender<io::Result<Bytes>>,
 }
 
@@ -232,7 +293,7 @@ impl BackupReader {
 
     fn read(&self, id: String) -> std::result::Result<(), BackupError> {
         let file = std::fs::File::open(&self.file).map_err(BackupError::Io)?;
-        let input = backup_file::open(io::BufReader::new(file), self.passphrase.as_ref())?;
+        let input = backup_file::open(io::BufReader::new(file), self.passphrase.as_deref())?;
         backup_file::extract(input, &KeySpace::Tenant(id), &mut |chunk| {
             let closed = |_| BackupError::Io(io::Error::other("the connection was closed"));
             self.sender.blocking_send(Ok(chunk)).map_err(closed)
@@ -261,6 +322,20 @@ struct Restored {
     bytes: u64,
     hash: String,
     revision: i64,
+}
+
+impl Restored {
+    fn cells(&self, tenant: String) -> Vec<String> {
+        let [keys, leases, bytes] = [self.keys, self.leases, self.bytes].map(|number| number.to_string());
+        vec![
+            tenant,
+            keys,
+            leases,
+            bytes,
+            self.hash.clone(),
+            self.revision.to_string(),
+        ]
+    }
 }
 
 /// Parses the JSON lines of the server's response: progress updates, then the result.

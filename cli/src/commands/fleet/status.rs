@@ -7,20 +7,23 @@ use crate::objects;
 use crate::output::Format;
 use crate::output::style::Painter;
 use crate::output::table::Table;
-use hanse_api::fleet::{Cluster, GroupProgress, Region, Server};
+use hanse_api::fleet::store_group::BUILT_IN_ID;
+use hanse_api::fleet::{Cluster, GroupProgress, Region, Server, StoreGroup};
 use hanse_api::kinds::ANNOTATION_REGION;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::{Condition, Timestamp};
-use hanse_local::error::Result;
+use hanse_local::error::{ErrorClass, Result};
 use serde::Serialize;
 
 /// Data shown by `status`. `-o json` and `-o yaml` print it unchanged.
 #[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
 struct StatusReport {
     server: String,
     regions: Vec<Served<Region>>,
     servers: Vec<Served<Server>>,
+    store_groups: Vec<Served<StoreGroup>>,
     clusters: Vec<Served<Cluster>>,
     tenants: Vec<Served<VirtualClusterInstance>>,
 }
@@ -29,18 +32,26 @@ struct StatusReport {
 pub(crate) async fn status(app: &App, format: Format) -> Result<()> {
     let management = app.management()?;
     let apis = (management.api(), management.api(), management.api(), management.api());
-    let lists_result = futures::try_join!(apis.0.list(), apis.1.list(), apis.2.list(), apis.3.list());
+    let groups = Box::pin(async {
+        match management.api::<StoreGroup>().list().await {
+            // A server or a role may be older than store groups.
+            Err(error) if matches!(error.kind(), ErrorClass::NotFound | ErrorClass::Denied) => Ok(Vec::new()),
+            listed => listed,
+        }
+    });
+    let lists_result = futures::try_join!(apis.0.list(), apis.1.list(), groups, apis.2.list(), apis.3.list());
     #[cfg(feature = "server")]
     let lists_result = lists_result.map_err(|error| match local_hint(app) {
-        Some(hint) if error.kind() == hanse_local::error::ErrorClass::Unreachable => error.with_hint(hint),
+        Some(hint) if error.kind() == ErrorClass::Unreachable => error.with_hint(hint),
         _ => error,
     });
-    let (regions, servers, clusters, tenants) = lists_result?;
+    let (regions, servers, store_groups, clusters, tenants) = lists_result?;
     let server = management.http().base().to_string();
     let status = StatusReport {
         server,
         regions,
         servers,
+        store_groups,
         clusters,
         tenants,
     };
@@ -93,6 +104,13 @@ fn render(status: &StatusReport, now: Timestamp, wide: bool, paint: Painter) -> 
         non_empty(status.servers.len(), servers(&status.servers, wide)),
         &super::server::settings_warnings(&status.servers),
     );
+    if !status.store_groups.is_empty() {
+        section(
+            "Store groups",
+            Some(super::store_group::table(&status.store_groups)),
+            "",
+        );
+    }
     let table = agents(&status.clusters, &status.servers, &status.tenants, wide);
     section(
         "Agents",
@@ -121,7 +139,7 @@ fn regions(regions: &[Served<Region>], servers: &[Served<Server>]) -> Table {
     table
 }
 
-/// Builds the table of servers, with one row per server and Raft group.
+/// Builds the table of servers, with one row per server and Raft group. Unless `wide`, only built-in groups count.
 fn servers(servers: &[Served<Server>], wide: bool) -> Table {
     let mut headers = vec!["NAME", "REGION", "ONLINE", "GROUP", "ROLE", "TERM", "APPLIED", "LAG"];
     if wide {
@@ -133,6 +151,7 @@ fn servers(servers: &[Served<Server>], wide: bool) -> Table {
         for group in status
             .groups
             .iter()
+            .filter(|group| wide || group.group <= BUILT_IN_ID)
             .map(Some)
             .chain(status.groups.is_empty().then_some(None))
         {
@@ -141,7 +160,7 @@ fn servers(servers: &[Served<Server>], wide: bool) -> Table {
                 server.name().to_owned(),
                 spec.region.clone(),
                 if status.online { "yes" } else { "no" }.to_owned(),
-                cell(super::server::group_name),
+                objects::cell(group.map(|group| super::server::group_name(server, group))),
                 cell(|group| group.role.clone()),
                 cell(|group| group.term.to_string()),
                 cell(|group| group.applied_index.to_string()),
@@ -275,7 +294,7 @@ mod tests {
             ]
             .map(decoded)
             .into(),
-            tenants: vec![],
+            ..StatusReport::default()
         };
         let text = render(&status, Timestamp::from_millis(0), false, Painter::new(false));
         let expected = "\

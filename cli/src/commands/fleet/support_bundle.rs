@@ -39,7 +39,8 @@ const KINDS: [(KindName, &str); 5] = [
     (
         VIRTUAL_CLUSTER_INSTANCES,
         "status.placement.cluster status.placement.region status.placement.epoch status.placement.history.to \
-         status.placement.history.epoch status.placement.history.readyAt",
+         status.placement.history.epoch status.placement.history.readyAt status.store.group \
+         status.store.migration.target status.store.migration.phase",
     ),
     (NODE_CLAIMS, ""),
 ];

@@ -12,8 +12,8 @@ use crate::tenant::{self, Instance};
 use clap::Args;
 use hanse_api::kinds::{
     ANNOTATION_KUBERNETES_VERSION, ANNOTATION_REQUESTED_REGION, ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES,
-    ANNOTATION_STORE_BYTES, ANNOTATION_STORE_KEYS, ANNOTATION_STORE_WRITES, CLUSTERS, REGIONS,
-    VIRTUAL_CLUSTER_INSTANCES,
+    ANNOTATION_STORE, ANNOTATION_STORE_BYTES, ANNOTATION_STORE_GROUP, ANNOTATION_STORE_KEYS, ANNOTATION_STORE_WRITES,
+    CLUSTERS, REGIONS, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::meta::Object;
 use hanse_api::name::{check_label, project_namespace};
@@ -38,6 +38,12 @@ pub(crate) struct CreateArgs {
     pub(crate) cluster: Option<String>,
     #[command(flatten)]
     pub(crate) placement: PlacementPolicyArgs,
+    /// Keep its objects only in its region, where writes are faster, or in all regions [default: multi-region]
+    #[arg(long, value_name = "CLASS", value_parser = ["regional", "multi-region"])]
+    store: Option<String>,
+    /// Store group for its objects [default: one of its region]
+    #[arg(long, value_name = "NAME", conflicts_with = "store")]
+    store_group: Option<String>,
     /// Kubernetes version, such as 1.34 (see `hanse tenant versions`) [default: the host's]
     #[arg(long, value_name = "VERSION", value_parser = super::upgrade::parse_version)]
     pub(crate) kubernetes: Option<String>,
@@ -81,6 +87,8 @@ pub(crate) struct NewTenant {
     pub(crate) region: Option<String>,
     pub(crate) cluster: Option<String>,
     pub(crate) placement: PlacementPolicyArgs,
+    pub(crate) store: Option<String>,
+    pub(crate) store_group: Option<String>,
     pub(crate) kubernetes: Option<String>,
     pub(crate) simulated_nodes: Option<u32>,
     pub(crate) gpus: Option<u32>,
@@ -97,6 +105,8 @@ pub(crate) async fn create(app: &App, args: CreateArgs) -> Result<()> {
         region: args.region,
         cluster: args.cluster,
         placement: args.placement,
+        store: args.store,
+        store_group: args.store_group,
         kubernetes: args.kubernetes,
         simulated_nodes: args.simulated_nodes,
         gpus: args.gpus,
@@ -190,6 +200,8 @@ fn body(new_tenant: &NewTenant) -> VirtualClusterInstance {
     annotate(ANNOTATION_SIMULATED_GPUS, new_tenant.gpus.map(|n| n.to_string()));
     annotate(ANNOTATION_REQUESTED_REGION, new_tenant.region.clone());
     annotate(ANNOTATION_KUBERNETES_VERSION, new_tenant.kubernetes.clone());
+    annotate(ANNOTATION_STORE, new_tenant.store.clone());
+    annotate(ANNOTATION_STORE_GROUP, new_tenant.store_group.clone());
     let StoreLimitArgs {
         store_bytes,
         store_keys,

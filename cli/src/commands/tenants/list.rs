@@ -133,7 +133,7 @@ pub(crate) fn table(tenants: &[Served<VirtualClusterInstance>], now: Timestamp, 
         "NAME", "PROJECT", "CLUSTER", "PHASE", "VERSION", "NODES", "OWNER", "AGE",
     ];
     if wide {
-        headers.extend(["RUNTIME", "TEMPLATE", "MESSAGE"]);
+        headers.extend(["RUNTIME", "TEMPLATE", "STORE", "MESSAGE"]);
     }
     let mut table = Table::new(&headers);
     for vci in tenants {
@@ -153,7 +153,8 @@ pub(crate) fn table(tenants: &[Served<VirtualClusterInstance>], now: Timestamp, 
             } else {
                 tenant::waiting_for(vci)
             };
-            row.extend([objects::variant(vci.status.runtime), template(vci), message]);
+            let store = vci.status.store.group.clone();
+            row.extend([objects::variant(vci.status.runtime), template(vci), store, message]);
         }
         table.row(row);
     }
@@ -224,6 +225,14 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     line("Chart", helm.map_or("", |helm| &helm.chart_version));
     line("Namespace", host_namespace(vci));
     line("Store", &objects::variant(helm.map(|helm| helm.backing_store)));
+    let store = &vci.status.store;
+    line("Store group", &store.group);
+    line(
+        "Store move",
+        super::move_tenant::describe_migration(store)
+            .as_ref()
+            .unwrap_or(&store.error),
+    );
     line("Template", &template(vci));
     line("Direct URL", &vci.status.direct_url);
     line("Issuer", &vci.status.service_account_issuer);
@@ -293,8 +302,8 @@ mod tests {
     fn table_shows_pending_message() {
         let now = Timestamp::from_millis(1_700_000_060_000);
         let text = table(&[decoded(demo())], now, true).render(Painter::new(false));
-        let expected = "NAME   PROJECT   CLUSTER   PHASE     VERSION   NODES   OWNER   AGE   RUNTIME   TEMPLATE      MESSAGE\n\
-                        demo   default   us        Pending   -         -       -       60s   -         small@1.x.x   API server starts\n";
+        let expected = "NAME   PROJECT   CLUSTER   PHASE     VERSION   NODES   OWNER   AGE   RUNTIME   TEMPLATE      STORE   MESSAGE\n\
+                        demo   default   us        Pending   -         -       -       60s   -         small@1.x.x   -       API server starts\n";
         assert_eq!(text, expected);
     }
 

@@ -1,4 +1,4 @@
-//! `hanse move`: moves the control plane of a tenant cluster to another connected cluster.
+//! `hanse move`: moves a tenant cluster to another connected cluster, or its objects to another store group.
 
 use crate::app::App;
 use crate::client::ManagementClient;
@@ -7,29 +7,37 @@ use crate::flags::{self, ProjectArgs, TimeoutArgs};
 use crate::output::progress::Step;
 use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
-use clap::Args;
+use clap::{ArgGroup, Args};
 use hanse_api::Conditions as _;
-use hanse_api::fleet::MoveRequest;
+use hanse_api::fleet::{MigrationPhase, MoveRequest, StoreStatus};
 use hanse_api::kinds::CLUSTERS;
+use hanse_api::quantity::format_bytes;
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::tenants::{InstanceKind, VirtualClusterInstance};
 use hanse_local::error::{Error, Result};
 
 /// Options of `move`.
 #[derive(Clone, Debug, Args)]
+#[command(group(ArgGroup::new("destination").required(true).args(["to", "store_group", "abort"])))]
 pub(crate) struct MoveArgs {
     /// Name of the tenant cluster
     #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
     name: String,
     /// Connected cluster to move it to
     #[arg(long, value_name = "CLUSTER")]
-    to: String,
+    to: Option<String>,
+    /// Store group to move its objects to; writes pause briefly at the end
+    #[arg(long, value_name = "NAME")]
+    store_group: Option<String>,
+    /// Abort its move to another store group
+    #[arg(long)]
+    abort: bool,
     #[command(flatten)]
     project: ProjectArgs,
     /// Check the move, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do not wait for the tenant cluster to become ready on the new host
+    /// Do not wait for the move to finish
     #[arg(long, conflicts_with = "dry_run")]
     no_wait: bool,
     #[command(flatten)]
@@ -53,10 +61,13 @@ enum MoveState {
 
 /// Runs `hanse move`.
 pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
-    let (name, project, to) = (&args.name, &args.project.project, &args.to);
+    let (name, project) = (&args.name, &args.project.project);
     let management = app.management()?;
     let before = Instance::tenant(&management, project, name).require().await?;
     tenant::require_not_terminating(&before)?;
+    let Some(to) = &args.to else {
+        return move_store(app, &management, args, &before.status.store).await;
+    };
     let placement = &before.status.placement;
     if !before.status.is_unschedulable()
         && !to.is_empty()
@@ -102,13 +113,13 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
         return app.output.line(&format!("{name} is moving {route}"));
     }
     let step = Step::start(app.output, &app.clock, &format!("tenant cluster {name}"));
-    wait(&management, args, placement.epoch, step).await?;
+    wait(&management, args, to, placement.epoch, step).await?;
     app.output.line(&format!("{name} moved {route}"))
 }
 
 /// Waits until the move that was requested in host epoch `epoch` is complete.
-async fn wait(management: &ManagementClient, args: &MoveArgs, epoch: u64, mut step: Step) -> Result<()> {
-    let (name, to, timeout) = (&args.name, &args.to, args.timeout.timeout);
+async fn wait(management: &ManagementClient, args: &MoveArgs, to: &str, epoch: u64, mut step: Step) -> Result<()> {
+    let (name, timeout) = (&args.name, args.timeout.timeout);
     let instance = Instance::tenant(management, &args.project.project, name);
     let details = format!("run {} for details", instance.get_command());
     let wait = Wait::new(&mut step, timeout, |waited, status| {
@@ -159,11 +170,99 @@ fn progress(vci: &VirtualClusterInstance, to: &str, epoch: u64) -> MoveState {
     }
 }
 
+/// Starts or aborts a move to another store group, and waits for its end.
+async fn move_store(app: &App, management: &ManagementClient, args: &MoveArgs, before: &StoreStatus) -> Result<()> {
+    let name = &args.name;
+    if before.migration.is_none() && args.store_group.as_ref() == Some(&before.group) {
+        return app
+            .output
+            .line(&format!("{name} is already in store group {}", before.group));
+    }
+    let instance = Instance::tenant(management, &args.project.project, name);
+    let request = MoveRequest {
+        store_group: args.store_group.clone().unwrap_or_default(),
+        abort: args.abort,
+        ..MoveRequest::default()
+    };
+    let path = format!(
+        "{}/move{}",
+        instance.path(),
+        if args.dry_run { "?dryRun=All" } else { "" }
+    );
+    let MoveRequest { from, .. } = management.call(path, &request).await?;
+    let (wanted, [planned, started, done]) = match &args.store_group {
+        Some(to) => (to, ["would move to", "is moving to", "moved to"]),
+        None => (&from, ["would stay in", "is returning to", "stays in"]),
+    };
+    if args.dry_run {
+        return app
+            .output
+            .line(&format!("{name} {planned} store group {wanted} (dry run)"));
+    }
+    if args.no_wait {
+        return app.output.line(&format!("{name} {started} store group {wanted}"));
+    }
+    let mut step = Step::start(app.output, &app.clock, &format!("objects of {name}"));
+    let wait = Wait::new(&mut step, args.timeout.timeout, |waited, status| {
+        format!("the move of {name} is not complete after {waited}: {status}")
+    });
+    let wait = wait.hint(format!(
+        "it continues in the background; run {} for details",
+        instance.get_command()
+    ));
+    instance
+        .wait_for(wait, async |vci| store_progress(&vci.status.store, wanted))
+        .await?;
+    step.done("");
+    app.output.line(&format!("{name} {done} store group {wanted}"))
+}
+
+/// Describes the running move to another store group.
+pub(super) fn describe_migration(store: &StoreStatus) -> Option<String> {
+    let migration = store.migration.as_ref()?;
+    let [copied, total] = [migration.copied_bytes, migration.total_bytes].map(format_bytes);
+    let state = match migration.phase {
+        MigrationPhase::Pending => "waiting to start".to_owned(),
+        MigrationPhase::Copying if migration.total_bytes == 0 => "copying".to_owned(),
+        MigrationPhase::Copying => format!("{copied} of {total} copied"),
+        MigrationPhase::Aborting => "aborting".to_owned(),
+    };
+    let separator = if store.error.is_empty() { "" } else { "; " };
+    Some(format!("to {}, {state}{separator}{}", migration.target, store.error))
+}
+
+/// Returns the progress of a move, or of its abort, after which the objects should be in the group `wanted`.
+fn store_progress(store: &StoreStatus, wanted: &str) -> Result<Progress<()>> {
+    let reason = match (describe_migration(store), store.error.as_str()) {
+        (Some(status), _) => return Ok(Progress::Waiting(status)),
+        _ if store.group == wanted => return Ok(Progress::Done(())),
+        (None, "") => "a move to that group has finished first",
+        (None, error) => error,
+    };
+    Err(Error::failed(format!(
+        "its objects are in store group {}: {reason}",
+        store.group
+    )))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::client::decoded;
     use serde_json::json;
+
+    #[test]
+    fn store_move_succeeds_only_if_it_ends_in_the_wanted_group() {
+        let check = |store| store_progress(&serde_json::from_value(store).unwrap(), "us");
+        let aborting = json!({"group": "us", "migration": {"target": "eu", "phase": "Aborting"}});
+        assert_eq!(check(aborting).unwrap(), Progress::Waiting("to eu, aborting".into()));
+        assert_eq!(
+            check(json!({"group": "us", "error": "aborted"})).unwrap(),
+            Progress::Done(())
+        );
+        let error = check(json!({"group": "eu", "error": "no space"})).unwrap_err();
+        assert!(error.to_string().ends_with("eu: no space"), "{error}");
+    }
 
     #[test]
     fn only_a_newer_change_to_the_target_completes_a_move() {

@@ -46,10 +46,10 @@ pub(crate) enum TenantVerb {
     AutoSleep(sleep::AutoSleepArgs),
     /// Show or change who else may use a tenant cluster
     Share(share::ShareArgs),
-    /// Move a tenant cluster to another host
+    /// Move a tenant cluster to another host, or its objects to another store group
     ///
-    /// Its objects, certificates and kubeconfigs stay the same. New requests wait during the switch, and watches and
-    /// exec sessions have to reconnect.
+    /// Its objects, certificates and kubeconfigs stay the same. New requests wait during the switch. After a change of
+    /// host, watches and exec sessions have to reconnect.
     Move(move_tenant::MoveArgs),
     /// Print the control plane logs of a tenant cluster
     Logs(logs::LogsArgs),

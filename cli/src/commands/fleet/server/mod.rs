@@ -18,6 +18,7 @@ use crate::output::table::Table;
 use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
 use hanse_api::Timestamp;
+use hanse_api::fleet::store_group::BUILT_IN_ID;
 use hanse_api::fleet::{GroupProgress, RaftGroupName, Region, Server};
 use hanse_api::kinds::{REGIONS, SERVERS};
 use hanse_api::name::check_label;
@@ -29,7 +30,7 @@ use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The Raft groups, by ID.
+/// The built-in Raft groups, by ID.
 const GROUPS: [RaftGroupName; 2] = [RaftGroupName::Management, RaftGroupName::Tenants];
 
 /// Options of `server`. With `--config` and no subcommand, it runs the server process.
@@ -83,7 +84,7 @@ pub(crate) enum ServerCommand {
         #[arg(long, value_name = "HOST:PORT")]
         peer_address: String,
     },
-    /// Set the preferred region for Raft leaders (write latency is lowest near the leader)
+    /// Set the preferred region for the leaders of the built-in Raft groups (writes are fastest near the leader)
     LeaderPreference(LeaderPreferenceArgs),
     /// Permanently remove a server (rejected if too few servers would remain)
     Remove(RemoveArgs),
@@ -115,7 +116,7 @@ pub(crate) struct LeaderPreferenceArgs {
     /// Clear the preference and keep the current leaders
     #[arg(long, conflicts_with = "region")]
     pub(crate) clear: bool,
-    /// Apply to one Raft group only: management (management API objects) or tenants (tenant cluster data)
+    /// Apply to one Raft group only: management (management API objects) or tenants (the built-in store group)
     #[arg(long, value_name = "GROUP", value_parser = ["management", "tenants"])]
     pub(crate) group: Option<String>,
 }
@@ -200,14 +201,16 @@ fn table(servers: &[Served<Server>], now: Timestamp) -> Table {
     let mut table = Table::new(headers);
     for server in servers {
         let (groups, online) = (&server.status.groups, server.status.online);
-        let numbers = |read: fn(&GroupProgress) -> String| Vec::from_iter(groups.iter().map(read)).join("/");
+        let built_in = || groups.iter().filter(|group| group.group <= BUILT_IN_ID);
+        let numbers = |read: fn(&GroupProgress) -> String| Vec::from_iter(built_in().map(read)).join("/");
+        let led = groups.iter().filter(|group| group.role == "Leader");
         table.row(vec![
             server.name().to_owned(),
             server.spec.id.to_string(),
             server.spec.region.clone(),
             objects::variant(server.status.role),
             if online { "Online" } else { "Offline" }.to_owned(),
-            Vec::from_iter(groups.iter().filter(|group| group.role == "Leader").map(group_name)).join(","),
+            Vec::from_iter(led.map(|group| group_name(server, group))).join(","),
             match server.status.address.as_str() {
                 "" => server.spec.raft.clone(),
                 address => address.to_owned(),
@@ -221,11 +224,15 @@ fn table(servers: &[Served<Server>], now: Timestamp) -> Table {
     table
 }
 
-/// Returns the name of a Raft group.
-pub(crate) fn group_name(progress: &GroupProgress) -> String {
-    match GROUPS.get(progress.group as usize) {
-        Some(group) => drain::group_name(*group).to_owned(),
-        None => format!("group-{}", progress.group),
+/// Returns the name of one of a server's Raft groups.
+pub(crate) fn group_name(server: &Server, progress: &GroupProgress) -> String {
+    match (
+        GROUPS.get(progress.group as usize),
+        server.status.replica(progress.group),
+    ) {
+        (Some(group), _) => drain::group_name(*group).to_owned(),
+        (None, Some(replica)) => replica.name.clone(),
+        (None, None) => format!("group-{}", progress.group),
     }
 }
 

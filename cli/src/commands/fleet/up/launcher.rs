@@ -14,7 +14,7 @@ use crate::suggest::name_list;
 use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
 use hanse_api::access::Project;
-use hanse_api::fleet::{Cluster, HostChangeReason, MemberRole, Server};
+use hanse_api::fleet::{Cluster, HostChangeReason, MemberRole, Server, StoreGroup};
 use hanse_api::kinds::{APPS, CONFIG_MAPS, NODE_PROVIDERS, VIRTUAL_CLUSTER_TEMPLATES};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::virtual_cluster_instance::host;
@@ -40,6 +40,8 @@ const NEW_TENANT_TIMEOUT: Duration = Duration::from_secs(180);
 const TENANT_RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for the initial administrator to be created after the first election.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time for the default store groups of a new installation to be established.
+const STORE_GROUPS_TIMEOUT: Duration = Duration::from_secs(20);
 /// Name of the initial tenant cluster.
 pub(super) const DEMO_TENANT: &str = "demo";
 /// Project of the initial tenant cluster.
@@ -294,6 +296,22 @@ impl<'a> Launcher<'a> {
             }
         }
         files::write(&marker, b"", files::PRIVATE)
+    }
+
+    /// Waits for the default store group of each region, so that the first tenant clusters need not move there later.
+    pub(super) async fn wait_for_store_groups(&self) -> Result<()> {
+        let message = |waited: &str, names: &str| format!("store groups not ready after {waited}: {names}");
+        Wait::silent(&self.app.clock, STORE_GROUPS_TIMEOUT, message)
+            .poll(async || {
+                let groups = self.management.api::<StoreGroup>().list().await?;
+                let mut missing = self.installation.plan.regions.clone();
+                missing.retain(|name| !groups.iter().any(|g| g.name() == name && g.status.established));
+                Ok(match missing.is_empty() {
+                    true => Progress::Done(()),
+                    false => Progress::Polling(missing.join(", ")),
+                })
+            })
+            .await
     }
 
     /// Creates the initial tenant cluster if there is none, or waits for the existing ones. Returns the name of one to

@@ -68,6 +68,12 @@ pub(crate) async fn up(app: &App, args: &UpArgs) -> Result<()> {
     }
     let login = log_in(&installation)?;
     launcher.ensure_templates().await?;
+    if !existing
+        && regions.len() > 1
+        && let Err(error) = launcher.wait_for_store_groups().await
+    {
+        note(&format!("warning: {error}; see `hanse store-group list`"));
+    }
     let suggested = launcher.ensure_tenants(!args.no_tenant).await?;
     if args.demo {
         demo::apply(app, &launcher.management, &installation.plan.regions).await?;

@@ -62,7 +62,7 @@ pub(crate) async fn join(app: &App, args: &JoinArgs) -> Result<PathBuf> {
         files::write(&hash_file, token_hash.as_bytes(), files::PUBLIC)?;
         dir.complete(&config, &joined.cert_pem)?;
         step.done(&format!(
-            "ID {}, region {}, {} members; it becomes a voter once it has caught up",
+            "ID {}, region {}, {} members; once it has caught up, it votes if a voter is needed",
             config.id,
             config.region,
             config.members.len()

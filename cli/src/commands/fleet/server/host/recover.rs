@@ -31,18 +31,25 @@ pub(super) async fn recover(app: &App, args: &RecoverArgs) -> Result<()> {
     for (other, state) in others {
         app.output.note(&format!("  {other} at {state}"));
     }
+    let groups = survivor
+        .store_groups()
+        .map_err(|error| Error::failed(error_chain(&error)))?;
+    for (group, _) in groups.iter().filter(|(_, copy)| copy.is_none()) {
+        app.output.note(&format!(
+            "warning: {name} has no copy of store group {group}; if one of its servers survives, stop it and run \
+             `hanse backup create FILE --store-group {group} --config server.toml` there before you empty it"
+        ));
+    }
     let warning = format!(
         "this permanently removes every server except {name}, and loses the writes that {name} has not received; \
              make sure that the others are destroyed or switched off, and not merely unreachable"
     );
     args.confirm.ask(app, &warning, "server", &name)?;
     let step = Step::start(app.output, &app.clock, "recover");
-    let dropped = survivor.recover(&app.clock, &app.rng).await.map_err(failed)?;
+    let warnings = survivor.recover(&app.clock, &app.rng).await.map_err(failed)?;
     step.done("the other servers are locked out");
-    for tenant in dropped {
-        app.output.note(&format!(
-            "warning: the data of {tenant} had already been deleted; delete it again"
-        ));
+    for warning in warnings {
+        app.output.note(&format!("warning: {warning}"));
     }
     app.output.line(&format!(
         "{name} is now the only server: start it, and add others with `hanse server join`"

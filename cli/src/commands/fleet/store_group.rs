@@ -1,0 +1,324 @@
+//! `hanse store-group`: manages the Raft groups that store the objects of tenant clusters.
+
+use crate::app::App;
+use crate::client::Served;
+use crate::confirm::{ConfirmArgs, with_losses};
+use crate::flags::{OutputArgs, TimeoutArgs};
+use crate::objects;
+use crate::output::progress::Step;
+use crate::output::table::Table;
+use crate::wait::{Progress, Wait};
+use clap::{Args, Subcommand};
+use hanse_api::fleet::{MemberRole, StoreClass, StoreGroup, StoreGroupSpec};
+use hanse_api::kinds::STORE_GROUPS;
+use hanse_api::quantity::format_bytes;
+use hanse_local::error::{Error, ErrorClass, Result};
+use std::collections::BTreeSet;
+
+/// The subcommands of `store-group`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum StoreGroupCommand {
+    /// List store groups with their members, leader, tenant clusters, size and lag
+    #[command(visible_alias = "ls")]
+    List(OutputArgs),
+    /// Show a store group, and the progress of each member
+    Get {
+        /// Name of the store group
+        name: String,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Create a store group, by default on the servers of one region
+    Create {
+        #[command(flatten)]
+        group: GroupArgs,
+        /// Region of the voters, or of the leader with --multi-region
+        #[arg(long, value_name = "NAME")]
+        region: String,
+        #[command(flatten)]
+        members: MemberArgs,
+        /// Keep a replica on every server, so that the group survives the loss of its region
+        #[arg(long, conflicts_with_all = ["voters", "learner"])]
+        multi_region: bool,
+    },
+    /// Change the servers of a regional store group
+    Update {
+        #[command(flatten)]
+        group: GroupArgs,
+        #[command(flatten)]
+        members: MemberArgs,
+    },
+    /// Make the learner the only voter of a regional store group whose quorum is lost for good
+    Promote {
+        #[command(flatten)]
+        group: GroupArgs,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+    },
+    /// Delete a store group that has no tenant clusters
+    Delete {
+        /// Name of the store group
+        name: String,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+    },
+}
+
+/// The group that a command changes, and how long the command waits for it.
+#[derive(Debug, Args)]
+pub(crate) struct GroupArgs {
+    /// Name of the store group
+    name: String,
+    /// Do not wait until the group is ready with these servers
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    timeout: TimeoutArgs,
+}
+
+/// The servers of a regional group.
+#[derive(Debug, Args)]
+pub(crate) struct MemberArgs {
+    /// Comma-separated servers of the region that vote [default for a new group: up to three]
+    #[arg(long, value_delimiter = ',', value_name = "SERVERS")]
+    voters: Option<Vec<String>>,
+    /// Server in another region that keeps a copy, for which writes do not wait; '' removes it
+    #[arg(long, value_name = "SERVER")]
+    learner: Option<String>,
+}
+
+impl MemberArgs {
+    fn apply(&self, spec: &mut StoreGroupSpec) {
+        if let Some(voters) = &self.voters {
+            spec.voters.clone_from(voters);
+        }
+        if let Some(learner) = &self.learner {
+            spec.learner.clone_from(learner);
+        }
+    }
+}
+
+/// Runs a subcommand of `store-group`.
+pub(crate) async fn run(app: &App, command: &StoreGroupCommand) -> Result<()> {
+    let api = app.management()?.api::<StoreGroup>();
+    match command {
+        StoreGroupCommand::List(output) => {
+            let all = api.list().await?;
+            let table = table(&all).or_note("no store groups found; they appear once every server supports them");
+            app.output.list(output.output, &all, &table)
+        }
+        StoreGroupCommand::Get { name, output } => objects::get::<StoreGroup>(app, name, output.output).await,
+        StoreGroupCommand::Create {
+            group,
+            region,
+            members,
+            multi_region,
+        } => {
+            let mut spec = StoreGroupSpec {
+                class: if *multi_region {
+                    StoreClass::MultiRegion
+                } else {
+                    StoreClass::Regional
+                },
+                region: region.clone(),
+                ..StoreGroupSpec::default()
+            };
+            members.apply(&mut spec);
+            objects::create(api, &StoreGroup::new(&STORE_GROUPS, "", &group.name, spec)).await?;
+            finish(app, group, "created").await
+        }
+        StoreGroupCommand::Update { group, members } => {
+            if members.voters.is_none() && members.learner.is_none() {
+                return Err(Error::usage("nothing to change").with_hint("pass --voters or --learner"));
+            }
+            api.update_with(&group.name, |new| members.apply(&mut new.spec)).await?;
+            finish(app, group, "updated").await
+        }
+        StoreGroupCommand::Promote { group, confirm } => {
+            promote(app, &group.name, *confirm).await?;
+            finish(app, group, "promoted").await
+        }
+        StoreGroupCommand::Delete { name, confirm } => {
+            objects::delete::<StoreGroup>(app, name, "its servers erase their replicas", *confirm).await
+        }
+    }
+}
+
+/// Shows what a promotion may lose, asks, and requests it.
+async fn promote(app: &App, name: &str, confirm: ConfirmArgs) -> Result<()> {
+    let management = app.management()?;
+    let api = || management.api::<StoreGroup>();
+    let shown = api().require(name).await?;
+    if shown.spec.promote_learner {
+        return Ok(());
+    }
+    let edit = |group: &mut StoreGroup| {
+        if group.spec != shown.spec {
+            return Err(Error::new(
+                ErrorClass::Conflict,
+                format!("{name} was changed in the meantime"),
+            ));
+        }
+        group.spec.promote_learner = true;
+        Ok(true)
+    };
+    api().dry_run(true).try_update_with(name, edit).await?;
+    let warning = promotion_warning(&shown);
+    match confirm.yes {
+        true => app.output.note(&warning),
+        false => confirm.ask(app, &warning, "store group", name)?,
+    }
+    api().try_update_with(name, edit).await.map(drop)
+}
+
+fn promotion_warning(group: &StoreGroup) -> String {
+    let (spec, status) = (&group.spec, &group.status);
+    let learner = status.members.iter().find(|member| member.server == spec.learner);
+    let revision = learner.map_or(0, |member| member.revision);
+    let time = objects::cell(
+        learner
+            .and_then(|member| member.last_write)
+            .map(|time| format!(" ({time})")),
+    );
+    let mut losses = vec![
+        format!(
+            "every write of its {} tenant cluster(s) after revision {revision}{time}",
+            status.tenants
+        ),
+        format!(
+            "the replicas on {}, which are erased even if they are newer",
+            spec.voters.join(", ")
+        ),
+    ];
+    let ahead = status.members.iter().filter(|member| member.revision > revision);
+    losses.extend(ahead.map(|m| {
+        format!(
+            "{} revision(s) that {} is known to have",
+            m.revision - revision,
+            m.server
+        )
+    }));
+    with_losses(
+        &format!("making {} the only voter of {} loses:", spec.learner, group.name()),
+        &losses,
+    )
+}
+
+/// Waits until a change has taken effect, and reports its `outcome`.
+async fn finish(app: &App, args: &GroupArgs, outcome: &str) -> Result<()> {
+    let name = &args.name;
+    if args.no_wait {
+        return app.output.line(&format!("{name} is being {outcome}"));
+    }
+    let api = app.management()?.api::<StoreGroup>();
+    let mut step = Step::start(app.output, &app.clock, &format!("store group {name}"));
+    let message = |waited: &str, status: &str| format!("store group {name} is not ready after {waited}: {status}");
+    let group = Wait::new(&mut step, args.timeout.timeout, message)
+        .hint(format!(
+            "the change continues in the background; see `hanse store-group get {name}`"
+        ))
+        .poll(async || {
+            let group = api.require(name).await?;
+            Ok(pending(&group).map_or(Progress::Done(group), Progress::Polling))
+        })
+        .await?;
+    step.done(&format!("led by {}", group.status.leader));
+    if !group.status.redundant {
+        let remedy = match group.spec.is_regional() {
+            true => format!("name three servers with `hanse store-group update {name} --voters A,B,C`"),
+            false => "add servers until there are three".to_owned(),
+        };
+        app.output.note(&format!(
+            "warning: {name} is not redundant, and stops if one voter fails; {remedy}"
+        ));
+    }
+    app.output.line(&format!("{name} {outcome}"))
+}
+
+fn servers(group: &StoreGroup, role: MemberRole) -> BTreeSet<&str> {
+    let members = group.status.members.iter().filter(|member| member.role == role);
+    members.map(|member| member.server.as_str()).collect()
+}
+
+/// Returns why a group is not yet ready with the servers that it should have.
+fn pending(group: &StoreGroup) -> Option<String> {
+    let (spec, status) = (&group.spec, &group.status);
+    let voters = BTreeSet::from_iter(spec.voters.iter().map(String::as_str));
+    let learners = BTreeSet::from_iter(Some(spec.learner.as_str()).filter(|name| !name.is_empty()));
+    let differs = servers(group, MemberRole::Voter) != voters || servers(group, MemberRole::Learner) != learners;
+    let reasons = [
+        (group.metadata.deletion_timestamp.is_some(), "it is being deleted"),
+        (spec.promote_learner, "its learner is being promoted"),
+        (!status.ready, status.message.as_str()),
+        (spec.is_regional() && differs, "its servers are changing"),
+    ];
+    reasons
+        .into_iter()
+        .find_map(|(applies, reason)| applies.then(|| reason.to_owned()))
+}
+
+fn state(group: &StoreGroup) -> String {
+    let status = &group.status;
+    let mut parts = vec![if status.ready { "Ready" } else { "Not ready" }.to_owned()];
+    parts.extend(pending(group));
+    if status.ready {
+        let offline = status.members.iter().filter(|member| !member.online);
+        parts.extend(offline.map(|member| format!("{} is offline", member.server)));
+        parts.extend((!status.redundant).then(|| "not redundant".to_owned()));
+    }
+    parts.join(", ")
+}
+
+/// Builds the table of store groups. The lag is that of the slowest member.
+pub(super) fn table(groups: &[Served<StoreGroup>]) -> Table {
+    let headers = [
+        "NAME", "CLASS", "REGION", "VOTERS", "LEARNERS", "LEADER", "TENANTS", "SIZE", "LAG", "STATUS",
+    ];
+    Table::of(&headers, groups, |group| {
+        let names = |role| Vec::from_iter(servers(group, role)).join(",");
+        vec![
+            group.name().to_owned(),
+            objects::variant(group.spec.class),
+            group.spec.region.clone(),
+            names(MemberRole::Voter),
+            names(MemberRole::Learner),
+            group.status.leader.clone(),
+            group.status.tenants.to_string(),
+            format_bytes(group.status.bytes),
+            objects::cell(group.status.members.iter().filter_map(|member| member.lag).max()),
+            state(group),
+        ]
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::decoded;
+    use serde_json::json;
+
+    fn group(voters: &[&str], learner: &str) -> Served<StoreGroup> {
+        decoded(
+            json!({"spec": {"voters": voters, "learner": learner}, "status": {"ready": true, "members": [
+                {"server": "eu-1", "role": "Voter", "online": true, "revision": 12},
+                {"server": "us-1", "role": "Learner", "online": true, "revision": 9},
+            ]}}),
+        )
+    }
+
+    #[test]
+    fn change_is_pending_until_the_members_match() {
+        assert_eq!(state(&group(&["eu-1"], "us-1")), "Ready, not redundant");
+        assert!(pending(&group(&["eu-1", "eu-2"], "us-1")).is_some());
+        assert!(pending(&group(&["eu-1"], "")).is_some());
+    }
+
+    #[test]
+    fn promotion_names_what_the_learner_lacks() {
+        let text = promotion_warning(&group(&["eu-1"], "us-1"));
+        assert!(
+            text.contains("after revision 9") && text.contains("3 revision(s) that eu-1"),
+            "{text}"
+        );
+    }
+}
