@@ -49,6 +49,8 @@ test('the regions page shows the quorum and the leaders, and sets a leader prefe
   await expect(page.getByRole('table', { name: 'Regions' }).getByRole('cell', { name: / ms$/ })).toHaveCount(6);
   const row = page.getByRole('table', { name: 'Servers' }).getByRole('row', { name: leader.metadata.name });
   await expect(row).toContainText('Management');
+  const groups = page.getByRole('table', { name: 'Store groups' });
+  await expect(groups.getByRole('row', { name: /^us\b/ })).toContainText(/Ready.*All regions.*us-1/);
 
   // The leader's own region is preferred, so that no election disturbs other journeys.
   const preference = async () => (await api('GET', `${HANSE}/regions/${region}`)).spec.leaderPreference ?? [];

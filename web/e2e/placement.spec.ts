@@ -89,7 +89,9 @@ test('a member moves a tenant cluster within its policy, and sees the move @slow
     await page.goto(`/ui/tenants/${project}/dev/placement`);
     await choose(page, 'Placement policy', project);
     await button(page, 'Save').click();
-    await expect(page.getByRole('region', { name: 'Current placement' })).toContainText('eu, us');
+    await expect(page.getByRole('region', { name: 'Current placement' })).toContainText(
+      /Store group\s*(eu|us).*eu, us/,
+    );
 
     await button(page, 'More actions').click();
     await page.getByRole('menuitem', { name: 'Move', disabled: false }).click();

@@ -19,7 +19,19 @@ import { DEFINITION_FIELDS, OtherErrors, type StepProps } from './ParametersStep
 import { causesAt, errorAt, locate, usePreview } from './preview';
 import { StepForm } from './Steps';
 
-const SHOWN = [FIELDS.name, FIELDS.description, FIELDS.owner, FIELDS.cluster, FIELDS.region, FIELDS.kubernetes];
+const SHOWN = [
+  FIELDS.name,
+  FIELDS.description,
+  FIELDS.owner,
+  FIELDS.cluster,
+  FIELDS.region,
+  FIELDS.kubernetes,
+  FIELDS.store,
+];
+const STORES = [
+  { value: '', label: 'Automatic' },
+  { value: 'regional', label: 'Regional' },
+];
 
 async function createTenant(draft: Draft) {
   const tenant = toTenant(draft);
@@ -72,6 +84,15 @@ export function ReviewStep({ parameters, ...props }: StepProps & { project: Proj
       <div className={classes.split}>
         <Stack gap="sm">
           <Fields {...props} error={error} />
+          <Select
+            label="Store"
+            description="A regional store has faster writes, but the tenant cluster cannot fail over to another region."
+            placeholder="Automatic"
+            data={STORES}
+            value={draft.store}
+            error={errorAt(error, FIELDS.store)}
+            onChange={(store) => props.onChange({ store: store ?? '' })}
+          />
           <div className={classes.summary}>
             <Facts facts={[...facts, ...parameterFacts]} />
           </div>

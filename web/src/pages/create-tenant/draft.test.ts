@@ -27,6 +27,7 @@ test('the command quotes values, and uses kubectl for what the CLI has no flag f
   expect(line).toBe(
     "hanse create dev --project shop --template small --template-version 1.x.x --region eu --set 'team=a b'",
   );
+  expect(createCommand({ ...draft, store: 'regional' })).toContain('--store regional');
   expect(createCommand({ ...draft, owner: { team: 'ops' } })).toMatch(/kubectl .* apply[^]*team: ops/);
 });
 

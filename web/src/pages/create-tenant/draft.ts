@@ -24,6 +24,8 @@ export interface Draft {
   /** `region:NAME`, `cluster:NAME`, or empty. */
   placement: string;
   kubernetes: string;
+  /** Class of the store group, or empty. */
+  store: string;
 }
 
 export const BLANK: Omit<Draft, 'project'> = {
@@ -36,6 +38,7 @@ export const BLANK: Omit<Draft, 'project'> = {
   description: '',
   placement: '',
   kubernetes: '',
+  store: '',
 };
 
 const annotation = (key: string) => ['metadata', 'annotations', key];
@@ -48,6 +51,7 @@ export const FIELDS = {
   cluster: 'spec.clusterRef.cluster',
   region: annotation(REQUESTED_REGION),
   kubernetes: annotation('hanse.dev/kubernetes-version'),
+  store: annotation('hanse.dev/store'),
   nodes: annotation('hanse.dev/simulated-nodes'),
   gpus: annotation('hanse.dev/simulated-gpus-per-node'),
   template: 'spec.templateRef.name',
@@ -59,10 +63,10 @@ export const FIELDS = {
 
 /** Returns the fields that apply to the draft, leaving out the empty ones. */
 function settings(draft: Draft): Partial<Record<keyof typeof FIELDS, unknown>> {
-  const { description, owner, kubernetes, template, version, parameters, values, nodes, gpus, chart } = draft;
+  const { description, owner, kubernetes, store, template, version, parameters, values, nodes, gpus, chart } = draft;
   const [kind = '', place] = draft.placement.split(':');
   const definition = template ? { template, version, parameters } : { values, nodes, gpus, chart };
-  const all = { description, owner, [kind]: place, kubernetes, ...definition };
+  const all = { description, owner, [kind]: place, kubernetes, store, ...definition };
   return Object.fromEntries(Object.entries(all).filter(([, value]) => value));
 }
 
@@ -82,6 +86,7 @@ const FLAGS = {
   region: '--region',
   cluster: '--cluster',
   kubernetes: '--kubernetes',
+  store: '--store',
   nodes: '--simulated-nodes',
   gpus: '--gpus',
 } as const;

@@ -24,6 +24,7 @@ import { PolicyFields } from './PolicyFields';
 
 export function PolicyTab({ project }: { project: Project }) {
   const [params, update] = useSearchParams();
+  const residency = project.spec?.residency?.regions?.join(', ');
   return (
     <>
       <Group gap={8}>
@@ -43,6 +44,9 @@ export function PolicyTab({ project }: { project: Project }) {
       <Templates project={project} />
       <Clusters project={project} />
       <PlacementNotice name={policyName(project)} />
+      {residency && (
+        <Notice tone="neutral">The project's stores, snapshots and control planes are bound to {residency}.</Notice>
+      )}
       <AllowedNodes project={project} />
       {params.edit && <EditPolicy project={project} onClose={() => update({ edit: undefined })} />}
     </>

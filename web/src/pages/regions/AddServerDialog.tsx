@@ -52,7 +52,7 @@ export function AddServerDialog({ summary, onClose }: { summary: RegionsSummary;
         >
           <CodeBlock label="join command" code={joinCommand(summary, region)} />
         </Step>
-        <Step title="Start the server" description="It appears on this page, and votes once it has caught up.">
+        <Step title="Start the server" description="It appears on this page, and votes if a voter is needed.">
           <CodeBlock label="start command" code="systemctl enable --now hanse-server" />
         </Step>
       </Steps>

@@ -16,6 +16,7 @@ import { LeadersCard } from './LeadersCard';
 import { QuorumCard } from './QuorumCard';
 import classes from './regions.module.css';
 import { StateBadge } from './ServerStatus';
+import { StoreGroupsCard } from './StoreGroupsCard';
 import { RegionsCard, ServersCard } from './tables';
 import { Topology, type Selection } from './Topology';
 
@@ -54,6 +55,7 @@ export default function RegionsPage() {
         <LeadersCard summary={summary} />
       </div>
       <ServersCard servers={summary.servers} onSelect={select} />
+      <StoreGroupsCard />
       <RegionsCard regions={summary.regions} onSelect={select} />
       <Dialogs summary={summary} clusters={clusters} />
     </Page>

@@ -2,7 +2,7 @@ import type { Region, Server } from '@/api/resources';
 import type { Tone } from '@/components/Badge';
 import { plural } from '@/lib/format';
 
-/** The Raft groups, indexed by their IDs. */
+/** The built-in Raft groups, indexed by their IDs. */
 export const GROUPS = ['management', 'tenants'] as const;
 export type Group = (typeof GROUPS)[number];
 

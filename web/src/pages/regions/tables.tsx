@@ -128,6 +128,8 @@ const PROGRESS_HEADERS = ['Term', 'Applied index', 'Lag'];
 
 /** A server's progress in each Raft group. */
 export function GroupsTable({ server: { server } }: { server: ServerHealth }) {
+  const nameOf = (id: number) =>
+    sentence(GROUPS[id] ?? '') || server.status?.replicas?.find(({ group }) => group === id)?.name || `Group ${id}`;
   return (
     <table className={classes.table} aria-label="Raft groups">
       <thead>
@@ -144,7 +146,7 @@ export function GroupsTable({ server: { server } }: { server: ServerHealth }) {
       <tbody>
         {server.status?.groups?.map(({ group = 0, role, term, appliedIndex, lag }) => (
           <tr key={group}>
-            <th scope="row">{sentence(GROUPS[group] ?? `group ${group}`)}</th>
+            <th scope="row">{nameOf(group)}</th>
             <td>{role}</td>
             {[term, appliedIndex, lag].map((value, index) => (
               <td key={PROGRESS_HEADERS[index]} data-number>

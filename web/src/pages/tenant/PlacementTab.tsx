@@ -8,7 +8,7 @@ import { ObjectForm } from '@/components/editor/ObjectForm';
 import { useEditor } from '@/components/editor/useEditor';
 import { Card, Facts, type Fact } from '@/components/Page';
 import { EmptyState, ErrorNotice, Loading, Notice } from '@/components/states';
-import { sentence } from '@/lib/format';
+import { formatBytes, sentence } from '@/lib/format';
 import { withSearch } from '@/lib/paths';
 import { findCondition, hostOf, projectOf } from '@/lib/tenant';
 import { KIND_ICONS } from '../failover/icons';
@@ -32,6 +32,7 @@ export function PlacementTab({ tenant }: { tenant: Tenant }) {
   return (
     <>
       <Progress tenant={tenant} />
+      <StoreProgress tenant={tenant} />
       <div className={classes.columns}>
         <Card title="Host changes" flush>
           <History tenant={tenant} />
@@ -70,6 +71,27 @@ function Progress({ tenant }: { tenant: Tenant }) {
   return last?.pending && <Notice icon={CircleDashed}>The control plane is starting on {last.to}.</Notice>;
 }
 
+/** The move to another store group that is in progress, or the reason why the last one was not made. */
+function StoreProgress({ tenant }: { tenant: Tenant }) {
+  const { migration, error } = tenant.status?.store ?? {};
+  if (!migration)
+    return (
+      error && (
+        <Notice tone="warning" title="Its objects did not move">
+          {sentence(error)}
+        </Notice>
+      )
+    );
+  const { target, phase = 'Pending', copiedBytes = 0, totalBytes = 0 } = migration;
+  const copied = totalBytes ? `${formatBytes(copiedBytes)} of ${formatBytes(totalBytes)} copied` : 'copying';
+  const state = { Pending: 'waiting to start', Copying: copied, Aborting: 'aborting' }[phase];
+  return (
+    <Notice icon={CircleDashed}>
+      Moving its objects to store group {target}: {state}. {sentence(error ?? '')}
+    </Notice>
+  );
+}
+
 function History({ tenant }: { tenant: Tenant }) {
   const relocations = relocationsOf(tenant).toReversed();
   if (relocations.length === 0) return <EmptyState title="It has not changed its host" />;
@@ -103,9 +125,13 @@ function Current({ tenant }: { tenant: Tenant }) {
     ['Connected cluster', hostOf(tenant)],
     ['Region', tenant.status?.placement?.region],
     ['Away from', tenant.status?.placement?.displacedFrom],
+    ['Store group', tenant.status?.store?.group],
     ["Project's policy", project.data ? policyLink(inherited) : 'Unknown'],
     ['Own policy', policyLink(own)],
   ];
+  const [bound, storeRegion] = [project.data?.spec?.residency?.regions, tenant.status?.store?.region];
+  if (bound?.length) facts.push(['Data residency', bound.join(', ')]);
+  if (storeRegion) facts.push(['Regional store', `It runs only in ${storeRegion}, whatever the policies allow`]);
   const helm = tenant.status?.helm;
   if (helm?.backingStore === 'Cluster') {
     facts.push(['Failover', 'Off, because its state is stored in its connected cluster']);
