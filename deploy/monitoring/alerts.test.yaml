@@ -132,9 +132,11 @@ tests:
               runbook_url: docs/guides/alerts.md#hansepeerunreachable
   - interval: 1m
     input_series:
-      - series: 'hanse_raft_voters{instance="a"}'
+      - {series: 'hanse_raft_voters{instance="a",group="management"}', values: 3+0x41}
+      - {series: 'hanse_raft_reachable_voters{instance="a",group="management"}', values: 3+0x41}
+      - series: 'hanse_raft_voters{instance="a",group="eu-local"}'
         values: 5+0x41
-      - series: 'hanse_raft_reachable_voters{instance="a"}'
+      - series: 'hanse_raft_reachable_voters{instance="a",group="eu-local"}'
         values: 4+0x25 3+0x16
     alert_rule_test:
       - {alertname: HanseQuorumAtRisk, eval_time: 25m, exp_alerts: []}
@@ -144,7 +146,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: The installation cannot tolerate the loss of another server.
+              summary: A Raft group cannot tolerate the loss of another server.
               runbook_url: docs/guides/alerts.md#hansequorumatrisk
   - interval: 1m
     input_series:

@@ -72,11 +72,11 @@ groups:
           summary: "At least one server cannot reach the server {{ $labels.peer }}."
           runbook_url: docs/guides/alerts.md#hansepeerunreachable
       - alert: HanseQuorumAtRisk
-        expr: max(hanse_raft_reachable_voters - floor((hanse_raft_voters > 2) / 2) - 1) <= 0
+        expr: min(max by (group) (hanse_raft_reachable_voters - floor((hanse_raft_voters > 2) / 2) - 1)) <= 0
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: "The installation cannot tolerate the loss of another server."
+          summary: "A Raft group cannot tolerate the loss of another server."
           runbook_url: docs/guides/alerts.md#hansequorumatrisk
       - alert: HanseFrequentLeaderChanges
         expr: max by (group) (increase(etcd_server_leader_changes_seen_total{job="hanse-server"}[15m])) > 5

@@ -46,6 +46,11 @@ region: ""
 # REGION-1, which has the pod and the Service RELEASE-0. Append an entry to add a server; do not change existing ones.
 addresses: []
 
+# Like storage, but inside this region, for the snapshots and backups of its regional store groups.
+regionalStorage:
+  url: ""
+  existingSecret: ""
+
 join:
   # Secret with the output of `hanse server token create` under the name of each server that joins, such as "us-1".
   tokenSecret: hanse-join

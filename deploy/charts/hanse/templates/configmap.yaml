@@ -3,11 +3,14 @@
 {{- if .Values.metrics.enabled }}
 {{- $_ := set $defaults "metrics" (include "hanse.metricsConfig" 8447 | fromYaml) }}
 {{- end }}
-{{- if or .Values.storage.url .Values.storage.existingSecret }}
-{{- $_ := set $defaults "storage" (dict "url" (required "storage.existingSecret needs storage.url" .Values.storage.url)) }}
+{{- range $name, $storage := pick .Values "storage" "regionalStorage" }}
+{{- if or $storage.url $storage.existingSecret }}
+{{- $section := dict "url" (required (printf "%s.existingSecret needs %s.url" $name $name) $storage.url) }}
+{{- if $storage.existingSecret }}
+{{- $_ := set $section "credentials_file" (printf "/etc/hanse/%s/credentials" (kebabcase $name)) }}
 {{- end }}
-{{- if .Values.storage.existingSecret }}
-{{- $_ := set $defaults.storage "credentials_file" "/etc/hanse/storage/credentials" }}
+{{- $_ := set $defaults (snakecase $name) $section }}
+{{- end }}
 {{- end }}
 {{- $_ := set $release "config" (mergeOverwrite $defaults .Values.config) }}
 {{- $_ := set $release "name" .Release.Name }}

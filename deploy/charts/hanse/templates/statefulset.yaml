@@ -1,6 +1,7 @@
 {{- $selector := include "hanse.selector" (list . "server") | fromYaml }}
 {{- /* Running servers need no restart when a server is added, or when the way to join changes. */}}
 {{- $settings := list .Values.externalURL .Values.config .Values.storage .Values.agent.enabled .Values.agent.cluster }}
+{{- $settings = append $settings .Values.regionalStorage }}
 {{- $checksum := dict "hanse.dev/settings-checksum" (toJson $settings | sha256sum) }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -85,6 +86,9 @@ spec:
             {{- if .Values.storage.existingSecret }}
             - {name: storage-credentials, mountPath: /etc/hanse/storage, readOnly: true}
             {{- end }}
+            {{- if (.Values.regionalStorage).existingSecret }}
+            - {name: regional-storage-credentials, mountPath: /etc/hanse/regional-storage, readOnly: true}
+            {{- end }}
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
@@ -105,6 +109,10 @@ spec:
         {{- end }}
         {{- with .Values.storage.existingSecret }}
         - name: storage-credentials
+          secret: {secretName: {{ quote . }}, defaultMode: 0440}
+        {{- end }}
+        {{- with (.Values.regionalStorage).existingSecret }}
+        - name: regional-storage-credentials
           secret: {secretName: {{ quote . }}, defaultMode: 0440}
         {{- end }}
         {{- range .Values.extraVolumes }}
