@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// Region of the Raft leaders.
+/// Region of the leaders of the built-in groups.
 pub(crate) const LEADER: &str = REGIONS[0];
 /// Resource of the tenant clusters.
 pub(crate) const TENANTS: &str = "virtualclusterinstances";
@@ -66,7 +66,14 @@ impl Setup {
         eventually("the leaders to move", async || {
             let server: Value = serde_json::from_str(&get(&client, &path).await?)?;
             let groups = server["status"]["groups"].as_array().context("there are no groups")?;
-            ensure!(groups.iter().all(|group| group["role"] == "Leader"), "{groups:?}");
+            let leads = Vec::from_iter(groups.iter().map(|group| group["role"] == "Leader"));
+            // Of the regions' default groups, it leads only its own.
+            let (built_in, defaults) = leads.split_at(leads.len().min(2));
+            let own = defaults.iter().filter(|leads| **leads).count();
+            ensure!(
+                built_in == [true; 2] && defaults.len() == REGIONS.len() && own == 1,
+                "{groups:?}"
+            );
             Ok(())
         })
         .await
@@ -94,7 +101,7 @@ impl Setup {
         let load = std::fs::read_to_string("/proc/loadavg").context("read the load average")?;
         let mut preface = format!(
             "# Results of `cargo xtask bench {name}`\n\n- {size}.\n- {}, from the directory `{build}`.\n- {}.\n\
-             - Load averages at the end: {}.\n- The Raft leaders are in {LEADER}, and all data is on tmpfs.\n",
+             - Load averages at the end: {}.\n- The management leader is in {LEADER}, and all data is on tmpfs.\n",
             version(&binary, &["--version"])?,
             machine(),
             Vec::from_iter(load.split(' ').take(3)).join(", "),
@@ -102,7 +109,7 @@ impl Setup {
         if let Err(error) = &outcome {
             preface += &format!("- **The run has failed:** {error:#}\n");
         }
-        outcome.and(curves.write(&self.out, name, &preface))
+        outcome.and(curves.write(&self.out, &name.replace(" --", "-"), &preface))
     }
 }
 

@@ -68,9 +68,9 @@ pub fn run(options: &Options) -> Result<()> {
     installation.finish()
 }
 
-/// Fills the tenant cluster, and returns an etcd with the same keys and values.
-async fn load(installation: &Installation, context: &str, megabytes: usize) -> Result<StoreCluster> {
-    let api: &Api<ConfigMap> = &Api::namespaced(installation.client(context).await?, "default");
+/// Creates ConfigMaps with `megabytes` of random text.
+pub(crate) async fn fill(client: kube::Client, megabytes: usize) -> Result<()> {
+    let api: &Api<ConfigMap> = &Api::namespaced(client, "default");
     let creations = stream::iter(0..megabytes * 1_000_000 / OBJECT_BYTES).map(|n| async move {
         let mut object = ConfigMap::default();
         object.metadata.name = Some(format!("data-{n}"));
@@ -83,7 +83,12 @@ async fn load(installation: &Installation, context: &str, megabytes: usize) -> R
         );
         api.create(&PostParams::default(), &object).await.map(drop)
     });
-    creations.buffer_unordered(WRITERS).try_collect::<()>().await?;
+    Ok(creations.buffer_unordered(WRITERS).try_collect().await?)
+}
+
+/// Fills the tenant cluster, and returns an etcd with the same keys and values.
+async fn load(installation: &Installation, context: &str, megabytes: usize) -> Result<StoreCluster> {
+    fill(installation.client(context).await?, megabytes).await?;
     let programs = StorePrograms {
         etcd: tool("etcd"),
         hanse: hanse_binary(),

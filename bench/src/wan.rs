@@ -1,6 +1,8 @@
 //! Benchmarks real tenant clusters against the distance between regions, beside kube-apiserver on an etcd that has one
 //! member in each region. `docs/bench/distance.md` describes the method.
 
+mod groups;
+
 use crate::distance::{LEADER, Setup, TENANTS, create_project, parse_duration};
 use crate::measure::curves::Curves;
 use crate::measure::requests::{API, get, poll, post, wait_for_status};
@@ -39,7 +41,7 @@ pub struct Options {
     /// Round-trip times between regions
     #[arg(long, default_value = "0,50ms,100ms,200ms,300ms", value_delimiter = ',', value_parser = parse_duration)]
     rtt: Vec<Duration>,
-    /// Regions that get a tenant cluster. The first is lost at the end. The leaders are in eu
+    /// Regions that get a tenant cluster. The first is lost at the end. The management leader is in eu
     #[arg(long, default_values = REGIONS, value_delimiter = ',', value_parser = REGIONS)]
     regions: Vec<String>,
     /// Numbers of concurrent readers
@@ -54,6 +56,12 @@ pub struct Options {
     /// Do not measure kube-apiserver on etcd
     #[arg(long)]
     no_baseline: bool,
+    /// Measure store groups instead: writes by class, the pause of a move, and the cost of an idle group
+    #[arg(long, conflicts_with_all = ["clients", "wakes"])]
+    groups: bool,
+    /// Size of the tenant cluster that --groups moves, in MB
+    #[arg(long, default_value_t = 100, requires = "groups")]
+    megabytes: usize,
     #[command(flatten)]
     setup: Setup,
 }
@@ -69,7 +77,11 @@ type Figures = Vec<(String, f64)>;
 pub fn run(options: &Options) -> Result<()> {
     let mut curves = Curves::new("ms round trip");
     let (seconds, wakes) = (options.seconds, options.wakes);
-    let size = format!("Medians of {seconds} s of requests and of {wakes} wakes; one creation and one failover");
+    let (name, size) = match options.groups {
+        true => ("wan --groups", format!("; moves of {} MB", options.megabytes)),
+        false => ("wan", format!(" and of {wakes} wakes; one creation and one failover")),
+    };
+    let size = format!("Medians of {seconds} s of requests{size}");
     for rtt in &options.rtt {
         let millis = usize::try_from(rtt.as_millis())?;
         let mut add = |system: &str, region: &str, figures: Figures| {
@@ -79,10 +91,13 @@ pub fn run(options: &Options) -> Result<()> {
         };
         let outcome = options.setup.run(*rtt, async |lab| {
             let access = lab.access();
+            create_project(&access.client(LEADER)?, PROJECT.to_owned()).await?;
+            if options.groups {
+                return Box::pin(groups::measure(&access, options, &mut add)).await;
+            }
             for region in options.regions.iter().filter(|_| !options.no_baseline) {
                 add("kube-apiserver", region, baseline(&access, region, options).await?);
             }
-            create_project(&access.client(LEADER)?, PROJECT.to_owned()).await?;
             for region in &options.regions {
                 add("Hanse", region, tenant(&access, region, options).await?);
             }
@@ -90,7 +105,7 @@ pub fn run(options: &Options) -> Result<()> {
             add("Hanse", lost, fail_over(lab, lost, *rtt, &options.setup).await?);
             Ok(())
         });
-        options.setup.write("wan", &size, &curves, outcome)?;
+        options.setup.write(name, &size, &curves, outcome)?;
     }
     Ok(())
 }
@@ -129,16 +144,19 @@ async fn fail_over(lab: &mut Lab, region: &str, rtt: Duration, setup: &Setup) ->
     Ok(vec![(setup.failover_title(), lost_at.elapsed().as_secs_f64())])
 }
 
-/// Starts a new etcd, and measures a kube-apiserver in `region` that uses the member there.
-async fn baseline(access: &Access, region: &str, options: &Options) -> Result<Figures> {
-    let programs = StorePrograms {
+fn programs() -> StorePrograms {
+    StorePrograms {
         etcd: tool("etcd"),
         hanse: hanse_binary(),
         // The servers of the lab also have their data on tmpfs.
         data: "/dev/shm".into(),
-    };
+    }
+}
+
+/// Starts a new etcd, and measures a kube-apiserver in `region` that uses the member there.
+async fn baseline(access: &Access, region: &str, options: &Options) -> Result<Figures> {
     let hosts: Result<Vec<_>> = REGIONS.iter().map(|region| access.ip(region)).collect();
-    let mut etcd = StoreCluster::on_hosts(StoreKind::Etcd, &programs, &hosts?, None).await?;
+    let mut etcd = StoreCluster::on_hosts(StoreKind::Etcd, &programs(), &hosts?, None).await?;
     for (n, region) in REGIONS.into_iter().enumerate() {
         etcd = access
             .run_in(region, async move || etcd.launch(n).map(|()| etcd))
@@ -205,7 +223,8 @@ impl ClientOperation<Client> for Operation {
 
 async fn time_requests(client: &Client, options: &Options) -> Result<Figures> {
     let window = Window::from_seconds(options.seconds.get().into());
-    let reads = options.clients.iter().map(|clients| (Operation::Read, clients.get()));
+    let reads = options.clients.iter().filter(|_| !options.groups);
+    let reads = reads.map(|clients| (Operation::Read, clients.get()));
     let mut figures = Figures::new();
     for (operation, clients) in reads.chain([(Operation::Write, 1)]) {
         let stats = closed_loop(&[], vec![client.clone(); clients], window, operation).await?;

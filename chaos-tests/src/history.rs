@@ -154,7 +154,7 @@ pub struct Claims {
     pub releasing: Vec<String>,
 }
 
-/// A write that a member of the tenant group applied.
+/// A write that a member of a store group applied.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct StoreWrite {
     /// The ID of the tenant.

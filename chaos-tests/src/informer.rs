@@ -12,7 +12,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A running informer of projects.
+/// A running informer.
 #[derive(Debug)]
 pub struct Informer {
     child: Child,
@@ -21,13 +21,14 @@ pub struct Informer {
 
 impl Informer {
     /// Starts an informer that uses the first region while it is available, and waits until its cache has synced.
+    /// `resource` has the form `plural.version.group`.
     ///
     /// # Errors
     ///
     /// Returns an error if the informer cannot be started or does not sync in time.
-    pub async fn start(installation: &Installation, context: &str) -> Result<Self> {
+    pub async fn start(installation: &Installation, context: &str, resource: &str) -> Result<Self> {
         let mut command = installation.command(tool("informer"));
-        command.args(["--context", context, "--resource", "projects.v1.management.loft.sh"]);
+        command.args(["--context", context, "--resource", resource]);
         command.args(["--dial", &installation.gateways().join(",")]);
         let mut child = command.stdout(Stdio::piped()).spawn().context("start the informer")?;
         let stdout = BufReader::new(child.stdout.take().context("capture the informer's stdout")?);
@@ -80,7 +81,9 @@ impl Informer {
         };
         self.wait_until("all objects", all).await?;
         let output = self.output.lock().unwrap_or_else(PoisonError::into_inner);
-        let duplicates: Vec<_> = added(&output).into_iter().filter(|(_, counts)| *counts > 1).collect();
+        // Other names may exist in several namespaces.
+        let mut duplicates = added(&output);
+        duplicates.retain(|name, count| *count > 1 && names.contains(name));
         ensure!(
             duplicates.is_empty(),
             "the informer saw duplicate objects: {duplicates:?}"

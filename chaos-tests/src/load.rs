@@ -109,7 +109,7 @@ impl WriteLoad {
     }
 
     /// Returns the longest gap between acknowledgements that ended after the fault was injected at `fault`.
-    fn outage(&self, fault: Instant) -> Duration {
+    pub fn outage(&self, fault: Instant) -> Duration {
         let history = self.history();
         let gaps = history.acknowledged.windows(2).filter(|pair| pair[1].1 > fault);
         gaps.map(|pair| pair[1].1 - pair[0].1).max().unwrap_or_default()

@@ -43,6 +43,8 @@ pub enum Scenario {
     Membership,
     /// Move the tenant and drain its region under load
     Moves,
+    /// Move the tenant between store groups, and kill either leader or the coordinator at each step
+    Migration,
 }
 
 impl Scenario {

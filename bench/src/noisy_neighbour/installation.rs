@@ -27,6 +27,10 @@ fn client_runtime(priority: SchedPriority) -> Result<Runtime> {
 async fn tenant(installation: &Installation, name: String, region: &str, runtime: &Runtime) -> Result<Tenant> {
     let before = installation.store_sockets();
     installation.create_tenant(&name, region)?;
+    // Only tenants of one group compete for a log.
+    if installation.store_group(&name)?.0 != REGIONS[0] {
+        installation.hanse(&["move", &name, "--store-group", REGIONS[0]])?;
+    }
     let socket = installation
         .store_sockets()
         .into_iter()

@@ -1,10 +1,11 @@
 //! Deterministic simulation of the replicated store and the controllers' leases. See `docs/TESTING.md`.
 //!
 //! - `scenario` injects the faults of one seed, heals them, and checks the history.
-//! - `server` is the process of one server, and `workloads` are the clients in it.
+//! - `server` is the process of one server, and `workloads` are the clients in it. `migration` moves their data.
 //! - `world` has everything that outlives a process, and stands in for the operating system.
 
 mod arguments;
+mod migration;
 mod scenario;
 mod server;
 mod workloads;

@@ -1,16 +1,16 @@
 //! One run: forms a cluster, injects random faults, heals them, waits for recovery, and checks the history.
 
-use crate::server;
-use crate::workloads::TENANT;
 use crate::world::{
-    HOSTS, Machine, OperatingSystem, Process, Role, STEP_START, World, machine, member, random_millis, world,
+    HOSTS, Machine, OperatingSystem, Process, Role, STEP_START, STORE_GROUPS, TENANT, World, machine, member,
+    random_millis, world,
 };
+use crate::{migration, server};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use hanse_chaos_tests::checkers::check_all;
 use hanse_chaos_tests::history::Watch;
-use hanse_chaos_tests::linearizability::{self, CheckResult, History, Model};
+use hanse_chaos_tests::linearizability::{self, CheckResult, History, Model, OpInput, Operation};
 use hanse_consensus::{ConsensusError, GROUPS, GroupId, JoinInfo, Member, MembershipChange, Node, NodeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -88,7 +88,7 @@ pub(crate) fn run() -> Result<String> {
     let mut cluster = Cluster::new();
     let outcome = cluster.run();
     let (time, round_trip) = (cluster.sim.elapsed(), cluster.latency * 2);
-    let checked = check(world(std::mem::take))?;
+    let checked = check(world(std::mem::take)).with_context(|| format!("the run ended with {outcome:?}"))?;
     outcome.with_context(|| format!("after {time:.1?}, with a round trip of {round_trip:?}"))?;
     Ok(format!(
         "passed: {time:.0?} with a round trip of {round_trip:?}, {checked}"
@@ -146,15 +146,18 @@ impl Cluster {
         self.recover().context("the cluster did not form")?;
         for _ in 0..ROUNDS {
             for _ in 0..rand::random_range(1..=3) {
-                self.inject(pick(&FAULTS))?;
+                migration::request();
                 self.advance(random_millis(0..=1000))?;
+                self.inject(pick(&FAULTS))?;
             }
             // The longest faults outlast a lease.
             self.advance(random_millis(0..=pick(&[1000, 4000, 10_000])))?;
             self.heal();
             self.advance(random_millis(0..=3000))?;
         }
-        self.recover().context("the cluster did not recover")
+        self.recover().context("the cluster did not recover")?;
+        // The last migration may have ended just now.
+        self.recover().context("the last owner does not serve")
     }
 
     /// Heals all faults, and waits until every server has written and its watch has caught up.
@@ -165,6 +168,7 @@ impl Cluster {
         loop {
             self.advance(Duration::from_millis(100))?;
             let recovered = check_membership().and_then(|()| {
+                migration::check_settled()?;
                 for host in hosts(|machine| machine.identity.is_some()) {
                     let position = world(|world| world.history.watches[host].position());
                     let wrote_at = machine(host, |machine| machine.process.wrote_at);
@@ -187,6 +191,7 @@ impl Cluster {
             self.sim.step().map_err(|error| anyhow!("{error}"))?;
             STEP_START.set(self.sim.elapsed());
             ensure!(!HAS_PANICKED.load(Ordering::Relaxed), "a task panicked");
+            migration::check_one_owner()?;
             for host in 0..HOSTS.len() {
                 if let Some(error) = machine(host, |machine| machine.process.exit.take()) {
                     self.handle_exit(host, &error)?;
@@ -210,6 +215,7 @@ impl Cluster {
             Role::Damaged
                 if GROUPS
                     .into_iter()
+                    .chain(STORE_GROUPS)
                     .any(|group| is(ConsensusError::DataGone { group, id })) =>
             {
                 self.wipe(host, Role::Rejoining)
@@ -220,7 +226,7 @@ impl Cluster {
 
     fn inject(&mut self, fault: Fault) -> Result<()> {
         let mut servers = hosts(|machine| machine.identity.is_some());
-        let group = pick(&[GroupId::TENANTS, GroupId::TENANTS, GroupId::MANAGEMENT]);
+        let group = pick(&[STORE_GROUPS[0], STORE_GROUPS[1], GroupId::MANAGEMENT]);
         let leads = |node: &Node| node.leadership(group).is_some_and(|leader| leader.borrow().is_local);
         let leader = hosts(|machine| machine.process.node.as_ref().is_some_and(leads)).pop();
         let host = leader.filter(|_| rand::random()).unwrap_or_else(|| pick(&servers));
@@ -349,21 +355,45 @@ fn check_membership() -> Result<()> {
     Ok(())
 }
 
+/// Removes the revisions that migrations have skipped from `operations`, because the model counts only changes.
+fn close_revision_gaps(operations: &mut [Operation], watches: &[Watch]) {
+    let events = watches.iter().flat_map(|watch| &watch.events);
+    let changes = BTreeSet::from_iter(events.filter(|event| event.name.is_some()).map(|event| event.revision));
+    let last = watches.iter().map(Watch::position).max().unwrap_or_default();
+    let gaps = Vec::from_iter((FIRST_REVISION + 1..=last).filter(|revision| !changes.contains(revision)));
+    tracing::info!(?gaps, "the linearizability checker omits these revisions");
+    let renumber = |revision: &mut i64| *revision -= gaps.partition_point(|gap| *gap <= *revision) as i64;
+    for operation in operations {
+        if let OpInput::Swap { expected_revision, .. } = &mut operation.input {
+            renumber(expected_revision);
+        }
+        if let Some((_, output)) = &mut operation.completion {
+            renumber(&mut output.revision);
+            output
+                .found
+                .values_mut()
+                .for_each(|found| renumber(&mut found.mod_revision));
+        }
+    }
+}
+
 /// Runs the checkers of the chaos tests, and describes what they have examined.
 fn check(world: World) -> Result<String> {
-    let history = History {
+    let mut history = History {
         initial_state: Model {
             revision: FIRST_REVISION,
             ..Model::default()
         },
         operations: world.operations.into_values().collect(),
     };
+    close_revision_gaps(&mut history.operations, &world.history.watches);
     match linearizability::check(&history) {
         CheckResult::Linearizable => {}
         CheckResult::Violation(details) => bail!("the history is not linearizable: {details}"),
         CheckResult::Unknown => bail!("the search for a linearization reached its limit"),
     }
     let mut summary = format!("{} operations, {} leases", history.operations.len(), world.tokens.len());
+    summary += &format!(", {} moves, {} aborts", world.directory.moves, world.directory.aborts);
     for result in check_all(&world.history) {
         if matches!(result.name.as_str(), "watches" | "fencing") {
             ensure!(

@@ -1,7 +1,7 @@
 //! The process of a simulated server. It starts a consensus node as `hanse server` does.
 
-use crate::workloads;
 use crate::world::{HOSTS, Role, machine, member};
+use crate::{migration, workloads};
 use anyhow::{Result, bail};
 use hanse_consensus::{JoinInfo, Node, NodeConfig, NodeDeps, Rejoin, Settings, TlsPem, Trust};
 use hanse_runtime::clock::SystemClock;
@@ -107,6 +107,7 @@ async fn serve(host: usize, mut identity: JoinInfo, supervisor: &Supervisor) -> 
     } else {
         node.join(JOIN_TIMEOUT).await?;
     }
+    migration::prepare(&node).await;
     machine(host, |machine| machine.process.node = Some(node.clone()));
     workloads::run(host, &node, supervisor).await
 }

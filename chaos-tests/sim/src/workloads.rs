@@ -1,6 +1,7 @@
 //! The clients in each server's process. They record what they observe in the world.
 
-use crate::world::{HOSTS, machine, random_millis, world};
+use crate::migration::{drive, key_spaces};
+use crate::world::{HOSTS, TENANT, machine, random_millis, world};
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, TryStreamExt as _};
@@ -15,13 +16,10 @@ use hanse_runtime::clock::SystemClock;
 use hanse_runtime::rng::{SeededRng, SystemRng};
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
-use hanse_state::{Access, Store as _, StoreError, WatchItem, WatchRequest};
+use hanse_state::{Access, StoreError, WatchItem, WatchRequest};
 use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
-
-/// The key space of the clients.
-pub(crate) const TENANT: &str = "tenant";
 
 /// Runs all workloads, until one of them observes an error that no fault explains.
 pub(crate) async fn run(host: usize, node: &Node, supervisor: &Supervisor) -> Result<()> {
@@ -29,6 +27,7 @@ pub(crate) async fn run(host: usize, node: &Node, supervisor: &Supervisor) -> Re
     workloads.push(watch(host, node).boxed_local());
     workloads.push(compete_for_lease(host, node, supervisor).boxed_local());
     workloads.push(change_membership(node).boxed_local());
+    workloads.push(drive(node).boxed_local());
     workloads.try_collect().await
 }
 
@@ -37,12 +36,14 @@ fn now() -> Result<Duration> {
 }
 
 /// Sends one operation at a time. Only client 0 writes, so the others still read on a leader that cannot commit.
+/// A client stays with a group until that rejects it, so its routing is as stale as possible.
 async fn send_requests(host: usize, client: usize, node: &Node) -> Result<()> {
     let generator = Generator(SeededRng::new(rand::random()));
-    let (store, access) = (node.tenants(), Access::tenant(TENANT));
+    let (mut group, access) = (0, Access::tenant(TENANT));
     let mut previous = None;
     loop {
         sleep(random_millis(if client == 0 { 1..=300 } else { 1..=800 })).await;
+        let Ok(store) = key_spaces(node, group) else { continue };
         let number = world(|world| {
             world.last_operation += 1;
             world.last_operation
@@ -71,16 +72,24 @@ async fn send_requests(host: usize, client: usize, node: &Node) -> Result<()> {
             }
             Err(error) if error.outcome_unknown() => tracing::info!(%error, "{operation}"),
             Err(StoreError::NoLeader | StoreError::Overloaded) => drop(world(|world| world.operations.remove(&number))),
+            Err(StoreError::NotOwner { .. }) => {
+                world(|world| world.operations.remove(&number));
+                group = 1 - group;
+            }
             Err(error) => bail!("{} failed: {error}", operation.input),
         }
         previous = Some(operation);
     }
 }
 
-/// Continues the machine's watch of the whole key space, across restarts and snapshots.
+/// Continues the machine's watch of the whole key space, across restarts, snapshots and migrations.
 async fn watch(host: usize, node: &Node) -> Result<()> {
     let position = || world(|world| world.history.watches[host].position());
     loop {
+        sleep(random_millis(1..=100)).await;
+        let Ok(store) = key_spaces(node, rand::random_range(0..2)) else {
+            continue;
+        };
         let request = WatchRequest {
             key: "/".into(),
             range_end: "0".into(),
@@ -88,7 +97,10 @@ async fn watch(host: usize, node: &Node) -> Result<()> {
             progress_notify: true,
             ..WatchRequest::default()
         };
-        let mut watch = node.tenants().watch(&Access::tenant(TENANT), request).await?;
+        let mut watch = match store.watch(&Access::tenant(TENANT), request).await {
+            Err(StoreError::NotOwner { .. }) => continue,
+            opened => opened?,
+        };
         while let Some(item) = watch.next().await {
             let (revision, name) = match item {
                 // The checker compares the names, so it also detects members that apply different changes.
@@ -99,7 +111,6 @@ async fn watch(host: usize, node: &Node) -> Result<()> {
             };
             world(|world| world.history.watches[host].events.push(WatchEvent { revision, name }));
         }
-        sleep(random_millis(1..=100)).await;
     }
 }
 

@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use futures::future::LocalBoxFuture;
 use hanse_chaos_tests::history::History;
 use hanse_chaos_tests::linearizability::Operation;
-use hanse_consensus::{JoinInfo, Member, MembershipChange, Node};
+use hanse_consensus::{GroupId, JoinInfo, Member, MembershipChange, Node};
 use hanse_runtime::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
 use hanse_state::engine::crash::CrashEngine;
 use hanse_state::simulation::{Connection, Port, Simulator};
@@ -21,6 +21,9 @@ use turmoil::net::{TcpListener, TcpStream};
 
 /// The names of the machines. Three or more of them are members.
 pub(crate) const HOSTS: [&str; 5] = ["a", "b", "c", "d", "e"];
+/// The key space of the clients, and the groups that own it in turn.
+pub(crate) const TENANT: &str = "tenant";
+pub(crate) const STORE_GROUPS: [GroupId; 2] = [GroupId::TENANTS, GroupId(2)];
 /// The Raft port.
 const PORT: u16 = 2380;
 
@@ -35,13 +38,36 @@ pub(crate) struct World {
     pub(crate) machines: [Machine; HOSTS.len()],
     /// The membership change that the administrator repeats until it succeeds.
     pub(crate) change: Option<MembershipChange>,
-    /// The operations on the tenant group that may have had an effect, by number.
+    /// The operations on the key space that may have had an effect, by number.
     pub(crate) operations: BTreeMap<u64, Operation>,
     pub(crate) last_operation: u64,
     /// The watch of each machine, and the writes of lease holders.
     pub(crate) history: History,
     /// The machine that has acquired each fencing token.
     pub(crate) tokens: BTreeMap<i64, usize>,
+    pub(crate) directory: Directory,
+    /// For each store group, its latest step of a migration, and whether the key space is active after it. Steps are
+    /// ordered by the migration's number, by whether it has ended, and by whether it has sealed the key space.
+    pub(crate) ownership: [((u64, bool, bool), bool); 2],
+}
+
+/// Stands in for the tenant's record in the management group. Groups are indexes into [`STORE_GROUPS`].
+#[derive(Debug, Default)]
+pub(crate) struct Directory {
+    pub(crate) is_created: bool,
+    pub(crate) owner: usize,
+    pub(crate) running: Option<Move>,
+    /// The numbers of completed and of aborted migrations.
+    pub(crate) moves: u64,
+    pub(crate) aborts: u64,
+}
+
+/// A request for a migration from `source` to the other group.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Move {
+    pub(crate) number: u64,
+    pub(crate) source: usize,
+    pub(crate) abort: bool,
 }
 
 #[derive(Default)]

@@ -32,7 +32,7 @@ pub(super) struct NewServer {
 }
 
 impl NewServer {
-    /// Joins the installation, starts the server, and waits until it votes.
+    /// Joins the installation, starts the server, and waits until it votes. A fourth server may stay a learner.
     pub(super) async fn join(&self) -> Result<()> {
         let name = &self.name;
         let create_token = ["server", "token", "create", "--region", REGIONS[self.region]];
@@ -72,10 +72,8 @@ impl NewServer {
         let request = Request::get(format!("{SERVERS}/{}", self.name)).body(Vec::new())?;
         let server: Value = self.access.client(REGIONS[via])?.request(request).await?;
         let status = &server["status"];
-        ensure!(
-            status["role"] == "Voter" && status["online"] == true,
-            "its status is {status}"
-        );
+        let has_role = status["role"] == "Voter" || (self.role == Role::ExtraServer && status["role"] == "Learner");
+        ensure!(has_role && status["online"] == true, "its status is {status}");
         Ok(())
     }
 }

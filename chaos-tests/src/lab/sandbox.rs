@@ -99,6 +99,12 @@ impl Layout {
         up.args(["--address-block", &network::ADDRESS_BLOCK.to_string()]);
         up.env_remove(PLANTED_BUG_VARIABLE).kill_on_drop(true);
         checked_stdout("hanse up", up.output().await.context("run hanse up")?)?;
+        // A build with debug assertions writes longer Raft timeouts, but the results must show the defaults.
+        for config in REGIONS.map(|region| self.in_region(region, "server.toml")) {
+            let text = fs::read_to_string(&config)?;
+            let is_kept = |line: &&str| !line.starts_with("heartbeat_ms") && !line.starts_with("election_ms");
+            fs::write(config, String::from_iter(text.split_inclusive('\n').filter(is_kept)))?;
+        }
         namespace::kill_all(&[self.hub()])
     }
 

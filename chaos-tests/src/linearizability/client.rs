@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result, ensure};
 use hanse_runtime::rng::{Rng as _, SeededRng};
 use hanse_state::pb::kv_client::KvClient;
 use hanse_state::pb::{self, compare, request_op::Request, response_op::Response};
-use hanse_state::{Access, Store, StoreError};
+use hanse_state::{Access, KeySpaces, StoreError};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -287,7 +287,7 @@ async fn execute(channel: Channel, input: &OpInput, serializable: bool) -> Resul
 /// # Errors
 ///
 /// Returns the error of the store, or [`StoreError::Corrupt`] if its response is malformed.
-pub async fn execute_on_store(store: &dyn Store, access: &Access, input: &OpInput) -> Result<OpOutput, StoreError> {
+pub async fn execute_on_store(store: &dyn KeySpaces, access: &Access, input: &OpInput) -> Result<OpOutput, StoreError> {
     let response = match request(input, false) {
         Request::RequestRange(range) => Response::ResponseRange(store.range(access, range).await?),
         Request::RequestTxn(txn) => Response::ResponseTxn(store.txn(access, txn).await?),

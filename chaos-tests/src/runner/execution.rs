@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use hanse_testkit::eventually_within;
 
-use super::tenants;
+use super::{migration, tenants};
 use crate::checkers::CheckResult;
 use crate::history::Recorder;
 use crate::lab::Lab;
@@ -122,6 +122,10 @@ impl<'a> Execution<'a> {
                 .inject(fault)
                 .await
                 .with_context(|| format!("inject: {fault}"))?;
+        } else if let Action::Migrate(victim, step) = action {
+            event.hits_host = true;
+            let result = Box::pin(migration::migrate(self.lab, *victim, step)).await;
+            self.expect(&event.description, result);
         } else {
             event.hits_host = !matches!(action, Action::Drain(region) if *region != self.host);
             let result = self.relocate(action).await;
@@ -147,7 +151,7 @@ impl<'a> Execution<'a> {
                     .await
             }
             Action::Drain(region) => self.hanse(&["region", "drain", region]).await,
-            Action::Wait | Action::Fault(_) => Ok(()),
+            Action::Wait | Action::Fault(_) | Action::Migrate(..) => Ok(()),
         }
     }
 
@@ -180,7 +184,7 @@ impl<'a> Execution<'a> {
                 let undrained = eventually_within("the end of the drain", LIVENESS_TIMEOUT, || self.hanse(&args)).await;
                 self.expect(&format!("undrain {region}"), undrained);
             }
-            Action::Wait | Action::Move(_) => {}
+            Action::Wait | Action::Move(_) | Action::Migrate(..) => {}
         }
         event.end = self.recorder.now();
         Ok(())

@@ -1,6 +1,7 @@
 //! Runs a schedule in a lab under load, checks the history, and writes the reports.
 
 mod execution;
+mod migration;
 mod tenants;
 
 use std::fs;
@@ -85,7 +86,8 @@ pub async fn run(options: RunOptions) -> Result<Report> {
     lab::preflight()?;
     let mut steps = options.schedule.rounds.iter().flat_map(|round| &round.steps);
     ensure!(
-        options.selection.tenant || !steps.any(|step| step.awaits_failover || matches!(step.action, Action::Move(_))),
+        options.selection.tenant
+            || !steps.any(|step| step.awaits_failover || matches!(step.action, Action::Move(_) | Action::Migrate(..))),
         "the schedule moves the tenant cluster; select the tenant workload"
     );
     let mut signals = Signals::listen()?;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
+use hanse_api::fleet::StoreStatus;
 use hanse_api::fleet::placement_status::{HostChangeReason, PlacementStatus};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ObjectMeta, Patch, PatchParams};
@@ -28,6 +29,8 @@ pub(super) struct Tenant {
 struct Status {
     #[serde(default)]
     placement: Option<PlacementStatus>,
+    #[serde(default)]
+    store: StoreStatus,
 }
 
 #[derive(Deserialize)]
@@ -36,6 +39,10 @@ struct TenantList {
 }
 
 impl Tenant {
+    pub(super) const fn store(&self) -> &StoreStatus {
+        &self.status.store
+    }
+
     /// Returns the name of its project.
     pub(super) fn project(&self) -> &str {
         let namespace = self.metadata.namespace.as_deref().unwrap_or_default();

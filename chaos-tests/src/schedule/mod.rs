@@ -155,6 +155,26 @@ pub enum Action {
     Move(String),
     /// Drains this region, and undrains it at the end.
     Drain(String),
+    /// Moves the main tenant cluster to the next store group, and kills a server at one of [`MIGRATION_STEPS`].
+    Migrate(Victim, &'static str),
+}
+
+/// The messages that the coordinator of a migration logs before the copy, after the seal and after the activation.
+pub const MIGRATION_STEPS: [&str; 3] = [
+    "copying the key space",
+    "sealed the key space",
+    "the target group serves the key space",
+];
+
+/// The server that is killed during a migration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Victim {
+    /// The leader of the group that the tenant leaves.
+    SourceLeader,
+    /// The leader of its new group.
+    TargetLeader,
+    /// The server that drives the migration.
+    Coordinator,
 }
 
 impl Action {
@@ -164,6 +184,7 @@ impl Action {
             Self::Wait => "wait",
             Self::Move(_) => "move",
             Self::Drain(_) => "drain",
+            Self::Migrate(..) => "migration",
             Self::Fault(fault) => match fault {
                 Fault::KillServer { .. } => "kill-server",
                 Fault::KillAgent { .. } => "kill-agent",
@@ -189,7 +210,7 @@ impl Action {
 
     fn regions_mut(&mut self) -> Vec<&mut String> {
         match self {
-            Self::Wait => Vec::new(),
+            Self::Wait | Self::Migrate(..) => Vec::new(),
             Self::Fault(fault) => fault.regions_mut(),
             Self::Move(region) | Self::Drain(region) => vec![region],
         }
@@ -203,6 +224,7 @@ impl fmt::Display for Action {
             Self::Fault(fault) => write!(f, "{fault}"),
             Self::Move(region) => write!(f, "move the tenant to {region}"),
             Self::Drain(region) => write!(f, "drain {region}"),
+            Self::Migrate(victim, step) => write!(f, "migrate, and kill the {victim:?} at {step:?}"),
         }
     }
 }

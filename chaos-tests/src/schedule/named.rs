@@ -1,6 +1,6 @@
 //! The fixed schedules of the named scenarios.
 
-use super::{Action, HOST, Round, SECOND, Step, THIRD};
+use super::{Action, HOST, MIGRATION_STEPS, Round, SECOND, Step, THIRD, Victim};
 use crate::lab::Fault;
 use crate::scenario::Scenario;
 
@@ -18,6 +18,7 @@ pub(super) fn rounds(scenario: Scenario) -> Option<Vec<Round>> {
         Scenario::ClockSkew => clock_skews(),
         Scenario::Disks => disks(),
         Scenario::Membership => membership(),
+        Scenario::Migration => migrations(),
         Scenario::Moves => vec![
             vec![Step::new(1, 3, Action::Move(SECOND.into()))],
             vec![Step::new(1, 5, Action::Drain(HOST.into()))],
@@ -29,6 +30,17 @@ pub(super) fn rounds(scenario: Scenario) -> Option<Vec<Round>> {
 /// Returns the step that kills the tenant's region until the tenant has failed over.
 pub(super) fn region_loss() -> Step {
     Step::until_failover(Fault::KillRegion { region: HOST.into() })
+}
+
+/// The delay makes each step last until the kill has arrived.
+fn migrations() -> Vec<Vec<Step>> {
+    let delay = Step::fault(0, 2, Fault::Delay { millis: 25 });
+    let victims = [Victim::SourceLeader, Victim::TargetLeader, Victim::Coordinator];
+    let actions = victims.map(|victim| MIGRATION_STEPS.map(|step| Action::Migrate(victim, step)));
+    let rounds = actions.into_iter().flatten();
+    rounds
+        .map(|action| vec![delay.clone(), Step::new(1, 0, action)])
+        .collect()
 }
 
 fn crashes() -> Vec<Vec<Step>> {

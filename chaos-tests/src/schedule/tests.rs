@@ -30,7 +30,7 @@ fn assert_safe(round: &Round) {
     let serious = serious.count();
     for (index, step) in round.steps.iter().enumerate() {
         let kind = step.action.kind();
-        if step.awaits_failover || ["wipe-disk", "move", "drain"].contains(&kind) {
+        if step.awaits_failover || ["wipe-disk", "move", "drain", "migration"].contains(&kind) {
             assert_eq!(serious, 1, "{round:?}");
         }
         if ["wipe-disk", "membership-change"].contains(&kind) {
@@ -80,9 +80,9 @@ fn named_schedules_never_risk_data() {
 }
 
 #[test]
-fn named_and_random_schedules_each_cover_every_action() {
+fn random_schedules_cover_every_named_action_except_migrations() {
     let random = Vec::from_iter((0..5).flat_map(|seed| random::rounds(seed, HOUR)));
-    assert_eq!(kinds(&random), kinds(&named_rounds()));
+    assert_eq!(&kinds(&random) | &BTreeSet::from(["migration"]), kinds(&named_rounds()));
     // The 18 kinds of faults, a move and a drain.
     assert_eq!(kinds(&random).len(), 20);
 }

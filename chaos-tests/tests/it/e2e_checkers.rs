@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::lab::Fault;
 use hanse_chaos_tests::runner::{self, RunOptions};
-use hanse_chaos_tests::schedule::{HOST, Round, SECOND, Schedule, Step, THIRD};
+use hanse_chaos_tests::schedule::{Action, HOST, MIGRATION_STEPS, Round, SECOND, Schedule, Step, THIRD, Victim};
 use hanse_chaos_tests::workloads::Selection;
 use hanse_runtime::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
 use hanse_testkit::tool;
@@ -26,6 +26,10 @@ const NOTHING: Selection = Selection {
 };
 const MANAGEMENT: Selection = Selection {
     management: true,
+    ..NOTHING
+};
+const TENANT: Selection = Selection {
+    tenant: true,
     ..NOTHING
 };
 
@@ -79,10 +83,6 @@ async fn skipped_watch_event_is_caught() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_of_the_previous_host_is_caught() -> Result<()> {
-    let selection = Selection {
-        tenant: true,
-        ..NOTHING
-    };
     let region = HOST.to_owned();
     // No client reaches the previous API server, and an idle one writes nothing.
     let mut writer = tokio::process::Command::new("sh");
@@ -93,7 +93,18 @@ async fn write_of_the_previous_host_is_caught() -> Result<()> {
         .kill_on_drop(true)
         .spawn()?;
     let steps = vec![Step::until_failover(Fault::PauseAgent { region }), Step::pause(25)];
-    catches("fencing", "after epoch", Bug::NoFence, selection, steps).await
+    catches("fencing", "after epoch", Bug::NoFence, TENANT, steps).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_to_the_sealed_source_of_a_migration_is_caught() -> Result<()> {
+    // Without its coordinator, the source stays sealed for seconds after the target has taken over.
+    let migrate = Action::Migrate(Victim::Coordinator, MIGRATION_STEPS[2]);
+    let steps = vec![
+        Step::fault(0, 2, Fault::Delay { millis: 100 }),
+        Step::new(1, 0, migrate),
+    ];
+    catches("lost-writes", "acknowledged", Bug::NoSeal, TENANT, steps).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

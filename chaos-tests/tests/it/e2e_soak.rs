@@ -39,7 +39,7 @@ async fn kube_apiserver_survives_killed_members() -> Result<()> {
 async fn informer_resumes_on_another_server_without_relisting() -> Result<()> {
     const ACKS: usize = 30;
     let installation = Installation::up()?;
-    let informer = Informer::start(&installation, MANAGEMENT).await?;
+    let informer = Informer::start(&installation, MANAGEMENT, "projects.v1.management.loft.sh").await?;
     let mut writes = management_writes(&installation.client(MANAGEMENT).await?, "m");
     // The informer connects to `eu` first. Killing each server in turn also kills the leader.
     for region in ["eu", "us", "ap"] {

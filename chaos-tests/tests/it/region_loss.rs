@@ -2,7 +2,7 @@
 //!
 //! A tenant hosted in `us` and the management API must recover without losing an acknowledged write.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use futures::FutureExt as _;
 use futures::future::try_join_all;
 use hanse_chaos_tests::load::{WriteOutcome, check_no_lost_writes};
@@ -74,7 +74,12 @@ async fn clients_recover_when_a_server_is_killed() -> Result<()> {
     let mut k = kubectl_writes(&installation, &context);
     let mut loads = [(&mut w, CLIENT_ACKS), (&mut m, CLIENT_ACKS), (&mut k, KUBECTL_ACKS)];
     kill_and_restart(&installation, "server eu killed", "eu", &mut loads).await?;
-    for (group, name) in [(0, "management group"), (1, "tenant store")] {
+    // The clients and the watch must also continue across a move of the store.
+    ensure!(installation.store_group("work")?.0 == "us");
+    installation.hanse("move work --store-group ap")?;
+    let (name, store) = installation.store_group("work")?;
+    ensure!(name == "ap", "the store is in the group {name}");
+    for (group, name) in [(0, "management group"), (store, "tenant store")] {
         let leader = installation.leader(group)?;
         let what = format!("leader of the {name} ({leader}) killed");
         kill_and_restart(&installation, &what, &leader, &mut loads).await?;

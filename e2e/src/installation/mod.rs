@@ -323,6 +323,24 @@ impl Installation {
         self.json("status")
     }
 
+    /// Returns the name and the Raft group ID of the store group of `tenant`, once it is not moving and has left the
+    /// built-in group, in which the first tenants of an installation may start.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error on timeout.
+    pub fn store_group(&self, tenant: &str) -> Result<(String, u64)> {
+        eventually("the store group", || {
+            let store = self.json(&["get", tenant])?["status"]["store"].take();
+            let name = store["group"]
+                .as_str()
+                .filter(|name| *name != "tenants" && store["migration"].is_null());
+            let name = name.with_context(|| format!("status.store is {store}"))?;
+            let id = self.json(&["store-group", "get", name])?["status"]["id"].as_u64();
+            anyhow::Ok((name.to_owned(), id.context("the group has no ID")?))
+        })
+    }
+
     /// Returns the region of the leader of Raft group `group`. Retries while no leader is reported.
     ///
     /// # Errors

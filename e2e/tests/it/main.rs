@@ -14,6 +14,7 @@ mod e2e_certificates;
 mod e2e_clients;
 mod e2e_clouds;
 mod e2e_gpu;
+mod e2e_groups;
 mod e2e_install;
 mod e2e_integrations;
 mod e2e_monitoring;

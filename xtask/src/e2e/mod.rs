@@ -60,6 +60,8 @@ enum Suite {
     Recovery,
     /// Servers that are discovered, removed, replaced and relayed through
     Servers,
+    /// Regional store groups, moves between groups, and the promotion of a learner
+    Groups,
     /// Certificate renewal and key rotation
     Certificates,
     /// Node pools under quotas, and through the loss of their coordinator
@@ -155,7 +157,7 @@ fn run_suite(suite: Suite, options: &Options) -> Result<()> {
         Suite::Snapshots => drop(tools::programs::seaweedfs()?),
         Suite::Integrations => tools::integrations::ensure()?,
         Suite::Clouds => tools::integrations::ensure_clouds()?,
-        Suite::Soak => drop(tools::programs::informer()?),
+        Suite::Soak | Suite::Groups => drop(tools::programs::informer()?),
         Suite::Nodes => {
             tools::programs::csi_mock()?;
             tools::local_node::ensure_stock_os()?;

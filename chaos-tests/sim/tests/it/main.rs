@@ -21,7 +21,9 @@ fn simulate(args: &[&str], bug: Option<Bug>) -> Result<String> {
 
 #[test]
 fn store_is_correct_under_faults() -> Result<()> {
-    simulate(&["--seed=2", "--seeds=3"], None).map(drop)
+    let summary = simulate(&["--seed=2", "--seeds=3"], None)?;
+    ensure!(summary.matches(" 0 moves").count() < 3, summary);
+    Ok(())
 }
 
 #[test]
@@ -37,12 +39,22 @@ fn one_seed_gives_one_trace() -> Result<()> {
 
 #[test]
 fn leader_that_does_not_confirm_reads_is_caught() -> Result<()> {
+    catches(Bug::StaleRead)
+}
+
+#[test]
+fn sealed_key_space_that_accepts_writes_is_caught() -> Result<()> {
+    catches(Bug::NoSeal)
+}
+
+fn catches(bug: Bug) -> Result<()> {
     // Any change of the code changes what a seed does, so the test takes the first one that shows the bug.
     for seed in 1..=40 {
-        if let Err(error) = simulate(&[&format!("--seed={seed}"), "--seeds=1"], Some(Bug::StaleRead)) {
-            ensure!(error.to_string().contains("not linearizable"), error);
+        if let Err(error) = simulate(&[&format!("--seed={seed}"), "--seeds=1"], Some(bug))
+            && error.to_string().contains("not linearizable")
+        {
             return Ok(());
         }
     }
-    bail!("every seed passed")
+    bail!("every history was linearizable")
 }

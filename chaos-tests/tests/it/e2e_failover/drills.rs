@@ -52,7 +52,8 @@ fn check_drain(installation: &Installation, context: &str) -> Result<()> {
 
     installation.hanse("region drain us")?;
     ensure!(host(installation)? != "us", "the tenant has not moved");
-    for group in [0, 1] {
+    // The two built-in groups, and that of each region.
+    for group in 0..5 {
         ensure!(installation.leader(group)? != "us", "us still leads group {group}");
     }
     installation.kubectl(context, "create configmap drained")?;

@@ -61,6 +61,7 @@ fn values_add_and_remove_what_they_describe() {
             "credentials_file",
             false,
         ),
+        (SERVER, "regionalStorage.url=s3://b", "regional_storage", false),
         (SERVER, "maintenance=true", "livenessProbe", true),
         (SERVER, "addresses={a,b,c}", "replicas: 3", false),
         (SERVER, "externalURL=https://example.com:9443", "port: 9443", false),

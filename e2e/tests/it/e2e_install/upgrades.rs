@@ -43,7 +43,7 @@ fn wait_for_agent(installation: &Installation, expected: &str) -> Result<()> {
     wait_for_text(expected, || installation.hanse("agent list"))
 }
 
-/// Waits until both groups have the feature level of `release` on the server in eu.
+/// Waits until two groups have the feature level of `release` on the server in eu.
 fn wait_for_level(installation: &Installation, (_, level): Release) -> Result<()> {
     wait_for_text(&format!("{level} {level}"), || {
         let server = format!("--server=https://{}", installation.gateways()[0]);
@@ -107,6 +107,9 @@ async fn servers_are_upgraded_without_a_failed_request() -> Result<()> {
         }
     }
     wait_for_level(&installation, NEW)?;
+    // The tenant leaves the built-in group by itself.
+    ensure!(installation.store_group("work")?.0 == "us");
+    loads[0].wait_for_acks(10).await?;
     let failures = loads.each_ref().map(WriteLoad::failures);
     ensure!(failures.iter().all(Vec::is_empty), "requests failed: {failures:#?}");
     let written = futures::future::try_join_all(loads.map(WriteLoad::stop)).await?;

@@ -2,5 +2,5 @@
 
 mod interrupted_up;
 mod majority_loss;
-mod restore_intents;
+pub(crate) mod restore_intents;
 mod restore_tenant;

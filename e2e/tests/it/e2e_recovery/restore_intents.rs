@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Timeout for tenants to start or stop on a slow machine.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(240);
 
-fn lose_and_restore(installation: &Installation, backup: &str) -> Result<()> {
+pub(crate) fn lose_and_restore(installation: &Installation, backup: &str) -> Result<()> {
     for region in REGIONS {
         installation.process("server", region)?.kill()?;
     }
@@ -40,14 +40,14 @@ fn hosted(installation: &Installation) -> Result<BTreeSet<String>> {
 }
 
 /// Creates a ConfigMap and returns its revision.
-fn write(installation: &Installation, context: &str, name: &str) -> Result<i64> {
+pub(crate) fn write(installation: &Installation, context: &str, name: &str) -> Result<i64> {
     let output = "--output=jsonpath={.metadata.resourceVersion}";
     let revision = installation.kubectl(context, &["create", "configmap", name, output])?;
     revision.trim().parse().context("read the revision")
 }
 
 /// Waits until the API server's cache has the ConfigMap from the backup, and no later one.
-fn wait_for_restored_data(installation: &Installation, context: &str) -> Result<()> {
+pub(crate) fn wait_for_restored_data(installation: &Installation, context: &str) -> Result<()> {
     let path = "/api/v1/namespaces/default/configmaps?resourceVersion=0";
     eventually_within("the restored data", RESTORE_TIMEOUT, || {
         let list = installation.kubectl(context, &["get", "--raw", path])?;

@@ -91,9 +91,8 @@ fn start_server(installation: &Installation, (name, region): (&'static str, &str
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_member_accepts_a_new_leader_and_forged_certificates_are_rejected() -> Result<()> {
     let installation = Installation::up()?;
-    // A join needs a quorum of the new membership, so a fourth server must exist before one may be down.
+    // The fourth server votes once there is a fifth.
     let fourth = start_server(&installation, ("us-2", "us"), 5)?;
-    wait_for_voters(&installation, &["ap-1", "eu-1", "us-1", "us-2"])?;
     installation.process("server", "ap")?.kill()?;
     let mut far = start_server(&installation, ("far-1", "far"), 4)?;
     wait_for_voters(&installation, &["eu-1", "far-1", "us-1", "us-2"])?;

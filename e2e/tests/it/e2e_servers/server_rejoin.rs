@@ -38,7 +38,7 @@ fn wait_for_voter(installation: &Installation, name: &str, id: u64) -> Result<()
     })
 }
 
-/// Returns a region whose server leads no group, and the region of the management group's leader.
+/// Returns a region whose server leads no built-in group, and the region of the management group's leader.
 fn pick_regions(installation: &Installation) -> Result<(&'static str, String)> {
     let leaders = [installation.leader(0)?, installation.leader(1)?];
     let idle = REGIONS

@@ -1,0 +1,251 @@
+//! Store groups: tenant data that stays in its region, online moves, backups, and the promotion of a learner.
+
+use crate::access::quotas::{create, pod, wait_for_usage};
+use crate::e2e_recovery::restore_intents::{lose_and_restore, wait_for_restored_data, write};
+use anyhow::{Result, ensure};
+use hanse_chaos_tests::Informer;
+use hanse_chaos_tests::joining_server::JoiningServer;
+use hanse_chaos_tests::load::check_no_lost_writes;
+use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
+use hanse_e2e::{Installation, ensure_fails, wait_for_output, wait_for_text};
+use hanse_testkit::blocking::eventually;
+use serde_json::Value;
+use std::fs;
+
+const BANK: &str = "hanse_bank_default";
+const SHOP: &str = "hanse_shop_default";
+/// Texts of which one suffices as a match. They are random, so LZ4 stores them as they are, except by rare chance.
+type Marker = [&'static str; 3];
+const REGIONAL: Marker = ["q7ZxK2vWj9Rb", "Hm4TzY8cLw3N", "f6PdX1sVg5Ju"];
+const GLOBAL: Marker = ["B3nQy7EkU0ra", "t9GiM5oCx2Sh", "W8lAe4DpZ6vF"];
+/// Number of acknowledged writes before and after a move.
+const ACKS: usize = 20;
+
+/// Runs `hanse`, and prints the command and its output.
+fn step(site: &Installation, line: &str) -> Result<String> {
+    println!("$ hanse {line}");
+    site.hanse(line).inspect(|output| println!("{output}"))
+}
+
+fn refused(site: &Installation, line: &str, reason: &str) -> Result<()> {
+    ensure_fails(step(site, line), reason).map(|message| println!("{message}"))
+}
+
+fn wait_for_group(site: &Installation, what: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
+    println!("waiting for eu-local to have {what}");
+    eventually(what, || {
+        let group = site.json("store-group get eu-local")?;
+        ensure!(holds(&group["status"]), "{group}");
+        Ok(())
+    })
+}
+
+fn create_bank(site: &Installation) -> Result<()> {
+    step(site, "create bank --region eu --store regional --simulated-nodes 0")?;
+    step(site, "connect bank")?;
+    ensure!(site.store_group("bank")?.0 == "eu-local");
+    mark(site, BANK, REGIONAL)
+}
+
+/// Writes `marker` through the gateway of us.
+fn mark(site: &Installation, context: &str, marker: Marker) -> Result<()> {
+    let line = format!("create configmap marker --from-literal=text={}", marker.concat());
+    site.kubectl(&format!("{context}_us"), &line).map(drop)
+}
+
+/// Returns the files under `path` that contain `marker`, one a line.
+fn search(site: &Installation, marker: Marker, path: &str) -> Result<String> {
+    // grep also fails if a server deletes a file meanwhile.
+    site.run(&format!(
+        "test -e {path}; grep -rlaF -e {} {path} || true",
+        marker.join(" -e ")
+    ))
+}
+
+fn join_eu(site: &Installation, name: &'static str, subnet: u8) -> Result<JoiningServer> {
+    let mut server = JoiningServer::new(site, name, subnet, name);
+    println!("joining {name}, whose log is in {}", server.dir.display());
+    let token = server.token(site, "eu")?;
+    eventually("the join", || server.join(site, &token))?;
+    server.start(site)?;
+    site.wait_for(&format!("hanse server list | grep '{name} .*Learner *Online'"))?;
+    Ok(server)
+}
+
+/// Moves shop to eu-local and back, while a client that never retries writes and an informer watches.
+async fn check_moves(site: &Installation) -> Result<()> {
+    let informer = Informer::start(site, SHOP, "configmaps.v1.").await?;
+    let client = site.client(SHOP).await?;
+    let mut writes = tenant_writes(&client, "w");
+    writes.wait_for_acks(ACKS).await?;
+    for group in ["eu-local", "eu"] {
+        let started = std::time::Instant::now();
+        step(site, &format!("move shop --store-group {group}"))?;
+        ensure!(site.store_group("shop")?.0 == group);
+        writes.wait_for_acks(ACKS).await?;
+        writes.print_outage("store moved", started);
+    }
+    ensure!(writes.failures().is_empty(), "writes failed: {:?}", writes.failures());
+    let written = writes.stop().await?;
+    check_no_lost_writes("shop", &written, &config_map_names(&client).await?)?;
+    informer.check_resumed(&written, 0).await
+}
+
+fn check_snapshot(site: &Installation) -> Result<()> {
+    write(site, BANK, "backed-up")?;
+    step(site, "snapshot create bank first")?;
+    write(site, BANK, "lost")?;
+    step(site, "snapshot restore bank first --yes")?;
+    wait_for_restored_data(site, BANK)?;
+    // Snapshots are encrypted, so no search would find the marker in them.
+    ensure!(site.region_dir("eu").join("storage/snapshots").exists());
+    ensure!(!site.home().join("storage/snapshots").exists());
+    Ok(())
+}
+
+fn check_quota_spans_groups(site: &Installation) -> Result<()> {
+    step(site, "quota set requests.cpu=2")?;
+    eventually("a pod", || create(site, BANK, &pod("web", "1500m")))?;
+    wait_for_usage(site, "requests.cpu", "1500m")?;
+    for context in [BANK, SHOP] {
+        ensure_fails(create(site, context, &pod("large", "1")), "exceeded quota")?;
+    }
+    Ok(())
+}
+
+fn check_quorum_loss(site: &Installation, servers: &mut [JoiningServer; 2]) -> Result<()> {
+    servers[0].stop()?;
+    eventually("a write with two voters", || {
+        site.kubectl(BANK, "label configmap marker voters=2 --overwrite")
+    })?;
+    refused(site, "server remove eu-3 --no-wait", "eu-local")?;
+    servers[1].stop()?;
+    wait_for_group(site, "no quorum", |status| status["ready"] == false)?;
+    ensure!(
+        site.kubectl(BANK, "create configmap refused --request-timeout=5s")
+            .is_err()
+    );
+    write(site, SHOP, "unaffected")?;
+    step(site, "user create unaffected")?;
+    step(site, "store-group list")?;
+    for server in servers {
+        fs::rename(server.dir.join("log"), server.dir.join("log.1"))?;
+        server.start(site)?;
+    }
+    eventually("a write with three voters", || {
+        site.kubectl(BANK, "label configmap marker voters=3 --overwrite")
+    })
+    .map(drop)
+}
+
+fn check_data_is_only_in_eu(site: &Installation) -> Result<()> {
+    println!("searching for the markers");
+    for (marker, dirs) in [
+        (REGIONAL, &["h/regions/eu", "eu-2", "eu-3"][..]),
+        (GLOBAL, &["h/regions/us", "h/regions/ap"][..]),
+    ] {
+        for dir in dirs {
+            wait_for_text(dir, || search(site, marker, dir))?;
+        }
+    }
+    let files = search(site, REGIONAL, "h")?;
+    ensure!(files.lines().all(|file| file.starts_with("h/regions/eu/")), "{files}");
+    Ok(())
+}
+
+/// Binds the project to eu, which must move shop there without a request.
+fn check_residency(site: &Installation) -> Result<()> {
+    refused(site, "project update default --residency ap", "store-group create")?;
+    step(site, "project update default --residency eu")?;
+    wait_for_output("eu-local", || Ok(site.store_group("shop")?.0))?;
+    refused(site, "move bank --store-group us", "residency")?;
+    refused(site, "store-group update eu-local --learner us-1", "residency")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn regional_data_stays_in_its_region_and_a_move_loses_no_event() -> Result<()> {
+    let site = Installation::up()?;
+    let mut servers = [join_eu(&site, "eu-2", 4)?, join_eu(&site, "eu-3", 5)?];
+    site.create_tenant("shop", "eu")?;
+    ensure!(site.store_group("shop")?.0 == "eu");
+    mark(&site, SHOP, GLOBAL)?;
+    refused(&site, "create bank --region eu --store regional", "store-group create")?;
+    step(&site, "store-group create eu-local --region eu")?;
+    wait_for_group(&site, "three voters", |status| status["redundant"] == true)?;
+    create_bank(&site)?;
+    ensure!(step(&site, "store-group list")?.contains("eu-local"));
+    check_data_is_only_in_eu(&site)?;
+    check_moves(&site).await?;
+    check_snapshot(&site)?;
+    check_quota_spans_groups(&site)?;
+    check_quorum_loss(&site, &mut servers)?;
+    refused(&site, "store-group delete eu-local --yes", "hanse move")?;
+    refused(&site, "move shop --store-group mars", "mars")?;
+    check_residency(&site)?;
+    check_data_is_only_in_eu(&site)?;
+    drop(servers);
+    site.finish()
+}
+
+#[test]
+fn regional_group_is_restored_from_its_own_backup() -> Result<()> {
+    let site = Installation::up()?;
+    step(&site, "store-group create eu-local --region eu")?;
+    ensure!(step(&site, "store-group list")?.contains("not redundant"));
+    create_bank(&site)?;
+    write(&site, BANK, "backed-up")?;
+    step(&site, "backup create all.backup --no-encrypt")?;
+    step(&site, "backup create eu.backup --no-encrypt --store-group eu-local")?;
+    ensure!(search(&site, REGIONAL, ".")?.contains("eu.backup") && search(&site, REGIONAL, "all.backup")?.is_empty());
+    let seen = write(&site, BANK, "lost")?;
+    println!("restoring all servers");
+    lose_and_restore(&site, "all.backup")?;
+    wait_for_group(&site, "a leader", |status| status["ready"] == true)?;
+    let early = site.kubectl(BANK, "create namespace early --request-timeout=5s");
+    ensure!(early.is_err(), "bank serves from an empty store");
+    step(&site, "backup restore eu.backup --store-group eu-local --yes")?;
+    wait_for_restored_data(&site, BANK)?;
+    ensure!(eventually("a write", || write(&site, BANK, "new"))? > seen);
+    ensure!(search(&site, REGIONAL, "h/regions/us")?.is_empty());
+
+    step(&site, "move bank --store-group eu")?;
+    step(&site, "store-group delete eu-local --yes")?;
+    eventually("the removal", || {
+        site.hanse("store-group list")
+            .is_ok_and(|list| !list.contains("eu-local"))
+    })?;
+    write(&site, BANK, "moved")?;
+    site.finish()
+}
+
+#[test]
+fn promoted_learner_serves_what_it_has_received() -> Result<()> {
+    let site = Installation::up()?;
+    step(&site, "store-group create eu-local --region eu --learner us-1")?;
+    create_bank(&site)?;
+    let revision = write(&site, BANK, "backed-up")?;
+    wait_for_group(&site, "a current learner", |status| {
+        let mut members = status["members"].as_array().into_iter().flatten();
+        members.any(|member| member["role"] == "Learner" && member["revision"].as_i64() >= Some(revision))
+    })?;
+    refused(&site, "store-group promote eu-local --yes", "quorum")?;
+    step(&site, "kill us")?;
+    let seen = eventually("a write without the learner", || write(&site, BANK, "lost"))?;
+    step(&site, "kill eu")?;
+    step(&site, "start us")?;
+    wait_for_group(&site, "no quorum", |status| status["ready"] == false)?;
+    eventually("the warning", || {
+        refused(&site, "store-group promote eu-local", "--yes")
+    })?;
+    step(&site, "store-group promote eu-local --yes")?;
+    wait_for_restored_data(&site, BANK)?;
+    ensure!(eventually("a write", || write(&site, BANK, "promoted"))? > seen);
+
+    // The former voter is a quorum of its own replica, which must not serve again.
+    step(&site, "start eu")?;
+    wait_for_text("promoted", || site.kubectl(&format!("{BANK}_eu"), "get configmaps"))?;
+    wait_for_group(&site, "only its new voter", |status| {
+        status["leader"] == "us-1" && status["members"][1].is_null()
+    })?;
+    site.finish()
+}
