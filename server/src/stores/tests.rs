@@ -161,15 +161,19 @@ async fn calls_and_watches_follow_a_key_space_to_another_server() {
     assert_eq!(events[0].kv.as_ref().unwrap().mod_revision, after);
 
     assert_eq!(spaces.describe("t").await.unwrap().live_keys, 1);
+    assert_history(&**spaces, [before, after]).await;
+    spaces.set_fence("t", 2).await.unwrap();
+    assert_eq!(write().await.unwrap_err().code(), Code::PermissionDenied);
+}
+
+async fn assert_history(spaces: &dyn hanse_state::KeySpaces, revisions: [i64; 2]) {
     let request = WatchRequest {
         key: "k".into(),
-        start_revision: before,
+        start_revision: revisions[0],
         ..Default::default()
     };
     let mut history = spaces.watch(&Access::tenant("t"), request).await.unwrap();
-    for expected in [before, after] {
+    for expected in revisions {
         assert!(matches!(history.next().await, Some(WatchItem::Events { revision, .. }) if revision == expected));
     }
-    spaces.set_fence("t", 2).await.unwrap();
-    assert_eq!(write().await.unwrap_err().code(), Code::PermissionDenied);
 }
