@@ -1,12 +1,12 @@
 //! The key space, the keys and the `TenantStore` that a tenant cluster gets with its first host.
 
-use hanse_api::fleet::store_group::BUILT_IN_ID;
-use hanse_api::fleet::{TenantStore, TenantStoreSpec};
+use hanse_api::fleet::store_group::{BUILT_IN_ID, is_open};
+use hanse_api::fleet::{StoreGroup, TenantStore, TenantStoreSpec};
 use hanse_api::kinds::TENANT_STORES;
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::virtual_cluster_instance::store_limits;
 use hanse_api::tenants::{VirtualClusterInstance, issuer};
-use hanse_controller::{ObjectRef, StepCtx, StepError, tenant_pki};
+use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, tenant_pki};
 use hanse_state::objects::Op;
 use hanse_state::{GroupId, StoreError};
 
@@ -15,6 +15,46 @@ use crate::tenants::encryption::first_key;
 
 /// Initial host epoch of a key space.
 pub(super) const FIRST_EPOCH: u64 = 1;
+
+/// Commits the store group of the new tenant cluster `planned`, so that no later attempt creates its key space in
+/// another one. Returns the revision that replaces `revision`.
+pub(super) async fn commit_group(
+    ctx: &StepCtx,
+    key: &ObjectRef,
+    planned: &VirtualClusterInstance,
+    revision: i64,
+) -> Result<i64, StepError> {
+    let group = &planned.status.store.group;
+    if group.is_empty() || planned.status.deletion.restores > 0 {
+        return Ok(revision);
+    }
+    let tenants = ctx.objects.api::<VirtualClusterInstance>().within(&key.namespace);
+    let stored = tenants.local().get_opt(&key.name).await?.map(Box::new);
+    let conflict = || StepError::Conflict(format!("VirtualClusterInstance {key}"));
+    let mut tenant = stored
+        .filter(|stored| stored.revision == revision)
+        .ok_or_else(conflict)?;
+    let earlier = std::mem::replace(&mut tenant.status.store.group, group.clone());
+    if earlier == *group {
+        return Ok(revision);
+    }
+    if !earlier.is_empty() {
+        // Only a deleted group is replaced. The cache may merely lag.
+        let found = ctx.objects.api::<StoreGroup>().get_opt(&earlier).await?;
+        if found.is_some_and(|found| is_open(&found.object)) {
+            return Err(conflict());
+        }
+    }
+    let StepOutcome::Committed(commit) = ctx.commit(vec![tenant.update()?]).await? else {
+        return Err(conflict());
+    };
+    // The next update takes its events and the spelling of the spec from the local replica, so that must catch up.
+    let local = ctx.objects.get_local(&tenant.key).await?;
+    if local.is_some_and(|local| local.revision < commit.revision) {
+        ctx.objects.get(&tenant.key).await?;
+    }
+    Ok(commit.revision)
+}
 
 /// Returns the operation that assigns the tenant's key space to `cluster`. A new tenant gets its keys with it.
 pub(super) async fn assign_store(

@@ -109,7 +109,10 @@ impl Reservations {
         self.hosts.retain(|r| {
             let is_held =
                 Arc::strong_count(r) > 1 || r.is_kept.load(Ordering::Relaxed) && now.since(r.planned_at) < MAX_AGE;
-            let may_commit = cache.tenants.get(&r.key).map(|tenant| tenant.revision) == r.revision;
+            // A first assignment commits the store group before the host.
+            let status = cache.tenants.object(&r.key).map(|tenant| &tenant.status);
+            let has_begun = status.is_some_and(|s| s.placement.cluster.is_empty() && !s.store.group.is_empty());
+            let may_commit = has_begun || cache.tenants.get(&r.key).map(|tenant| tenant.revision) == r.revision;
             // The two kinds have separate watches, so the cache may show only half of a commit.
             is_held && (may_commit || r.is_in_status(cache) && !r.is_in_store(cache))
         });

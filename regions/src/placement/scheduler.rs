@@ -3,7 +3,8 @@
 //! **Flow.** [`hanse_api::fleet::placement::choose`] selects a connected cluster for each tenant cluster that has no
 //! `TenantStore`. The choice is narrowed by `spec.clusterRef.cluster` and the `hanse.dev/requested-region` annotation,
 //! and limited by the project's `allowedClusters`, the placement policies, drains and each cluster's capacity.
-//! The key space first gets the fence 1, its limits and its encryption key, all at once. One commit then sets the
+//! The choice of the store group is committed first, and is final unless that group is deleted.
+//! The key space next gets the fence 1, its limits and its encryption key, all at once. One commit then sets the
 //! host, finalizer and condition on the tenant cluster, and creates its `TenantStore` with epoch 1 and the sealed PKI.
 //! A restored tenant cluster already has a `TenantStore` without a host. It prefers its previous host, and waits for it
 //! if that keeps its volumes.
@@ -15,7 +16,6 @@
 //!
 //! **Caveats.** Placement happens once. Moving a tenant to another host, with a higher epoch, is left to the `failover`
 //! controller. If a tenant cluster is deleted between the fence and the commit, the unused key space is left behind.
-//! So is one in another store group, if the lease changes hands at that point and the next holder chooses otherwise.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepE
 use hanse_state::objects::Op;
 
 use super::failover::suspect_hosts;
-use super::first_store::{FIRST_EPOCH, assign_store};
+use super::first_store::{FIRST_EPOCH, assign_store, commit_group};
 use super::reservations::{PACING_INTERVAL, Reservation, Reservations, SharedReservations};
 use super::status;
 use crate::agents::health::AGENT_REVOKED;
@@ -175,6 +175,7 @@ impl Reconciler for Placement {
                 group,
                 reservation,
             } => {
+                let revision = Box::pin(commit_group(ctx, object_ref, tenant, *revision)).await?;
                 let id = group.as_ref().map(|group| group.object.status.id);
                 let mut extra_ops = vec![
                     assign_store(ctx, object_ref, tenant, &cluster.0, id, &self.external_url).await?,
@@ -192,7 +193,7 @@ impl Reconciler for Placement {
                     revision: group.revision,
                 }));
                 reservation.keep();
-                update_tenant(ctx, object_ref, tenant, *revision, extra_ops).await
+                update_tenant(ctx, object_ref, tenant, revision, extra_ops).await
             }
         }
     }

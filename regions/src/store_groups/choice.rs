@@ -50,6 +50,8 @@ pub(crate) struct FirstGroup<'a, 'r> {
     attempted: Option<&'r str>,
     /// ID of the group that has kept the key space of a deleted tenant cluster.
     retained: Option<u32>,
+    /// The group that an earlier attempt has committed.
+    committed: Option<&'a StoreGroup>,
 }
 
 impl<'a, 'r> FirstGroup<'a, 'r> {
@@ -60,7 +62,11 @@ impl<'a, 'r> FirstGroup<'a, 'r> {
         attempted: Option<&'r str>,
     ) -> Self {
         let request = StoreRequest::of(&tenant.metadata);
+        let committed = cache.groups.all.get_by_name(&tenant.status.store.group);
         Self {
+            committed: committed
+                .map(|group| group.object.as_ref())
+                .filter(|group| is_open(group) && tenant.status.deletion.restores == 0),
             cache,
             project,
             choice: available(cache, project),
@@ -75,7 +81,13 @@ impl<'a, 'r> FirstGroup<'a, 'r> {
     /// Returns the group for a host in `region`, or `None` while the built-in group has no object.
     pub(crate) fn choose(&self, region: Option<&str>) -> Result<Option<&'a CachedObject<StoreGroup>>, String> {
         let groups = &self.cache.groups;
-        if let Some(id) = self.retained {
+        if let Some(group) = self.committed.filter(|group| groups.is_down(group.status.id)) {
+            let name = group.name();
+            return Err(format!(
+                "its store group {name} is down; wait, or delete the tenant cluster and create it again"
+            ));
+        }
+        if let Some(id) = self.retained.or(self.committed.map(|group| group.status.id)) {
             // From a group that it may no longer use, it migrates once it has a host.
             let kept = groups.by_id(id).map(|group| group.object.as_ref());
             let binding = kept.filter(|group| group.spec.is_regional() && may_use(self.cache, self.project, group));
@@ -97,9 +109,10 @@ impl<'a, 'r> FirstGroup<'a, 'r> {
     /// Excludes the hosts for which there is no group, and prefers those near the group of an earlier attempt.
     pub(crate) fn narrow(&self, candidates: &mut [Candidate]) {
         let attempted = self.attempted.and_then(|name| self.cache.groups.all.get_by_name(name));
+        let attempted = self.committed.or(attempted.map(|group| group.object.as_ref()));
         for candidate in candidates {
             candidate.region_allowed &= self.choose(Some(&candidate.region)).is_ok();
-            if attempted.is_some_and(|group| group.object.spec.region == candidate.region) {
+            if attempted.is_some_and(|group| group.spec.region == candidate.region) {
                 candidate.preference = 0;
             }
         }

@@ -149,3 +149,21 @@ async fn residency_applies_to_existing_and_new_tenants() {
     }
     assert_eq!(sim.vci("far").await.unwrap().status.reason, "NoStoreGroup");
 }
+
+#[tokio::test]
+async fn interrupted_placement_keeps_its_group_under_another_lease_holder() {
+    let mut sim = upgraded().await;
+    sim.cluster_offline("ap");
+    sim.advance(Duration::from_secs(30)).await;
+    sim.groups[2].set(LinkState::Partitioned);
+    sim.create_vci("web", None).await;
+    sim.advance(Duration::from_secs(1)).await;
+    assert_eq!(sim.vci("web").await.unwrap().status.store.group, "us");
+    let (holder, _) = sim.lease(&hanse_controller::Scope::Fleet).await;
+    sim.kill(holder.trim_end_matches("-1"));
+    sim.cluster_offline("us");
+    sim.advance(Duration::from_secs(60)).await;
+    sim.groups[2].set(LinkState::Open);
+    sim.advance(Duration::from_secs(60)).await;
+    assert_stored(&sim, "web", US, "us").await;
+}
