@@ -437,9 +437,24 @@ impl Node {
         headers: http::HeaderMap,
         body: Body,
     ) -> Result<http::Response<Body>, tonic::Status> {
+        self.call_in_lane(id, (name, 0), headers, body).await
+    }
+
+    /// Like [`Self::call_member`], but on the connection of `lane`, which stays open. No lane can stall another.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if there is no response.
+    pub async fn call_in_lane(
+        &self,
+        id: NodeId,
+        (name, lane): (&'static str, usize),
+        headers: http::HeaderMap,
+        body: Body,
+    ) -> Result<http::Response<Body>, tonic::Status> {
         let member = self.members().remove(&id);
         let member = member.ok_or_else(|| calls::not_sent("the server is not a member"))?;
-        let channel = self.inner.peers.channel(id, &member, TrafficClass::Calls(name));
+        let channel = self.inner.peers.channel(id, &member, TrafficClass::Calls(name, lane));
         calls::call(channel.map_err(calls::not_sent)?, name, headers, body).await
     }
 

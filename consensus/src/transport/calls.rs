@@ -19,7 +19,7 @@ use tonic::server::NamedService;
 use tonic::transport::Channel;
 use tower::ServiceExt as _;
 
-/// HTTP/2 windows of a response and of its connection. It takes 512 stalled readers to block the others.
+/// HTTP/2 windows of a response and of its connection. It takes 512 stalled readers to block their lane.
 pub(super) const WINDOWS: (u32, u32) = (2 << 20, 1 << 30);
 
 type Handler = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;

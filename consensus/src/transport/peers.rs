@@ -54,8 +54,8 @@ pub(crate) enum TrafficClass {
     /// Liveness probes. Calls on a broken connection reconnect one after another, at one round trip each, so a probe
     /// must not queue behind the reads and writes for a dead leader.
     Probe,
-    /// The [`calls`] of one service.
-    Calls(&'static str),
+    /// The [`calls`] of one service, in one lane.
+    Calls(&'static str, usize),
 }
 
 struct Peer {
@@ -307,7 +307,7 @@ fn channel_for(
     connect_timeout: Duration,
 ) -> Result<Channel, ConsensusError> {
     let (stream_window, connection_window) = match class {
-        TrafficClass::Calls(_) => calls::WINDOWS,
+        TrafficClass::Calls(..) => calls::WINDOWS,
         _ => (STREAM_WINDOW, CONNECTION_WINDOW),
     };
     let endpoint = Endpoint::from_shared(format!("{}://{}", tls.scheme(), member.address))

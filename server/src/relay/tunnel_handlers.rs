@@ -183,7 +183,7 @@ impl TunnelHandlers {
             Ok(frame)
         });
         let body = tonic::body::Body::new(StreamBody::new(frames));
-        let response = match self.etcd.call(head, body).await {
+        let response = match self.etcd.call(cluster, head, body).await {
             Ok(response) => response,
             Err(StoreError::NoLeader) => return no_leader(),
             // The directory of this server may be stale.

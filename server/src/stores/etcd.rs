@@ -16,7 +16,7 @@ use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tonic::Status;
 use tonic::body::Body;
 use tower::ServiceExt as _;
@@ -33,18 +33,57 @@ type Outcome = Result<Response<Body>, StoreError>;
 type Build = Box<dyn Fn(Arc<dyn Store>) -> Services + Send + Sync>;
 type Served = (Arc<dyn Store>, Services);
 
+/// The agent that uses each lane to the other members. An agent that stops reading fills the windows of a connection,
+/// so no two share one. Lanes are reused, so there are only as many as agents have had calls relayed at once.
+#[derive(Default)]
+struct Lanes(Mutex<Vec<Weak<str>>>);
+
+impl Lanes {
+    /// Returns the lane of `agent`, and the claim that reserves it.
+    fn claim(&self, agent: &str) -> (usize, Arc<str>) {
+        let (mut lanes, mut free) = (self.0.lock(), None);
+        for (lane, user) in lanes.iter().enumerate() {
+            match user.upgrade() {
+                Some(claim) if *claim == *agent => return (lane, claim),
+                Some(_) => {}
+                None => free = free.or(Some(lane)),
+            }
+        }
+        let (lane, claim) = (free.unwrap_or(lanes.len()), Arc::<str>::from(agent));
+        match lanes.get_mut(lane) {
+            Some(user) => *user = Arc::downgrade(&claim),
+            None => lanes.push(Arc::downgrade(&claim)),
+        }
+        (lane, claim)
+    }
+}
+
+/// Keeps `claim` until `body` is dropped.
+fn with_claim(body: Body, claim: Arc<str>) -> Body {
+    Body::new(body.map_err(move |status: Status| {
+        let _claim = &claim;
+        status
+    }))
+}
+
 /// The etcd API of all store groups.
 pub(crate) struct TenantEtcd {
     router: Arc<Router>,
     build: Build,
     local: Mutex<BTreeMap<u32, Served>>,
+    lanes: Lanes,
 }
 
 impl TenantEtcd {
     /// Starts serving the calls that other members relay. `build` returns the service for one local replica.
     pub(crate) fn start(router: &Arc<Router>, build: Build) -> Arc<Self> {
         let (router, local) = (Arc::clone(router), Mutex::default());
-        let etcd = Arc::new(Self { router, build, local });
+        let etcd = Arc::new(Self {
+            router,
+            build,
+            local,
+            lanes: Lanes::default(),
+        });
         remote::serve(&etcd, |etcd| &etcd.router.node, SERVICE, Self::serve_relayed);
         etcd
     }
@@ -58,7 +97,7 @@ impl TenantEtcd {
     }
 
     /// Serves a call of a tenant's host. After [`StoreError::NoLeader`] and [`StoreError::NotOwner`], it had no effect.
-    pub(crate) async fn call(&self, call: StoreHead, body: Body) -> Outcome {
+    pub(crate) async fn call(&self, agent: &str, call: StoreHead, body: Body) -> Outcome {
         if call.path.len() > MAX_PATH_BYTES {
             return Ok(Status::unimplemented("").into_http());
         }
@@ -77,27 +116,34 @@ impl TenantEtcd {
         };
         if class == CallClass::Stream {
             let probe = |replica: Replica, head: Head| async move {
-                let probed = self.send(replica.clone(), head.clone(), headers, Body::empty()).await;
+                let probed = self
+                    .send(agent, replica.clone(), head.clone(), headers, Body::empty())
+                    .await;
                 probed.map(|_| (replica, head))
             };
             let (replica, mut head) = Box::pin(self.router.route(&head, mode, probe)).await?;
             (head.method, head.is_read) = (call.path, false);
-            return self.send(replica, head, headers, body).await;
+            return self.send(agent, replica, head, headers, body).await;
         }
         head.method = call.path;
         let message = match read_message(body).await {
             Ok(message) => message,
             Err(status) => return Ok(status.into_http()),
         };
-        let attempt = |replica, head| self.send(replica, head, headers, Body::new(Full::new(message.clone())));
+        let attempt = |replica, head| self.send(agent, replica, head, headers, Body::new(Full::new(message.clone())));
         self.router.route(&head, mode, attempt).await
     }
 
     /// Makes one attempt, and tells the agent about the group.
-    async fn send(&self, replica: Replica, head: Head, headers: &HeaderMap, body: Body) -> Outcome {
+    async fn send(&self, agent: &str, replica: Replica, head: Head, headers: &HeaderMap, body: Body) -> Outcome {
         let mut response = match replica {
             Replica::Local(store) => self.serve(store, &head, headers.clone(), body).await?,
-            Replica::Remote(member) => self.router.relay(member, SERVICE, &head, body).await?,
+            Replica::Remote(member) => {
+                let (lane, claim) = self.lanes.claim(agent);
+                let body = with_claim(body, Arc::clone(&claim));
+                let response = self.router.relay(member, (SERVICE, lane), &head, body).await?;
+                response.map(|body| with_claim(body, claim))
+            }
         };
         let group = self.router.directory.read(|directory| {
             let voters = directory.voters(head.group).iter();
@@ -163,4 +209,19 @@ async fn read_message(mut body: Body) -> Result<Bytes, Status> {
         }
     }
     Ok(buffer.freeze())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unread_body_keeps_other_agents_out_of_its_lane() {
+        let lanes = Lanes::default();
+        let body = Body::new(Full::new(Bytes::from_static(b"event")));
+        let unread = with_claim(body, lanes.claim("hostile").1);
+        assert_eq!(["a", "hostile", "b"].map(|agent| lanes.claim(agent).0), [1, 0, 1]);
+        drop(unread);
+        assert_eq!(lanes.claim("a").0, 0);
+    }
 }

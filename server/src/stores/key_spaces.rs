@@ -54,7 +54,7 @@ impl RoutedKeySpaces {
                 Replica::Local(store) => execute(store, &head, request.clone(), false).await,
                 Replica::Remote(member) => {
                     let body = Body::new(Full::new(request.clone()));
-                    collect(self.router.relay(member, SERVICE, &head, body).await?.into_body()).await
+                    collect(self.router.relay(member, (SERVICE, 0), &head, body).await?.into_body()).await
                 }
             }
         };
@@ -97,7 +97,7 @@ impl KeySpaces for RoutedKeySpaces {
                 Replica::Remote(member) => {
                     let response = self
                         .router
-                        .relay(member, SERVICE, &head, watch_request(req.clone()))
+                        .relay(member, (SERVICE, 0), &head, watch_request(req.clone()))
                         .await?;
                     receive_watch(response.into_body()).await
                 }

@@ -59,18 +59,18 @@ fn take_header<M: Message + Default>(headers: &mut HeaderMap) -> Option<M> {
     M::decode(bytes.as_slice()).ok()
 }
 
-/// Calls `service` of a member. It fails with [`StoreError::NoLeader`] if the call may be sent to another one.
+/// Calls a service of a member. It fails with [`StoreError::NoLeader`] if the call may be sent to another one.
 pub(super) async fn call(
     node: &Node,
     clock: &dyn Clock,
     member: NodeId,
-    service: &'static str,
+    lane: (&'static str, usize),
     head: &Head,
     body: Body,
 ) -> Result<Response<Body>, StoreError> {
     let mut headers = HeaderMap::new();
     put_header(&mut headers, head);
-    let sent = timeout(clock, CALL_TIMEOUT, node.call_member(member, service, headers, body)).await;
+    let sent = timeout(clock, CALL_TIMEOUT, node.call_in_lane(member, lane, headers, body)).await;
     let mut response = sent.map_err(|_elapsed| StoreError::Timeout)?.map_err(|status| {
         tracing::debug!(member, group = head.group, %status, "a relayed store call failed");
         match head.is_read || failed_before_send(&status) {

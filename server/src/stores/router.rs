@@ -124,12 +124,12 @@ impl Router {
     pub(super) async fn relay(
         &self,
         member: NodeId,
-        service: &'static str,
+        lane: (&'static str, usize),
         head: &Head,
         body: Body,
     ) -> Result<http::Response<Body>, StoreError> {
         self.relayed.inc();
         // Boxed, because most calls are local and their futures should stay small.
-        Box::pin(remote::call(&self.node, &*self.clock, member, service, head, body)).await
+        Box::pin(remote::call(&self.node, &*self.clock, member, lane, head, body)).await
     }
 }

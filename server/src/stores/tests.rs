@@ -116,7 +116,7 @@ async fn calls_and_watches_follow_a_key_space_to_another_server() {
             headers: request.headers().clone(),
             needs_leader: false,
         };
-        etcd.call(head, request.into_body())
+        etcd.call("eu", head, request.into_body())
     });
     let write = async || {
         let request = pb::PutRequest {
