@@ -7,8 +7,8 @@
 //! 5. The source erases its data.
 //!
 //! Calls pause for steps 3 and 4: usually two commits and one read. A sealed source serves again only after the target
-//! has aborted, so at most one group ever serves. All progress is in the two groups, and they ignore stale steps, so
-//! any number of servers may drive the same migration.
+//! has aborted or is gone, so at most one group ever serves. All progress is in the two groups, and they ignore stale
+//! steps, so any number of servers may drive the same migration.
 
 use crate::error::StoreError;
 use crate::key_spaces::KeySpaces;
@@ -99,6 +99,17 @@ impl<'a> Migration<'a> {
     /// the migration even if the target is unavailable.
     pub async fn abort(&self) -> Result<Progress, StoreError> {
         self.abort_because(ABORTED.to_owned()).await
+    }
+
+    /// Lets the source serve again without asking the target, which must never serve again.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the source is unavailable.
+    pub async fn abandon(&self) -> Result<(), StoreError> {
+        // In this order, so that no other driver can seal it afterwards.
+        self.change(self.source, Action::Unpin(Step {})).await?;
+        self.change(self.source, Action::Unseal(Step {})).await.map(|_| ())
     }
 
     /// Erases the data in the source.

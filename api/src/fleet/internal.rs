@@ -87,6 +87,11 @@ impl TenantStoreSpec {
         std::iter::once(group).chain(other)
     }
 
+    /// Returns true if the key space is moving to the group `id`, and its source certainly still has the data.
+    pub fn is_arriving_in(&self, id: u32) -> bool {
+        self.group_id() != id && self.migration.is_some_and(|migration| migration.target == id)
+    }
+
     /// Returns the generation of the encryption keys, or 0 if there are none.
     pub fn key_generation(&self) -> u64 {
         self.encryption.as_ref().map_or(0, |state| state.generation)

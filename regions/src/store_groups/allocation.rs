@@ -2,6 +2,7 @@
 //!
 //! **Guarantees.** Servers erase a group only when its ID is released. That happens only after a consistent read has
 //! found no key space in a group that takes no new ones. Whatever assigns a key space requires the group's revision.
+//! A group that is down is not kept for the migrations to it. `store_migration` then reopens their sources.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use hanse_state::StoreError;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Page, Stored};
 
 use crate::cache::{Change, ManagementCache};
+use crate::placement::host_epochs::unused_epoch;
 
 /// Interval at which a deleted group that still has key spaces is checked again.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(60);
@@ -36,7 +38,7 @@ pub(crate) enum Step {
         groups: Vec<(StoreGroup, Option<i64>)>,
     },
     /// Releases an ID, unless it is in use.
-    Release(u32),
+    Release { id: u32, is_down: bool },
 }
 
 #[async_trait]
@@ -81,7 +83,8 @@ impl Reconciler for StoreGroups {
                 .by_id(id)
                 .is_none_or(|group| group.object.metadata.deletion_timestamp.is_some())
             {
-                plan = plan.then(format!("release the ID {id}"), Step::Release(id));
+                let is_down = cache.groups.is_down(id);
+                plan = plan.then(format!("release the ID {id}"), Step::Release { id, is_down });
                 plan.requeue_at = Some(now.plus(RELEASE_INTERVAL));
             }
         }
@@ -91,7 +94,7 @@ impl Reconciler for StoreGroups {
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
         match step {
             Step::Allocate { ids, groups } => allocate(ctx, ids.as_ref(), groups).await,
-            Step::Release(id) => release(ctx, *id).await,
+            Step::Release { id, is_down } => release(ctx, *id, *is_down).await,
         }
     }
 }
@@ -174,7 +177,7 @@ async fn allocate(
     ctx.commit(ops).await
 }
 
-async fn release(ctx: &StepCtx, id: u32) -> Result<StepOutcome, StepError> {
+async fn release(ctx: &StepCtx, id: u32, is_down: bool) -> Result<StepOutcome, StepError> {
     let mut ids = ctx.objects.api::<StoreGroupIds>().get(IDS_NAME).await?;
     let groups = ctx.objects.api::<StoreGroup>().list().await?;
     let group = groups.into_iter().find(|group| group.status.id == id);
@@ -184,12 +187,20 @@ async fn release(ctx: &StepCtx, id: u32) -> Result<StepOutcome, StepError> {
     {
         return Ok(StepOutcome::Converged);
     }
-    if let Some(tenant) = find_tenant(&ctx.objects, id).await? {
+    let mut arriving = Vec::<Stored<TenantStore>>::new();
+    let found = find_tenant(&ctx.objects, id, &mut arriving).await?;
+    if let Some(tenant) = found.or_else(|| arriving.first().filter(|_| !is_down).map(|store| store.key.clone())) {
         tracing::info!(group = id, %tenant, "a deleted store group is kept, because it has a key space");
         return Ok(StepOutcome::Converged);
     }
     ids.spec.live.remove(&id);
     let mut ops = vec![ids.update()?];
+    for mut store in arriving {
+        tracing::warn!(group = id, tenant = %store.key, "giving up a move to a deleted store group");
+        // Its control plane may have seen writes that are now lost, so it must restart.
+        store.spec.epoch = unused_epoch(store.spec.epoch, ctx.clock.wall());
+        ops.push(store.update()?);
+    }
     if let Some(mut group) = group {
         group.metadata.finalizers.retain(|name| name != FINALIZER_STORE_GROUP);
         ops.push(update_or_remove(group.key.clone(), &group.object, group.revision)?);
@@ -198,7 +209,12 @@ async fn release(ctx: &StepCtx, id: u32) -> Result<StepOutcome, StepError> {
 }
 
 /// Returns the key of a `TenantStore` or a `RetainedStore` that has data in the group `id`, if there is one.
-async fn find_tenant(objects: &Objects, id: u32) -> Result<Option<ObjectKey>, ObjectError> {
+/// Those that are only moving there are added to `arriving` instead.
+async fn find_tenant(
+    objects: &Objects,
+    id: u32,
+    arriving: &mut Vec<Stored<TenantStore>>,
+) -> Result<Option<ObjectKey>, ObjectError> {
     // Both kinds are read at one revision, because a deletion and an undelete turn one into the other.
     let mut page = Page {
         limit: PAGE_SIZE,
@@ -214,7 +230,9 @@ async fn find_tenant(objects: &Objects, id: u32) -> Result<Option<ObjectKey>, Ob
                 .map(|last| (last.namespace.clone(), last.name.clone()));
             for item in list.items {
                 let store = Stored::<TenantStore>::decode(&kind, item)?;
-                if store.spec.group_ids().any(|used| used == id) {
+                if store.spec.is_arriving_in(id) {
+                    arriving.push(store);
+                } else if store.spec.group_ids().any(|used| used == id) {
                     return Ok(Some(store.key));
                 }
             }

@@ -5,6 +5,7 @@
 //!
 //! **Guarantees.** The two groups alone decide who owns the key space, so any server can continue at any point. The
 //! fence moves with the data, so a failover need not wait. A deletion aborts the migration, and waits for its end.
+//! The release of a lost target and the record of its activation exclude each other, so the source then has the data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +14,14 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::event::Notice;
 use hanse_api::fleet::internal::StoreMigration;
+use hanse_api::fleet::store_group::IDS_NAME;
 use hanse_api::fleet::store_status::ABORTED;
-use hanse_api::fleet::{MigrationPhase, StoreGroup, StoreStatus, TenantStore, TenantStoreSpec};
+use hanse_api::fleet::{MigrationPhase, StoreGroup, StoreGroupIds, StoreStatus, TenantStore, TenantStoreSpec};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, SharedCache, StepCtx, StepError, StepOutcome};
 use hanse_runtime::metrics::{self, IntCounterVec, Registry};
 use hanse_state::migration::{Migration, Progress};
-use hanse_state::objects::retry_on_conflict;
+use hanse_state::objects::{Op, retry_on_conflict};
 use hanse_state::pb::command::Ownership;
 use hanse_state::{GroupId, StoreError};
 
@@ -69,6 +71,8 @@ pub(crate) struct Step {
     target: Option<Arc<StoreGroup>>,
     /// True if the `TenantStore` names the target already.
     is_switched: bool,
+    /// True if the ID of the target is released.
+    is_abandoned: bool,
     /// Reason to abort it.
     abort: Option<String>,
 }
@@ -78,6 +82,8 @@ pub(crate) struct Step {
 enum Advance {
     Made(Progress),
     Finished,
+    /// The source has erased the data, and the target has since been replaced by a learner without it.
+    Lost,
     Failed(StoreError),
 }
 
@@ -120,6 +126,10 @@ impl Reconciler for Migrations {
             tenant: store.tenant.clone(),
             migration,
             is_switched: store.group_id() == migration.target,
+            is_abandoned: cache
+                .groups
+                .allocated()
+                .is_some_and(|ids| ids.is_removed(migration.target)),
             abort: abort_reason(cache, key, target.as_deref(), now),
             target,
         };
@@ -133,7 +143,9 @@ impl Reconciler for Migrations {
             tracing::info!(tenant = %step.key, migration = ?step.migration, ?advance, "migration step");
             match advance {
                 Advance::Finished => self.ended.with_label_values(&["completed"]).inc(),
-                Advance::Made(Progress::Aborted { .. }) => self.ended.with_label_values(&["aborted"]).inc(),
+                Advance::Made(Progress::Aborted { .. }) | Advance::Lost => {
+                    self.ended.with_label_values(&["aborted"]).inc()
+                }
                 Advance::Made(Progress::Activated) => {}
                 // A long copy must not be throttled like a controller that does not converge.
                 Advance::Made(Progress::Copying { .. }) | Advance::Failed(_) => return Ok(StepOutcome::Converged),
@@ -170,8 +182,21 @@ async fn advance(ctx: &StepCtx, step: &Step) -> Result<Advance, StoreError> {
     let StoreMigration { number, source, target } = step.migration;
     let [source, target] = [source, target].map(|id| ctx.tenants.in_group(GroupId(id)));
     let migration = Migration::new(source.as_ref(), target.as_ref(), &step.tenant, number);
+    if step.is_abandoned {
+        migration.abandon().await?;
+        let reason = "the new store group was deleted; choose another".to_owned();
+        return Ok(Advance::Made(Progress::Aborted { reason }));
+    }
     if step.is_switched {
-        return migration.finish().await.map(|()| Advance::Finished);
+        match migration.finish().await {
+            // A promoted learner has missed the activation.
+            Err(StoreError::MigrationRejected(_)) => {}
+            result => return result.map(|()| Advance::Finished),
+        }
+        if source.describe(&step.tenant).await?.ownership() == Ownership::Moved {
+            return Ok(Advance::Lost);
+        }
+        return migration.abort().await.map(Advance::Made);
     }
     if let Some(reason) = step.abort.clone() {
         // A group that has lost the key space rejects even the abort.
@@ -212,6 +237,7 @@ async fn record(ctx: &StepCtx, step: &Step, advance: &Advance) -> Result<StepOut
         .map(|tenant| tenant.status.store.clone())
         .unwrap_or_default();
     let (before, mut ops) = (store.spec.clone(), Vec::new());
+    let guard = secure_owner(ctx, step, advance, before.epoch).await?;
     let notice = apply(step, advance, &mut store.spec, &mut status, ctx.clock.wall());
     if let Some(mut tenant) = tenant.filter(|tenant| tenant.status.store != status) {
         tenant.status.store = status;
@@ -226,7 +252,32 @@ async fn record(ctx: &StepCtx, step: &Step, advance: &Advance) -> Result<StepOut
     } else {
         store.update()?
     });
+    ops.extend(guard);
     ctx.commit(ops).await
+}
+
+/// Makes sure that the group which `advance` leaves as the owner can be that. Returns a precondition for recording it.
+async fn secure_owner(ctx: &StepCtx, step: &Step, advance: &Advance, epoch: u64) -> Result<Option<Op>, StepError> {
+    match advance {
+        Advance::Made(Progress::Activated) => {
+            let ids = ctx.objects.api::<StoreGroupIds>().local().get(IDS_NAME).await?;
+            if ids.spec.is_removed(step.migration.target) {
+                return Err(StepError::Conflict("the new store group".to_owned()));
+            }
+            return Ok(Some(ids.require()));
+        }
+        // The source has missed the fences that were raised while it was sealed.
+        Advance::Made(Progress::Aborted { .. }) => {
+            let source = ctx.tenants.in_group(GroupId(step.migration.source));
+            match source.set_fence(&step.tenant, epoch).await {
+                // The fence is higher already, or the key space is gone.
+                Ok(()) | Err(StoreError::Fenced { .. } | StoreError::NotOwner(_)) => {}
+                Err(error) => return Err(StepError::TenantStore(error)),
+            }
+        }
+        _ => {}
+    }
+    Ok(None)
 }
 
 /// Applies `advance` to a `TenantStore` and a status, and returns the event to record.
@@ -251,7 +302,18 @@ fn apply(
             store.group = Some(step.migration.target);
             status.set_group(step.target.as_deref()?);
         }
+        Advance::Lost => {
+            store.migration = None;
+            status.fail(
+                "the new store group has lost the data; clone a snapshot, and delete this tenant cluster",
+                now,
+            );
+            return Some(Notice::warning(FAILED, &status.error));
+        }
         Advance::Made(Progress::Aborted { reason }) => {
+            if step.is_switched {
+                store.group = Some(step.migration.source);
+            }
             store.migration = None;
             status.fail(step.abort.as_ref().unwrap_or(reason), now);
             return Some(Notice::warning(FAILED, &status.error));

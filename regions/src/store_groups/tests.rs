@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use hanse_api::fleet::store_group::IDS_NAME;
 use hanse_api::fleet::{StoreGroupIds, StoreStatus};
-use hanse_api::kinds::{PROJECTS, STORE_GROUPS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{PROJECTS, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_controller::ObjectRef;
 use hanse_state::GroupId;
 use hanse_state::key_spaces::require_ownership;
 use hanse_state::objects::{ObjectKey, Op};
-use hanse_state::pb::command::Ownership;
+use hanse_state::pb::command::{ChangeSpace, Ownership, Step, change_space::Action};
 use serde_json::{Value, json};
 
 use crate::testing::faulty_store::LinkState;
@@ -121,17 +121,62 @@ async fn deletion_waits_for_the_migration_and_only_empty_groups_are_released() {
     request(&sim, "target", "eu-local").await;
     set_local(&sim, LinkState::Partitioned, 2).await;
     sim.delete_vci("shop").await;
-    for name in ["eu", "eu-local"] {
-        sim.edit(group(name), |g| {
-            g["metadata"]["deletionTimestamp"] = json!(crate::testing::START)
-        })
-        .await;
+    set_local(&sim, LinkState::Partitioned, 70).await;
+    assert!(sim.store("shop").await.is_some());
+    delete_group(&sim, "eu").await;
+    delete_group(&sim, "eu-local").await;
+    set_local(&sim, LinkState::Partitioned, 70).await;
+    let ids = sim.objects.api::<StoreGroupIds>().get(IDS_NAME).await.unwrap();
+    assert_eq!([EU, LOCAL].map(|id| ids.spec.is_removed(id)), [false, true]);
+    assert!(sim.store("shop").await.is_none());
+}
+
+async fn delete_group(sim: &Simulation, name: &str) {
+    let delete = |group: &mut Value| group["metadata"]["deletionTimestamp"] = json!(crate::testing::START);
+    sim.edit(group(name), delete).await;
+}
+
+/// Begins a move to `eu-local`, which is unreachable, and takes the source to its seal or its release.
+async fn stranded(is_released: bool) -> Simulation {
+    let sim = upgraded().await;
+    request(&sim, "target", "eu-local").await;
+    set_local(&sim, LinkState::Partitioned, 2).await;
+    let store = sim.store("shop").await.unwrap().spec;
+    let source = sim.key_spaces(Arc::clone(sim.tenant_store())).in_group(GroupId(EU));
+    let release = is_released.then_some(Action::Release(Step {}));
+    for action in [Some(Action::Pin(Step {})), Some(Action::Seal(Step {})), release]
+        .into_iter()
+        .flatten()
+    {
+        let (number, action) = (store.migration.unwrap().number, Some(action));
+        source
+            .change_space(&store.tenant, ChangeSpace { number, action })
+            .await
+            .unwrap();
     }
-    for (link, is_done) in [(LinkState::Partitioned, false), (LinkState::Open, true)] {
-        set_local(&sim, link, 70).await;
-        let ids = sim.objects.api::<StoreGroupIds>().get(IDS_NAME).await.unwrap();
-        assert_eq!([EU, LOCAL].map(|id| ids.spec.is_removed(id)), [false, is_done]);
-        assert_eq!(sim.store("shop").await.is_none(), is_done);
+    sim
+}
+
+#[tokio::test]
+async fn deleting_a_lost_target_reopens_the_sealed_source() {
+    let sim = stranded(false).await;
+    delete_group(&sim, "eu-local").await;
+    set_local(&sim, LinkState::Partitioned, 30).await;
+    sim.groups[3].set(LinkState::Open);
+    assert_stored(&sim, "shop", EU, "eu").await;
+    assert!(sim.store("shop").await.unwrap().spec.epoch > 1);
+}
+
+#[tokio::test]
+async fn migration_ends_if_its_target_has_missed_the_activation() {
+    for (is_released, owner) in [(false, EU), (true, LOCAL)] {
+        let sim = stranded(is_released).await;
+        let switch = |store: &mut Value| store["spec"]["group"] = LOCAL.into();
+        sim.edit(tenant_ref("shop").key(TENANT_STORES), switch).await;
+        set_local(&sim, LinkState::Partitioned, 1).await;
+        set_local(&sim, LinkState::Open, 10).await;
+        let store = sim.store("shop").await.unwrap().spec;
+        assert_eq!((store.group_id(), store.migration), (owner, None));
     }
 }
 

@@ -139,7 +139,8 @@ pub(crate) async fn run(app: &App, command: &StoreGroupCommand) -> Result<()> {
             finish(app, group, "promoted").await
         }
         StoreGroupCommand::Delete { name, confirm } => {
-            objects::delete::<StoreGroup>(app, name, "its servers erase their replicas", *confirm).await
+            let loss = "its servers erase their replicas, with any writes of tenant clusters that were moving to it";
+            objects::delete::<StoreGroup>(app, name, loss, *confirm).await
         }
     }
 }

@@ -36,13 +36,20 @@ async fn group_keeps_to_its_region_and_is_deleted_only_when_empty() {
         assert_rejected(&admin.merge(&path, &json!({ "spec": spec })).await, 422, text);
     }
     for (kind, spec, remedy) in [
-        (TENANT_STORES, json!({ "migration": { "target": 2 } }), "--store-group"),
+        (
+            TENANT_STORES,
+            json!({ "group": 2, "migration": { "target": 2 } }),
+            "--store-group",
+        ),
         (RETAINED_STORES, json!({ "group": 2 }), "purge"),
     ] {
         fixture.put(&kind, "p-default", "bank", spec).await;
         assert_rejected(&admin.delete(&path).await, 409, remedy);
         fixture.remove(&kind, "p-default", "bank").await;
     }
+    // The group has no quorum, so a move to it does not keep it.
+    let arriving = json!({ "migration": { "target": 2 } });
+    fixture.put(&TENANT_STORES, "p-default", "bank", arriving).await;
     admin.delete(&path).await.ok();
 }
 

@@ -95,9 +95,14 @@ impl TypedKind for StoreGroups {
     /// If a tenant cluster arrives after this check, the controller moves it away before it releases the group.
     async fn admit_delete(
         backend: &Backend,
-        _authz: Option<AuthzContext<'_>>,
+        authz: Option<AuthzContext<'_>>,
         group: &StoreGroup,
     ) -> ApiResult<DeletePlan> {
+        // Deleting a lost group is how an administrator ends the moves to it.
+        let is_down = match authz {
+            Some(authz) => !live_status(group, &authz.context.cluster_status.servers().await).ready,
+            None => false,
+        };
         for (kind, noun, remedy) in [
             (
                 TENANT_STORES,
@@ -112,7 +117,8 @@ impl TypedKind for StoreGroups {
         ] {
             let mut count = 0;
             let is_first = |store: &TenantStore| {
-                let is_here = store.spec.group_ids().any(|id| id == group.status.id);
+                let returns = is_down && store.spec.is_arriving_in(group.status.id);
+                let is_here = !returns && store.spec.group_ids().any(|id| id == group.status.id);
                 count += usize::from(is_here);
                 is_here && count == 1
             };
