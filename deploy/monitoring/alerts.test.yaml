@@ -226,6 +226,21 @@ tests:
               runbook_url: docs/guides/alerts.md#hansestorerejectingwrites
   - interval: 1m
     input_series:
+      - series: 'hanse_store_migrations_stalled{instance="a"}'
+        values: 0+0x11 1+0x11
+      - series: 'hanse_gateway_replica_age_seconds{instance="a"}'
+        values: 0+0x23
+    alert_rule_test:
+      - {alertname: HanseStoreMoveStuck, eval_time: 21m, exp_alerts: []}
+      - alertname: HanseStoreMoveStuck
+        eval_time: 22m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: A move to another store group has been stuck for 10 minutes.
+              runbook_url: docs/guides/alerts.md#hansestoremovestuck
+  - interval: 1m
+    input_series:
       - series: 'hanse_gateway_requests_total{route="management",code="200"}'
         values: 0+100x34
       - series: 'hanse_gateway_requests_total{route="management",code="503"}'

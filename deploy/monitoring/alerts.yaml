@@ -117,6 +117,13 @@ groups:
         annotations:
           summary: "Tenant clusters cannot write, because no majority has enough disk space."
           runbook_url: docs/guides/alerts.md#hansestorerejectingwrites
+      - alert: HanseStoreMoveStuck
+        expr: max(hanse_store_migrations_stalled and on (instance) hanse_gateway_replica_age_seconds < 15) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A move to another store group has been stuck for 10 minutes."
+          runbook_url: docs/guides/alerts.md#hansestoremovestuck
   - name: hanse-gateway
     rules:
       - alert: HanseAPIErrors

@@ -47,11 +47,15 @@ pub(crate) fn register_metrics(registry: &Registry, cache: &Arc<SharedCache<Mana
     metrics::register(registry, ended.clone());
     cache.export_gauges(registry, "store_migrations", |cache| {
         let help = "Number of tenant clusters that are moving to another store group.";
-        vec![metrics::gauge_value(
-            "hanse_store_migrations_in_progress",
-            help,
-            cache.groups.migrating.len() as u64,
-        )]
+        let running = &cache.groups.migrating;
+        let all = metrics::gauge_value("hanse_store_migrations_in_progress", help, running.len() as u64);
+        let tenants = running.iter().map(|key| cache.tenants.object(key));
+        let stalled = tenants.filter(|tenant| tenant.is_none_or(|tenant| !tenant.status.store.error.is_empty()));
+        let help = "Moves to another store group whose last step failed, or that are being aborted.";
+        vec![
+            all,
+            metrics::gauge_value("hanse_store_migrations_stalled", help, stalled.count() as u64),
+        ]
     });
     ended
 }
