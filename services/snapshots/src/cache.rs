@@ -28,7 +28,7 @@ pub(crate) fn tenant_key(snapshot: &Snapshot) -> ObjectRef {
 }
 
 /// Returns the bytes that a snapshot has in the installation's storage.
-fn stored_bytes(snapshot: &Snapshot) -> u64 {
+pub(crate) fn stored_bytes(snapshot: &Snapshot) -> u64 {
     let file = snapshot.status.file.as_ref();
     file.filter(|_| snapshot.status.bucket.is_none())
         .map_or(0, |file| file.size_bytes)

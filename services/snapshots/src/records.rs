@@ -1,7 +1,11 @@
 //! Linearizable reads, for the steps that cannot rely on the cache.
 
+use crate::cache::stored_bytes;
+use hanse_api::kinds::SNAPSHOTS;
+use hanse_api::services::Snapshot;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::{StepCtx, StepError};
+use hanse_state::objects::{ObjectError, Objects, Op};
 
 /// Fails with a conflict if `matches` is true for a tenant cluster in `namespace`, and also if one is undecodable.
 pub(crate) async fn require_no_tenant(
@@ -18,5 +22,55 @@ pub(crate) async fn require_no_tenant(
     match found.first() {
         Some(name) => Err(StepError::Conflict(format!("tenant cluster {name}"))),
         None => Ok(()),
+    }
+}
+
+/// Returns the precondition under which a project's snapshots may grow by `size`, or `None` if that exceeds `max`.
+pub(crate) async fn reserve(
+    objects: &Objects,
+    namespace: &str,
+    size: u64,
+    max: u64,
+) -> Result<Option<Op>, ObjectError> {
+    let (snapshots, mut total) = (objects.api::<Snapshot>().within(namespace), size);
+    let scan = snapshots.scan(|snapshot| {
+        // As in the cache, one that is undecodable does not count.
+        total += snapshot.map_or(0, |snapshot| stored_bytes(&snapshot.object));
+        Ok(())
+    });
+    let revision = scan.await?;
+    Ok((total <= max).then(|| Op::none_modified_since(&SNAPSHOTS, namespace, revision)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_runtime::{clock::SystemClock, rng::SystemRng, supervisor::Supervisor};
+    use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
+    use hanse_state::objects::ObjectKey;
+    use hanse_state::{GroupId, LocalStore, LocalStoreDeps, Store};
+    use std::sync::Arc;
+
+    #[tokio::test]
+    async fn only_one_region_gets_the_rest_of_the_quota() {
+        let supervisor = Supervisor::default();
+        let deps = LocalStoreDeps {
+            writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
+            clock: SystemClock::shared(),
+            rng: SystemRng::shared(),
+            supervisor: supervisor.clone(),
+        };
+        let store: Arc<dyn Store> = LocalStore::open(GroupId::MANAGEMENT, deps).unwrap();
+        let objects = Objects::new(store);
+        let complete = |name: &str| {
+            let snapshot = serde_json::json!({ "spec": { "tenant": name }, "status": { "file": { "sizeBytes": 4 } } });
+            Op::put(ObjectKey::new(&SNAPSHOTS, "p-a", name), &snapshot, None).unwrap()
+        };
+        objects.commit(vec![complete("old")]).await.unwrap();
+        let eu = reserve(&objects, "p-a", 4, 10).await.unwrap().unwrap();
+        let us = reserve(&objects, "p-a", 4, 10).await.unwrap().unwrap();
+        objects.commit(vec![complete("eu"), eu]).await.unwrap();
+        objects.commit(vec![complete("us"), us]).await.unwrap_err();
+        assert!(reserve(&objects, "p-a", 4, 10).await.unwrap().is_none());
     }
 }

@@ -18,7 +18,7 @@ use crate::failure_budget::FailureBudget;
 use crate::files::{Files, folder};
 use crate::metrics::SnapshotMetrics;
 use crate::queue::FairQueue;
-use crate::records::require_no_tenant;
+use crate::records::{require_no_tenant, reserve};
 use async_trait::async_trait;
 use futures::StreamExt as _;
 use hanse_api::Timestamp;
@@ -37,7 +37,7 @@ use hanse_controller::{
     key_of, update_or_remove,
 };
 use hanse_runtime::clock::timeout;
-use hanse_state::objects::{ObjectError, ObjectKey, Stored, retry_on_conflict};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, Stored, retry_on_conflict};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -264,18 +264,13 @@ impl Transfers {
             result => result.map_err(|error| message(&error)),
         };
         let written = tenant.as_ref().map(Stored::written).transpose()?;
-        let finish = update_status(ctx, snapshot, |status| {
+        let describe = |status: &mut SnapshotStatus| {
             (status.finished_at, status.sequence) = (Some(ctx.clock.wall()), sequence);
-            status.file = result.as_ref().ok().cloned();
-            (status.phase, status.bytes, status.message) = match &result {
-                Ok(file) => (SnapshotPhase::Completed, file.size_bytes, String::new()),
-                Err(message) => (SnapshotPhase::Failed, 0, message.clone()),
-            };
-            if let (Ok(_), Some(tenant), Some(written)) = (&result, &tenant, &written) {
+            if let (true, Some(tenant), Some(written)) = (status.file.is_some(), &tenant, &written) {
                 record_source(status, tenant, written);
             }
-        });
-        let outcome = finish.await?;
+        };
+        let (outcome, result) = retry_on_conflict(|| Box::pin(self.finish(ctx, snapshot, &result, &describe))).await?;
         if let StepOutcome::Committed(commit) = &outcome {
             self.metrics.finished(snapshot.status.trigger, result.is_ok()).inc();
             let elapsed = ctx.clock.mono().saturating_sub(started);
@@ -292,6 +287,43 @@ impl Transfers {
             synced.map_err(|_| StepError::Timeout("waiting for the cache"))?;
         }
         Ok(outcome)
+    }
+
+    /// Records the result of an upload, and returns it. It is a failure if other regions have used up the quota since.
+    async fn finish(
+        &self,
+        ctx: &StepCtx,
+        snapshot: &Snapshot,
+        uploaded: &Result<StoredFile, String>,
+        describe: &(dyn Fn(&mut SnapshotStatus) + Sync),
+    ) -> Result<(StepOutcome, Result<StoredFile, String>), StepError> {
+        let (mut result, mut guard) = (uploaded.clone(), None);
+        if let (Ok(file), None) = (uploaded, &snapshot.status.bucket) {
+            let (_, max) = self.quota(ctx, snapshot.namespace(), snapshot).await?;
+            guard = reserve(&ctx.objects, snapshot.namespace(), file.size_bytes, max).await?;
+            if guard.is_none() {
+                result = Err(message(&SnapshotError::QuotaExceeded { max }));
+            }
+        }
+        let change = |status: &mut SnapshotStatus| {
+            status.file = result.as_ref().ok().cloned();
+            (status.phase, status.bytes, status.message) = match &result {
+                Ok(file) => (SnapshotPhase::Completed, file.size_bytes, String::new()),
+                Err(message) => (SnapshotPhase::Failed, 0, message.clone()),
+            };
+            describe(status);
+        };
+        let outcome = try_update_status(ctx, snapshot, guard, &change).await?;
+        if let (Ok(file), Err(_)) = (uploaded, &result) {
+            let discard = async {
+                let storage = self.files.storage(snapshot).await?;
+                storage.delete(file).await.map_err(SnapshotError::from)
+            };
+            if let Err(error) = within(ctx, DELETE_MINUTES, Box::pin(discard)).await {
+                tracing::warn!(%error, "a file beyond the quota stays until its snapshot is deleted");
+            }
+        }
+        Ok((outcome, result))
     }
 
     /// Returns the bytes that the project has in the snapshot's storage, and their limit.
@@ -404,19 +436,27 @@ async fn report_progress(ctx: &StepCtx, snapshot: &Snapshot, written: &AtomicU64
 async fn update_status(
     ctx: &StepCtx,
     snapshot: &Snapshot,
-    change: impl Fn(&mut SnapshotStatus),
+    change: impl Fn(&mut SnapshotStatus) + Sync,
+) -> Result<StepOutcome, StepError> {
+    retry_on_conflict(|| try_update_status(ctx, snapshot, None, &change)).await
+}
+
+/// Makes one attempt of [`update_status`], under the precondition `guard`.
+async fn try_update_status(
+    ctx: &StepCtx,
+    snapshot: &Snapshot,
+    guard: Option<Op>,
+    change: &(dyn Fn(&mut SnapshotStatus) + Sync),
 ) -> Result<StepOutcome, StepError> {
     let snapshots = ctx.objects.api::<Snapshot>().within(snapshot.namespace());
     let is_same = |s: &Snapshot| s.metadata.uid == snapshot.metadata.uid && s.status.region == snapshot.status.region;
-    retry_on_conflict(|| async {
-        let update = match snapshots.get_opt(snapshot.name()).await? {
-            Some(mut latest) if is_same(&latest) && is_wanted(&latest) => {
-                change(&mut latest.status);
-                latest.update()?
-            }
-            _ => return Ok(StepOutcome::Done),
-        };
-        ctx.commit(vec![update]).await
-    })
-    .await
+    let mut ops = match snapshots.get_opt(snapshot.name()).await? {
+        Some(mut latest) if is_same(&latest) && is_wanted(&latest) => {
+            change(&mut latest.status);
+            vec![latest.update()?]
+        }
+        _ => return Ok(StepOutcome::Done),
+    };
+    ops.extend(guard);
+    ctx.commit(ops).await
 }
