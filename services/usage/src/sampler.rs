@@ -7,7 +7,7 @@ use hanse_controller::{ObjectRef, StepCtx};
 use hanse_quota::PodRequests;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::metrics::IntCounter;
-use hanse_state::Access;
+use hanse_state::{Access, GroupId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -45,7 +45,11 @@ impl Sampler {
             let pods = self.0.get(uid).map(|sample| sample.pods).unwrap_or_default();
             groups.entry(group).or_default().push((key, uid, pods));
         }
-        let passes = Vec::from_iter(groups.into_values().map(|due| sample_group(ctx, due, failures)));
+        let passes = Vec::from_iter(
+            groups
+                .into_iter()
+                .map(|(group, due)| sample_group(ctx, group, due, failures)),
+        );
         let (mut changes, sampled) = (Vec::new(), futures::future::join_all(passes).await);
         let due = ctx.clock.mono() + INTERVAL;
         for ((key, uid, pods), is_read) in sampled.into_iter().flatten() {
@@ -82,8 +86,23 @@ impl Sampler {
 type Sampled<'a> = (&'a ObjectRef, &'a str, PodRequests);
 
 /// Samples the tenant clusters of one store group, and tells of each whether it was read. Each group has its own
-/// budget, so one that is unavailable takes no samples from the others.
-async fn sample_group<'a>(ctx: &StepCtx, due: Vec<Sampled<'a>>, failures: &IntCounter) -> Vec<(Sampled<'a>, bool)> {
+/// budget, so one that is unavailable takes no samples from the others, and no more time than one that works.
+pub(crate) async fn sample_group<'a>(
+    ctx: &StepCtx,
+    group: Option<u32>,
+    due: Vec<Sampled<'a>>,
+    failures: &IntCounter,
+) -> Vec<(Sampled<'a>, bool)> {
+    if let (Some(group), Some(&(_, uid, _))) = (group, due.first()) {
+        let spaces = ctx.tenants.in_group(GroupId(group));
+        let result = timeout(ctx.clock.as_ref(), PASS_BUDGET, spaces.describe(uid)).await;
+        if !matches!(result, Ok(Ok(_))) {
+            tracing::warn!(group, ?result, "cannot sample the tenant clusters of a store group");
+            failures.inc_by(due.len() as u64);
+            // All count as tried, or they would stay first in line and fill every pass.
+            return due.into_iter().map(|tenant| (tenant, false)).collect();
+        }
+    }
     let (deadline, mut sampled) = (ctx.clock.mono() + PASS_BUDGET, Vec::new());
     for (key, uid, mut pods) in due {
         if ctx.clock.mono() >= deadline {

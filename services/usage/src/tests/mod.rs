@@ -140,3 +140,15 @@ impl World {
             .unwrap()
     }
 }
+
+#[tokio::test]
+async fn tenants_of_an_unreachable_group_give_up_their_turn_unread() {
+    let (world, key) = (World::new().await, hanse_controller::ObjectRef::new("p-lab", "dev"));
+    let failures = hanse_runtime::metrics::counter("failures", "Failures.");
+    for (group, is_read) in [(1, true), (9, false)] {
+        let due = vec![(&key, "dev", hanse_quota::PodRequests::default()); 2];
+        let sampled = crate::sampler::sample_group(&world.ctx, Some(group), due, &failures).await;
+        assert_eq!(Vec::from_iter(sampled.iter().map(|sample| sample.1)), [is_read; 2]);
+    }
+    assert_eq!(failures.get(), 2);
+}
