@@ -261,7 +261,7 @@ fn register_deletion_controllers(deps: &RegionsDeps, manager: &mut Manager, cach
     let (cache, server, inspector) = (Arc::clone(cache), deps.server.clone(), deps.inspector.clone());
     let metrics = DeletionMetrics::default();
     metrics.register(&deps.metrics);
-    let deletions = metrics.auto_deletions.clone();
+    let (deletions, fleet) = (metrics.auto_deletions.clone(), Arc::clone(&cache));
     manager.on_every_lease(move |tenure| {
         let auto_deletion = AutoDeletion {
             inspector: inspector.clone(),
@@ -277,6 +277,7 @@ fn register_deletion_controllers(deps: &RegionsDeps, manager: &mut Manager, cach
     let server = deps.server.clone();
     manager.on_fleet_lease(move |tenure| {
         let retention = Retention {
+            fleet: Arc::clone(&fleet),
             server: server.clone(),
             metrics: metrics.clone(),
         };

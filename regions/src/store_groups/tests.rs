@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hanse_api::fleet::store_group::IDS_NAME;
 use hanse_api::fleet::{StoreGroupIds, StoreStatus};
-use hanse_api::kinds::{PROJECTS, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{PROJECTS, RETAINED_STORES, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_controller::ObjectRef;
 use hanse_state::GroupId;
 use hanse_state::key_spaces::require_ownership;
@@ -211,4 +211,19 @@ async fn interrupted_placement_keeps_its_group_under_another_lease_holder() {
     sim.groups[2].set(LinkState::Open);
     sim.advance(Duration::from_secs(60)).await;
     assert_stored(&sim, "web", US, "us").await;
+}
+
+#[tokio::test]
+async fn group_that_is_down_delays_only_its_own_purges() {
+    let (sim, key) = (upgraded().await, |name: &str| tenant_ref(name).key(RETAINED_STORES));
+    set_local(&sim, LinkState::Partitioned, 10).await;
+    for (name, id) in [("a", LOCAL), ("b", EU)] {
+        let store = json!({ "metadata": { "name": name }, "spec": { "tenant": name, "group": id } });
+        let create = Op::put(key(name), &store, None).unwrap();
+        sim.objects.commit(vec![create]).await.unwrap();
+    }
+    for (link, purged) in [(LinkState::Partitioned, "b"), (LinkState::Open, "a")] {
+        set_local(&sim, link, 40).await;
+        assert!(sim.objects.get(&key(purged)).await.unwrap().is_none(), "{purged}");
+    }
 }

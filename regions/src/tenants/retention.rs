@@ -11,6 +11,8 @@
 //! **Caveats.** The limits are enforced after the fact, so a project exceeds them for a moment.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
@@ -21,11 +23,17 @@ use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::tenants::deletion::retention::{Owners, excess};
 use hanse_api::tenants::{DeletedProject, DeletedVirtualCluster};
 use hanse_controller::limits::{ProjectLimits, project_limits};
-use hanse_controller::{Cache, Handlers, KindCache, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_controller::{
+    Cache, Handlers, KindCache, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome,
+};
 use hanse_runtime::metrics::{self, IntCounter, IntCounterVec, MetricFamily, Registry};
 use hanse_state::objects::Op;
 
 use crate::audit::with_deletion_reason;
+use crate::cache::ManagementCache;
+
+/// Interval at which a key space is tried again while its store group is down.
+const DROP_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Metrics of automatic deletion and of retention. Each server counts what its own controllers do.
 #[derive(Clone, Debug)]
@@ -132,6 +140,8 @@ pub struct Retention {
     pub server: String,
     /// Counters of the purges.
     pub metrics: DeletionMetrics,
+    /// Tells which store groups are down.
+    pub fleet: Arc<SharedCache<ManagementCache>>,
 }
 
 /// A step of the `retention` controller.
@@ -195,6 +205,7 @@ impl Reconciler for Retention {
             if !cache.records.exists(&store.object) {
                 let step = Step::DropSpace(store.object.as_ref().clone(), store.revision);
                 plan = plan.then("it cannot be restored: drop its key space", step);
+                expiries.push(now.plus(DROP_INTERVAL));
             }
         }
         plan.with_requeue(expiries.into_iter().min())
@@ -281,6 +292,10 @@ impl Retention {
         let Some(store) = stored.filter(|stored| stored.revision == expected) else {
             return Ok(StepOutcome::Converged);
         };
+        // A failure would hold up the project's other key spaces, and the wait for it those of other projects.
+        if self.fleet.read(|fleet| fleet.groups.is_down(store.spec.group_id())) {
+            return Ok(StepOutcome::Converged);
+        }
         let staging = store.spec.staging.as_ref().map(|staging| staging.id.clone());
         let group = ctx.tenants.in_group(hanse_state::GroupId(store.spec.group_id()));
         for space in staging.into_iter().chain([store.spec.tenant.clone()]) {
