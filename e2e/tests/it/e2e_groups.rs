@@ -159,7 +159,9 @@ fn check_residency(site: &Installation) -> Result<()> {
     step(site, "project update default --residency eu")?;
     wait_for_output("eu-local", || Ok(site.store_group("shop")?.0))?;
     refused(site, "move bank --store-group us", "residency")?;
-    refused(site, "store-group update eu-local --learner us-1", "residency")
+    refused(site, "store-group update eu-local --learner us-1", "residency")?;
+    step(site, "project update default --residency=")?;
+    refused(site, "move bank --store-group mars", "is available;")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,6 +17,8 @@ use hanse_controller::{
     Cache, Handlers, KindCache, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of,
 };
 
+use crate::space_cache;
+
 /// Maximum number of objects that the condition names.
 const MAX_NAMED: usize = 3;
 
@@ -55,7 +57,7 @@ impl Cache for Locations {
                 c.clusters.summarize(delta, region).then(|| delta.key.clone())
             })
             .on(kinds::SPACE_INSTANCES, |c, delta| {
-                let host = |space: &VirtualClusterInstance| space.spec.cluster_ref.cluster.clone();
+                let host = |space: &VirtualClusterInstance| space_cache::host(space).unwrap_or_default().to_owned();
                 c.spaces.summarize(delta, host).then(|| delta.key.clone())
             })
     }
@@ -188,6 +190,19 @@ mod tests {
             let message = cache.condition("p-a", &residency).message;
             assert!(message.starts_with(expected), "{fields}: {message}");
             assert!(cache.condition("p-b", &residency).is_true());
+        }
+    }
+
+    #[test]
+    fn space_counts_only_once_it_is_placed() {
+        let regions = vec!["eu".to_owned()];
+        let (residency, mut cache) = (Residency { regions }, Locations::default());
+        for (revision, scheduled, is_satisfied) in [(1, "False", true), (2, "True", false)] {
+            let status = json!({ "conditions": [{ "type": "Scheduled", "status": scheduled }] });
+            let space = json!({ "spec": { "clusterRef": { "cluster": "us" } }, "status": status }).to_string();
+            let key = ObjectRef::new("p-a", "x");
+            cache.apply(&Delta::put(kinds::SPACE_INSTANCES, key, space, revision));
+            assert_eq!(cache.condition("p-a", &residency).is_true(), is_satisfied);
         }
     }
 }

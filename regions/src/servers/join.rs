@@ -14,7 +14,7 @@ use std::net::IpAddr;
 
 use hanse_api::Timestamp;
 use hanse_api::access::AccessKey;
-use hanse_api::fleet::{JoinToken, JoinTokenUse, RevokedKey, RevokedKeySpec, Server, ServerSpec};
+use hanse_api::fleet::{JoinToken, JoinTokenUse, RevokedKey, RevokedKeySpec, Server, ServerSpec, StoreGroup};
 use hanse_api::kinds::{ACCESS_KEYS, REVOKED_KEYS, SERVERS};
 use hanse_api::name::check_subdomain;
 use hanse_controller::{ObjectRef, key_of};
@@ -84,6 +84,12 @@ pub enum JoinError {
         /// The requested name.
         name: String,
     },
+    /// A store group of another region still names a removed server, and would send its data to the new one.
+    #[error(
+        "store group {0:?} of another region has a voter with this name; choose another name, or replace the voter \
+         with `hanse store-group update`"
+    )]
+    VoterElsewhere(String),
     /// Every attempt conflicted with a concurrent change.
     #[error("other servers joined or left at the same time; try again")]
     Contended,
@@ -122,7 +128,7 @@ impl JoinError {
             Self::Contended => true,
             Self::InvalidToken | Self::Expired { .. } | Self::Used { .. } | Self::NameMismatch { .. } => false,
             Self::Removed { .. } | Self::KeyRevoked | Self::ParentRevoked | Self::NameTaken { .. } => false,
-            Self::InvalidCsr(_) | Self::Json(_) => false,
+            Self::VoterElsewhere(_) | Self::InvalidCsr(_) | Self::Json(_) => false,
         }
     }
 }
@@ -182,6 +188,7 @@ pub async fn reserve(
         }
         let (name, servers) = (request.name.to_owned(), objects.api::<Server>().list().await?);
         let id = assign_id(&token, &name, members, &servers)?;
+        check_voter_region(objects, &name, &token.spec.region).await?;
         let spec = ServerSpec {
             id,
             region: token.spec.region.clone(),
@@ -237,6 +244,14 @@ pub async fn parent_key(objects: &Objects, id: &str, secret: &str) -> Result<Opt
         return Err(JoinError::ParentRevoked);
     }
     Ok(Some(stored))
+}
+
+async fn check_voter_region(objects: &Objects, name: &str, region: &str) -> Result<(), JoinError> {
+    let is_elsewhere = |g: &StoreGroup| g.spec.region != region && g.spec.voters.iter().any(|voter| voter == name);
+    if let Some(group) = objects.api::<StoreGroup>().select(is_elsewhere).await?.pop() {
+        return Err(JoinError::VoterElsewhere(group.key.name));
+    }
+    Ok(())
 }
 
 async fn is_revoked(objects: &Objects, key_sha256: &str) -> Result<bool, JoinError> {
@@ -395,7 +410,7 @@ mod tests {
     use crate::agents::enrolment;
     use crate::testing::{START, objects};
     use hanse_api::fleet::JoinTokenSpec;
-    use hanse_api::kinds::JOIN_TOKENS;
+    use hanse_api::kinds::{JOIN_TOKENS, STORE_GROUPS};
     use hanse_runtime::pki::generate_csr;
     use hanse_runtime::rng::SeededRng;
     use hanse_state::objects::Page;
@@ -475,6 +490,18 @@ mod tests {
         removed.removed.insert(5);
         let rejected = join(&objects, (&token, &csr, "us-1"), &removed, START).await;
         assert!(matches!(rejected, Err(JoinError::Removed { .. })), "{rejected:?}");
+    }
+
+    #[tokio::test]
+    async fn name_of_a_removed_voter_is_free_only_in_its_region() {
+        let (objects, members, (_, csr)) = (objects(), initial_members(), generate_csr("x").unwrap());
+        let group = serde_json::json!({ "spec": { "region": "eu", "voters": ["eu-1", "old"] } });
+        let put = Op::put(ObjectRef::cluster_scoped("local").key(STORE_GROUPS), &group, None).unwrap();
+        objects.commit(vec![put]).await.unwrap();
+        let (us, eu) = (issue(&objects, "t1", "us").await, issue(&objects, "t2", "eu").await);
+        let rejected = join(&objects, (&us, &csr, "old"), &members, START).await;
+        assert!(matches!(rejected, Err(JoinError::VoterElsewhere(_))), "{rejected:?}");
+        join(&objects, (&eu, &csr, "old"), &members, START).await.unwrap();
     }
 
     #[tokio::test]

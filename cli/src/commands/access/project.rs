@@ -24,6 +24,7 @@ use hanse_api::kinds::{PROJECTS, SPACE_INSTANCES};
 use hanse_api::name::check_label;
 use hanse_api::tenants::{DeletedProject, VirtualClusterInstance};
 use hanse_local::error::{Error, ErrorClass, Result};
+use serde_json::{Value, json};
 use std::time::Duration;
 use template_policy::TemplatePolicyArgs;
 
@@ -234,6 +235,12 @@ async fn update(
     }
     templates.check_names(management).await?;
     placement.policy.check_name(management).await?;
+    let regions = placement.residency.as_deref();
+    if regions.is_some_and(|regions| regions.iter().all(String::is_empty)) {
+        // A `Project` omits an empty residency, and the server keeps one that is omitted.
+        let unbind = |project: &mut Value| project["spec"]["residency"] = json!({ "regions": [] });
+        Box::pin(management.api_of::<Value>(&PROJECTS).update_with(name, unbind)).await?;
+    }
     let edit = |project: &mut Project| {
         placement.apply(project);
         templates.apply(&mut project.spec);

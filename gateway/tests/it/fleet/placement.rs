@@ -202,7 +202,9 @@ async fn only_administrators_set_a_residency_and_nothing_escapes_it() {
     edit(&fixture, &TENANT_STORES, "demo", |s| s["spec"]["group"] = 2.into()).await;
     let all = json!([{ "verbs": ["*"], "subresources": ["*"], "users": ["bob"] }]);
     edit(&fixture, &PROJECTS, "default", |p| p["spec"]["access"] = all.clone()).await;
-    admin.merge(&project, &bind(&["eu"])).await.ok();
+    let mut unaware = admin.merge(&project, &bind(&["eu"])).await.ok();
+    let bound = unaware["spec"].as_object_mut().unwrap().remove("residency").unwrap();
+    assert_eq!(admin.put(&project, &unaware).await.ok()["spec"]["residency"], bound);
     assert_rejected(&bob.merge(&project, &bind(&[])).await, 403, "spec.residency");
     assert_rejected(&move_to(&bob, "us").await, 422, "residency");
     let values = "snapshots: {auto: {storage: {type: s3, s3: {url: 's3://b', credential: {secretName: s}}}}}";
@@ -220,6 +222,8 @@ async fn only_administrators_set_a_residency_and_nothing_escapes_it() {
     let group = "/kubernetes/management/apis/hanse.dev/v1/storegroups/local";
     let learner = json!({ "spec": { "learner": "us-1" } });
     assert_rejected(&admin.merge(group, &learner).await, 422, "project default");
+    admin.merge(&project, &bind(&[])).await.ok();
+    admin.merge(group, &learner).await.ok();
 }
 
 #[tokio::test]
