@@ -264,6 +264,14 @@ fn phase(snapshot: &Snapshot) -> String {
     }
 }
 
+fn storage(snapshot: &Snapshot) -> String {
+    match (&snapshot.status.bucket, snapshot.status.region.as_str()) {
+        (Some(bucket), _) => bucket.url.clone(),
+        (None, "") => "installation".to_owned(),
+        (None, region) => format!("region {region}"),
+    }
+}
+
 fn table(snapshots: &[Served<Snapshot>], now: Timestamp, is_wide: bool) -> Table {
     let mut headers = vec!["NAME", "TENANT", "PHASE", "TRIGGER", "SIZE", "VERSION", "AGE"];
     headers.extend(is_wide.then_some("STORAGE"));
@@ -284,8 +292,7 @@ fn table(snapshots: &[Served<Snapshot>], now: Timestamp, is_wide: bool) -> Table
             status.kubernetes_version.clone(),
             age(now.since(meta.creation_timestamp.unwrap_or(now))),
         ];
-        let storage = status.bucket.as_ref().map_or("installation", |bucket| &bucket.url);
-        row.extend(is_wide.then(|| storage.to_owned()));
+        row.extend(is_wide.then(|| storage(snapshot)));
         let expiry = status
             .expires
             .map(|time| format!("tenant cluster deleted; kept until {time}"));
@@ -338,4 +345,15 @@ async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
         app.output.line(&format!("{name} deleted"))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn storage_of_a_regional_snapshot_is_its_region() {
+        let snapshot: Snapshot = crate::client::decoded(serde_json::json!({ "status": { "region": "eu" } }));
+        assert_eq!(storage(&snapshot), "region eu");
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::placement::{TENANTS, assert_rejected, edit, start};
 use crate::fixture::Fixture;
-use hanse_api::kinds::{RETAINED_STORES, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{REGIONS, RETAINED_STORES, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use serde_json::{Value, json};
 
 const GROUPS: &str = "/kubernetes/management/apis/hanse.dev/v1/storegroups";
@@ -41,7 +41,7 @@ async fn group_keeps_to_its_region_and_is_deleted_only_when_empty() {
             json!({ "group": 2, "migration": { "target": 2 } }),
             "--store-group",
         ),
-        (RETAINED_STORES, json!({ "group": 2 }), "purge"),
+        (RETAINED_STORES, json!({ "group": 2 }), "as default/bank); purge"),
     ] {
         fixture.put(&kind, "p-default", "bank", spec).await;
         assert_rejected(&admin.delete(&path).await, 409, remedy);
@@ -58,6 +58,8 @@ async fn moves_of_members_are_checked_and_limited() {
     let fixture = start(|_| {}).await;
     add_group(&fixture, "eu", 2).await;
     add_group(&fixture, "ap", 3).await;
+    add_group(&fixture, "us", 4).await;
+    edit(&fixture, &REGIONS, "us", |us| us["spec"]["drain"] = json!(true)).await;
     let set_group = |tenant: &mut Value| tenant["status"]["store"] = json!({ "group": "tenants" });
     edit(&fixture, &VIRTUAL_CLUSTER_INSTANCES, "demo", set_group).await;
     let (bob, path) = (fixture.bob(), format!("{TENANTS}/demo/move"));
@@ -67,6 +69,7 @@ async fn moves_of_members_are_checked_and_limited() {
         ("tenants", "already"),
         ("x", "no store group"),
         ("ap-local", "cannot follow"),
+        ("us-local", "is drained"),
     ] {
         assert_rejected(&bob.post(&path, &to(group)).await, 422, text);
     }

@@ -59,14 +59,16 @@ pub(super) fn plan_guarded(
     let mut volumes = "it has volume claims and volumes do not move; to give up their data, run `hanse move` and \
                        confirm"
         .to_owned();
-    if !is_move {
+    // The policy covers failovers and drains, but not a control plane that follows its store or the residency.
+    let may_discard = cause == HostChangeReason::Failover || !(is_move || subject.is_misplaced(cache));
+    if may_discard {
         volumes.push_str(", or select a placement policy with discardVolumes");
     }
     let work = "it has unfinished Jobs or pods; wait for them to end, or run `hanse move` and confirm";
     // The pods on a lost host never report their end. Those on a connected one outlive their control plane.
     let may_run = subject.failure(cache, now).is_some() && starting_since(&subject.tenant.object.status).is_none();
     step.guard = Some(Guard {
-        volumes: (is_move || !subject.discards_volumes(cache)).then(|| refusal(HAS_VOLUMES, &volumes)),
+        volumes: (!may_discard || !subject.discards_volumes(cache)).then(|| refusal(HAS_VOLUMES, &volumes)),
         work: (cause != HostChangeReason::Failover || may_run).then(|| refusal(WORK_IN_PROGRESS, work)),
     });
     let description = format!(

@@ -487,6 +487,13 @@ async fn volume_claims_keep_a_release_on_its_host_unless_the_policy_discards_the
     .await;
     advance(&sim, 10).await;
     assert_eq!(host(&sim).await, "ap 3");
+
+    let key = ObjectRef::cluster_scoped("default").key(hanse_api::kinds::PROJECTS);
+    let bind = |project: &mut Value| project["spec"]["residency"] = json!({ "regions": ["us"] });
+    sim.edit(key, bind).await;
+    advance(&sim, 10).await;
+    assert_eq!(host(&sim).await, "ap 3");
+    assert_eq!(refusal_reason(&sim).await, "HasVolumes");
 }
 
 #[tokio::test]

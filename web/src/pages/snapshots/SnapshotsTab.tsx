@@ -141,7 +141,10 @@ function Details({ snapshot, onClose }: { snapshot: Snapshot; onClose: () => voi
             ['Time', timeOf(snapshot)],
             ['Note', spec?.description],
             ['Kubernetes', status?.kubernetesVersion],
-            ['Storage', status?.bucket?.url ?? "The installation's storage"],
+            [
+              'Storage',
+              status?.bucket?.url ?? (status?.region ? `Region ${status.region}` : "The installation's storage"),
+            ],
           ]}
         />
       </Stack>

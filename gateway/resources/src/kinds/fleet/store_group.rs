@@ -125,7 +125,8 @@ impl TypedKind for StoreGroups {
             let found = backend.objects.api_of(&kind).select(is_first).await?;
             if let Some(first) = found.first() {
                 let (namespace, name) = (first.namespace(), first.name());
-                let problem = format!("still has {noun} ({count}, such as {namespace}/{name}); {remedy}");
+                let project = hanse_api::name::project_of_namespace(namespace).unwrap_or(namespace);
+                let problem = format!("still has {noun} ({count}, such as {project}/{name}); {remedy}");
                 return Err(conflict(group, &problem));
             }
         }

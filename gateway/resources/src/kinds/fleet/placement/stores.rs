@@ -1,6 +1,6 @@
 //! Admission of the store group that a new tenant cluster requests, and of a move to another one.
 
-use super::inventory::{Inventory, region_of};
+use super::inventory::{Inventory, drained_regions, region_of};
 use crate::admission::{Change, find};
 use crate::context::Context;
 use hanse_api::Timestamp;
@@ -146,6 +146,12 @@ pub(super) async fn target_problem(
     let region = target
         .filter(|group| group.spec.is_regional())
         .map(|group| &group.spec.region);
+    if let Some(region) = region
+        && *region != tenant.status.store.region
+        && drained_regions(objects).await?.contains(region)
+    {
+        return Ok(Some(format!("region {region} is drained; choose another group")));
+    }
     if let Some(region) = region.filter(|region| **region != tenant.status.placement.region) {
         let mut moved = Box::new(tenant.clone());
         moved.status.store.region.clone_from(region);
