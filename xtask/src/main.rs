@@ -13,6 +13,7 @@ mod chaos;
 mod check;
 mod deflake;
 mod dist;
+mod docs;
 mod down;
 mod e2e;
 mod local_clusters;
@@ -81,6 +82,8 @@ enum Task {
     Screenshots(web_runner::ScreenshotOptions),
     /// Generate the reference of the management API in docs/api, and the API types of the web UI
     ApiDocs,
+    /// Build the documentation site into target/docs/site, and check its links. Set HANSE_BIN to skip building Hanse
+    Docs,
     /// Build the RocksDB library into the cache and configure Cargo to use it
     Rocksdb,
     /// Install Kubernetes and kwok into the cache and print the directory
@@ -122,6 +125,7 @@ fn run(task: Task) -> Result<ExitCode> {
         Task::Web => web::build(),
         Task::Screenshots(options) => web_runner::screenshots(&options),
         Task::ApiDocs => api_docs::write(),
+        Task::Docs => docs::run(),
         Task::Rocksdb => tools::ensure_build_dependencies(),
         Task::KubeTools { kubernetes } => {
             let dir = match kubernetes {

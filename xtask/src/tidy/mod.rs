@@ -47,7 +47,8 @@ pub(crate) fn check(root: &Path) -> Result<Vec<Finding>> {
     Ok(findings)
 }
 
-fn list_files(root: &Path) -> Result<Vec<PathBuf>> {
+/// Returns the files that git tracks or would track, relative to `root`.
+pub(crate) fn list_files(root: &Path) -> Result<Vec<PathBuf>> {
     let output = Command::new("git")
         .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
         .current_dir(root)

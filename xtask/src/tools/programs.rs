@@ -220,14 +220,18 @@ pub(crate) fn seaweedfs() -> Result<PathBuf> {
 }
 
 pub(crate) fn cargo_deny() -> Result<PathBuf> {
-    cargo_subcommand("cargo-deny", &Versions::read()?.cargo.deny)
+    from_crate("cargo-deny", &Versions::read()?.cargo.deny)
 }
 
 pub(crate) fn cargo_nextest() -> Result<PathBuf> {
-    cargo_subcommand("cargo-nextest", &Versions::read()?.cargo.nextest)
+    from_crate("cargo-nextest", &Versions::read()?.cargo.nextest)
 }
 
-fn cargo_subcommand(name: &'static str, version: &str) -> Result<PathBuf> {
+pub(crate) fn mdbook() -> Result<PathBuf> {
+    from_crate("mdbook", &Versions::read()?.cargo.mdbook)
+}
+
+fn from_crate(name: &'static str, version: &str) -> Result<PathBuf> {
     prebuilt_or(name, name, version, || {
         ensure(name, version, |step, out| {
             step.report("building with cargo install (about 5 minutes on two cores)");

@@ -83,6 +83,7 @@ pub(super) struct GoVersions {
 #[serde(deny_unknown_fields)]
 pub(super) struct CargoVersions {
     pub(super) deny: String,
+    pub(super) mdbook: String,
     pub(super) nextest: String,
 }
 
