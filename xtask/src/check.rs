@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use crate::stages::Stage;
-use crate::step::Step;
+use crate::step::{self, Step};
 use crate::{cargo, tidy, tools, web};
 
 /// Returns rustfmt, the project rules, the web UI's checks, cargo-deny and clippy.
@@ -70,4 +70,11 @@ fn deny() -> Result<()> {
     step.run(deny.args(["bans", "licenses", "sources"]))?;
     step.finish("ok");
     Ok(())
+}
+
+/// Checks the dependencies against the current RustSec database.
+pub(crate) fn advisories() -> Result<()> {
+    let mut deny = Command::new(tools::programs::cargo_deny()?);
+    deny.current_dir(cargo::root()).args(["check", "advisories"]);
+    step::run_visibly("the check for advisories", &mut deny)
 }

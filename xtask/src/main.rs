@@ -70,6 +70,8 @@ enum Task {
     Sim(sim::Options),
     /// Check formatting, project rules, lints and dependency licences
     Check,
+    /// Check the Rust dependencies for security advisories. Needs the network
+    Advisories,
     /// Check only the project rules: layers, import cycles, size limits and vocabulary (takes seconds)
     Tidy,
     /// Run a benchmark against a peer system, with an optimized build
@@ -119,6 +121,7 @@ fn run(task: Task) -> Result<ExitCode> {
         Task::E2e(options) => e2e::run(&options),
         Task::Sim(options) => sim::run(&options),
         Task::Check => stages::run(check::stages()),
+        Task::Advisories => check::advisories(),
         Task::Tidy => check::tidy(),
         Task::Bench(options) => bench::run(&options),
         Task::Dist(options) => dist::run(&options),
