@@ -21,9 +21,9 @@ pub const MAX_TENANT_ID: usize = 253;
 /// An isolated set of keys. The key spaces of a group share its revision counter.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum KeySpace {
-    /// Objects of the management API, in group 0.
+    /// Objects of the management API in group 0, or the regional registry of a group that is not built in.
     Registry,
-    /// The etcd data of one tenant cluster, in any other group.
+    /// The etcd data of one tenant cluster, in any group but 0.
     Tenant(String),
 }
 
@@ -77,7 +77,7 @@ impl KeySpace {
     /// Returns [`StoreError::InvalidTenant`] or [`StoreError::WrongGroup`].
     pub fn check_group(&self, group: GroupId) -> Result<(), StoreError> {
         self.check()?;
-        if (*self == Self::Registry) == (group == GroupId::MANAGEMENT) {
+        if group > GroupId::TENANTS || (*self == Self::Registry) == (group == GroupId::MANAGEMENT) {
             return Ok(());
         }
         let (requested, actual) = (self.default_group(), group);
@@ -219,7 +219,7 @@ pub(crate) fn split_lease_key(rest: &[u8]) -> Option<i64> {
 }
 
 /// Prefix of all object keys. It is never itself the key of an object.
-pub(crate) const REGISTRY_PREFIX: &str = "/registry/";
+pub const REGISTRY_PREFIX: &str = "/registry/";
 
 /// Returns the key prefix of all objects of a kind.
 pub fn kind_prefix(kind: &KindName) -> String {

@@ -3,7 +3,7 @@
 //!
 //! - [`store`]: the [`Store`] trait that all higher layers use.
 //! - [`key_spaces`], [`migration`]: the key spaces of tenants in any group, and moving them between groups.
-//! - [`objects`]: the registry of management objects, built on a store.
+//! - [`objects`]: the registry of management objects, built on a store. [`Registries`] has the regional ones.
 //! - [`sealed`]: a view of a store that seals the objects of some kinds.
 //! - [`mvcc`]: the deterministic MVCC state machine that applies commands.
 //! - [`watch`]: ordered streams of changes, starting at any revision.
@@ -30,6 +30,7 @@ pub mod migration;
 pub mod mvcc;
 pub mod objects;
 pub mod pb;
+mod per_group;
 mod request_limits;
 pub mod sealed;
 pub mod simulation;
@@ -39,4 +40,5 @@ pub mod watch;
 pub use error::StoreError;
 pub use key_spaces::{KeySpaces, LocalKeySpaces};
 pub use local::{LocalStore, LocalStoreDeps};
+pub use per_group::{PerGroup, Registries};
 pub use store::{Access, GroupId, KeySpace, Role, Store, StoreStatus, WatchItem, WatchRequest};

@@ -12,6 +12,7 @@
 //!   after a full restore raises the revision.
 //! - Level 5: tenants have keys for their Secrets.
 //! - Level 6: further groups, ownership and migration (the `ChangeSpace` command and key space records of format 4).
+//! - Level 7: regional groups have a registry.
 
 use crate::engine::Cf;
 use crate::engine::Reader;
@@ -25,11 +26,13 @@ use hanse_runtime::fault_injection::simulated_feature_level;
 /// Level of a group that has never raised it.
 pub const FIRST_LEVEL: u32 = 1;
 /// Highest level that this binary supports.
-pub const MAX_LEVEL: u32 = 6;
+pub const MAX_LEVEL: u32 = 7;
 /// Level from which tenants get encryption keys.
 pub const ENCRYPTION_LEVEL: u32 = 5;
 /// Level from which there can be further groups. They start at this level.
 pub const GROUPS_LEVEL: u32 = 6;
+/// Level from which servers use the registry of a regional group.
+pub const REGIONAL_REGISTRIES: u32 = 7;
 
 /// Returns the highest level that this process supports. It is [`MAX_LEVEL`] unless a test simulates an older release.
 pub fn supported_level() -> u32 {

@@ -97,7 +97,7 @@ impl Shared {
         // Read the flag first, because key spaces are adopted before it is set.
         let required = self.requires_ownership.load(Ordering::Acquire);
         match space.owner.lock().ownership() {
-            Ownership::Absent if !required => Ownership::Active,
+            Ownership::Absent if !required || space.name == KeySpace::Registry => Ownership::Active,
             ownership => ownership,
         }
     }
