@@ -57,6 +57,14 @@ impl Quantity {
         u64::try_from(self.0.div_ceil(UNIT / 1000)).unwrap_or(u64::MAX)
     }
 
+    pub(crate) const fn as_billionths(self) -> u128 {
+        self.0
+    }
+
+    pub(crate) fn from_billionths(billionths: u128) -> Self {
+        Self(billionths).min(Self::SATURATED)
+    }
+
     /// Returns a number of thousandths of a unit.
     pub fn from_millis(millis: u64) -> Self {
         Self(u128::from(millis) * (UNIT / 1000))

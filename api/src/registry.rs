@@ -53,6 +53,14 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     /// Compute usage and reservations of each tenant cluster that has a compute quota.
     QUOTA_ACCOUNTS: server_written(access::quota::QuotaAccount) = internal("QuotaAccount", "quotaaccounts",
         Internal { namespaced: true, audit: Audit::Never, subjects: Subjects::None, sealed: false });
+    /// The parts of limits that the management group has granted to each regional registry.
+    ALLOWANCE_GRANTS: server_written(access::quota::allowance::AllowanceGrant) =
+        internal("AllowanceGrant", "allowancegrants",
+        Internal { namespaced: true, audit: Audit::Never, subjects: Subjects::None, sealed: false });
+    /// What each registry uses, wants and has returned of them.
+    ALLOWANCE_REPORTS: server_written(access::quota::allowance::AllowanceReport) =
+        internal("AllowanceReport", "allowancereports",
+        Internal { namespaced: true, audit: Audit::Never, subjects: Subjects::None, sealed: false });
     /// Events that wait for delivery to a webhook.
     WEBHOOK_DELIVERIES: untyped() = internal("WebhookDelivery", "webhookdeliveries",
         Internal { namespaced: true, audit: Audit::Requests, subjects: Subjects::None, sealed: true });
@@ -80,6 +88,17 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     /// The one object that records which IDs of store groups are in use.
     STORE_GROUP_IDS: server_written(fleet::store_group::StoreGroupIds) = internal("StoreGroupIds", "storegroupids",
         Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });
+    /// Generation of the registry of each regional store group, by the group's ID.
+    REGIONAL_REGISTRIES: server_written(fleet::delegation::RegionalRegistry) =
+        internal("RegionalRegistry", "regionalregistries",
+        Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
+    /// Last contact with each of those registries.
+    REGISTRY_HEARTBEATS: server_written(fleet::delegation::RegistryHeartbeat) =
+        internal("RegistryHeartbeat", "registryheartbeats",
+        Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });
+    /// The last common version of each object that two registries change. The namespace is the ID of the group.
+    MERGE_BASES: untyped() = internal("MergeBase", "mergebases",
+        Internal { namespaced: true, audit: Audit::Never, subjects: Subjects::None, sealed: true });
     /// Desired state for the agent of each connected cluster.
     INTENTS: server_written(fleet::internal::IntentObject) = internal("Intent", "intents",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: true });
@@ -125,6 +144,12 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     /// Where the Argo CD cluster Secrets of each project are, and their access keys.
     ARGOCD_REGISTRATIONS: untyped() = internal("ArgoCDRegistration", "argocdregistrations",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
+    /// The last records of each kind that each regional registry has moved to the management group.
+    SPOOL_RECEIPTS: untyped() = internal("SpoolReceipt", "spoolreceipts",
+        Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });
+    /// Changes of usage on their way from a regional registry. The namespace is the ID of its group.
+    USAGE_ENTRIES: untyped() = internal("UsageEntry", "usageentries",
+        Internal { namespaced: true, audit: Audit::Never, subjects: Subjects::None, sealed: false });
     /// The progress of metering.
     USAGE_CURSORS: untyped() = internal("UsageCursor", "usagecursors",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: false });

@@ -108,6 +108,17 @@ impl Grantors {
         )
     }
 
+    /// Merges two values of the annotation that have diverged from `base`. A region only adds holders of credentials.
+    pub fn merge(base: Option<&str>, management: Option<&str>, region: Option<&str>) -> String {
+        let (base, mut merged) = (Self::parse(base), Self::parse(management));
+        for record in Self::parse(region).0.iter().filter(|record| !base.0.contains(record)) {
+            if let Some(tokens) = record.tokens() {
+                merged.add_tokens(&tokens, &record.by);
+            }
+        }
+        serde_json::json!(merged.0).to_string()
+    }
+
     fn to_text(&self) -> ApiResult<String> {
         let text = serde_json::json!(self.0).to_string();
         if text.len() > MAX_BYTES {
@@ -247,6 +258,19 @@ impl Grantors {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn merge_keeps_the_changes_of_both_sides() {
+        let text = |namespaces: &[&str]| {
+            let mut grantors = Grantors::default();
+            for namespace in namespaces {
+                grantors.add_tokens(&Tokens::InSecrets((*namespace).into()), &Grantor::default());
+            }
+            grantors.to_text().unwrap()
+        };
+        let merged = Grantors::merge(Some(&text(&["a"])), Some(&text(&["b"])), Some(&text(&["a", "c"])));
+        assert_eq!(merged, text(&["b", "c"]));
+    }
 
     #[test]
     fn token_records_are_bounded_and_lose_no_token() {

@@ -3,9 +3,11 @@
 //!
 //! - `names`: the names that a quota may limit.
 //! - `check`: whether a change fits.
+//! - [`allowance`]: the part of a limit that a region may use on its own.
 //! - [`host`]: what a vCluster or a space may use in its host cluster.
 //! - `status`: usage, as a project's status shows it.
 
+pub mod allowance;
 mod check;
 pub mod host;
 mod names;
@@ -14,8 +16,9 @@ mod status;
 pub use check::{Exceeded, Holder, Holding, Scope, available, check, check_tenant};
 pub use names::{
     COUNTED_RESOURCES, CountedResource, base_name, format_amount, gpu_limit_name, instance_amounts, node_amounts,
+    share_unit,
 };
-pub use status::{OwnerUsage, ProjectQuotaStatus, QuotaStatus, Usage, UserQuotaStatus};
+pub use status::{AllowanceStatus, OwnerUsage, ProjectQuotaStatus, QuotaStatus, Usage, UserQuotaStatus};
 
 use crate::access::Owner;
 use crate::meta::Object;
@@ -69,6 +72,11 @@ impl Quotas {
     /// Returns the limits on the number of tenant clusters.
     pub fn instance_limits(&self) -> Limits {
         self.limits(names::is_instance_count)
+    }
+
+    /// Returns those of the instance limits that waking a tenant cluster can exceed.
+    pub fn active_limits(&self) -> Limits {
+        self.limits(|name| name.starts_with(names::INSTANCES) && name.contains(".active"))
     }
 
     /// Returns the limits on what is inside the tenant clusters.

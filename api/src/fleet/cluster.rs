@@ -86,6 +86,9 @@ pub struct ClusterStatus {
     /// True if the agent can run tenant clusters whose Secrets are encrypted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub encrypts_secrets: bool,
+    /// True if the agent can run tenant clusters that their region reconciles.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub regional_intents: bool,
     /// Kubernetes versions that tenant clusters can run here, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kubernetes_versions: Vec<String>,

@@ -3,6 +3,7 @@
 
 mod helm;
 mod pod;
+mod regional;
 mod registration;
 mod space;
 
@@ -18,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use hanse_meta::KeyPair;
 pub use helm::{BackingStore, ChartRef, HelmConfig, HelmIntent, Runtime};
 pub use pod::{ControlPlaneSize, PodOffer};
+pub use regional::{RegionalPosition, RegionalScope};
 pub use registration::{ExternalRelease, Registration, TokenProof};
 pub use space::{MAX_SPACES, SpaceIntent, SpaceReport, SpaceState};
 
@@ -51,6 +53,15 @@ pub struct Intent {
     /// The Kubernetes versions that the agent can download.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub catalog: Vec<CatalogEntry>,
+    /// The generation of each regional registry, by the ID of its store group. Only the management group sets it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub registries: BTreeMap<u32, u64>,
+    /// Present in the intent of a regional registry, which has only tenants and their roles.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub regional: Option<RegionalScope>,
+    /// The regional intents that [`Self::merged_with`] has applied, by group.
+    #[serde(skip)]
+    pub merged: BTreeMap<u32, RegionalPosition>,
 }
 
 /// A reference to the `status.operation` of an `AppInstance`.
@@ -281,6 +292,9 @@ pub struct AgentReport {
     /// True if the agent can run tenant clusters whose Secrets are encrypted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub encrypts_secrets: bool,
+    /// True if the agent can run tenant clusters that their region reconciles.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub regional_intents: bool,
     /// Reason why the requested upgrade has failed, if it has.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub upgrade_error: String,
@@ -304,6 +318,9 @@ pub struct AgentReport {
     pub intent_epoch: i64,
     /// Revision of the intent that the agent is applying.
     pub intent_revision: i64,
+    /// Generation of the regional registry that issued that intent, or 0 for the management group.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub intent_generation: u64,
     /// Time of the observation, by the agent's clock.
     pub observed_at: Timestamp,
     /// One entry per tenant on the host.

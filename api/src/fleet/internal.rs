@@ -1,6 +1,6 @@
 //! Internal objects of the control plane, which are never served.
 
-use super::intent::{AppTask, SpaceIntent, TenantIntent, TenantRole};
+use super::intent::{AppTask, RegionalScope, SpaceIntent, TenantIntent, TenantRole};
 use crate::kinds::AGENT_KEYS;
 use crate::meta::{Object, ObjectMeta, is_zero};
 use crate::tenants::version_catalog::CatalogEntry;
@@ -48,6 +48,9 @@ pub struct TenantStoreSpec {
     /// The running migration. `group` becomes its target shortly after the target has taken over.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub migration: Option<StoreMigration>,
+    /// Set while a region reconciles the tenant. It changes in one commit with `status.store.delegation`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delegation: Option<super::delegation::Delegation>,
 }
 
 /// The migration of a key space to another store group.
@@ -73,6 +76,11 @@ pub struct StagingSpace {
 }
 
 impl TenantStoreSpec {
+    /// Returns true if the controllers of `registry` act on the tenant cluster. `None` is the management group's.
+    pub fn is_reconciled_by(&self, registry: Option<u32>) -> bool {
+        super::delegation::is_reconciled_by(self.delegation, registry)
+    }
+
     /// Returns the ID of the store group that has the key space.
     pub fn group_id(&self) -> u32 {
         self.group.unwrap_or(super::store_group::BUILT_IN_ID)
@@ -133,6 +141,12 @@ pub struct IntentSpec {
     /// The Kubernetes versions that the agent can download.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub catalog: Vec<CatalogEntry>,
+    /// The generation of each regional registry, by the ID of its store group. Only the management group sets it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub registries: Vec<(u32, u64)>,
+    /// Present in the intent of a regional registry, which has only tenants and their roles.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub regional: Option<RegionalScope>,
     /// In the store, the records that replace `tenants`, `spaces` and `roles`.
     #[serde(skip_serializing_if = "crate::meta::is_default")]
     pub records: IntentIndex,

@@ -2,6 +2,7 @@
 
 pub mod backup_status;
 pub mod cluster;
+pub mod delegation;
 pub mod diagnostics;
 pub mod drill;
 pub mod intent;
@@ -21,6 +22,7 @@ pub mod store_status;
 pub mod version_skew;
 
 pub use cluster::{Cluster, ClusterSpec, ClusterStatus};
+pub use delegation::{Delegation, RegionalRegistry, RegistryHeartbeat};
 pub use drill::{Drill, DrillPhase, DrillSpec, DrillStatus, ProbeResult};
 pub use hanse_meta::{GroupProgress, StoreLimits};
 pub use internal::{

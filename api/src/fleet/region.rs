@@ -3,8 +3,12 @@
 use crate::meta::{Condition, Object};
 use crate::name;
 use crate::status::Cause;
+use crate::tenants::Phase;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+/// Maximum of [`RegionSpec::autonomy_seconds`]: seven days.
+pub const MAX_AUTONOMY_SECONDS: u32 = 7 * 24 * 3600;
 
 /// A region.
 pub type Region = Object<RegionSpec, RegionStatus>;
@@ -24,6 +28,10 @@ pub struct RegionSpec {
     /// The region's servers keep voting and serving requests.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub drain: bool,
+    /// Time for which existing credentials stay valid for this region's regional tenant clusters while it is cut off,
+    /// at most seven days. Revocations reach them up to that much later. If unset, the servers' own bound applies.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub autonomy_seconds: u32,
 }
 
 /// A Raft group.
@@ -45,6 +53,9 @@ pub struct RegionStatus {
     pub coordinator: String,
     /// Fencing token of the coordinator's lease.
     pub coordinator_epoch: i64,
+    /// Time of the last contact between its regional store groups and the management group, if it is cut off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cut_off_since: Option<crate::time::Timestamp>,
     /// Conditions that describe the current state.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
@@ -87,13 +98,52 @@ pub struct PlannedMove {
     pub asleep: bool,
 }
 
+/// What a server knows about its own region, even without the management quorum. It is the response of `GET /region`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RegionReport {
+    /// Name of the server.
+    pub server: String,
+    /// Name of its region.
+    pub region: String,
+    /// Time of its last contact with the management quorum, if it has lost contact.
+    pub cut_off_since: Option<crate::time::Timestamp>,
+    /// Time at which it will stop accepting credentials, if it is cut off.
+    pub credentials_expire: Option<crate::time::Timestamp>,
+    /// The tenant clusters that it serves without the quorum, and that the caller may get.
+    pub tenants: Vec<RegionalTenant>,
+}
+
+/// The status of a tenant cluster in its own region.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RegionalTenant {
+    /// Name of its project.
+    pub project: String,
+    /// Name of the tenant cluster.
+    pub name: String,
+    /// Lifecycle phase.
+    pub phase: Phase,
+    /// Explanation of the phase.
+    pub message: String,
+    /// Connected cluster that hosts it.
+    pub cluster: String,
+    /// Time since the server last heard from the leader of its store group.
+    pub age_seconds: u64,
+}
+
 /// Validates a region and returns all errors.
 pub fn validate(region: &Region) -> Vec<Cause> {
-    match name::check_label(&region.metadata.name) {
+    let mut causes = match name::check_label(&region.metadata.name) {
         Ok(()) => Vec::new(),
         Err(reason) => vec![Cause::invalid(
             "metadata.name",
             format!("Invalid value: {:?}: {reason}", region.metadata.name),
         )],
+    };
+    if region.spec.autonomy_seconds > MAX_AUTONOMY_SECONDS {
+        let message = format!("Invalid value: must be at most {MAX_AUTONOMY_SECONDS} (seven days)");
+        causes.push(Cause::invalid("spec.autonomySeconds", message));
     }
+    causes
 }

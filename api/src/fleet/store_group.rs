@@ -76,7 +76,7 @@ impl StoreGroupSpec {
     }
 }
 
-/// Observed state of a store group. Only `id`, `founder`, `established`, `promotions` and `promoted` are stored.
+/// Observed state of a store group. Its readiness, leader, size and members are computed on each read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StoreGroupStatus {
@@ -100,6 +100,9 @@ pub struct StoreGroupStatus {
     pub message: String,
     /// True if it has enough voters to keep its quorum without one of them.
     pub redundant: bool,
+    /// Time of the last contact between a regional group and the management group, if it is cut off.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cut_off_since: Option<crate::time::Timestamp>,
     /// Server that leads it.
     #[serde(skip_serializing_if = "is_default")]
     pub leader: String,

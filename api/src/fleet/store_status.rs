@@ -34,9 +34,20 @@ pub struct StoreStatus {
     /// Times of the latest requests for a move, oldest first.
     #[serde(skip_serializing_if = "is_default")]
     pub requests: Vec<Timestamp>,
+    /// Set while the region of the group reconciles the tenant cluster by itself.
+    #[serde(skip_serializing_if = "is_default")]
+    pub delegation: Option<super::delegation::Delegation>,
+    /// Time of the last contact with that region, if it is cut off. The status is as old as this.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cut_off_since: Option<Timestamp>,
 }
 
 impl StoreStatus {
+    /// Returns true if the controllers of `registry` act on the tenant cluster. `None` is the management group's.
+    pub fn is_reconciled_by(&self, registry: Option<u32>) -> bool {
+        super::delegation::is_reconciled_by(self.delegation, registry)
+    }
+
     /// Records that `group` has the data.
     pub fn set_group(&mut self, group: &StoreGroup) {
         self.group.clone_from(&group.metadata.name);

@@ -17,9 +17,12 @@ pub const WATCH_PATH: &str = "/hanse.Nodes/Watch";
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodesIntent {
-    /// Revision of the management group. An agent ignores an intent that is older than its latest.
+    /// Revision of the registry. An agent ignores an intent that is older than its latest.
     #[serde(skip_serializing_if = "is_default")]
     pub revision: i64,
+    /// Identifies the delegation to a regional registry, or is 0. Revisions are comparable only if this is the same.
+    #[serde(skip_serializing_if = "is_default")]
+    pub delegation: u64,
     /// One entry per claim. A node of a claim that is not listed is deleted.
     #[serde(skip_serializing_if = "is_default")]
     pub nodes: Vec<NodeIntent>,

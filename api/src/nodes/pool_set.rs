@@ -42,6 +42,10 @@ pub struct NodePoolSetStatus {
     /// Progress of the replacement of outdated nodes.
     #[serde(skip_serializing_if = "is_default")]
     pub rollout: Rollout,
+    /// What its next machines need of the limits that are divided between regions.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub wanted: crate::access::quota::Amounts,
 }
 
 /// Progress of the replacement of outdated nodes.

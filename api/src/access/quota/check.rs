@@ -47,6 +47,29 @@ pub enum Scope {
     Tenant,
 }
 
+impl Scope {
+    /// Returns the key of the limit `name` in allowances. The name is its last word.
+    pub fn allowance_key(&self, name: &str) -> String {
+        match self {
+            Self::Project | Self::Tenant => name.to_owned(),
+            Self::Owner(Holder::Nobody) => format!("user (none) {name}"),
+            Self::Owner(_) => format!("{self} {name}"),
+        }
+    }
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Project => f.write_str("project"),
+            Self::Owner(Holder::User(user)) => write!(f, "user {user}"),
+            Self::Owner(Holder::Team(team)) => write!(f, "team {team}"),
+            Self::Owner(Holder::Nobody) => f.write_str("tenant clusters without an owner"),
+            Self::Tenant => f.write_str("tenant cluster"),
+        }
+    }
+}
+
 /// A limit that a change would exceed. It is displayed like the error of a Kubernetes ResourceQuota.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exceeded {
@@ -64,18 +87,11 @@ pub struct Exceeded {
 
 impl fmt::Display for Exceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scope = match &self.scope {
-            Scope::Project => "project".to_owned(),
-            Scope::Owner(Holder::User(user)) => format!("user {user}"),
-            Scope::Owner(Holder::Team(team)) => format!("team {team}"),
-            Scope::Owner(Holder::Nobody) => "tenant clusters without an owner".to_owned(),
-            Scope::Tenant => "tenant cluster".to_owned(),
-        };
         let remedy = match self.scope {
             Scope::Project | Scope::Owner(_) => "see `hanse quota`, and reduce usage or ask an administrator for more",
             Scope::Tenant => "reduce usage, or raise policies.resourceQuota in its vcluster.yaml",
         };
-        let name = &self.name;
+        let (scope, name) = (&self.scope, &self.name);
         let [requested, used, limit] = [self.requested, self.used, self.limit].map(|n| format_amount(name, n));
         write!(
             f,

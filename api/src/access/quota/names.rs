@@ -5,7 +5,7 @@ use crate::name::{check_subdomain, label_value_errors, qualified_name_errors};
 use crate::nodes::labels::{CLAIM_QUOTA, GPU_QUOTA_PREFIX};
 use crate::quantity::Quantity;
 
-const INSTANCES: &str = "virtualclusterinstances";
+pub(super) const INSTANCES: &str = "virtualclusterinstances";
 /// Names for error messages.
 pub(super) const COMPUTE_EXAMPLES: &str =
     "a name such as pods, requests.cpu, limits.memory, requests.nvidia.com/gpu, requests.storage or count/secrets";
@@ -103,6 +103,15 @@ fn is_bytes(name: &str) -> bool {
 /// Returns true if a limit may have a fraction.
 pub(super) fn is_divisible(name: &str) -> bool {
     base_name(name) == "cpu" || is_bytes(name)
+}
+
+/// Returns the unit in which the limit `name` is divided between regions.
+pub fn share_unit(name: &str) -> Quantity {
+    match base_name(name) {
+        "cpu" => Quantity::from_millis(100),
+        _ if is_bytes(name) => Quantity::whole(1 << 20),
+        _ => Quantity::ONE,
+    }
 }
 
 /// Formats an amount in the unit that is usual for `name`.

@@ -1,6 +1,8 @@
 //! `status.quotas` of a project, in the shape that vCluster Platform uses.
 
+use super::allowance::Allowance;
 use super::{Amounts, Holder, Holding, Quotas, add, amount, format_amount};
+use crate::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +21,28 @@ pub struct QuotaStatus {
     pub project: ProjectQuotaStatus,
     /// The quota of each owner.
     pub user: UserQuotaStatus,
+    /// The parts of the limits that regions can use on their own.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub allowances: Vec<AllowanceStatus>,
+}
+
+/// The part of one limit that is set aside for a regional store group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AllowanceStatus {
+    /// Name of the region.
+    pub region: String,
+    /// `project`, `user NAME` or `team NAME`.
+    pub scope: String,
+    /// Name of the limit.
+    pub resource: String,
+    /// Amount that no other region can use.
+    pub amount: String,
+    /// How much of it the region uses.
+    pub used: String,
+    /// Time of the last contact with the region, if it is cut off. `used` is as old as this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cut_off_since: Option<Timestamp>,
 }
 
 /// Limits and usage of a whole project. Usage covers the names in both quotas.
@@ -88,6 +112,21 @@ impl QuotaStatus {
             status.user.clusters.insert(cluster.clone(), by_owner(&names, &hosted));
         }
         status
+    }
+
+    /// Adds the allowance of a region.
+    pub fn add_allowance(&mut self, region: &str, allowance: &Allowance, cut_off_since: Option<Timestamp>) {
+        for (key, charged) in allowance.charged() {
+            let (scope, name) = key.rsplit_once(' ').unwrap_or(("project", key.as_str()));
+            self.allowances.push(AllowanceStatus {
+                region: region.to_owned(),
+                scope: scope.to_owned(),
+                resource: name.to_owned(),
+                amount: format_amount(name, charged),
+                used: format_amount(name, amount(&allowance.report.used, &key)),
+                cut_off_since,
+            });
+        }
     }
 
     /// Adds the usage of the limits on node claims and GPUs. `used` is the sum of the claims' amounts.

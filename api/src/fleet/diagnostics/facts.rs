@@ -21,6 +21,8 @@ pub struct InstallationFacts {
     pub servers: Vec<ServerFacts>,
     /// Voters of each regional store group. Only a gateway reports them.
     pub regional_groups: BTreeMap<String, Vec<String>>,
+    /// Time of the last contact with each of them that is cut off.
+    pub cut_off_groups: BTreeMap<String, Timestamp>,
     /// All connected clusters. Only a gateway reports them.
     pub agents: Vec<AgentFacts>,
     /// Scheduled backups, if they are configured. Only a gateway reports them.

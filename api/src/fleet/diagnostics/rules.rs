@@ -90,7 +90,15 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     }
     findings.extend(quorum(facts));
     for (name, voters) in &facts.regional_groups {
-        findings.push(regional_quorum(name, voters, &facts.servers));
+        // Voters that do not respond here may still have their quorum.
+        if !facts.cut_off_groups.contains_key(name) {
+            findings.push(regional_quorum(name, voters, &facts.servers));
+        }
+    }
+    for (name, since) in &facts.cut_off_groups {
+        let message = format!("cut off since {since} ({} ago)", age(now.since(*since)));
+        let remedy = "Start its voters or repair the network. If its region is gone, run `hanse region write-off`.";
+        findings.push(Finding::new(Check::Quorum, &format!("store group {name}"), message).fail_if(true, remedy));
     }
     findings.extend(versions(facts));
     findings.extend(agents(&facts.agents));

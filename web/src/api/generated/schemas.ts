@@ -708,6 +708,8 @@ export interface components {
                 };
                 /** @description Machine-readable reason for the phase. */
                 reason?: string;
+                /** @description True if the agent can run tenant clusters that their region reconciles. */
+                regionalIntents?: boolean;
                 /**
                  * @description Runtime of the tenant clusters here. Absent if the agent has not reported that it can run any.
                  * @enum {string}
@@ -2385,6 +2387,24 @@ export interface components {
                 };
                 /** @description Limits and usage of the quotas. Computed on get and list. */
                 quotas?: {
+                    /** @description The parts of the limits that regions can use on their own. */
+                    allowances?: {
+                        /** @description Amount that no other region can use. */
+                        amount?: string;
+                        /**
+                         * Format: date-time
+                         * @description Time of the last contact with the region, if it is cut off. `used` is as old as this.
+                         */
+                        cutOffSince?: string;
+                        /** @description Name of the region. */
+                        region?: string;
+                        /** @description Name of the limit. */
+                        resource?: string;
+                        /** @description `project`, `user NAME` or `team NAME`. */
+                        scope?: string;
+                        /** @description How much of it the region uses. */
+                        used?: string;
+                    }[];
                     /** @description The quota of the whole project. */
                     project?: {
                         /** @description Usage by connected cluster. */
@@ -4232,6 +4252,28 @@ export interface components {
                 spaceObjects?: Record<string, unknown>;
                 /** @description Store group that has its objects, and its move to another. */
                 store?: {
+                    /**
+                     * Format: date-time
+                     * @description Time of the last contact with that region, if it is cut off. The status is as old as this.
+                     */
+                    cutOffSince?: string;
+                    /** @description Set while the region of the group reconciles the tenant cluster by itself. */
+                    delegation?: {
+                        /** @description Generation of the group's registry. */
+                        generation?: number;
+                        /** @description ID of the store group. */
+                        group?: number;
+                        /**
+                         * Format: date-time
+                         * @description Time at which the management group asked for it back.
+                         */
+                        recalledAt?: string;
+                        /**
+                         * Format: date-time
+                         * @description Time of the handover.
+                         */
+                        since?: string;
+                    };
                     /** @description Reason why the last move was not made, or why the running one is delayed. */
                     error?: string;
                     /**
@@ -5471,6 +5513,11 @@ export interface components {
             metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
             /** @description Desired state of a region. */
             spec?: {
+                /**
+                 * @description Time for which existing credentials stay valid for this region's regional tenant clusters while it is cut off,
+                 *     at most seven days. Revocations reach them up to that much later. If unset, the servers' own bound applies.
+                 */
+                autonomySeconds?: number;
                 /** @description Human-readable name. */
                 displayName?: string;
                 /**
@@ -5514,6 +5561,11 @@ export interface components {
                  * @description Fencing token of the coordinator's lease.
                  */
                 coordinatorEpoch?: number;
+                /**
+                 * Format: date-time
+                 * @description Time of the last contact between its regional store groups and the management group, if it is cut off.
+                 */
+                cutOffSince?: string;
             };
         };
         /** @description A Hanse server. Servers are added with `hanse server join`, and deleting one removes it permanently. Its status is queried on each read. */
@@ -5637,10 +5689,15 @@ export interface components {
                 /** @description Servers that vote in a regional group. The default is up to three servers of the region. */
                 voters?: string[];
             };
-            /** @description Observed state of a store group. Only `id`, `founder`, `established`, `promotions` and `promoted` are stored. */
+            /** @description Observed state of a store group. Its readiness, leader, size and members are computed on each read. */
             status?: {
                 /** @description Size of their data. */
                 bytes?: number;
+                /**
+                 * Format: date-time
+                 * @description Time of the last contact between a regional group and the management group, if it is cut off.
+                 */
+                cutOffSince?: string;
                 /** @description True once its first voters have joined. Until then it takes no tenant clusters. */
                 established?: boolean;
                 /** @description Raft node ID of the server that creates the group. */

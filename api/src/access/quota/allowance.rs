@@ -1,0 +1,319 @@
+//! Divides limits between registries, so that each admits usage on its own (docs/design/0071-regional-autonomy.md).
+//!
+//! This is the escrow method (O'Neil, "The Escrow Transactional Method", TODS 1986). A region holds what was granted
+//! and not returned. Each side writes one of the two counters and has a delayed copy of the other, so the management
+//! group never underestimates what a region holds, and the region never overestimates it.
+
+use super::{Amounts, add, amount, growth, raise};
+use crate::meta::Object;
+use crate::quantity::Quantity;
+use crate::time::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Cumulative amounts in billionths, by the key of their limit. A [`Quantity`] would saturate.
+type Counters = BTreeMap<String, Counter>;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+struct Counter(u128);
+
+impl TryFrom<String> for Counter {
+    type Error = std::num::ParseIntError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse().map(Self)
+    }
+}
+
+impl From<Counter> for String {
+    fn from(counter: Counter) -> Self {
+        counter.0.to_string()
+    }
+}
+
+fn advance(counters: &mut Counters, key: &str, by: Quantity) {
+    if by > Quantity::ZERO {
+        let counter = counters.entry(key.to_owned()).or_default();
+        counter.0 = counter.0.saturating_add(by.as_billionths());
+    }
+}
+
+/// The stored form of a [`Grant`]. Its name is `SOURCE.GROUP.GENERATION`.
+pub type AllowanceGrant = Object<Grant, ()>;
+/// The stored form of a [`Report`]. It has the name of its grant.
+pub type AllowanceReport = Object<Report, ()>;
+
+/// Returns the source, the store group and the generation in the name of a grant or a report.
+pub fn parse_name(name: &str) -> Option<(&str, u32, u64)> {
+    let mut parts = name.rsplitn(3, '.');
+    let (generation, group) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+    Some((parts.next()?, group, generation))
+}
+
+/// The part of an allowance that the management group writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Grant {
+    granted: Counters,
+    /// Recalls: the region returns what it holds beyond these amounts, as soon as that is unused.
+    pub keep: Amounts,
+    /// Refusals: for each wanted amount that does not fit its limit, the most that would.
+    pub ceiling: Amounts,
+}
+
+/// The part of an allowance that the region writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    returned: Counters,
+    /// Usage of each limit that applies to the region's tenants, even if it is zero.
+    pub used: Amounts,
+    /// IDs of the [`Consumer`]s whose usage that includes.
+    pub consumers: BTreeSet<String>,
+    /// Total usage at which a waiting request would fit.
+    pub wanted: Amounts,
+    /// Time until which each of those requests waits, if it is not in [`Demand::wanted`].
+    pub deadlines: BTreeMap<String, Timestamp>,
+}
+
+/// A tenant cluster, or anything else that uses limits.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Consumer {
+    /// An ID that is the same in both registries and changes with each handover. It is empty if not delegated.
+    pub id: String,
+    /// Its usage, with a zero for each limit that it could use. A region gets a share of those in advance.
+    pub used: Amounts,
+}
+
+/// Limits and usage as one registry sees them. The keys of all amounts are up to the source.
+#[derive(Clone, Debug, Default)]
+pub struct Demand {
+    /// The whole limits.
+    pub limits: Amounts,
+    /// The smallest useful share of each limit, if that is not 1.
+    pub units: Amounts,
+    /// Everything in the registry. In the management group, this includes the copies of delegated tenants.
+    pub consumers: Vec<Consumer>,
+    /// Total usage of `consumers` at which the smallest waiting request would fit.
+    pub wanted: Amounts,
+}
+
+/// Returns the sum of the usage of `consumers`.
+pub fn total<'a>(consumers: impl IntoIterator<Item = &'a Consumer>) -> Amounts {
+    let mut sum = Amounts::new();
+    consumers.into_iter().for_each(|one| add(&mut sum, &one.used));
+    sum
+}
+
+/// The part of some limits that one regional registry has.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Allowance {
+    /// What the management group wrote.
+    pub grant: Grant,
+    /// What the region wrote.
+    pub report: Report,
+}
+
+impl Allowance {
+    /// Returns what was granted and not returned.
+    pub fn held(&self) -> Amounts {
+        let held = self.grant.granted.iter().map(|(key, granted)| {
+            let returned = self.report.returned.get(key).copied().unwrap_or_default();
+            (
+                key.clone(),
+                Quantity::from_billionths(granted.0.saturating_sub(returned.0)),
+            )
+        });
+        held.collect()
+    }
+
+    /// Returns the amounts up to which the region may raise its usage.
+    pub fn usable(&self) -> Amounts {
+        let mut usable = self.held();
+        for (key, keep) in &self.grant.keep {
+            usable.insert(key.clone(), amount(&usable, key).min(*keep));
+        }
+        usable
+    }
+
+    /// Returns the most that the region can be using. It can use more than it holds after a handover or a new limit.
+    pub fn charged(&self) -> Amounts {
+        let mut charged = self.held();
+        raise(&mut charged, &self.report.used);
+        charged
+    }
+
+    /// Returns the usage of those copies that the report covers. Until it does, a copy counts beside the allowance.
+    fn covered(&self, consumers: &[Consumer]) -> Amounts {
+        total(consumers.iter().filter(|one| self.report.consumers.contains(&one.id)))
+    }
+
+    /// Returns what the management group counts as used in addition to all of its `consumers`.
+    pub fn withheld(&self, consumers: &[Consumer]) -> Amounts {
+        growth(&self.covered(consumers), &self.charged())
+    }
+
+    /// Returns the report that gives everything back. The region stays charged for it until its next report.
+    pub fn surrender(&self) -> Report {
+        Report {
+            returned: self.grant.granted.clone(),
+            used: self.charged(),
+            ..self.report.clone()
+        }
+    }
+
+    /// Returns the region's next report, which gives back what is unused, and recalled or no longer needed.
+    pub fn settle(&self, demand: &Demand, now: Timestamp) -> Report {
+        let mut next = self.report.clone();
+        next.used = total(&demand.consumers);
+        next.used.retain(|key, _| demand.limits.contains_key(key));
+        let counts = |(key, used): (&String, &Quantity)| *used > Quantity::ZERO && demand.limits.contains_key(key);
+        let counted = demand
+            .consumers
+            .iter()
+            .filter(|one| !one.id.is_empty() && one.used.iter().any(counts));
+        next.consumers = counted.map(|one| one.id.clone()).collect();
+        next.returned.retain(|key, _| self.grant.granted.contains_key(key));
+        let usable = self.usable();
+        for (key, held) in self.held() {
+            let kept = next.used.get(&key).map(|used| amount(&usable, &key).max(*used));
+            advance(&mut next.returned, &key, held.minus(kept.unwrap_or_default()));
+        }
+        next.forget_requests(&total(&demand.consumers), now);
+        raise(&mut next.wanted, &demand.wanted);
+        next
+    }
+}
+
+impl Report {
+    /// Removes the requests that are met or no longer wait.
+    pub fn forget_requests(&mut self, used: &Amounts, now: Timestamp) {
+        self.deadlines
+            .retain(|key, deadline| *deadline > now && amount(&self.wanted, key) > amount(used, key));
+        self.wanted.retain(|key, _| self.deadlines.contains_key(key));
+    }
+}
+
+/// The position of one registry in one limit.
+#[derive(Clone, Copy, Default)]
+struct Party {
+    /// Whether it has tenants that the limit applies to.
+    is_active: bool,
+    /// Usage, which is raised to `wanted` if that fits.
+    need: Quantity,
+    wanted: Quantity,
+    /// What it holds or uses.
+    has: Quantity,
+    /// Its part of what no party needs.
+    share: Quantity,
+    keep: Option<Quantity>,
+    ceiling: Option<Quantity>,
+}
+
+/// Returns the next grant for each of `allowances`, given the `demand` in the management group.
+pub fn distribute(allowances: &[&Allowance], demand: &Demand) -> Vec<Grant> {
+    let all = total(&demand.consumers);
+    let (mut own, mut grants, mut regions) = (all.clone(), Vec::new(), Vec::new());
+    for allowance in allowances {
+        let (report, mut granted) = (&allowance.report, allowance.grant.granted.clone());
+        granted.retain(|key, counter| report.used.contains_key(key) || report.returned.get(key) != Some(&*counter));
+        grants.push(Grant {
+            granted,
+            ..Grant::default()
+        });
+        let mut used = allowance.covered(&demand.consumers);
+        own = growth(&used, &own);
+        raise(&mut used, &report.used);
+        regions.push((allowance, used, allowance.held()));
+    }
+    for (key, &limit) in &demand.limits {
+        let mut parties = Vec::from_iter(regions.iter().map(|(Allowance { grant, report }, used, held)| Party {
+            // A counter that was removed starts again only after the region has removed its own.
+            is_active: report.used.contains_key(key)
+                && (grant.granted.contains_key(key) || !report.returned.contains_key(key)),
+            need: amount(used, key),
+            wanted: amount(&report.wanted, key),
+            has: amount(held, key).max(amount(used, key)),
+            ..Party::default()
+        }));
+        let (need, more) = (amount(&own, key), amount(&demand.wanted, key).minus(amount(&all, key)));
+        parties.push(Party {
+            is_active: true,
+            need,
+            wanted: need.plus(more),
+            has: need,
+            ..Party::default()
+        });
+        let fits = parties.iter().map(|p| p.has).fold(Quantity::ZERO, Quantity::plus) <= limit;
+        divide(
+            limit,
+            demand.units.get(key).copied().unwrap_or(Quantity::ONE),
+            &mut parties,
+        );
+        for ((party, grant), (_, _, held)) in parties.iter().zip(&mut grants).zip(&regions) {
+            if party.is_active {
+                let has = if fits {
+                    party.keep.unwrap_or(party.has)
+                } else {
+                    Quantity::ZERO
+                };
+                advance(&mut grant.granted, key, has.minus(amount(held, key)));
+                grant.keep.extend(party.keep.map(|keep| (key.clone(), keep)));
+                grant.ceiling.extend(party.ceiling.map(|most| (key.clone(), most)));
+            }
+        }
+    }
+    grants
+}
+
+/// Divides one limit. The last party is the management group, which can use whatever no region has.
+fn divide(limit: Quantity, unit: Quantity, parties: &mut [Party]) {
+    let used = parties.iter().map(|p| p.need).fold(Quantity::ZERO, Quantity::plus);
+    let taken = parties.iter().map(|p| p.has).fold(Quantity::ZERO, Quantity::plus);
+    let (mut free, mut unheld, mut is_short) = (limit.minus(used), limit.minus(taken), used > limit);
+    // A request is met entirely or not at all, so that two registries never hold half a machine each.
+    let mut waiting = Vec::from_iter(parties.iter_mut().rev().filter(|p| p.is_active && p.wanted > p.need));
+    waiting.sort_by_key(|p| p.wanted.minus(p.has));
+    for party in waiting {
+        let (more, missing) = (party.wanted.minus(party.need), party.wanted.minus(party.has));
+        if more > free {
+            party.ceiling = Some(party.need.plus(free));
+            continue;
+        }
+        (free, party.need) = (free.minus(more), party.wanted);
+        match missing <= unheld {
+            true => (unheld, party.has) = (unheld.minus(missing), party.has.plus(missing)),
+            false => is_short = true,
+        }
+    }
+    let Some((management, regions)) = parties.split_last_mut() else {
+        return;
+    };
+    let mut regions = Vec::from_iter(regions.iter_mut().filter(|p| p.is_active));
+    // Units that do not divide evenly stay where they are.
+    regions.sort_by_key(|p| Reverse(p.has.minus(p.need)));
+    let (units, count) = (
+        if is_short { 0 } else { free.in_units_of(unit) },
+        regions.len() as u64 + 1,
+    );
+    for (index, party) in (0_u64..).zip(&mut regions) {
+        party.share = unit.times(units / count + u64::from(index < units % count));
+    }
+    management.share = unit.times(units / count);
+    let is_low = |spare: Quantity, share: Quantity| spare.times(2) < share || spare < share.min(unit);
+    let is_uneven = is_low(unheld, management.share) || regions.iter().any(|p| is_low(p.has.minus(p.need), p.share));
+    if !(is_short || is_uneven || taken > limit) {
+        return;
+    }
+    unheld = unheld.minus(management.share);
+    for party in regions {
+        let target = party.need.plus(party.share).minus(used.minus(limit));
+        party.keep = (party.has > target).then_some(target);
+        if !is_short {
+            let more = target.minus(party.has).min(unheld);
+            (unheld, party.has) = (unheld.minus(more), party.has.plus(more));
+        }
+    }
+}
