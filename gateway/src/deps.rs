@@ -9,7 +9,7 @@ use hanse_api::nodes::join::NodeBinary;
 use hanse_audit::policy::AuditPolicy;
 use hanse_audit::settings::AuditRetention;
 use hanse_audit::sinks::AuditSinks;
-use hanse_auth::freshness::DEFAULT_MAX_STALENESS;
+use hanse_auth::freshness::{ConfirmationFile, DEFAULT_MAX_STALENESS};
 use hanse_auth::throttle::LoginLimits;
 use hanse_oidc::config::Oidc;
 use hanse_resources::cluster_status::ClusterStatus;
@@ -21,9 +21,9 @@ use hanse_runtime::metrics::Registry;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::Supervisor;
-use hanse_state::StoreError;
 use hanse_state::backup::{BackupError, RestoredSpace};
 use hanse_state::objects::Objects;
+use hanse_state::{Registries, StoreError};
 use hanse_tunnel::assertion::Signer;
 use hanse_tunnel::{AgentHub, TunnelIo};
 use std::collections::BTreeMap;
@@ -154,6 +154,10 @@ pub struct GatewayDeps {
     pub region: String,
     /// Object registry, backed by the management group's store.
     pub objects: Objects,
+    /// The regional registries that this server runs.
+    pub registries: Registries,
+    /// Keeps the age of the replica across restarts.
+    pub confirmation_file: Option<ConfirmationFile>,
     /// Key spaces of the tenants, in which the usage of a tenant cluster is counted before it is undeleted.
     pub tenants: Arc<dyn hanse_state::KeySpaces>,
     /// Connections to the agents.

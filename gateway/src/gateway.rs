@@ -23,6 +23,7 @@ use hanse_auth::authn::activity::ActivityTracker;
 use hanse_auth::authn::id_token::IdTokenVerifier;
 use hanse_auth::authn::service_account::ServiceAccountVerifier;
 use hanse_auth::authz::{Authorizer, is_admin};
+use hanse_auth::delegations::Delegations;
 use hanse_auth::freshness::Freshness;
 use hanse_auth::metrics::LoginMetrics;
 use hanse_auth::passwords::Passwords;
@@ -74,16 +75,18 @@ impl Gateway {
             .spawn(TaskKind::Controller, "stalled responses", abort_stalled);
         let state = GatewayState {
             service_accounts: ServiceAccountVerifier::new(context.backend.clone(), context.authorizer.rbac().clone()),
+            sleep: SleepTracker::start(&deps, context.authenticator.delegations().clone()),
             limiter,
             project_quotas: Arc::new(hanse_quota::InstanceQuotas::new(
                 Arc::clone(&deps.tenants),
+                deps.clock.clone(),
                 &deps.metrics,
             )),
             context,
             tenant_names: OnceLock::new(),
             passthrough: OnceLock::new(),
             hosts: LookupCache::default(),
-            sleep: SleepTracker::start(&deps),
+            regional_recorders: Mutex::default(),
             requests: Arc::new(Semaphore::new(deps.limits.requests)),
             streams: Arc::new(Semaphore::new(deps.limits.streams)),
             management_flow,
@@ -206,12 +209,18 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
     let freshness = Freshness::new(clock.clone(), deps.limits.staleness, &deps.metrics);
     let freshness_task = freshness.clone().run(objects.clone(), stop.clone());
     supervisor.spawn(TaskKind::Controller, "replica freshness", freshness_task);
+    let (region, file) = (deps.region.clone(), deps.confirmation_file.clone());
+    let autonomy_task = freshness
+        .clone()
+        .follow_region(objects.clone(), region, file, stop.clone());
+    supervisor.spawn(TaskKind::Controller, "regional autonomy", autonomy_task);
     let activity = ActivityTracker::new(objects.clone());
     let activity_task = activity.clone().run(clock.clone(), stop);
     supervisor.spawn(TaskKind::Controller, "access key activity", activity_task);
 
     let id_tokens = deps.oidc.clone().map(|oidc| oidc as Arc<dyn IdTokenVerifier>);
-    let authenticator = Authenticator::new(&backend, rbac.clone(), activity.clone(), freshness, id_tokens);
+    let homes = Delegations::new(objects.clone(), deps.registries.clone());
+    let authenticator = Authenticator::new(&backend, rbac.clone(), activity.clone(), freshness, homes, id_tokens);
     let authorizer = Authorizer::new(&backend, authenticator.clone(), rbac, subject_index.clone(), changes);
     Context {
         caches: Arc::new(Caches::new(backend.registry)),

@@ -58,7 +58,7 @@ pub use hanse_audit::settings::{AuditRetention, AuditSettings, AuditSink, FileSi
 pub use hanse_audit::sinks::{AuditSinkFiles, AuditSinks, SinkConfigError};
 pub use hanse_auth::authn::{ACCESS_KEY_PREFIX, ENROLMENT_TOKEN_PREFIX, access_key, enrolment_token};
 pub use hanse_auth::authz::Authorizer;
-pub use hanse_auth::freshness::DEFAULT_MAX_STALENESS;
+pub use hanse_auth::freshness::{ConfirmationFile, DEFAULT_MAX_STALENESS};
 pub use hanse_auth::throttle::{LoginLimits, Rate, network as client_network};
 pub use hanse_oidc::config::{Oidc, OidcFiles};
 pub use hanse_oidc::error::ProviderConfigError;

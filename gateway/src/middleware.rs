@@ -267,7 +267,10 @@ pub(crate) async fn authenticate(
 ) -> Result<Response, ApiError> {
     let Observed { route, audit } = take(request.extensions_mut())?;
     let in_flight: InFlightPermit = take(request.extensions_mut())?;
-    let identity = state.context.authenticator.authenticate(request.headers()).await;
+    let is_regional = partition::admit_regional(&state, &route, &audit);
+    let is_current = is_regional && matches!(route, Route::Tenant { .. });
+    let authenticator = &state.context.authenticator;
+    let identity = authenticator.authenticate(request.headers(), is_regional).await;
     let mut identity = match identity {
         Ok(identity) => identity,
         Err(status) if status.code == 401 && request.extensions().get::<FromCookie>().is_some() => {
@@ -284,7 +287,7 @@ pub(crate) async fn authenticate(
     }
     let in_flight = admit_account(&state, &account, &audit, in_flight)?;
     let principal = principal?;
-    let freshness = state.context.authenticator.freshness();
+    let freshness = authenticator.freshness();
     let (started, stale_age) = (state.deps.clock.mono(), freshness.stale_age());
     request.extensions_mut().insert(Authenticated {
         route,
@@ -299,7 +302,7 @@ pub(crate) async fn authenticate(
     // A request that may have read the replica is marked even if the quorum has returned meanwhile.
     let elapsed = state.deps.clock.mono().saturating_sub(started);
     let age = stale_age.map(|age| age.saturating_add(elapsed));
-    if let Some(age) = age.or_else(|| freshness.stale_age()) {
+    if let Some(age) = age.or_else(|| freshness.stale_age()).filter(|_| !is_current) {
         state.metrics.stale_responses.inc();
         partition::mark_stale(response.headers_mut(), age);
     }
@@ -368,7 +371,7 @@ fn audit_failure(
 fn audit_denial(state: &GatewayState, audit_context: &AuditContext, code: u16, reason: &str) {
     state.limiter.charge_if_anonymous(audit_context);
     if let Some(denial) = audit_context.denial_event(&state.deps.audit_policy, code, reason, state.deps.clock.wall()) {
-        state.recorder.record_denial(denial);
+        state.recorder_for(audit_context).record_denial(denial);
     }
 }
 
@@ -438,10 +441,10 @@ async fn audit_response(state: &GatewayState, audit_context: &AuditContext, resp
     };
     if !matches!(audit_context.method, Method::GET | Method::HEAD) {
         // The change has already happened, so an audit failure must not make it look failed.
-        state.recorder.record_or_log(event).await;
+        state.recorder_for(audit_context).record_or_log(event).await;
         return response;
     }
-    match state.recorder.record(event).await {
+    match state.recorder_for(audit_context).record(event).await {
         Ok(()) => response,
         Err(status) => ApiError(status).into_response(),
     }
@@ -457,6 +460,13 @@ pub(crate) async fn serve_login(
 ) -> ApiResult<body::Response> {
     if login_route.is_expensive()
         && let Err(status) = count_login_request(state, &audit_context)
+    {
+        return endpoints::render_rejection(&login_route, request.headers(), status);
+    }
+    let stores_key = login_route.verb() == "login" && !matches!(login_route, LoginRoute::Issuer(_));
+    if stores_key
+        && login_route.is_expensive()
+        && let Err(status) = partition::check_login(state)
     {
         return endpoints::render_rejection(&login_route, request.headers(), status);
     }

@@ -1,10 +1,13 @@
 //! Behaviour of a server that has no contact with a quorum (docs/guides/partitions.md).
 //!
 //! [`hanse_auth::freshness`] measures the age of the replica, and ends all service when it is too old. Until then,
-//! responses state that age, and writes are rejected before they wait for the store.
+//! responses state that age, and writes are rejected before they wait for the store. Neither applies to the tenant
+//! clusters in this server's regional registries.
 
+use crate::route::Route;
 use crate::state::GatewayState;
 use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_audit::context::AuditContext;
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue, WARNING};
 use std::time::Duration;
@@ -13,6 +16,8 @@ use std::time::Duration;
 const STALE_SECONDS: HeaderName = HeaderName::from_static("hanse-stale-seconds");
 /// Age from which writes are rejected even though the server hears from a leader, as in a one-way partition.
 const UNREACHABLE_LEADER_AGE: Duration = Duration::from_secs(5);
+/// Path below the management API at which kubectl's credential plugin renews its token.
+const TOKENS_PATH: &str = "/apis/hanse.dev/v1/scopedtokens";
 
 /// Returns true if a write is rejected without an attempt. A server that has just found a leader makes the attempt.
 fn rejects_writes(stale_age: Duration, has_leader: bool) -> bool {
@@ -22,14 +27,23 @@ fn rejects_writes(stale_age: Duration, has_leader: bool) -> bool {
 /// Fails with 503 and `Retry-After` if this server has lost contact with the quorum. Call it before a write has any
 /// effect, because clients repeat the request.
 pub(crate) fn check_writable(state: &GatewayState) -> ApiResult<()> {
+    check_quorum(state, "writes")
+}
+
+/// Like [`check_writable`], for a login, which stores a key.
+pub(crate) fn check_login(state: &GatewayState) -> ApiResult<()> {
+    check_quorum(state, "logins")
+}
+
+fn check_quorum(state: &GatewayState, action: &str) -> ApiResult<()> {
     let stale_age = state.context.authenticator.freshness().stale_age();
     let Some(age) = stale_age.filter(|age| rejects_writes(*age, state.deps.objects.store().has_leader())) else {
         return Ok(());
     };
     state.metrics.writes_without_quorum.inc();
     let message = format!(
-        "server {} in region {} has had no contact with a quorum for {} s and accepts no writes; nothing was changed, \
-         so try again, or use a server in another region",
+        "server {} in region {} has had no contact with a quorum for {} s and accepts no {action}; nothing was \
+         changed, so try again, or use a server in another region",
         state.deps.server,
         state.deps.region,
         age.as_secs()
@@ -37,6 +51,22 @@ pub(crate) fn check_writable(state: &GatewayState) -> ApiResult<()> {
     Err(Box::new(
         Status::new(Reason::ServiceUnavailable, message).retry_after(1),
     ))
+}
+
+/// Returns true if the region's bound on credentials applies to a request. Without a quorum, its audit events then go
+/// to a regional registry, as those of a delegated tenant cluster always do.
+pub(crate) fn admit_regional(state: &GatewayState, route: &Route, audit: &AuditContext) -> bool {
+    let renews_token = matches!(route, Route::Management { rest } if rest == TOKENS_PATH);
+    if !renews_token && *route != Route::Heartbeat {
+        return audit.group.get().is_some();
+    }
+    let Some((group, _)) = state.deps.registries.all().pop() else {
+        return false;
+    };
+    if state.context.authenticator.freshness().stale_age().is_some() {
+        audit.group.get_or_init(|| group);
+    }
+    true
 }
 
 /// States the age of the replica in the headers of a response.

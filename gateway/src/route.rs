@@ -28,7 +28,7 @@ pub(crate) enum Route {
     SessionLink,
     /// A request of the script that joins a machine. The handler checks its token.
     NodeJoin,
-    /// The stream that tells whether this server's data is current.
+    /// The stream and the report that tell whether this server's data is current.
     Heartbeat,
     /// Metrics, for members of the admin group.
     Metrics,

@@ -4,7 +4,8 @@
 //! credentials too, so an anonymous client cannot tell which ones exist.
 
 use crate::handlers::{
-    agent_values, backup, diagnostics, heartbeat, issuer, keyring, management, node_join, ops, restore, session, ui,
+    agent_values, backup, diagnostics, heartbeat, issuer, keyring, management, node_join, ops, region, restore,
+    session, ui,
 };
 use crate::middleware::{self, ApiError};
 use crate::proxy;
@@ -53,6 +54,7 @@ fn endpoints() -> Vec<Endpoint> {
         public("/healthz", Route::Health, get(ops::live)),
         public("/livez", Route::Health, get(ops::live)),
         public("/readyz", Route::Health, get(ops::ready)),
+        public("/readyz/regional", Route::Health, get(ops::regional)),
         public("/version", Route::Version, get(ops::version)),
         public("/version/", Route::Version, get(ops::version)),
         public("/", Route::Ui, get(ui::redirect)),
@@ -67,6 +69,7 @@ fn endpoints() -> Vec<Endpoint> {
         },
         authenticated("/auth/session/link", Fixed(Route::SessionLink), any(session::link)),
         authenticated("/heartbeat", Fixed(Route::Heartbeat), any(heartbeat::serve)),
+        authenticated("/region", Fixed(Route::Heartbeat), any(region::serve)),
         authenticated("/metrics", Fixed(Route::Metrics), any(ops::metrics)),
         authenticated("/diagnostics", Fixed(Route::Diagnostics), any(diagnostics::serve)),
         authenticated("/backup", Fixed(Route::Backup), any(backup::serve)),
@@ -257,7 +260,7 @@ mod tests {
         let patterns: Vec<&str> = public.map(|endpoint| endpoint.pattern).collect();
         assert_eq!(
             patterns.join(" "),
-            "/healthz /livez /readyz /version /version/ / /ui /ui/ /ui/{*rest}"
+            "/healthz /livez /readyz /readyz/regional /version /version/ / /ui /ui/ /ui/{*rest}"
         );
     }
 

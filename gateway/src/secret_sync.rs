@@ -101,12 +101,37 @@ impl Subscription {
         }
     }
 
+    /// Returns the project and the name of the tenant cluster, or `None` for a space.
+    fn tenant_cluster(&self) -> Option<(&str, &str)> {
+        let project = project_of_namespace(&self.namespace).filter(|_| self.kind == InstanceKind::Tenant)?;
+        Some((project, &self.tenant))
+    }
+
+    /// Waits for a change. Returns `None` if the subscription must end.
+    async fn changed(&mut self) -> Option<()> {
+        let mut changes = self.changes.clone();
+        tokio::select! {
+            () = changes.changed() => {}
+            () = self.state.drain() => return None,
+            () = self.state.context.authenticator.expired_for(self.tenant_cluster()) => return None,
+        }
+        self.changes = changes;
+        Some(())
+    }
+
     /// Returns the next line, or `None` when the server drains or is cut off, the tenant cluster has moved or a
     /// delivery cannot be audited. The agent then subscribes again, on any server.
     async fn next(&mut self, first: bool) -> Option<Bytes> {
         let mut refresh = first;
         loop {
-            if !(self.is_hosted)() || self.state.context.authenticator.freshness().is_expired() {
+            if !(self.is_hosted)()
+                || self
+                    .state
+                    .context
+                    .authenticator
+                    .is_expired_for(self.tenant_cluster())
+                    .await
+            {
                 return None;
             }
             if refresh {
@@ -148,11 +173,7 @@ impl Subscription {
                 line.push(b'\n');
                 return Some(line.into());
             }
-            tokio::select! {
-                () = self.changes.changed() => {}
-                () = self.state.drain() => return None,
-                () = self.state.context.authenticator.freshness().expired() => return None,
-            }
+            self.changed().await?;
             self.state.deps.clock.sleep(DEBOUNCE).await;
             refresh = true;
         }
@@ -175,7 +196,11 @@ impl Subscription {
         let mut event = AuditEvent::new(deps.rng.uuid(), user, "deliver", object, deps.clock.wall());
         event.source_ips = Vec::from_iter(replicas.map(|session| session.source_ip()));
         event.annotate(recipients, format!("{project}/{}", self.tenant));
-        let write = deps.objects.record_audit_events(vec![event.to_string()]);
+        let registry = match self.tenant_cluster() {
+            Some((project, name)) => self.state.delegations().registry_of(project, name).await,
+            None => deps.objects.clone(),
+        };
+        let write = registry.record_audit_events(vec![event.to_string()]);
         let error = match timeout(deps.clock.as_ref(), AUDIT_TIMEOUT, write).await {
             Ok(Ok(())) => return true,
             Ok(Err(error)) => error.to_string(),

@@ -21,6 +21,7 @@ impl Gateway {
     }
 
     /// Returns the decoded data of a SharedSecret or ProjectSecret, if it exists. It checks no permissions.
+    /// A `local` read needs no quorum.
     ///
     /// # Errors
     ///
@@ -30,9 +31,15 @@ impl Gateway {
         kind: &KindName,
         namespace: &str,
         name: &str,
+        local: bool,
     ) -> ApiResult<Option<BTreeMap<String, String>>> {
         let backend = &self.state.context.backend;
-        let Some(stored) = backend.objects.get(&ObjectKey::new(kind, namespace, name)).await? else {
+        let key = ObjectKey::new(kind, namespace, name);
+        let stored = match local {
+            true => backend.objects.get_local(&key).await?,
+            false => backend.objects.get(&key).await?,
+        };
+        let Some(stored) = stored else {
             return Ok(None);
         };
         let mut data = backend.unseal::<ProjectSecret>(kind, &stored)?.spec.data;

@@ -14,14 +14,17 @@ use hanse_audit::proxied::ProxyRecorder;
 use hanse_audit::recorder::Recorder;
 use hanse_auth::authn::cookie::BrowserRequest;
 use hanse_auth::authn::service_account::ServiceAccountVerifier;
+use hanse_auth::delegations::Delegations;
 use hanse_auth::metrics::LoginMetrics;
 use hanse_auth::rbac_cache::LookupCache;
 use hanse_auth::throttle::LoginThrottle;
 use hanse_resources::context::Context;
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::shutdown::{Phase, Shutdown};
+use hanse_runtime::supervisor::TaskKind;
 use http::request::Parts;
 use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -58,6 +61,8 @@ pub(crate) struct GatewayState {
     pub(crate) login_metrics: LoginMetrics,
     pub(crate) recorder: Recorder,
     pub(crate) proxy_recorder: ProxyRecorder,
+    /// The recorders of each regional registry. Their queues do not fill up without the management quorum.
+    pub(crate) regional_recorders: Mutex<HashMap<u32, (Recorder, ProxyRecorder)>>,
     pub(crate) throttle: Mutex<LoginThrottle>,
     /// Limits the audit events for invalid session cookies, which are not failed logins.
     pub(crate) cookie_throttle: Mutex<LoginThrottle>,
@@ -157,10 +162,46 @@ impl GatewayState {
         context
     }
 
+    pub(crate) fn delegations(&self) -> &Delegations {
+        self.context.authenticator.delegations()
+    }
+
+    /// Returns the recorder of the audit log that stores the events of a request.
+    pub(crate) fn recorder_for(&self, audit_context: &AuditContext) -> Recorder {
+        let group = audit_context.group.get();
+        group.map_or_else(|| self.recorder.clone(), |group| self.recorders_of(*group).0)
+    }
+
+    /// Like [`Self::recorder_for`], for proxied requests.
+    pub(crate) fn proxy_recorder_for(&self, audit_context: &AuditContext) -> ProxyRecorder {
+        let group = audit_context.group.get();
+        group.map_or_else(|| self.proxy_recorder.clone(), |group| self.recorders_of(*group).1)
+    }
+
+    fn recorders_of(&self, group: u32) -> (Recorder, ProxyRecorder) {
+        let start = || {
+            let (delegations, supervisor) = (self.delegations().clone(), &self.deps.supervisor);
+            let (recorder, task) = self.recorder.for_log(move || delegations.registry(Some(group)));
+            let (proxied, stop) = (
+                self.proxy_recorder.with_new_buffer(),
+                self.shutdown.phase(Phase::Controllers),
+            );
+            supervisor.spawn(TaskKind::Controller, "regional audit", task.run(stop.clone()));
+            let task = proxied.clone().run(recorder.clone(), stop);
+            supervisor.spawn(TaskKind::Controller, "regional proxy audit", task);
+            (recorder, proxied)
+        };
+        self.regional_recorders
+            .lock()
+            .entry(group)
+            .or_insert_with(start)
+            .clone()
+    }
+
     /// Records the start of an authorized request in the audit log, unless the audit policy omits it.
     pub(crate) async fn audit_request_start(&self, audit_context: &AuditContext) -> ApiResult<()> {
         match audit_context.request_received_event(&self.deps.audit_policy, self.deps.clock.wall()) {
-            Some(event) => self.recorder.record(event).await,
+            Some(event) => self.recorder_for(audit_context).record(event).await,
             None => Ok(()),
         }
     }

@@ -85,6 +85,8 @@ pub struct AuditContext {
     error_status: OnceLock<ResponseStatus>,
     /// Budget that pays for the events, unless the caller has no limit.
     payer: OnceLock<throttling::Payer>,
+    /// Store group whose regional registry serves the request and stores its events, if one does.
+    pub group: OnceLock<u32>,
 }
 
 /// An authenticated caller.
@@ -126,6 +128,7 @@ impl AuditContext {
             login_user: OnceLock::new(),
             error_status: OnceLock::new(),
             payer: OnceLock::new(),
+            group: OnceLock::new(),
         }
     }
 

@@ -37,6 +37,7 @@ struct QueuedEvent {
     written: oneshot::Sender<()>,
 }
 
+#[derive(Clone)]
 struct RecorderMetrics {
     written: IntCounter,
     merged: IntCounter,
@@ -80,8 +81,11 @@ pub struct Recorder {
     queue: mpsc::Sender<QueuedEvent>,
 }
 
+/// Returns the registry whose audit log receives the next write.
+type Log = Box<dyn Fn() -> Objects + Send + Sync>;
+
 struct Shared {
-    objects: Objects,
+    log: Log,
     clock: SharedClock,
     denials: Mutex<DenialAggregator>,
     wake: Notify,
@@ -97,10 +101,18 @@ pub struct RecorderTask {
 impl Recorder {
     /// Creates a recorder and the task that writes its events.
     pub fn new(objects: Objects, clock: SharedClock, metrics: &Registry) -> (Self, RecorderTask) {
+        Self::build(Box::new(move || objects.clone()), clock, RecorderMetrics::new(metrics))
+    }
+
+    /// Creates a recorder with the same metrics and a queue of its own, for the registry that `log` returns.
+    pub fn for_log(&self, log: impl Fn() -> Objects + Send + Sync + 'static) -> (Self, RecorderTask) {
+        Self::build(Box::new(log), self.shared.clock.clone(), self.shared.counters.clone())
+    }
+
+    fn build(log: Log, clock: SharedClock, counters: RecorderMetrics) -> (Self, RecorderTask) {
         let (sender, queue) = mpsc::channel(MAX_QUEUED_EVENTS);
-        let counters = RecorderMetrics::new(metrics);
         let shared = Arc::new(Shared {
-            objects,
+            log,
             clock,
             denials: Mutex::default(),
             wake: Notify::new(),
@@ -192,7 +204,7 @@ impl Shared {
                 let result = timeout(
                     self.clock.as_ref(),
                     WRITE_TIMEOUT,
-                    self.objects.record_audit_events(events.to_vec()),
+                    (self.log)().record_audit_events(events.to_vec()),
                 )
                 .await;
                 let error: BoxError = match result {

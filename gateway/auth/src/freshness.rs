@@ -5,6 +5,10 @@
 //! acknowledged before the read started (Ongaro, "Consensus: Bridging Theory and Practice", section 6.4). The replica's
 //! age is the monotonic time since then. It is unknown after a restart, so the replica starts as expired.
 
+mod autonomy;
+
+pub use autonomy::ConfirmationFile;
+
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -33,6 +37,10 @@ struct Probes {
     confirmed: Option<Duration>,
     /// True if a later read has failed or is overdue.
     is_failing: bool,
+    /// Age of the replica when the tracker was created, if an earlier process has saved it.
+    initial_age: Option<Duration>,
+    /// Maximum age for regional tenant clusters, which the server's region sets.
+    autonomy: Duration,
 }
 
 /// Tracker of the age of the local replica. Cheap to clone.
@@ -67,7 +75,7 @@ impl Freshness {
     /// Returns the age of the replica if the server has lost contact with the quorum.
     pub fn stale_age(&self) -> Option<Duration> {
         let is_failing = self.probes.borrow().is_failing;
-        self.age().filter(|age| is_failing && *age >= STALE_AFTER)
+        self.known_age().filter(|age| is_failing && *age >= STALE_AFTER)
     }
 
     /// Returns true if the replica is too old to authenticate requests.
@@ -101,7 +109,7 @@ impl Freshness {
         if !self.is_expired() {
             return Ok(());
         }
-        let period = match self.age() {
+        let period = match self.known_age() {
             Some(age) => format!("for {} s", age.as_secs()),
             None => "since it started".to_owned(),
         };
@@ -150,7 +158,7 @@ impl Freshness {
         });
         // A replica that was never confirmed is at least as old as the process.
         let age = self
-            .age()
+            .known_age()
             .unwrap_or(clock.mono().saturating_sub(self.created))
             .as_secs();
         self.age_seconds.set(i64::try_from(age).unwrap_or(i64::MAX));

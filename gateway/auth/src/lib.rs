@@ -5,12 +5,14 @@
 //!   cluster, filtered lists and the re-authorization of long-running requests.
 //! - `rbac_cache`, `subject_index`, `permission_changes`: the caches and watches behind both.
 //! - `freshness`: bounds the time for which a server without a quorum trusts its replica.
+//! - `delegations`: finds the regional registry by which this server serves a tenant cluster.
 //! - `references`: removes the credentials of a deleted user or team, and the references to it.
 //! - `passwords`: password hashing, verification and reset; `throttle`: rate limits for failed logins.
 //! - `sealed`: encrypted, expiring values that clients carry; `metrics`: login metrics.
 
 pub mod authn;
 pub mod authz;
+pub mod delegations;
 pub mod freshness;
 pub mod metrics;
 pub mod passwords;

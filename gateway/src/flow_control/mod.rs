@@ -20,7 +20,7 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
 const SAMPLE_INTERVAL_SHARED: Duration = Duration::from_millis(5);
 const SAMPLE_INTERVAL_IDLE: Duration = Duration::from_millis(100);
 /// Cost in seats of an unbounded list. A request for one object costs 1.
-const LIST_COST: usize = 4;
+pub(crate) const LIST_COST: usize = 4;
 /// Largest `limit` at which a list costs the same as one object.
 const SMALL_LIST_LIMIT: u32 = 100;
 /// One user may have at most a quarter of the maximum number of requests in flight or queued.

@@ -27,15 +27,18 @@ pub(crate) async fn serve(
 ) -> Result<Response, ApiError> {
     let (mut head, _) = request.into_parts();
     let _in_flight = take::<InFlightPermit>(&mut head.extensions)?.outside_reserve(&state.limiter)?;
+    let find_name = state.tenant_names.get();
+    let found = find_name.and_then(|find_name| find_name(&uid));
+    let tenant = found
+        .as_ref()
+        .and_then(|(namespace, name)| Some((project_of_namespace(namespace)?, name.as_str())));
     // Without a quorum, this server cannot tell whether the key has been replaced.
-    let is_current = !state.context.authenticator.freshness().is_expired();
-    let find_name = state.tenant_names.get().filter(|_| is_current).ok_or_else(|| {
+    if find_name.is_none() || state.context.authenticator.is_expired_for(tenant).await {
         let message = "this server is starting or has no quorum; try again";
-        Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1))
-    })?;
-    let (namespace, name) = find_name(&uid).ok_or_else(unknown_path)?;
-    let project = project_of_namespace(&namespace).ok_or_else(unknown_path)?;
-    let published = state.service_accounts.issuer(project, &name, &uid).await;
+        return Err(Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1)).into());
+    }
+    let (project, name) = tenant.ok_or_else(unknown_path)?;
+    let published = state.service_accounts.issuer(project, name, &uid).await;
     let (issuer, key) = published.ok_or_else(unknown_path)?;
     let document = match head.uri.path().ends_with(KEYS_PATH) {
         true => json!({ "keys": [key] }),

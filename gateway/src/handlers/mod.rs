@@ -8,6 +8,7 @@
 //! - `diagnostics`: the facts for `hanse doctor`.
 //! - `keyring`: rotation of the CA and the encryption key, for administrators.
 //! - `issuer`: the service account issuers of tenant clusters.
+//! - `region`: the state of this server's region, which needs no quorum.
 //! - `ui`: the web UI.
 //! - `session`, `heartbeat`: browser sessions, and the stream that tells the web UI whether its data is current.
 
@@ -20,6 +21,7 @@ pub(crate) mod keyring;
 pub(crate) mod management;
 pub(crate) mod node_join;
 pub(crate) mod ops;
+pub(crate) mod region;
 pub(crate) mod restore;
 pub(crate) mod session;
 pub(crate) mod ui;

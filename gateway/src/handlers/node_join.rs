@@ -13,7 +13,7 @@ use hanse_api::tenants::version_catalog::local_architecture;
 use hanse_apiserver::body::{self, Body, Response};
 use hanse_apiserver::errors::{method_not_allowed, unknown_path};
 use hanse_apiserver::response;
-use hanse_nodes::credentials::{self, CredentialError};
+use hanse_nodes::credentials::{self, CredentialError, Home};
 use hanse_runtime::BoxError;
 use hanse_tunnel::EnrolmentToken;
 use http::header::{AUTHORIZATION, LOCATION};
@@ -47,14 +47,18 @@ async fn handle(state: &GatewayState, head: &Parts, body: Body) -> ApiResult<Res
     let token = header.and_then(|value| EnrolmentToken::parse(value.strip_prefix("Bearer ")?).ok());
     let token = token.ok_or_else(|| rejection(CredentialError::InvalidToken))?;
     let (objects, now) = (&state.deps.objects, state.deps.clock.wall());
-    let claim = credentials::claim_of(objects, &token, now).await.map_err(rejection)?;
+    let home = Home::find(objects, &state.deps.registries, token.id(), now)
+        .await
+        .map_err(rejection)?;
+    let claim = credentials::claim_of(&home.objects, &token, now).await;
+    let claim = claim.map_err(|error| rejection(home.current().err().unwrap_or(error)))?;
     match head.uri.path().strip_prefix("/node/hanse/") {
         Some(architecture) if head.method == Method::GET => binary(state, &claim.key.namespace, architecture).await,
         None if head.method == Method::POST => {
             state.context.authorizer.authorize_machine(&claim).await?;
             let report = body::read(&head.headers, body, MAX_BODY_BYTES).await?;
             let report = String::from_utf8_lossy(&report);
-            credentials::record_failure(objects, claim, &report, now)
+            credentials::record_failure(home.current().map_err(rejection)?, claim, &report, now)
                 .await
                 .map_err(rejection)?;
             Ok(response::with_body(StatusCode::OK, MEDIA_TYPE, body::empty()))

@@ -25,6 +25,8 @@ pub(crate) enum Probe {
     Live,
     /// `/readyz`: the server can handle requests.
     Ready,
+    /// `/readyz/regional`: the server can handle requests to its regional tenant clusters.
+    Regional,
 }
 
 /// A health check and its result.
@@ -43,6 +45,11 @@ pub(crate) async fn ready(State(state): State<Arc<GatewayState>>, uri: Uri) -> R
     health(Probe::Ready, &state, state.is_draining(), &lenient_query(&uri))
 }
 
+/// Handles `/readyz/regional`.
+pub(crate) async fn regional(State(state): State<Arc<GatewayState>>, uri: Uri) -> Response {
+    health(Probe::Regional, &state, state.is_draining(), &lenient_query(&uri))
+}
+
 /// Handles `/version`.
 pub(crate) async fn version() -> Response {
     response::json(StatusCode::OK, &version_info())
@@ -53,55 +60,43 @@ fn lenient_query(uri: &Uri) -> Query {
     Query::parse(uri.query().unwrap_or_default()).unwrap_or_default()
 }
 
+fn checks(probe: Probe, state: &GatewayState, draining: bool) -> Vec<Check> {
+    let (deps, freshness) = (&state.deps, state.context.authenticator.freshness());
+    let (store, status) = (deps.objects.store(), &deps.cluster_status);
+    let mut checks = Vec::new();
+    let mut fail_if = |name, failed: bool, reason| {
+        let failure = failed.then_some(reason);
+        checks.push(Check { name, failure });
+    };
+    let unconfirmed = "no quorum has recently confirmed this server's replica";
+    fail_if("ping", false, "");
+    match probe {
+        Probe::Live => return checks,
+        Probe::Ready => {
+            let reason = "this server knows of no leader of the management group";
+            fail_if("store-leader", !store.has_leader(), reason);
+            let reason = "this server has not applied any log entry yet";
+            fail_if("store-applied", store.revision() <= 0, reason);
+            fail_if("store-fresh", freshness.is_expired(), unconfirmed);
+            let reason = "some agents that are connected to other servers have not connected to this one yet";
+            fail_if("agents", status.is_awaiting_agents(), reason);
+            fail_if("drill", status.is_isolated(), "a drill isolates this region");
+        }
+        Probe::Regional => {
+            let has_leader = deps.registries.all().iter().any(|(_, one)| one.store().has_leader());
+            let reason = "this server votes in no regional store group that has a leader";
+            fail_if("store-leader", !has_leader, reason);
+            fail_if("store-fresh", !freshness.serves_region(), unconfirmed);
+            fail_if("agents", deps.hub.reachable().is_empty(), "no agent can be reached");
+        }
+    }
+    fail_if("shutdown", draining, "this server is shutting down");
+    checks
+}
+
 /// Handles a health probe. As in kube-apiserver, `?verbose` lists the checks and `?exclude=NAME` skips one.
 pub(super) fn health(probe: Probe, state: &GatewayState, draining: bool, query: &Query) -> Response {
-    let store = state.deps.objects.store();
-    let fail_if = |failed: bool, reason| if failed { Some(reason) } else { None };
-    let checks = match probe {
-        Probe::Live => vec![Check {
-            name: "ping",
-            failure: None,
-        }],
-        Probe::Ready => vec![
-            Check {
-                name: "ping",
-                failure: None,
-            },
-            Check {
-                name: "store-leader",
-                failure: fail_if(
-                    !store.has_leader(),
-                    "this server knows of no leader of the management group",
-                ),
-            },
-            Check {
-                name: "store-applied",
-                failure: fail_if(store.revision() <= 0, "this server has not applied any log entry yet"),
-            },
-            Check {
-                name: "store-fresh",
-                failure: fail_if(
-                    state.context.authenticator.freshness().is_expired(),
-                    "no quorum has recently confirmed this server's replica",
-                ),
-            },
-            Check {
-                name: "agents",
-                failure: fail_if(
-                    state.deps.cluster_status.is_awaiting_agents(),
-                    "some agents that are connected to other servers have not connected to this one yet",
-                ),
-            },
-            Check {
-                name: "drill",
-                failure: fail_if(state.deps.cluster_status.is_isolated(), "a drill isolates this region"),
-            },
-            Check {
-                name: "shutdown",
-                failure: fail_if(draining, "this server is shutting down"),
-            },
-        ],
-    };
+    let checks = checks(probe, state, draining);
     let is_included = |check: &&Check| !query.all("exclude").any(|name| name == check.name);
     let healthy = checks.iter().filter(is_included).all(|c| c.failure.is_none());
     let code = if healthy {
@@ -128,7 +123,7 @@ fn report(probe: Probe, checks: &[Check], is_included: impl Fn(&&Check) -> bool,
     }
     let name = match probe {
         Probe::Live => "livez",
-        Probe::Ready => "readyz",
+        Probe::Ready | Probe::Regional => "readyz",
     };
     text.push_str(&format!("{name} check {}\n", if healthy { "passed" } else { "failed" }));
     text

@@ -6,6 +6,7 @@ use crate::middleware::{
     ApiError, Authenticated, Observed, admit_account, count_login_request, count_rejected_login, request_body,
     serve_login, take,
 };
+use crate::partition;
 use crate::state::{GatewayState, InFlightPermit};
 use axum::extract::{Request, State};
 use futures::FutureExt as _;
@@ -127,6 +128,7 @@ impl SessionRequest {
         // The parser's error message could quote a secret.
         let sent: SignIn = hanse_api::json::from_slice(&bytes).map_err(|_| bad_request())?;
         let state = Arc::clone(&self.state);
+        partition::check_login(&state)?;
         let (method, response) = match (sent.username, sent.access_key, sent.code) {
             (Some(_), None, None) => ("password", self.with_password(body::full(bytes)).await?),
             (None, Some(key), None) => ("access_key", self.with_access_key(key.trim()).await?),

@@ -44,8 +44,9 @@ use hanse_auth::authn::impersonation_headers::parse_headers;
 use hanse_auth::authn::service_account::TenantToken;
 use hanse_auth::authz::long_running::{Grant, OwnedTarget, ProxyAuthorization};
 use hanse_auth::authz::record_original_user;
+use hanse_auth::delegations::own_store;
 use hanse_runtime::traces::Span;
-use hanse_state::objects::{ObjectKey, Stored, StoredObject};
+use hanse_state::objects::{ObjectKey, StoredObject};
 use hanse_tunnel::assertion::Claims;
 use hanse_tunnel::{RequestHead, Target};
 use http::header::{ACCEPT, ACCEPT_ENCODING, HeaderValue, WARNING};
@@ -198,7 +199,9 @@ pub(crate) async fn forward(
     if let Some(hold) = hold {
         let _span = Span::internal("wait for tenant", headers);
         (seat, _resume_permit) = hold.wait(&state, &account, seat).boxed().await?;
-        authorized = authorize_again(&state, headers, &info, &upstream).boxed().await?;
+        authorized = authorize_again(&state, &audit, headers, &info, &upstream)
+            .boxed()
+            .await?;
         (cluster, target) = locate(&state, &upstream, &info, &mut authorized.upstream_identity)
             .boxed()
             .await?;
@@ -232,11 +235,13 @@ pub(crate) async fn forward(
 /// Authenticates and authorizes a request that was held, because the caller may have lost access meanwhile.
 async fn authorize_again(
     state: &GatewayState,
+    audit: &AuditContext,
     headers: &HeaderMap,
     info: &RequestInfo,
     upstream: &Upstream,
 ) -> ApiResult<ProxyAuthorization> {
-    let mut identity = state.context.authenticator.authenticate(headers).await?;
+    let is_regional = audit.group.get().is_some();
+    let mut identity = state.context.authenticator.authenticate(headers, is_regional).await?;
     identity.impersonation = parse_headers(headers)?;
     let (authorizer, verbs) = (&state.context.authorizer, verbs(info, upstream));
     authorizer
@@ -287,10 +292,11 @@ async fn send_audited(
     request: Request<Body>,
 ) -> ApiResult<Response> {
     // The objects of a space are not in Hanse's store.
-    if admitted.target != Target::Cluster && admitted.tracked.is_some() && is_write(&admitted.info) {
+    let needs_quorum = admitted.target != Target::Cluster && admitted.audit.group.get().is_none();
+    if needs_quorum && admitted.tracked.is_some() && is_write(&admitted.info) {
         partition::check_writable(&state)?;
     }
-    let recorder = &state.proxy_recorder;
+    let recorder = state.proxy_recorder_for(&admitted.audit);
     if let Some(event) = recorder.begin(&admitted.account.name, &admitted.audit, &admitted.info)? {
         let info = admitted.info.clone();
         let exchange = send(Arc::clone(&state), admitted, request).boxed();
@@ -500,6 +506,9 @@ async fn locate(
 
 /// Returns the connected cluster that hosts a tenant cluster, and the tenant's ID.
 async fn find_host(state: &GatewayState, project: &str, name: &str) -> ApiResult<(String, String)> {
+    if let Some(home) = state.delegations().home(project, name).await {
+        return Ok((home.cluster, home.tenant));
+    }
     let cache_key = format!("{project}/{name}").into_bytes();
     let (backend, hosts) = (&state.context.backend, &state.hosts);
     let version = state.context.authorizer.rbac().version();
@@ -507,15 +516,15 @@ async fn find_host(state: &GatewayState, project: &str, name: &str) -> ApiResult
         return Ok(host);
     }
     let namespace = project_namespace(project);
-    if let Some(host) = host_in(backend.objects.api().local().within(&namespace).get_opt(name).await?) {
+    if let Some(host) = host_in(own_store(&backend.objects, &namespace, name).await?) {
         hosts.put(cache_key, version, host.clone());
         return Ok(host);
     }
     find_host_linearizable(backend, &namespace, name).boxed().await
 }
 
-fn host_in(store: Option<Stored<TenantStore>>) -> Option<(String, String)> {
-    let spec = store?.object.spec;
+fn host_in(store: Option<TenantStore>) -> Option<(String, String)> {
+    let spec = store?.spec;
     (!spec.cluster.is_empty()).then_some((spec.cluster, spec.tenant))
 }
 
@@ -529,7 +538,8 @@ async fn find_host_linearizable(backend: &Backend, namespace: &str, name: &str) 
     if backend.objects.get(&key).await?.is_none() {
         return Err(Box::new(Status::not_found(kind.group, kind.plural, name)));
     }
-    host_in(backend.objects.api().within(namespace).get_opt(name).await?).ok_or_else(|| {
+    // That read has made the replica catch up.
+    host_in(own_store(&backend.objects, namespace, name).await?).ok_or_else(|| {
         let message = format!("tenant cluster {name:?} has no host yet; try again");
         Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1))
     })

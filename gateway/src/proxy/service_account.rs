@@ -23,16 +23,20 @@ use http::HeaderMap;
 use std::sync::Arc;
 
 /// Middleware that serves a request itself if its token is from the tenant cluster that it is addressed to.
+/// It also notes the regional registry of that tenant cluster for the later steps.
 pub(crate) async fn intercept(
     State(state): State<Arc<GatewayState>>,
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
     let (head, body) = request.into_parts();
-    let caller = match head.extensions.get::<Observed>().map(|observed| &observed.route) {
-        // The tenant cluster may have moved or been deleted. Authentication responds with 503.
-        _ if state.context.authenticator.freshness().is_expired() => None,
-        Some(Route::Tenant { project, name, .. }) => state.service_accounts.verify(&head.headers, project, name).await,
+    let caller = match head.extensions.get::<Observed>().map(|seen| (&seen.route, &seen.audit)) {
+        Some((Route::Tenant { project, name, .. }, audit)) => {
+            if let Some(home) = state.delegations().home(project, name).await {
+                audit.group.get_or_init(|| home.group);
+            }
+            verify(&state, &head.headers, project, name).await
+        }
         _ => None,
     };
     let request = Request::from_parts(head, body);
@@ -40,6 +44,19 @@ pub(crate) async fn intercept(
         Some(caller) => Ok(serve(state, caller, request).boxed().await?.into_response()),
         None => Ok(next.run(request).await),
     }
+}
+
+/// Returns the caller and the current host, if the request has a token of the tenant cluster.
+async fn verify(state: &GatewayState, headers: &HeaderMap, project: &str, name: &str) -> Option<ServiceAccountCaller> {
+    // The tenant cluster may have moved or been deleted. Authentication responds with 503.
+    if state.context.authenticator.is_expired_for(Some((project, name))).await {
+        return None;
+    }
+    let mut caller = state.service_accounts.verify(headers, project, name).await?;
+    if let Some(home) = state.delegations().home(project, name).await {
+        caller.cluster = home.cluster;
+    }
+    Some(caller)
 }
 
 async fn serve(
@@ -106,8 +123,9 @@ async fn verify_again(
     project: &str,
     name: &str,
 ) -> ApiResult<ServiceAccountCaller> {
-    state.context.authenticator.freshness().check().await?;
-    let caller = state.service_accounts.verify(headers, project, name).await;
+    let is_regional = state.delegations().home(project, name).await.is_some();
+    state.context.authenticator.check_freshness(is_regional).await?;
+    let caller = verify(state, headers, project, name).await;
     let caller = caller.ok_or_else(|| Box::new(Status::new(Reason::Unauthorized, "Unauthorized")))?;
     state
         .context

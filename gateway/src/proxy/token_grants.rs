@@ -14,7 +14,7 @@ use hanse_api::name::{check_label, project_namespace, project_of_namespace};
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_apiserver::body::Response;
-use hanse_state::objects::{ObjectError, ObjectKey, Stored, retry_on_conflict};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Stored, retry_on_conflict};
 use http::HeaderMap;
 use http::header::DATE;
 use std::sync::Arc;
@@ -68,23 +68,30 @@ impl TokenRequest {
             return Ok(response);
         }
         let (tokens, ObjectKey { namespace, name, .. }) = (self.tokens(response.headers()), &self.tenant);
-        let tenants = || self.state.context.backend.objects.api().within(namespace);
+        let project = project_of_namespace(namespace).unwrap_or_default();
+        let objects = &self.state.delegations().registry_of(project, name).await;
+        let tenants = || objects.api().within(namespace);
         // The local replica may not have the grantors of a new token yet.
         let passes_on = matches!(
             (&self.credential, &tokens),
             (Credential::Token(_), Tokens::Requested { .. })
         );
         if !passes_on && let Some(tenant) = tenants().local().get_opt(name).await? {
-            match self.record_in(tenant, &tokens).await {
+            match self.record_in(objects, tenant, &tokens).await {
                 Err(ObjectError::PreconditionFailed { .. }) => {}
                 result => return Ok(result.map(|()| response)?),
             }
         }
-        retry_on_conflict(|| async { self.record_in(tenants().get(name).await?, &tokens).await }).await?;
+        retry_on_conflict(|| async { self.record_in(objects, tenants().get(name).await?, &tokens).await }).await?;
         Ok(response)
     }
 
-    async fn record_in(&self, mut tenant: Stored<VirtualClusterInstance>, tokens: &Tokens) -> Result<(), ObjectError> {
+    async fn record_in(
+        &self,
+        objects: &Objects,
+        mut tenant: Stored<VirtualClusterInstance>,
+        tokens: &Tokens,
+    ) -> Result<(), ObjectError> {
         let (context, before) = (&self.state.context, Grantors::from_meta(&tenant.metadata));
         let mut after = before.clone();
         let holders = match &self.credential {
@@ -101,7 +108,7 @@ impl TokenRequest {
         }
         if after != before {
             after.write_to_meta(&mut tenant.metadata)?;
-            context.backend.objects.commit(vec![tenant.update()?]).await?;
+            objects.commit(vec![tenant.update()?]).await?;
         }
         Ok(())
     }

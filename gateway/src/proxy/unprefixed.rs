@@ -24,7 +24,7 @@ pub(crate) async fn add_prefix<B>(state: &GatewayState, request: &mut Request<B>
 
 async fn prefixed(state: &GatewayState, uri: &Uri, headers: &HeaderMap) -> Option<Uri> {
     let _in_flight = state.acquire_in_flight_permit().ok()?;
-    let identity = state.context.authenticator.authenticate(headers).await.ok()?;
+    let identity = state.context.authenticator.authenticate(headers, true).await.ok()?;
     let prefix = path_prefix(&only_upstream(&identity.principal.scope)?).filter(|path| !path.contains('*'))?;
     let mut parts = uri.clone().into_parts();
     parts.path_and_query = Some(format!("{prefix}{}", uri.path_and_query()?).parse().ok()?);

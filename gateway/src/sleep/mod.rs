@@ -15,6 +15,7 @@ use crate::deps::GatewayDeps;
 use hanse_api::name::project_namespace;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::{InstanceKind, sleep};
+use hanse_auth::delegations::Delegations;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{
     Histogram, IntCounter, IntCounterVec, IntGauge, Registry, counter, counter_vec, gauge, histogram, register,
@@ -22,7 +23,7 @@ use hanse_runtime::metrics::{
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
-use hanse_state::objects::{ObjectError, ObjectKey, Objects};
+use hanse_state::objects::{ObjectError, ObjectKey};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ type InstanceId = (InstanceKind, String, String);
 
 /// Tracks the tenant clusters and spaces that this server has recently received requests for.
 pub struct SleepTracker {
-    objects: Objects,
+    delegations: Delegations,
     clock: SharedClock,
     rng: SharedRng,
     /// Only those that have a host are added, and unused ones are removed.
@@ -94,9 +95,9 @@ impl SleepMetrics {
 
 impl SleepTracker {
     /// Creates the tracker and starts its tasks.
-    pub(crate) fn start(deps: &GatewayDeps) -> Arc<Self> {
+    pub(crate) fn start(deps: &GatewayDeps, delegations: Delegations) -> Arc<Self> {
         let tracker = Arc::new(Self {
-            objects: deps.objects.clone(),
+            delegations,
             clock: deps.clock.clone(),
             rng: deps.rng.clone(),
             tenants: Mutex::default(),
@@ -173,31 +174,48 @@ impl SleepTracker {
         Ok(Box::new(tracked.open_stream()))
     }
 
-    /// Updates an entry from this server's replica.
+    /// Returns true if `tenant` may be delegated to a registry that this server runs.
+    fn may_be_regional(&self, tenant: &TrackedTenant) -> bool {
+        tenant.kind() == InstanceKind::Tenant && !self.delegations.registries().all().is_empty()
+    }
+
+    /// Updates an entry from this server's replica of the registry that has it now.
     async fn reload(&self, tenant: &TrackedTenant) -> Result<(), ObjectError> {
-        let revision = self.objects.store().revision();
-        match self.objects.get_local(&tenant.key).await? {
-            Some(stored) => self.update(tenant, stored.revision, &stored.value).await,
-            None => self.update(tenant, revision, &[]).await,
+        let (_lock, key) = (tenant.reload_lock.lock().await, &tenant.key);
+        let home = match self.may_be_regional(tenant) {
+            true => Box::pin(self.delegations.read(&key.namespace, &key.name)).await?,
+            false => None,
+        };
+        let (from, to) = (tenant.state().group, home.map(|home| home.group));
+        let objects = self.delegations.registry(to);
+        let revision = objects.store().revision();
+        match objects.get_local(key).await? {
+            Some(stored) => self.replace(tenant, from, to, stored.revision, &stored.value).await,
+            None => self.replace(tenant, from, to, revision, &[]).await,
         }
         Ok(())
     }
 
     /// Updates an entry with a linearizable read.
     pub(crate) async fn refresh(&self, tenant: &TrackedTenant) -> Result<(), ObjectError> {
-        if let Some(stored) = self.objects.get(&tenant.key).await? {
-            self.update(tenant, stored.revision, &stored.value).await;
+        let group = tenant.state().group;
+        if let Some(stored) = self.delegations.registry(group).get(&tenant.key).await? {
+            self.update(tenant, group, stored.revision, &stored.value).await;
         }
         Ok(())
     }
 
-    /// Updates an entry from the stored object, which is empty if it was deleted.
-    async fn update(&self, tenant: &TrackedTenant, revision: i64, value: &[u8]) {
-        if revision <= tenant.state().revision {
+    /// Updates an entry from the object in the registry of `group`, which is empty if it was deleted.
+    async fn update(&self, tenant: &TrackedTenant, group: Option<u32>, revision: i64, value: &[u8]) {
+        self.replace(tenant, group, group, revision, value).await;
+    }
+
+    async fn replace(&self, tenant: &TrackedTenant, from: Option<u32>, to: Option<u32>, revision: i64, value: &[u8]) {
+        if from == to && revision <= tenant.state().revision {
             return;
         }
         let _definition = hanse_runtime::cpu_shares::force(TenantConfig::of_stored(value)).await;
-        tenant.set_state(SleepState::decode(revision, value));
+        tenant.set_state(from, SleepState::decode(to, revision, value));
         if !tenant.unrecorded_watchers().is_empty() {
             self.urgent.notify_one();
         }

@@ -3,6 +3,7 @@
 use super::SleepTracker;
 use super::tenant::TrackedTenant;
 use futures::StreamExt as _;
+use futures::future::select_all;
 use futures::stream::FuturesUnordered;
 use hanse_api::Timestamp;
 use hanse_api::tenants::sleep::{self, ActivityInfo};
@@ -10,7 +11,7 @@ use hanse_api::tenants::{InstanceKind, VirtualClusterInstance};
 use hanse_runtime::BoxError;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::timeout;
-use hanse_state::objects::{ObjectError, ObjectEvent, ObjectKey};
+use hanse_state::objects::{ObjectError, ObjectEvent, ObjectKey, ObjectWatch};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -44,13 +45,31 @@ impl SleepTracker {
         Ok(())
     }
 
+    /// Follows all registries, until a watch ends or the set of registries changes.
     async fn follow_watch(&self, kind: InstanceKind, backoff: &mut Backoff) -> Result<(), ObjectError> {
-        let mut changes = self.objects.watch(kind.instances(), None, 0).await?;
+        let mut registries = self.delegations.registries().subscribe();
+        let mut sources = vec![(None, self.delegations.registry(None))];
+        if kind == InstanceKind::Tenant {
+            let regional = registries.borrow_and_update().clone();
+            sources.extend(regional.into_iter().map(|(group, objects)| (Some(group), objects)));
+        }
+        let mut watches = Vec::new();
+        for (group, objects) in sources {
+            let changes = objects.watch(kind.instances(), None, 0).await?;
+            watches.push(Box::pin(self.apply(kind, group, changes)));
+        }
         // Changes between two watches were missed.
         for tenant in self.entries() {
             self.reload(&tenant).await?;
         }
         backoff.reset();
+        tokio::select! {
+            (result, ..) = select_all(watches) => result,
+            Ok(()) = registries.changed() => Ok(()),
+        }
+    }
+
+    async fn apply(&self, kind: InstanceKind, group: Option<u32>, mut changes: ObjectWatch) -> Result<(), ObjectError> {
         while let Some(event) = changes.next().await {
             let (object, revision, exists) = match event? {
                 ObjectEvent::Put { new, .. } => {
@@ -65,7 +84,11 @@ impl SleepTracker {
             let tenant = self.tenants.lock().get(&key).cloned();
             if let Some(tenant) = tenant {
                 let value: &[u8] = if exists { &object.value } else { &[] };
-                self.update(&tenant, revision, value).await;
+                match self.may_be_regional(&tenant) {
+                    // The change may be a handover.
+                    true => self.reload(&tenant).await?,
+                    false => self.update(&tenant, group, revision, value).await,
+                }
             }
         }
         Ok(())
@@ -86,12 +109,10 @@ impl SleepTracker {
                 () = self.urgent.notified() => false,
                 () = self.clock.sleep(TICK) => false,
             };
-            if self.objects.store().has_leader() {
-                let limit = if is_last { LAST_ROUND_TIMEOUT } else { ROUND_TIMEOUT };
-                let round = timeout(self.clock.as_ref(), limit, self.record_all(is_last)).await;
-                if round.is_err() {
-                    tracing::debug!("timed out while recording the activity of tenant clusters");
-                }
+            let limit = if is_last { LAST_ROUND_TIMEOUT } else { ROUND_TIMEOUT };
+            let round = timeout(self.clock.as_ref(), limit, self.record_all(is_last)).await;
+            if round.is_err() {
+                tracing::debug!("timed out while recording the activity of tenant clusters");
             }
             if is_last {
                 return Ok(());
@@ -103,7 +124,8 @@ impl SleepTracker {
         let (now, mut writes) = (self.clock.wall(), FuturesUnordered::new());
         for tenant in self.entries() {
             let (activity, watchers) = (tenant.due_activity(now, is_last), tenant.unrecorded_watchers());
-            if activity.is_none() && watchers.is_empty() {
+            let has_leader = || self.delegations.registry(tenant.state().group).store().has_leader();
+            if (activity.is_none() && watchers.is_empty()) || !has_leader() {
                 continue;
             }
             if writes.len() >= MAX_CONCURRENT_WRITES {
@@ -127,7 +149,8 @@ impl SleepTracker {
         watchers: &[String],
     ) -> Result<(), ObjectError> {
         let ObjectKey { kind, namespace, name } = &tenant.key;
-        let instances = self.objects.api_of::<VirtualClusterInstance>(kind);
+        let objects = self.delegations.registry(tenant.state().group);
+        let instances = objects.api_of::<VirtualClusterInstance>(kind);
         let vci = instances.local().within(namespace).get_readable(name).await?;
         let Some(mut vci) = vci.filter(|vci| vci.metadata.uid == tenant.state().uid) else {
             return Ok(());
@@ -138,7 +161,7 @@ impl SleepTracker {
         }
         sleep::add_watchers(&mut vci.status.sleep, watchers);
         if vci.status.sleep != before {
-            self.objects.commit(vec![vci.update()?]).await?;
+            objects.commit(vec![vci.update()?]).await?;
             self.metrics.records.inc();
         }
         Ok(())

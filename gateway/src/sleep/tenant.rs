@@ -28,6 +28,8 @@ const MAX_RESUMED_REQUESTS: usize = 32;
 pub(crate) struct SleepState {
     /// Revision of the object, or 0 if it has not been read.
     pub(super) revision: i64,
+    /// Store group of the regional registry that the object was read from. Each registry has its own revisions.
+    pub(super) group: Option<u32>,
     /// Empty if the tenant cluster does not exist, is being deleted or cannot be decoded. It then counts as awake.
     pub(super) uid: String,
     pub(crate) sleep: SleepStatus,
@@ -47,11 +49,12 @@ pub(crate) struct SleepState {
 }
 
 impl SleepState {
-    pub(super) fn decode(revision: i64, value: &[u8]) -> Self {
+    pub(super) fn decode(group: Option<u32>, revision: i64, value: &[u8]) -> Self {
         let vci = hanse_api::json::from_slice::<VirtualClusterInstance>(value).ok();
         let Some(vci) = vci.filter(|vci| vci.metadata.deletion_timestamp.is_none()) else {
             return Self {
                 revision,
+                group,
                 ..Self::default()
             };
         };
@@ -65,6 +68,7 @@ impl SleepState {
         ];
         Self {
             revision,
+            group,
             message: match vci.status.is_asleep() {
                 true => sleep::describe_sleep(&vci),
                 false => vci.status.message.clone(),
@@ -127,6 +131,8 @@ pub(crate) struct TrackedTenant {
     usage: Mutex<Usage>,
     /// Held by the one request that is waking it. The value is the last failure, with its monotonic time.
     pub(super) wake_lock: tokio::sync::Mutex<Option<(Duration, Box<Status>)>>,
+    /// Held while its registry is looked up, so that an older result cannot replace a newer one.
+    pub(super) reload_lock: tokio::sync::Mutex<()>,
 }
 
 impl TrackedTenant {
@@ -136,6 +142,7 @@ impl TrackedTenant {
             state: watch::Sender::new(Arc::default()),
             usage: Mutex::default(),
             wake_lock: tokio::sync::Mutex::default(),
+            reload_lock: tokio::sync::Mutex::default(),
         }
     }
 
@@ -147,10 +154,10 @@ impl TrackedTenant {
         Arc::clone(&self.state.borrow())
     }
 
-    /// Replaces the state, unless it is older.
-    pub(super) fn set_state(&self, new: SleepState) {
+    /// Replaces the state, unless it is newer or no longer from the registry of the group `expected`.
+    pub(super) fn set_state(&self, expected: Option<u32>, new: SleepState) {
         self.state.send_if_modified(|state| {
-            if new.revision <= state.revision {
+            if state.group != expected || (new.group == state.group && new.revision <= state.revision) {
                 return false;
             }
             let mut usage = self.usage.lock();
@@ -342,7 +349,7 @@ mod tests {
             "metadata": { "uid": "u", "annotations": annotations }, "spec": {},
             "status": { "sleep": { "lastActivity": at(1000), "lastActivityInfo": {} } },
         });
-        tenant.set_state(SleepState::decode(1, stored.to_string().as_bytes()));
+        tenant.set_state(None, SleepState::decode(None, 1, stored.to_string().as_bytes()));
         TrackedRequest {
             tenant: Arc::new(tenant),
             activity: Some(ActivityInfo::default()),

@@ -74,15 +74,17 @@ impl SleepTracker {
         if !tenant.state().is_asleep() {
             return Ok(());
         }
+        let group = tenant.state().group;
+        let objects = self.delegations.registry(group);
         // The commit compares the revision, so the first attempt needs no linearizable read.
-        let stored = match self.objects.get_local(&tenant.key).await? {
+        let stored = match objects.get_local(&tenant.key).await? {
             Some(local) if is_first && local.revision >= tenant.state().revision => Some(local),
-            _ => self.objects.get(&tenant.key).await?,
+            _ => objects.get(&tenant.key).await?,
         };
         let Some(stored) = stored else {
             return Ok(());
         };
-        self.update(tenant, stored.revision, &stored.value).await;
+        self.update(tenant, group, stored.revision, &stored.value).await;
         // If the entry is newer than the object that was read, the commit fails.
         let may_wake = tenant.state().is_asleep() && self.wake_denial(tenant, &request.client).is_none();
         let vci = Stored::<VirtualClusterInstance>::decode(&tenant.key.kind, stored).ok();
@@ -98,9 +100,9 @@ impl SleepTracker {
         sleep::record_activity(&mut vci.status.sleep, now, request.activity.clone());
         let (op, value) = (vci.update()?, serde_json::json!(vci.object).to_string());
         let event = sleep::audit_event(&vci, &request.user, &self.rng.uuid(), now);
-        let objects = self.objects.with_author(Arc::new(WakeAuthor(event)));
-        let revision = hanse_quota::commit(&objects, vec![op]).await?;
-        self.update(tenant, revision, value.as_bytes()).await;
+        let objects = objects.with_author(Arc::new(WakeAuthor(event)));
+        let revision = hanse_quota::commit(&objects, self.clock.as_ref(), vec![op]).await?;
+        self.update(tenant, group, revision, value.as_bytes()).await;
         self.metrics.wakes.inc();
         Ok(())
     }

@@ -41,7 +41,7 @@ use tokio_rustls::client::TlsStream;
 /// Name of the connected cluster whose agent is [`TestAgent`].
 pub const CLUSTER: &str = "eu";
 /// ID of the tenant's key space.
-pub const TENANT: &str = "tenant-uid-1";
+pub const TENANT: &str = "uid-demo";
 /// Path of the tenant cluster that every fixture has.
 pub const DEMO: &str = "/kubernetes/project/default/virtualcluster/demo";
 pub const API: &str = "/kubernetes/management/apis/management.loft.sh/v1";
@@ -285,6 +285,8 @@ impl Fixture {
             oidc: None,
             audit_policy: AuditPolicy::default(),
             audit_sinks: AuditSinks::default(),
+            registries: hanse_state::Registries::default(),
+            confirmation_file: None,
             web_files: &[],
             limits: Limits::default(),
         };

@@ -56,6 +56,19 @@ impl ProxyRecorder {
         }))
     }
 
+    /// Creates a recorder with the same policy and metrics, and with a buffer and budgets of its own.
+    #[must_use]
+    pub fn with_new_buffer(&self) -> Self {
+        let (policy, clock) = (self.0.policy.clone(), self.0.clock.clone());
+        Self(Arc::new(Shared {
+            buffer: Mutex::new(EventBuffer::new(policy.proxied_events_per_minute(), clock.mono())),
+            policy,
+            clock,
+            summarized: self.0.summarized.clone(),
+            throttled: self.0.throttled.clone(),
+        }))
+    }
+
     /// Admits an authorized request of `account`. Returns its event, unless its response is not recorded.
     ///
     /// # Errors

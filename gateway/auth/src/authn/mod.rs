@@ -13,6 +13,7 @@ pub mod derive;
 pub mod id_token;
 pub mod impersonation_headers;
 pub mod keys;
+mod regional;
 mod scoped;
 pub mod service_account;
 pub mod sessions;
@@ -22,6 +23,7 @@ pub(crate) use bearer::{PresentedKey, parse_access_key};
 pub use hanse_api::access::access_key::{ACCESS_KEY_PREFIX, access_key};
 pub use scoped::ScopedToken;
 
+use crate::delegations::Delegations;
 use crate::freshness::Freshness;
 use crate::rbac_cache::{LookupCache, RbacCache};
 use crate::sealed::open;
@@ -89,6 +91,8 @@ pub struct Identity {
     pub ignores_activity: bool,
     /// Impersonation that this request asks for, if any.
     pub impersonation: Option<ImpersonationRequest>,
+    /// True if the region's bound on the age of the replica applies to this request.
+    pub(crate) is_regional: bool,
 }
 
 /// Authenticates requests.
@@ -102,6 +106,7 @@ pub struct Authenticator {
     rbac: RbacCache,
     activity: ActivityTracker,
     freshness: Freshness,
+    delegations: Delegations,
     id_tokens: Option<Arc<dyn IdTokenVerifier>>,
     /// Cache of identities, by key ID and secret hash.
     cache: LookupCache<Identity>,
@@ -114,6 +119,7 @@ impl Authenticator {
         rbac: RbacCache,
         activity: ActivityTracker,
         freshness: Freshness,
+        delegations: Delegations,
         id_tokens: Option<Arc<dyn IdTokenVerifier>>,
     ) -> Self {
         Self {
@@ -123,6 +129,7 @@ impl Authenticator {
             rbac,
             activity,
             freshness,
+            delegations,
             id_tokens,
             leader_lookups: Arc::new(Semaphore::new(MAX_LEADER_LOOKUPS)),
             cache: LookupCache::default(),
@@ -145,16 +152,30 @@ impl Authenticator {
         }
     }
 
-    /// Authenticates a request, or fails with 401. The reason is only logged.
+    /// Authenticates a request, or fails with 401. The reason is only logged. If `is_regional`, the region's bound
+    /// on the age of the replica applies.
     ///
     /// # Errors
     ///
     /// Returns 401 for missing or invalid credentials, 503 if the replica is too old to verify them, or an error if the
     /// store or the identity provider fails.
-    pub async fn authenticate(&self, headers: &HeaderMap) -> ApiResult<Identity> {
-        if headers.contains_key(http::header::AUTHORIZATION) {
+    pub async fn authenticate(&self, headers: &HeaderMap, is_regional: bool) -> ApiResult<Identity> {
+        let has_credentials = headers.contains_key(http::header::AUTHORIZATION);
+        if has_credentials {
+            self.check_freshness(is_regional).await?;
+        }
+        let verified = self.verify(headers).await;
+        if has_credentials && is_regional && verified.is_err() {
+            // The credential may be newer than the replica, and a 401 would reveal that the tenant cluster exists.
             self.freshness.check().await?;
         }
+        verified.map(|identity| Identity {
+            is_regional,
+            ..identity
+        })
+    }
+
+    async fn verify(&self, headers: &HeaderMap) -> ApiResult<Identity> {
         if let Some(presented) = bearer::presented_key(headers) {
             return self.authenticate_key(&presented).await;
         }
@@ -296,6 +317,7 @@ impl Authenticator {
             has_idle_timeout: false,
             ignores_activity: false,
             impersonation: None,
+            is_regional: false,
         })
     }
 
@@ -338,6 +360,7 @@ impl Authenticator {
             has_idle_timeout: valid.has_idle_timeout,
             ignores_activity: valid.ignores_activity,
             impersonation: None,
+            is_regional: false,
         })
     }
 

@@ -5,6 +5,7 @@
 //! a tenant receives only tokens that it has issued, never a user's ID token, and that a forged token costs it nothing.
 
 use super::bearer;
+use crate::delegations::own_store;
 use crate::rbac_cache::{LookupCache, RbacCache};
 use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
@@ -13,7 +14,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use hanse_api::Timestamp;
 use hanse_api::access::grantors::Tokens;
 use hanse_api::access::{GROUP_AUTHENTICATED, Principal};
-use hanse_api::fleet::{RevokedKey, TenantStore};
+use hanse_api::fleet::RevokedKey;
 use hanse_api::meta::ObjectMeta;
 use hanse_api::name::{check_label, check_subdomain, project_namespace};
 use hanse_apiserver::backend::Backend;
@@ -151,8 +152,7 @@ impl ServiceAccountVerifier {
             return Some(key);
         }
         let (objects, namespace) = (&self.backend.objects, project_namespace(project));
-        let stores = objects.api::<TenantStore>().within(&namespace).local();
-        let store = stores.get(name).await.ok()?.object;
+        let store = own_store(objects, &namespace, name).await.ok()??;
         let is_marked = |key: &RevokedKey| key.metadata.annotations.contains_key(ANNOTATION_ROTATE_KEYS);
         let required = objects.api().local().select(is_marked).await.ok()?.len();
         if is_outdated(&store.metadata, required) {

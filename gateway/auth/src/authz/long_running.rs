@@ -160,7 +160,7 @@ impl Authorizer {
     /// Returns 401 if the credential is no longer valid, 403 if its impersonation is no longer allowed, 503 if the
     /// replica is too old, or an error from the store.
     pub async fn current_principal(&self, identity: &Identity) -> ApiResult<Principal> {
-        self.authenticator.freshness().check().await?;
+        self.authenticator.check_freshness(identity.is_regional).await?;
         let mut current = self.authenticator.revalidate(identity).await?;
         current.impersonation.clone_from(&identity.impersonation);
         self.effective_principal(&current, None).await
@@ -179,12 +179,16 @@ impl Authorizer {
                 true => self.clock.sleep(activity::FLUSH_INTERVAL),
                 false => futures::future::pending().boxed(),
             };
+            let tenant = match &grant.target {
+                OwnedTarget::Tenant { project, name } => Some((project.as_str(), name.as_str())),
+                _ => None,
+            };
             tokio::select! {
                 () = changes.changed() => {}
                 () = expiry => {}
                 // The request keeps its own key in use, but not a parent key, which may expire.
                 () = activity_tick => self.authenticator.record_activity(&grant.identity),
-                () = self.authenticator.freshness().expired() => return EndReason::Terminated,
+                () = self.authenticator.expired_for(tenant) => return EndReason::Terminated,
             }
             if let Some(reason) = self.reauthorize(&mut grant, &roles).await {
                 return reason;

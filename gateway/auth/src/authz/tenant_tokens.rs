@@ -42,7 +42,7 @@ impl Authorizer {
     /// Returns true if connections with credentials that the gateway cannot see may reach a tenant cluster: its
     /// host name is not [suspended](Self::host_name_suspension), and the replica is recent enough to tell.
     pub async fn allows_passthrough(&self, project: &str, name: &str) -> bool {
-        if self.authenticator.freshness().is_expired() {
+        if self.authenticator.is_expired_for(Some((project, name))).await {
             return false;
         }
         let (cache_key, version) = (format!("{project}/{name}").into_bytes(), self.rbac.version());
@@ -98,7 +98,8 @@ impl Authorizer {
             return Ok(None);
         };
         let namespace = project_namespace(project);
-        let claims = self.objects.api::<NodeClaim>().within(&namespace).local();
+        let registry = self.authenticator.delegations().registry_of(project, name).await;
+        let claims = registry.api::<NodeClaim>().within(&namespace).local();
         let claim = Box::pin(claims.get_opt(node)).await?.map(|claim| claim.object);
         if let Some(claim) = claim.filter(|claim| claim.spec.v_cluster_ref == name) {
             return Ok(Some(claim));
@@ -122,7 +123,7 @@ impl Authorizer {
         while self.authorize_tenant_token(project, name, token).await.is_ok() {
             tokio::select! {
                 () = changes.changed() => {}
-                () = self.authenticator.freshness().expired() => return EndReason::Terminated,
+                () = self.authenticator.expired_for(Some((project, name))) => return EndReason::Terminated,
             }
         }
         EndReason::PermissionsChanged

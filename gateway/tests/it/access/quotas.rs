@@ -4,6 +4,7 @@ use crate::fixture::{API, Client, Fixture, TestResponse};
 use futures::future::join_all;
 use hanse_api::kinds::{TEAMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
+use hanse_runtime::clock::SystemClock;
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 
@@ -130,7 +131,7 @@ async fn waking_and_changing_the_template_need_quota() {
             Some(expected) => Op::Update { key, value, expected },
             None => Op::Create { key, value },
         };
-        let result = hanse_quota::commit(&fixture.objects, vec![op]).await;
+        let result = hanse_quota::commit(&fixture.objects, &*SystemClock::shared(), vec![op]).await;
         result.map(drop).map_err(|error| error.to_string())
     };
     write("a", "large", false).await.unwrap();

@@ -1,6 +1,7 @@
 //! Tests of regions, servers, connected clusters and placement.
 
 pub(crate) mod agents;
+pub(crate) mod autonomy;
 pub(crate) mod backup;
 pub(crate) mod drills;
 pub(crate) mod placement;

@@ -227,6 +227,36 @@ async fn only_administrators_set_a_residency_and_nothing_escapes_it() {
 }
 
 #[tokio::test]
+async fn only_administrators_write_off_a_region_and_only_without_contact() {
+    use hanse_api::kinds::{REGIONAL_REGISTRIES, REGISTRY_HEARTBEATS};
+    let fixture = start(|_| {}).await;
+    let (admin, path, body) = (fixture.admin(), format!("{REGION_LIST}/eu/writeoff"), json!({}));
+    assert_rejected(&admin.post(&path, &body).await, 409, "no regional store group");
+    let record = json!({ "group": 2, "region": "eu", "generation": 1, "holder": 9 });
+    fixture.put(&REGIONAL_REGISTRIES, "", "2", record).await;
+    let heartbeat = json!({ "syncedAt": "2100-01-01T00:00:00Z" });
+    fixture.put(&REGISTRY_HEARTBEATS, "", "2", heartbeat).await;
+    assert_rejected(&admin.post(&path, &body).await, 409, "in contact");
+    fixture.put(&REGISTRY_HEARTBEATS, "", "2", json!({})).await;
+    fixture.bob().post(&path, &body).await.fails(403);
+    admin.post(&path, &body).await.ok();
+    let records = fixture.objects.api::<hanse_api::fleet::RegionalRegistry>();
+    assert!(records.get("2").await.unwrap().spec.generation > 1);
+}
+
+#[tokio::test]
+async fn members_cannot_delay_a_take_back_with_updates() {
+    let (fixture, demo) = (start(|_| {}).await, format!("{TENANTS}/demo"));
+    edit(&fixture, &VIRTUAL_CLUSTER_INSTANCES, "demo", |tenant| {
+        tenant["status"]["store"]["delegation"] = json!({ "recalledAt": "2026-01-01T00:00:00Z" });
+    })
+    .await;
+    let patch = json!({ "spec": { "description": "new" } });
+    fixture.bob().merge(&demo, &patch).await.fails(429);
+    fixture.admin().merge(&demo, &patch).await.ok();
+}
+
+#[tokio::test]
 async fn move_is_the_only_way_to_request_another_host() {
     let fixture = start(|_| {}).await;
     let (admin, bob, demo) = (fixture.admin(), fixture.bob(), format!("{TENANTS}/demo"));

@@ -8,3 +8,4 @@ pub(crate) mod region;
 pub(crate) mod residency;
 pub(crate) mod server;
 pub(crate) mod store_group;
+pub(crate) mod write_off;

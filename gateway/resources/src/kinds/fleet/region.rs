@@ -32,6 +32,7 @@ impl TypedKind for Regions {
                     administrators.",
             },
             super::placement::drain::DRAIN_PLAN,
+            super::write_off::WRITE_OFF,
         ],
         listing: Listing::Copied,
         ..KindInfo::of::<Self::Object>(&REGIONS)

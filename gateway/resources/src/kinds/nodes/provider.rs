@@ -5,10 +5,11 @@ use crate::admission::{AuthzContext, Change, TypedKind};
 use crate::columns::{Column, cell, column, wide_column};
 use async_trait::async_trait;
 use hanse_api::access::PolicyRule;
+use hanse_api::fleet::delegation::RegistryHeartbeat;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_LEDGERS, NODE_PROVIDERS};
 use hanse_api::nodes::NodeProvider;
 use hanse_api::nodes::validation::validate_provider;
-use hanse_api::status::{ApiResult, Cause};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 use hanse_apiserver::hooks::DeletePlan;
@@ -74,6 +75,18 @@ impl TypedKind for NodeProviders {
         object: &NodeProvider,
     ) -> ApiResult<DeletePlan> {
         let name = object.name();
+        let (heartbeats, now) = (backend.objects.api::<RegistryHeartbeat>(), backend.clock.wall());
+        if let Some(silent) = heartbeats
+            .select(|one| one.spec.cut_off_since(now).is_some())
+            .await?
+            .first()
+        {
+            let message = format!(
+                "region {} is cut off, and may have machines of node provider {name:?}; wait for it, or write it off",
+                silent.spec.region
+            );
+            return Err(Box::new(Status::new(Reason::ServiceUnavailable, message)));
+        }
         let guard = advance_ledger(backend).await?;
         // Every allocation advances some ledger.
         let no_allocation = Op::none_modified_since(&NODE_LEDGERS, "", backend.objects.revision().await?);

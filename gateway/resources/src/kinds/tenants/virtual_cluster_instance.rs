@@ -17,7 +17,7 @@ use hanse_api::compatibility;
 use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::NodeProvider;
-use hanse_api::status::{ApiResult, Cause};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::config::{TenantConfig, admission as config_rules};
 use hanse_api::tenants::encryption::{self, ANNOTATION_ROTATE, MAX_REQUEST_BYTES};
 use hanse_api::tenants::host_name::HOST_NAME_OPEN;
@@ -159,6 +159,13 @@ impl TypedKind for VirtualClusterInstances {
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
         let Change { old, new, written } = change;
         let existing = written.is_update().then_some(old);
+        // Each change makes the region's concurrent write fail, so continuous ones could keep machines from release.
+        let store = &old.status.store;
+        let is_returning = store.delegation.is_some_and(|it| it.recalled_at.is_some());
+        if is_returning && store.cut_off_since.is_none() && !hanse_auth::authz::is_admin(authz.principal) {
+            let message = "the tenant cluster's region is handing it back to the management group; try again";
+            return Err(Box::new(Status::new(Reason::TooManyRequests, message).retry_after(1)));
+        }
         admit_auto_deletion(authz, existing, new).await?;
         Box::pin(crate::kinds::services::snapshot::admit_settings(authz, existing, new)).await?;
         admit_version(authz.backend, old, new).await?;

@@ -6,10 +6,12 @@ use crate::admission::AuthzContext;
 use crate::context::Context;
 use hanse_api::access::access_key::scope_uid;
 use hanse_api::access::{Grantor, Owner, Principal, Scope};
+use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
+use hanse_api::name::project_of_namespace;
 use hanse_api::status::ApiResult;
 use hanse_auth::authn::Identity;
 use hanse_auth::authn::binding::MAX_SCOPE_OBJECTS;
-use hanse_state::objects::{ObjectError, ObjectKey};
+use hanse_state::objects::{ObjectError, ObjectKey, StoredObject};
 use std::collections::BTreeMap;
 
 /// Returns the creator of a key that the caller makes for `owner`.
@@ -24,6 +26,22 @@ pub(super) fn creator(caller: &Identity, owner: &Owner) -> Option<Grantor> {
         caller.creator().cloned()
     } else {
         Some(creator)
+    }
+}
+
+/// Reads an object that a scope names. kubectl renews its tokens for regional tenant clusters without a quorum.
+async fn read_in_scope(context: &Context, key: &ObjectKey) -> ApiResult<Option<StoredObject>> {
+    let (authenticator, objects) = (&context.authenticator, &context.backend.objects);
+    if key.kind == VIRTUAL_CLUSTER_INSTANCES
+        && let Some(project) = project_of_namespace(&key.namespace)
+        && authenticator.delegations().home(project, &key.name).await.is_some()
+    {
+        return Ok(objects.get_local(key).await?);
+    }
+    authenticator.freshness().check().await?;
+    match objects.get(key).await {
+        Err(ObjectError::InvalidKey(_)) => Ok(None),
+        stored => Ok(stored?),
     }
 }
 
@@ -49,10 +67,7 @@ pub(crate) async fn scope_uids(
     let mut uids = BTreeMap::new();
     for object in objects {
         let key = ObjectKey::new(object.kind, &object.namespace, &object.name);
-        let stored = match context.backend.objects.get(&key).await {
-            Err(ObjectError::InvalidKey(_)) => None,
-            stored => stored?,
-        };
+        let stored = read_in_scope(context, &key).await?;
         let (namespace, name) = (object.namespace.as_str(), Some(object.name.as_str()));
         let is_visible = authz.require("get", object.kind, None, namespace, name).await.is_ok()
             || authz.require("use", object.kind, None, namespace, name).await.is_ok();

@@ -1,0 +1,68 @@
+//! The `writeoff` subresource of a region, which voids the registries of its regional store groups.
+
+use crate::context::Context;
+use crate::request::SpecialRequest;
+use crate::request_schemas::Empty;
+use hanse_api::fleet::{Region, RegionalRegistry, RegistryHeartbeat};
+use hanse_api::kinds::REGIONS;
+use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::kind::Subresource;
+use hanse_apiserver::request_info::RequestInfo;
+use hanse_auth::authz::is_admin;
+use hanse_state::objects::{ObjectError, retry_on_conflict};
+use serde_json::{Value, json};
+
+/// Discovery information of the subresource.
+pub(crate) const WRITE_OFF: Subresource = Subresource {
+    name: "writeoff",
+    kind: "Region",
+    verbs: &["create"],
+    description: "Takes the quota allowances and the tenant clusters back from a region that is cut off. Changes of \
+        their status and nodes since the last contact are lost. For administrators.",
+};
+
+/// Returns true if the request is for the subresource.
+pub(crate) fn handles(info: &RequestInfo) -> bool {
+    let path = [&info.group, &info.version, &info.resource, &info.subresource].map(String::as_str);
+    path == [REGIONS.group, REGIONS.version, REGIONS.plural, WRITE_OFF.name] && !info.name.is_empty()
+}
+
+/// Handles an authorized request for the subresource.
+pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
+    if !is_admin(request.principal) {
+        return Err(Status::new(Reason::Forbidden, "only administrators can write off a region").into());
+    }
+    request.spec::<Empty>()?;
+    let region = context.api::<Region>().get(&request.info.name).await?;
+    retry_on_conflict(|| write_off(&context.backend, region.name())).await?;
+    Ok(json!(region.object))
+}
+
+async fn write_off(backend: &Backend, region: &str) -> Result<i64, ObjectError> {
+    let (objects, now, mut ops) = (&backend.objects, backend.clock.wall(), Vec::new());
+    let records = objects
+        .api::<RegionalRegistry>()
+        .select(|record| record.spec.region == region)
+        .await?;
+    let problem = match records.is_empty() {
+        true => "has no regional store group, so there is nothing to write off",
+        false => "is in contact with the management group; only a region that is cut off can be written off",
+    };
+    for mut record in records {
+        let heartbeat = objects.api::<RegistryHeartbeat>().get_opt(record.name()).await?;
+        if heartbeat
+            .as_ref()
+            .is_none_or(|last| last.spec.cut_off_since(now).is_some())
+        {
+            record.spec.raise(now);
+            ops.push(record.update()?);
+            ops.extend(heartbeat.map(|last| last.delete()));
+        }
+    }
+    if ops.is_empty() {
+        return Err(Status::new(Reason::Conflict, format!("region {region:?} {problem}")).into());
+    }
+    hanse_nodes::keep_unclaimed_machines(objects).await?;
+    objects.commit(ops).await
+}
