@@ -2,8 +2,10 @@
 //!
 //! - `scenario` injects the faults of one seed, heals them, and checks the history.
 //! - `server` is the process of one server, and `workloads` are the clients in it. `migration` moves their data.
+//! - `allowances` divides a limit between two registries.
 //! - `world` has everything that outlives a process, and stands in for the operating system.
 
+mod allowances;
 mod arguments;
 mod migration;
 mod scenario;

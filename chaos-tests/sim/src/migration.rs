@@ -1,6 +1,6 @@
 //! Migrates the clients' key space back and forth between two groups, and checks that it has one owner.
 
-use crate::world::{Move, STORE_GROUPS, TENANT, random_millis, world};
+use crate::world::{Move, REGIONAL_GROUP, STORE_GROUPS, TENANT, random_millis, world};
 use anyhow::{Result, ensure};
 use hanse_consensus::{GroupMembers, GroupSpec, Node};
 use hanse_state::key_spaces::require_ownership;
@@ -10,22 +10,23 @@ use hanse_state::{KeySpaces, LocalKeySpaces, Store as _, StoreError};
 use std::sync::Arc;
 use tokio::time::sleep;
 
-/// Waits until the server has both groups, and the key space has been created.
+/// Waits until the server has all groups, and the key space has been created.
 pub(crate) async fn prepare(node: &Node) {
-    let spec = GroupSpec {
-        id: STORE_GROUPS[1],
-        name: "second".to_owned(),
+    let specs = [STORE_GROUPS[1], REGIONAL_GROUP].map(|id| GroupSpec {
+        id,
+        name: format!("group-{}", id.0),
         members: GroupMembers::Mirror,
         founder: 1,
         generation: 0,
-    };
-    node.set_groups(vec![spec], Default::default());
+    });
+    node.set_groups(specs.into(), Default::default());
     let attempt = async || {
         if !world(|world| world.directory.is_created) {
             require_ownership(node.tenants().as_ref()).await?;
             key_spaces(node, 0)?.create(TENANT, 0, Default::default()).await?;
             world(|world| world.directory.is_created = true);
         }
+        node.store(REGIONAL_GROUP).ok_or(StoreError::NoLeader)?;
         key_spaces(node, 1).map(drop)
     };
     while let Err(error) = attempt().await {

@@ -1,8 +1,8 @@
 //! One run: forms a cluster, injects random faults, heals them, waits for recovery, and checks the history.
 
 use crate::world::{
-    HOSTS, Machine, OperatingSystem, Process, Role, STEP_START, STORE_GROUPS, TENANT, World, machine, member,
-    random_millis, world,
+    HOSTS, Machine, OperatingSystem, Process, REGIONAL_GROUP, Role, STEP_START, STORE_GROUPS, TENANT, World, machine,
+    member, random_millis, world,
 };
 use crate::{migration, server};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
@@ -147,6 +147,7 @@ impl Cluster {
         for _ in 0..ROUNDS {
             for _ in 0..rand::random_range(1..=3) {
                 migration::request();
+                world(|world| world.is_sync_cut = [rand::random_bool(0.3), rand::random_bool(0.3)]);
                 self.advance(random_millis(0..=1000))?;
                 self.inject(pick(&FAULTS))?;
             }
@@ -216,6 +217,7 @@ impl Cluster {
                 if GROUPS
                     .into_iter()
                     .chain(STORE_GROUPS)
+                    .chain([REGIONAL_GROUP])
                     .any(|group| is(ConsensusError::DataGone { group, id })) =>
             {
                 self.wipe(host, Role::Rejoining)
@@ -283,6 +285,7 @@ impl Cluster {
 
     fn heal(&mut self) {
         tracing::info!("healing");
+        world(|world| world.is_sync_cut = [false; 2]);
         for (host, name) in HOSTS.into_iter().enumerate() {
             peers(host).for_each(|peer| self.sim.release(name, peer));
             self.set_jitter(host, TICK * 4);
@@ -394,6 +397,8 @@ fn check(world: World) -> Result<String> {
     }
     let mut summary = format!("{} operations, {} leases", history.operations.len(), world.tokens.len());
     summary += &format!(", {} moves, {} aborts", world.directory.moves, world.directory.aborts);
+    let [global, regional] = world.admissions;
+    summary += &format!(", {global} global and {regional} regional admissions");
     for result in check_all(&world.history) {
         if matches!(result.name.as_str(), "watches" | "fencing") {
             ensure!(

@@ -28,6 +28,7 @@ pub(crate) async fn run(host: usize, node: &Node, supervisor: &Supervisor) -> Re
     workloads.push(compete_for_lease(host, node, supervisor).boxed_local());
     workloads.push(change_membership(node).boxed_local());
     workloads.push(drive(node).boxed_local());
+    workloads.push(crate::allowances::compete(node).boxed_local());
     workloads.try_collect().await
 }
 

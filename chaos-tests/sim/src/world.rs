@@ -24,6 +24,8 @@ pub(crate) const HOSTS: [&str; 5] = ["a", "b", "c", "d", "e"];
 /// The key space of the clients, and the groups that own it in turn.
 pub(crate) const TENANT: &str = "tenant";
 pub(crate) const STORE_GROUPS: [GroupId; 2] = [GroupId::TENANTS, GroupId(2)];
+/// The group with a regional registry.
+pub(crate) const REGIONAL_GROUP: GroupId = GroupId(3);
 /// The Raft port.
 const PORT: u16 = 2380;
 
@@ -46,6 +48,9 @@ pub(crate) struct World {
     /// The machine that has acquired each fencing token.
     pub(crate) tokens: BTreeMap<i64, usize>,
     pub(crate) directory: Directory,
+    /// For the management group and the regional registry, whether nothing is copied from it, and how often it grew.
+    pub(crate) is_sync_cut: [bool; 2],
+    pub(crate) admissions: [u64; 2],
     /// For each store group, its latest step of a migration, and whether the key space is active after it. Steps are
     /// ordered by the migration's number, by whether it has ended, and by whether it has sealed the key space.
     pub(crate) ownership: [((u64, bool, bool), bool); 2],

@@ -9,10 +9,12 @@
 //! - [`reflector`]: watches each kind once, and hands every [`delta`] to all caches.
 //! - [`lease`]: leader election. The holder of the lease of a [`scope`] runs that scope's controllers.
 //! - [`events`]: records Kubernetes events.
-//! - [`limits`]: reads the limits of a project.
+//! - [`limits`]: reads the limits of a project; [`allowances`]: divides limits between registries.
+//! - [`spool`]: moves records from a regional registry to the management group.
 //! - [`object_ref`], [`error`]: references to objects, and the error of a step.
 //! - [`tenant_pki`], [`secret_cipher`]: the keys of a tenant, and the format of its encrypted Secrets.
 
+pub mod allowances;
 pub mod cache;
 pub mod controller;
 pub mod delta;
@@ -27,6 +29,7 @@ pub mod reconciler;
 pub mod reflector;
 pub mod scope;
 pub mod secret_cipher;
+pub mod spool;
 pub mod tenant_pki;
 
 pub use cache::{Cache, Changes, Handlers, NoCache, SharedCache};
@@ -35,7 +38,7 @@ pub use delta::Delta;
 pub use error::StepError;
 pub use events::Recorder;
 pub use kind_cache::{CachedObject, Index, KindCache};
-pub use manager::{Controllers, Manager, Tenure};
+pub use manager::{Controllers, Manager, Regional, Tenure};
 pub use object_ref::ObjectRef;
 pub use reconciler::{
     COMMIT_TIMEOUT, Commit, Fence, Plan, PlannedStep, Reconciler, StepCtx, StepOutcome, key_of, update_or_remove,

@@ -21,9 +21,34 @@ use crate::scope::Scope;
 pub struct Manager {
     caches: Caches,
     controllers: Controllers,
+    registry: Option<Regional>,
+}
+
+/// The regional registry that the controllers of a [`Manager`] run against.
+#[derive(Clone, Debug)]
+pub struct Regional {
+    /// ID of the store group.
+    pub group: u32,
+    /// Region of its voters.
+    pub region: String,
+    /// Object store of the management group, which may have no quorum.
+    pub management: Objects,
 }
 
 impl Manager {
+    /// Creates the manager of a regional registry.
+    pub fn regional(registry: Regional) -> Self {
+        Self {
+            registry: Some(registry),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the regional registry, or `None` for that of the management group.
+    pub const fn registry(&self) -> Option<&Regional> {
+        self.registry.as_ref()
+    }
+
     /// Adds an empty cache. The reflector keeps it current, whether or not this server holds a lease.
     pub fn cache<C: Cache>(&mut self, cache: C) -> Arc<SharedCache<C>> {
         self.caches.add(cache)

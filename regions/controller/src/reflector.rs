@@ -19,6 +19,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
+use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::kinds::KindName;
 use hanse_api::tenants::config::{SharedConfig, TenantConfig};
 use hanse_runtime::backoff::Backoff;
@@ -27,8 +28,8 @@ use hanse_runtime::cpu_shares;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
-use hanse_state::StoreError;
 use hanse_state::objects::{ObjectError, ObjectEvent, ObjectWatch, Objects, Page, StoredObject};
+use hanse_state::{GroupId, StoreError};
 use tokio::sync::mpsc;
 
 use crate::cache::{Cache, SharedCache};
@@ -45,6 +46,8 @@ const PAGE_SIZE: i64 = 500;
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
 /// Timeout for one list page. A whole list has no deadline, or a large one could never finish.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time after which a list may start without the management quorum.
+const QUORUM_WAIT: Duration = Duration::from_secs(2);
 /// Interval at which idle watches are asked for their progress while a cache waits for [`Cache::on_synced`].
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -286,6 +289,21 @@ impl Reflector {
         result.map_err(|_| StoreError::Timeout)?
     }
 
+    /// Returns the current revision. Calls to regional store groups are routed by the management group's caches, so
+    /// where there is such a group, these start from the local replica if no quorum responds.
+    async fn list_revision(&self) -> Result<i64, ObjectError> {
+        let (store, groups) = (self.objects.store(), self.objects.api::<StoreGroup>().local());
+        let is_management = store.machine().group() == GroupId::MANAGEMENT;
+        if !is_management || groups.select(|group| group.spec.is_regional()).await?.is_empty() {
+            return self.objects.revision().await;
+        }
+        if let Ok(Ok(revision)) = timeout(self.clock.as_ref(), QUORUM_WAIT, self.objects.revision()).await {
+            return Ok(revision);
+        }
+        tracing::info!("no quorum responds; listing management objects from the local replica");
+        Ok(store.revision())
+    }
+
     /// Sends a list of all kinds at one revision, and returns watches that continue from it.
     async fn list_and_open_watches(&mut self) -> Result<Vec<KindWatch>, Restart> {
         let objects = self.objects.clone();
@@ -294,7 +312,7 @@ impl Reflector {
         let mut seen = BTreeSet::new();
         kinds.retain(|kind| seen.insert(*kind));
         // Without a quorum this read fails, so that no kind is blamed.
-        let mut revision = self.read(objects.revision()).await.map_err(Restart::Store)?;
+        let mut revision = self.read(self.list_revision()).await.map_err(Restart::Store)?;
         for &kind in &kinds {
             let mut next = Some(Page {
                 limit: PAGE_SIZE,

@@ -2,9 +2,12 @@
 //!
 //! Safety does not depend on it. Without it, freed quota and unused reservations only stay unavailable.
 
+mod allowances;
+
 use crate::changes::{RESERVATION_TTL, outdated};
 use crate::count::{UNFENCED, count};
 use crate::ledger::TenantPolicy;
+use crate::share::{ACTIVE, COMPUTE};
 use crate::table::Table;
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -14,8 +17,14 @@ use hanse_api::Timestamp;
 use hanse_api::access::Project;
 use hanse_api::access::quota::{Account, QuotaAccount};
 use hanse_api::fleet::TenantStore;
-use hanse_api::kinds::{PROJECTS, QUOTA_ACCOUNTS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::fleet::delegation::{Delegation, is_reconciled_by};
+use hanse_api::kinds::{
+    ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, PROJECTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES, SPACE_INSTANCES, TENANT_STORES,
+    VIRTUAL_CLUSTER_INSTANCES,
+};
 use hanse_api::name::{project_namespace, project_of_namespace};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_controller::allowances::{AllowanceCache, registry_of};
 use hanse_controller::{
     Cache, Delta, Handlers, KindCache, Manager, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError,
     StepOutcome,
@@ -35,7 +44,7 @@ const MAX_READERS: usize = 2;
 /// Maximum number of tenants of one store group that are counted at once.
 const MAX_COUNTS: usize = 8;
 
-/// What the `quota` controller knows. Its changes are the tenant clusters that they affect.
+/// What the controllers know. Its changes are the tenant clusters that they affect, or a namespace with an empty name.
 #[derive(Debug, Default)]
 struct QuotaCache {
     /// Names that the compute quotas of each project limit.
@@ -43,8 +52,11 @@ struct QuotaCache {
     policies: KindCache<TenantPolicy>,
     /// IDs of the key spaces.
     stores: KindCache<String>,
-    /// IDs of their store groups.
-    groups: KindCache<u32>,
+    /// IDs of their store groups, and their delegations.
+    groups: KindCache<(u32, Option<Delegation>)>,
+    /// Whether each tenant cluster sleeps, the time of its last wake, and its template.
+    activity: KindCache<(bool, Option<Timestamp>, Option<String>)>,
+    allowances: AllowanceCache,
     accounts: KindCache<Account>,
     /// Fences of the accounts that no longer match their key spaces.
     outdated: BTreeMap<ObjectRef, i64>,
@@ -53,13 +65,44 @@ struct QuotaCache {
 impl QuotaCache {
     fn apply_project(&mut self, delta: &Delta) -> Vec<ObjectRef> {
         let names = |project: &Project| project.spec.quotas.compute_limits().names();
-        if !self.projects.summarize(delta, names) {
-            return Vec::new();
+        let (is_changed, namespace) = (
+            self.projects.summarize(delta, names),
+            project_namespace(&delta.key.name),
+        );
+        let tenants = self.stores.refs_in(&namespace).filter(|_| is_changed).cloned();
+        tenants.chain([ObjectRef::new(namespace.clone(), "")]).collect()
+    }
+
+    fn apply_instance(&mut self, delta: &Delta) -> Option<ObjectRef> {
+        let is_changed = self.activity.summarize(delta, |vci: &VirtualClusterInstance| {
+            let woken = vci.status.sleep.last_wake.as_ref().map(|wake| wake.time);
+            let template = vci.spec.template_ref.as_ref().map(|template| template.name.clone());
+            (vci.status.is_asleep(), woken, template)
+        });
+        (self.policies.summarize(delta, TenantPolicy::of) || is_changed).then(|| delta.key.clone())
+    }
+
+    fn apply_allowance(&mut self, delta: &Delta) -> Vec<ObjectRef> {
+        self.allowances.apply(delta);
+        match delta.kind == REGIONAL_REGISTRIES {
+            true => self.namespaces(),
+            false => vec![ObjectRef::new(delta.key.namespace.clone(), "")],
         }
-        self.stores
-            .refs_in(&project_namespace(&delta.key.name))
-            .cloned()
-            .collect()
+    }
+
+    /// Returns a change for each namespace that has tenants or allowances.
+    fn namespaces(&self) -> Vec<ObjectRef> {
+        let mut all = BTreeSet::from_iter(self.stores.iter().map(|(key, _)| key.namespace.clone()));
+        all.extend(
+            [ACTIVE, COMPUTE]
+                .map(|source| self.allowances.namespaces(source))
+                .concat(),
+        );
+        all.into_iter().map(|namespace| ObjectRef::new(namespace, "")).collect()
+    }
+
+    fn is_counted_by(&self, registry: Option<u32>, key: &ObjectRef) -> bool {
+        is_reconciled_by(self.groups.object(key).and_then(|group| group.1), registry)
     }
 
     fn apply_account(&mut self, delta: &Delta) -> Option<ObjectRef> {
@@ -102,13 +145,18 @@ impl Cache for QuotaCache {
         Handlers::<Self>::default()
             .on(PROJECTS, Self::apply_project)
             .on(QUOTA_ACCOUNTS, Self::apply_account)
-            .on(VIRTUAL_CLUSTER_INSTANCES, |c, delta| {
-                c.policies.summarize(delta, TenantPolicy::of).then(|| delta.key.clone())
+            .on(VIRTUAL_CLUSTER_INSTANCES, Self::apply_instance)
+            .on(SPACE_INSTANCES, |_, delta| {
+                [ObjectRef::new(delta.key.namespace.clone(), "")]
             })
+            .on(ALLOWANCE_GRANTS, Self::apply_allowance)
+            .on(ALLOWANCE_REPORTS, Self::apply_allowance)
+            .on(REGIONAL_REGISTRIES, Self::apply_allowance)
             .on(TENANT_STORES, |c, delta| {
-                c.groups.summarize(delta, |store: &TenantStore| store.spec.group_id());
+                let group = |store: &TenantStore| (store.spec.group_id(), store.spec.delegation);
+                let has_moved = c.groups.summarize(delta, group);
                 let id = |store: &TenantStore| store.spec.tenant.clone();
-                c.stores.summarize(delta, id).then(|| delta.key.clone())
+                (c.stores.summarize(delta, id) || has_moved).then(|| delta.key.clone())
             })
     }
 
@@ -118,21 +166,28 @@ impl Cache for QuotaCache {
     }
 }
 
-/// Registers the controller, and the watches that tell it when to count.
+/// Registers the controllers, and the watches that tell when to count.
 pub fn register(manager: &mut Manager) {
     let cache = manager.cache(QuotaCache::default());
     manager.on_fleet_lease(move |tenure| {
-        tenure.run(&cache, QuotaController(Table::default()));
+        let registry = registry_of(&tenure.ctx.objects);
+        tenure.run(&cache, QuotaController(Table::default(), registry));
+        tenure.run(&cache, allowances::AllowanceController(registry));
         let (cache, ctx, cancel) = (Arc::clone(&cache), tenure.ctx.clone(), tenure.cancel.clone());
         tenure.spawn("quota watches", async move {
-            let watches = watch_key_spaces(&cache, ctx.tenants.as_ref(), ctx.clock.as_ref());
+            let watches = watch_key_spaces(&cache, registry, ctx.tenants.as_ref(), ctx.clock.as_ref());
             cancel.run_until_cancelled(watches).await;
         });
     });
 }
 
 /// Watches the key space of every account, and marks the account in the cache when it is out of date.
-async fn watch_key_spaces(cache: &Arc<SharedCache<QuotaCache>>, tenants: &dyn KeySpaces, clock: &dyn Clock) {
+async fn watch_key_spaces(
+    cache: &Arc<SharedCache<QuotaCache>>,
+    registry: Option<u32>,
+    tenants: &dyn KeySpaces,
+    clock: &dyn Clock,
+) {
     let readers = &Semaphore::new(MAX_READERS);
     let mut changes = cache.subscribe();
     let mut watched: BTreeMap<ObjectRef, (i64, AbortHandle)> = BTreeMap::new();
@@ -141,6 +196,7 @@ async fn watch_key_spaces(cache: &Arc<SharedCache<QuotaCache>>, tenants: &dyn Ke
     loop {
         for key in std::mem::take(&mut changed) {
             let account = cache.read(|cache| cache.accounts.object(&key).cloned());
+            let account = account.filter(|_| cache.read(|cache| cache.is_counted_by(registry, &key)));
             if watched.get(&key).map(|(fence, _)| *fence) == account.as_ref().map(|account| account.fence) {
                 continue;
             }
@@ -178,8 +234,8 @@ async fn watch_key_spaces(cache: &Arc<SharedCache<QuotaCache>>, tenants: &dyn Ke
     }
 }
 
-/// Reconciler that counts the usage of tenant clusters.
-struct QuotaController(Table<Turns>);
+/// Reconciler that counts the usage of the tenant clusters of one registry.
+struct QuotaController(Table<Turns>, Option<u32>);
 
 /// Limits the counts in one store group, so that a group without quorum delays no other.
 struct Turns(Semaphore);
@@ -212,6 +268,7 @@ impl Reconciler for QuotaController {
     fn plan(&self, cache: &QuotaCache, key: &ObjectRef, now: Timestamp) -> Plan<Self::Step> {
         let limited = cache.limited(key);
         let reason = match cache.accounts.object(key) {
+            _ if !cache.is_counted_by(self.1, key) => return Plan::converged(),
             None if cache.accounts.is_unreadable(key) => "the account cannot be decoded",
             None if limited.is_empty() => return Plan::converged(),
             None => "the tenant is not counted yet",
@@ -228,7 +285,10 @@ impl Reconciler for QuotaController {
                 expiry => return Plan::converged().with_requeue(expiry),
             },
         };
-        Plan::one(reason, (key.clone(), cache.groups.object(key).copied().unwrap_or(0)))
+        Plan::one(
+            reason,
+            (key.clone(), cache.groups.object(key).map_or(0, |group| group.0)),
+        )
     }
 
     async fn step(&self, ctx: &StepCtx, step: &Self::Step) -> Result<StepOutcome, StepError> {

@@ -8,9 +8,11 @@ use crate::usage::{needs_value, resources_for, usage};
 use bytes::Bytes;
 use hanse_api::access::quota::{Account, Amounts, add};
 use hanse_api::fleet::TenantStore;
+use hanse_api::fleet::delegation::is_reconciled_by;
 use hanse_api::kinds::{QUOTA_ACCOUNTS, TENANT_STORES};
 use hanse_api::quantity::Quantity;
 use hanse_api::{Reason, json};
+use hanse_controller::allowances::registry_of;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use hanse_state::pb::{self, compare, request_op::Request};
 use hanse_state::{Access, KeySpaces, StoreError, keys};
@@ -102,6 +104,7 @@ pub(crate) async fn measure(
 }
 
 /// The result of [`count`].
+#[derive(Default)]
 pub(crate) struct Count {
     /// The transaction that stores the result. It is empty if a later count was stored in the meantime.
     pub(crate) ops: Vec<Op>,
@@ -126,7 +129,7 @@ impl Count {
 }
 
 /// Counts the usage of a tenant cluster, or removes its account if it has no key space or no compute quota. Any server
-/// may do this at any time.
+/// may do this at any time. It does nothing if another registry is in charge of the tenant.
 pub(crate) async fn count(
     objects: &Objects,
     tenants: &dyn KeySpaces,
@@ -139,6 +142,9 @@ pub(crate) async fn count(
         .as_ref()
         .and_then(|store| json::from_slice::<TenantStore>(&store.value).ok());
     let spec = decoded.map(|store| store.spec);
+    if !is_reconciled_by(spec.as_ref().and_then(|spec| spec.delegation), registry_of(objects)) {
+        return Ok(Count::default());
+    }
     let mut ops = vec![unchanged(store_key, store.as_ref())];
     // During a restore, the tenant is charged for the objects that it is about to have.
     let access = spec

@@ -1,7 +1,7 @@
 //! Grants the host namespaces of vClusters and spaces their limits, and charges their projects for what they use.
 
 use crate::instances::{busy, busy_if_conflict};
-use crate::ledger::{Instance, Ledger, TenantPolicy, load_quotas, put_account};
+use crate::ledger::{Instance, Ledger, TenantPolicy, in_charge, load_quotas, put_account};
 use bytes::Bytes;
 use futures::StreamExt;
 use hanse_api::access::quota::host::{Grant, HostRequests, HostUsage, is_enforced};
@@ -119,7 +119,11 @@ impl Hosted {
             InstanceKind::Tenant => self.for_tenant(&inputs, &own, self.count_pods(tenants).await?)?,
             InstanceKind::Space => self.for_space(&inputs, &stored)?,
         };
-        if !ops.is_empty() {
+        if self.kind == InstanceKind::Tenant {
+            let same_registry = in_charge(objects, &self.namespace, &self.name).await?;
+            ops.push(same_registry.ok_or_else(|| busy("another registry is in charge of it"))?);
+        }
+        if ops.iter().any(Op::is_write) {
             ops.push(same_quotas);
             objects.commit(ops).await?;
         }
@@ -157,14 +161,16 @@ impl Hosted {
         let lends = usage.pods.is_some_and(|synced| synced < pods) && ledger.uncounted(&limits.names()).is_empty();
         let (others, mut granted) = (ledger.others(&self.name), account.admitted());
         granted.retain(|name, _| is_enforced(name));
+        let (part, holding) = (ledger.share(limits), account.holding());
         for (name, limit) in &mut granted {
             if lends {
                 let wanted = limit.plus(amount(&usage.pod_overhead, base_name(name)).times(pods));
+                let wanted = wanted.min(part.available(limits, &holding, name));
                 *limit = wanted.min(available(limits, &others, &account.owner, name)).max(*limit);
             }
             *limit = own.get(name).copied().unwrap_or(Quantity::MAX).min(*limit);
         }
-        let grows = !growth(&account.holding().amounts, &granted).is_empty();
+        let grows = !growth(&holding.amounts, &granted).is_empty();
         let (share, mut ops) = (account.host.next(usage, granted, *revision), Vec::new());
         if share != account.host {
             account.host = share;

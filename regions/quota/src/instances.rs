@@ -6,15 +6,19 @@
 
 use crate::count::{FENCE_KEY, UNFENCED, measure, read};
 use crate::ledger::{Instance, Ledger, decode_tenant_id, load_quotas, put_account, unchanged};
+use crate::share::{ACTIVE, MAX_WAIT, RETRY_INTERVAL, Share, demand};
 use crate::table::Table;
 use async_trait::async_trait;
 use bytes::Bytes;
-use hanse_api::access::quota::{Account, Exceeded, Holder, Holding, Limits, check, growth};
+use hanse_api::access::quota::allowance::Demand;
+use hanse_api::access::quota::{Account, Holder, Holding, Limits, Quotas, check, growth};
 use hanse_api::kinds::{
     KindName, QUOTA_ACCOUNTS, QUOTA_GUARDS, SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::project_of_namespace;
-use hanse_api::{Reason, Status};
+use hanse_api::{Reason, Status, Timestamp};
+use hanse_controller::allowances::Allowances;
+use hanse_runtime::clock::{Clock, SharedClock};
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_runtime::metrics::{IntCounter, Registry, counter, register};
 use hanse_state::objects::{CommitHook, Conflict, ObjectError, ObjectKey, Objects, Op, retry_on_conflict};
@@ -48,7 +52,7 @@ impl Change<'_> {
         self.changes_owner() || self.before.as_ref().is_none_or(grows)
     }
 
-    fn forbidden(&self, exceeded: &Exceeded) -> ObjectError {
+    fn forbidden(&self, exceeded: &impl ToString) -> ObjectError {
         let ObjectKey { kind, name, .. } = self.key;
         let status = Status::forbidden(kind.group, kind.plural, name, &exceeded.to_string());
         ObjectError::Rejected(Box::new(status))
@@ -65,6 +69,68 @@ impl Change<'_> {
     }
 }
 
+/// One attempt to admit a transaction.
+struct Attempt<'a> {
+    objects: &'a Objects,
+    now: Timestamp,
+    /// Set if it has failed for lack of an allowance, which may yet arrive.
+    is_short: bool,
+}
+
+impl Attempt<'_> {
+    /// Checks a change against this registry's part of `limits`, and asks for more if that is too small.
+    async fn take(&mut self, share: &mut Share, limits: &Limits, change: &Change<'_>) -> Result<(), ObjectError> {
+        let before = change.before.clone().unwrap_or_default();
+        match share.take(&change.limits(limits), &before, &change.after, self.now) {
+            Err(shortage) if !self.objects.is_dry_run() => {
+                share.ask(self.objects, self.now).await?;
+                self.is_short = !shortage.is_final;
+                Err(change.forbidden(&shortage.message))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The tenant clusters and spaces of one project.
+pub(crate) struct Census {
+    guard: ObjectKey,
+    /// Revision of the guard.
+    revision: Option<i64>,
+    instances: BTreeMap<(KindName, String), Instance>,
+    pub(crate) allowances: Allowances,
+}
+
+impl Census {
+    pub(crate) async fn load(objects: &Objects, namespace: &str) -> Result<Self, ObjectError> {
+        let project = project_of_namespace(namespace).unwrap_or(namespace);
+        let guard = ObjectKey::new(&QUOTA_GUARDS, "", format!("{GUARD_PREFIX}{project}"));
+        let revision = objects.get_local(&guard).await?.map(|stored| stored.revision);
+        let allowances = Allowances::load(objects, namespace, ACTIVE).await?;
+        let mut instances = BTreeMap::new();
+        for kind in INSTANCE_KINDS {
+            let listed = Instance::list(objects, &kind, namespace).await?.into_iter();
+            instances.extend(listed.map(|(name, instance)| ((kind, name), instance)));
+        }
+        Ok(Self {
+            guard,
+            revision,
+            instances,
+            allowances,
+        })
+    }
+
+    pub(crate) fn demand(&self, limits: &Limits) -> Demand {
+        demand(limits, self.instances.iter().map(|((_, name), one)| one.consumer(name)))
+    }
+
+    /// Returns the precondition that no growth has been admitted since.
+    pub(crate) fn unchanged(&self) -> Op {
+        let (key, revision) = (self.guard.clone(), self.revision.unwrap_or(0));
+        Op::Require { key, revision }
+    }
+}
+
 /// Returns the project that the guard object with this name belongs to. The guard can be deleted with the project.
 pub fn guarded_project(guard: &str) -> Option<&str> {
     guard.strip_prefix(GUARD_PREFIX)
@@ -72,11 +138,43 @@ pub fn guarded_project(guard: &str) -> Option<&str> {
 
 /// Checks the instance quotas for `ops`, which may create, wake or change tenant clusters. Returns operations to append
 /// to the same transaction. They fail if another write has used the quota in the meantime; the caller then tries again.
+/// If another registry has the free part of a quota, this waits up to 5 seconds for it.
 ///
 /// # Errors
 ///
 /// Returns [`ObjectError::Rejected`] with a 403 status if a quota would be exceeded, or the error of the store.
-pub async fn admit(objects: &Objects, ops: &[Op]) -> Result<Vec<Op>, ObjectError> {
+pub async fn admit(objects: &Objects, clock: &dyn Clock, ops: &[Op]) -> Result<Vec<Op>, ObjectError> {
+    admit_with(objects, clock, ops, None).await
+}
+
+/// Admits like [`admit`]. With a `hook`, it also checks restores.
+async fn admit_with(
+    objects: &Objects,
+    clock: &dyn Clock,
+    ops: &[Op],
+    hook: Option<&InstanceQuotas>,
+) -> Result<Vec<Op>, ObjectError> {
+    let deadline = clock.mono() + MAX_WAIT;
+    loop {
+        let (now, is_short) = (clock.wall(), false);
+        let mut attempt = Attempt { objects, now, is_short };
+        let admitting = async {
+            let mut extra = admit_changes(&mut attempt, ops).await?;
+            if let Some(hook) = hook {
+                extra.extend(admit_restore(&mut attempt, hook.tenants.as_ref(), ops).await?);
+            }
+            Ok::<_, ObjectError>(extra)
+        };
+        let result = Box::pin(admitting).await;
+        if !attempt.is_short || clock.mono() >= deadline {
+            return result;
+        }
+        clock.sleep(RETRY_INTERVAL).await;
+    }
+}
+
+async fn admit_changes(attempt: &mut Attempt<'_>, ops: &[Op]) -> Result<Vec<Op>, ObjectError> {
+    let objects = attempt.objects;
     let mut by_namespace: BTreeMap<&str, Vec<Change<'_>>> = BTreeMap::new();
     for op in ops.iter().filter(|op| INSTANCE_KINDS.contains(&op.key().kind)) {
         let (key, value, expected) = match op {
@@ -107,47 +205,50 @@ pub async fn admit(objects: &Objects, ops: &[Op]) -> Result<Vec<Op>, ObjectError
         let revision = objects.revision().await?;
         let (quotas, same_quotas) = load_quotas(objects, namespace).await?;
         extra.push(same_quotas);
-        extra.extend(check_instances(objects, namespace, &quotas.instance_limits(), &changes).await?);
-        extra.extend(check_spaces(objects, namespace, revision, &quotas.compute_limits(), &changes).await?);
-        extra.extend(move_accounts(objects, namespace, revision, &quotas.compute_limits(), &changes).await?);
+        extra.extend(check_instances(attempt, namespace, &quotas, &changes).await?);
+        extra.extend(check_spaces(attempt, namespace, revision, &quotas.compute_limits(), &changes).await?);
+        extra.extend(move_accounts(attempt, namespace, revision, &quotas.compute_limits(), &changes).await?);
     }
     Ok(extra)
 }
 
 /// Checks the number of tenant clusters, and returns the write to the project's guard.
 async fn check_instances(
-    objects: &Objects,
+    attempt: &mut Attempt<'_>,
     namespace: &str,
-    limits: &Limits,
+    quotas: &Quotas,
     changes: &[Change<'_>],
-) -> Result<Option<Op>, ObjectError> {
-    let Some(project) = project_of_namespace(namespace).filter(|_| !limits.is_empty()) else {
-        return Ok(None);
-    };
-    let guard = ObjectKey::new(&QUOTA_GUARDS, "", format!("{GUARD_PREFIX}{project}"));
-    let revision = objects.get_local(&guard).await?.map(|stored| stored.revision);
-    let mut holdings = BTreeMap::new();
-    for kind in INSTANCE_KINDS {
-        let instances = Instance::list(objects, &kind, namespace).await?.into_iter();
-        holdings.extend(instances.map(|(name, instance)| ((kind, name), instance.holding)));
+) -> Result<Vec<Op>, ObjectError> {
+    let (limits, active) = (&quotas.instance_limits(), &quotas.active_limits());
+    if limits.is_empty() || project_of_namespace(namespace).is_none() {
+        return Ok(Vec::new());
     }
+    let census = Census::load(attempt.objects, namespace).await?;
+    let mut share = Share::new(&census.allowances, || census.demand(active));
+    let mut holdings = BTreeMap::from_iter(census.instances.into_iter().map(|(key, one)| (key, one.holding)));
     for change in changes {
         let key = (change.key.kind, change.key.name.clone());
         holdings.remove(&key);
         let before = change.before.clone().unwrap_or_default();
         check(&change.limits(limits), holdings.values(), &before, &change.after)
             .map_err(|exceeded| change.forbidden(&exceeded))?;
+        attempt.take(&mut share, active, change).await?;
         holdings.insert(key, change.after.clone());
     }
-    if planted(Bug::QuotaRace) {
-        return Ok(None);
+    let mut ops = census.allowances.guards();
+    if !planted(Bug::QuotaRace) {
+        ops.push(Op::put(
+            census.guard,
+            &serde_json::json!({ "spec": {} }),
+            census.revision,
+        )?);
     }
-    Ok(Some(Op::put(guard, &serde_json::json!({ "spec": {} }), revision)?))
+    Ok(ops)
 }
 
 /// Checks the compute quota that spaces reserve, and returns the preconditions that no other usage has grown.
 async fn check_spaces(
-    objects: &Objects,
+    attempt: &mut Attempt<'_>,
     namespace: &str,
     revision: i64,
     limits: &Limits,
@@ -157,7 +258,8 @@ async fn check_spaces(
     if limits.is_empty() || spaces.is_empty() {
         return Ok(Vec::new());
     }
-    let mut ledger = Ledger::load(objects, namespace, revision).await?;
+    let mut ledger = Ledger::load(attempt.objects, namespace, revision).await?;
+    let mut share = ledger.share(limits);
     if let Some(tenant) = ledger.uncounted(&limits.names()).first() {
         return Err(busy(&format!(
             "the usage of tenant cluster {tenant} is not counted yet"
@@ -168,17 +270,15 @@ async fn check_spaces(
         let (others, before) = (ledger.others(""), change.before.clone().unwrap_or_default());
         check(&change.limits(limits), others.iter(), &before, &change.after)
             .map_err(|exceeded| change.forbidden(&exceeded))?;
-        let (cluster, holding, held) = (String::new(), change.after.clone(), BTreeMap::new());
-        ledger
-            .spaces
-            .insert(change.key.name.clone(), Instance { cluster, holding, held });
+        attempt.take(&mut share, limits, change).await?;
+        ledger.spaces.entry(change.key.name.clone()).or_default().holding = change.after.clone();
     }
-    Ok(ledger.guards.to_vec())
+    Ok(ledger.guards)
 }
 
 /// Charges the compute usage of tenant clusters to their new owners, if it fits their quotas.
 async fn move_accounts(
-    objects: &Objects,
+    attempt: &mut Attempt<'_>,
     namespace: &str,
     revision: i64,
     limits: &Limits,
@@ -191,8 +291,9 @@ async fn move_accounts(
     if moves.is_empty() {
         return Ok(Vec::new());
     }
-    let mut ledger = Ledger::load(objects, namespace, revision).await?;
-    let mut ops = ledger.guards.to_vec();
+    let mut ledger = Ledger::load(attempt.objects, namespace, revision).await?;
+    let mut share = ledger.share(limits);
+    let mut ops = ledger.guards.clone();
     for change in moves {
         let (name, limits) = (&change.key.name, change.limits(limits));
         if !limits.user.is_empty()
@@ -209,6 +310,10 @@ async fn move_accounts(
         let before = account.holding();
         account.owner = change.after.owner.clone();
         check(&limits, others.iter(), &before, &account.holding()).map_err(|exceeded| change.forbidden(&exceeded))?;
+        let (key, before, after) = (change.key, Some(before), account.holding());
+        attempt
+            .take(&mut share, &limits, &Change { key, before, after })
+            .await?;
         let key = ObjectKey::new(&QUOTA_ACCOUNTS, namespace, name);
         ops.push(put_account(key, account, Some(*written))?);
     }
@@ -217,7 +322,8 @@ async fn move_accounts(
 
 /// Checks the compute quotas if `ops` restore a deleted tenant cluster, whose key space still holds its pods.
 /// Returns the operations that charge them. No host can write to that key space before the restore has committed.
-async fn admit_restore(objects: &Objects, tenants: &dyn KeySpaces, ops: &[Op]) -> Result<Vec<Op>, ObjectError> {
+async fn admit_restore(attempt: &mut Attempt<'_>, tenants: &dyn KeySpaces, ops: &[Op]) -> Result<Vec<Op>, ObjectError> {
+    let objects = attempt.objects;
     let (Some((key, instance)), Some((_, store))) =
         (created(ops, VIRTUAL_CLUSTER_INSTANCES), created(ops, TENANT_STORES))
     else {
@@ -254,6 +360,7 @@ async fn admit_restore(objects: &Objects, tenants: &dyn KeySpaces, ops: &[Op]) -
         &change.after,
     )
     .map_err(|exceeded| change.forbidden(&exceeded))?;
+    attempt.take(&mut ledger.share(&limits), &limits, &change).await?;
     let key = ObjectKey::new(&QUOTA_ACCOUNTS, &key.namespace, &key.name);
     let written = objects.get_local(&key).await?.map(|stored| stored.revision);
     let mut extra = vec![same_quotas, put_account(key, &account, written)?];
@@ -284,19 +391,21 @@ pub(crate) fn busy_if_conflict(problem: &str) -> impl FnOnce(ObjectError) -> Obj
 /// # Errors
 ///
 /// Returns the errors of [`admit`] and of the commit.
-pub async fn commit(objects: &Objects, ops: Vec<Op>) -> Result<i64, ObjectError> {
-    commit_in_turn(objects, ops, None).await
+pub async fn commit(objects: &Objects, clock: &dyn Clock, ops: Vec<Op>) -> Result<i64, ObjectError> {
+    commit_in_turn(objects, clock, ops, None).await
 }
 
 /// Commits like [`commit`]. With a `hook`, it also checks restores, and waits for the project's lock after a conflict,
 /// so that a burst of requests to one server does not keep conflicting.
-async fn commit_in_turn(objects: &Objects, ops: Vec<Op>, hook: Option<&InstanceQuotas>) -> Result<i64, ObjectError> {
+async fn commit_in_turn(
+    objects: &Objects,
+    clock: &dyn Clock,
+    ops: Vec<Op>,
+    hook: Option<&InstanceQuotas>,
+) -> Result<i64, ObjectError> {
     let turn = tokio::sync::OnceCell::new();
     let committing = retry_on_conflict(|| async {
-        let mut extra = admit(objects, &ops).await?;
-        if let Some(hook) = hook {
-            extra.extend(Box::pin(admit_restore(objects, hook.tenants.as_ref(), &ops)).await?);
-        }
+        let extra = admit_with(objects, clock, &ops, hook).await?;
         let conflict = match objects.commit(ops.iter().cloned().chain(extra).collect()).await {
             Err(conflict @ ObjectError::PreconditionFailed { index, .. }) if index >= ops.len() => conflict,
             // The caller's own conflicts are not retried.
@@ -317,16 +426,18 @@ async fn commit_in_turn(objects: &Objects, ops: Vec<Op>, hook: Option<&InstanceQ
 /// The commit hook that enforces instance quotas for all requests to one server.
 pub struct InstanceQuotas {
     tenants: Arc<dyn KeySpaces>,
+    clock: SharedClock,
     turns: Table<tokio::sync::Mutex<()>>,
     rejections: IntCounter,
 }
 
 impl InstanceQuotas {
     /// Creates the hook and registers its metric. `tenants` is the store of the tenant group.
-    pub fn new(tenants: Arc<dyn KeySpaces>, metrics: &Registry) -> Self {
+    pub fn new(tenants: Arc<dyn KeySpaces>, clock: SharedClock, metrics: &Registry) -> Self {
         let help = "Changes of tenant clusters that were rejected because of a project's quota.";
         Self {
             tenants,
+            clock,
             turns: Table::default(),
             rejections: register(metrics, counter("hanse_quota_instance_rejections_total", help)),
         }
@@ -336,7 +447,7 @@ impl InstanceQuotas {
 #[async_trait]
 impl CommitHook for InstanceQuotas {
     async fn commit(&self, objects: Objects, ops: Vec<Op>) -> Result<i64, ObjectError> {
-        let result = commit_in_turn(&objects, ops, Some(self)).await;
+        let result = commit_in_turn(&objects, self.clock.as_ref(), ops, Some(self)).await;
         if matches!(&result, Err(ObjectError::Rejected(status)) if status.reason == Reason::Forbidden) {
             self.rejections.inc();
         }

@@ -1,17 +1,22 @@
-//! Reads quotas, tenant clusters and accounts from the local replica of the management group.
+//! Reads quotas, tenant clusters and accounts from the local replica of a registry.
 
+use crate::share::{COMPUTE, Share, demand};
 use hanse_api::access::Owner;
+use hanse_api::access::quota::allowance::Demand;
 use hanse_api::access::quota::host::HostShare;
 use hanse_api::access::quota::{
-    Account, Amounts, Holding, QuotaAccount, Quotas, instance_amounts, parse_compute_limits, raise,
+    Account, Amounts, Holding, Limits, QuotaAccount, Quotas, instance_amounts, parse_compute_limits, raise,
 };
 use hanse_api::fleet::TenantStore;
+use hanse_api::fleet::delegation::Delegation;
 use hanse_api::kinds::{KindName, PROJECTS, QUOTA_ACCOUNTS, SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
+use hanse_api::quantity::Quantity;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::virtual_cluster_instance::SleepStatus;
 use hanse_api::tenants::{ClusterRef, InstanceKind, TemplateRef, VciStatus, VirtualClusterInstance};
 use hanse_api::{Reason, Status, json};
+use hanse_controller::allowances::{Allowances, registry_of};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
 use hanse_state::{Access, keys, pb};
 use serde::{Deserialize, Serialize};
@@ -83,6 +88,33 @@ struct InstanceStatusFields {
     reserved_quota: Amounts,
     #[serde(rename = "hostQuota")]
     host_quota: HostShare,
+    store: StoreFields,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StoreFields {
+    delegation: Option<Delegation>,
+}
+
+/// Returns the ID under which a region reports a tenant. The management group admits changes of the `owner` and of the
+/// `version` from its own part of the quota, so the region's report must not cover them before it has seen them.
+fn consumer_id(name: &str, delegation: Option<Delegation>, owner: &Owner, version: &str) -> String {
+    let Owner { user, team } = owner;
+    delegation.map_or_else(String::new, |d| {
+        format!("{name}/{}/{user}/{team}/{version}", d.since.as_millis())
+    })
+}
+
+/// Returns the precondition that the registry `objects` is still in charge of a tenant, or `None` if it is not.
+pub(crate) async fn in_charge(objects: &Objects, namespace: &str, name: &str) -> Result<Option<Op>, ObjectError> {
+    let key = ObjectKey::new(&TENANT_STORES, namespace, name);
+    let found = objects.get_local(&key).await?;
+    let store = found
+        .as_ref()
+        .and_then(|found| json::from_slice::<TenantStore>(&found.value).ok());
+    let is_in_charge = store.unwrap_or_default().spec.is_reconciled_by(registry_of(objects));
+    Ok(is_in_charge.then(|| unchanged(key, found.as_ref())))
 }
 
 #[derive(Default, Deserialize)]
@@ -92,11 +124,15 @@ struct PlacementFields {
 }
 
 /// A tenant cluster or a space, as instance quotas see it. The amounts of a space include its reserved compute quota.
+#[derive(Default)]
 pub(crate) struct Instance {
     pub(crate) cluster: String,
     pub(crate) holding: Holding,
     /// What a space holds in its host cluster.
     pub(crate) held: Amounts,
+    pub(crate) delegation: Option<Delegation>,
+    /// Its template, and the time of its last wake.
+    pub(crate) version: String,
 }
 
 impl Instance {
@@ -104,7 +140,7 @@ impl Instance {
     pub(crate) fn decode(value: &[u8]) -> Self {
         let InstanceFields { kind, spec, status } = json::from_slice(value).unwrap_or_default();
         let (resource, mut amounts) = (InstanceKind::named(&kind).instances().plural, status.reserved_quota);
-        let held = status.host_quota.held;
+        let (held, delegation) = (status.host_quota.held, status.store.delegation);
         raise(&mut amounts, &held);
         let placed = Some(status.placement.cluster).filter(|cluster| !cluster.is_empty());
         let status = VciStatus {
@@ -112,17 +148,33 @@ impl Instance {
             ..VciStatus::default()
         };
         let template = spec.template_ref.as_ref().map(|reference| reference.name.as_str());
-        amounts.extend(instance_amounts(
-            resource,
-            !status.is_asleep(),
-            template.filter(|name| !name.is_empty()),
-        ));
+        let template = template.filter(|name| !name.is_empty());
+        amounts.extend(
+            instance_amounts(resource, true, template)
+                .into_keys()
+                .map(|name| (name, Quantity::ZERO)),
+        );
+        amounts.extend(instance_amounts(resource, !status.is_asleep(), template));
+        let woken = status.sleep.last_wake.map_or(0, |wake| wake.time.as_millis());
+        let version = format!("{}/{woken}", template.unwrap_or_default());
         let holding = Holding {
             owner: spec.owner.unwrap_or_default(),
             amounts,
         };
         let cluster = placed.unwrap_or(spec.cluster_ref.cluster);
-        Self { cluster, holding, held }
+        Self {
+            cluster,
+            holding,
+            held,
+            delegation,
+            version,
+        }
+    }
+
+    /// Returns its ID in allowances, and its usage.
+    pub(crate) fn consumer(&self, name: &str) -> (String, Holding) {
+        let id = consumer_id(name, self.delegation, &self.holding.owner, &self.version);
+        (id, self.holding.clone())
     }
 
     /// Returns what a space can use in its host cluster. Before its first grant, that is its reservation.
@@ -201,7 +253,9 @@ pub(crate) struct Ledger {
     /// Accounts and their revisions, by the name of the tenant cluster. `None` if the tenant was not counted yet.
     pub(crate) accounts: BTreeMap<String, Option<(Account, i64)>>,
     /// Preconditions that the ledger has not grown.
-    pub(crate) guards: [Op; 3],
+    pub(crate) guards: Vec<Op>,
+    pub(crate) allowances: Allowances,
+    delegations: BTreeMap<String, Delegation>,
     /// The project's spaces, by name.
     pub(crate) spaces: BTreeMap<String, Instance>,
 }
@@ -209,7 +263,8 @@ pub(crate) struct Ledger {
 impl Ledger {
     /// Reads the ledger. This server must have applied `revision`.
     pub(crate) async fn load(objects: &Objects, namespace: &str, revision: i64) -> Result<Self, ObjectError> {
-        let mut stored = BTreeMap::new();
+        let allowances = Allowances::load(objects, namespace, COMPUTE).await?;
+        let mut stored = BTreeMap::<String, (Account, i64)>::new();
         let mut pages = objects.pager(&QUOTA_ACCOUNTS, Some(namespace)).local();
         while let Some(list) = pages.next().await? {
             for account in list.items {
@@ -224,7 +279,24 @@ impl Ledger {
             serializable: true,
             ..Default::default()
         };
-        let mut accounts = BTreeMap::new();
+        let (mut accounts, mut delegations) = (BTreeMap::new(), BTreeMap::new());
+        if !allowances.is_undivided() {
+            let stores = objects.api::<TenantStore>().within(namespace).local();
+            let scan = stores.scan(|store| {
+                if let Ok(store) = store
+                    && let Some(delegation) = store.spec.delegation
+                {
+                    // Copies arrive in any order, so their revisions say nothing.
+                    let account = stored
+                        .remove(&store.key.name)
+                        .filter(|(a, _)| a.tenant == store.spec.tenant);
+                    accounts.insert(store.key.name.clone(), account);
+                    delegations.insert(store.key.name, delegation);
+                }
+                Ok(())
+            });
+            scan.await?;
+        }
         for store in objects.store().range(&Access::registry(), request).await?.kvs {
             let Some((_, name)) = keys::split_object_key(&TENANT_STORES, &store.key) else {
                 continue;
@@ -233,19 +305,39 @@ impl Ledger {
             let account = stored
                 .remove(name)
                 .filter(|(_, written)| *written >= store.create_revision);
-            accounts.insert(name.to_owned(), account);
+            accounts.entry(name.to_owned()).or_insert(account);
         }
         let spaces = Instance::list(objects, &SPACE_INSTANCES, namespace).await?;
-        let guards = [
+        let mut guards = vec![
             Op::none_modified_since(&SPACE_INSTANCES, namespace, revision),
             Op::none_modified_since(&QUOTA_ACCOUNTS, namespace, revision),
             Op::none_created_since(&TENANT_STORES, namespace, revision),
         ];
+        guards.extend(allowances.guards());
         Ok(Self {
             accounts,
             guards,
+            allowances,
+            delegations,
             spaces,
         })
+    }
+
+    /// Returns the usage of all tenants and spaces, as allowances see it.
+    pub(crate) fn demand(&self, limits: &Limits) -> Demand {
+        let tenants = self.accounts.iter().filter_map(|(name, account)| {
+            let (holding, delegation) = (account.as_ref()?.0.holding(), self.delegations.get(name).copied());
+            Some((consumer_id(name, delegation, &holding.owner, ""), holding))
+        });
+        demand(
+            limits,
+            tenants.chain(self.spaces.iter().map(|(name, space)| space.consumer(name))),
+        )
+    }
+
+    /// Returns this registry's part of `limits`.
+    pub(crate) fn share(&self, limits: &Limits) -> Share {
+        Share::new(&self.allowances, || self.demand(limits))
     }
 
     /// Returns the tenants for which any of `names` is not counted.

@@ -2,11 +2,11 @@
 //!
 //! - `instances`: checks the number of tenant clusters in the transaction that changes it.
 //! - `store`: the [`QuotaStore`], through which tenants write. It admits growth only with a reservation.
-//! - `reserve`: makes reservations in the management group.
+//! - `reserve`: makes reservations in the tenant's registry; `share`: that registry's part of the quotas.
 //! - `count`: counts a tenant's usage in its key space, and voids its reservations.
 //! - `hosts`: grants the limits that host clusters enforce for vClusters and spaces.
 //! - `restore`: checks the objects of a snapshot before they replace those of a tenant.
-//! - `controller`: decides when to count, from the watches in `changes`.
+//! - `controller`: decides when to count, from the watches in `changes`, and adjusts allowances.
 //! - `ledger`: reads quotas and accounts; `usage`, `devices`: what a stored pod, claim or service counts for.
 //! - `requests`: what a tenant's pods request, for metering.
 //! - `status`: the usage that a project's status shows; `table`: per-key state in memory.
@@ -21,6 +21,7 @@ mod ledger;
 mod requests;
 mod reserve;
 mod restore;
+mod share;
 mod status;
 mod store;
 mod table;

@@ -1,19 +1,21 @@
-//! Reserves a tenant's growth in the management group.
+//! Reserves a tenant's growth in the registry that is in charge of it.
 //!
 //! A reservation adds to the tenant's account, in a transaction that fails if any account of the project has changed
 //! since it was read. Concurrent writes of one tenant share a transaction.
 
 use crate::count::{FENCE_KEY, count, read};
-use crate::ledger::{Ledger, TenantPolicy, load_quotas, put_account, rejected};
+use crate::ledger::{Ledger, TenantPolicy, in_charge, load_quotas, put_account, rejected};
+use crate::share::{MAX_WAIT, RETRY_INTERVAL, Share};
 use crate::table::Table;
 use bytes::Bytes;
 use hanse_api::access::quota::{Account, Amounts, Holding, Limits, add, check, check_tenant};
 use hanse_api::kinds::QUOTA_ACCOUNTS;
 use hanse_api::{Reason, Timestamp};
+use hanse_controller::allowances::registry_of;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::metrics::IntCounter;
 use hanse_runtime::rate_limiter::RateLimiter;
-use hanse_state::objects::{ObjectError, ObjectKey, Objects};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use hanse_state::{Access, KeySpaces};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -42,6 +44,8 @@ pub(crate) type Verdict = Result<i64, Denial>;
 pub(crate) enum Denial {
     /// It does not fit.
     Exceeded(String),
+    /// It does not fit the part of the quota that this registry has now.
+    Short(String),
     /// It is not known whether it fits.
     Unknown(String),
 }
@@ -52,6 +56,8 @@ pub(crate) struct Tenant<'a> {
     pub(crate) id: &'a str,
     pub(crate) namespace: &'a str,
     pub(crate) name: &'a str,
+    /// The registry of its store group, if there is one.
+    pub(crate) regional: Option<&'a Objects>,
 }
 
 /// The writes of one tenant that wait for a reservation.
@@ -96,7 +102,7 @@ pub(crate) struct Reserver {
     clock: SharedClock,
     transactions: IntCounter,
     queues: Table<Queue>,
-    /// Orders this server's transactions for each project, which would otherwise conflict.
+    /// Orders this server's transactions for each project and registry, which would otherwise conflict.
     projects: Table<tokio::sync::Mutex<()>>,
 }
 
@@ -119,8 +125,17 @@ impl Reserver {
 
     /// Reserves `growth`, if it fits all quotas of the tenant.
     pub(crate) async fn reserve(&self, tenant: Tenant<'_>, growth: &Amounts) -> Verdict {
-        let reserved = timeout(self.clock.as_ref(), RESERVE_TIMEOUT, self.wait_in_queue(tenant, growth)).await;
-        let problem = "the project's usage is being counted, or the management group is unavailable";
+        let reserving = async {
+            let deadline = self.clock.mono() + MAX_WAIT;
+            loop {
+                match self.wait_in_queue(tenant, growth).await {
+                    Err(Denial::Short(_)) if self.clock.mono() < deadline => self.clock.sleep(RETRY_INTERVAL).await,
+                    verdict => return verdict,
+                }
+            }
+        };
+        let reserved = timeout(self.clock.as_ref(), RESERVE_TIMEOUT, reserving).await;
+        let problem = "the project's usage is being counted, or a region or the management group is unavailable";
         reserved.unwrap_or_else(|_| Err(Denial::Unknown(problem.to_owned())))
     }
 
@@ -168,7 +183,10 @@ impl Reserver {
             if !pause.is_zero() {
                 self.clock.sleep(pause).await;
             }
-            let uncounted = match self.attempt(tenant, growths).await? {
+            let Some((objects, same_registry)) = self.registry(tenant).await? else {
+                continue;
+            };
+            let uncounted = match self.attempt(objects, same_registry, tenant, growths).await? {
                 Attempt::Decided(verdicts) => return Ok(verdicts),
                 Attempt::Conflict => continue,
                 Attempt::Uncounted(names) => names,
@@ -179,7 +197,7 @@ impl Reserver {
                 continue;
             }
             for name in uncounted.iter().take(MAX_COUNTS) {
-                self.count(tenant.namespace, name).await.map_err(|error| {
+                self.count(objects, tenant.namespace, name).await.map_err(|error| {
                     // The error may name an object of another tenant, so it is only logged.
                     tracing::warn!(namespace = tenant.namespace, name, %error, "cannot count a tenant's usage");
                     rejected(
@@ -191,20 +209,37 @@ impl Reserver {
         }
     }
 
-    async fn count(&self, namespace: &str, name: &str) -> Result<(), ObjectError> {
-        let count = count(&self.objects, self.tenants.as_ref(), namespace, name).await?;
-        match self.objects.commit(count.ops.clone()).await {
+    /// Returns the registry that has the tenant's account, and the precondition for that. In a handover, none has.
+    async fn registry<'a>(&'a self, tenant: Tenant<'a>) -> Result<Option<(&'a Objects, Op)>, ObjectError> {
+        for objects in tenant.regional.into_iter().chain([&self.objects]) {
+            if let Some(same) = in_charge(objects, tenant.namespace, tenant.name).await? {
+                return Ok(Some((objects, same)));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn count(&self, objects: &Objects, namespace: &str, name: &str) -> Result<(), ObjectError> {
+        let count = count(objects, self.tenants.as_ref(), namespace, name).await?;
+        match objects.commit(count.ops.clone()).await {
             Ok(_) => Ok(count.finish(self.tenants.as_ref()).await?),
             Err(ObjectError::PreconditionFailed { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    async fn attempt(&self, tenant: Tenant<'_>, growths: &[Amounts]) -> Result<Attempt, ObjectError> {
-        let (objects, Tenant { id, namespace, name }) = (&self.objects, tenant);
+    async fn attempt(
+        &self,
+        objects: &Objects,
+        same_registry: Op,
+        tenant: Tenant<'_>,
+        growths: &[Amounts],
+    ) -> Result<Attempt, ObjectError> {
+        let (id, namespace, name) = (tenant.id, tenant.namespace, tenant.name);
         let (access, key) = (Access::tenant(id), Bytes::from_static(FENCE_KEY));
         let fence = read(self.tenants.as_ref(), &access, key, false).await?.mod_revision;
-        let _turn = self.projects.get(namespace).lock_owned().await;
+        let turns = self.projects.get(&format!("{namespace} {:?}", registry_of(objects)));
+        let _turn = turns.lock().await;
         let revision = objects.revision().await?;
         let (quotas, same_quotas) = load_quotas(objects, namespace).await?;
         let (limits, own_limits) = (
@@ -234,20 +269,21 @@ impl Reserver {
             return Ok(Attempt::Uncounted(uncounted));
         }
         let (others, before, now) = (ledger.others(name), account.clone(), self.clock.wall());
-        let decide = |growth: &Amounts| charge(&mut account, growth, &limits, &own_limits, &others, now);
+        let mut share = ledger.share(&limits);
+        let decide = |growth: &Amounts| charge(&mut account, growth, &limits, &own_limits, &others, &mut share, now);
         let verdicts: Vec<Verdict> = growths.iter().map(decide).collect();
-        if account == before {
-            return Ok(Attempt::Decided(verdicts));
+        if account != before {
+            let key = ObjectKey::new(&QUOTA_ACCOUNTS, namespace, name);
+            let mut ops = vec![put_account(key, &account, Some(written))?, same_quotas, same_registry];
+            ops.extend(ledger.guards.into_iter().filter(|_| !shared.is_empty()));
+            self.transactions.inc();
+            match objects.commit(ops).await {
+                Err(ObjectError::PreconditionFailed { .. }) => return Ok(Attempt::Conflict),
+                result => result?,
+            };
         }
-        let key = ObjectKey::new(&QUOTA_ACCOUNTS, namespace, name);
-        let mut ops = vec![put_account(key, &account, Some(written))?, same_quotas];
-        ops.extend(ledger.guards.into_iter().filter(|_| !shared.is_empty()));
-        self.transactions.inc();
-        match objects.commit(ops).await {
-            Ok(_) => Ok(Attempt::Decided(verdicts)),
-            Err(ObjectError::PreconditionFailed { .. }) => Ok(Attempt::Conflict),
-            Err(error) => Err(error),
-        }
+        share.ask(objects, now).await?;
+        Ok(Attempt::Decided(verdicts))
     }
 }
 
@@ -258,6 +294,7 @@ fn charge(
     limits: &Limits,
     own_limits: &Amounts,
     others: &[Holding],
+    share: &mut Share,
     now: Timestamp,
 ) -> Verdict {
     let mut growth = growth.clone();
@@ -267,6 +304,11 @@ fn charge(
     check_tenant(own_limits, &account.admitted(), &after.admitted())
         .and_then(|()| check(limits, others.iter(), &account.holding(), &after.holding()))
         .map_err(|exceeded| Denial::Exceeded(exceeded.to_string()))?;
+    let taken = share.take(limits, &account.holding(), &after.holding(), now);
+    taken.map_err(|shortage| match shortage.is_final {
+        true => Denial::Exceeded(shortage.message),
+        false => Denial::Short(shortage.message),
+    })?;
     if !growth.is_empty() {
         *account = after;
         account.reserved_since.get_or_insert(now);

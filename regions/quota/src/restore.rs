@@ -2,11 +2,11 @@
 
 use crate::count::{FENCE_KEY, UNFENCED, measure, read};
 use crate::instances::busy;
-use crate::ledger::{Ledger, TenantPolicy, load_quotas, put_account, rejected};
+use crate::ledger::{Ledger, TenantPolicy, in_charge, load_quotas, put_account, rejected};
 use bytes::Bytes;
-use hanse_api::Reason;
 use hanse_api::access::quota::{Account, check, check_tenant};
 use hanse_api::kinds::QUOTA_ACCOUNTS;
+use hanse_api::{Reason, Timestamp};
 use hanse_controller::ObjectRef;
 use hanse_state::objects::{ObjectError, Objects, Op};
 use hanse_state::{Access, KeySpaces};
@@ -17,12 +17,13 @@ use hanse_state::{Access, KeySpaces};
 /// # Errors
 ///
 /// Returns [`ObjectError::Rejected`] with a 403 status if a quota would be exceeded, and with a 429 status while the
-/// project's usage is being counted. Otherwise returns the error of a store.
+/// project's usage is being counted or a region has the quota. Otherwise returns the error of a store.
 pub async fn admit_staged(
     objects: &Objects,
     tenants: &dyn KeySpaces,
     tenant: &ObjectRef,
     staging: &Access,
+    now: Timestamp,
 ) -> Result<Vec<Op>, ObjectError> {
     let ObjectRef { namespace, name } = tenant;
     objects.revision().await?;
@@ -34,6 +35,8 @@ pub async fn admit_staged(
     if names.is_empty() {
         return Ok(vec![same_quotas]);
     }
+    let same_registry = in_charge(objects, namespace, name).await?;
+    let same_registry = same_registry.ok_or_else(|| busy("its region has not handed the tenant cluster back yet"))?;
     // This linearizable read waits until the local replica has all of the staged data.
     read(tenants, staging, Bytes::from_static(FENCE_KEY), false).await?;
     let counted = measure(tenants, staging, &names).await?;
@@ -54,7 +57,13 @@ pub async fn admit_staged(
     check_tenant(&policy.limits, &before.amounts, &after.amounts)
         .and_then(|()| check(&limits, ledger.others(name).iter(), &before, &after))
         .map_err(|exceeded| rejected(Reason::Forbidden, exceeded.to_string()))?;
+    let mut share = ledger.share(&limits);
+    if let Err(shortage) = share.take(&limits, &before, &after, now) {
+        share.ask(objects, now).await?;
+        return Err(rejected(Reason::TooManyRequests, shortage.message));
+    }
     let mut ops = vec![
+        same_registry,
         same_quotas,
         put_account(tenant.key(QUOTA_ACCOUNTS), &account, Some(*written))?,
     ];

@@ -2,10 +2,13 @@
 //! which the authorizer and all controllers watch.
 
 use crate::ledger::{Instance, Ledger, load_quotas};
+use crate::share::{ACTIVE, COMPUTE};
 use hanse_api::access::quota::{Amounts, QuotaStatus, Quotas, add, node_amounts};
+use hanse_api::fleet::Region;
 use hanse_api::kinds::{SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
 use hanse_api::nodes::NodeClaim;
+use hanse_controller::allowances::Allowances;
 use hanse_state::objects::{ObjectError, Objects};
 
 /// Returns the current quotas of the project with this namespace.
@@ -42,6 +45,14 @@ pub async fn project_status(objects: &Objects, project: &str, quotas: &Quotas) -
     let mut status = QuotaStatus::new(quotas, &tenants);
     if !quotas.node_limits().is_empty() {
         status.add_node_usage(quotas, &node_usage(objects, &namespace).await?);
+    }
+    for source in [ACTIVE, COMPUTE, "nodes"] {
+        let allowances = Allowances::load(objects, &namespace, source).await?;
+        let by_region = Vec::from_iter(allowances.by_region());
+        for (name, allowance) in by_region {
+            let region = objects.api::<Region>().local().get_opt(name).await?;
+            status.add_allowance(name, allowance, region.and_then(|region| region.status.cut_off_since));
+        }
     }
     Ok(status)
 }

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::access::quota::{CountedResource, growth};
 use hanse_api::fleet::StoreLimits;
+use hanse_controller::allowances::registry_of;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{IntCounterVec, MetricFamily, Registry, counter, counter_vec, register};
 use hanse_state::mvcc::Machine;
@@ -46,6 +47,7 @@ pub struct QuotaStore {
     inner: Arc<dyn Store>,
     directory: Arc<Directory>,
     reserver: Arc<Reserver>,
+    regional: Option<Objects>,
     rejections: IntCounterVec,
 }
 
@@ -101,7 +103,7 @@ impl QuotaStore {
         clock: SharedClock,
         metrics: &Registry,
     ) -> Self {
-        let help = "Transactions in the management group that reserve compute quota.";
+        let help = "Transactions that reserve compute quota.";
         let reservations = register(metrics, counter("hanse_quota_reservations_total", help));
         let help = "Writes of tenants that were rejected because of a compute quota.";
         let rejections = counter_vec("hanse_quota_compute_rejections_total", help, &["reason"]);
@@ -109,8 +111,16 @@ impl QuotaStore {
             reserver: Arc::new(Reserver::new(objects, tenants, clock, reservations)),
             rejections: register(metrics, rejections),
             inner,
+            regional: None,
             directory: Arc::new(directory),
         }
+    }
+
+    /// Makes the reservations of delegated tenants in the `registry` of this group, if the group is regional.
+    #[must_use]
+    pub fn with_registry(self, registry: Objects) -> Self {
+        let regional = registry_of(&registry).is_some().then_some(registry);
+        Self { regional, ..self }
     }
 
     /// Wraps the store of another group. Both share their reservations and metrics.
@@ -200,6 +210,7 @@ impl QuotaStore {
         {
             growth.retain(|name, _| CountedResource::of_quota(name).is_some());
             let tenant = Tenant {
+                regional: self.regional.as_ref(),
                 id: access.space.tenant(),
                 namespace: &subject.namespace,
                 name: &subject.name,
@@ -210,6 +221,7 @@ impl QuotaStore {
                 .await
                 .map_err(|denial| match denial {
                     Denial::Exceeded(message) => self.deny(write, "exceeded", &message),
+                    Denial::Short(message) => self.deny(write, "allowance", &message),
                     Denial::Unknown(problem) => match self.inner.machine().check_open(access) {
                         // The write is repeated in the key space's next group.
                         Err(error @ StoreError::NotOwner(_)) => error,

@@ -23,6 +23,7 @@ fn simulate(args: &[&str], bug: Option<Bug>) -> Result<String> {
 fn store_is_correct_under_faults() -> Result<()> {
     let summary = simulate(&["--seed=2", "--seeds=3"], None)?;
     ensure!(summary.matches(" 0 moves").count() < 3, summary);
+    ensure!(summary.matches(" 0 regional").count() < 3, summary);
     Ok(())
 }
 
@@ -39,22 +40,27 @@ fn one_seed_gives_one_trace() -> Result<()> {
 
 #[test]
 fn leader_that_does_not_confirm_reads_is_caught() -> Result<()> {
-    catches(Bug::StaleRead)
+    catches(Bug::StaleRead, "not linearizable")
 }
 
 #[test]
 fn sealed_key_space_that_accepts_writes_is_caught() -> Result<()> {
-    catches(Bug::NoSeal)
+    catches(Bug::NoSeal, "not linearizable")
 }
 
-fn catches(bug: Bug) -> Result<()> {
+#[test]
+fn allowance_that_is_reused_before_its_return_is_caught() -> Result<()> {
+    catches(Bug::EarlyReclaim, "the limit is exceeded")
+}
+
+fn catches(bug: Bug, violation: &str) -> Result<()> {
     // Any change of the code changes what a seed does, so the test takes the first one that shows the bug.
     for seed in 1..=40 {
         if let Err(error) = simulate(&[&format!("--seed={seed}"), "--seeds=1"], Some(bug))
-            && error.to_string().contains("not linearizable")
+            && error.to_string().contains(violation)
         {
             return Ok(());
         }
     }
-    bail!("every history was linearizable")
+    bail!("no seed failed with {violation:?}")
 }

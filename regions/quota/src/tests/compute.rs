@@ -14,7 +14,7 @@ use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::migration::{Migration, Progress};
-use hanse_state::objects::{ObjectKey, Op};
+use hanse_state::objects::{ObjectKey, Objects, Op};
 use hanse_state::{Access, GroupId, Store};
 use hanse_testkit::eventually;
 use serde_json::json;
@@ -24,9 +24,13 @@ const CPU: &str = "requests.cpu";
 
 /// Runs `test` while the controller runs.
 async fn with_controller(world: &World, test: impl Future<Output = ()>) {
+    with_controller_in(world, &world.objects, test).await;
+}
+
+pub(super) async fn with_controller_in(world: &World, registry: &Objects, test: impl Future<Output = ()>) {
     let (clock, rng) = (SystemClock::shared(), SystemRng::shared());
     let ctx = StepCtx {
-        objects: world.objects.clone(),
+        objects: registry.clone(),
         tenants: Arc::clone(&world.tenants),
         sealer: Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap(),
         // The lease does not exist.
@@ -52,7 +56,12 @@ async fn until_charged(world: &World, name: &str, expected: u64) {
 }
 
 /// Writes a pod, and returns its revision or the reason for the rejection.
-async fn write(server: &QuotaStore, (tenant, name): (&str, &str), value: Bytes, at: i64) -> Result<i64, String> {
+pub(super) async fn write(
+    server: &QuotaStore,
+    (tenant, name): (&str, &str),
+    value: Bytes,
+    at: i64,
+) -> Result<i64, String> {
     let response = server.txn(&Access::tenant(tenant), put_pod(name, value, at)).await;
     let response = response.map_err(|error| error.to_string())?;
     let revision = response.header.unwrap().revision;
@@ -171,7 +180,7 @@ async fn usage_follows_a_new_owner_and_a_restored_tenant_only_if_it_fits() {
     world.set_quotas(json!({ "user": { CPU: "3" } })).await;
     count_now(&world, "a").await;
     count_now(&world, "b").await;
-    let hook = InstanceQuotas::new(Arc::clone(&world.tenants), &Registry::new());
+    let hook = InstanceQuotas::new(Arc::clone(&world.tenants), SystemClock::shared(), &Registry::new());
     let objects = world.objects.with_hook(Arc::new(hook));
     let own = |name: &str, user: &str, revision: Option<i64>| {
         let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, NAMESPACE, name);

@@ -1,5 +1,6 @@
 //! Tests of the whole crate: several servers over one management store and two store groups.
 
+mod allowances;
 mod compute;
 mod hosts;
 mod simulation;

@@ -1,0 +1,443 @@
+//! Reads and writes the allowances of `hanse_api::access::quota::allowance`, for any source of limits and usage.
+
+use std::collections::BTreeMap;
+
+use hanse_api::Timestamp;
+use hanse_api::access::quota::allowance::{
+    Allowance, AllowanceGrant, AllowanceReport, Consumer, Demand, Grant, Report, distribute, parse_name, total,
+};
+use hanse_api::access::quota::{Amounts, add, amount, growth, raise};
+use hanse_api::fleet::delegation::RegionalRegistry;
+use hanse_api::kinds::{ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, KindName, PLATFORM_NAMESPACE, REGIONAL_REGISTRIES};
+use hanse_runtime::fault_injection::{Bug, planted};
+use hanse_state::GroupId;
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
+use hanse_state::simulation::simulator;
+use serde::Serialize;
+
+use crate::delta::Delta;
+use crate::kind_cache::KindCache;
+
+/// An allowance, and the revisions of its two objects.
+#[derive(Clone, Debug, Default)]
+struct Entry {
+    allowance: Allowance,
+    grant: Option<i64>,
+    report: Option<i64>,
+}
+
+/// The allowances for the limits of one source in one namespace, as one registry sees them.
+#[derive(Clone, Debug, Default)]
+pub struct Allowances {
+    /// The store group of a regional registry.
+    registry: Option<u32>,
+    namespace: String,
+    source: String,
+    /// The regions of all registries, by the name of their allowance in the current generation.
+    regions: BTreeMap<String, String>,
+    /// Revision of the latest change of those registries.
+    revision: Option<i64>,
+    entries: BTreeMap<String, Entry>,
+    /// Name of this registry's own entry. That of the management group holds only its requests.
+    own: Option<String>,
+}
+
+/// Returns the store group of `objects`, unless that is the management group.
+pub fn registry_of(objects: &Objects) -> Option<u32> {
+    let group = objects.store().machine().group();
+    (group > GroupId::TENANTS).then_some(group.0)
+}
+
+/// Returns the transaction with which a region gives back all allowances that a tenant in `namespace` can have used.
+/// It belongs after the management group has taken the tenant back, and before the region stops counting it. The region
+/// could otherwise use that amount a second time.
+///
+/// # Errors
+///
+/// Returns an error if an object cannot be read or decoded.
+pub async fn surrender(objects: &Objects, namespace: &str) -> Result<Vec<Op>, ObjectError> {
+    let mut ops = Vec::new();
+    for namespace in [namespace, PLATFORM_NAMESPACE] {
+        let reports = objects.api::<AllowanceReport>().within(namespace).list().await?;
+        for (source, ..) in reports.iter().filter_map(|report| parse_name(&report.key.name)) {
+            let allowances = Allowances::load(objects, namespace, source).await?;
+            ops.extend(allowances.update_report(|own| own.report = own.surrender())?);
+        }
+    }
+    Ok(ops)
+}
+
+impl Allowances {
+    fn new<'a>(
+        registry: Option<u32>,
+        namespace: &str,
+        source: &str,
+        registries: impl Iterator<Item = (&'a RegionalRegistry, i64)>,
+    ) -> Self {
+        let (mut own, mut regions) = (registry.is_none().then(|| format!("{source}.0.0")), BTreeMap::new());
+        let mut revision = None::<i64>;
+        for (RegionalRegistry { spec, .. }, written) in registries {
+            revision = revision.max(Some(written));
+            let name = format!("{source}.{}.{}", spec.group, spec.generation);
+            if registry == Some(spec.group) {
+                own = Some(name.clone());
+            }
+            regions.insert(name, spec.region.clone());
+        }
+        let (namespace, source, entries) = (namespace.to_owned(), source.to_owned(), BTreeMap::new());
+        Self {
+            registry,
+            namespace,
+            source,
+            regions,
+            revision,
+            entries,
+            own,
+        }
+    }
+
+    fn entry(&mut self, name: &str) -> Option<&mut Entry> {
+        (parse_name(name)?.0 == self.source).then(|| self.entries.entry(name.to_owned()).or_default())
+    }
+
+    fn insert_grant(&mut self, name: &str, grant: Grant, revision: i64) {
+        if let Some(entry) = self.entry(name) {
+            (entry.allowance.grant, entry.grant) = (grant, Some(revision));
+        }
+    }
+
+    fn insert_report(&mut self, name: &str, report: Report, revision: i64) {
+        if let Some(entry) = self.entry(name) {
+            (entry.allowance.report, entry.report) = (report, Some(revision));
+        }
+    }
+
+    /// Reads the allowances from the local replica.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if an object cannot be read or decoded.
+    pub async fn load(objects: &Objects, namespace: &str, source: &str) -> Result<Self, ObjectError> {
+        let reports = objects
+            .api::<AllowanceReport>()
+            .within(namespace)
+            .local()
+            .list()
+            .await?;
+        let grants = objects.api::<AllowanceGrant>().within(namespace).local().list().await?;
+        // These come last, so that an allowance of a new generation does not look like one of an old generation.
+        let registries = objects.api::<RegionalRegistry>().local().list().await?;
+        let registries = registries.iter().map(|stored| (&stored.object, stored.revision));
+        let mut loaded = Self::new(registry_of(objects), namespace, source, registries);
+        for stored in grants {
+            loaded.insert_grant(&stored.key.name, stored.object.spec, stored.revision);
+        }
+        for stored in reports {
+            loaded.insert_report(&stored.key.name, stored.object.spec, stored.revision);
+        }
+        Ok(loaded)
+    }
+
+    /// Returns true if this registry can use the whole limits, because no region has a part of them.
+    pub fn is_undivided(&self) -> bool {
+        self.registry.is_none() && self.entries.is_empty()
+    }
+
+    /// Returns the allowance of this registry.
+    pub fn own(&self) -> Option<&Allowance> {
+        Some(&self.entries.get(self.own.as_ref()?)?.allowance)
+    }
+
+    /// Returns each allowance that is in force, with the name of its region.
+    pub fn by_region(&self) -> impl Iterator<Item = (&String, &Allowance)> {
+        self.regions
+            .iter()
+            .filter_map(|(name, region)| Some((region, &self.entries.get(name)?.allowance)))
+    }
+
+    /// Returns what is left of `limits` for the sum of this registry's `consumers`. A commit that raises their usage
+    /// must include [`Self::guards`].
+    pub fn limits(&self, limits: &Amounts, consumers: &[Consumer]) -> Amounts {
+        let mut left = limits.clone();
+        if self.registry.is_some() {
+            let usable = self.own().map(Allowance::usable).unwrap_or_default();
+            left.iter_mut()
+                .for_each(|(key, limit)| *limit = amount(&usable, key).min(*limit));
+            return left;
+        }
+        let reclaims = || planted(Bug::EarlyReclaim) || simulator().is_some_and(|s| s.is_planted(Bug::EarlyReclaim));
+        let mut withheld = Amounts::new();
+        for Entry { allowance, .. } in self.entries.values() {
+            if allowance.grant.keep.is_empty() || !reclaims() {
+                add(&mut withheld, &allowance.withheld(consumers));
+            }
+        }
+        left.iter_mut()
+            .for_each(|(key, limit)| *limit = limit.minus(amount(&withheld, key)));
+        left
+    }
+
+    fn key(&self, kind: &KindName, name: &str) -> ObjectKey {
+        ObjectKey::new(kind, &self.namespace, name)
+    }
+
+    /// Returns the preconditions that this registry has given nothing away since the allowances were read.
+    pub fn guards(&self) -> Vec<Op> {
+        let require = |kind: &KindName, name: &String, revision: fn(&Entry) -> Option<i64>| Op::Require {
+            key: self.key(kind, name),
+            revision: self.entries.get(name).and_then(revision).unwrap_or(0),
+        };
+        if self.registry.is_some() {
+            return Vec::from_iter(
+                self.own
+                    .iter()
+                    .map(|own| require(&ALLOWANCE_REPORTS, own, |e| e.report)),
+            );
+        }
+        let grants = self
+            .regions
+            .keys()
+            .map(|name| require(&ALLOWANCE_GRANTS, name, |e| e.grant));
+        let registries = self
+            .revision
+            .map(|revision| Op::none_modified_since(&REGIONAL_REGISTRIES, "", revision));
+        grants.chain(registries).collect()
+    }
+
+    /// Returns the operation that changes this registry's report, unless `change` leaves it as it is.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the report cannot be encoded.
+    pub fn update_report(&self, change: impl FnOnce(&mut Allowance)) -> Result<Option<Op>, ObjectError> {
+        let Some(name) = &self.own else { return Ok(None) };
+        let old = self.entries.get(name).cloned().unwrap_or_default();
+        let mut new = old.allowance.clone();
+        change(&mut new);
+        write(
+            self.key(&ALLOWANCE_REPORTS, name),
+            &old.allowance.report,
+            &new.report,
+            old.report,
+        )
+    }
+
+    /// Returns the transaction that grants and recalls in the management group, or reports and returns in a region. It
+    /// is empty if there is nothing to do. `unchanged` are the preconditions that the limits of `demand` are the same
+    /// and that its usage has not grown. They are included only if something is given away.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if an object cannot be encoded.
+    pub fn step(&self, mut demand: Demand, unchanged: Vec<Op>, now: Timestamp) -> Result<Vec<Op>, ObjectError> {
+        let mut gives = false;
+        let mut ops = Vec::from_iter(self.update_report(|own| {
+            if self.registry.is_some() {
+                let (held, charged) = (own.held(), own.charged());
+                own.report = own.settle(&demand, now);
+                gives = own.held() != held || !growth(&own.charged(), &charged).is_empty();
+            } else {
+                own.report.forget_requests(&total(&demand.consumers), now);
+                raise(&mut demand.wanted, &own.report.wanted);
+            }
+        })?);
+        let others = self
+            .entries
+            .iter()
+            .filter(|(name, _)| self.registry.is_none() && self.own.as_ref() != Some(*name));
+        let (current, void): (Vec<_>, Vec<_>) = others.partition(|(name, _)| self.regions.contains_key(*name));
+        for (name, entry) in void {
+            // A cache may have a report before it has the generation of that report.
+            ops.push(Op::none_modified_since(
+                &REGIONAL_REGISTRIES,
+                "",
+                self.revision.unwrap_or(0),
+            ));
+            for (kind, revision) in [(ALLOWANCE_GRANTS, entry.grant), (ALLOWANCE_REPORTS, entry.report)] {
+                let key = self.key(&kind, name);
+                ops.extend(revision.map(|expected| Op::Delete { key, expected }));
+            }
+        }
+        let allowances = Vec::from_iter(current.iter().map(|(_, entry)| &entry.allowance));
+        for ((name, entry), grant) in current.iter().zip(distribute(&allowances, &demand)) {
+            let Allowance { grant: old, report } = entry.allowance.clone();
+            ops.extend(write(self.key(&ALLOWANCE_GRANTS, name), &old, &grant, entry.grant)?);
+            if grant != old {
+                let (used, wanted) = (&report.used, &report.wanted);
+                tracing::debug!(namespace = self.namespace, %name, ?used, ?wanted, ?grant, "changing an allowance");
+            }
+            gives |= Allowance { grant, report }.held() != entry.allowance.held();
+        }
+        if gives {
+            ops.extend(unchanged.into_iter().chain(self.guards()));
+        }
+        Ok(ops)
+    }
+}
+
+/// Returns the operation that replaces `old` with `new`, if they differ. An empty object is not stored.
+fn write<T: Serialize + Default + PartialEq>(
+    key: ObjectKey,
+    old: &T,
+    new: &T,
+    revision: Option<i64>,
+) -> Result<Option<Op>, ObjectError> {
+    if *new == T::default() {
+        return Ok(revision.map(|expected| Op::Delete { key, expected }));
+    }
+    (new != old)
+        .then(|| Op::put(key, &serde_json::json!({ "spec": new }), revision))
+        .transpose()
+}
+
+/// The part of a cache from which [`Allowances`] are read.
+#[derive(Debug, Default)]
+pub struct AllowanceCache {
+    registries: KindCache<RegionalRegistry>,
+    grants: KindCache<AllowanceGrant>,
+    reports: KindCache<AllowanceReport>,
+}
+
+impl AllowanceCache {
+    /// Applies a change of `ALLOWANCE_GRANTS`, `ALLOWANCE_REPORTS` or `REGIONAL_REGISTRIES`. The last of these affects
+    /// all namespaces.
+    pub fn apply(&mut self, delta: &Delta) {
+        if delta.kind == REGIONAL_REGISTRIES {
+            self.registries.apply(delta);
+        } else if delta.kind == ALLOWANCE_GRANTS {
+            self.grants.apply(delta);
+        } else {
+            self.reports.apply(delta);
+        }
+    }
+
+    /// Returns the namespace of each grant and report of `source`.
+    pub fn namespaces(&self, source: &str) -> Vec<String> {
+        let all = self.grants.object_refs().into_iter().chain(self.reports.object_refs());
+        let of_source = all.filter(|key| parse_name(&key.name).is_some_and(|name| name.0 == source));
+        of_source.map(|key| key.namespace).collect()
+    }
+
+    /// Returns the allowances of `source` in `namespace`. `registry` is `None` in the management group.
+    pub fn get(&self, registry: Option<u32>, namespace: &str, source: &str) -> Allowances {
+        let registries = self
+            .registries
+            .iter()
+            .map(|(_, cached)| (&*cached.object, cached.revision));
+        let mut found = Allowances::new(registry, namespace, source, registries);
+        for (key, cached) in self.grants.refs_in(namespace).zip(self.grants.of_namespace(namespace)) {
+            found.insert_grant(&key.name, cached.object.spec.clone(), cached.revision);
+        }
+        for (key, cached) in self
+            .reports
+            .refs_in(namespace)
+            .zip(self.reports.of_namespace(namespace))
+        {
+            found.insert_report(&key.name, cached.object.spec.clone(), cached.revision);
+        }
+        found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::quantity::Quantity;
+    use hanse_runtime::rng::{Rng, SeededRng};
+
+    const KEY: &str = "gpus";
+
+    fn gpus(count: u64) -> Amounts {
+        [(KEY.to_owned(), Quantity::whole(count))].into()
+    }
+
+    /// Two regions and, last, the management group.
+    #[derive(Clone, Debug, Default, PartialEq)]
+    struct Fleet {
+        limit: u64,
+        /// `None` without tenants.
+        used: [Option<u64>; 3],
+        wanted: [u64; 3],
+        regions: [Allowance; 2],
+        copies: [Allowance; 2],
+    }
+
+    impl Fleet {
+        fn demand(&self, side: usize) -> Demand {
+            let (id, used) = (String::new(), self.used[side].map(gpus).unwrap_or_default());
+            Demand {
+                limits: gpus(self.limit),
+                consumers: vec![Consumer { id, used }],
+                wanted: gpus(self.wanted[side]),
+                ..Demand::default()
+            }
+        }
+
+        fn step(&mut self, step: u64) {
+            let side = usize::from(step % 2 == 1);
+            match step % 7 {
+                0 | 1 => {
+                    self.regions[side].report = self.regions[side].settle(&self.demand(side), Timestamp::default())
+                }
+                2 | 3 => self.copies[side].report = self.regions[side].report.clone(),
+                4 | 5 => self.regions[side].grant = self.copies[side].grant.clone(),
+                _ => {
+                    let grants = distribute(&self.copies.each_ref(), &self.demand(2));
+                    self.copies
+                        .iter_mut()
+                        .zip(grants)
+                        .for_each(|(copy, grant)| copy.grant = grant);
+                }
+            }
+        }
+
+        fn most(&self, side: usize) -> u64 {
+            let count = |amounts: Amounts| amount(&amounts, KEY).in_units_of(Quantity::ONE);
+            let withheld: u64 = self.copies.iter().map(|copy| count(copy.withheld(&[]))).sum();
+            self.regions
+                .get(side)
+                .map_or(self.limit.saturating_sub(withheld), |own| count(own.usable()))
+        }
+
+        fn converge(&mut self) {
+            (0..98).for_each(|step| self.step(step));
+            let idle = self.clone();
+            (0..28).for_each(|step| self.step(step));
+            assert_eq!(*self, idle);
+        }
+    }
+
+    #[test]
+    fn allowances_never_exceed_the_limit_and_follow_demand() {
+        for seed in 0..40 {
+            let (rng, mut fleet) = (SeededRng::new(seed), Fleet::default());
+            let pick = |count: u64| (rng.unit() * count as f64) as u64;
+            fleet.limit = 1 + pick(20);
+            for _ in 0..600 {
+                let (side, count) = (pick(3) as usize, pick(fleet.limit + 1));
+                match pick(16) {
+                    0 | 1 => fleet.used[side] = Some(count.min(fleet.most(side))),
+                    2 => fleet.used[side] = None,
+                    3 => fleet.wanted[side] = count,
+                    4 if side < 2 => fleet.regions[side].report = fleet.regions[side].surrender(),
+                    _ => fleet.step(pick(7)),
+                }
+                let possible = (0..3).map(|side| fleet.most(side).max(fleet.used[side].unwrap_or(0)));
+                assert!(possible.sum::<u64>() <= fleet.limit, "seed {seed}: {fleet:?}");
+            }
+            fleet.converge();
+            (fleet.used, fleet.limit) = ([Some(0); 3], 3 + pick(20));
+            for side in 0..3 {
+                fleet.wanted = [0; 3];
+                fleet.converge();
+                assert!((0..3).all(|side| fleet.most(side) > 0), "seed {seed}: {fleet:?}");
+                fleet.wanted[side] = fleet.limit;
+                fleet.converge();
+                assert_eq!(fleet.most(side), fleet.limit, "seed {seed}: {fleet:?}");
+            }
+            fleet.used = [None; 3];
+            fleet.converge();
+            assert_eq!(fleet.copies[0].grant, Grant::default());
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Quotas that are divided between the management group, with the tenant `m`, and a region, with the tenant `r`.
+
+use super::compute::{with_controller_in, write};
+use super::{NAMESPACE, World, pod};
+use crate::share::{ACTIVE, COMPUTE};
+use hanse_api::access::quota::amount;
+use hanse_api::kinds::{
+    ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, KindName, PROJECTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES, TENANT_STORES,
+    VIRTUAL_CLUSTER_INSTANCES,
+};
+use hanse_api::quantity::Quantity;
+use hanse_controller::allowances::Allowances;
+use hanse_runtime::clock::SystemClock;
+use hanse_state::GroupId;
+use hanse_state::objects::{ObjectKey, Objects, Op};
+use hanse_testkit::eventually;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+
+const AWAKE: &str = "virtualclusterinstances.active";
+
+async fn copy(from: &Objects, to: &Objects, kind: KindName, name: &str) {
+    let key = ObjectKey::new(&kind, if kind.namespaced { NAMESPACE } else { "" }, name);
+    let old = to.get(&key).await.unwrap().map(|old| (old.value, old.revision));
+    let op = match (old, from.get(&key).await.unwrap().map(|new| new.value)) {
+        (None, Some(value)) => Op::Create { key, value },
+        (Some((old, expected)), Some(value)) if old != value => Op::Update { key, value, expected },
+        _ => return,
+    };
+    to.commit(vec![op]).await.unwrap();
+}
+
+/// Runs `test` while the registries are connected. Otherwise they are not.
+async fn connected<T>(world: &World, region: &Objects, test: impl Future<Output = T>) -> T {
+    let (mut test, clock) = (Box::pin(test), SystemClock::shared());
+    loop {
+        copy(region, &world.objects, QUOTA_ACCOUNTS, "r").await;
+        copy(region, &world.objects, VIRTUAL_CLUSTER_INSTANCES, "r").await;
+        for name in ["compute.2.1", "active.2.1"] {
+            copy(region, &world.objects, ALLOWANCE_REPORTS, name).await;
+            copy(&world.objects, region, ALLOWANCE_GRANTS, name).await;
+        }
+        tokio::select! {
+            result = &mut test => return result,
+            () = clock.sleep(Duration::from_millis(10)) => {}
+        }
+    }
+}
+
+async fn set_awake(objects: &Objects, name: &str, is_awake: bool) -> Result<i64, String> {
+    let sleep = json!({ "sleepingSince": (!is_awake).then_some("2027-01-01T00:00:00Z") });
+    let store = json!({ "delegation": (name == "r").then(|| json!({ "group": 2 })) });
+    let instance = json!({ "spec": { "owner": { "user": "ann" } }, "status": { "sleep": sleep, "store": store } });
+    let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, NAMESPACE, name);
+    let revision = objects.get(&key).await.unwrap().map(|old| old.revision);
+    let (ops, clock) = (vec![Op::put(key, &instance, revision).unwrap()], SystemClock::shared());
+    crate::commit(objects, clock.as_ref(), ops)
+        .await
+        .map_err(|error| error.to_string())
+}
+
+async fn start(quotas: Value) -> (World, Objects) {
+    let world = World::new(&[("m", "ann"), ("r", "ann")]).await;
+    let region = Objects::new(Arc::clone(&world.groups[1]));
+    hanse_state::key_spaces::require_ownership(world.groups[0].as_ref())
+        .await
+        .unwrap();
+    for (name, group) in [("m", 1), ("r", 2)] {
+        world
+            .tenants
+            .in_group(GroupId(group))
+            .create(name, 0, Default::default())
+            .await
+            .unwrap();
+        set_awake(&world.objects, name, false).await.unwrap();
+    }
+    let registry = json!({ "group": 2, "region": "eu", "generation": 1 });
+    world.put(&REGIONAL_REGISTRIES, "2", registry).await;
+    let store = json!({ "tenant": "r", "group": 2, "delegation": { "group": 2 } });
+    world.put(&TENANT_STORES, "r", store).await;
+    world.set_quotas(quotas).await;
+    for (kind, name) in [
+        (REGIONAL_REGISTRIES, "2"),
+        (PROJECTS, "lab"),
+        (VIRTUAL_CLUSTER_INSTANCES, "r"),
+        (TENANT_STORES, "r"),
+    ] {
+        copy(&world.objects, &region, kind, name).await;
+    }
+    (world, region)
+}
+
+async fn until_usable(region: &Objects, source: &str, key: &str, expected: u64) {
+    let has_it = async || {
+        let allowances = Allowances::load(region, NAMESPACE, source).await.unwrap();
+        allowances.own().map(|own| amount(&own.usable(), key)) == Some(Quantity::whole(expected))
+    };
+    eventually("the allowance", has_it).await.unwrap();
+}
+
+#[tokio::test]
+async fn each_side_has_a_share_in_a_partition_and_the_whole_quota_otherwise() {
+    let (world, region) = &start(json!({ "project": { "cpu": "20" }, "user": { "cpu": "8" } })).await;
+    let global = world.server(&["cpu"], SystemClock::shared());
+    let local = global
+        .with_store(Arc::clone(&world.groups[1]))
+        .with_registry(region.clone());
+    let test = Box::pin(async {
+        connected(world, region, until_usable(region, COMPUTE, "user ann cpu", 4)).await;
+        write(&local, ("r", "1"), pod("3"), 0).await.unwrap();
+        let (here, there) = tokio::join!(
+            write(&local, ("r", "2"), pod("2"), 0),
+            write(&global, ("m", "1"), pod("5"), 0)
+        );
+        for error in [here.unwrap_err(), there.unwrap_err()] {
+            assert!(error.contains("set aside for other regions"), "{error}");
+        }
+        connected(world, region, async {
+            write(&global, ("m", "1"), pod("5"), 0).await.unwrap();
+            let error = write(&local, ("r", "2"), pod("1"), 0).await.unwrap_err();
+            assert!(error.contains("user ann, requested: cpu=1, used: cpu=8"), "{error}");
+            world.delete_pod("m", "1").await;
+            let fits = async || write(&local, ("r", "2"), pod("5"), 0).await.is_ok();
+            eventually("the whole quota", fits).await.unwrap();
+        })
+        .await;
+    });
+    with_controller_in(world, &world.objects, with_controller_in(world, region, test)).await;
+}
+
+#[tokio::test]
+async fn region_wakes_a_tenant_on_its_own_and_keeps_its_allowance_until_it_is_written_off() {
+    let (world, region) = &start(json!({ "project": { AWAKE: "1" } })).await;
+    let test = Box::pin(async {
+        connected(world, region, until_usable(region, ACTIVE, AWAKE, 1)).await;
+        set_awake(region, "r", true).await.unwrap();
+        let error = set_awake(&world.objects, "m", true).await.unwrap_err();
+        assert!(error.contains("set aside for other regions"), "{error}");
+        let status = crate::project_status(&world.objects, "lab", &Default::default()).await;
+        let expected = json!([{ "region": "eu", "scope": "project", "resource": AWAKE, "amount": "1", "used": "0" }]);
+        assert_eq!(json!(status.unwrap().allowances), expected);
+        world
+            .put(&REGIONAL_REGISTRIES, "2", json!({ "group": 2, "generation": 2 }))
+            .await;
+        set_awake(&world.objects, "m", true).await.unwrap();
+    });
+    with_controller_in(world, &world.objects, with_controller_in(world, region, test)).await;
+}
