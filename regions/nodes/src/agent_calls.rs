@@ -52,6 +52,9 @@ impl Caller {
     /// Returns the revision of the `TenantStore`, if the caller hosts this tenant cluster and it has private nodes.
     fn host_revision(&self, cache: &NodesCache) -> Option<i64> {
         let (tenant, host) = (cache.tenant(&self.key())?, cache.host(&self.key())?);
+        if !cache.reconciles(&self.key()) {
+            return None;
+        }
         let is_host = host.object.spec.tenant == self.tenant && host.object.spec.epoch == self.epoch;
         (is_host && tenant.private_nodes.is_some() && !tenant.is_deleted).then_some(host.revision)
     }
@@ -297,6 +300,17 @@ impl Subscription {
     /// Returns the next line, or `None` if the stream ends.
     async fn next(&mut self) -> Option<Bytes> {
         let (calls, key) = (Arc::clone(&self.calls), self.caller.key());
+        // The agent cannot tell that an intent is from before a handover, so the cache must not lag behind one.
+        if self.sent.is_none() && calls.cache.read(|cache| cache.handover_guard(&key).is_some()) {
+            let catching_up = async {
+                let revision = calls.objects.get(&key.key(TENANT_STORES)).await.ok()??.revision;
+                calls.cache.wait_until(|cache| cache.revision() >= revision).await;
+                Some(())
+            };
+            timeout(calls.clock.as_ref(), CHECK_INTERVAL, catching_up)
+                .await
+                .ok()??;
+        }
         loop {
             if self.sent.is_some() {
                 self.changes.changed().await.ok()?;

@@ -4,6 +4,7 @@
 //! it is [settled](NodesCache::is_settled). A plan that has seen a revision of a ledger has therefore also seen all
 //! claims that were allocated with it.
 
+mod delegation;
 pub(crate) mod reports;
 
 use std::collections::BTreeSet;
@@ -15,14 +16,16 @@ use hanse_api::access::quota::{Amounts, Holding, QuotaAccount, parse_compute_lim
 use hanse_api::fleet::version_skew::ANNOTATION_VERSION;
 use hanse_api::fleet::{Cluster, Region, Server, TenantStore};
 use hanse_api::kinds::{
-    ANNOTATION_REGION, CLUSTERS, GPU_RESERVATIONS, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS, NODE_LEDGERS,
-    NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROFILES, NODE_PROVIDERS, NODE_TYPES, PRICE_LISTS, PROJECTS,
-    QUOTA_ACCOUNTS, REGIONS, SERVERS, SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+    ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, ANNOTATION_REGION, CLUSTERS, GPU_RESERVATIONS, NODE_CLAIMS, NODE_CREDENTIALS,
+    NODE_ENVIRONMENTS, NODE_LEDGERS, NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROFILES, NODE_PROVIDERS, NODE_TYPES,
+    PRICE_LISTS, PROJECTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES, REGIONS, SERVERS, SPACE_INSTANCES, TENANT_STORES,
+    VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::nodes::catalog::split_type_name;
 use hanse_api::nodes::claim::Allocation;
 use hanse_api::nodes::pool::PrivateNodes;
+use hanse_api::nodes::pool_set::NodePoolSetStatus;
 use hanse_api::nodes::profile::NodeProfileSpec;
 use hanse_api::nodes::provider::SimulatedProvider;
 use hanse_api::nodes::report::NodeObservation;
@@ -37,12 +40,15 @@ use hanse_api::tenants::virtual_cluster_instance::{find_definition, template_nam
 use hanse_api::tenants::{Definition, VirtualClusterInstance};
 use hanse_api::{Cause, Timestamp};
 use hanse_autoscaler::{Ledger, Usage};
+use hanse_controller::allowances::AllowanceCache;
 use hanse_controller::{Cache, CachedObject, Delta, Handlers, Index, KindCache, ObjectRef, Plan, Scope};
 use hanse_providers::TenantHost;
 use parking_lot::Mutex;
 
 /// Time after which a plan is tried again if the cache was not settled. Its controller then waits until it is.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(10);
+/// First part of the names of the allowances for machines.
+pub(crate) const ALLOWANCE_SOURCE: &str = "nodes";
 
 /// A change to the cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,7 +65,7 @@ pub enum Change {
     Provider(String),
     /// The status of a node type of the provider with this name.
     TypeStatus(String),
-    /// A machine was allocated or released.
+    /// A machine was allocated or released, or an allowance has changed.
     Allocation {
         /// Namespace of its claim.
         namespace: String,
@@ -144,6 +150,11 @@ impl<'a> Owner<'a> {
 /// One server's cache of the objects that concern nodes.
 #[derive(Debug, Default)]
 pub struct NodesCache {
+    /// The store group of a regional registry.
+    pub(crate) registry: Option<u32>,
+    /// The generation of each regional registry.
+    generations: KindCache<u64>,
+    pub(crate) allowances: AllowanceCache,
     /// Revision of the latest list or event.
     revision: i64,
     /// Revision up to which the events of all kinds have been applied.
@@ -201,7 +212,7 @@ pub(crate) fn waiting_for(index: &Index<String>, namespace: &str, is_shared: boo
 }
 
 /// Returns true if a machine that another tenant cluster releases may help.
-fn is_blocked(NodePoolSet { status, .. }: &NodePoolSet) -> bool {
+pub(crate) fn is_blocked(status: &NodePoolSetStatus) -> bool {
     status.waiting.iter().any(|pods| pods.is_blocked) || status.pools.iter().any(|pool| !pool.reason.is_empty())
 }
 
@@ -267,7 +278,8 @@ impl NodesCache {
 
     fn apply_pool_set(&mut self, delta: &Delta) -> [Change; 1] {
         self.pool_sets.apply(delta);
-        let waits = self.pool_sets.object(&delta.key).is_some_and(is_blocked);
+        let status = self.pool_sets.object(&delta.key).map(|set| &set.status);
+        let waits = status.is_some_and(|status| is_blocked(status) || !status.wanted.is_empty());
         self.blocked_tenants
             .set(&delta.key, waits.then(|| delta.key.namespace.clone()));
         [Change::Pools(delta.key.clone())]
@@ -314,7 +326,7 @@ impl NodesCache {
 
     /// Returns the scope that is responsible for `region`: its own if it exists, and otherwise the fleet.
     pub(crate) fn scope(&self, region: &str) -> Scope {
-        match self.regions.exists(&ObjectRef::cluster_scoped(region)) {
+        match self.registry.is_none() && self.regions.exists(&ObjectRef::cluster_scoped(region)) {
             true => Scope::Region(region.to_owned()),
             false => Scope::Fleet,
         }
@@ -497,6 +509,9 @@ impl Cache for NodesCache {
             .on(NODE_TYPES, Self::apply_type)
             .on(NODE_CLAIMS, Self::apply_claim)
             .on(NODE_CREDENTIALS, Self::apply_credential)
+            .on(REGIONAL_REGISTRIES, Self::apply_registry)
+            .on(ALLOWANCE_GRANTS, Self::apply_allowance)
+            .on(ALLOWANCE_REPORTS, Self::apply_allowance)
             .on(PRICE_LISTS, |c, delta| {
                 c.prices.apply(delta);
                 None
@@ -552,6 +567,7 @@ impl Cache for NodesCache {
     }
 
     fn inherit(&mut self, old: &mut Self) {
+        self.registry = old.registry;
         self.reports = std::mem::take(&mut old.reports);
     }
 

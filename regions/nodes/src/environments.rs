@@ -254,8 +254,11 @@ impl Environments {
         {
             region.clone_into(&mut after.status.coordinator);
         }
+        let owner = ObjectRef::new(&key.namespace, &before.spec.v_cluster_ref);
+        let guard = cache.handover_guard(&owner);
         if after != *before {
             let mut writes = vec![Write::put_or_remove(&after, cached.revision)];
+            writes.extend(guard);
             let event = failure_event(before, &after);
             writes.push(Write::events(NODE_ENVIRONMENTS, &after.metadata, event.as_slice()));
             let is_released = after.metadata.finalizers.len() < before.metadata.finalizers.len();
@@ -271,6 +274,7 @@ impl Environments {
             },
             call,
             precondition: Write::require(key.key(NODE_ENVIRONMENTS), cached.revision),
+            tenant: guard.map(|guard| (owner, guard)),
         });
         let requeue_at = before.status.retry_at.filter(|time| *time > now);
         self.operate(key, job).with_requeue(requeue_at)
@@ -320,6 +324,7 @@ impl Reconciler for Environments {
         cache.plan_if_settled(now, || {
             let is_own = |cached: &&CachedObject<NodeEnvironment>| {
                 cache.scope(&cached.object.status.coordinator) == *self.operations.scope()
+                    && cache.reconciles(&ObjectRef::new(&key.namespace, &cached.object.spec.v_cluster_ref))
             };
             match cache.environments.get(key).filter(is_own) {
                 Some(cached) => self.plan_environment(cache, key, cached, now),

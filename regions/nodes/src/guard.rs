@@ -9,11 +9,12 @@ use hanse_api::access::quota::node_amounts;
 use hanse_api::kinds::{NODE_LEDGERS, PROJECTS, SERVERS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::ledger::LEDGER_NAME;
-use hanse_api::nodes::{NodeClaim, NodeLedger};
+use hanse_api::nodes::{NodeClaim, NodeLedger, NodeType};
 use hanse_autoscaler::allocation;
-use hanse_controller::ObjectRef;
+use hanse_controller::{ObjectRef, key_of};
+use hanse_state::objects::{ObjectError, Op};
 
-use crate::cache::NodesCache;
+use crate::cache::{NodesCache, tenant_of};
 use crate::writes::Write;
 
 /// Number of ledgers for tenant clusters, and for projects. Scopes share them by hash, so none is ever deleted.
@@ -44,12 +45,17 @@ impl LedgerGuard {
         Self::new(cache, BTreeSet::from([LEDGER_NAME.to_owned()]), Vec::new())
     }
 
-    /// Returns the guard for the new allocations of `claims`, which are all in `namespace`.
+    /// Returns the guard for the new allocations of `claims`, which have one owner in `namespace`.
     pub(crate) fn for_claims(cache: &NodesCache, namespace: &str, claims: &[&NodeClaim]) -> Self {
         let mut names = BTreeSet::from_iter(claims.iter().flat_map(|claim| ledgers_of(cache, claim)));
         let project = ObjectRef::cluster_scoped(project_of_namespace(namespace).unwrap_or(namespace));
         let revision = cache.projects.get(&project).map_or(0, |cached| cached.revision);
         let mut unchanged = vec![Write::require(project.key(PROJECTS), revision)];
+        unchanged.extend(
+            claims
+                .first()
+                .and_then(|claim| cache.handover_guard(&tenant_of(claim)?)),
+        );
         // A server of another version may know only the fleet's ledger.
         if cache.has_mixed_versions() {
             names.insert(LEDGER_NAME.to_owned());
@@ -60,6 +66,37 @@ impl LedgerGuard {
             unchanged.push(Write::none_modified_since(&SERVERS, cache.revision()));
         }
         Self::new(cache, names, unchanged)
+    }
+
+    /// Returns the operations that go with a grant or a return of the limits in `namespace`. Giving a part of a limit
+    /// away conflicts with allocations in the same way as they do with each other.
+    pub(crate) fn for_allowances(cache: &NodesCache, namespace: &str) -> Result<Vec<Op>, ObjectError> {
+        let fleet = ObjectRef::cluster_scoped(LEDGER_NAME);
+        let revision = cache.ledgers.get(&fleet).map_or(0, |cached| cached.revision);
+        let mut ops = vec![Op::Require {
+            key: fleet.key(NODE_LEDGERS),
+            revision,
+        }];
+        let names = match project_of_namespace(namespace).and_then(|name| cache.projects.get_by_name(name)) {
+            Some(project) => {
+                ops.push(Op::Require {
+                    key: key_of(&project.object),
+                    revision: project.revision,
+                });
+                BTreeSet::from([ledger_name("project", &project.object.metadata.uid, OWNER_LEDGERS)])
+            }
+            None => cache
+                .types
+                .objects()
+                .filter(|t| t.spec.max_capacity.is_some())
+                .map(capacity_ledger)
+                .collect(),
+        };
+        for (mut ledger, revision) in Self::new(cache, names, Vec::new()).ledgers {
+            ledger.spec.sequence = ledger.spec.sequence.wrapping_add(1);
+            ops.push(Op::put(key_of(&ledger), &ledger, revision)?);
+        }
+        Ok(ops)
     }
 
     /// Returns the writes that the next commit must include.
@@ -103,13 +140,15 @@ fn ledgers_of(cache: &NodesCache, claim: &NodeClaim) -> Vec<String> {
             names.push(ledger_name("project", &project.metadata.uid, OWNER_LEDGERS));
         }
     }
-    if let Some(node_type) = cache.capped_type(&machine.node_type) {
-        // A reservation spans all types of its GPU model.
-        let model = allocation(node_type, "").gpu_model;
-        let scope = if model.is_empty() { &machine.node_type } else { &model };
-        names.push(ledger_name("capacity", scope, CAPACITY_LEDGERS));
-    }
+    names.extend(cache.capped_type(&machine.node_type).map(capacity_ledger));
     names
+}
+
+fn capacity_ledger(node_type: &NodeType) -> String {
+    // A reservation spans all types of its GPU model.
+    let model = allocation(node_type, "").gpu_model;
+    let scope = if model.is_empty() { node_type.name() } else { &model };
+    ledger_name("capacity", scope, CAPACITY_LEDGERS)
 }
 
 /// Returns the name of a scope's ledger, which is one of `count`. All servers must compute the same one.
@@ -119,7 +158,7 @@ fn ledger_name(class: &str, scope: &str, count: u32) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::catalog::Catalog;
     use hanse_api::Timestamp;
@@ -132,18 +171,18 @@ mod tests {
     use hanse_runtime::seal::Sealer;
     use hanse_runtime::supervisor::Supervisor;
     use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
-    use hanse_state::objects::{Conflict, Objects, Op};
+    use hanse_state::objects::{Conflict, Objects};
     use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
     use serde_json::{Value, json};
     use std::sync::Arc;
 
     /// A store, and a cache that sees only what [`Self::put`] writes.
-    struct Fleet {
-        ctx: StepCtx,
-        cache: NodesCache,
+    pub(crate) struct Fleet {
+        pub(crate) ctx: StepCtx,
+        pub(crate) cache: NodesCache,
     }
 
-    fn provider(cloud_capacity: Option<u32>) -> Value {
+    pub(crate) fn provider(cloud_capacity: Option<u32>) -> Value {
         let types = [
             ("cloud", "l4", cloud_capacity),
             ("rack1", "l4", Some(1)),
@@ -168,7 +207,7 @@ mod tests {
     }
 
     impl Fleet {
-        async fn new() -> Self {
+        pub(crate) async fn new() -> Self {
             let deps = LocalStoreDeps {
                 writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
                 clock: SystemClock::shared(),
@@ -195,9 +234,10 @@ mod tests {
             fleet
         }
 
-        async fn put(&mut self, kind: KindName, name: &str, mut object: Value) {
+        pub(crate) async fn put(&mut self, kind: KindName, name: &str, mut object: Value) {
+            let (namespace, name) = name.split_once('/').unwrap_or(("", name));
             object["metadata"]["name"] = name.into();
-            let (key, objects) = (ObjectRef::cluster_scoped(name), &self.ctx.objects);
+            let (key, objects) = (ObjectRef::new(namespace, name), &self.ctx.objects);
             let expected = objects.get(&key.key(kind)).await.unwrap().map(|old| old.revision);
             let put = Op::put(key.key(kind), &object, expected).unwrap();
             let revision = objects.commit(vec![put]).await.unwrap();

@@ -16,6 +16,7 @@ use hanse_api::nodes::NodeClaim;
 use hanse_api::nodes::claim::{DRAINED, REGISTERED};
 use hanse_api::nodes::labels::DO_NOT_DISRUPT;
 use hanse_api::nodes::report::{NodeObservation, NodeReport};
+use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::loss::{self, Loss, Operation, Workloads, assess};
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::tenants::{InstanceKind, VirtualClusterInstance, space};
@@ -82,6 +83,16 @@ impl std::fmt::Debug for Inspector {
     }
 }
 
+/// Returns true if `operation` can release machines that the tenant's region has created since it was cut off.
+fn can_lose_unknown_machines(instance: &VirtualClusterInstance, operation: Operation<'_>) -> bool {
+    instance.status.store.cut_off_since.is_some()
+        && TenantConfig::of(instance).private_nodes.is_some()
+        && match operation {
+            Operation::Update(new) => loss::pools_digest(0, instance) != loss::pools_digest(0, new),
+            _ => matches!(operation, Operation::Sleep),
+        }
+}
+
 impl Inspector {
     /// Returns what `operation` would lose now. Workloads that cannot be read count as a loss.
     ///
@@ -101,7 +112,10 @@ impl Inspector {
             ..Workloads::default()
         };
         if assess(instance, operation, &claims, &workloads).is_empty() {
-            return Ok(Loss::default());
+            return Ok(Loss {
+                is_incomplete: can_lose_unknown_machines(instance, operation),
+                ..Loss::default()
+            });
         }
         match timeout(
             self.clock.as_ref(),
@@ -379,6 +393,20 @@ impl Job {
 mod tests {
     use super::*;
     use hanse_api::{Condition, Timestamp};
+
+    #[test]
+    fn region_that_is_cut_off_may_have_unknown_machines() {
+        let values = "privateNodes: {enabled: true, autoNodes: [{provider: p, dynamic: [{name: workers}]}]}";
+        let definition = serde_json::json!({"helmRelease": {"values": values}});
+        let tenant = serde_json::json!({"spec": {"template": definition}, "status": {"virtualCluster": definition}});
+        let mut tenant: VirtualClusterInstance = serde_json::from_value(tenant).unwrap();
+        assert!(!can_lose_unknown_machines(&tenant, Operation::Sleep));
+        tenant.status.store.cut_off_since = Some(Timestamp::default());
+        assert!(can_lose_unknown_machines(&tenant, Operation::Sleep));
+        assert!(!can_lose_unknown_machines(&tenant, Operation::Update(&tenant)));
+        let without_pools = VirtualClusterInstance::default();
+        assert!(can_lose_unknown_machines(&tenant, Operation::Update(&without_pools)));
+    }
 
     #[test]
     fn node_is_missing_only_after_it_has_joined() {

@@ -46,6 +46,7 @@ pub(crate) fn derive(cache: &NodesCache, key: &ObjectRef, sealer: &Sealer) -> Op
     });
     Some(NodesIntent {
         revision: 0,
+        delegation: cache.delegation(key).map_or(0, |d| d.since.as_millis().unsigned_abs()),
         nodes: nodes.collect(),
         device_types: device_types(&all(&cache.types), &settings.pools, &cache.claims_of(key, tenant)),
         notices: waiting.iter().map(notice).collect(),

@@ -5,6 +5,7 @@
 //! - `cache`: the objects that everything else decides from.
 //! - `pools`, `claims`, `environments`: the controllers of each region. `release` is how they ask for a release.
 //! - `catalog`, `connection_test`, `reservations`, `sweep`: the controllers of the fleet.
+//! - `allowances`: divides quotas and capacities between the management group and the regional registries.
 //! - `pod_quota`: what the compute quotas leave for the pods of a request.
 //! - `quarantine`: the machines that were released with a fault.
 //! - `operations`: runs the calls to providers, which `calls` describes.
@@ -18,6 +19,7 @@
 //! - `writes`, `guard`, `metrics`: commits, the preconditions of allocations, and metrics.
 
 mod agent_calls;
+mod allowances;
 mod cache;
 mod calls;
 mod catalog;
@@ -48,7 +50,7 @@ mod writes;
 pub use agent_calls::{AgentCalls, CallError, Caller, Receipt};
 pub use cache::{Change, NodesCache};
 pub use catalog::Catalog;
-pub use claims::Claims;
+pub use claims::{Claims, is_in_transit};
 pub use environments::Environments;
 pub use inspector::Inspector;
 pub use pools::Pools;

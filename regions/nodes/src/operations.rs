@@ -73,6 +73,8 @@ pub(crate) struct Job {
     pub(crate) task: Task,
     /// Checked together with the lease before the call starts, so that a stale cache starts none.
     pub(crate) precondition: Write,
+    /// The tenant cluster, if it can pass to another registry, and the precondition that it has not.
+    pub(crate) tenant: Option<(ObjectRef, Write)>,
 }
 
 /// A change to the call of one object.
@@ -149,12 +151,16 @@ impl Operations {
             // The call may have ended since the plan, and the next one is then due.
             return Ok(StepOutcome::Done);
         };
-        writes::commit(&self.tenure.ctx, std::slice::from_ref(&job.precondition)).await?;
-        self.spawn(key.clone(), Job::clone(job));
+        // A handover either fails the precondition, or finds the call.
+        let (tenant, guard) = job.tenant.clone().unzip();
+        let tracked = tenant.map(|tenant| self.tenure.shared.track_call(tenant));
+        let preconditions = Vec::from_iter(guard.into_iter().chain([job.precondition.clone()]));
+        writes::commit(&self.tenure.ctx, &preconditions).await?;
+        self.spawn(key.clone(), Job::clone(job), tracked);
         Ok(StepOutcome::Converged)
     }
 
-    fn spawn(&self, key: ObjectRef, job: Job) {
+    fn spawn(&self, key: ObjectRef, job: Job, tracked: Option<Arc<()>>) {
         let cancel = self.tenure.cancel.child_token();
         let entry = Entry {
             call: job.call.clone(),
@@ -168,6 +174,7 @@ impl Operations {
         let supervisor = &self.tenure.shared.deps.supervisor;
         supervisor.spawn(TaskKind::Controller, name, async move {
             let outcome = run(&tenure, &key, &job, &cancel).await;
+            drop(tracked);
             let change = job.task.change(key.clone());
             if cancel.is_cancelled() || change.is_none() {
                 entries.lock().remove(&key);

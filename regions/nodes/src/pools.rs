@@ -16,7 +16,8 @@ use hanse_runtime::clock::SharedClock;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::cache::{Change, NodesCache, all, tenant_of, waiting_for};
+use crate::allowances::Budget;
+use crate::cache::{Change, NodesCache, all, is_blocked, tenant_of, waiting_for};
 use crate::guard::LedgerGuard;
 use crate::pacing::PlanPauses;
 use crate::release::mark_deleted;
@@ -104,7 +105,7 @@ impl Reconciler for Pools {
 
     fn plan(&self, cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
         cache.plan_if_settled(now, || {
-            if cache.scope_of(key) != self.scope {
+            if cache.scope_of(key) != self.scope || !cache.reconciles(key) {
                 return Plan::converged();
             }
             if let Some(deadline) = cache.report_awaited_until(key, now) {
@@ -157,7 +158,8 @@ fn plan_pools(cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Option<Pla
     let new = || NodePoolSet::new(&NODE_POOL_SETS, &key.namespace, &key.name, ());
     let mut pool_set = cached.map_or_else(new, |cached| NodePoolSet::clone(&cached.object));
     let region = cache.region_of(key)?;
-    let planned = hanse_autoscaler::plan(&Input {
+    let budget = Budget::new(cache, &key.namespace, now);
+    let input = Input {
         now,
         tenant_name: &key.name,
         tenant_uid: &tenant.uid,
@@ -180,9 +182,10 @@ fn plan_pools(cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Option<Pla
         previous: &pool_set.status,
         types: &cache.launchable_types(),
         profiles: &all(&cache.profiles),
-        ledger: &cache.ledger(now),
+        ledger: &budget.ledger(),
         pod_quota: &crate::pod_quota::of_tenant(cache, key).unwrap_or_default(),
-    });
+    };
+    let planned = plan_within(&budget, &input);
     let mut plan = Plan::converged().with_requeue(planned.replan_at);
     // Compare as stored, where times have no fractions of seconds.
     if cached.is_none() || json!(pool_set.status) != json!(planned.status) {
@@ -207,6 +210,24 @@ fn plan_pools(cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Option<Pla
         plan = plan.then("claims lack their settings", Step(Effect::Commit(writes)));
     }
     Some(plan)
+}
+
+/// Runs the planner, and records in the status what it would claim next with a larger allowance.
+fn plan_within(budget: &Budget<'_>, input: &Input<'_>) -> hanse_autoscaler::Plan {
+    let mut planned = hanse_autoscaler::plan(input);
+    if !planned.create.is_empty() {
+        // The status is committed first, and the allowance must stay until the claims exist.
+        planned.status.wanted.clone_from(&input.previous.wanted);
+    } else if is_blocked(&planned.status) || planned.status.rollout.blocked > 0 {
+        planned.status.wanted = budget.wanted(|ledger| {
+            let groups = hanse_autoscaler::plan(&Input { ledger, ..*input }).create;
+            let first = groups.into_iter().take(1).flatten();
+            first
+                .filter_map(|new| Some((new.spec, new.status.allocation?)))
+                .collect()
+        });
+    }
+    planned
 }
 
 fn adopt(cache: &NodesCache, tenant: &ObjectRef, (name, aspects): (String, Labels)) -> Option<Write> {

@@ -65,10 +65,11 @@ impl Reconciler for Reservations {
 /// Returns the write that releases a machine at its deadline. A standalone one has no pods to drain, so it runs until
 /// then. A node is still there if its tenant cluster is not being planned, for example with an invalid definition.
 fn reclaim(cache: &NodesCache, reclaim: &Reclaim, now: Timestamp) -> Option<Write> {
-    if reclaim.release.deadline.is_some_and(|deadline| deadline > now) {
+    let cached = cache.claims.get(&ObjectRef::new(&reclaim.namespace, &reclaim.name))?;
+    // A region's planner does not know the claims elsewhere, so it has to be told to drain the node.
+    if cache.reconciles_claim(&cached.object) && reclaim.release.deadline.is_some_and(|deadline| deadline > now) {
         return None;
     }
-    let cached = cache.claims.get(&ObjectRef::new(&reclaim.namespace, &reclaim.name))?;
     let mut claim = NodeClaim::clone(&cached.object);
     if !claim.spec.v_cluster_ref.is_empty() {
         mark_deleted(&mut claim, reclaim.release.clone(), now);

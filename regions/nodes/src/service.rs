@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hanse_controller::{Manager, Scope};
+use hanse_controller::{Manager, ObjectRef, Scope};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{self, Registry};
 use hanse_runtime::shutdown::Phase;
@@ -10,6 +10,7 @@ use hanse_runtime::supervisor::TaskKind;
 use hanse_state::objects::Objects;
 
 use crate::agent_calls::AgentCalls;
+use crate::allowances::Allowances;
 use crate::cache::NodesCache;
 use crate::catalog::Catalog;
 use crate::claims::Claims;
@@ -32,7 +33,8 @@ pub struct Nodes {
 impl Nodes {
     /// Registers the cache and the controllers of node pools.
     pub fn register(manager: &mut Manager, deps: NodesDeps, objects: Objects, clock: SharedClock) -> Self {
-        let shared = Arc::new(Shared::new(deps, manager.cache(NodesCache::default())));
+        let cache = NodesCache::of_registry(manager.registry().map(|registry| registry.group));
+        let shared = Arc::new(Shared::new(deps, manager.cache(cache)));
         let NodesDeps { supervisor, issuer, .. } = &shared.deps;
         let (cache, stop) = (
             Arc::clone(&shared.cache),
@@ -55,6 +57,11 @@ impl Nodes {
     /// Returns the handler of agents' calls.
     pub fn calls(&self) -> &Arc<AgentCalls> {
         &self.calls
+    }
+
+    /// Returns true while a provider call for a regional tenant cluster runs here. A cancelled one saves its state.
+    pub fn has_calls(&self, tenant: &ObjectRef) -> bool {
+        self.shared.has_calls(tenant)
     }
 
     /// Keeps `samples` current until the future is dropped.
@@ -99,9 +106,12 @@ fn run_controllers(shared: &Arc<Shared>, lease: &mut hanse_controller::Tenure) {
     let operations = Operations::new(&tenure);
     lease.run(cache, Environments { operations });
     if lease.scope() == Scope::Fleet {
-        lease.run(cache, Catalog);
-        lease.run(cache, Reservations);
-        lease.run(cache, Tester(Arc::clone(&tenure)));
+        if cache.read(|cache| cache.registry.is_none()) {
+            lease.run(cache, Catalog);
+            lease.run(cache, Reservations);
+            lease.run(cache, Tester(Arc::clone(&tenure)));
+        }
+        lease.run(cache, Allowances);
         let operations = Operations::new(&tenure);
         lease.run(cache, Sweep { tenure, operations });
     }

@@ -5,12 +5,17 @@
 //! has lost it.
 //!
 //! A recovery breaks the first rule, because it loses the newest claims. Orphans are then only reported.
+//!
+//! Each registry finds the lost machines of its own claims. Only the management group releases orphans, after every
+//! region has sent it the claims that existed when the machines were listed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use hanse_api::fleet::TenantStore;
+use hanse_api::fleet::delegation::{CUT_OFF_AFTER, HEARTBEAT_INTERVAL, RegistryHeartbeat};
 use hanse_api::kinds::{NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS, NODE_LOGS, NODE_PROVIDERS};
 use hanse_api::meta::Object;
 use hanse_api::nodes::claim::{LAUNCHED, Release};
@@ -18,9 +23,8 @@ use hanse_api::nodes::{NodeClaim, NodeProvider};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_providers::ProviderError;
-use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
-use hanse_state::objects::{ObjectKey, Objects};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects};
 use serde_json::Value;
 
 use crate::cache::{Change, NodesCache};
@@ -41,17 +45,19 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_ORPHANS: usize = 100;
 /// Number of objects per list page.
 const PAGE_SIZE: i64 = 100;
+/// Number of heartbeats of a region of which the last is sure to cover the changes before the first was read.
+const HEARTBEATS: usize = 3;
 /// The key for logs and credentials. It is not the name of a provider.
 const LEFTOVERS: &str = "(leftovers)";
 /// Annotation of a provider whose orphans are not released. The sweep removes it once there are none.
 const KEEP_UNCLAIMED: &str = "hanse.dev/keep-unclaimed-machines";
 
-/// Keeps the machines whose claims a recovery has lost, until an administrator decides. No controller may be running.
+/// Keeps the machines whose claims a recovery or a write-off has lost, until an administrator decides.
 ///
 /// # Errors
 ///
 /// Returns an error if a provider cannot be decoded, or the store fails.
-pub async fn keep_unclaimed_machines(objects: &Objects) -> Result<(), BoxError> {
+pub async fn keep_unclaimed_machines(objects: &Objects) -> Result<(), ObjectError> {
     // A provider with an invalid spec needs the annotation too.
     for mut provider in objects.api_of::<Object<Value, Value>>(&NODE_PROVIDERS).list().await? {
         let annotations = &mut provider.metadata.annotations;
@@ -74,8 +80,8 @@ pub struct Step(Option<Inventory>);
 #[derive(Debug)]
 struct Inventory {
     provider: CachedObject<NodeProvider>,
-    /// Its claims before the sweep.
-    claims: Vec<CachedObject<NodeClaim>>,
+    /// Its claims before the sweep, and whether this registry reconciles each.
+    claims: Vec<(CachedObject<NodeClaim>, bool)>,
 }
 
 #[async_trait]
@@ -92,7 +98,8 @@ impl Reconciler for Sweep {
             Change::Provider(name) => vec![name.clone()],
             // After a new list, this is the only sign of a provider that has not been swept yet.
             Change::All => {
-                let is_new = |p: &NodeProvider| p.status.conditions.find(INVENTORY_READ).is_none();
+                let is_new =
+                    |p: &NodeProvider| cache.registry.is_some() || p.status.conditions.find(INVENTORY_READ).is_none();
                 let new = cache.providers.iter().filter(|(_, cached)| is_new(&cached.object));
                 new.map(|(key, _)| key.name.clone()).collect()
             }
@@ -102,7 +109,9 @@ impl Reconciler for Sweep {
 
     fn keys(&self, cache: &NodesCache) -> Vec<String> {
         let providers = cache.providers.iter().map(|(key, _)| key.name.clone());
-        providers.chain([LEFTOVERS.to_owned()]).collect()
+        providers
+            .chain(cache.registry.is_none().then(|| LEFTOVERS.to_owned()))
+            .collect()
     }
 
     fn plan(&self, cache: &NodesCache, name: &String, now: Timestamp) -> Plan<Step> {
@@ -114,10 +123,11 @@ impl Reconciler for Sweep {
                 return Plan::converged();
             };
             let claims = cache.claims.iter().map(|(_, cached)| cached);
-            let claims = claims
-                .filter(|c| c.object.spec.provider_ref == *name)
-                .cloned()
-                .collect();
+            let claims = claims.filter(|c| c.object.spec.provider_ref == *name);
+            let claims = Vec::from_iter(claims.map(|c| (c.clone(), cache.reconciles_claim(&c.object))));
+            if cache.registry.is_some() && claims.is_empty() {
+                return Plan::requeue(now.plus(SWEEP_INTERVAL));
+            }
             let step = Step(Some(Inventory { provider, claims }));
             Plan::one("read the inventory", step).with_requeue(Some(now.plus(SWEEP_INTERVAL)))
         })
@@ -141,12 +151,19 @@ impl Sweep {
         let machines = listed.as_deref().unwrap_or_default();
         let mut unclaimed = BTreeSet::from_iter(machines.iter().map(|machine| machine.claim_uid.clone()));
         let mut lost = Vec::new();
-        for cached in claims.iter().filter(|cached| may_have_machine(&cached.object)) {
+        for (cached, is_own) in claims.iter().filter(|(cached, _)| may_have_machine(&cached.object)) {
             let claim = cached.object.as_ref();
             let is_running = claim.status.conditions.is_true(LAUNCHED) && !is_releasing(claim);
-            if !unclaimed.remove(&claim.metadata.uid) && is_running {
+            if !unclaimed.remove(&claim.metadata.uid) && is_running && *is_own {
                 lost.push(interrupt(cached, ctx.clock.wall()));
             }
+        }
+        if self.tenure.shared.cache.read(|cache| cache.registry.is_some()) {
+            if let Err(error) = &listed {
+                tracing::warn!(provider = name, %error, "cannot list the machines");
+                return Ok(());
+            }
+            return writes::commit_each(ctx, &lost).await.map(drop);
         }
         if let Some(write) = inventory_condition(provider, listed.as_ref().map(|_| &unclaimed), ctx.clock.wall()) {
             writes::commit(ctx, &[write]).await?;
@@ -175,7 +192,12 @@ impl Sweep {
                 uids.remove(&claim.metadata.uid);
             }
         });
-        if uids.is_empty() {
+        if uids.is_empty() || !wait_for_regions(ctx).await? {
+            return Ok(());
+        }
+        // A region may have been written off in the meantime.
+        let latest = ctx.objects.api::<NodeProvider>().get_opt(provider).await?;
+        if latest.is_none_or(|latest| latest.metadata.annotations.contains_key(KEEP_UNCLAIMED)) {
             return Ok(());
         }
         let claims = ctx.objects.api::<NodeClaim>();
@@ -198,6 +220,7 @@ impl Sweep {
                 },
                 task: Task::DeleteOrphan,
                 precondition: Write::require(ctx.fence.scope.lease_key(), ctx.fence.token),
+                tenant: None,
             };
             if let Some(action) = self.operations.action_for(&key, Some(job)) {
                 tracing::warn!(machine = %key, "releasing a machine that has no claim");
@@ -206,6 +229,30 @@ impl Sweep {
         }
         Ok(())
     }
+}
+
+/// Waits until the management group has a copy of each claim that exists now. Returns false if a region is cut off.
+/// It counts heartbeats, so the clocks need not agree.
+pub(crate) async fn wait_for_regions(ctx: &StepCtx) -> Result<bool, StepError> {
+    let stores = ctx.objects.api::<TenantStore>();
+    let delegated = stores.select(|store| store.spec.delegation.is_some()).await?;
+    let groups = delegated.into_iter().filter_map(|store| store.spec.delegation);
+    let mut seen = BTreeMap::from_iter(groups.map(|d| (d.group.to_string(), BTreeSet::new())));
+    let deadline = ctx.clock.mono() + CUT_OFF_AFTER;
+    while !seen.is_empty() {
+        if ctx.clock.mono() >= deadline {
+            tracing::info!(groups = ?seen.keys(), "nothing is swept while a region is cut off");
+            return Ok(false);
+        }
+        ctx.clock.sleep(HEARTBEAT_INTERVAL / 3).await;
+        for heartbeat in ctx.objects.api::<RegistryHeartbeat>().list().await? {
+            if let Some(times) = seen.get_mut(&heartbeat.key.name) {
+                times.insert(heartbeat.spec.synced_at);
+            }
+        }
+        seen.retain(|_, times| times.len() < HEARTBEATS);
+    }
+    Ok(true)
 }
 
 /// Returns false for a claim whose machine was released for good.
@@ -271,7 +318,7 @@ async fn delete_leftovers(ctx: &StepCtx) -> Result<(), StepError> {
             leftovers.extend(found.map(|old| (ObjectKey::new(&kind, old.namespace, old.name), old.revision)));
         }
     }
-    if leftovers.is_empty() {
+    if leftovers.is_empty() || !wait_for_regions(ctx).await? {
         return Ok(());
     }
     let mut owners = BTreeSet::new();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use hanse_api::kinds::{KindName, NODE_PROVIDERS, PLATFORM_NAMESPACE, SHARED_SECRETS};
 use hanse_api::status::ApiResult;
-use hanse_controller::{SharedCache, StepCtx};
+use hanse_controller::{ObjectRef, SharedCache, StepCtx};
 use hanse_k8s::ClusterApi;
 use hanse_providers::{NodeProvider, ProviderDeps, ProviderError, Tofu};
 use hanse_runtime::supervisor::Supervisor;
@@ -64,6 +64,8 @@ pub(crate) struct Shared {
     pub(crate) cache: Arc<SharedCache<NodesCache>>,
     pub(crate) metrics: Metrics,
     slots: Slots,
+    /// Each call for a tenant cluster holds a clone of its entry.
+    calls: Mutex<BTreeMap<ObjectRef, Arc<()>>>,
 }
 
 impl Shared {
@@ -73,7 +75,22 @@ impl Shared {
             cache,
             metrics: Metrics::default(),
             slots: Slots::default(),
+            calls: Mutex::default(),
         }
+    }
+
+    /// Counts a call for `tenant` until the result is dropped.
+    pub(crate) fn track_call(&self, tenant: ObjectRef) -> Arc<()> {
+        let mut calls = self.calls.lock();
+        calls.retain(|_, entry| Arc::strong_count(entry) > 1);
+        Arc::clone(calls.entry(tenant).or_default())
+    }
+
+    pub(crate) fn has_calls(&self, tenant: &ObjectRef) -> bool {
+        self.calls
+            .lock()
+            .get(tenant)
+            .is_some_and(|entry| Arc::strong_count(entry) > 1)
     }
 
     /// Waits until a call may start. One project gets at most half of a provider's slots, and releases have their own,

@@ -1,5 +1,9 @@
 //! The machines that all projects hold, and what one of them may still claim.
 
+mod shares;
+
+pub use shares::{Shares, Totals};
+
 use crate::blocker::Blocker;
 use crate::machine::{allocation, is_deleted, project_of, whole_units};
 use crate::reservation::{Supply, Window};
@@ -202,6 +206,7 @@ pub struct Ledger {
     models: BTreeMap<String, Model>,
     reclaims: Vec<Reclaim>,
     next_change: Option<Timestamp>,
+    shares: Shares,
 }
 
 impl Ledger {
@@ -374,6 +379,7 @@ impl Ledger {
             let blocker = Blocker::new("NoCapacity", message);
             limits.push(Limit::closed(format!("available/{name}"), blocker));
         }
+        limits.extend(self.share_limits(project_name, &node_type.spec.provider_ref, machine));
         limits
     }
 

@@ -20,7 +20,7 @@ pub mod scenario;
 pub use blocker::Blocker;
 pub use capacity::capacity_report;
 pub use choose::choose_type;
-pub use ledger::{Ledger, Reclaim, Usage};
+pub use ledger::{Ledger, Reclaim, Shares, Totals, Usage};
 pub use machine::{allocation, node_labels, node_taints};
 pub use model::{Input, NewClaim, Plan, PodQuota, Reboot, ReleasedClaim, TenantState, quota_usage};
 pub use planner::plan;

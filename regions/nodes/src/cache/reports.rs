@@ -163,6 +163,7 @@ impl NodesCache {
         let newer = self.observations.get(key).filter(|new| new.revision > kept.revision);
         newer.is_none_or(|newer| kept.is_named_by(&newer.object.spec))
             && self.is_from_host(key, &kept.report)
+            && self.reconciles(key)
             // Once private nodes are turned off, the last report tells which of them may be released.
             && (self.observations.exists(key) || self.tenant(key).is_some_and(|t| t.private_nodes.is_some()))
             && self.lease_token(&self.scope_of(key)) == Some(kept.token)

@@ -10,13 +10,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use hanse_api::kinds::{NODE_CLAIMS, NODE_ENVIRONMENTS};
 use hanse_api::name::project_of_namespace;
-use hanse_api::nodes::claim::{Allocation, FINALIZER};
+use hanse_api::nodes::claim::{Allocation, FINALIZER, LAUNCHED, TERMINATING};
 use hanse_api::nodes::properties::chosen;
 use hanse_api::nodes::{NodeClaim, NodeEnvironment, NodeType};
-use hanse_api::{ObjectMeta, Timestamp};
+use hanse_api::{Conditions, ObjectMeta, Timestamp};
 use hanse_autoscaler::{Blocker, choose_type};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
 
+use crate::allowances::Budget;
 use crate::cache::{Change, NodesCache, tenant_of, waiting_for};
 use crate::calls::Verb;
 use crate::credentials;
@@ -30,6 +31,12 @@ use lifecycle::{Decision, Environment, Inputs, Node};
 const UNAVAILABLE_PERIOD: Duration = Duration::from_secs(180);
 /// Number of projects for which a node type can be unavailable, before it is unavailable for all.
 const MAX_PAUSED_PROJECTS: usize = 64;
+
+/// Returns true if a provider may be creating or deleting the machine of `claim`.
+pub fn is_in_transit(claim: &NodeClaim) -> bool {
+    let conditions = &claim.status.conditions;
+    claim.status.allocation.is_some() && (!conditions.is_true(LAUNCHED) || conditions.is_true(TERMINATING))
+}
 
 /// Reconciler of the claims of one scope.
 pub struct Claims {
@@ -84,6 +91,7 @@ impl Reconciler for Claims {
         cache.plan_if_settled(now, || {
             let is_own = |cached: &&CachedObject<NodeClaim>| {
                 cache.scope(&cached.object.status.coordinator) == *self.operations.scope()
+                    && cache.reconciles_claim(&cached.object)
             };
             match cache.claims.get(key).filter(is_own) {
                 Some(cached) => self.plan_claim(cache, key, cached, now),
@@ -136,8 +144,10 @@ impl Claims {
         {
             region.clone_into(&mut decision.claim.status.coordinator);
         }
-        let writes = writes_for(cache, cached, &decision, now);
+        let guard = tenant_of(claim).and_then(|tenant| cache.handover_guard(&tenant));
+        let mut writes = writes_for(cache, cached, &decision, now);
         if !writes.is_empty() {
+            writes.extend(guard);
             let reason = format!("the claim is {}", decision.claim.status.phase);
             let released = decision.is_released.then(|| Box::new(decision.claim.metadata));
             return Plan::one(reason, Step(Effect::Commit { writes, released }));
@@ -151,6 +161,7 @@ impl Claims {
             },
             call,
             precondition: Write::require(key.key(NODE_CLAIMS), cached.revision),
+            tenant: tenant_of(claim).zip(guard),
         });
         // A claim that waits for a node type may get one when a pause or a reservation ends.
         let is_waiting = claim.status.phase == "Pending" && !is_releasing(claim);
@@ -230,7 +241,7 @@ fn allocate(
         region,
         project,
         &cache.launchable_types(),
-        &cache.ledger(now),
+        &Budget::new(cache, &key.namespace, now).ledger(),
     )
 }
 

@@ -42,14 +42,14 @@ pub struct Enrolment {
 }
 
 /// A credential and its claim.
-struct Records {
+pub(super) struct Records {
     credential: Stored<NodeCredential>,
-    claim: Stored<NodeClaim>,
+    pub(super) claim: Stored<NodeClaim>,
 }
 
 impl Records {
     /// Reads the records of the claim with this UID. Returns `None` unless both exist.
-    async fn read(objects: &Objects, uid: &str, local: bool) -> Result<Option<Self>, CredentialError> {
+    pub(super) async fn read(objects: &Objects, uid: &str, local: bool) -> Result<Option<Self>, CredentialError> {
         let (mut credentials, mut claims) = (objects.api::<NodeCredential>(), objects.api::<NodeClaim>());
         if local {
             (credentials, claims) = (credentials.local(), claims.local());

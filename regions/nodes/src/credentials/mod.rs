@@ -3,14 +3,17 @@
 //! - [`Issuer`] creates a claim's credential or reads it back, and [`Join`] renders the token for a machine.
 //! - [`enrol`] exchanges the token for a certificate, and [`authorize`] checks that certificate's key.
 //! - [`claim_of`] checks a token without using it up, and [`record_failure`] stores what its machine reports.
+//! - [`Home`] finds the registry to pass to these.
 //! - [`bootstrap_token`] opens the kubelet's token, and [`delete_ops`] ends the credential with its claim.
 
 mod enrolment;
+mod home;
 mod script;
 #[cfg(test)]
 mod tests;
 
 pub use enrolment::{Enrolment, authorize, claim_of, enrol, record_failure, record_suspension};
+pub use home::Home;
 pub use script::Join;
 
 use base64::Engine as _;
@@ -61,6 +64,9 @@ pub enum CredentialError {
     /// The claim has no tenant cluster that runs anywhere.
     #[error("the tenant cluster of node {0} has not started yet; try again")]
     NoTenant(String),
+    /// This server has at most a copy of the credential.
+    #[error("this server cannot confirm the node's credential; try a server in the region of its tenant cluster")]
+    OtherRegion,
     /// No server has a tunnel address.
     #[error("no server has registered its tunnel address yet; try again")]
     NoServers,
@@ -106,7 +112,7 @@ impl CredentialError {
         match self {
             Self::Management(error) => error.retryable(),
             Self::Grantor(status) => status.reason != Reason::Forbidden,
-            Self::NoTenant(_) | Self::NoServers | Self::Conflict => true,
+            Self::NoTenant(_) | Self::OtherRegion | Self::NoServers | Self::Conflict => true,
             Self::InvalidToken
             | Self::Expired(_)
             | Self::Used(_)

@@ -1,7 +1,7 @@
 //! Tests of node credentials on an in-memory store.
 
 use super::*;
-use hanse_api::kinds::{NODE_CLAIMS, NODE_PROFILES, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{NODE_CLAIMS, NODE_PROFILES, SERVERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::nodes::credential::TOKEN_REUSED;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{Ca, csr_key_sha256, generate_csr, load_certs};
@@ -9,7 +9,7 @@ use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
 use hanse_state::objects::ObjectKey;
-use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
+use hanse_state::{GroupId, LocalStore, LocalStoreDeps, Registries};
 use hanse_testkit::Run as _;
 use hanse_tunnel::{Identity, NodeGrant};
 use serde_json::{Value, json};
@@ -286,4 +286,25 @@ fn script_passes_values_as_data_and_the_token_on_standard_input() {
             "{output}"
         );
     }
+}
+
+#[tokio::test]
+async fn only_the_region_decides_about_the_node_of_a_delegated_tenant() {
+    let (management, region, registries) = (Fixture::new().await, Fixture::new().await, Registries::default());
+    let store = json!({ "spec": { "tenant": "t1", "delegation": { "group": 2 } } });
+    for objects in [&management.objects, &region.objects] {
+        put(objects, ObjectKey::new(&TENANT_STORES, "p-ml", "train"), &store).await;
+    }
+    let home = async || Home::find(&management.objects, &registries, UID, NOW).await.unwrap();
+    assert!(home().await.current().unwrap_err().retryable());
+    registries.insert(2, region.objects.clone());
+    claim_of(home().await.current().unwrap(), &region.join.token, NOW)
+        .await
+        .unwrap();
+    let deletion = delete_ops(&region.objects, UID).await.unwrap();
+    region.objects.commit(deletion).await.unwrap();
+    assert!(
+        home().await.objects.get(&key(UID)).await.unwrap().is_none(),
+        "the copy is stale"
+    );
 }

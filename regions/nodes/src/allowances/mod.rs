@@ -1,0 +1,287 @@
+//! The `node_allowances` controller: divides the limits on machines between registries
+//! (docs/design/0071-regional-autonomy.md#machines).
+//!
+//! The allowances for quotas are in the namespace of their project, and those for capacities in that of the platform.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use hanse_api::Timestamp;
+use hanse_api::access::quota::allowance::{Consumer, Demand, total};
+use hanse_api::access::quota::{Amounts, add, amount};
+use hanse_api::kinds::PLATFORM_NAMESPACE;
+use hanse_api::name::project_of_namespace;
+use hanse_api::nodes::NodeClaim;
+use hanse_api::nodes::claim::{Allocation, NodeClaimSpec};
+use hanse_api::nodes::properties::resolve;
+use hanse_api::quantity::Quantity;
+use hanse_autoscaler::{Ledger, Shares, Totals, allocation, choose_type};
+use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_state::objects::{ObjectError, Op};
+
+use crate::cache::{ALLOWANCE_SOURCE, Change, NodesCache, Owner, all, waiting_for};
+use crate::guard::LedgerGuard;
+use crate::release::is_releasing;
+
+/// Number of node types that a request tries, if the cheaper ones are used up in other registries.
+const MAX_ALTERNATIVES: usize = 4;
+
+/// What this registry may allocate for one project.
+pub(crate) struct Budget<'a> {
+    namespace: &'a str,
+    whole: Arc<Ledger>,
+    shares: Shares,
+}
+
+impl<'a> Budget<'a> {
+    pub(crate) fn new(cache: &NodesCache, namespace: &'a str, now: Timestamp) -> Self {
+        let (whole, mut shares) = (cache.ledger(now), Shares::default());
+        for scope in [namespace, PLATFORM_NAMESPACE] {
+            let allowances = cache.allowances_in(scope);
+            if allowances.is_undivided() {
+                continue;
+            }
+            let Totals { limits, used } = totals(cache, &whole, scope);
+            // Only the management group has copies, which must not count twice.
+            let regions = allowances.by_region().filter(|_| cache.registry.is_none());
+            let tenants = BTreeSet::from_iter(regions.flat_map(|(_, a)| &a.report.consumers).filter_map(|id| {
+                let (namespace, name) = id.split_once('@')?.0.split_once('/')?;
+                Some(ObjectRef::new(namespace, name))
+            }));
+            let copies = Vec::from_iter(tenants.iter().flat_map(|tenant| cache.claims_naming(tenant)));
+            for (key, limit) in allowances.limits(&limits, &consumers(cache, &whole, &copies)) {
+                let used = amount(&used, &key);
+                if let Some(ceiling) = allowances.own().and_then(|own| own.grant.ceiling.get(&key)) {
+                    shares.obtainable.insert(key.clone(), limit.max(*ceiling).minus(used));
+                }
+                shares.granted.insert(key, limit.minus(used));
+            }
+        }
+        Self {
+            namespace,
+            whole,
+            shares,
+        }
+    }
+
+    /// Returns the ledger to allocate from.
+    pub(crate) fn ledger(&self) -> Arc<Ledger> {
+        match self.shares.granted.is_empty() {
+            true => Arc::clone(&self.whole),
+            false => Arc::new(self.whole.with_shares(self.shares.clone())),
+        }
+    }
+
+    /// Returns the amounts to ask for. `plan` returns the machines that would be claimed next from a ledger.
+    pub(crate) fn wanted(&self, plan: impl Fn(&Ledger) -> Vec<(NodeClaimSpec, Allocation)>) -> Amounts {
+        let (Shares { granted, obtainable }, mut known) = (&self.shares, Shares::default());
+        let (project, mut wanted) = (project_of_namespace(self.namespace).unwrap_or_default(), Amounts::new());
+        if granted.is_empty() {
+            return wanted;
+        }
+        for _ in 0..MAX_ALTERNATIVES {
+            let mut needed = Amounts::new();
+            for (spec, machine) in plan(&self.whole.with_shares(known.clone())) {
+                add(&mut needed, &self.whole.amounts(project, &spec.provider_ref, &machine));
+            }
+            needed.retain(|key, _| granted.contains_key(key));
+            let Some((key, left)) = obtainable.iter().find(|(key, left)| amount(&needed, key) > **left) else {
+                wanted.extend(needed);
+                break;
+            };
+            // A request that one limit rules out must not tie up the others.
+            wanted.insert(key.clone(), amount(&needed, key));
+            known.obtainable.insert(key.clone(), *left);
+        }
+        wanted
+    }
+}
+
+fn totals(cache: &NodesCache, ledger: &Ledger, scope: &str) -> Totals {
+    match cache.project(scope) {
+        _ if scope == PLATFORM_NAMESPACE => ledger.fleet_totals(&all(&cache.types)),
+        Some(project) => ledger.project_totals(project),
+        None => Totals::default(),
+    }
+}
+
+/// Adds up `claims` for each delegated tenant cluster, and for all other owners together.
+fn consumers(cache: &NodesCache, ledger: &Ledger, claims: &[ObjectRef]) -> Vec<Consumer> {
+    let mut by_id = BTreeMap::<String, Amounts>::new();
+    for claim in claims.iter().filter_map(|key| cache.claims.object(key)) {
+        let Some(machine) = &claim.status.allocation else {
+            continue;
+        };
+        let (namespace, name) = (claim.namespace(), &claim.spec.v_cluster_ref);
+        let delegation = cache.delegation(&ObjectRef::new(namespace, name));
+        let id = delegation.map(|d| format!("{namespace}/{name}@{}", d.since.as_millis()));
+        let project = project_of_namespace(namespace).unwrap_or_default();
+        add(
+            by_id.entry(id.unwrap_or_default()).or_default(),
+            &ledger.amounts(project, &claim.spec.provider_ref, machine),
+        );
+    }
+    by_id.into_iter().map(|(id, used)| Consumer { id, used }).collect()
+}
+
+/// Returns the amounts of each machine that the pools of a delegated tenant cluster could claim, even if it sleeps.
+fn possible_amounts(cache: &NodesCache, ledger: &Ledger, key: &ObjectRef) -> Option<Vec<(String, Quantity)>> {
+    cache.delegation(key)?;
+    let (project, mut amounts) = (cache.project(&key.namespace)?, Vec::new());
+    for pool in &cache.tenant(key)?.private_nodes.as_ref()?.pools {
+        for node_type in cache.types.objects().filter(|t| t.spec.provider_ref == pool.provider) {
+            let node_type = resolve(node_type, &pool.properties, &pool.node_type_selector);
+            if project.spec.allows_node_type(node_type.name())
+                && pool
+                    .node_type_selector
+                    .iter()
+                    .all(|r| r.matches(&node_type.spec.properties))
+            {
+                amounts.extend(ledger.amounts(project.name(), &pool.provider, &allocation(&node_type, "")));
+            }
+        }
+    }
+    Some(amounts)
+}
+
+/// Returns the amounts for which a claim that a user created is waiting.
+fn wanted_by_claim(cache: &NodesCache, claim: &NodeClaim, now: Timestamp) -> Option<Amounts> {
+    let (namespace, spec) = (claim.namespace(), &claim.spec);
+    let owner = cache.owner(namespace, &spec.v_cluster_ref, &claim.status.tenant_uid);
+    if !cache.reconciles_claim(claim) || is_releasing(claim) || !matches!(owner, Owner::Awake { .. } | Owner::Project) {
+        return None;
+    }
+    let (project, types) = (cache.project(namespace)?, cache.launchable_types());
+    Some(Budget::new(cache, namespace, now).wanted(|ledger| {
+        Vec::from_iter(choose_type(spec, "", project, &types, ledger).map(|machine| (spec.clone(), machine)))
+    }))
+}
+
+/// Returns the smallest request that waits for each limit.
+fn requests(cache: &NodesCache, scope: &str, now: Timestamp) -> Amounts {
+    let is_fleet = scope == PLATFORM_NAMESPACE;
+    let tenants = waiting_for(&cache.blocked_tenants, scope, is_fleet).into_iter();
+    let tenants = tenants.filter(|key| cache.reconciles(key) && cache.tenant(key).is_some_and(|t| t.has_valid_pools));
+    let of_pools = tenants.filter_map(|key| Some(cache.pool_sets.object(&key)?.status.wanted.clone()));
+    let claims = waiting_for(&cache.pending_claims, scope, is_fleet).into_iter();
+    let of_claims = claims.filter_map(|key| wanted_by_claim(cache, cache.claims.object(&key)?, now));
+    let mut smallest = Amounts::new();
+    for (key, more) in of_pools.chain(of_claims).flatten() {
+        smallest
+            .entry(key)
+            .and_modify(|old| *old = more.min(*old))
+            .or_insert(more);
+    }
+    smallest
+}
+
+fn demand(cache: &NodesCache, scope: &str, now: Timestamp) -> Demand {
+    let ledger = cache.ledger(now);
+    let limits = totals(cache, &ledger, scope).limits;
+    if limits.is_empty() {
+        return Demand::default();
+    }
+    let (claims, tenants) = match scope == PLATFORM_NAMESPACE {
+        true => (cache.claims.object_refs(), cache.stores.object_refs()),
+        false => (
+            cache.claims.refs_in(scope).cloned().collect(),
+            cache.stores.refs_in(scope).cloned().collect(),
+        ),
+    };
+    let mut consumers = consumers(cache, &ledger, &claims);
+    let (used, mut wanted, mut units) = (total(&consumers), requests(cache, scope, now), Amounts::new());
+    wanted.retain(|key, _| limits.contains_key(key));
+    for (key, more) in &mut wanted {
+        *more = more.plus(amount(&used, key));
+    }
+    // The unit is the largest machine that still fits, so that a share is enough for any of them.
+    for (key, size) in tenants
+        .iter()
+        .filter_map(|key| possible_amounts(cache, &ledger, key))
+        .flatten()
+    {
+        let fits = size <= amount(&limits, &key).minus(amount(&used, &key));
+        let unit = units.entry(key).or_insert(Quantity::ONE);
+        if fits {
+            *unit = size.max(*unit);
+        }
+    }
+    let possible = units
+        .keys()
+        .chain(wanted.keys())
+        .map(|key| (key.clone(), Quantity::ZERO));
+    consumers.push(Consumer {
+        id: String::new(),
+        used: possible.collect(),
+    });
+    Demand {
+        limits,
+        units,
+        consumers,
+        wanted,
+    }
+}
+
+/// Reconciler of the allowances of one registry. Its keys are namespaces.
+pub(crate) struct Allowances;
+
+#[async_trait]
+impl Reconciler for Allowances {
+    type Cache = NodesCache;
+    type Key = String;
+    type Step = Result<Vec<Op>, ObjectError>;
+
+    const NAME: &'static str = "node_allowances";
+    const MAX_HOT_LOOP_DELAY: Duration = Duration::from_secs(1);
+
+    fn affected_keys(&self, cache: &NodesCache, change: &Change) -> Vec<String> {
+        let namespace = match change {
+            Change::Tenant(key) | Change::Pools(key) | Change::Claim(key) => &key.namespace,
+            Change::Allocation { namespace, .. } => namespace,
+            Change::All => return self.keys(cache),
+            Change::Environment(_) | Change::Provider(_) | Change::TypeStatus(_) => return Vec::new(),
+        };
+        let scopes = [namespace.as_str(), PLATFORM_NAMESPACE].into_iter();
+        scopes
+            .filter(|scope| !cache.allowances_in(scope).is_undivided())
+            .map(str::to_owned)
+            .collect()
+    }
+
+    fn keys(&self, cache: &NodesCache) -> Vec<String> {
+        let mut keys = BTreeSet::from_iter(cache.allowances.namespaces(ALLOWANCE_SOURCE));
+        if cache.registry.is_some() {
+            keys.extend(cache.tenants_with_nodes().into_iter().map(|key| key.namespace));
+            keys.insert(PLATFORM_NAMESPACE.to_owned());
+        }
+        keys.into_iter().collect()
+    }
+
+    fn scanned_objects(&self, cache: &NodesCache, scope: &String) -> usize {
+        match scope == PLATFORM_NAMESPACE {
+            true => cache.claims.iter().count() + cache.stores.iter().count(),
+            false => cache.claims.refs_in(scope).count(),
+        }
+    }
+
+    fn plan(&self, cache: &NodesCache, scope: &String, now: Timestamp) -> Plan<Self::Step> {
+        cache.plan_if_settled(now, || {
+            let guard = LedgerGuard::for_allowances(cache, scope);
+            let ops = guard.and_then(|guard| cache.allowances_in(scope).step(demand(cache, scope, now), guard, now));
+            let plan = Plan::converged().with_requeue(cache.ledger(now).next_change());
+            match ops.as_ref().is_ok_and(Vec::is_empty) {
+                true => plan,
+                false => plan.then("the demand for machines has changed", ops),
+            }
+        })
+    }
+
+    async fn step(&self, ctx: &StepCtx, ops: &Self::Step) -> Result<StepOutcome, StepError> {
+        ctx.commit(ops.clone()?).await
+    }
+}
