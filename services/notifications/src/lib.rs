@@ -18,6 +18,6 @@ mod sender;
 mod tests;
 
 pub use dispatcher::Dispatcher;
-pub use outbox::with_outbox;
+pub use outbox::{RegionalOutbox, with_outbox};
 pub use quota::QuotaAlerts;
 pub use sender::Unseal;

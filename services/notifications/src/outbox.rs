@@ -3,16 +3,21 @@
 use crate::event::{self, Event};
 use async_trait::async_trait;
 use hanse_api::Timestamp;
-use hanse_api::kinds::{PLATFORM_NAMESPACE, WEBHOOK_DELIVERIES};
+use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, WEBHOOK_DELIVERIES};
 use hanse_api::meta::Object;
 use hanse_api::name::project_of_namespace;
 use hanse_api::services::webhook::{Webhook, WebhookEventType};
+use hanse_controller::spool::Spool;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::{Rng, SharedRng};
-use hanse_state::objects::{CommitHook, ObjectError, ObjectKey, Objects, Op, Stored};
+use hanse_state::objects::{CommitHook, ObjectError, ObjectKey, Objects, Op, Stored, StoredObject};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// Maximum number of deliveries that wait in a regional registry.
+const MAX_UNSENT: i64 = 100_000;
 
 /// An event that one webhook has not acknowledged yet. It is stored in the webhook's namespace.
 pub(crate) type Delivery = Object<DeliverySpec, ()>;
@@ -55,6 +60,8 @@ impl Payload {
 /// The webhooks of one project and of the platform.
 pub(crate) struct Subscribers {
     project: String,
+    /// Revision of the registry. It begins the names of deliveries, so that a region sends them in order.
+    revision: i64,
     webhooks: Vec<Stored<Webhook>>,
 }
 
@@ -67,7 +74,12 @@ impl Subscribers {
             webhooks.extend(api.select(|hook| hook.metadata.deletion_timestamp.is_none()).await?);
         }
         let project = project_of_namespace(namespace).unwrap_or_default().to_owned();
-        Ok(Self { project, webhooks })
+        let revision = objects.store().revision();
+        Ok(Self {
+            project,
+            revision,
+            webhooks,
+        })
     }
 
     /// Returns the webhooks that receive events of this type.
@@ -80,7 +92,8 @@ impl Subscribers {
         event.data["project"] = json!(self.project);
         let payload = Payload::new(event.kind.as_str(), event.data, now, rng);
         let create = |webhook: &Stored<Webhook>| {
-            let key = ObjectKey::new(&WEBHOOK_DELIVERIES, &webhook.key.namespace, rng.uuid());
+            let name = format!("{:020}-{}", self.revision, rng.uuid());
+            let key = ObjectKey::new(&WEBHOOK_DELIVERIES, &webhook.key.namespace, name);
             let spec = DeliverySpec {
                 webhook: webhook.key.name.clone(),
                 webhook_uid: webhook.metadata.uid.clone(),
@@ -142,5 +155,28 @@ impl CommitHook for Outbox {
         }
         ops.extend(deliveries);
         objects.commit(ops).await
+    }
+}
+
+/// The deliveries of a regional registry, which the dispatcher sends once they are in the management group.
+#[derive(Clone, Copy, Debug)]
+pub struct RegionalOutbox;
+
+impl Spool for RegionalOutbox {
+    const KIND: KindName = WEBHOOK_DELIVERIES;
+
+    fn limit(&self) -> i64 {
+        MAX_UNSENT
+    }
+
+    /// Ends a batch before the second change of a tenant cluster, which must get a higher `sequence`.
+    fn batch_len(&self, records: &[StoredObject]) -> usize {
+        let mut revisions = BTreeMap::new();
+        let is_first_change = |record: &&StoredObject| {
+            let delivery = hanse_api::json::from_slice::<Delivery>(&record.value).ok();
+            let tenant = delivery.map(|delivery| delivery.spec.payload.data["tenantUID"].to_string());
+            *revisions.entry(tenant).or_insert(record.created) == record.created
+        };
+        records.iter().take_while(is_first_change).count()
     }
 }

@@ -1,11 +1,11 @@
 //! Tests of the outbox and the dispatcher, with a real store and a receiver on loopback.
 
 use crate::plan::MAX_PROJECT_BACKLOG;
-use crate::{Dispatcher, with_outbox};
+use crate::{Dispatcher, RegionalOutbox, with_outbox};
 use axum::extract::Path;
 use hanse_api::kinds::{PLATFORM_NAMESPACE, VIRTUAL_CLUSTER_INSTANCES, WEBHOOK_DELIVERIES, WEBHOOKS};
 use hanse_api::services::webhook::{SigningSecret, Webhook, WebhookStatus};
-use hanse_controller::{Fence, Manager, Scope, StepCtx};
+use hanse_controller::{Fence, Manager, Regional, Scope, StepCtx, spool};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::http_client::{Guard, OutboundConfig};
 use hanse_runtime::metrics::Registry;
@@ -184,4 +184,33 @@ async fn slow_receiver_and_rejected_event_delay_nothing_else() {
     eventually("two deliveries", async || fixture.deliveries().await.len() == 2)
         .await
         .unwrap();
+}
+
+#[tokio::test]
+async fn events_of_a_region_arrive_once_and_with_a_rising_sequence() {
+    let (management, region) = (Fixture::new().await, Fixture::new().await);
+    management.add_webhook("p-a", "hook", &[]).await;
+    region.add_webhook("p-a", "hook", &[]).await;
+    // They have the same UID, so these are changes of one tenant cluster.
+    let names = ["a", "b", "c", "d"];
+    for name in names {
+        region.ctx.commit(ready(name)).await.unwrap();
+    }
+    let mut manager = Manager::regional(Regional {
+        group: 2,
+        region: "eu".into(),
+        management: management.ctx.objects.clone(),
+    });
+    spool::register(&mut manager, RegionalOutbox, &Registry::new());
+    manager.start_with_lease(region.ctx.clone(), &region.supervisor);
+    eventually("the move", async || region.deliveries().await.is_empty())
+        .await
+        .unwrap();
+    let moved = management.ctx.objects.list(&WEBHOOK_DELIVERIES, None, Page::default());
+    assert!(moved.await.unwrap().items.is_sorted_by(|a, b| a.created < b.created));
+    management.start_dispatcher();
+    eventually("the delivery", async || management.deliveries().await.is_empty())
+        .await
+        .unwrap();
+    assert_eq!(*management.received.lock().unwrap(), names);
 }

@@ -3,11 +3,12 @@
 
 use crate::calendar::{seconds, timestamp};
 use crate::history;
+use crate::journal::{self, Journal, MAX_BACKLOG, MAX_IDLE_BACKLOG};
 use crate::sampler::Sampler;
 use crate::writer::Writer;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
-use hanse_controller::{Manager, NoCache, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_controller::{Manager, NoCache, Plan, Reconciler, StepCtx, StepError, StepOutcome, spool};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::metrics::{self, IntCounter, IntGauge, Registry};
 use std::time::Duration;
@@ -17,6 +18,8 @@ use tokio::sync::Mutex;
 pub(crate) const WATERMARK_DELAY: i64 = 5;
 /// Timeout for one pass. The next one continues after the last transaction.
 const PASS_TIMEOUT: Duration = Duration::from_secs(120);
+/// Interval between the passes of a region. It is short, because the management group's interval adds to it.
+const REGIONAL_INTERVAL: Duration = Duration::from_secs(3);
 /// Maximum number of unchanged meters that one pass records.
 const MAX_OVERDUE: usize = 1000;
 
@@ -53,31 +56,42 @@ pub fn register(manager: &mut Manager, registry: &Registry) {
     metrics::register(registry, all.metered_until.clone());
     metrics::register(registry, all.gaps.clone());
     metrics::register(registry, all.sample_failures.clone());
-    manager.on_fleet_lease(move |tenure| tenure.run(&cache, UsageController::new(all.clone())));
+    spool::register(manager, Journal, registry);
+    let group = manager.registry().map(|regional| regional.group);
+    manager.on_fleet_lease(move |tenure| tenure.run(&cache, UsageController::new(all.clone(), group)));
 }
 
 /// Reconciler that records usage. It runs under the fleet lease.
 #[derive(Debug)]
 pub struct UsageController {
     metrics: UsageMetrics,
+    group: Option<u32>,
     /// The writer is absent before the first pass, and after one that did not complete.
     state: Mutex<(Option<Writer>, Sampler)>,
 }
 
 impl UsageController {
-    /// Creates a controller that continues from the stored cursor.
-    pub fn new(metrics: UsageMetrics) -> Self {
+    /// Creates a controller that continues from the stored cursor. `group` is that of a regional registry.
+    pub fn new(metrics: UsageMetrics, group: Option<u32>) -> Self {
         Self {
             metrics,
+            group,
             state: Mutex::default(),
         }
     }
 
-    async fn pass(&self, ctx: &StepCtx, writer: Option<Writer>, sampler: &mut Sampler) -> Result<Writer, StepError> {
+    async fn pass(
+        &self,
+        ctx: &StepCtx,
+        writer: Option<Writer>,
+        sampler: &mut Sampler,
+        backlog: i64,
+    ) -> Result<Writer, StepError> {
         let (mut writer, has_history) = match writer {
             Some(writer) => (writer, true),
             None => {
                 let mut writer = Writer::load(&ctx.objects).await?;
+                writer.ledger.group = self.group;
                 let resumed = history::resume(&mut writer.ledger, &ctx.objects).await;
                 (writer, resumed?)
             }
@@ -103,7 +117,12 @@ impl UsageController {
         writer.apply(ctx, samples).await?;
         let overdue = writer.ledger.overdue().take(MAX_OVERDUE).collect();
         writer.apply(ctx, overdue).await?;
-        writer.commit(ctx, Vec::new()).await?;
+        match self.group {
+            Some(_) if backlog >= MAX_IDLE_BACKLOG => {}
+            Some(group) => journal::add_progress(&mut writer, &ctx.objects, group).await?,
+            None => journal::consume(&mut writer, ctx).await?,
+        }
+        writer.commit(ctx).await?;
         self.metrics.metered_until.set(writer.ledger.cursor.until);
         writer.roll_up(ctx).await?;
         Ok(writer)
@@ -127,14 +146,21 @@ impl Reconciler for UsageController {
         vec!["meters"]
     }
 
-    fn plan(&self, _cache: &NoCache, _key: &&'static str, _now: Timestamp) -> Plan<()> {
-        Plan::one("time has passed", ())
+    fn plan(&self, _cache: &NoCache, _key: &&'static str, now: Timestamp) -> Plan<()> {
+        Plan::one("time has passed", ()).with_requeue(self.group.map(|_| now.plus(REGIONAL_INTERVAL)))
     }
 
     async fn step(&self, ctx: &StepCtx, _step: &()) -> Result<StepOutcome, StepError> {
+        let backlog = match self.group {
+            Some(_) => journal::backlog(&ctx.objects).await?,
+            None => 0,
+        };
+        if backlog >= MAX_BACKLOG {
+            return Err(StepError::Timeout("waiting for the management group to accept usage"));
+        }
         let mut state = self.state.lock().await;
         let (writer, sampler) = &mut *state;
-        let pass = Box::pin(self.pass(ctx, writer.take(), sampler));
+        let pass = Box::pin(self.pass(ctx, writer.take(), sampler, backlog));
         let outcome = timeout(ctx.clock.as_ref(), PASS_TIMEOUT, pass).await;
         *writer = Some(outcome.map_err(|_| StepError::Timeout("metering usage"))??);
         Ok(StepOutcome::Converged)

@@ -1,4 +1,4 @@
-//! Feeds the ledger with every change of the management group after its cursor, in order.
+//! Feeds the ledger with every change of its registry after its cursor, in order.
 
 use crate::calendar::seconds;
 use crate::ledger::{Change, KINDS, Ledger, meter_key};
@@ -19,8 +19,6 @@ use std::collections::BTreeSet;
 
 /// Prefix of the keys of all management objects. One watch of it keeps the changes of different kinds in order.
 const REGISTRY: &[u8] = b"/registry/";
-/// Maximum number of gaps that the cursor lists. The oldest two are then joined.
-const MAX_GAPS: usize = 16;
 
 /// Plans the changes for an object. The meters keep their state if it cannot be decoded.
 async fn observe(
@@ -144,11 +142,7 @@ pub(crate) async fn relist(writer: &mut Writer, ctx: &StepCtx) -> Result<(), Ste
     writer.apply(ctx, ends).await?;
     let cursor = &mut writer.ledger.cursor;
     if cursor.revision > 0 {
-        cursor.gaps.push((cursor.until, cursor.now));
-    }
-    if cursor.gaps.len() > MAX_GAPS {
-        let (start, _) = cursor.gaps.remove(0);
-        cursor.gaps[0].0 = start;
+        cursor.add_gap(cursor.until, cursor.now);
     }
     cursor.revision = view.revision;
     Ok(())

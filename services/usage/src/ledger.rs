@@ -3,11 +3,14 @@
 //! Planning is idempotent: an object that the meters already reflect causes no change. A revision whose changes were
 //! only partly committed can therefore be replayed.
 
+pub(crate) mod regional;
+
 use crate::calendar::{Resolution, seconds};
 use crate::meter::{Activity, Meter, Requests, State, Subject, Tenant};
 use crate::observe;
 use crate::record::Records;
 use hanse_api::access::Project;
+use hanse_api::fleet::delegation::Delegation;
 use hanse_api::json;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, PRICE_LISTS, PROJECTS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
@@ -18,7 +21,10 @@ use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::ObjectRef;
 use hanse_runtime::BoxError;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of gaps that the cursor lists. The oldest two are then joined.
+const MAX_GAPS: usize = 16;
 
 /// The kinds that usage depends on. Each depends only on those before it.
 pub(crate) const KINDS: [KindName; 5] = [
@@ -41,8 +47,25 @@ pub(crate) struct Cursor {
     pub(crate) until: i64,
     /// The latest time of any coordinator's clock. It determines the resolution of records.
     pub(crate) now: i64,
-    /// The latest intervals whose history was compacted before it was metered.
+    /// The latest intervals whose history was compacted or lost before it was metered.
     pub(crate) gaps: Vec<(i64, i64)>,
+    /// In the management group, the watermark of each regional registry.
+    pub(crate) registries: BTreeMap<String, i64>,
+    /// In a region, the number of the last entry.
+    pub(crate) entries: u64,
+}
+
+impl Cursor {
+    pub(crate) fn add_gap(&mut self, start: i64, end: i64) {
+        if !self.gaps.iter().any(|gap| gap.0 <= start && end <= gap.1) {
+            self.gaps.push((start, end));
+            self.gaps.sort_unstable();
+        }
+        if self.gaps.len() > MAX_GAPS {
+            let (start, end) = self.gaps.remove(0);
+            self.gaps[0] = (start, end.max(self.gaps[0].1));
+        }
+    }
 }
 
 /// A new state of a meter, or its end.
@@ -63,6 +86,13 @@ pub(crate) fn meter_key(kind: KindName, namespace: &str, name: &str) -> ObjectRe
 pub(crate) struct Ledger {
     pub(crate) cursor: Cursor,
     pub(crate) meters: BTreeMap<ObjectRef, Meter>,
+    /// The meters that the entries of regions change.
+    pub(crate) regional: BTreeMap<ObjectRef, Meter>,
+    /// The meters of either map whose changes are not committed.
+    pub(crate) changed: BTreeSet<ObjectRef>,
+    /// ID of the group, in a regional registry. Changes then produce entries in `journal` instead of records.
+    pub(crate) group: Option<u32>,
+    pub(crate) journal: Vec<regional::Entry>,
     pub(crate) prices: PriceListSpec,
     /// UIDs of the projects, by name.
     pub(crate) projects: BTreeMap<String, String>,
@@ -106,6 +136,11 @@ impl Ledger {
         Ok(changes)
     }
 
+    /// Returns true if this registry decides the usage of `meter`.
+    pub(crate) const fn is_responsible_for(&self, meter: &Meter) -> bool {
+        meter.state.delegation.is_some() == self.group.is_some()
+    }
+
     fn change(&self, key: &ObjectRef, at: Option<i64>, state: Option<State>) -> Change {
         let (key, at) = (key.clone(), at.unwrap_or(self.cursor.revision_time));
         Change { key, at, state }
@@ -141,8 +176,13 @@ impl Ledger {
         let (meta, (activity, since)) = (&vci.metadata, observe::activity(vci));
         let old = self.state(key, &meta.uid);
         let before = old.and_then(State::tenant);
+        // A region stops at the recall. Its last state lasts until the management group has the tenant cluster back.
+        let delegation = vci.status.store.delegation;
+        let delegation = delegation.filter(|d| self.group.is_none() || d.recalled_at.is_none());
+        let delegation = delegation.map(|d| Delegation { recalled_at: None, ..d });
+        let stays = old.is_some_and(|old| old.delegation == delegation);
         let at = match (before, observe::placed_since(vci)) {
-            (Some(before), _) => since.filter(|_| before.activity != activity),
+            (Some(before), _) => since.filter(|_| stays && before.activity != activity),
             (None, None) => return vec![self.change(key, meta.creation_timestamp.map(seconds), None)],
             (None, placed) => since.max(placed),
         };
@@ -168,17 +208,17 @@ impl Ledger {
             (old_account.cloned()).unwrap_or_else(|| self.new_account(&key.namespace, &meta.name, &meta.uid));
         account.owner = observe::owner(vci);
         // The machines come first, because a replay does not look at them once the tenant's account is current.
-        let mut changes = match old_account == Some(&account) {
+        let mut changes = match stays && old_account == Some(&account) {
             true => Vec::new(),
-            false => self.transfer_machines(&key.namespace, &account),
+            false => self.transfer_machines(&key.namespace, &account, delegation),
         };
         let state = State::new(&meta.uid, account, Subject::Tenant(tenant), &self.prices);
-        changes.push(self.change(key, at, Some(state)));
+        changes.push(self.change(key, at, Some(state.delegated(delegation))));
         changes
     }
 
-    /// Attributes the machines of a tenant cluster to its new account.
-    fn transfer_machines(&self, namespace: &str, account: &CostAccount) -> Vec<Change> {
+    /// Attributes the machines of a tenant cluster to its new account and delegation.
+    fn transfer_machines(&self, namespace: &str, account: &CostAccount, delegation: Option<Delegation>) -> Vec<Change> {
         let first = meter_key(NODE_CLAIMS, namespace, "");
         self.meters
             .range(first.clone()..)
@@ -186,7 +226,7 @@ impl Ledger {
             .filter(|(_, meter)| meter.state.labels.account.tenant_uid == account.tenant_uid)
             .map(|(key, Meter { state, .. })| {
                 let state = State::new(&state.uid, account.clone(), state.subject.clone(), &self.prices);
-                self.change(key, None, Some(state))
+                self.change(key, None, Some(state.delegated(delegation)))
             })
             .collect()
     }
@@ -200,6 +240,7 @@ impl Ledger {
             let known = parent.or(old).map(|state| state.labels.account.clone());
             let account = known.unwrap_or_else(|| self.new_account(&key.namespace, tenant_name, tenant_uid));
             let state = State::new(uid, account, Subject::Machine(machine), &self.prices);
+            let state = state.delegated(parent.and_then(|parent| parent.delegation));
             return vec![self.change(key, at.filter(|_| old.is_none()), Some(state))];
         }
         self.end_machine(key, at)
@@ -237,7 +278,10 @@ impl Ledger {
     /// Plans the daily recording of meters that have not changed, which keeps the work of reports small.
     pub(crate) fn overdue(&self) -> impl Iterator<Item = Change> {
         let today = Resolution::Day.floor(self.cursor.until);
-        let overdue = self.meters.iter().filter(move |(_, meter)| meter.since < today);
+        let overdue = self
+            .meters
+            .iter()
+            .filter(move |(_, meter)| meter.since < today && self.is_responsible_for(meter));
         overdue.map(|(key, meter)| self.change(key, Some(self.cursor.until), Some(meter.state.clone())))
     }
 
@@ -245,14 +289,30 @@ impl Ledger {
     pub(crate) fn apply(&mut self, Change { key, at, state }: Change, records: &mut Records) {
         let mut since = at.min(self.cursor.now).max(self.cursor.until);
         let mut started = since;
-        if let Some(old) = self.meters.remove(&key) {
+        let old = self.meters.remove(&key);
+        // The times of a copy must not delay the take-back.
+        if let Some(old) = old.as_ref().filter(|old| self.is_responsible_for(old)) {
             // The first state lasts for at least a second, so that nothing is free.
             since = since.max(old.since).max(old.started + 1);
             started = old.started;
             old.accrue(since, self.cursor.now, records);
         }
-        if let Some(state) = state {
-            self.meters.insert(key, Meter { state, started, since });
+        let old = old.as_ref().map(|old| &old.state);
+        match self.group {
+            Some(_) => self.add_entry(&key, since, old, state.as_ref()),
+            None => since = self.hand_over(&key, since, old, state.as_ref()),
         }
+        if let Some(state) = state {
+            self.meters.insert(
+                key.clone(),
+                Meter {
+                    state,
+                    started,
+                    since,
+                    regional: None,
+                },
+            );
+        }
+        self.changed.insert(key);
     }
 }

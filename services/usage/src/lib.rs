@@ -9,11 +9,13 @@
 //! The shell:
 //!
 //! - `controller`: one pass of metering, with changes from `history` and pods' requests from `sampler`.
+//! - `journal`: carries the changes of a regional registry to the management group.
 //! - `writer`: fenced transactions and rollups; `storage`: keys and reads; `report`: reads a report.
 
 mod calendar;
 mod controller;
 mod history;
+mod journal;
 mod ledger;
 mod meter;
 mod observe;

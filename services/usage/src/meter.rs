@@ -2,6 +2,7 @@
 
 use crate::calendar::{HOUR, Resolution};
 use crate::record::{Amount, Labels, Records};
+use hanse_api::fleet::delegation::Delegation;
 use hanse_api::nodes::gpus::{SHARED_MODEL, round_up};
 use hanse_api::quantity::Quantity;
 use hanse_api::services::cost::{CostAccount, MeteredResource};
@@ -96,6 +97,9 @@ pub(crate) struct State {
     pub(crate) subject: Subject,
     pub(crate) labels: Labels,
     rates: Vec<Rate>,
+    /// The delegation under which a region meters it, without the time of a recall.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) delegation: Option<Delegation>,
 }
 
 impl State {
@@ -157,12 +161,17 @@ impl State {
             subject,
             labels,
             rates,
+            delegation: None,
         }
+    }
+
+    pub(crate) fn delegated(self, delegation: Option<Delegation>) -> Self {
+        Self { delegation, ..self }
     }
 
     /// Returns the state of the same object and account with another subject or other prices.
     pub(crate) fn with(&self, subject: Subject, prices: &PriceListSpec) -> Self {
-        Self::new(&self.uid, self.labels.account.clone(), subject, prices)
+        Self::new(&self.uid, self.labels.account.clone(), subject, prices).delegated(self.delegation)
     }
 
     pub(crate) const fn tenant(&self) -> Option<Tenant> {
@@ -190,14 +199,33 @@ pub(crate) struct Meter {
     pub(crate) started: i64,
     /// The watermark: all usage before this time is in the records, and none after it.
     pub(crate) since: i64,
+    /// Set if the entries of a region change it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) regional: Option<RegionalMeter>,
+}
+
+/// What only the meters for a region have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct RegionalMeter {
+    /// False while it has the state from before the handover.
+    pub(crate) is_reported: bool,
+    /// Time at which a tenant cluster was taken back. It also applies to its machines.
+    pub(crate) ends: Option<i64>,
 }
 
 impl Meter {
+    /// Returns true if it records nothing, because a regional meter in the management group does.
+    pub(crate) const fn is_paused(&self) -> bool {
+        self.state.delegation.is_some() && self.regional.is_none()
+    }
+
     /// Adds the usage from the watermark to `until` to `records`, at the resolutions that apply by `now`. However long
     /// that interval is, it touches at most 14 partitions.
     pub(crate) fn accrue(&self, until: i64, now: i64, records: &mut Records) {
         let state = &self.state;
         let saving = match state.tenant().map(|tenant| (tenant.activity, tenant.released)) {
+            _ if self.is_paused() => return,
             Some((Activity::Deleted, _)) => return,
             Some((Activity::Asleep, released)) => Some(state.hourly_cost().saturating_add(released)),
             Some((Activity::Awake, _)) | None => None,

@@ -23,7 +23,10 @@ fn true_since(conditions: &impl Conditions, kind: &str) -> Option<i64> {
 
 /// Returns the time at which a tenant cluster got a host. Hanse does not run the control plane of an external one.
 pub(crate) fn placed_since(vci: &VirtualClusterInstance) -> Option<i64> {
-    true_since(&vci.status.conditions, "Scheduled").filter(|_| !is_external(vci))
+    let delegated = vci.status.store.delegation.map(|delegation| seconds(delegation.since));
+    true_since(&vci.status.conditions, "Scheduled")
+        .or(delegated)
+        .filter(|_| !is_external(vci))
 }
 
 /// Returns what the host of a vCluster or a space has reported for its pods.

@@ -8,6 +8,7 @@ use crate::record::Records;
 use crate::storage::{View, cursor_key, decode};
 use crate::summary::Summary;
 use hanse_api::Timestamp;
+use hanse_api::fleet::delegation::RegionalRegistry;
 use hanse_api::kinds::{PRICE_LISTS, USAGE_METERS, USAGE_RECORDS};
 use hanse_api::name::project_namespace;
 use hanse_api::services::cost::CostReport;
@@ -18,6 +19,8 @@ use std::ops::Range;
 
 /// Age of the watermark, in seconds, from which a report warns that metering is behind.
 const MAX_DELAY: i64 = 120;
+/// Seconds by which a region may be behind the management group before a report warns.
+const MAX_REGIONAL_DELAY: i64 = 30;
 
 /// The usage that the caller may see.
 #[derive(Clone, Debug)]
@@ -56,6 +59,8 @@ pub async fn report(
         Visibility::All => vec![None],
         Visibility::Projects(projects) => projects.iter().map(Some).collect(),
     };
+    // The watermarks of the store groups whose tenant clusters the report includes.
+    let mut groups = BTreeMap::<u32, i64>::new();
     for project in projects {
         let prefixes = project.map(|(name, uid)| (format!("{}/", project_namespace(name)), format!("{uid}.")));
         let (meter_prefix, record_prefix) = prefixes.unwrap_or_default();
@@ -72,8 +77,14 @@ pub async fn report(
             let mut unrecorded = Records::default();
             for stored in &page {
                 let meter: Meter = decode(stored)?;
-                if project.is_none_or(|(_, uid)| *uid == meter.state.labels.account.project_uid) {
-                    meter.accrue(cursor.until.min(period.end), now, &mut unrecorded);
+                let (account, mut until) = (&meter.state.labels.account, cursor.until);
+                if project.is_none_or(|(_, uid)| *uid == account.project_uid) && query.matches(account) {
+                    if let Some(delegation) = meter.regional.and(meter.state.delegation) {
+                        until = until.min(cursor.regional_watermark(&meter));
+                        let lowest = groups.entry(delegation.group).or_insert(until);
+                        *lowest = until.min(*lowest);
+                    }
+                    meter.accrue(until.min(period.end), now, &mut unrecorded);
                 }
             }
             for record in unrecorded.0.values() {
@@ -83,8 +94,26 @@ pub async fn report(
     }
     let mut report = summary.finish();
     report.warnings.extend(warnings(&cursor, &period, now));
-    (report.metered_until, report.prices) = (timestamp(cursor.until), prices.spec);
+    let until = groups.values().copied().fold(cursor.until, i64::min);
+    (report.metered_until, report.prices) = (timestamp(until), prices.spec);
+    groups.retain(|_, until| *until < period.end.min(cursor.until - MAX_REGIONAL_DELAY));
+    for (group, until) in groups {
+        report.warnings.push(regional_warning(objects, group, until).await?);
+    }
     Ok(report)
+}
+
+async fn regional_warning(objects: &Objects, group: u32, until: i64) -> Result<String, ObjectError> {
+    let registry = objects
+        .api::<RegionalRegistry>()
+        .local()
+        .get_opt(&group.to_string())
+        .await?;
+    let region = registry.map_or_else(|| "a region".to_owned(), |r| format!("region {}", r.spec.region));
+    let until = timestamp(until);
+    Ok(format!(
+        "{region} has not sent its usage after {until}; it is added when the region is connected again"
+    ))
 }
 
 fn warnings(cursor: &Cursor, period: &Range<i64>, now: i64) -> Vec<String> {

@@ -36,7 +36,8 @@ impl Sampler {
         let mut groups = BTreeMap::<Option<u32>, Vec<_>>::new();
         for (_, key, uid) in self.due(ledger, ctx.clock.mono()) {
             let stores = ctx.objects.api::<TenantStore>().within(&key.namespace).local();
-            let group = match stores.get_opt(&key.name).await {
+            let name = key.name.split_once('.').map_or("", |(_resource, name)| name);
+            let group = match stores.get_opt(name).await {
                 // It has no key space before it is placed.
                 Ok(None) => continue,
                 Ok(Some(store)) => Some(store.spec.group_id()),
@@ -69,6 +70,7 @@ impl Sampler {
                 .state
                 .tenant()
                 .is_some_and(|tenant| tenant.activity == Activity::Awake && !tenant.is_sampled_by_host)
+                && ledger.is_responsible_for(meter)
             {
                 let uid = meter.state.uid.as_str();
                 let sample = before.remove(uid).unwrap_or_default();

@@ -3,14 +3,14 @@
 
 use crate::calendar::Resolution;
 use crate::ledger::{Change, Ledger};
+use crate::meter::Meter;
 use crate::record::Records;
 use crate::storage::{View, cursor_key, decode, put, record_key};
-use hanse_api::kinds::{USAGE_METERS, USAGE_RECORDS};
+use hanse_api::kinds::{USAGE_ENTRIES, USAGE_METERS, USAGE_RECORDS};
 use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
-use std::collections::BTreeSet;
 
-/// Number of pending writes at which a transaction is committed. Two changes add at most 30, so a transaction stays
+/// Number of pending writes at which a transaction is committed. Two changes add at most 32, so a transaction stays
 /// below the store's limit of 128 operations.
 const BATCH_WRITES: usize = 80;
 /// Number of records that one transaction rolls up. Each takes two operations.
@@ -24,7 +24,8 @@ pub(crate) struct Writer {
     pub(crate) ledger: Ledger,
     /// Revision of the stored cursor.
     stored: Option<i64>,
-    changed_meters: BTreeSet<ObjectRef>,
+    /// Deletions of the entries and the records that the pending changes replace.
+    pub(crate) deletions: Vec<Op>,
     /// Usage to add to the stored records.
     additions: Records,
     /// Time before which there is nothing to roll up.
@@ -41,11 +42,12 @@ impl Writer {
         let mut scan = view.scan(USAGE_METERS, "");
         while let Some(page) = scan.next().await? {
             for stored in page {
-                let meter = decode(&stored)?;
-                writer
-                    .ledger
-                    .meters
-                    .insert(ObjectRef::new(stored.namespace, stored.name), meter);
+                let meter: Meter = decode(&stored)?;
+                let meters = match meter.regional {
+                    Some(_) => &mut writer.ledger.regional,
+                    None => &mut writer.ledger.meters,
+                };
+                meters.insert(ObjectRef::new(stored.namespace, stored.name), meter);
             }
         }
         Ok(writer)
@@ -54,18 +56,34 @@ impl Writer {
     /// Applies changes, and commits whenever a transaction is full. It never commits between the first two.
     pub(crate) async fn apply(&mut self, ctx: &StepCtx, changes: Vec<Change>) -> Result<(), StepError> {
         for (index, change) in changes.into_iter().enumerate() {
-            if index != 1 && self.changed_meters.len() + self.additions.0.len() >= BATCH_WRITES {
-                self.commit(ctx, Vec::new()).await?;
+            if index != 1 {
+                self.commit_if_full(ctx).await?;
             }
-            self.changed_meters.insert(change.key.clone());
             self.ledger.apply(change, &mut self.additions);
         }
         Ok(())
     }
 
-    /// Commits the cursor, all pending changes and `ops`.
-    pub(crate) async fn commit(&mut self, ctx: &StepCtx, mut ops: Vec<Op>) -> Result<(), StepError> {
-        ops.extend(self.take_ops(&ctx.objects).await?);
+    /// Applies changes of regional meters. The last one stays pending.
+    pub(crate) async fn apply_regional(&mut self, ctx: &StepCtx, changes: Vec<Change>) -> Result<(), StepError> {
+        for change in changes {
+            self.commit_if_full(ctx).await?;
+            self.ledger.apply_regional(change, &mut self.additions);
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn commit_if_full(&mut self, ctx: &StepCtx) -> Result<(), StepError> {
+        let pending = self.ledger.changed.len() + self.ledger.journal.len();
+        if pending + self.additions.0.len() + self.deletions.len() >= BATCH_WRITES {
+            self.commit(ctx).await?;
+        }
+        Ok(())
+    }
+
+    /// Commits the cursor and all pending changes.
+    pub(crate) async fn commit(&mut self, ctx: &StepCtx) -> Result<(), StepError> {
+        let ops = self.take_ops(&ctx.objects).await?;
         if let StepOutcome::Committed(commit) = ctx.commit(ops).await? {
             self.stored = Some(commit.revision);
         }
@@ -74,11 +92,23 @@ impl Writer {
 
     async fn take_ops(&mut self, objects: &Objects) -> Result<Vec<Op>, ObjectError> {
         let view = View::latest(objects).await?;
-        let mut ops = vec![put(cursor_key(), &self.ledger.cursor, self.stored)?];
-        for name in std::mem::take(&mut self.changed_meters) {
+        let mut ops = std::mem::take(&mut self.deletions);
+        for entry in std::mem::take(&mut self.ledger.journal) {
+            self.ledger.cursor.entries += 1;
+            let (group, number) = (self.ledger.group.unwrap_or_default(), self.ledger.cursor.entries);
+            let key = ObjectKey::new(&USAGE_ENTRIES, group.to_string(), format!("{number:020}"));
+            ops.push(put(key, &entry, None)?);
+        }
+        ops.push(put(cursor_key(), &self.ledger.cursor, self.stored)?);
+        for name in std::mem::take(&mut self.ledger.changed) {
             let key = name.key(USAGE_METERS);
             let revision = view.get(&key).await?.map(|stored| stored.revision);
-            match self.ledger.meters.get(&name) {
+            match self
+                .ledger
+                .meters
+                .get(&name)
+                .or_else(|| self.ledger.regional.get(&name))
+            {
                 Some(meter) => ops.push(put(key, meter, revision)?),
                 None => ops.extend(revision.map(|expected| Op::Delete { key, expected })),
             }
@@ -114,17 +144,16 @@ impl Writer {
                 let Some(page) = scan.next().await? else {
                     break;
                 };
-                let mut deletions = Vec::new();
                 for stored in page {
                     let record = decode(&stored)?;
                     self.additions.roll_up(partition, &record, now);
                     let key = ObjectKey::new(&USAGE_RECORDS, stored.namespace, stored.name);
-                    deletions.push(Op::Delete {
+                    self.deletions.push(Op::Delete {
                         key,
                         expected: stored.revision,
                     });
                 }
-                self.commit(ctx, deletions).await?;
+                self.commit(ctx).await?;
             }
         }
         Ok(())

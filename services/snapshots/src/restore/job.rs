@@ -285,7 +285,8 @@ impl Job<'_> {
                 )));
             }
         }
-        match hanse_quota::admit_staged(&ctx.objects, ctx.tenants.as_ref(), self.key, &self.staging).await {
+        let now = ctx.clock.wall();
+        match hanse_quota::admit_staged(&ctx.objects, ctx.tenants.as_ref(), self.key, &self.staging, now).await {
             Ok(ops) => Ok(Some(ops)),
             Err(ObjectError::Rejected(status)) if status.reason == Reason::TooManyRequests => Ok(None),
             Err(ObjectError::Rejected(status)) => Err(Failure::Fatal(status.message)),

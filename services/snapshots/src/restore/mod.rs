@@ -120,6 +120,10 @@ impl Restores {
 /// Returns the region that runs the current phase of a tenant cluster's active restore. It is empty for the fleet.
 pub(crate) fn working_region(tenant: &VirtualClusterInstance) -> Option<&str> {
     let restore = tenant.status.restore.as_deref().filter(|restore| restore.is_active())?;
+    if tenant.status.store.delegation.is_some() {
+        // The management group takes it back first.
+        return None;
+    }
     match restore.phase == RestorePhase::Verifying && !restore.snapshot_region.is_empty() {
         true => Some(&restore.snapshot_region),
         false => Some(&tenant.status.store.region),

@@ -1,6 +1,7 @@
 //! Tests of the controller and of reports over a real store. `properties` tests the pure core.
 
 mod properties;
+mod regional;
 mod scenarios;
 
 use crate::calendar::{seconds, timestamp};
@@ -52,7 +53,7 @@ fn quantity(usage: &Usage, resource: MeteredResource) -> u64 {
 }
 
 fn coordinator() -> UsageController {
-    UsageController::new(UsageMetrics::default())
+    UsageController::new(UsageMetrics::default(), None)
 }
 
 /// The project `lab`, in an installation that has been metered since [`START`].

@@ -30,6 +30,7 @@ fn meter(since: i64, has_private_nodes: bool) -> Meter {
         state,
         started: since,
         since,
+        regional: None,
     }
 }
 
