@@ -3,7 +3,7 @@
 use crate::config::AgentConfig;
 use crate::election::Election;
 use crate::error::AgentError;
-use crate::executor::{AppliedIntent, Executor, IntentInbox, position};
+use crate::executor::{AppliedIntent, Executor, IntentInbox};
 use crate::external::ExternalTenants;
 use crate::helm::{Helm, find_program};
 use crate::intent_store::IntentStore;
@@ -49,6 +49,7 @@ use hanse_tunnel::{
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use rustls::pki_types::CertificateDer;
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
@@ -110,6 +111,12 @@ impl Uplink for DeferredUplink {
     fn report(&self, report: Bytes) {
         if let Some(uplink) = self.inner.get() {
             uplink.report(report);
+        }
+    }
+
+    fn report_to_registries(&self, by_group: BTreeMap<u32, Bytes>) {
+        if let Some(uplink) = self.inner.get() {
+            uplink.report_to_registries(by_group);
         }
     }
 
@@ -494,8 +501,7 @@ impl Agent {
             }
             let mut changes = host.status_cache.changes();
             loop {
-                applied.mark_unchanged();
-                let (intent_epoch, intent_revision) = position(&applied);
+                let intent = applied.borrow_and_update().clone().unwrap_or_default();
                 changes.mark_unchanged();
                 let versions = runtime.versions();
                 let available = versions.iter().flat_map(|all| &all.available);
@@ -504,6 +510,7 @@ impl Agent {
                     version: version.clone(),
                     can_upgrade: host.self_upgrade.is_enabled(),
                     encrypts_secrets: true,
+                    regional_intents: true,
                     upgrade_error: host.self_upgrade.error(),
                     runtime: chart_version.as_ref().map_or(Runtime::Process, |_| Runtime::Helm),
                     pod: runtime.pod_offer(),
@@ -514,8 +521,9 @@ impl Agent {
                         .map(|all| all.default.to_string())
                         .unwrap_or_default(),
                     kubernetes_downloads: versions.map(|all| all.downloads).unwrap_or_default(),
-                    intent_epoch,
-                    intent_revision,
+                    intent_epoch: intent.epoch,
+                    intent_revision: intent.revision,
+                    intent_generation: 0,
                     observed_at: host.clock.wall(),
                     tenants: host.status_cache.all(),
                     spaces: host.status_cache.spaces(),
@@ -523,6 +531,12 @@ impl Agent {
                 };
                 report.truncate_messages();
                 uplink.report(Bytes::from(serde_json::to_vec(&report)?));
+                let mut by_group = BTreeMap::new();
+                for (group, position) in &intent.merged {
+                    (report.intent_generation, report.intent_epoch, report.intent_revision) = *position;
+                    by_group.insert(*group, Bytes::from(serde_json::to_vec(&report)?));
+                }
+                uplink.report_to_registries(by_group);
                 host.clock.sleep(MIN_REPORT_INTERVAL).await;
                 tokio::select! {
                     () = host.clock.sleep(REPORT_INTERVAL) => {}

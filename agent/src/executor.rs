@@ -23,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Interval at which the leading replica looks for tenants that left the intent while it was not the leader.
 const ORPHAN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Received intents, the latest from each server.
+/// Received intents, the latest of each registry from each server.
 ///
 /// They are stored per server so that a delayed intent from one server cannot overwrite a newer one from another before
 /// the two are compared.
@@ -175,8 +175,10 @@ impl Executor {
         match self.intent_store.accept(bytes) {
             Ok(AcceptOutcome::Stale) => tracing::debug!(server, "ignored a stale intent"),
             Ok(AcceptOutcome::Stored) => {
-                let (epoch, revision) = self.intent_store.last().map(|it| (it.epoch, it.revision)).unzip();
-                tracing::info!(server, epoch, revision, "received a new intent");
+                let last = self.intent_store.last();
+                let (epoch, revision) = last.map(|it| (it.epoch, it.revision)).unzip();
+                let regional = last.map(|it| &it.merged);
+                tracing::info!(server, epoch, revision, ?regional, "received a new intent");
                 return true;
             }
             Err(error) => tracing::warn!(server, error = error_chain(&error), "failed to accept an intent"),
@@ -202,7 +204,7 @@ impl Executor {
     async fn remove_orphans(&mut self, intent: &Intent, exited_tx: &mpsc::Sender<String>) -> Result<bool, AgentError> {
         let present = self.runtime.list().await?;
         if let Some(state) = &self.shared
-            && HighWaterMark::read(state).await? > (intent.epoch, intent.revision)
+            && HighWaterMark::is_ahead_of(state, intent).await?
         {
             return Ok(false);
         }

@@ -3,12 +3,15 @@
 //! The intent contains tenant keys, so the file is private. An intent takes effect only after it is on disk, so a
 //! restart never reverts to an older one. A replica loses its disk with its pod, so replicas also share a high-water
 //! mark.
+//!
+//! The intents of regional registries have a file of their own, which an older agent ignores.
 
 use crate::error::AgentError;
 use crate::files;
 use crate::records::StateFiles;
-use hanse_api::fleet::intent::Intent;
+use hanse_api::fleet::intent::{Intent, RegionalPosition};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// Maximum size of an intent, in bytes.
@@ -30,15 +33,30 @@ pub enum AcceptOutcome {
 pub struct IntentStore {
     path: PathBuf,
     cluster: String,
+    management: Option<Intent>,
+    regional: RegionalIntents,
+    /// The merge of both.
     last: Option<Intent>,
 }
 
-/// Returns true if `new` has a higher epoch than `old`, or else a higher revision, or else the keys of more tenants. A
+/// The latest intent of each regional registry, by group, and what earlier intents have listed.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct RegionalIntents {
+    intents: BTreeMap<u32, Intent>,
+    mark: HighWaterMark,
+}
+
+impl RegionalIntents {
+    const FILE: &str = "regional-intents.json";
+}
+
+/// Returns true if `new` has a higher generation, epoch or revision than `old`, or else the keys of more tenants. A
 /// server leaves out the keys that it cannot unseal.
 pub fn supersedes(new: &Intent, old: Option<&Intent>) -> bool {
     let rank = |intent: &Intent| {
         let with_keys = intent.tenants.iter().filter(|tenant| tenant.pki.is_some());
-        (intent.epoch, intent.revision, with_keys.count())
+        let generation = intent.regional.as_ref().map(|scope| scope.generation);
+        (generation, intent.epoch, intent.revision, with_keys.count())
     };
     old.is_none_or(|old| rank(new) > rank(old))
 }
@@ -47,13 +65,16 @@ pub fn supersedes(new: &Intent, old: Option<&Intent>) -> bool {
 pub type IntentPosition = (i64, i64);
 
 /// What the replicas remember of the newest intent that any of them has applied. It contains no keys.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct HighWaterMark {
     position: IntentPosition,
     vclusters: Vec<String>,
-    /// The vClusters that left the intent because the servers went back to earlier data. No user has deleted them.
+    /// The vClusters that the management group does not know on this host, because it went back to earlier data or only
+    /// a region has listed them. No user has deleted them.
     forgotten: Vec<String>,
+    /// Position and vClusters of the newest intent of each regional registry.
+    regional: BTreeMap<u32, (RegionalPosition, Vec<String>)>,
 }
 
 impl HighWaterMark {
@@ -65,6 +86,15 @@ impl HighWaterMark {
     pub(crate) async fn read(state: &StateFiles) -> Result<IntentPosition, AgentError> {
         let [text] = state.read([Self::FILE]).await?;
         Ok(Self::parse(text.as_deref(), state)?.position)
+    }
+
+    /// Returns true if a replica has had a newer intent of any registry than those in the merged `intent`.
+    pub(crate) async fn is_ahead_of(state: &StateFiles, intent: &Intent) -> Result<bool, AgentError> {
+        let [text] = state.read([Self::FILE]).await?;
+        let mark = Self::parse(text.as_deref(), state)?;
+        let mut regional = mark.regional.iter();
+        Ok(mark.position > (intent.epoch, intent.revision)
+            || regional.any(|(group, (at, _))| Some(at) > intent.merged.get(group)))
     }
 
     fn parse(text: Option<&str>, state: &StateFiles) -> Result<Self, AgentError> {
@@ -85,13 +115,44 @@ impl HighWaterMark {
         self.forgotten
             .retain(|old| intent.tenants.iter().all(|new| new.tenant != *old));
         self.forgotten.truncate(Self::MAX_FORGOTTEN);
-        let vclusters = intent.tenants.iter().filter(|tenant| tenant.helm.is_some());
+        self.regional
+            .retain(|group, (at, _)| intent.registries.get(group).is_some_and(|current| *current <= at.0));
         Self {
             position: (intent.epoch, intent.revision),
-            vclusters: vclusters.map(|tenant| tenant.tenant.clone()).collect(),
-            forgotten: self.forgotten,
+            vclusters: vclusters(intent),
+            ..self
         }
     }
+
+    fn raised_to_all(mut self, management: &Intent, regional: &BTreeMap<u32, Intent>) -> Self {
+        self = self.raised_to(management);
+        let is_current = self.position == (management.epoch, management.revision);
+        for intent in regional.values() {
+            let Some(scope) = intent
+                .regional
+                .as_ref()
+                .filter(|scope| is_current && management.honours(scope))
+            else {
+                continue;
+            };
+            let position = (scope.generation, intent.epoch, intent.revision);
+            let before = self.regional.entry(scope.group).or_default();
+            if position > before.0 {
+                let listed = vclusters(intent);
+                let is_new = |id: &&String| !before.1.contains(id) && !self.vclusters.contains(id);
+                self.forgotten.extend(listed.iter().filter(is_new).cloned());
+                self.forgotten
+                    .retain(|id| scope.absent.iter().all(|(moved, _)| moved != id));
+                *before = (position, listed);
+            }
+        }
+        self
+    }
+}
+
+fn vclusters(intent: &Intent) -> Vec<String> {
+    let releases = intent.tenants.iter().filter(|tenant| tenant.helm.is_some());
+    releases.map(|tenant| tenant.tenant.clone()).collect()
 }
 
 /// Returns the file next to the intent store at `path` that marks `tenant` as forgotten by the servers.
@@ -106,22 +167,26 @@ impl IntentStore {
     ///
     /// Returns an error if the file is unreadable, is corrupt, or belongs to another cluster.
     pub fn open(path: PathBuf, cluster: &str) -> Result<Self, AgentError> {
-        let last = match files::read_optional(&path)? {
-            None => None,
-            Some(bytes) => Some(parse(&bytes, cluster).map_err(|reason| AgentError::Corrupt {
-                path: path.clone(),
-                reason,
-                consequence: "tenants stop until a server sends the next intent",
-            })?),
-        };
+        let management = read(&path, |bytes| parse(bytes, cluster))?;
+        let mut regional: RegionalIntents =
+            read(&path.with_file_name(RegionalIntents::FILE), decode)?.unwrap_or_default();
+        regional.intents.retain(|_, intent| intent.cluster == cluster);
+        regional.mark = management
+            .as_ref()
+            .map(|intent| regional.mark.clone().raised_to(intent))
+            .unwrap_or_default();
         Ok(Self {
             path,
             cluster: cluster.to_owned(),
-            last,
+            last: management
+                .clone()
+                .map(|intent| intent.merged_with(regional.intents.values())),
+            management,
+            regional,
         })
     }
 
-    /// Returns the latest intent.
+    /// Returns the latest intent of the management group, merged with the regional ones.
     pub fn last(&self) -> Option<&Intent> {
         self.last.as_ref()
     }
@@ -140,42 +205,99 @@ impl IntentStore {
             )));
         }
         let intent = parse(bytes, &self.cluster).map_err(malformed)?;
-        if !supersedes(&intent, self.last.as_ref()) {
+        let group = intent.regional.as_ref().map(|scope| scope.group);
+        let old = group.map_or(self.management.as_ref(), |group| self.regional.intents.get(&group));
+        if !supersedes(&intent, old) {
             return Ok(AcceptOutcome::Stale);
         }
-        if let Some(old) = &self.last {
-            self.mark_forgotten(&HighWaterMark::default().raised_to(old).raised_to(&intent))?;
+        let mut intents = self.regional.intents.clone();
+        if let Some(group) = group {
+            intents.insert(group, intent);
+            self.store_regional(self.management.clone().as_ref(), intents, true)?;
+        } else {
+            // The intent of a new registry can arrive before the management group names that.
+            intents.retain(|_, it| {
+                let is_honoured = |by: &Intent| it.regional.as_ref().is_some_and(|scope| by.honours(scope));
+                is_honoured(&intent) || !old.is_some_and(is_honoured)
+            });
+            let is_changed = intents.len() != self.regional.intents.len();
+            self.store_regional(Some(&intent), intents, is_changed)?;
+            files::write_atomic(&self.path, bytes)?;
+            self.management = Some(intent);
         }
-        files::write_atomic(&self.path, bytes)?;
-        self.last = Some(intent);
+        self.last = self
+            .management
+            .clone()
+            .map(|intent| intent.merged_with(self.regional.intents.values()));
         Ok(AcceptOutcome::Stored)
     }
 
+    /// Replaces the regional intents, and raises the local mark.
+    fn store_regional(
+        &mut self,
+        management: Option<&Intent>,
+        intents: BTreeMap<u32, Intent>,
+        is_changed: bool,
+    ) -> Result<(), AgentError> {
+        let mut mark = self.regional.mark.clone();
+        if let Some(management) = management {
+            mark = mark.raised_to_all(management, &intents);
+        }
+        self.mark_forgotten(&mark)?;
+        let new = RegionalIntents { intents, mark };
+        if is_changed || new.mark.forgotten != self.regional.mark.forgotten {
+            let text = serde_json::json!(new).to_string();
+            files::write_atomic(&self.path.with_file_name(RegionalIntents::FILE), text.as_bytes())?;
+        }
+        self.regional = new;
+        Ok(())
+    }
+
     /// Raises the mark of the replicas to the latest intent. Returns false if the mark is higher.
-    pub(crate) async fn share(&self, state: &StateFiles) -> Result<bool, AgentError> {
-        let Some(intent) = &self.last else { return Ok(false) };
+    pub(crate) async fn share(&mut self, state: &StateFiles) -> Result<bool, AgentError> {
+        let Some(intent) = &self.management else {
+            return Ok(false);
+        };
         let mark = state.update([HighWaterMark::FILE], |[text]| {
-            let mark = HighWaterMark::parse(text.as_deref(), state)?.raised_to(intent);
+            let mark = HighWaterMark::parse(text.as_deref(), state)?.raised_to_all(intent, &self.regional.intents);
             *text = Some(serde_json::json!(mark).to_string());
             Ok(mark)
         });
         let mark = mark.await?;
         self.mark_forgotten(&mark)?;
-        Ok(mark.position == (intent.epoch, intent.revision))
+        self.regional.mark = mark;
+        Ok(self.regional.mark.position == (intent.epoch, intent.revision))
     }
 
     fn mark_forgotten(&self, mark: &HighWaterMark) -> Result<(), AgentError> {
         for tenant in &mark.forgotten {
             files::write_if_changed(&forgotten_marker(&self.path, tenant), b"")?;
         }
+        let before = self.regional.mark.forgotten.iter();
+        for known in before.filter(|tenant| !mark.forgotten.contains(tenant)) {
+            files::remove_file(&forgotten_marker(&self.path, known))?;
+        }
         Ok(())
     }
 }
 
-fn parse(bytes: &[u8], cluster: &str) -> Result<Intent, String> {
+fn read<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T, String>) -> Result<Option<T>, AgentError> {
+    let parsed = files::read_optional(path)?.map(|bytes| parse(&bytes)).transpose();
+    parsed.map_err(|reason| AgentError::Corrupt {
+        path: path.to_owned(),
+        reason,
+        consequence: "tenants stop until a server sends the next intent",
+    })
+}
+
+fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     // Report only the position of the error, because the text contains keys.
-    let intent: Intent = serde_json::from_slice(bytes)
-        .map_err(|error| format!("line {} column {}: not an intent", error.line(), error.column()))?;
+    serde_json::from_slice(bytes)
+        .map_err(|error| format!("line {} column {}: not an intent", error.line(), error.column()))
+}
+
+fn parse(bytes: &[u8], cluster: &str) -> Result<Intent, String> {
+    let intent: Intent = decode(bytes)?;
     if intent.cluster != cluster {
         return Err(format!(
             "it is for cluster {:?}, but this agent serves {cluster:?}",
@@ -188,7 +310,7 @@ fn parse(bytes: &[u8], cluster: &str) -> Result<Intent, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::fleet::intent::TenantIntent;
+    use hanse_api::fleet::intent::{RegionalScope, TenantIntent};
     use std::os::unix::fs::PermissionsExt;
 
     fn intent(epoch: i64, revision: i64) -> Vec<u8> {
@@ -293,6 +415,41 @@ mod tests {
             assert_eq!(store.share(&state).await.unwrap(), is_current);
             assert_eq!(forgotten_marker(&store.path, "").exists(), is_forgotten);
         }
+    }
+
+    #[test]
+    fn vcluster_that_only_a_region_has_listed_keeps_its_volumes() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("intent.json");
+        // Whether the intent is regional, its generation and revision, its tenants, and the resulting ones.
+        for (is_regional, generation, revision, listed, running) in [
+            (false, 5, 100, "", ""),
+            (true, 5, 9, "ab", "ab"),
+            (true, 5, 8, "", "ab"),
+            (false, 5, 101, "a", "ab"),
+            (false, 5, 102, "", "ab"),
+            (true, 5, 10, "ab", "ab"),
+            (false, 6, 103, "", ""),
+            (true, 5, 11, "ab", ""),
+            (true, 6, 1, "c", "c"),
+        ] {
+            let mut next: Intent = decode(&intent(1, revision)).unwrap();
+            next.tenants.extend(listed.chars().map(|id| TenantIntent {
+                tenant: id.into(),
+                helm: Some(Box::default()),
+                ..TenantIntent::default()
+            }));
+            next.registries.insert(2, generation);
+            next.regional = is_regional.then(|| RegionalScope {
+                group: 2,
+                generation,
+                absent: Vec::new(),
+            });
+            let mut store = IntentStore::open(path.clone(), "eu").unwrap();
+            store.accept(&serde_json::to_vec(&next).unwrap()).unwrap();
+            assert_eq!(vclusters(store.last().unwrap()).concat(), running, "{revision}");
+        }
+        assert_eq!(["a", "b"].map(|id| forgotten_marker(&path, id).exists()), [false, true]);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! agent.key.new             new key of a revoked agent that is re-enrolling
 //! servers.json              latest server list
 //! intent.json               latest intent, including tenant keys
+//! regional-intents.json     the same from each regional registry
 //! forgotten-<hash>          marks a vCluster that a restore has lost, until it is stopped
 //! kubernetes/<version>/     the downloaded programs of a Kubernetes version
 //! ports.json                allocated ports

@@ -84,7 +84,7 @@ impl AgentEvents for LightAgent {
             Err(error) => return eprintln!("cannot decode an intent: {error}"),
         };
         self.intent.send_if_modified(|old| {
-            let is_newer = (old.epoch, old.revision) < (new.epoch, new.revision);
+            let is_newer = new.regional.is_none() && (old.epoch, old.revision) < (new.epoch, new.revision);
             if is_newer {
                 *old = new;
             }

@@ -11,12 +11,14 @@ use std::sync::LazyLock;
 use hanse_api::Timestamp;
 use hanse_api::access::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
 use hanse_api::access::{ClusterAccess, ClusterRoleTemplate, Project};
+use hanse_api::fleet::delegation::RegionalRegistry;
+use hanse_api::fleet::intent::TenantState;
 use hanse_api::fleet::{AgentKey, Cluster, PlacementPolicy, Region, RegionLease, RevokedKey, Server, TenantStore};
 use hanse_api::kinds::{
     AGENT_KEYS, ANNOTATION_REGION, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS,
     INTENT_RECORDS, INTENTS, KUBERNETES_VERSIONS, NODE_CLAIMS, NODE_PROVIDERS, OBSERVATIONS, PLACEMENT_POLICIES,
-    PROJECTS, REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS, SPACE_INSTANCES, SPACE_TEMPLATES, STORE_GROUP_IDS,
-    STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    PROJECTS, REGION_LEASES, REGIONAL_REGISTRIES, REGIONS, REVOKED_KEYS, SERVERS, SPACE_INSTANCES, SPACE_TEMPLATES,
+    STORE_GROUP_IDS, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::{SharedConfig, TenantConfig};
@@ -77,7 +79,7 @@ pub enum Change {
     SpaceTemplate(String),
     /// An app or one of its instances.
     App(AppChange),
-    /// The existence or the spec of a region.
+    /// The existence or the spec of a region, or the generation of a regional registry.
     Region(String),
     /// Anything else of a region.
     RegionStatus(String),
@@ -102,6 +104,10 @@ pub enum Change {
 /// One server's cache of management objects.
 #[derive(Debug, Default)]
 pub struct ManagementCache {
+    /// ID and region of the store group, if this is the cache of its regional registry.
+    pub registry: Option<(u32, String)>,
+    /// The regional registries.
+    pub registries: KindCache<RegionalRegistry>,
     /// Domain of the tenant clusters' host names, from this server's configuration.
     pub tenant_domain: Option<TenantDomain>,
     /// Projects.
@@ -354,7 +360,7 @@ impl ManagementCache {
     pub fn lost_agents(&self) -> (usize, usize) {
         let (mut lost, mut expected) = (0, 0);
         for (key, cluster) in self.clusters.iter() {
-            if !cluster.object.status.phase.is_empty() && !self.is_revoked(&key.name) {
+            if !cluster.object.status.phase.is_empty() && !self.is_revoked(&key.name) && self.covers(&key.name) {
                 expected += 1;
                 lost += usize::from(!self.session_state(&key.name).connected);
             }
@@ -365,7 +371,8 @@ impl ManagementCache {
     /// Returns true if more than half of the agents look dead, so that this server is the likelier cause.
     pub fn most_agents_lost(&self) -> bool {
         let (lost, expected) = self.lost_agents();
-        lost * 2 > expected
+        // The only host of a region says nothing about the network.
+        lost * 2 > expected && (self.registry.is_none() || lost > 1)
     }
 
     /// Returns the region in the annotation of `cluster`, which may be empty, or `None` if the cluster is unknown.
@@ -391,8 +398,51 @@ impl ManagementCache {
         })
     }
 
+    /// Returns the generation of the registry of `group`.
+    pub fn generation_of(&self, group: u32) -> Option<u64> {
+        let registry = self.registries.objects().find(|it| it.spec.group == group)?;
+        Some(registry.spec.generation)
+    }
+
+    /// Returns the generation of this regional registry, unless it is being filled or wiped.
+    pub(crate) fn generation(&self) -> Option<u64> {
+        self.generation_of(self.registry.as_ref()?.0)
+    }
+
+    /// Returns true if `tenant` is completely in this regional registry, in its current generation.
+    pub(crate) fn holds(&self, tenant: &str) -> bool {
+        let instance = self.tenant_ref(tenant).and_then(|key| self.tenants.object(key));
+        let delegation = self.host_of(tenant).and_then(|store| store.object.spec.delegation);
+        instance.is_some_and(|it| it.metadata.uid == tenant)
+            && delegation.is_some_and(|it| Some(it.generation) == self.generation())
+    }
+
+    /// Returns true if this registry decides the host, sleep and status of a tenant cluster. A region never deletes.
+    pub fn reconciles(&self, key: &ObjectRef) -> bool {
+        let group = self.registry.as_ref().map(|(group, _)| *group);
+        let (tenant, store) = (self.tenants.object(key), self.stores.object(key));
+        tenant.is_none_or(|it| it.status.store.is_reconciled_by(group))
+            && store.is_none_or(|it| it.spec.is_reconciled_by(group))
+            && (group.is_none() || self.placed(key).is_some_and(|(_, it)| self.holds(&it.spec.tenant)))
+    }
+
+    /// Returns false if this is a regional registry, and `cluster` has never been in its region.
+    fn covers(&self, cluster: &str) -> bool {
+        self.registry.as_ref().is_none_or(|(_, region)| {
+            self.region_of_cluster(cluster).is_none_or(|own| own == region)
+                || self.intents.get_by_name(cluster).is_some()
+        })
+    }
+
     /// Returns the scope responsible for `cluster`: the region in its annotation if that exists, otherwise the fleet.
     pub fn scope_of_cluster(&self, cluster: &str) -> Scope {
+        if self.registry.is_some() {
+            // A regional registry has only the fleet lease.
+            return match self.covers(cluster) {
+                true => Scope::Fleet,
+                false => Scope::Region(self.region_of_cluster(cluster).unwrap_or_default().to_owned()),
+            };
+        }
         self.clusters
             .get_by_name(cluster)
             .and_then(|c| c.object.metadata.annotations.get(ANNOTATION_REGION))
@@ -421,13 +471,21 @@ impl ManagementCache {
         active.filter_map(|object_ref| self.stores.get(object_ref).map(|store| (object_ref, store)))
     }
 
-    /// Returns the maximum number of tenants that `cluster` may run at once.
+    /// Returns the maximum number of tenants that `cluster` may run at once for this registry. A regional one leaves
+    /// out the other tenants that the agent reports. The management group has copies of all.
     pub fn capacity_of(&self, cluster: &str) -> usize {
-        self.clusters.get_by_name(cluster).map_or(0, |cluster| {
+        let observation = self
+            .registry
+            .as_ref()
+            .and_then(|_| self.observations.get_by_name(cluster));
+        let reports = observation.into_iter().flat_map(|it| &it.object.spec.tenants);
+        let others = reports.filter(|it| it.state != TenantState::Sleeping && self.tenant_ref(&it.tenant).is_none());
+        let total = self.clusters.get_by_name(cluster).map_or(0, |cluster| {
             let annotations = &cluster.object.metadata.annotations;
             let limits = LimitValues::resolve(LimitScope::Cluster, &StringMap::new(), annotations);
             usize::try_from(limits.get(&CLUSTER_TENANTS)).map_or(MAX_TENANTS, |capacity| capacity.min(MAX_TENANTS))
-        })
+        });
+        others.fold(total, |free, other| free.saturating_sub(other.size.slots()))
     }
 
     /// Returns the number of tenants that `cluster` hosts.
@@ -487,6 +545,13 @@ impl Cache for ManagementCache {
                     false => [Change::RegionStatus(delta.key.name.clone())],
                 }
             })
+            .on(REGIONAL_REGISTRIES, |c, delta| {
+                let is_new = c
+                    .registries
+                    .apply_and_compare(delta, |it| (it.spec.generation, it.spec.holder == 0));
+                let changes = [Change::Region(delta.key.name.clone()), Change::StoreGroups];
+                changes.into_iter().filter(move |_| is_new)
+            })
             .store(SERVERS, |c| &mut c.servers, |key| Change::Server(key.name))
             .store(REVOKED_KEYS, |c| &mut c.revoked_keys, |key| Change::Server(key.name))
             .store(REGION_LEASES, |c| &mut c.leases, |key| Change::Lease(key.name))
@@ -537,6 +602,7 @@ impl Cache for ManagementCache {
         self.groups.probes = std::mem::take(&mut old.groups.probes);
         self.sessions = std::mem::take(&mut old.sessions);
         self.tenant_domain = old.tenant_domain.take();
+        self.registry = old.registry.take();
         self.intents.inherit(&old.intents);
     }
 }

@@ -1,7 +1,7 @@
 //! Watches the lease of every scope, and runs the controllers of the scopes whose lease this server holds.
 //!
 //! A server may hold several leases: that of its own region, those of failed regions, and the fleet's. Each tenure has
-//! its own controllers and its own fencing token.
+//! its own controllers and its own fencing token. A regional registry has only the fleet lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -209,6 +209,7 @@ impl Coordinators {
             cache
                 .regions
                 .iter()
+                .filter(|_| cache.registry.is_none())
                 .map(|(a, _)| Scope::Region(a.name.clone()))
                 .collect::<Vec<_>>()
         });
@@ -228,7 +229,8 @@ impl Coordinators {
                 }
             }
             (None, Ok(held)) => {
-                tracing::info!(%scope, fencing_token = held.token, "lease acquired; starting its controllers");
+                let registry = self.deps.cache.read(|cache| Some(cache.registry.as_ref()?.0));
+                tracing::info!(%scope, registry, fencing_token = held.token, "lease acquired; starting its controllers");
                 self.end_tenure(&scope);
                 self.start_tenure(scope, held);
             }
@@ -282,6 +284,9 @@ impl Coordinators {
 
 /// Returns the priority of the server `me` for the lease of `scope`. For the fleet lease, servers are ranked by name.
 fn preference(cache: &ManagementCache, scope: &Scope, me: &str) -> LeasePreference {
+    if cache.registry.is_some() {
+        return LeasePreference::Local;
+    }
     if is_drained(cache, me) {
         return LeasePreference::LastResort;
     }

@@ -7,6 +7,7 @@
 //! - [`tenants`]: the lifecycle, status, templates, sleep, upgrades and deletion of tenant clusters.
 //! - [`placement`]: chooses, fences and replaces the host of each tenant cluster.
 //! - `store_groups`: the default store groups, and the moves of key spaces between groups.
+//! - `sync`: delegates tenant clusters to regional registries, and copies objects in both directions.
 //! - [`agents`]: the enrolment, health, reports and intents of agents.
 //! - [`servers`]: the initial objects, joining and key rotation.
 //! - [`spaces`], [`apps`]: the controllers of spaces and app instances.
@@ -29,6 +30,7 @@ pub mod service;
 pub mod space_cache;
 pub mod spaces;
 mod store_groups;
+mod sync;
 pub mod tenants;
 
 #[cfg(test)]

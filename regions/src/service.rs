@@ -23,6 +23,7 @@ use crate::cache::ManagementCache;
 use crate::coordinator::{ControllerStatus, CoordinatorDeps, Coordinators, LostServers, SharedTenures};
 use crate::metrics::{LifecycleMetrics, controller_families, fleet_families};
 use crate::placement::hosts::Hosts;
+use crate::placement::reservations::SharedReservations;
 use crate::placement::residency::{Locations, ResidencyStatus};
 use crate::placement::{Failover, FailoverMetrics, Placement};
 use crate::servers::KeyRotation;
@@ -45,7 +46,7 @@ pub struct RegionsDeps {
     pub external_url: String,
     /// Domain of the tenant clusters' host names.
     pub tenant_domain: Option<hanse_api::tenants::host_name::TenantDomain>,
-    /// Object store of the management group.
+    /// The registry of the management group, or a regional one.
     pub objects: Objects,
     /// Key spaces of the tenant clusters.
     pub tenants: Arc<dyn KeySpaces>,
@@ -74,6 +75,7 @@ pub struct RegionsDeps {
 /// Region coordination on one server.
 #[derive(Clone)]
 pub struct Regions {
+    objects: Objects,
     cache: Arc<SharedCache<ManagementCache>>,
     reports: Arc<Reports>,
     hosts: Hosts,
@@ -92,18 +94,28 @@ impl std::fmt::Debug for Regions {
 impl Regions {
     /// Adds this crate's controllers to those in `manager`, and starts the reflector, the coordinators and the intent
     /// sender. They all stop when the supervisor shuts down.
+    ///
+    /// A regional registry gets only the controllers that keep its tenant clusters running.
     pub fn start(deps: RegionsDeps, mut manager: Manager) -> Self {
         let (objects, clock, rng, supervisor) = (&deps.objects, &deps.clock, &deps.rng, &deps.supervisor);
         let mut cache = ManagementCache::new(clock.wall());
         cache.tenant_domain.clone_from(&deps.tenant_domain);
+        cache.registry = manager.registry().map(|it| (it.group, it.region.clone()));
         let cache = manager.cache(cache);
         register_regional_controllers(&deps, &mut manager, &cache);
-        register_fleet_controllers(&deps, &mut manager, &cache);
-        register_deletion_controllers(&deps, &mut manager, &cache);
-        register_store_groups(&deps, &mut manager, &cache);
+        let reservations = register_failover_and_expiry(&deps, &mut manager, &cache);
+        if manager.registry().is_none() {
+            register_fleet_controllers(&deps, &mut manager, &cache, reservations);
+            register_deletion_controllers(&deps, &mut manager, &cache);
+            register_store_groups(&deps, &mut manager, &cache);
+        }
+        let nodes = deps.nodes.clone();
+        let has_calls = Arc::new(move |tenant: &hanse_controller::ObjectRef| nodes.has_calls(tenant));
+        crate::sync::register(&mut manager, &cache, &deps.metrics, has_calls);
         spawn_agent_tasks(&deps, &cache);
         let reports = Reports::new(objects.clone(), Arc::clone(&cache), Arc::clone(clock), Arc::clone(rng));
         let regions = Self {
+            objects: objects.clone(),
             hosts: Hosts::new(Arc::clone(&cache)),
             nodes: deps.nodes,
             reports: Arc::new(reports),
@@ -131,6 +143,11 @@ impl Regions {
             Ok(())
         });
         regions
+    }
+
+    /// Returns the registry on which the controllers run.
+    pub fn objects(&self) -> &Objects {
+        &self.objects
     }
 
     /// Returns the cache of management objects.
@@ -195,6 +212,7 @@ fn register_regional_controllers(deps: &RegionsDeps, manager: &mut Manager, cach
     let metrics = LifecycleMetrics::default();
     let exported = metrics.clone();
     register_callback(&deps.metrics, "lifecycle", move || exported.families());
+    let is_management = manager.registry().is_none();
     manager.on_every_lease(move |tenure| {
         tenure.run(&cache, IntentCompiler { scope: tenure.scope() });
         let lifecycle = TenantLifecycle {
@@ -202,12 +220,14 @@ fn register_regional_controllers(deps: &RegionsDeps, manager: &mut Manager, cach
             metrics: metrics.clone(),
         };
         tenure.run(&cache, lifecycle);
-        let templates = Templates {
-            inspector: inspector.clone(),
-            scope: tenure.scope(),
-            server: server.clone(),
-        };
-        tenure.run(&cache, templates);
+        if is_management {
+            let templates = Templates {
+                inspector: inspector.clone(),
+                scope: tenure.scope(),
+                server: server.clone(),
+            };
+            tenure.run(&cache, templates);
+        }
         let health = AgentHealth {
             scope: tenure.scope(),
             server: server.clone(),
@@ -223,26 +243,45 @@ fn register_regional_controllers(deps: &RegionsDeps, manager: &mut Manager, cach
     });
 }
 
-/// Registers the controllers that work for the whole installation.
-fn register_fleet_controllers(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<SharedCache<ManagementCache>>) {
+/// Registers the controllers of the fleet lease that every registry has. Returns the assignments in flight.
+fn register_failover_and_expiry(
+    deps: &RegionsDeps,
+    manager: &mut Manager,
+    cache: &Arc<SharedCache<ManagementCache>>,
+) -> SharedReservations {
     let (cache, server, inspector) = (Arc::clone(cache), deps.server.clone(), deps.inspector.clone());
-    let metrics = FailoverMetrics::default();
+    let (metrics, reservations) = (FailoverMetrics::default(), SharedReservations::default());
     metrics.register(&deps.metrics, &cache);
-    let placement = Placement {
-        external_url: deps.external_url.clone(),
-        reservations: Arc::default(),
-    };
-    let locations = manager.cache(Locations::default());
+    let (shared, no_cache) = (Arc::clone(&reservations), manager.cache(NoCache));
     manager.on_fleet_lease(move |tenure| {
-        tenure.run(&locations, ResidencyStatus);
-        tenure.run(&cache, placement.clone());
         let failover = Failover {
-            reservations: Arc::clone(&placement.reservations),
+            reservations: Arc::clone(&shared),
             inspector: inspector.clone(),
             server: server.clone(),
             metrics: metrics.clone(),
         };
         tenure.run(&cache, failover);
+        tenure.run(&no_cache, Expiry);
+    });
+    reservations
+}
+
+/// Registers the controllers that work for the whole installation.
+fn register_fleet_controllers(
+    deps: &RegionsDeps,
+    manager: &mut Manager,
+    cache: &Arc<SharedCache<ManagementCache>>,
+    reservations: SharedReservations,
+) {
+    let (cache, server, inspector) = (Arc::clone(cache), deps.server.clone(), deps.inspector.clone());
+    let placement = Placement {
+        external_url: deps.external_url.clone(),
+        reservations,
+    };
+    let locations = manager.cache(Locations::default());
+    manager.on_fleet_lease(move |tenure| {
+        tenure.run(&locations, ResidencyStatus);
+        tenure.run(&cache, placement.clone());
         tenure.run(&cache, Rollouts);
         tenure.run(&cache, Apps { server: server.clone() });
         let spaces = Spaces {
@@ -256,7 +295,7 @@ fn register_fleet_controllers(deps: &RegionsDeps, manager: &mut Manager, cache: 
     });
 }
 
-/// Registers the controllers that delete inactive, ownerless and expired objects.
+/// Registers the controllers that delete inactive and ownerless objects, and retained data.
 fn register_deletion_controllers(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<SharedCache<ManagementCache>>) {
     let (cache, server, inspector) = (Arc::clone(cache), deps.server.clone(), deps.inspector.clone());
     let metrics = DeletionMetrics::default();
@@ -272,7 +311,7 @@ fn register_deletion_controllers(deps: &RegionsDeps, manager: &mut Manager, cach
         tenure.run(&cache, auto_deletion);
     });
     GarbageCollector::new(Arc::clone(&deps.api_server)).register(manager);
-    let (retained, no_cache) = (manager.cache(RetentionCache::default()), manager.cache(NoCache));
+    let retained = manager.cache(RetentionCache::default());
     retained.export_gauges(&deps.metrics, "retention", RetentionCache::gauges);
     let server = deps.server.clone();
     manager.on_fleet_lease(move |tenure| {
@@ -282,7 +321,6 @@ fn register_deletion_controllers(deps: &RegionsDeps, manager: &mut Manager, cach
             metrics: metrics.clone(),
         };
         tenure.run(&retained, retention);
-        tenure.run(&no_cache, Expiry);
     });
 }
 

@@ -24,9 +24,16 @@ impl ApiServer for LocalApiServer {
     }
 }
 
+/// The secrets for the node providers of one registry.
+pub(crate) struct ProviderSecrets {
+    pub(crate) gateway: Gateway,
+    /// A region reads this server's replica, so that it never waits for another region.
+    pub(crate) is_regional: bool,
+}
+
 #[async_trait]
-impl Secrets for LocalApiServer {
+impl Secrets for ProviderSecrets {
     async fn read(&self, kind: &KindName, namespace: &str, name: &str) -> ApiResult<Option<BTreeMap<String, String>>> {
-        self.0.read_secret(kind, namespace, name).await
+        self.gateway.read_secret(kind, namespace, name, self.is_regional).await
     }
 }

@@ -6,6 +6,7 @@
 //! - [`keys`] loads and rotates certificates and keys.
 //! - [`relay`] serves the calls of agents and nodes, and relays them between servers.
 //! - `stores` takes each call for a tenant's data to the store group that has it.
+//! - `regional` runs the registries of regional store groups.
 //! - [`backup`] takes and restores backups. `compaction` removes old revisions of every group.
 //! - [`readiness`] decides when a started server may receive traffic. `systemd` reports that it is ready.
 //! - [`status`], [`diagnostics`] and `metrics` report to `hanse status`, `hanse doctor` and Prometheus.
@@ -35,6 +36,7 @@ pub mod membership;
 mod metrics;
 mod outbound;
 pub mod readiness;
+mod regional;
 pub mod relay;
 mod signals;
 mod snapshots;

@@ -44,6 +44,6 @@ impl Sources for LocalSources {
     }
 
     async fn project_secret(&self, namespace: &str, name: &str) -> ApiResult<Option<BTreeMap<String, String>>> {
-        self.gateway.read_secret(&PROJECT_SECRETS, namespace, name).await
+        self.gateway.read_secret(&PROJECT_SECRETS, namespace, name, false).await
     }
 }

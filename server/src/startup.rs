@@ -1,7 +1,8 @@
 //! Starts a server's components in order, runs them until a signal or a failure, and shuts them down in order.
 
+mod controllers;
+
 use crate::admin_etcd;
-use crate::api_server::LocalApiServer;
 use crate::backup::online::LiveBackups;
 use crate::backup::restore_staging::RestoreStaging;
 use crate::backup::scheduled::ScheduledBackups;
@@ -31,19 +32,14 @@ use crate::stores::{Directory, RoutedKeySpaces, Router, TenantEtcd};
 use crate::systemd;
 use hanse_api::fleet::ServerSpec;
 use hanse_api::fleet::diagnostics::facts::DIRECTORY_SETTING;
-use hanse_api::kinds::{self, WEBHOOKS};
+use hanse_api::kinds;
 use hanse_consensus::{Node, NodeConfig, NodeDeps, Rejoin, Settings, flow_control};
 use hanse_controller::Manager;
 use hanse_etcd::ListenerTls;
-use hanse_gateway::{Gateway, GatewayDeps, WebFiles};
-use hanse_k8s::TunnelClusterApi;
-use hanse_nodes::credentials::Issuer;
-use hanse_nodes::{Nodes, NodesDeps};
-use hanse_notifications::{Dispatcher, QuotaAlerts, Unseal, with_outbox};
-use hanse_providers::Tofu;
+use hanse_gateway::{ConfirmationFile, Gateway, GatewayDeps, WebFiles};
+use hanse_regions::Regions;
 use hanse_regions::audit::server_author;
 use hanse_regions::servers::bootstrap::{AdminSeed, ClusterSeed, Seed, TokenSeed, bootstrap};
-use hanse_regions::{Regions, RegionsDeps};
 use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::http_client::Guard;
 use hanse_runtime::metrics::{self, Registry};
@@ -52,10 +48,10 @@ use hanse_runtime::rng::{SharedRng, SystemRng};
 use hanse_runtime::shutdown::Shutdown;
 use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
 use hanse_runtime::telemetry;
-use hanse_state::KeySpaces;
 use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
 use hanse_state::objects::Objects;
 use hanse_state::sealed::SealedStore;
+use hanse_state::{KeySpaces, PerGroup, Registries, Store};
 use hanse_tunnel::assertion::Signer;
 use hanse_tunnel::hub::{Hub, HubConfig, PeerRelay, TunnelDeps};
 use hanse_tunnel::identity::Credentials;
@@ -121,9 +117,6 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
         }
         started => started?,
     };
-    let sealed = Vec::from_iter(kinds::ALL.iter().copied().filter(|kind| kind.traits.sealed));
-    let store = SealedStore::new(node.management(), &sealed, secrets.sealer.clone(), context.rng.clone());
-    let author = server_author(&config.name, &context.clock, &context.rng);
     let mut manager = Manager::default();
     let directory = manager.cache(Directory::default());
     let router = Router::new(&node, directory, &context.clock, &context.metrics);
@@ -138,7 +131,8 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
         rng: &context.rng,
         metrics: &context.metrics,
         supervisor: &context.supervisor,
-        objects: &Objects::new(Arc::new(store)).with_author(author),
+        objects: &open_registry(node.management(), &config.name, &secrets, &context),
+        registries: Registries::default(),
     };
     let outcome = startup.serve(engine, gateway_listener, manager).await;
     // The consensus layer transfers leadership in its own shutdown phase.
@@ -150,6 +144,17 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
         .supervisor
         .failure()
         .map_or(Ok(()), |failure| Err(ServerError::Task(failure)))
+}
+
+/// Returns the registry in `store`. It seals objects, and records `server` as the author of changes.
+fn open_registry(store: Arc<dyn Store>, server: &str, secrets: &Secrets, context: &ProcessContext) -> Objects {
+    let author = server_author(server, &context.clock, &context.rng);
+    sealed_objects(store, &secrets.sealer, &context.rng).with_author(author)
+}
+
+fn sealed_objects(store: Arc<dyn Store>, sealer: &hanse_runtime::seal::Sealer, rng: &SharedRng) -> Objects {
+    let sealed = Vec::from_iter(kinds::ALL.iter().copied().filter(|kind| kind.traits.sealed));
+    Objects::new(Arc::new(SealedStore::new(store, &sealed, sealer.clone(), rng.clone())))
 }
 
 /// Binds the listeners and starts consensus.
@@ -271,6 +276,7 @@ fn settings(config: &ServerConfig, secrets: &Secrets) -> Settings {
 }
 
 /// A server whose consensus node runs. It starts the other components.
+#[derive(Clone)]
 struct Startup<'a> {
     config: &'a ServerConfig,
     context: &'a ProcessContext,
@@ -279,6 +285,7 @@ struct Startup<'a> {
     router: Arc<Router>,
     key_spaces: Arc<dyn KeySpaces>,
     objects: &'a Objects,
+    registries: Registries,
     clock: &'a SharedClock,
     rng: &'a SharedRng,
     metrics: &'a Registry,
@@ -289,7 +296,7 @@ impl Startup<'_> {
     async fn serve(&self, engine: SharedEngine, listener: TcpListener, manager: Manager) -> Result<(), ServerError> {
         let (credentials, signer) = credentials_and_signer(self.secrets)?;
         self.open_admin_etcd().await?;
-        let (backups, storage) = self.start_backups(engine).await?;
+        let (backups, storage) = self.start_backups(Arc::clone(&engine)).await?;
         let handlers = self.tunnel_handlers()?;
         let hub = self.start_hub(credentials, Arc::clone(&handlers))?;
         self.spawn_registry_sync(&hub);
@@ -319,40 +326,25 @@ impl Startup<'_> {
             audit_policy: self.config.audit.policy(),
             audit_sinks: audit_sinks(self.config, self.clock)?,
             web_files: self.context.web_files,
+            registries: self.registries.clone(),
+            confirmation_file: Some(ConfirmationFile::new(&self.config.data_dir, engine)),
             limits: limits(self.config),
         });
-        node_relay::start(&hub, &handlers, gateway.authorizer(), self.metrics, self.supervisor);
+        let (registries, authorizer) = (self.registries.clone(), gateway.authorizer());
+        node_relay::start(&hub, &handlers, registries, authorizer, self.metrics, self.supervisor);
         self.listen(&gateway, listener)?;
-        let clusters = cluster_api(self.context, &hub, &signer);
-        let argocd = crate::argocd::controller(self.config, self.secrets, &gateway, Arc::clone(&clusters));
+        let shared = self.shared_by_controllers(&gateway, &hub, &signer)?;
         let files = crate::snapshots::files(&backups, &storage, &gateway, &self.config.region);
-        let mut manager = register_services(manager, self.context, &gateway, argocd, files);
-        let node = self.node.clone();
-        let deps = RegionsDeps {
-            lost_servers: Box::new(move || node.lost_members()),
-            external_url: self.config.gateway.external_url.clone(),
-            tenant_domain: self.config.gateway.tenant_domain.clone(),
-            server: self.config.name.clone(),
-            objects: self.objects.clone(),
-            tenants: Arc::clone(&self.key_spaces),
-            hub: Arc::clone(&hub) as _,
-            nodes: self.register_nodes(&mut manager, &gateway, clusters)?,
-            inspector: gateway.inspector(),
-            api_server: Arc::new(LocalApiServer(gateway.clone())),
-            sealer: self.secrets.sealer.clone(),
-            clock: Arc::clone(self.clock),
-            rng: Arc::clone(self.rng),
-            supervisor: self.supervisor.clone(),
-            step_objects: with_outbox(self.objects, self.clock, self.rng),
-            metrics: self.metrics.clone(),
-        };
-        let regions = Regions::start(deps, manager);
+        let regions = self.start_management_controllers(manager, &shared, files);
         crate::relay::host_names::start(&gateway, &hub, &regions, self.clock, self.metrics);
         self.spawn_drills(hub, signer, &regions);
-        install(&handlers, regions, gateway);
+        install(&handlers, regions.clone(), gateway);
         crate::metrics::start(self.config, self.node, self.metrics, self.clock, self.supervisor).await?;
         self.spawn_bootstrap();
-        wait_for_shutdown(self.config, self.context).await
+        tokio::select! {
+            outcome = wait_for_shutdown(self.config, self.context) => outcome,
+            never = self.run_regional_controllers(&shared, regions.hosts(), &handlers.regional) => match never {},
+        }
     }
 
     /// Reports this server's agents and shared settings to its peers, and exports the expiry of certificates.
@@ -401,42 +393,11 @@ impl Startup<'_> {
             authority: agent_authority(self.config, self.secrets),
             clock: Arc::clone(self.clock),
             regions,
+            regional: PerGroup::default(),
             gateway: OnceLock::new(),
             join_handler: self.new_join_handler()?,
             budgets: AgentBudgets::default(),
         }))
-    }
-
-    /// Registers the controllers of node pools, and exports their metrics.
-    fn register_nodes(
-        &self,
-        manager: &mut Manager,
-        gateway: &Gateway,
-        clusters: Arc<TunnelClusterApi>,
-    ) -> Result<Nodes, ServerError> {
-        let dir = self.config.data_dir.join("tofu");
-        let tofu = Tofu::new("tofu".into(), dir, self.config.isolation.clone(), self.metrics);
-        let checked = tofu.check_isolation(&self.config.private_paths());
-        checked.map_err(|error| ServerError::component("the sandbox for OpenTofu", error))?;
-        let deps = NodesDeps {
-            issuer: Issuer {
-                sealer: self.secrets.sealer.clone(),
-                rng: Arc::clone(self.rng),
-                ca_sha256: fingerprint(&self.secrets.ca_pem)?,
-                ca_pem: self.secrets.ca_pem.clone(),
-                public_names: self.secrets.public_names(),
-            },
-            secrets: Arc::new(LocalApiServer(gateway.clone())),
-            clusters,
-            tofu: Arc::new(tofu),
-            build: Arc::new(hanse_providers::build),
-            supervisor: self.supervisor.clone(),
-        };
-        let nodes = Nodes::register(manager, deps, self.objects.clone(), Arc::clone(self.clock));
-        nodes.export_metrics(self.metrics, gateway.gpu_samples(), Arc::clone(self.clock));
-        let polling = nodes.clone().poll_gpus(gateway.gpu_samples(), Arc::clone(self.clock));
-        spawn_until_shutdown(self.context, "GPU samples", polling);
-        Ok(nodes)
     }
 
     /// Starts this server's part in drills.
@@ -534,8 +495,12 @@ impl Startup<'_> {
         let (objects, clock) = (Objects::new(Arc::clone(self.objects.store())), Arc::clone(self.clock));
         let (spaces, calls) = (Arc::clone(&self.key_spaces), Arc::<hanse_etcd::GrpcMetrics>::default());
         let quota = hanse_quota::QuotaStore::new(self.node.tenants(), spaces, objects, directory, clock, self.metrics);
-        let shared = Arc::clone(&calls);
-        let build = move |store| hanse_etcd::services_with_metrics(Arc::new(quota.with_store(store)), shared.clone());
+        let (shared, sealer, rng) = (Arc::clone(&calls), self.secrets.sealer.clone(), Arc::clone(self.rng));
+        let build = move |store: Arc<dyn Store>| {
+            let registry = sealed_objects(Arc::clone(&store), &sealer, &rng);
+            let store = quota.with_store(store).with_registry(registry);
+            hanse_etcd::services_with_metrics(Arc::new(store), shared.clone())
+        };
         let services = TenantEtcd::start(&self.router, Box::new(build));
         spawn_until_shutdown(self.context, "etcd services", Arc::clone(&services).release_replicas());
         let (metrics_node, data_dir) = (self.node.clone(), self.config.data_dir.clone());
@@ -675,44 +640,6 @@ fn credentials_and_signer(secrets: &Secrets) -> Result<(Credentials, Arc<Signer>
 async fn wait_for_shutdown(config: &ServerConfig, context: &ProcessContext) -> Result<(), ServerError> {
     let delay = Duration::from_secs(config.gateway.shutdown_delay_seconds);
     signals::wait_for_delayed_shutdown(&context.supervisor.shutdown_token(), &*context.clock, delay).await
-}
-
-fn cluster_api(context: &ProcessContext, hub: &Arc<Hub>, signer: &Arc<Signer>) -> Arc<TunnelClusterApi> {
-    Arc::new(TunnelClusterApi {
-        hub: Arc::clone(hub) as _,
-        signer: Arc::clone(signer),
-        clock: Arc::clone(&context.clock),
-        rng: Arc::clone(&context.rng),
-    })
-}
-
-/// Adds the controllers of the installation's services.
-fn register_services(
-    mut manager: Manager,
-    context: &ProcessContext,
-    gateway: &Gateway,
-    argocd: hanse_argocd::ArgoCd,
-    files: hanse_snapshots::Files,
-) -> Manager {
-    hanse_quota::register(&mut manager);
-    hanse_usage::register(&mut manager, &context.metrics);
-    hanse_snapshots::register(&mut manager, files, &context.metrics);
-    hanse_argocd::register(&mut manager, argocd);
-    register_webhooks(&mut manager, context, gateway.clone());
-    manager
-}
-
-fn register_webhooks(manager: &mut Manager, context: &ProcessContext, gateway: Gateway) {
-    let unseal: Unseal = Box::new(move |stored| {
-        let gateway = gateway.clone();
-        Box::pin(async move {
-            gateway.authorizer().authorize_webhook(&stored).await?;
-            gateway.unseal(&WEBHOOKS, &stored)
-        })
-    });
-    let (guard, clock) = (context.outbound.clone(), Arc::clone(&context.clock));
-    Dispatcher::register(manager, guard, unseal, clock, &context.metrics);
-    QuotaAlerts::register(manager);
 }
 
 /// Exports the metrics of the regions, and lets the tunnel's handlers serve agents.

@@ -105,7 +105,7 @@ impl ClusterStatus for LiveStatus {
     }
 
     fn is_isolated(&self) -> bool {
-        self.hub.blocks_all_agents()
+        self.hub.is_isolated()
     }
 
     async fn diagnostics(&self) -> Option<serde_json::Value> {

@@ -76,10 +76,14 @@ pub enum Kind {
     ReplicaState = 42,
     /// The server's response to the state of any replica of the same agent.
     ReplicaAck = 43,
+    /// Desired state from a regional registry.
+    RegionalIntent = 44,
+    /// Observed state for a regional registry.
+    RegionalReport = 45,
 }
 
 impl Kind {
-    const ALL: [Self; 23] = [
+    const ALL: [Self; 25] = [
         Self::RequestHead,
         Self::ResponseHead,
         Self::StoreHead,
@@ -103,6 +107,8 @@ impl Kind {
         Self::FollowerHello,
         Self::ReplicaState,
         Self::ReplicaAck,
+        Self::RegionalIntent,
+        Self::RegionalReport,
     ];
 
     fn from_number(number: u8) -> Option<Self> {
@@ -117,8 +123,8 @@ impl Kind {
             Self::StoreHead => STORE_HEAD_MAX,
             Self::Data => DATA_MAX,
             Self::Trailers => TRAILERS_MAX,
-            Self::Intent => INTENT_MAX,
-            Self::Report | Self::Members => STATE_MAX,
+            Self::Intent | Self::RegionalIntent => INTENT_MAX,
+            Self::Report | Self::RegionalReport | Self::Members => STATE_MAX,
             Self::EnrolRequest | Self::Certificate => ENROL_MAX,
             Self::CaGeneration | Self::FollowerHello | Self::ReplicaState | Self::ReplicaAck => SESSION_MESSAGE_MAX,
             Self::Hello
@@ -143,9 +149,9 @@ impl Kind {
             Self::Hello | Self::FollowerHello => "hello",
             Self::ReplicaState => "replica state",
             Self::Welcome => "welcome",
-            Self::Intent => "intent",
+            Self::Intent | Self::RegionalIntent => "intent",
             Self::Drain => "drain message",
-            Self::Report => "report",
+            Self::Report | Self::RegionalReport => "report",
             Self::Ack | Self::ReplicaAck => "acknowledgement",
             Self::EnrolRequest => "enrolment request",
             Self::EnrolResponse => "enrolment response",
@@ -194,6 +200,7 @@ impl Grammar {
                 Kind::Hello
                     | Kind::Welcome
                     | Kind::Intent
+                    | Kind::RegionalIntent
                     | Kind::Drain
                     | Kind::Ping
                     | Kind::Members
@@ -201,7 +208,7 @@ impl Grammar {
                     | Kind::CaGeneration
                     | Kind::ReplicaAck
             ),
-            Self::Report => matches!(kind, Kind::Report | Kind::Ack | Kind::Dial),
+            Self::Report => matches!(kind, Kind::Report | Kind::RegionalReport | Kind::Ack | Kind::Dial),
             Self::Dial => matches!(kind, Kind::Dial | Kind::Dialed),
             Self::Peer => matches!(kind, Kind::Route) || Self::Exchange.allows(kind),
             Self::AgentHello => matches!(

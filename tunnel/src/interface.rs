@@ -216,6 +216,8 @@ pub trait AgentHub: Send + Sync {
     /// Pushes an intent to the replicas that are connected now, replacing any that has not been sent yet. Returns false
     /// if the agent has no session with this server.
     fn send_intent(&self, cluster: &str, intent: Bytes) -> bool;
+    /// Is like [`Self::send_intent`], for the registry of a store group. It skips agents that are too old for that.
+    fn send_regional_intent(&self, cluster: &str, group: u32, intent: Bytes) -> bool;
     /// Returns the agents that are connected to this server, with one entry for each replica.
     fn sessions(&self) -> Vec<SessionInfo>;
     /// Returns the clusters whose agents are connected to this server, or to one through which it can relay.
@@ -319,6 +321,10 @@ pub trait ServerEvents: Send + Sync + 'static {
     }
     /// Handles an agent's observation report.
     async fn report(&self, cluster: &str, report: Bytes);
+    /// Handles a report for the registry of a store group. Returns false if the agent should try another server.
+    async fn regional_report(&self, _cluster: &str, _group: u32, _report: Bytes) -> bool {
+        false
+    }
     /// Handles an agent's call to a tenant's store. The future is dropped if the caller cancels.
     async fn store_call(&self, cluster: &str, head: StoreHead, body: Body) -> http::Response<Body>;
     /// Exchanges a new agent's token and certificate signing request for a certificate.
@@ -345,7 +351,7 @@ pub trait AgentEvents: Send + Sync + 'static {
     async fn request(&self, server: &str, head: RequestHead, body: Body) -> http::Response<Body>;
     /// Handles a protocol upgrade request. The tunnel splices the returned stream to its own.
     async fn upgrade(&self, server: &str, head: RequestHead) -> UpgradeOutcome;
-    /// Handles an intent that a server pushes.
+    /// Handles an intent that a server pushes. For a regional intent, `server` ends with `/` and the ID of the group.
     fn intent(&self, server: &str, intent: Bytes);
     /// Handles a server's list of the installation's servers, which is opaque to the tunnel.
     fn members(&self, _server: &str, _members: Bytes) {}
@@ -370,6 +376,8 @@ pub trait Uplink: Send + Sync {
     async fn store_call(&self, head: StoreHead, body: Body) -> Result<http::Response<Body>, TunnelError>;
     /// Queues a report, replacing any earlier one. It is retained until a server has received it.
     fn report(&self, report: Bytes);
+    /// Replaces the queued reports for the registries of store groups. None of them waits for another report.
+    fn report_to_registries(&self, _by_group: BTreeMap<u32, Bytes>) {}
     /// Opens a relayed connection through the first server that can provide it.
     ///
     /// # Errors

@@ -127,6 +127,12 @@ impl AgentHub for LoopbackHub {
         }
     }
 
+    fn send_regional_intent(&self, cluster: &str, group: u32, intent: Bytes) -> bool {
+        self.agent(cluster)
+            .map(|agent| agent.intent(&format!("{SERVER}/{group}"), intent))
+            .is_ok()
+    }
+
     fn sessions(&self) -> Vec<SessionInfo> {
         self.agents.read().values().map(|agent| agent.info.clone()).collect()
     }

@@ -229,10 +229,13 @@ pub(crate) struct ReplicaAck {
 }
 
 /// Protocol level of this version. Level 1 adds the list of servers ([`Kind::Members`]), level 2 shared assertions,
-/// level 3 renewed certificates ([`Kind::Certificate`]), and level 4 relayed connections ([`Kind::Dial`]).
+/// level 3 renewed certificates ([`Kind::Certificate`]), level 4 relayed connections ([`Kind::Dial`]), and level 5
+/// regional intents.
 ///
 /// A server sends nothing above an agent's level, because an unknown frame would close the connection.
-pub(crate) const LEVEL: u32 = 4;
+pub(crate) const LEVEL: u32 = 5;
+/// Lowest protocol level that supports [`Kind::RegionalIntent`].
+pub(crate) const REGIONAL_LEVEL: u32 = 5;
 /// Lowest protocol level that supports relayed connections.
 pub(crate) const RELAY_LEVEL: u32 = 4;
 /// Lowest protocol level that supports renewed certificates.
@@ -259,6 +262,16 @@ pub(crate) struct Welcome {
 pub(crate) struct CaGeneration {
     #[prost(uint64, tag = "1")]
     pub(crate) generation: u64,
+}
+
+/// An intent from the registry of a regional store group, or a report for it. It has no `Debug`, because of the keys.
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub(crate) struct Regional {
+    #[prost(uint32, tag = "1")]
+    pub(crate) group: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) content: Bytes,
 }
 
 /// Notice that the server is shutting down.

@@ -237,12 +237,18 @@ impl IntentSender {
             cluster_roles: sealed.intent.object.spec.cluster_roles.clone(),
             catalog: sealed.intent.object.spec.catalog.clone(),
             agent_version: sealed.intent.object.spec.agent_version.clone(),
+            registries: sealed.intent.object.spec.registries.iter().copied().collect(),
+            regional: sealed.intent.object.spec.regional.clone(),
+            merged: BTreeMap::new(),
         };
         let bytes = serde_json::to_vec(&intent).map_err(|source| StepError::Json {
             what: format!("the intent of cluster {cluster}"),
             source,
         })?;
-        let accepted = self.hub.send_intent(cluster, Bytes::from(bytes));
+        let accepted = match &intent.regional {
+            Some(scope) => self.hub.send_regional_intent(cluster, scope.group, Bytes::from(bytes)),
+            None => self.hub.send_intent(cluster, Bytes::from(bytes)),
+        };
         tracing::debug!(cluster, revision, accepted, "intent sent");
         Ok(accepted.then_some((revision, without_keys)))
     }

@@ -25,7 +25,7 @@
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::access::ClusterRoleTemplate;
-use hanse_api::fleet::intent::{Runtime, TenantIntent, TenantRole};
+use hanse_api::fleet::intent::{RegionalScope, Runtime, TenantIntent, TenantRole};
 use hanse_api::fleet::internal::IntentSpec;
 use hanse_api::fleet::placement::runtime_on;
 use hanse_api::fleet::{IntentObject, TenantStore};
@@ -43,6 +43,9 @@ use crate::cache::{Change, ManagementCache};
 use crate::servers::key_rotation::{key_version, set_key_version, total_key_version};
 use crate::tenants::template_conditions::awaits_template;
 use crate::tenants::{helm, replicas};
+
+/// Maximum number of stopped tenants that a regional intent names. The management group's intent decides for the rest.
+const MAX_ABSENT: usize = 2 * MAX_TENANTS;
 
 /// Reconciler that compiles the intents of one scope's clusters.
 #[derive(Debug)]
@@ -88,7 +91,9 @@ impl Reconciler for IntentCompiler {
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<String> {
         let clusters = match change {
             Change::Cluster(cluster) | Change::Intent(cluster) => vec![cluster.clone()],
-            Change::Observation(cluster) if cache.is_pod_host(cluster) => vec![cluster.clone()],
+            Change::Observation(cluster) if cache.is_pod_host(cluster) || cache.registry.is_some() => {
+                vec![cluster.clone()]
+            }
             Change::App(change) => change.clusters(),
             Change::Space { cluster, .. } => Vec::from_iter((!cluster.is_empty()).then(|| cluster.clone())),
             // The quotas of spaces and vClusters depend on those of their project.
@@ -141,7 +146,8 @@ impl Reconciler for IntentCompiler {
         }
         let assembly = cache.intents.assemble(key);
         let stored = assembly.as_ref().map(|assembly| &assembly.intent);
-        if cache.clusters.get_by_name(key).is_none() {
+        // An agent keeps the last regional intent, so that is emptied instead.
+        if cache.clusters.get_by_name(key).is_none() && (cache.registry.is_none() || stored.is_none()) {
             return match stored {
                 Some(old)
                     if cache.tenants_on(key) == 0 && !cache.clusters.is_unreadable(&ObjectRef::cluster_scoped(key)) =>
@@ -158,19 +164,12 @@ impl Reconciler for IntentCompiler {
             };
         }
         let missing = assembly.as_ref().map(|a| a.missing.clone()).unwrap_or_default();
-        let mut intent = stored.map(|old| old.object.as_ref().clone()).unwrap_or_else(|| {
-            // The agent may still have an intent of an earlier cluster with this name, from a newer lease.
-            let epoch = cache.clusters.get_by_name(key).map_or(0, |cluster| cluster.revision);
-            new_intent(
-                key,
-                IntentSpec {
-                    epoch,
-                    ..IntentSpec::default()
-                },
-                now,
-            )
-        });
-        let spec = compile(cache, key, &intent.spec);
+        let mut intent = stored.map_or_else(|| first_intent(cache, key, now), |old| old.object.as_ref().clone());
+        let spec = match (&cache.registry, cache.generation()) {
+            (None, _) => compile(cache, key, &intent.spec),
+            (Some((group, _)), Some(generation)) => compile_regional(cache, key, &intent.spec, *group, generation),
+            (Some(_), None) => return Plan::converged(),
+        };
         let keys = total_key_version(cache, &spec.tenants);
         let lease = cache.leases.get_by_name(self.scope.lease_name());
         let has_current_epoch = stored.is_some() && lease.is_none_or(|lease| lease.revision <= spec.epoch);
@@ -219,7 +218,7 @@ impl Reconciler for IntentCompiler {
 
 /// Returns the tenants that `cluster` should run, sorted by ID. `before` is the previous intent's list.
 fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantIntent]) -> Vec<TenantIntent> {
-    let running: BTreeMap<&str, &TenantIntent> = before.iter().map(|old| (old.tenant.as_str(), old)).collect();
+    let mut running: BTreeMap<&str, &TenantIntent> = before.iter().map(|old| (old.tenant.as_str(), old)).collect();
     // A sleeping release stays in the intent.
     let has_releases = helm::is_helm_host(cache, cluster) || before.iter().any(|old| old.helm.is_some());
     let hosted: Vec<_> = match has_releases {
@@ -254,6 +253,17 @@ fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantInten
     let capacity = cache.capacity_of(cluster).min(MAX_TENANTS.saturating_sub(kept.len()));
     // Waking or resizing a tenant does not involve placement, so the capacity is also enforced here.
     let used = |tenant: &str, slots| cache.used_slots(cluster, tenant, slots);
+    // A tenant that another registry has started is running too.
+    let observation = cache.observations.get_by_name(cluster);
+    let is_adopted = |it: &&TenantIntent| {
+        !running.contains_key(it.tenant.as_str())
+            && cache
+                .host_of(&it.tenant)
+                .is_some_and(|store| store.object.spec.delegation.is_some())
+            && observation.is_some_and(|found| found.object.spec.tenant(&it.tenant).is_some())
+    };
+    let adopted = Vec::from_iter(tenants.iter().filter(is_adopted).cloned());
+    running.extend(adopted.iter().map(|it| (it.tenant.as_str(), it)));
     let mut tenants = replicas::fit(tenants, &running, capacity, used);
     tenants.extend(kept);
     tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
@@ -380,7 +390,65 @@ fn compile(cache: &ManagementCache, cluster: &str, before: &IntentSpec) -> Inten
         agent_version: upgrade.map(|upgrade| upgrade.version.clone()).unwrap_or_default(),
         catalog: crate::tenants::versions::catalog(cache),
         records: Default::default(),
+        registries: cache
+            .registries
+            .objects()
+            .map(|it| (it.spec.group, it.spec.generation))
+            .collect(),
+        regional: None,
     }
+}
+
+/// Returns the desired state of the tenants on `cluster` that are delegated to this regional registry.
+fn compile_regional(
+    cache: &ManagementCache,
+    cluster: &str,
+    before: &IntentSpec,
+    group: u32,
+    generation: u64,
+) -> IntentSpec {
+    let previous = before.regional.as_ref().filter(|it| it.generation == generation);
+    let listed = previous.map_or(&[][..], |_| &before.tenants[..]);
+    let mut tenants = desired_tenants(cache, cluster, listed);
+    // The management group's intent decides for a tenant that is taken back, and until the host's offer is known here.
+    let host = cache.clusters.get_by_name(cluster);
+    let is_supported = host.is_some_and(|host| host.object.status.regional_intents);
+    let is_in_doubt = cache.tenants.has_unreadable() || cache.stores.has_unreadable();
+    tenants.retain(|it| is_supported && (is_in_doubt || cache.holds(&it.tenant)));
+    let is_stopping = |it: &VirtualClusterInstance| it.status.is_asleep() || it.status.is_held_by_restore();
+    let stopping = cache
+        .active_on(cluster)
+        .filter(|(key, _)| cache.tenants.object(key).is_some_and(is_stopping));
+    let earlier = Vec::from_iter(previous.into_iter().flat_map(|it| &it.absent).map(|(id, _)| id));
+    let latest = listed
+        .iter()
+        .map(|it| &it.tenant)
+        .chain(stopping.map(|(_, store)| &store.object.spec.tenant));
+    let mut named = BTreeSet::from_iter(tenants.iter().map(|it| &it.tenant));
+    let absent = latest
+        .filter(|id| tenants.binary_search_by(|it| it.tenant.cmp(id)).is_err() && !earlier.contains(id))
+        .chain(earlier.iter().copied())
+        .filter(|id| is_supported && cache.holds(id) && named.insert(*id))
+        .filter_map(|id| Some((id.clone(), cache.host_of(id)?.object.spec.epoch)));
+    let absent = absent.take(MAX_ABSENT).collect();
+    IntentSpec {
+        epoch: before.epoch,
+        roles: role_definitions(cache, &tenants, &BTreeSet::new(), &before.roles),
+        regional: Some(RegionalScope {
+            group,
+            generation,
+            absent,
+        }),
+        tenants,
+        ..IntentSpec::default()
+    }
+}
+
+fn first_intent(cache: &ManagementCache, cluster: &str, now: Timestamp) -> IntentObject {
+    let mut intent = new_intent(cluster, IntentSpec::default(), now);
+    // The agent may still have an intent of an earlier cluster with this name, from a newer lease.
+    intent.spec.epoch = cache.clusters.get_by_name(cluster).map_or(0, |it| it.revision);
+    intent
 }
 
 fn new_intent(cluster: &str, spec: IntentSpec, now: Timestamp) -> IntentObject {

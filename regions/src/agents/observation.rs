@@ -39,6 +39,9 @@ pub struct ObservationSpec {
     /// True if the agent can run tenant clusters whose Secrets are encrypted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub encrypts_secrets: bool,
+    /// True if the agent can run tenant clusters that their region reconciles.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub regional_intents: bool,
     /// Reason why the requested upgrade has failed, if it has.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub upgrade_error: String,
@@ -64,6 +67,9 @@ pub struct ObservationSpec {
     pub intent_epoch: i64,
     /// Revision of the intent that the agent is applying.
     pub intent_revision: i64,
+    /// Generation of the regional registry that issued that intent, or 0 for the management group.
+    #[serde(skip_serializing_if = "hanse_api::meta::is_default")]
+    pub intent_generation: u64,
     /// Time of the observation, by the agent's clock. A new time alone does not count as a change.
     pub observed_at: Timestamp,
     /// One entry per tenant on the host, sorted by tenant ID.
@@ -103,6 +109,8 @@ impl ObservationSpec {
             version: truncate(&report.version, MAX_MESSAGE_BYTES),
             can_upgrade: report.can_upgrade,
             encrypts_secrets: report.encrypts_secrets,
+            regional_intents: report.regional_intents,
+            intent_generation: report.intent_generation,
             upgrade_error: truncate(&report.upgrade_error, MAX_MESSAGE_BYTES),
             runtime: (!versions.is_empty()).then_some(report.runtime),
             default_chart_version: chart.cloned().unwrap_or_default(),
@@ -146,7 +154,8 @@ impl ObservationSpec {
     /// Compares `new` with this stored observation.
     pub fn compare(&self, new: &Self) -> Difference {
         let set_back = self.observed_at.as_millis() - new.observed_at.as_millis() > CLOCK_SET_BACK_MILLIS;
-        let older = (new.intent_epoch, new.intent_revision) < (self.intent_epoch, self.intent_revision)
+        let position = |of: &Self| (of.intent_generation, of.intent_epoch, of.intent_revision);
+        let older = position(new) < position(self)
             || new.observed_at < self.observed_at && !same_second(new.observed_at, self.observed_at);
         if older && !set_back {
             return Difference::Older;

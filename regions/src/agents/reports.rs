@@ -215,14 +215,17 @@ impl Reports {
             .map(|latest| (latest.spec.clone(), now.saturating_sub(latest.received)))
     }
 
-    /// Returns what is assigned to `cluster`, or `None` if it is unknown or its agent was revoked.
+    /// Returns what is assigned to `cluster`, or `None` if it is unknown, its agent was revoked, or the report is for
+    /// another generation of the registry.
     async fn assignment(&self, cluster: &str, report: &AgentReport) -> Result<Option<Assignment>, StepError> {
         let cached = self.cache.read(|cache| {
-            cache
-                .clusters
-                .get_by_name(cluster)
-                .filter(|_| !cache.is_revoked(cluster))?;
+            cache.clusters.get_by_name(cluster).filter(|_| {
+                !cache.is_revoked(cluster) && cache.generation().unwrap_or(0) == report.intent_generation
+            })?;
             let mut assignment = Assignment::default();
+            // A region needs the other tenants for the host's capacity, and for their status right after a handover.
+            let all = report.tenants.iter().filter(|_| cache.registry.is_some());
+            assignment.tenants.extend(all.map(|it| it.tenant.clone()));
             let reported = report.tenants.iter().filter_map(|tenant| cache.host_of(&tenant.tenant));
             for store in reported.filter(|store| store.object.spec.cluster == cluster) {
                 assignment.tenants.insert(store.object.spec.tenant.clone());

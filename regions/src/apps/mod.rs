@@ -186,7 +186,7 @@ impl Apps {
         let key = object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
         let ctx = with_change_reason(ctx, &self.server, "update", &key, "woken to uninstall an app");
         let update = [Op::put(key, &*tenant, Some(expected))?];
-        match hanse_quota::admit(&ctx.objects, &update).await {
+        match hanse_quota::admit(&ctx.objects, ctx.clock.as_ref(), &update).await {
             Ok(ops) => update_tenant(&ctx, object_ref, &tenant, expected, ops).await,
             // The project's quota is used up. The instance's status asks the user to wake the tenant cluster.
             Err(ObjectError::Rejected(status)) if status.code == 403 => Ok(StepOutcome::Converged),

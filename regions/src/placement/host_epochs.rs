@@ -1,7 +1,7 @@
 //! Moves every host epoch beyond those that a lost majority may have issued.
 
 use hanse_api::Timestamp;
-use hanse_api::fleet::TenantStore;
+use hanse_api::fleet::{RegionalRegistry, TenantStore};
 use hanse_api::kinds::{RETAINED_STORES, TENANT_STORES};
 use hanse_runtime::BoxError;
 use hanse_state::objects::Objects;
@@ -26,6 +26,11 @@ pub fn unused_epoch(known: u64, now: Timestamp) -> u64 {
 ///
 /// Returns an error if an object cannot be decoded, or a store fails.
 pub async fn raise_all(objects: &Objects, tenants: &dyn KeySpaces, now: Timestamp) -> Result<Vec<String>, BoxError> {
+    // The regional registries have the old epochs, and may be ahead of the copies or behind them.
+    for mut registry in objects.api::<RegionalRegistry>().list().await? {
+        registry.spec.raise(now);
+        objects.commit(vec![registry.update()?]).await?;
+    }
     let mut dropped = Vec::new();
     for kind in [TENANT_STORES, RETAINED_STORES] {
         for mut store in objects.api_of::<TenantStore>(&kind).list().await? {

@@ -9,6 +9,7 @@ use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::config::objects::ObjectBundle;
 use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_controller::{ObjectRef, SharedCache};
+use hanse_state::PerGroup;
 use std::sync::Arc;
 
 use crate::cache::ManagementCache;
@@ -61,21 +62,46 @@ impl HostCheckError {
     }
 }
 
-/// Lookup of tenants' hosts in this server's cache.
+/// Lookup of tenants' hosts in this server's caches.
 #[derive(Clone, Debug)]
 pub struct Hosts {
     cache: Arc<SharedCache<ManagementCache>>,
+    /// The caches of the regional registries on this server. They take precedence over the management group's copies.
+    pub regional: PerGroup<Arc<SharedCache<ManagementCache>>>,
 }
 
 impl Hosts {
     /// Creates a lookup that reads from `cache`.
     pub fn new(cache: Arc<SharedCache<ManagementCache>>) -> Self {
-        Self { cache }
+        Self {
+            cache,
+            regional: PerGroup::default(),
+        }
+    }
+
+    /// Returns the store group whose registry on this server has the current state of `tenant`, if any.
+    pub fn registry_of(&self, tenant: &str) -> Option<u32> {
+        let position = |cache: &ManagementCache, group| {
+            (
+                cache.generation_of(group),
+                cache.host_of(tenant).map(|store| store.object.spec.epoch),
+            )
+        };
+        self.regional.all().into_iter().find_map(|(group, regional)| {
+            let own = regional.read(|cache| cache.holds(tenant).then(|| position(cache, group)))?;
+            (own >= self.cache.read(|cache| position(cache, group))).then_some(group)
+        })
+    }
+
+    /// Reads the cache that has the current state of `tenant`.
+    pub fn read<T>(&self, tenant: &str, read: impl FnOnce(&ManagementCache) -> T) -> T {
+        let regional = self.registry_of(tenant).and_then(|group| self.regional.get(group));
+        regional.as_ref().unwrap_or(&self.cache).read(read)
     }
 
     /// Returns the host cluster and host epoch of `tenant`.
     pub fn host(&self, tenant: &str) -> Option<(String, u64)> {
-        self.cache.read(|cache| {
+        self.read(tenant, |cache| {
             cache
                 .host_of(tenant)
                 .map(|s| (s.object.spec.cluster.clone(), s.object.spec.epoch))
@@ -84,7 +110,7 @@ impl Hosts {
 
     /// Returns the namespace and name of the tenant cluster with the ID `tenant`.
     pub fn namespaced_name(&self, tenant: &str) -> Option<(String, String)> {
-        self.cache.read(|cache| {
+        self.read(tenant, |cache| {
             let metadata = &cache.host_of(tenant)?.object.metadata;
             Some((metadata.namespace.clone()?, metadata.name.clone()))
         })
@@ -111,18 +137,19 @@ impl Hosts {
         }
         let (namespace, name) = self.namespaced_name(tenant)?;
         let object_ref = ObjectRef { namespace, name };
-        self.cache.read(|cache| {
+        let find = |cache: &ManagementCache| {
             let (vci, config) = (&cache.tenants.get(&object_ref)?.object, cache.config(&object_ref));
             // A newer tenant cluster of the same name may have another host.
             (vci.metadata.uid == tenant && config.objects_digest == digest).then(|| config.bundle(definition(vci)))
-        })
+        };
+        self.read(tenant, find).or_else(|| self.cache.read(find))
     }
 
     /// Returns the tenant cluster with the ID `tenant`, and what its compute quotas limit.
     pub fn quota_subject(&self, tenant: &str) -> Option<hanse_quota::Subject> {
         let (namespace, name) = self.namespaced_name(tenant)?;
         let key = ObjectRef::new(namespace, name);
-        let limited = self.cache.read(|cache| {
+        let limited = self.read(tenant, |cache| {
             let project = project_of_namespace(&key.namespace).and_then(|name| cache.projects.get_by_name(name));
             let shared = project.map(|project| project.object.spec.quotas.compute_limits().names());
             let mut limited = shared.unwrap_or_default();

@@ -221,7 +221,7 @@ impl Step {
         space: &VirtualClusterInstance,
     ) -> Result<Result<Vec<Op>, String>, StepError> {
         let ops = vec![self.update(space)?];
-        match hanse_quota::admit(&ctx.objects, &ops).await {
+        match hanse_quota::admit(&ctx.objects, ctx.clock.as_ref(), &ops).await {
             Ok(guards) => Ok(Ok([ops, guards].concat())),
             Err(ObjectError::Rejected(status)) if status.code == 403 => Ok(Err(status.message)),
             Err(error) => Err(StepError::Management(error)),

@@ -11,7 +11,7 @@ use hanse_controller::{CachedObject, ObjectRef};
 
 use crate::cache::ManagementCache;
 
-pub(super) fn project_of<'a>(cache: &'a ManagementCache, key: &ObjectRef) -> Option<&'a Project> {
+pub(crate) fn project_of<'a>(cache: &'a ManagementCache, key: &ObjectRef) -> Option<&'a Project> {
     Some(
         &cache
             .projects
@@ -21,7 +21,7 @@ pub(super) fn project_of<'a>(cache: &'a ManagementCache, key: &ObjectRef) -> Opt
 }
 
 /// Returns true if the tenant clusters of `project` may be in `group`.
-pub(super) fn may_use(cache: &ManagementCache, project: &Project, group: &StoreGroup) -> bool {
+pub(crate) fn may_use(cache: &ManagementCache, project: &Project, group: &StoreGroup) -> bool {
     is_open(group)
         && project
             .spec

@@ -161,7 +161,8 @@ impl StoreMoves {
                 _ => automatic_target(cache, project, &tenant.object, current)?,
             },
         };
-        if spec.staging.is_some() || status.is_held_by_restore() || cache.groups.is_down(spec.group_id()) {
+        let is_busy = spec.staging.is_some() || spec.delegation.is_some();
+        if is_busy || status.is_held_by_restore() || cache.groups.is_down(spec.group_id()) {
             return None;
         }
         // A migration that waits for a group without quorum must not hold up the others.

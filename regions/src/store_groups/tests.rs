@@ -196,6 +196,55 @@ async fn residency_applies_to_existing_and_new_tenants() {
 }
 
 #[tokio::test]
+async fn region_sleeps_wakes_and_fails_over_without_the_management_group() {
+    use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS};
+    use hanse_api::tenants::sleep::{Client, annotations::FORCE, apply_commands};
+    use hanse_api::tenants::{Phase, VirtualClusterInstance};
+    use hanse_runtime::clock::Clock as _;
+
+    let mut sim = upgraded().await;
+    let into_eu = |host: &mut Value| host["metadata"]["annotations"][ANNOTATION_REGION] = "eu".into();
+    sim.edit(ObjectRef::cluster_scoped("ap").key(CLUSTERS), into_eu).await;
+    request(&sim, "target", "eu-local").await;
+    sim.advance(Duration::from_secs(20)).await;
+    let running = |sim: &Simulation, host: &str| sim.agents[host].last_intent().unwrap().tenants;
+    let (before, registry) = (running(&sim, "eu"), sim.start_registry("eu", LOCAL));
+    let (hosts, id) = (sim.nodes["eu-1"].regions.hosts().clone(), &before[0].tenant);
+    let tenants = registry.api::<VirtualClusterInstance>().within("p-default");
+    let conditions = sim.vci("shop").await.unwrap().status.conditions;
+    sim.until("the handover", |_| hosts.registry_of(id).is_some()).await;
+    sim.advance(Duration::from_secs(5)).await;
+    assert_eq!(running(&sim, "eu"), before);
+    assert_eq!(tenants.get("shop").await.unwrap().status.conditions, conditions);
+
+    sim.set_link("eu", LinkState::Partitioned);
+    for (is_asleep, phase) in [(true, Phase::Sleeping), (false, Phase::Ready)] {
+        let mut shop = tenants.get("shop").await.unwrap();
+        let old = shop.metadata.annotations.clone();
+        shop.metadata.annotations.insert(FORCE.into(), is_asleep.to_string());
+        apply_commands(&old, &mut shop.object, Client::default(), sim.clock.wall());
+        registry.commit(vec![shop.update().unwrap()]).await.unwrap();
+        sim.advance(Duration::from_secs(10)).await;
+        assert_eq!(tenants.get("shop").await.unwrap().status.phase, phase);
+        assert_eq!(running(&sim, "eu").is_empty(), is_asleep);
+    }
+    sim.cluster_offline("eu");
+    sim.advance(Duration::from_secs(40)).await;
+    assert_eq!(hosts.check("ap", id, running(&sim, "ap")[0].epoch), Ok(()));
+    assert_eq!(sim.store("shop").await.unwrap().spec.cluster, "eu");
+    sim.cluster_online("eu");
+    sim.advance(Duration::from_secs(5)).await;
+    assert_eq!(running(&sim, "eu"), []);
+
+    sim.set_link("eu", LinkState::Open);
+    sim.advance(Duration::from_secs(10)).await;
+    assert_eq!(sim.store("shop").await.unwrap().spec.cluster, "ap");
+    sim.delete_vci("shop").await;
+    sim.advance(Duration::from_secs(30)).await;
+    assert!(sim.vci("shop").await.is_none() && running(&sim, "ap").is_empty());
+}
+
+#[tokio::test]
 async fn interrupted_placement_keeps_its_group_under_another_lease_holder() {
     let mut sim = upgraded().await;
     sim.cluster_offline("ap");

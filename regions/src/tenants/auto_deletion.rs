@@ -67,6 +67,7 @@ impl AutoDeletion {
             kinds.any(|kind| kind == AUTO_DELETION_SCHEDULED || kind == AUTO_DELETION_BLOCKED)
         };
         tenant.metadata.deletion_timestamp.is_none()
+            && tenant.status.store.cut_off_since.is_none()
             && (auto::limit(&tenant.metadata, cache.config(key)).is_some() || has_condition())
             && cache.scope_of_tenant(key) == self.scope
     }
@@ -125,6 +126,13 @@ impl Reconciler for AutoDeletion {
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
         let key = step.object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
         if let Some(stored) = &step.at_risk {
+            if let Some(delegation) = stored.status.store.delegation {
+                let heartbeats = ctx.objects.api::<hanse_api::fleet::RegistryHeartbeat>();
+                let heartbeat = heartbeats.get_opt(&delegation.group.to_string()).await?;
+                if heartbeat.is_none_or(|last| last.spec.cut_off_since(ctx.clock.wall()).is_some()) {
+                    return Err(StepError::Timeout("waiting for the activity that its region records"));
+                }
+            }
             let work = self.inspector.loss(stored, Operation::Automatic).await?;
             if !work.is_empty() {
                 return ctx

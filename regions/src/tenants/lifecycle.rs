@@ -123,7 +123,7 @@ impl Reconciler for TenantLifecycle {
 
     fn plan(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
         let unreadable = cache.tenants.is_unreadable(key) || cache.stores.is_unreadable(key);
-        if unreadable || cache.scope_of_tenant(key) != self.scope {
+        if unreadable || cache.scope_of_tenant(key) != self.scope || !cache.reconciles(key) {
             return Plan::converged();
         }
         match (cache.tenants.get(key), cache.stores.get(key)) {
@@ -131,8 +131,8 @@ impl Reconciler for TenantLifecycle {
                 if tenant.object.metadata.deletion_timestamp.is_some() {
                     return plan_deletion(cache, key, Some(tenant), store, now);
                 }
-                if store.object.spec.cluster.is_empty() {
-                    // It was restored, and waits for placement.
+                if store.object.spec.cluster.is_empty() || awaits_first_report(cache, &store.object.spec.cluster) {
+                    // It was restored and waits for placement, or its region knows nothing about it yet.
                     return Plan::converged();
                 }
                 if tenant.object.status.placement.epoch > store.object.spec.epoch {
@@ -213,6 +213,19 @@ fn active_or_reported(cache: &ManagementCache, cluster: &str) -> Vec<ObjectRef> 
     });
     let active = cache.active_on(cluster).map(|(key, _)| key.clone());
     active.chain(reported).collect()
+}
+
+/// Returns true if this is a regional registry to which the online agent of `cluster` has not reported yet.
+fn awaits_first_report(cache: &ManagementCache, cluster: &str) -> bool {
+    let host = cache
+        .registry
+        .as_ref()
+        .and_then(|_| cache.clusters.get_by_name(cluster));
+    host.map(|host| &host.object.status).is_some_and(|host| {
+        let observation = cache.observations.get_by_name(cluster);
+        let generation = observation.map(|it| it.object.spec.intent_generation);
+        (host.online || host.phase.is_empty()) && (generation != cache.generation() || !host.regional_intents)
+    })
 }
 
 /// Returns true if `store` belongs to `tenant`, and not to an earlier object of the same name.
@@ -396,7 +409,9 @@ fn synced_condition(
             .iter()
             .any(|written| upgrades::is_same_apart_from_config(written, &desired))
     });
-    if written {
+    // Right after a handover, the management group's intent still runs it.
+    let is_unlisted = || !sleep_status::intent_state(cache, &store.spec).0;
+    if written || cache.registry.is_some() && tenant.status.online && is_unlisted() {
         return Condition::yes(SYNCED, "UpToDate", "the agent's configuration is up to date");
     }
     let cluster = &store.spec.cluster;

@@ -15,8 +15,8 @@ use hanse_controller::{Delta, Index, KindCache, ObjectRef};
 pub(crate) struct NodeKinds {
     /// True for a simulated provider.
     providers: KindCache<bool>,
-    /// The names of each claim's tenant cluster and provider, and the version of its kubelet.
-    claims: KindCache<(String, String, Option<Version>)>,
+    /// The names of each claim's tenant cluster and provider, its kubelet's version, and whether it is in transit.
+    claims: KindCache<(String, String, Option<Version>, bool)>,
     claims_by_tenant: Index<ObjectRef>,
 }
 
@@ -34,6 +34,7 @@ impl NodeKinds {
                 claim.spec.v_cluster_ref.clone(),
                 claim.spec.provider_ref.clone(),
                 kubelet_of(claim),
+                hanse_nodes::is_in_transit(claim),
             )
         };
         if !self.claims.summarize(delta, names) {
@@ -48,6 +49,12 @@ impl NodeKinds {
     pub(crate) fn kubelets(&self, key: &ObjectRef) -> impl Iterator<Item = (&str, Version)> {
         let claims = self.claims_by_tenant.get(key).iter();
         claims.filter_map(|claim| Some((claim.name.as_str(), self.claims.object(claim)?.2?)))
+    }
+
+    /// Returns true if a provider may be creating or deleting a machine of a tenant cluster.
+    pub(crate) fn is_in_transit(&self, key: &ObjectRef) -> bool {
+        let mut claims = self.claims_by_tenant.get(key).iter();
+        claims.any(|claim| self.claims.object(claim).is_some_and(|claim| claim.3))
     }
 
     /// Returns the kind of a placed tenant cluster. Pools count even while they are empty.

@@ -116,7 +116,7 @@ impl Reconciler for Sleep {
                 &tenant,
                 Some(step.revision),
             )?];
-            match hanse_quota::admit(&ctx.objects, &update).await {
+            match hanse_quota::admit(&ctx.objects, ctx.clock.as_ref(), &update).await {
                 Ok(ops) => extra_ops = ops,
                 Err(ObjectError::Rejected(status)) if status.code == 403 => {
                     (tenant, outcome) = step.run_timers(false);
@@ -159,7 +159,10 @@ impl Sleep {
     /// Returns the next timer of a tenant cluster in this scope, and its settings.
     fn timer(&self, cache: &ManagementCache, key: &ObjectRef) -> Option<(Timestamp, AutoSleep)> {
         let tenant = cache.tenants.get(key)?.object.as_ref();
-        if tenant.metadata.deletion_timestamp.is_some() || cache.scope_of_tenant(key) != self.scope {
+        if tenant.metadata.deletion_timestamp.is_some()
+            || cache.scope_of_tenant(key) != self.scope
+            || !cache.reconciles(key)
+        {
             return None;
         }
         let defined = &cache.config(key).sleep;

@@ -271,7 +271,7 @@ impl Render {
         tenant.status.confirmed_pools.clear();
         let reason = event.message.clone();
         let mut ops = update_ops(ctx, &self.object_ref, &tenant, self.tenant.revision, Some(event)).await?;
-        let quota_ops = hanse_quota::admit(&ctx.objects, &ops).await;
+        let quota_ops = hanse_quota::admit(&ctx.objects, ctx.clock.as_ref(), &ops).await;
         ops.extend(quota_ops?);
         if tenant.status.virtual_cluster == self.tenant.object.status.virtual_cluster {
             return ctx.commit(ops).await;

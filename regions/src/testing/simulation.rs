@@ -15,7 +15,7 @@ use hanse_api::kinds::{
 };
 use hanse_api::meta::Object;
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_controller::{ObjectRef, Scope};
+use hanse_controller::{Manager, ObjectRef, Regional, Scope};
 use hanse_runtime::clock::testing::ManualClock;
 use hanse_runtime::clock::{Clock, SharedClock};
 use hanse_runtime::rng::{SeededRng, SharedRng};
@@ -46,6 +46,8 @@ const MAX_ROUNDS: usize = 4000;
 /// One server.
 pub(crate) struct Node {
     pub(crate) regions: Regions,
+    /// The regional registry that it runs.
+    pub(crate) regional: Option<Regions>,
     pub(crate) hub: Arc<LoopbackHub>,
     pub(crate) management: Arc<FaultyStore>,
     pub(crate) tenants: Arc<FaultyStore>,
@@ -77,6 +79,7 @@ pub(crate) enum AgentBehaviour {
 pub(crate) struct Agent {
     cluster: String,
     intent: Mutex<Option<Intent>>,
+    regional: Mutex<Option<Intent>>,
     running: Mutex<BTreeMap<String, u64>>,
     objects: Mutex<BTreeMap<String, ApplyResult>>,
     pub(crate) behaviour: Mutex<AgentBehaviour>,
@@ -87,6 +90,7 @@ impl Agent {
         Arc::new(Self {
             cluster: cluster.to_owned(),
             intent: Mutex::default(),
+            regional: Mutex::default(),
             running: Mutex::default(),
             objects: Mutex::default(),
             behaviour: Mutex::new(AgentBehaviour::Normal),
@@ -94,16 +98,18 @@ impl Agent {
     }
 
     pub(crate) fn last_intent(&self) -> Option<Intent> {
-        self.intent.lock().clone()
+        Some(self.intent.lock().clone()?.merged_with(self.regional.lock().as_ref()))
     }
 
     pub(crate) fn take_intent(&self) -> Option<Intent> {
         self.intent.lock().take()
     }
 
-    fn report(&self, clock: &dyn Clock) -> Bytes {
+    fn report(&self, clock: &dyn Clock, is_regional: bool) -> Bytes {
         let behaviour = *self.behaviour.lock();
-        let intent = self.intent.lock().clone().unwrap_or_default();
+        let intent = self.last_intent().unwrap_or_default();
+        let regional = intent.merged.values().next().copied().filter(|_| is_regional);
+        let (intent_generation, intent_epoch, intent_revision) = regional.unwrap_or((0, intent.epoch, intent.revision));
         let mut running = self.running.lock();
         if behaviour != AgentBehaviour::NeverStops {
             running.retain(|tenant, _| intent.tenants.iter().any(|t| t.tenant == *tenant));
@@ -152,8 +158,10 @@ impl Agent {
             version: "test".into(),
             encrypts_secrets: behaviour != AgentBehaviour::CannotEncrypt,
             kubernetes_versions: vec!["1.36.3".into()],
-            intent_epoch: intent.epoch,
-            intent_revision: intent.revision,
+            regional_intents: true,
+            intent_generation,
+            intent_epoch,
+            intent_revision,
             observed_at: clock.wall(),
             tenants: tenants.collect(),
             ..AgentReport::default()
@@ -174,7 +182,7 @@ impl AgentEvents for Agent {
 
     fn intent(&self, _server: &str, intent: Bytes) {
         let new: Intent = serde_json::from_slice(&intent).unwrap();
-        let mut current = self.intent.lock();
+        let mut current = new.regional.as_ref().map_or(&self.intent, |_| &self.regional).lock();
         if current
             .as_ref()
             .is_none_or(|old| (old.epoch, old.revision) < (new.epoch, new.revision))
@@ -257,7 +265,6 @@ impl Simulation {
         let management = FaultyStore::new(Arc::clone(&self.management), Arc::clone(&self.writes));
         let tenants = FaultyStore::new(Arc::clone(&self.tenants), Arc::default());
         let objects = Objects::new(Arc::clone(&management) as Arc<dyn Store>);
-        let key_spaces = self.key_spaces(Arc::clone(&tenants) as Arc<dyn Store>);
         self.ids += 1;
         let seed = Seed {
             server: server.clone(),
@@ -279,10 +286,55 @@ impl Simulation {
             .await
             .unwrap();
         let (hub, supervisor) = (Arc::new(LoopbackHub::new()), Supervisor::default());
-        let nodes_deps = self.cloud.deps(&self.sealer, &self.rng, &supervisor);
-        let mut manager = hanse_controller::Manager::default();
+        let regions = self.start_regions(&server, Manager::default(), &objects, &tenants, &hub, &supervisor);
+        for (cluster, agent) in &self.agents {
+            hub.connect(cluster, Arc::clone(agent) as Arc<dyn AgentEvents>);
+        }
+        self.nodes.insert(
+            server,
+            Node {
+                regions,
+                regional: None,
+                hub,
+                management,
+                tenants,
+                supervisor,
+            },
+        );
+    }
+
+    /// Starts the registry of the store `group` on the server of `region`, and returns it.
+    pub(crate) fn start_registry(&mut self, region: &str, group: u32) -> Objects {
+        let server = format!("{region}-1");
+        let node = &self.nodes[&server];
+        let manager = Manager::regional(Regional {
+            group,
+            region: region.to_owned(),
+            management: node.regions.objects().clone(),
+        });
+        let objects = Objects::new(Arc::clone(&self.groups[group as usize - 2]) as Arc<dyn Store>);
+        let regional = self.start_regions(&server, manager, &objects, &node.tenants, &node.hub, &node.supervisor);
+        node.regions
+            .hosts()
+            .regional
+            .insert(group, Arc::clone(regional.cache()));
+        self.nodes.get_mut(&server).unwrap().regional = Some(regional);
+        objects
+    }
+
+    fn start_regions(
+        &self,
+        server: &str,
+        mut manager: Manager,
+        objects: &Objects,
+        tenants: &Arc<FaultyStore>,
+        hub: &Arc<LoopbackHub>,
+        supervisor: &Supervisor,
+    ) -> Regions {
+        let key_spaces = self.key_spaces(Arc::clone(tenants) as Arc<dyn Store>);
+        let nodes_deps = self.cloud.deps(&self.sealer, &self.rng, supervisor);
         hanse_quota::register(&mut manager);
-        let audited = objects.with_author(crate::audit::server_author(&server, &self.shared, &self.rng));
+        let audited = objects.with_author(crate::audit::server_author(server, &self.shared, &self.rng));
         let lost = Arc::clone(&self.lost_servers);
         let deps = RegionsDeps {
             lost_servers: Box::new(move || lost.lock().iter().cloned().collect()),
@@ -295,32 +347,19 @@ impl Simulation {
                 clock: Arc::clone(&self.shared),
             },
             nodes: hanse_nodes::Nodes::register(&mut manager, nodes_deps, objects.clone(), Arc::clone(&self.shared)),
-            server: server.clone(),
+            server: server.to_owned(),
             objects: audited.clone(),
             step_objects: audited,
             metrics: Default::default(),
             tenants: Arc::clone(&key_spaces),
-            hub: Arc::clone(&hub) as Arc<dyn hanse_tunnel::AgentHub>,
+            hub: Arc::clone(hub) as Arc<dyn hanse_tunnel::AgentHub>,
             api_server: Arc::new(NoApiServer),
             sealer: self.sealer.clone(),
             clock: Arc::clone(&self.shared),
             rng: Arc::clone(&self.rng),
             supervisor: supervisor.clone(),
         };
-        let regions = Regions::start(deps, manager);
-        for (cluster, agent) in &self.agents {
-            hub.connect(cluster, Arc::clone(agent) as Arc<dyn AgentEvents>);
-        }
-        self.nodes.insert(
-            server,
-            Node {
-                regions,
-                hub,
-                management,
-                tenants,
-                supervisor,
-            },
-        );
+        Regions::start(deps, manager)
     }
 
     /// Connects the agent of `cluster` to every server.
@@ -374,6 +413,13 @@ impl Simulation {
     /// Makes every agent report to its own region's server, or to the first running one.
     async fn report(&self) {
         for (cluster, agent) in &self.agents {
+            for regional in self.nodes.values().filter_map(|node| node.regional.as_ref()) {
+                regional
+                    .reports()
+                    .receive(cluster, &agent.report(&self.clock, true))
+                    .await
+                    .ok();
+            }
             let own = self.nodes.get(&format!("{cluster}-1"));
             let Some(node) = own.or_else(|| self.nodes.values().next()) else {
                 continue;
@@ -384,7 +430,7 @@ impl Simulation {
             // If a report cannot be stored, the next one replaces it.
             node.regions
                 .reports()
-                .receive(cluster, &agent.report(&self.clock))
+                .receive(cluster, &agent.report(&self.clock, false))
                 .await
                 .ok();
         }

@@ -42,6 +42,10 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
         .await
     {
         Ok(list) => {
+            let cut_off = list
+                .iter()
+                .filter_map(|group| Some((group.name().to_owned(), group.status.cut_off_since?)));
+            facts.cut_off_groups = cut_off.collect();
             let groups = list.into_iter().map(|group| group.object);
             facts.regional_groups = groups.map(|group| (group.metadata.name, group.spec.voters)).collect();
         }

@@ -6,6 +6,7 @@
 use super::rules::{self, MAX_MANAGEMENT_OUTAGE, Window};
 use super::{CHECK_INTERVAL, Drills};
 use crate::changes::Changes;
+use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::fleet::{Cluster, Drill, DrillPhase, Server};
 use hanse_api::kinds::{ANNOTATION_REGION, DRILLS};
 use hanse_runtime::clock::timeout;
@@ -67,7 +68,7 @@ async fn hold(drills: &Drills, drill: &Drill) -> Result<&'static str, ObjectErro
             return Ok("the drill is no longer running");
         }
         if is_inside {
-            drills.hub.block_agents(BlockedAgents::All);
+            drills.hub.block_agents(blocked_inside(drills).await?);
         } else {
             let now = drills.clock.mono();
             if drills.objects.store().has_leader() {
@@ -84,13 +85,26 @@ async fn hold(drills: &Drills, drill: &Drill) -> Result<&'static str, ObjectErro
 /// Blocks the servers and agents of `region`.
 async fn block_region(drills: &Drills, region: &str) -> Result<(), ObjectError> {
     let has_server = |server: &Server| server.spec.region == region;
-    let has_cluster =
-        |cluster: &Cluster| cluster.metadata.annotations.get(ANNOTATION_REGION).map(String::as_str) == Some(region);
     let servers = names(drills.objects.api().local().select(has_server).await?);
-    let clusters = names(drills.objects.api().local().select(has_cluster).await?);
+    let clusters = clusters_of(drills, region).await?;
     drills.node.block_peers(servers);
     drills.hub.block_agents(BlockedAgents::Clusters(clusters));
     Ok(())
+}
+
+/// Returns the agents that a server in the isolated region blocks. A region with a store group serves itself.
+async fn blocked_inside(drills: &Drills) -> Result<BlockedAgents, ObjectError> {
+    let is_own = |group: &StoreGroup| group.spec.is_regional() && group.spec.region == drills.region;
+    if drills.objects.api().local().select(is_own).await?.is_empty() {
+        return Ok(BlockedAgents::All);
+    }
+    clusters_of(drills, &drills.region).await.map(BlockedAgents::AllExcept)
+}
+
+async fn clusters_of(drills: &Drills, region: &str) -> Result<BTreeSet<String>, ObjectError> {
+    let has_cluster =
+        |cluster: &Cluster| cluster.metadata.annotations.get(ANNOTATION_REGION).map(String::as_str) == Some(region);
+    Ok(names(drills.objects.api().local().select(has_cluster).await?))
 }
 
 fn names<K>(objects: Vec<Stored<K>>) -> BTreeSet<String> {

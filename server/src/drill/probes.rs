@@ -52,10 +52,11 @@ impl Tenant {
 pub(super) fn select_tenants(drills: &Drills, clusters: &[String]) -> Vec<Tenant> {
     drills.cache.read(|cache| {
         let ready = |object_ref: &ObjectRef| {
-            // An external tenant cluster never fails over.
+            // An external tenant cluster never fails over, and a delegated one is served by its own region.
             let (vci, store) = cache
                 .placed(object_ref)
-                .filter(|(vci, _)| !hanse_api::tenants::external::is_external(&vci.object))?;
+                .filter(|(vci, _)| !hanse_api::tenants::external::is_external(&vci.object))
+                .filter(|(_, store)| store.spec.delegation.is_none())?;
             (vci.object.status.phase == Phase::Ready && !vci.object.status.is_asleep()).then(|| Tenant {
                 object_ref: object_ref.clone(),
                 id: store.spec.tenant.clone(),

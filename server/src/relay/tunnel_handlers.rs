@@ -45,6 +45,8 @@ pub struct TunnelHandlers {
     pub clock: SharedClock,
     /// Set once the controllers run. They depend on the tunnel, which depends on these handlers.
     pub regions: Arc<OnceLock<Regions>>,
+    /// The controllers of the regional registries that this server runs.
+    pub regional: hanse_state::PerGroup<Regions>,
     /// Set once the gateway exists. It also depends on the tunnel.
     pub gateway: OnceLock<Gateway>,
     /// Handles join requests from new servers.
@@ -54,6 +56,17 @@ pub struct TunnelHandlers {
 }
 
 impl TunnelHandlers {
+    /// Returns true if the registry on this server that has the state of `tenant` has a leader.
+    fn registry_has_leader(&self, tenant: &str) -> bool {
+        let group = self.regions.get().and_then(|it| it.hosts().registry_of(tenant));
+        let regional = group.and_then(|group| self.regional.get(group));
+        regional
+            .as_ref()
+            .map_or(&self.objects, Regions::objects)
+            .store()
+            .has_leader()
+    }
+
     /// Verifies that `cluster` hosts the tenant. Otherwise returns the response that rejects the call.
     fn check_host(&self, cluster: &str, head: &StoreHead) -> Result<(), Box<http::Response<Body>>> {
         let Some(regions) = self.regions.get() else {
@@ -199,6 +212,18 @@ impl TunnelHandlers {
     }
 }
 
+/// Passes a report to one registry. Returns false if another server may be able to store it.
+async fn receive_report(regions: &Regions, cluster: &str, report: &[u8]) -> bool {
+    let outcome = regions.reports().receive(cluster, report).await;
+    match &outcome {
+        Ok(()) => {}
+        // A warning for each of these would let the agent flood the log instead.
+        Err(error @ ReportError::RateLimited) => tracing::debug!(cluster, %error, "dropped an agent's report"),
+        Err(error) => tracing::warn!(cluster, error = error_chain(error), "cannot process an agent's report"),
+    }
+    !matches!(outcome, Err(ReportError::Store(_)))
+}
+
 /// Rejects a call that has had no effect, so that the agent may repeat it elsewhere.
 fn try_another_server(reason: String) -> http::Response<Body> {
     let peer = "this server".to_owned();
@@ -238,19 +263,22 @@ impl ServerEvents for TunnelHandlers {
     }
 
     async fn report(&self, cluster: &str, report: Bytes) {
-        let Some(regions) = self.regions.get() else { return };
-        match regions.reports().receive(cluster, &report).await {
-            Ok(()) => {}
-            // A warning for each of these would let the agent flood the log instead.
-            Err(error @ ReportError::RateLimited) => tracing::debug!(cluster, %error, "dropped an agent's report"),
-            Err(error) => tracing::warn!(cluster, error = error_chain(&error), "cannot process an agent's report"),
+        if let Some(regions) = self.regions.get() {
+            receive_report(regions, cluster, &report).await;
+        }
+    }
+
+    async fn regional_report(&self, cluster: &str, group: u32, report: Bytes) -> bool {
+        match self.regional.get(group).filter(|it| it.objects().store().has_leader()) {
+            Some(regions) => receive_report(&regions, cluster, &report).await,
+            None => false,
         }
     }
 
     async fn store_call(&self, cluster: &str, head: StoreHead, body: Body) -> http::Response<Body> {
         // An etcd call of a known host needs only the leader of its own group.
-        let needs_management = || !head.path.starts_with("/etcdserverpb.") || self.check_host(cluster, &head).is_err();
-        if head.needs_leader && !self.objects.store().has_leader() && needs_management() {
+        let needs_registry = || !head.path.starts_with("/etcdserverpb.") || self.check_host(cluster, &head).is_err();
+        if head.needs_leader && !self.registry_has_leader(&head.tenant) && needs_registry() {
             return no_leader();
         }
         if head.path == APP_CALL_PATH {
@@ -273,7 +301,9 @@ impl ServerEvents for TunnelHandlers {
             return self.get_objects(cluster, &head.tenant, body).await;
         }
         if let Some(regions) = self.regions.get().filter(|_| node_calls::handles(&head.path)) {
-            return node_calls::serve(regions, &self.budgets, head, body).await;
+            let group = regions.hosts().registry_of(&head.tenant);
+            let regional = group.and_then(|group| self.regional.get(group));
+            return node_calls::serve(regional.as_ref().unwrap_or(regions), &self.budgets, head, body).await;
         }
         self.call_etcd(cluster, head, body).await
     }

@@ -13,7 +13,7 @@ use crate::identity::Protocol;
 use crate::interface::UpgradeOutcome;
 use crate::quic::{Conn, QuicRecv, QuicSend, StreamGuard, VerifiedPath};
 use crate::relay;
-use crate::wire::{self, CaGeneration, Drain, Hello, ReplicaAck, Welcome};
+use crate::wire::{self, CaGeneration, Drain, Hello, Regional, ReplicaAck, Welcome};
 use bytes::Bytes;
 use hanse_api::Timestamp;
 use hanse_runtime::clock::timeout;
@@ -316,6 +316,10 @@ async fn read_control(dialer: &Inner, link: &Link, mut reader: FrameReader<QuicR
             Some(Item::Message(Kind::Intent, intent)) if link.protocol == Protocol::Control => {
                 dialer.events.intent(&link.server, intent);
             }
+            Some(Item::Message(Kind::RegionalIntent, bytes)) if link.protocol == Protocol::Control => {
+                let Regional { group, content } = wire::read(Kind::RegionalIntent, bytes)?;
+                dialer.events.intent(&format!("{}/{group}", link.server), content);
+            }
             Some(Item::Message(Kind::Members, members)) if link.protocol != Protocol::Store => {
                 dialer.events.members(&link.server, members);
             }
@@ -433,12 +437,20 @@ async fn serve_request(
 }
 
 /// Sends a report and waits for its acknowledgement.
-pub(super) async fn send_report(dialer: &Inner, link: &Link, report: &Bytes) -> Result<(), TunnelError> {
+pub(super) async fn send_report(
+    dialer: &Inner,
+    link: &Link,
+    group: Option<u32>,
+    content: Bytes,
+) -> Result<(), TunnelError> {
     let exchange = async {
         let (send, recv) = link.conn.open(0).await?;
         let mut writer = FrameWriter::new(send, link.conn.peer());
         let mut reader = FrameReader::new(recv, Grammar::Report, link.conn.peer(), Code::None);
-        frame::put(Kind::Report, report, writer.buffer())?;
+        match group {
+            Some(group) => wire::put(Kind::RegionalReport, &Regional { group, content }, writer.buffer())?,
+            None => frame::put(Kind::Report, &content, writer.buffer())?,
+        }
         writer.finish().await?;
         reader.message(&[Kind::Ack]).await.map(|_ack| ())
     };

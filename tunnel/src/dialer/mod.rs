@@ -220,6 +220,8 @@ struct Inner {
     changed: watch::Sender<u64>,
     revoked: watch::Sender<bool>,
     reports: watch::Sender<Option<Bytes>>,
+    // Dropping a sender ends the task that delivers its reports.
+    regional_reports: Mutex<BTreeMap<u32, watch::Sender<Option<Bytes>>>>,
     certificates: watch::Sender<Bytes>,
     trusted: watch::Sender<CaBundle>,
     next_link: AtomicU64,
@@ -288,6 +290,7 @@ impl Dialer {
             changed: watch::Sender::new(0),
             revoked: watch::Sender::new(false),
             reports: watch::Sender::new(None),
+            regional_reports: Mutex::default(),
             certificates: watch::Sender::default(),
             trusted: watch::Sender::new(config.credentials.ca.clone()),
             next_link: AtomicU64::new(1),
@@ -393,6 +396,19 @@ impl Uplink for Dialer {
 
     fn report(&self, report: Bytes) {
         self.inner.reports.send_replace(Some(report));
+    }
+
+    fn report_to_registries(&self, by_group: BTreeMap<u32, Bytes>) {
+        let mut senders = self.inner.regional_reports.lock();
+        senders.retain(|group, _| by_group.contains_key(group));
+        for (group, report) in by_group {
+            let sender = senders.entry(group).or_insert_with(|| {
+                let (sender, reports) = watch::channel(None);
+                self.inner.spawn_reports(Some(group), reports);
+                sender
+            });
+            sender.send_replace(Some(report));
+        }
     }
 
     async fn dial(&self, head: DialHead) -> Result<TunnelIo, DialError> {
@@ -526,13 +542,19 @@ impl Inner {
         }
     }
 
+    fn spawn_reports(self: &Arc<Self>, group: Option<u32>, reports: watch::Receiver<Option<Bytes>>) {
+        let dialer = Arc::clone(self);
+        self.deps
+            .supervisor
+            .spawn(TaskKind::Session, "tunnel reports", async move {
+                dialer.deliver_reports(group, reports).await;
+                Ok(())
+            });
+    }
+
     fn spawn_tasks(self: &Arc<Self>) {
         let supervisor = &self.deps.supervisor;
-        let reporting = Arc::clone(self);
-        supervisor.spawn(TaskKind::Session, "tunnel reports", async move {
-            reporting.deliver_reports().await;
-            Ok(())
-        });
+        self.spawn_reports(None, self.reports.subscribe());
         for protocol in self.protocols() {
             let dialer = Arc::clone(self);
             supervisor.spawn(TaskKind::Session, "tunnel load balancer", async move {
@@ -632,8 +654,8 @@ impl Inner {
     }
 
     /// Delivers the latest report, to a preferred server if possible, and retries until a server has acknowledged it.
-    async fn deliver_reports(&self) {
-        let mut reports = self.reports.subscribe();
+    async fn deliver_reports(&self, group: Option<u32>, mut reports: watch::Receiver<Option<Bytes>>) {
+        let mut voter = None;
         let mut changed = self.changed.subscribe();
         let stopping = self.stopping();
         let (min, max) = self.settings.backoff;
@@ -641,7 +663,7 @@ impl Inner {
         loop {
             let report = reports.borrow_and_update().clone();
             let delivered = match report {
-                Some(report) => self.deliver(&report).await,
+                Some(report) => self.deliver(group, &report, &mut voter).await,
                 None => true,
             };
             let retry = async {
@@ -666,12 +688,23 @@ impl Inner {
         }
     }
 
-    async fn deliver(&self, report: &Bytes) -> bool {
+    /// Tries one server after another. `voter` is the link that last accepted a report for the regional `group`.
+    async fn deliver(&self, group: Option<u32>, report: &Bytes, voter: &mut Option<u64>) -> bool {
         let mut links = self.links_of(Protocol::Control);
-        links.sort_by_key(|link| (link.is_draining(), !self.prefers(link), link.conn.rtt()));
+        links.sort_by_key(|link| {
+            (
+                link.is_draining(),
+                *voter != Some(link.id),
+                !self.prefers(link),
+                link.conn.rtt(),
+            )
+        });
         for link in links {
-            match link::send_report(self, &link, report).await {
-                Ok(()) => return true,
+            match link::send_report(self, &link, group, report.clone()).await {
+                Ok(()) => {
+                    *voter = group.map(|_| link.id);
+                    return true;
+                }
                 Err(error) => {
                     tracing::debug!(server = link.server, %error, "failed to deliver a report; trying the next server")
                 }

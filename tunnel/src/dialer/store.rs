@@ -164,9 +164,13 @@ fn encode_head(head: &StoreHead) -> Result<BytesMut, TunnelError> {
 impl Inner {
     pub(super) async fn store_call(&self, head: StoreHead, body: Body) -> Outcome {
         let (tenant, group) = (head.tenant.clone(), self.groups.of(&head.tenant));
-        let call = Call { dialer: self, group };
+        let call = Call {
+            dialer: self,
+            tenant,
+            group,
+        };
         let response = call.send(head, body).await?;
-        self.groups.learn(tenant, &call.group, response.headers());
+        self.groups.learn(call.tenant, &call.group, response.headers());
         Ok(response)
     }
 }
@@ -174,6 +178,7 @@ impl Inner {
 /// One call, which sees the health of the servers in its tenant's group.
 struct Call<'a> {
     dialer: &'a Inner,
+    tenant: String,
     group: Group,
 }
 
@@ -322,6 +327,12 @@ impl Call<'_> {
         }
         let outcome = self.exchange(&link, probe_head, Bytes::from_static(PROBE.1)).await;
         self.record_server_outcome(&link, &outcome);
+        if let Ok(response) = &outcome {
+            // Only a voter serves some calls, and their responses do not name the group.
+            self.dialer
+                .groups
+                .learn(self.tenant.clone(), &self.group, response.headers());
+        }
         let serves = outcome.is_ok() && !link.stores[self.group.slot].is_avoided(self.dialer.deps.clock.mono());
         (link, serves)
     }

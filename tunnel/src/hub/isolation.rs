@@ -17,6 +17,8 @@ pub enum BlockedAgents {
     None,
     /// The agents of these connected clusters are blocked.
     Clusters(BTreeSet<String>),
+    /// Every agent is blocked, except those of these connected clusters.
+    AllExcept(BTreeSet<String>),
     /// Every agent is blocked.
     All,
 }
@@ -26,6 +28,7 @@ impl BlockedAgents {
         match self {
             Self::None => false,
             Self::Clusters(clusters) => clusters.contains(cluster),
+            Self::AllExcept(clusters) => !clusters.contains(cluster),
             Self::All => true,
         }
     }
@@ -43,9 +46,12 @@ impl Hub {
         }
     }
 
-    /// Returns true if every agent is blocked.
-    pub fn blocks_all_agents(&self) -> bool {
-        *self.inner.blocked.read() == BlockedAgents::All
+    /// Returns true if agents are blocked by default, as they are inside an isolated region.
+    pub fn is_isolated(&self) -> bool {
+        matches!(
+            *self.inner.blocked.read(),
+            BlockedAgents::All | BlockedAgents::AllExcept(_)
+        )
     }
 }
 

@@ -383,14 +383,11 @@ impl AgentHub for Hub {
     }
 
     fn send_intent(&self, cluster: &str, intent: Bytes) -> bool {
-        let sessions = self.inner.sessions.read();
-        let agent = sessions.get(cluster).filter(|_| !self.inner.draining.is_cancelled());
-        let mut is_sent = false;
-        for session in agent.into_iter().flat_map(|agent| agent.of(Protocol::Control)) {
-            session.intents.send_replace(Some(intent.clone()));
-            is_sent = true;
-        }
-        is_sent
+        self.inner.queue_intent(cluster, None, &intent)
+    }
+
+    fn send_regional_intent(&self, cluster: &str, group: u32, intent: Bytes) -> bool {
+        self.inner.queue_intent(cluster, Some(group), &intent)
     }
 
     fn sessions(&self) -> Vec<SessionInfo> {

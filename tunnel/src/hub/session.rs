@@ -11,15 +11,16 @@ use crate::frame::{self, Grammar, Kind};
 use crate::identity::Protocol;
 use crate::interface::SessionInfo;
 use crate::quic::{CloseReason, Conn, QuicRecv, QuicSend, StreamGuard};
-use crate::wire::{self, Drain, Hello, ReplicaState, Welcome};
+use crate::wire::{self, Drain, Hello, Regional, ReplicaState, Welcome};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::TaskKind;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, Semaphore};
 
 /// Maximum number of reports of one agent that are read at once. Each may be large.
 const REPORTS_MAX: usize = 4;
@@ -44,10 +45,13 @@ pub(super) struct Session {
     pub(super) certificate: AgentCertificate,
     /// Protocol level that the agent supports. See [`wire::LEVEL`].
     pub(super) level: u32,
-    pub(super) intents: watch::Sender<Option<Bytes>>,
+    /// The unsent intent of each registry. `None` is the management group.
+    intents: Mutex<BTreeMap<Option<u32>, Bytes>>,
+    has_intents: Notify,
     /// Triggers a liveness probe.
     pub(super) probe: Notify,
-    reports: Semaphore,
+    /// Permits of the reports for the management group, and of those for regional registries.
+    reports: [Semaphore; 2],
 }
 
 type ControlStream = (FrameWriter<QuicSend>, FrameReader<QuicRecv>);
@@ -85,9 +89,10 @@ pub(super) async fn run(hub: &Arc<Inner>, conn: Conn, protocol: Protocol, cluste
         key,
         certificate,
         level: hello.level,
-        intents: watch::Sender::new(None),
+        intents: Mutex::default(),
+        has_intents: Notify::new(),
         probe: Notify::new(),
-        reports: Semaphore::new(REPORTS_MAX),
+        reports: [REPORTS_MAX; 2].map(Semaphore::new),
     });
     hub.register(&session)?;
     tracing::info!(
@@ -190,6 +195,21 @@ async fn exchange_hello(hub: &Inner, conn: &Conn) -> Result<(Hello, ControlStrea
 }
 
 impl Inner {
+    /// Queues an intent for every replica that understands it. Returns false if the agent has no session.
+    pub(super) fn queue_intent(&self, cluster: &str, group: Option<u32>, intent: &Bytes) -> bool {
+        let sessions = self.sessions.read();
+        let agent = sessions.get(cluster).filter(|_| !self.draining.is_cancelled());
+        let mut is_connected = false;
+        for session in agent.into_iter().flat_map(|agent| agent.of(Protocol::Control)) {
+            if group.is_none() || session.level >= wire::REGIONAL_LEVEL {
+                session.intents.lock().insert(group, intent.clone());
+                session.has_intents.notify_one();
+            }
+            is_connected = true;
+        }
+        is_connected
+    }
+
     /// Registers `session` as its replica's current one, and closes any older session. An agent that is a single
     /// process takes part in no election, so it and replicas replace each other.
     fn register(&self, session: &Arc<Session>) -> Result<(), TunnelError> {
@@ -305,24 +325,24 @@ async fn serve(hub: &Arc<Inner>, session: &Arc<Session>, (writer, reader): Contr
 
 /// Writes the control stream.
 async fn write_control(hub: &Inner, session: &Session, mut writer: FrameWriter<QuicSend>) -> Result<(), TunnelError> {
-    let mut intents = session.intents.subscribe();
     let mut members = hub.members.subscribe();
-    // Both may have been set before this task subscribed.
-    intents.mark_changed();
+    // They may have been set before this task subscribed.
     members.mark_changed();
     let wants_members = session.level >= 1 && session.protocol == Protocol::Control;
     let mut drain_sent = false;
     let (mut probe_timer, mut before) = (None, 0);
     loop {
         tokio::select! {
-            changed = intents.changed() => {
-                if changed.is_err() {
-                    return Ok(());
-                }
-                let intent = intents.borrow_and_update().clone();
-                let put = intent.map_or(Ok(()), |intent| frame::put(Kind::Intent, &intent, writer.buffer()));
-                if let Err(error) = put {
-                    tracing::error!(cluster = session.info.cluster, %error, "an intent cannot be sent");
+            () = session.has_intents.notified() => {
+                let intents = std::mem::take(&mut *session.intents.lock());
+                for (group, content) in intents {
+                    let put = match group {
+                        Some(group) => wire::put(Kind::RegionalIntent, &Regional { group, content }, writer.buffer()),
+                        None => frame::put(Kind::Intent, &content, writer.buffer()),
+                    };
+                    if let Err(error) = put {
+                        tracing::error!(cluster = session.info.cluster, %error, "an intent cannot be sent");
+                    }
                 }
             }
             changed = members.changed(), if wants_members => {
@@ -467,7 +487,8 @@ async fn report_or_dial(
     if peeking.await.map_err(TunnelError::deadline("a report"))?? {
         return nodes::serve_agent_dial(hub, &session.info.cluster, writer, reader).await;
     }
-    let Ok(_permit) = session.reports.try_acquire() else {
+    let is_regional = reader.begins_with(Kind::RegionalReport).await?;
+    let Ok(_permit) = session.reports[usize::from(is_regional)].try_acquire() else {
         writer.reset(Code::Busy);
         return Err(TunnelError::Busy {
             peer: format!("server {}", hub.name),
@@ -476,7 +497,7 @@ async fn report_or_dial(
     let reading = timeout(
         &*hub.deps.clock,
         hub.settings.handshake_timeout,
-        reader.message(&[Kind::Report]),
+        reader.message(&[Kind::Report, Kind::RegionalReport]),
     );
     let (_, report) = reading.await.map_err(TunnelError::deadline("a report"))??;
     if !hub.may_report(session) {
@@ -484,7 +505,15 @@ async fn report_or_dial(
         writer.reset(Code::PolicyDenied);
         return Ok(());
     }
-    hub.events.report(&session.info.cluster, report).await;
+    if is_regional {
+        let Regional { group, content } = wire::read(Kind::RegionalReport, report)?;
+        if !hub.events.regional_report(&session.info.cluster, group, content).await {
+            writer.reset(Code::Busy);
+            return Ok(());
+        }
+    } else {
+        hub.events.report(&session.info.cluster, report).await;
+    }
     frame::put(Kind::Ack, &[], writer.buffer())?;
     writer.finish().await
 }

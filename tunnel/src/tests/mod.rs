@@ -121,6 +121,15 @@ impl ServerEvents for TestServer {
             .unwrap();
     }
 
+    /// The server `sN` is the only voter of group `N`.
+    async fn regional_report(&self, cluster: &str, group: u32, report: Bytes) -> bool {
+        let votes = self.name == format!("s{group}");
+        if votes {
+            self.report(cluster, report).await;
+        }
+        votes
+    }
+
     async fn store_call(&self, _cluster: &str, head: StoreHead, body: Body) -> Response<Body> {
         (self.handler)(head, body).await
     }

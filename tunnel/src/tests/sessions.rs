@@ -131,6 +131,11 @@ async fn intents_reach_the_agent_and_the_latest_wins(transport: Transport) {
         seen += 1;
     }
     assert!(seen <= 100, "{seen}");
+    assert!(server.hub.send_intent("eu", "whole".into()) && server.hub.send_regional_intent("eu", 2, "part".into()));
+    for (source, intent) in [("s1", "whole"), ("s1/2", "part")] {
+        let got = soon("intent", agent.intents.recv()).await.unwrap();
+        assert_eq!(got, (source.to_owned(), Bytes::from(intent)));
+    }
 }
 
 async fn reports_go_to_the_preferred_server_and_else_to_another(transport: Transport) {
@@ -139,6 +144,12 @@ async fn reports_go_to_the_preferred_server_and_else_to_another(transport: Trans
     let agent = fixture.agent("eu", &[("s1", one.address), ("s2", two.address)], echo());
     agent.connected(4).await;
     use crate::interface::Uplink;
+    // No server accepts the report for group 0, which holds up no other.
+    agent
+        .dialer
+        .report_to_registries([(0, "lost".into()), (2, "regional".into())].into());
+    let got = soon("report", fixture.reports.recv()).await.unwrap();
+    assert!(got.0 == "s2" && got.2 == "regional");
     agent.dialer.report(Bytes::from_static(b"a"));
     let got = soon("report", fixture.reports.recv()).await.unwrap();
     assert_eq!(got, ("s1".into(), "eu".into(), Bytes::from_static(b"a")));

@@ -38,7 +38,7 @@ enum Change {
     },
 }
 
-/// The host epoch and the revision of an intent.
+/// A number that changes with the host and with the registry, and the revision of an intent.
 type Version = (u64, i64);
 
 /// Applies each intent until the future is dropped. Nothing is changed before the first one. `deleted` gets the
@@ -129,6 +129,7 @@ fn has_provider(node: &Node) -> bool {
 
 /// Returns at most one change per node.
 fn changes(intent: &NodesIntent, epoch: u64, nodes: &Table<Node>, now: Timestamp) -> Vec<(String, Change)> {
+    let epoch = epoch.wrapping_add(intent.delegation);
     let version = (epoch, intent.revision);
     let claims = BTreeMap::from_iter(intent.nodes.iter().map(|claim| (&claim.name, claim)));
     let mut changes = Vec::new();
@@ -490,5 +491,11 @@ mod tests {
             let changes = changes(&intent, epoch, &table([object.clone()]), at(0));
             assert_eq!(changes, Vec::from_iter(deletion), "{case}");
         }
+        let regional = NodesIntent {
+            revision: 9,
+            delegation: 1000,
+            ..intent(json!([]))
+        };
+        assert_eq!(changes(&regional, 1, &table([claimed]), at(0)), [deletion(false)]);
     }
 }

@@ -101,6 +101,7 @@ async fn receive_intents(session: &Session) -> Result<std::convert::Infallible, 
         session.intent.send_if_modified(|latest| {
             let is_new = latest
                 .as_deref()
+                .filter(|old| old.delegation == intent.delegation)
                 .is_none_or(|old| old.revision <= intent.revision && *old != intent);
             if is_new {
                 *latest = Some(Arc::new(intent));

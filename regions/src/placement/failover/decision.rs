@@ -56,7 +56,7 @@ impl<'a> Subject<'a> {
         // The two kinds have separate watches, so the cache may show only half of a move.
         let (epoch, spec) = (tenant.object.status.placement.epoch, &store.object.spec);
         let is_usable = !spec.cluster.is_empty() && epoch <= spec.epoch && !is_external(&tenant.object);
-        is_usable.then_some(Self {
+        (is_usable && cache.reconciles(key)).then_some(Self {
             key,
             tenant,
             store,

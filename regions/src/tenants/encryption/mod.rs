@@ -103,6 +103,7 @@ impl Reconciler for Encryption {
             // Only its agent can tell whether a vCluster has an encryption configuration of its own.
             let needs_agent = tenant.status.helm.is_some() && state.generation == 1;
             return match state.status.phase {
+                _ if store.delegation.is_some() => Plan::converged(),
                 EncryptionPhase::Rewriting => act("Secrets remain to be rewritten", Action::Rewrite),
                 _ if is_confirmed => act("its API server has the keys", Action::Advance),
                 _ if tenant.status.sleep.is_stopped() && !needs_agent => {

@@ -71,7 +71,7 @@ struct LiveTenants {
 #[async_trait]
 impl Tenants for LiveTenants {
     async fn route(&self, tenant: &str) -> Option<Route> {
-        let (key, mut route) = self.regions.cache().read(|cache| {
+        let (key, mut route) = self.regions.hosts().read(tenant, |cache| {
             let key = cache.tenant_ref(tenant).filter(|key| cache.domain_of(key).is_some())?;
             let (vci, store) = cache.placed(key)?;
             let route = Route {

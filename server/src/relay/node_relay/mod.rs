@@ -10,13 +10,15 @@ use super::agent_sync::{list_local, server_list};
 use super::connection_budget::{Budget, NODES};
 use super::tunnel_handlers::TunnelHandlers;
 use async_trait::async_trait;
+use hanse_api::Conditions;
 use hanse_api::fleet::intent::ControlPlaneConfig;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_CREDENTIALS, REVOKED_KEYS, SERVERS};
 use hanse_api::nodes::NodeClaim;
+use hanse_api::nodes::credential::SUSPENDED;
 use hanse_api::nodes::join::{NodeBootstrap, cluster_dns};
 use hanse_api::status::{ApiResult, Reason};
 use hanse_gateway::Authorizer;
-use hanse_nodes::credentials::{self, CredentialError};
+use hanse_nodes::credentials::{self, CredentialError, Home};
 use hanse_regions::{Regions, tenant_pki};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
@@ -24,6 +26,7 @@ use hanse_runtime::metrics::{self, GaugeGuard, IntCounterVec, IntGaugeVec, Regis
 use hanse_runtime::pki::Ca;
 use hanse_runtime::seal::{SealError, Sealer};
 use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
+use hanse_state::Registries;
 use hanse_state::objects::{ObjectError, ObjectEvent, Objects};
 use hanse_tunnel::{
     DialError, DialHead, EnrolledNode, EnrolmentToken, Hub, NodeEnrolments, NodeEvents, NodeGrant, NodeRejection,
@@ -56,7 +59,7 @@ impl Tenants for OnceLock<Regions> {
     }
 
     fn settings(&self, tenant: &str) -> Option<(String, ControlPlaneConfig)> {
-        self.get()?.cache().read(|cache| {
+        self.get()?.hosts().read(tenant, |cache| {
             let object_ref = cache.tenant_ref(tenant)?;
             let (vci, store) = cache.placed(object_ref)?;
             let control_plane = cache.config(object_ref).control_plane_of(&vci.object);
@@ -122,6 +125,7 @@ impl Direction {
 /// The server's decisions about nodes.
 struct NodeRelay {
     objects: Objects,
+    registries: Registries,
     tenants: Arc<dyn Tenants>,
     permissions: Arc<dyn Permissions>,
     ca: Arc<Ca>,
@@ -136,6 +140,7 @@ struct NodeRelay {
 pub(crate) fn start(
     hub: &Hub,
     handlers: &TunnelHandlers,
+    registries: Registries,
     authorizer: Arc<Authorizer>,
     registry: &Registry,
     supervisor: &Supervisor,
@@ -154,6 +159,7 @@ pub(crate) fn start(
     });
     let relay = NodeRelay {
         objects: handlers.objects.clone(),
+        registries,
         tenants: Arc::clone(&handlers.regions) as _,
         permissions: authorizer,
         ca: Arc::clone(&handlers.authority.ca),
@@ -190,6 +196,24 @@ async fn follow_deletions(objects: Objects, kind: KindName, hub: Hub, clock: Sha
     }
 }
 
+/// Runs [`follow_deletions`] for each regional registry of this server.
+async fn follow_regions(registries: Registries, hub: Hub, clock: SharedClock) -> Infallible {
+    let mut changes = registries.subscribe();
+    loop {
+        let mut all = Vec::new();
+        for (_, objects) in registries.all() {
+            for kind in [NODE_CREDENTIALS, NODE_CLAIMS] {
+                all.push(follow_deletions(objects.clone(), kind, hub.clone(), Arc::clone(&clock)));
+            }
+        }
+        let has_any = !all.is_empty();
+        tokio::select! {
+            _ = changes.changed() => {}
+            _ = futures::future::join_all(all), if has_any => {}
+        }
+    }
+}
+
 async fn watch_deletions(objects: &Objects, kind: &KindName, hub: &Hub) -> Result<(), ObjectError> {
     let watch = objects.watch(kind, None, 0).await;
     // This covers the deletions that happened while there was no watch.
@@ -217,24 +241,37 @@ impl NodeRelay {
             let follow = follow_deletions(self.objects.clone(), kind, hub.clone(), Arc::clone(&self.clock));
             spawn(supervisor, format!("deleted {}", kind.plural), follow);
         }
+        let follow = follow_regions(self.registries.clone(), hub.clone(), Arc::clone(&self.clock));
+        spawn(supervisor, "deleted regional nodes".to_owned(), follow);
         hub.serve_nodes(Arc::new(self));
     }
 
+    async fn home(&self, claim_uid: &str) -> Result<Home, CredentialError> {
+        Home::find(&self.objects, &self.registries, claim_uid, self.clock.wall()).await
+    }
+
     /// Fails if the machine of `claim` is suspended, and keeps the claim's condition in line with that.
-    async fn check_grantor(&self, claim: &NodeClaim) -> Result<(), CredentialError> {
+    async fn check_grantor(&self, home: &Home, claim: &NodeClaim) -> Result<(), CredentialError> {
+        // A region that is cut off learns of no change of permissions, so the last decision stands.
+        if home.is_delegated && !self.objects.store().has_leader() && !claim.status.conditions.is_true(SUSPENDED) {
+            return Ok(());
+        }
         let denial = match self.permissions.check(claim).await {
             Err(status) if status.reason != Reason::Forbidden => return Err(CredentialError::Grantor(status)),
             result => result.err(),
         };
         let cause = denial.as_ref().map(|status| status.message.as_str());
-        credentials::record_suspension(&self.objects, claim, cause, self.clock.wall()).await?;
+        if home.is_current {
+            credentials::record_suspension(&home.objects, claim, cause, self.clock.wall()).await?;
+        }
         denial.map_or(Ok(()), |status| Err(CredentialError::Grantor(status)))
     }
 
     async fn enrol_node(&self, token: &EnrolmentToken, csr_pem: &str) -> Result<EnrolledNode, CredentialError> {
         let (ca, sealer) = (&*self.ca, &self.sealer);
-        let enrolment = credentials::enrol(&self.objects, ca, sealer, token, csr_pem, self.clock.wall()).await?;
-        self.check_grantor(&enrolment.claim).await?;
+        let home = self.home(token.id()).await?;
+        let enrolment = credentials::enrol(home.current()?, ca, sealer, token, csr_pem, self.clock.wall()).await?;
+        self.check_grantor(&home, &enrolment.claim).await?;
         let tenant = &enrolment.claim.status.tenant_uid;
         let Some((sealed_pki, control_plane)) = self.tenants.settings(tenant) else {
             return Err(CredentialError::NoTenant(enrolment.bootstrap.name));
@@ -353,11 +390,13 @@ impl NodeEnrolments for NodeRelay {
 #[async_trait]
 impl NodeEvents for NodeRelay {
     async fn authorize(&self, claim: &str, key_sha256: &str) -> Result<Option<NodeGrant>, BoxError> {
-        let Some(claim) = credentials::authorize(&self.objects, claim, key_sha256).await? else {
+        let home = self.home(claim).await?;
+        let Some(claim) = credentials::authorize(&home.objects, claim, key_sha256).await? else {
+            home.current()?;
             return Ok(None);
         };
         // After an error the node keeps dialing, so it returns when its suspension ends.
-        self.check_grantor(&claim).await?;
+        self.check_grantor(&home, &claim).await?;
         Ok(Some(NodeGrant {
             tenant: claim.status.tenant_uid,
             name: claim.metadata.name,

@@ -143,6 +143,7 @@ impl Fixture {
         let is_suspended = Arc::new(AtomicBool::new(false));
         let relay = NodeRelay {
             permissions: is_suspended.clone(),
+            registries: Registries::default(),
             objects: objects.clone(),
             tenants: placement.clone(),
             ca: Arc::new(Ca::load(&ca.cert, &ca.key).unwrap()),

@@ -41,7 +41,9 @@ pub(super) async fn serve(
         name,
         uid,
     };
-    let (objects, clock) = (handlers.objects.clone(), handlers.clock.clone());
+    let regional = hosts.registry_of(&hosted.uid).and_then(|id| handlers.regional.get(id));
+    let objects = regional.map_or_else(|| handlers.objects.clone(), |regions| regions.objects().clone());
+    let clock = handlers.clock.clone();
     if head.path == REQUESTS_PATH {
         let requests = hanse_api::json::from_slice(&bytes).map_err(|_| StatusCode::BAD_REQUEST)?;
         hosted.record(&objects, requests).await.map_err(|error| {

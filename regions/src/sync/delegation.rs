@@ -1,0 +1,184 @@
+//! The `delegations` controller: hands tenant clusters to their regions, and asks for them back.
+//!
+//! The region ends a delegation, once it has copied everything up. This controller ends only those of an earlier
+//! generation.
+
+use async_trait::async_trait;
+use hanse_api::Timestamp;
+use hanse_api::event::Notice;
+use hanse_api::fleet::{Delegation, StoreGroup, TenantStore};
+use hanse_api::kinds::{REGIONAL_REGISTRIES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::name::project_namespace;
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::encryption::EncryptionPhase;
+use hanse_api::tenants::external::is_external;
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
+use hanse_state::objects::Op;
+
+use crate::cache::{Change, ManagementCache};
+use crate::placement::host_epochs::unused_epoch;
+use crate::store_groups::choice::{may_use, project_of};
+
+pub(super) struct Delegations;
+
+/// Writes the delegation to both objects of a tenant cluster.
+#[derive(Debug)]
+pub(super) struct Step {
+    key: ObjectRef,
+    tenant: Option<CachedObject<VirtualClusterInstance>>,
+    store: CachedObject<TenantStore>,
+    /// The precondition that the generation of the registry is the one that the plan has seen.
+    generation: Op,
+    delegation: Option<Delegation>,
+    cut_off_since: Option<Timestamp>,
+}
+
+/// Returns true if the region of `group` should reconcile a tenant cluster. Deletions, migrations, restores and
+/// rotations of encryption keys fence its key space, so they run in the management group.
+fn belongs_in_region(cache: &ManagementCache, key: &ObjectRef, group: &StoreGroup) -> bool {
+    let Some((cached, TenantStore { spec: store, .. })) = cache.placed(key) else {
+        return false;
+    };
+    let (status, host) = (&cached.object.status, cache.clusters.get_by_name(&store.cluster));
+    !is_external(&cached.object)
+        && host.is_some_and(|host| host.object.status.regional_intents)
+        && cache.region_of_cluster(&store.cluster) == Some(group.spec.region.as_str())
+        && project_of(cache, key).is_some_and(|project| may_use(cache, project, group))
+        && status.store.region == group.spec.region
+        && status.store.migration.is_none()
+        && store.migration.is_none()
+        && store.staging.is_none()
+        && status.restore.as_ref().is_none_or(|restore| !restore.is_active())
+        && store
+            .encryption
+            .as_ref()
+            .is_none_or(|keys| keys.status.phase == EncryptionPhase::Encrypted)
+}
+
+fn plan_change(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Option<Plan<Step>> {
+    let (store, tenant) = (cache.stores.get(key)?, cache.tenants.get(key));
+    let current = store.object.spec.delegation;
+    let id = current.map_or(store.object.spec.group_id(), |current| current.group);
+    let record = cache.registries.get_by_name(&id.to_string());
+    let registry = record.map(|record| &record.object.spec);
+    let group = cache.groups.by_id(id).map(|group| group.object.as_ref());
+    let cut_off_since = group.and_then(|group| group.status.cut_off_since);
+    let is_reachable = cut_off_since.is_none() && !cache.groups.is_down(id);
+    let belongs = || group.is_some_and(|group| belongs_in_region(cache, key, group));
+    let (delegation, reason) = match (current, registry) {
+        (Some(held), _) if registry.is_none_or(|registry| registry.generation != held.generation) => {
+            (None, "the registry of its region is void")
+        }
+        (Some(held), _) if held.recalled_at.is_none() && !belongs() => (
+            Some(Delegation {
+                recalled_at: Some(now),
+                ..held
+            }),
+            "take it back from its region",
+        ),
+        (None, Some(registry))
+            if registry.holder != 0 && is_reachable && belongs() && !cache.node_kinds.is_in_transit(key) =>
+        {
+            let new = Delegation {
+                group: id,
+                generation: registry.generation,
+                since: now,
+                recalled_at: None,
+            };
+            (Some(new), "hand it to its region")
+        }
+        _ => (current, "its region has lost or regained contact"),
+    };
+    let cut_off_since = delegation.and(cut_off_since);
+    let shown = tenant.map(|tenant| &tenant.object.status.store);
+    let is_shown = shown.is_none_or(|shown| (shown.delegation, shown.cut_off_since) == (delegation, cut_off_since));
+    if delegation == current && is_shown || cache.tenants.is_unreadable(key) {
+        return None;
+    }
+    let generation = Op::Require {
+        key: ObjectRef::cluster_scoped(id.to_string()).key(REGIONAL_REGISTRIES),
+        revision: record.map_or(0, |record| record.revision),
+    };
+    let (key, tenant, store) = (key.clone(), tenant.cloned(), store.clone());
+    Some(Plan::one(
+        reason,
+        Step {
+            key,
+            tenant,
+            store,
+            generation,
+            delegation,
+            cut_off_since,
+        },
+    ))
+}
+
+#[async_trait]
+impl Reconciler for Delegations {
+    type Cache = ManagementCache;
+    type Key = ObjectRef;
+    type Step = Step;
+
+    const NAME: &'static str = "delegations";
+    const CONCURRENCY: usize = 32;
+
+    fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
+        match change {
+            _ if cache.registries.objects().next().is_none() => Vec::new(),
+            Change::Tenant(key) | Change::Store(key, _) => vec![key.clone()],
+            Change::Cluster(name) => cache.hosted_by(name).map(|(key, _)| key.clone()).collect(),
+            Change::Project(name) => {
+                let project = cache.projects.get_by_name(name);
+                let is_bound = project.is_some_and(|project| project.object.spec.residency.is_bound());
+                cache
+                    .stores
+                    .refs_in(&project_namespace(name))
+                    .take_while(|_| is_bound)
+                    .cloned()
+                    .collect()
+            }
+            Change::StoreGroups => self.keys(cache),
+            _ => Vec::new(),
+        }
+    }
+
+    fn keys(&self, cache: &ManagementCache) -> Vec<ObjectRef> {
+        let groups = cache.registries.objects().map(|record| record.spec.group);
+        groups.flat_map(|id| cache.groups.tenants.get(&id).to_vec()).collect()
+    }
+
+    fn plan(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        plan_change(cache, key, now).unwrap_or(Plan::converged())
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        let (mut store, mut notices) = (step.store.object.as_ref().clone(), Vec::new());
+        if std::mem::replace(&mut store.spec.delegation, step.delegation).is_some() && step.delegation.is_none() {
+            // The region may have moved it to another host unobserved.
+            store.spec.epoch = unused_epoch(store.spec.epoch, ctx.clock.wall());
+            let message =
+                "its region was written off or restored; check its node providers for machines without a claim";
+            notices.push(Notice::warning("RegionalStateLost", message));
+        }
+        let mut ops = vec![
+            step.generation.clone(),
+            Op::put(key_of(&store), &store, Some(step.store.revision))?,
+        ];
+        let key = step.key.key(VIRTUAL_CLUSTER_INSTANCES);
+        if let Some(cached) = &step.tenant {
+            let mut tenant = cached.object.as_ref().clone();
+            (tenant.status.store.delegation, tenant.status.store.cut_off_since) = (step.delegation, step.cut_off_since);
+            if step.cut_off_since.is_some() && step.delegation.is_some_and(|held| held.recalled_at.is_some()) {
+                let region = &tenant.status.store.region;
+                let message =
+                    format!("waiting for region {region}; if it is gone, run `hanse region write-off {region}`");
+                notices.push(Notice::warning("RegionCutOff", &message));
+                (tenant.status.reason, tenant.status.message) = ("RegionCutOff".to_owned(), message);
+            }
+            ops.extend(ctx.update_ops(key, &tenant, cached.revision, &notices).await?);
+        } else {
+            ops.push(Op::Require { key, revision: 0 });
+        }
+        ctx.commit(ops).await
+    }
+}

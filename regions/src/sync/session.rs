@@ -1,0 +1,282 @@
+//! The loop of the sync: watches both registries, runs a job for each unit that changes, and writes the heartbeat.
+//!
+//! It is not a `Reconciler`, because it plans from two stores, and must start anew after a commit with unknown outcome.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt};
+use hanse_api::fleet::RegistryHeartbeat;
+use hanse_api::fleet::delegation::{HEARTBEAT_INTERVAL, RegistryHeartbeatSpec};
+use hanse_api::kinds::{MERGE_BASES, REGISTRY_HEARTBEATS};
+use hanse_controller::{Manager, Regional, SharedCache, StepCtx, key_of};
+use hanse_runtime::metrics::{self, IntCounter, Registry};
+use hanse_runtime::work_queue::WorkQueue;
+use hanse_state::keys::{REGISTRY_PREFIX, object_key, prefix_end};
+use hanse_state::objects::{Conflict, ObjectError, Op, Page};
+use hanse_state::pb::event::EventType;
+use hanse_state::watch::Watch;
+use hanse_state::{Access, WatchItem, WatchRequest};
+use tokio::sync::watch;
+
+use super::copy::{self, Settled};
+use super::delegation::Delegations;
+use super::kinds::KINDS;
+use super::link::{HasCalls, Link, PAGE_SIZE, SyncError};
+use super::registries::{self, RegistryRecords};
+use super::view::{MANAGEMENT, Mode, REGION, Unit, View};
+use crate::cache::ManagementCache;
+
+/// Number of tenant clusters that are copied at once.
+const CONCURRENCY: usize = 64;
+/// Delay between attempts to reach the management group. It does not grow, so that a healed region catches up at once.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Delay of a unit for each of its earlier consecutive failures, and the maximum.
+const UNIT_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(2));
+/// Number of consecutive conflicts after which a unit no longer delays the heartbeat.
+const MAX_CONFLICTS: u32 = 16;
+
+/// The units with changes to copy. Each has the round of its oldest change, and each heartbeat begins a round.
+#[derive(Default)]
+struct Backlog {
+    /// It is 0 until both registries are listed.
+    round: u64,
+    waiting: BTreeMap<Unit, u64>,
+    running: BTreeMap<Unit, u64>,
+}
+
+impl Backlog {
+    fn add(&mut self, units: &[Unit]) {
+        self.round = self.round.max(1);
+        for unit in units {
+            self.waiting.entry(unit.clone()).or_insert(self.round);
+        }
+    }
+
+    fn is_caught_up(&self) -> bool {
+        self.waiting
+            .values()
+            .chain(self.running.values())
+            .all(|round| *round == self.round)
+    }
+}
+
+/// Registers the sync in a regional registry, or the controllers that delegate in that of the management group.
+pub(crate) fn register(
+    manager: &mut Manager,
+    cache: &Arc<SharedCache<ManagementCache>>,
+    registry: &Registry,
+    has_calls: HasCalls,
+) {
+    let help = "Failed attempts to copy objects between a regional registry and the management group.";
+    let errors = metrics::register(registry, metrics::counter("hanse_registry_sync_errors_total", help));
+    let (regional, cache) = (manager.registry().cloned(), Arc::clone(cache));
+    if regional.is_none() {
+        cache.export_gauges(registry, "cut_off", registries::gauges);
+    }
+    manager.on_fleet_lease(move |tenure| {
+        let (ctx, cancel, errors) = (tenure.ctx.clone(), tenure.cancel.clone(), errors.clone());
+        if let Some(regional) = regional.clone() {
+            let has_calls = Arc::clone(&has_calls);
+            tenure.spawn("sync", async move {
+                cancel
+                    .run_until_cancelled(Box::pin(run(&ctx, &regional, has_calls, &errors)))
+                    .await;
+            });
+        } else {
+            tenure.run(
+                &cache,
+                RegistryRecords {
+                    started: ctx.clock.wall(),
+                },
+            );
+            tenure.run(&cache, Delegations);
+        }
+    });
+}
+
+async fn run(ctx: &StepCtx, regional: &Regional, has_calls: HasCalls, errors: &IntCounter) {
+    let (group, mut last_error) = (regional.group, String::new());
+    loop {
+        let session = async {
+            let link = Link::open(ctx, regional, Arc::clone(&has_calls)).await?;
+            tracing::info!(
+                group,
+                generation = link.record.spec.generation,
+                is_new = link.is_new(),
+                "the sync starts"
+            );
+            last_error.clear();
+            let backlog = watch::Sender::new(Backlog::default());
+            tokio::select! {
+                result = follow(&link, &backlog, errors) => result,
+                result = announce(&link, &backlog) => result,
+            }
+        };
+        let result: Result<(), SyncError> = Box::pin(session).await;
+        if let Err(error) = result {
+            errors.inc();
+            if std::mem::replace(&mut last_error, error.to_string()) != last_error {
+                tracing::info!(group, %error, "the sync with the management group is interrupted; retrying");
+            }
+            ctx.clock.sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+/// Records that a new registry is filled, or else writes heartbeats. Each follows all changes before its time.
+async fn announce(link: &Link<'_>, backlog: &watch::Sender<Backlog>) -> Result<(), SyncError> {
+    let (record, clock) = (&link.record, &link.ctx.clock);
+    let mut progress = backlog.subscribe();
+    // The sender outlives these waits, so they cannot fail.
+    progress.wait_for(|backlog| backlog.round > 0).await.ok();
+    let heartbeats = link.stores[MANAGEMENT].api::<RegistryHeartbeat>().local();
+    loop {
+        let spec = RegistryHeartbeatSpec {
+            region: record.spec.region.clone(),
+            synced_at: clock.wall(),
+        };
+        backlog.send_modify(|backlog| backlog.round += 1);
+        progress.wait_for(Backlog::is_caught_up).await.ok();
+        if link.is_new() {
+            return link
+                .commit(REGION, vec![Op::put(key_of(record), record, None)?])
+                .await
+                .map(drop);
+        }
+        let heartbeat = RegistryHeartbeat::new(&REGISTRY_HEARTBEATS, "", record.name(), spec);
+        link.write(
+            MANAGEMENT,
+            vec![heartbeats.replacement(record.name(), &heartbeat).await?],
+        )
+        .await?;
+        clock.sleep(HEARTBEAT_INTERVAL).await;
+    }
+}
+
+/// Adds one registry to `view` and its units to `units`, and returns the watch that continues from there.
+async fn load(link: &Link<'_>, side: usize, view: &mut View, units: &mut BTreeSet<Unit>) -> Result<Watch, ObjectError> {
+    let objects = &link.stores[side];
+    let revision = link.bounded(objects.revision()).await?;
+    let kinds = Vec::from_iter(KINDS.iter().map(|(kind, ..)| *kind).chain([MERGE_BASES]));
+    for kind in kinds {
+        let mut next = Some(Page {
+            limit: PAGE_SIZE,
+            revision,
+            local: true,
+            after: None,
+        });
+        while let Some(page) = next {
+            let list = link.bounded(objects.list(&kind, None, page.clone())).await?;
+            next = list.next_page(page);
+            for item in list.items {
+                let key = object_key(&kind, &item.namespace, &item.name);
+                units.extend(view.apply(side, key.as_bytes(), Some(&item.value[..]), item.revision));
+            }
+        }
+    }
+    link.applied.send_modify(|applied| applied[side] = revision);
+    let request = WatchRequest {
+        key: REGISTRY_PREFIX.into(),
+        range_end: prefix_end(REGISTRY_PREFIX.as_bytes()).into(),
+        start_revision: revision + 1,
+        progress_notify: true,
+        ..WatchRequest::default()
+    };
+    Ok(objects.store().watch(&Access::registry(), request).await?)
+}
+
+/// Applies an item of a watch, and returns the units that it affects.
+fn observe(link: &Link<'_>, view: &mut View, side: usize, item: Option<WatchItem>) -> Result<Vec<Unit>, SyncError> {
+    let (revision, events) = match item {
+        Some(WatchItem::Events { revision, events }) => (revision, events),
+        Some(WatchItem::Progress { revision }) => (revision, Vec::new()),
+        _ => return Err(SyncError::Restart("a watch has ended")),
+    };
+    let mut units = Vec::new();
+    for event in events {
+        let (is_put, row) = (event.r#type == i32::from(EventType::Put), event.kv.unwrap_or_default());
+        units.extend(view.apply(side, &row.key, is_put.then_some(&row.value[..]), revision));
+    }
+    link.applied
+        .send_modify(|applied| applied[side] = revision.max(applied[side]));
+    Ok(units)
+}
+
+async fn follow(link: &Link<'_>, backlog: &watch::Sender<Backlog>, errors: &IntCounter) -> Result<(), SyncError> {
+    let (spec, clock) = (&link.record.spec, &link.ctx.clock);
+    let (mut view, mut behind) = (View::new(spec.group, spec.generation), BTreeSet::from([Unit::Shared]));
+    let mut region = load(link, REGION, &mut view, &mut behind).await?;
+    let mut management = load(link, MANAGEMENT, &mut view, &mut behind).await?;
+    // Tenant clusters wait for the shared objects, so they must not take all slots.
+    let mut queues = [WorkQueue::<Unit>::new(KINDS.len()), WorkQueue::new(CONCURRENCY)];
+    let lane = |unit: &Unit| usize::from(matches!(unit, Unit::Tenant(_)));
+    let (mut woken, mut runs) = (Vec::from_iter(behind), FuturesUnordered::new());
+    let mut settled = BTreeMap::<Unit, Settled>::new();
+    loop {
+        let now = clock.mono();
+        backlog.send_modify(|backlog| backlog.add(&woken));
+        for unit in std::mem::take(&mut woken) {
+            queues[lane(&unit)].wake(unit, now);
+        }
+        while let Some(unit) = queues.iter_mut().find_map(|queue| queue.take(now)) {
+            let (mut job, mut known) = (
+                view.job(&unit, *link.applied.borrow()),
+                settled.remove(&unit).unwrap_or_default(),
+            );
+            if let Some(job) = job.as_mut().filter(|_| link.is_new() && unit == Unit::Shared) {
+                job.mode = Mode::Handover;
+            }
+            backlog.send_modify(|backlog| backlog.running.extend(backlog.waiting.remove_entry(&unit)));
+            runs.push(async move {
+                let result = match job {
+                    Some(job) => Box::pin(copy::run(link, &job, &mut known)).await,
+                    None => Ok(()),
+                };
+                (unit, known, result)
+            });
+        }
+        let due = queues.iter().filter_map(WorkQueue::next_due).min();
+        tokio::select! {
+            item = region.next() => woken = observe(link, &mut view, REGION, item)?,
+            Some((unit, known, result)) = runs.next() => {
+                let is_attempted = finish(&mut queues[lane(&unit)], &unit, result, clock.mono(), errors)?;
+                backlog.send_modify(|backlog| {
+                    backlog.waiting.extend(backlog.running.remove_entry(&unit).filter(|_| !is_attempted));
+                });
+                settled.extend((!known.is_empty()).then_some((unit, known)));
+            }
+            item = management.next() => woken = observe(link, &mut view, MANAGEMENT, item)?,
+            () = clock.sleep(due.unwrap_or(now).saturating_sub(now)), if due.is_some() => {}
+        }
+        tokio::task::coop::consume_budget().await;
+    }
+}
+
+/// Ends the run of a unit. Returns false if the heartbeat should wait for another attempt.
+fn finish(
+    queue: &mut WorkQueue<Unit>,
+    unit: &Unit,
+    result: Result<(), SyncError>,
+    now: Duration,
+    errors: &IntCounter,
+) -> Result<bool, SyncError> {
+    let Err(error) = result else {
+        queue.finish_unchanged(unit, None, now);
+        return Ok(true);
+    };
+    if error.ends_link() {
+        return Err(error);
+    }
+    let failures = queue.failures(unit);
+    queue.finish_failed(unit, now + (UNIT_BACKOFF.0 * failures).min(UNIT_BACKOFF.1), now);
+    let is_transient = failures < MAX_CONFLICTS && matches!(&error, SyncError::Objects(error) if error.is_conflict());
+    if !is_transient {
+        errors.inc();
+        if failures.is_power_of_two() {
+            tracing::warn!(?unit, %error, failures, "cannot sync; retrying");
+        }
+    }
+    Ok(!is_transient)
+}

@@ -1,0 +1,254 @@
+//! Tests of the merge, and of the sync between two stores. They play the part of all other controllers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hanse_api::kinds::{self, KindName, NODE_CLAIMS, PROVIDER_RECORDS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::sleep::{Client, SleepType, WakeCause, fall_asleep, wake};
+use hanse_controller::{Fence, Manager, ObjectRef, Regional, Scope, StepCtx};
+use hanse_runtime::clock::SystemClock;
+use hanse_runtime::rng::{Rng, SeededRng, SystemRng};
+use hanse_runtime::seal::Sealer;
+use hanse_runtime::supervisor::Supervisor;
+use hanse_state::objects::{ObjectKey, Objects, Op, Page, retry_on_conflict};
+use serde_json::{Value, json};
+
+use super::kinds::Rule;
+use super::merge::{Versions, plan};
+use super::view::{MANAGEMENT, REGION};
+use crate::cache::ManagementCache;
+use crate::testing::faulty_store::{FaultyStore, LinkState};
+use crate::testing::{START, objects, vci};
+
+/// Makes the first `commits` of the two commits of a merge, and returns true if there was anything to write.
+fn merge(rule: Rule, base: &mut Value, sides: &mut [Value; 2], commits: usize) -> bool {
+    let [region, management] = &*sides;
+    let planned = plan(
+        rule,
+        Versions {
+            base,
+            management,
+            region,
+        },
+        false,
+        START,
+    );
+    let has_writes = planned.iter().any(|one| one.object.is_some() || one.base.is_some());
+    for (side, writes) in sides.iter_mut().zip(planned).take(commits) {
+        *side = writes.object.unwrap_or_else(|| side.take());
+        *base = writes.base.unwrap_or_else(|| base.take());
+    }
+    has_writes
+}
+
+#[test]
+fn interrupted_merges_converge_and_never_undo_a_write() {
+    let fields = [
+        (MANAGEMENT, "/spec/a"),
+        (MANAGEMENT, "/metadata/labels/a"),
+        (MANAGEMENT, "/status/conditions/0/n"),
+        (REGION, "/metadata/labels/b"),
+        (REGION, "/status/conditions/1/n"),
+    ];
+    for seed in 0..200 {
+        let (rng, rule) = (
+            SeededRng::new(seed),
+            [Rule::Merged, Rule::MergedStatus][seed as usize % 2],
+        );
+        let below = |limit: usize| (rng.unit() * limit as f64) as usize;
+        let status = json!({ "conditions": [{ "type": "A", "n": 0 }, { "type": "B", "n": 0 }] });
+        let mut expected =
+            json!({ "metadata": { "labels": { "a": 0, "b": 0 } }, "spec": { "a": 0 }, "status": status });
+        let (mut base, mut sides) = (Value::Null, [Value::Null, expected.clone()]);
+        merge(rule, &mut base, &mut sides, 2);
+        for _ in 0..40 {
+            // With two values, fields often return to an earlier one.
+            let ((side, path), value, commits) = (fields[below(fields.len())], below(2), below(5).saturating_sub(2));
+            for object in [&mut expected, &mut sides[side]] {
+                *object.pointer_mut(path).unwrap() = value.into();
+            }
+            merge(rule, &mut base, &mut sides, commits);
+            if commits == 2 {
+                assert_eq!(sides.each_ref(), [&expected; 2], "seed {seed}");
+                assert!(!merge(rule, &mut base, &mut sides, 2), "seed {seed}");
+            }
+        }
+    }
+}
+
+#[test]
+fn latest_sleep_or_wake_counts_as_a_whole_unless_the_sleep_is_locked() {
+    let at = |seconds| START.plus(Duration::from_secs(seconds));
+    for (kind, requested_at, is_asleep) in [
+        (SleepType::Forced, 5, false),
+        (SleepType::Forced, 30, true),
+        (SleepType::ForcedDuration, 5, true),
+    ] {
+        let (mut copy, mut own) = (vci("a"), vci("a"));
+        fall_asleep(&mut copy, kind, None, at(requested_at));
+        fall_asleep(&mut own, SleepType::Inactivity, None, at(10));
+        wake(&mut own, WakeCause::Request, Client::default(), at(20));
+        own.status.online = true;
+        let mut sides = [json!(own), json!(copy)];
+        merge(Rule::MergedStatus, &mut json!(vci("a")), &mut sides, 2);
+        let VirtualClusterInstance { metadata, status, .. } = hanse_api::json::decode(&sides[REGION]).unwrap();
+        assert_eq!((status.is_asleep(), status.online), (is_asleep, !is_asleep));
+        assert_eq!(metadata, if is_asleep { copy.metadata } else { own.metadata });
+        assert!(status.sleep.last_activity == Some(at(20)) && !status.sleep.is_stopped());
+    }
+}
+
+#[test]
+fn claim_that_got_a_machine_while_its_copy_was_deleted_is_released() {
+    let mut sides = [json!({ "metadata": { "finalizers": ["machine"] } }), Value::Null];
+    merge(Rule::Merged, &mut json!({ "metadata": {} }), &mut sides, 2);
+    assert!(
+        sides
+            .iter()
+            .all(|claim| claim["metadata"]["deletionTimestamp"].is_string())
+    );
+}
+
+#[test]
+fn each_occurrence_of_an_event_is_counted_once() {
+    let event = |uid: &str, count: u32| json!({ "metadata": { "uid": uid }, "involvedObject": {}, "count": count });
+    let mut sides = [Value::Null, event("a", 5)];
+    for (uid, count, total) in [("b", 1, 6), ("b", 3, 8), ("c", 1, 9), ("c", 1, 9)] {
+        sides[REGION] = event(uid, count);
+        merge(Rule::Event, &mut Value::Null, &mut sides, 2);
+        assert_eq!(sides[MANAGEMENT]["count"], total);
+    }
+    assert!(sides[REGION].is_null());
+}
+
+fn key(kind: &KindName, name: &str) -> ObjectKey {
+    ObjectKey::new(kind, if kind.namespaced { "p-default" } else { "" }, name)
+}
+
+async fn get(objects: &Objects, kind: &KindName, name: &str) -> (Value, Option<i64>) {
+    let stored = objects.get(&key(kind, name)).await.unwrap();
+    stored.map_or((Value::Null, None), |it| {
+        (serde_json::from_slice(&it.value).unwrap(), Some(it.revision))
+    })
+}
+
+/// Patches or creates an object whose UID is its name.
+async fn patch(objects: &Objects, kind: &KindName, name: &str, patch: Value) -> i64 {
+    let attempt = || async {
+        let (mut object, revision) = get(objects, kind, name).await;
+        hanse_api::json::merge(&mut object, &json!({ "metadata": { "name": name, "uid": name } }));
+        hanse_api::json::merge(&mut object, &patch);
+        objects.commit(vec![Op::put(key(kind, name), &object, revision)?]).await
+    };
+    retry_on_conflict(attempt).await.unwrap()
+}
+
+/// Waits until the objects of `kind` have these names.
+async fn until(objects: &Objects, kind: &KindName, names: &[&str]) {
+    for _ in 0..6000 {
+        let list = objects.list(kind, None, Page::default()).await.unwrap();
+        if Vec::from_iter(list.items.iter().map(|item| item.name.as_str())) == names {
+            return;
+        }
+        SystemClock::shared().sleep(Duration::from_millis(5)).await;
+    }
+    panic!("the {} are not {names:?}", kind.plural);
+}
+
+async fn start(objects: &Objects, mut manager: Manager, supervisor: &Supervisor) {
+    let (cache, rng, scope) = (
+        manager.cache(ManagementCache::default()),
+        SystemRng::shared(),
+        Scope::Fleet,
+    );
+    super::register(
+        &mut manager,
+        &cache,
+        &Default::default(),
+        Arc::new(|_: &ObjectRef| false),
+    );
+    let token = patch(objects, &kinds::REGION_LEASES, scope.lease_name(), json!({})).await;
+    let ctx = StepCtx {
+        objects: objects.clone(),
+        tenants: hanse_state::LocalKeySpaces::shared(objects.store().clone()),
+        sealer: Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap(),
+        fence: Fence { scope, token },
+        clock: SystemClock::shared(),
+        rng,
+    };
+    manager.start_with_lease(ctx, supervisor);
+}
+
+async fn add_machine(objects: &Objects, name: &str) {
+    // Unknown fields must not hide a claim from the sync.
+    let spec = json!({ "vClusterRef": "a", "tenant": 1, "delegation": 1 });
+    patch(objects, &NODE_CLAIMS, name, json!({ "spec": spec })).await;
+    patch(objects, &PROVIDER_RECORDS, &format!("p.state.{name}"), json!({})).await;
+}
+
+/// Delegates a tenant cluster that has the machine `old`, and cuts off its region, which replaces that with `new`.
+async fn diverged(supervisor: &Supervisor) -> (Objects, Objects, Arc<FaultyStore>) {
+    let (management, region) = (objects(), objects());
+    let group = json!({ "spec": { "region": "eu" }, "status": { "id": 2, "established": true } });
+    let annotations = json!({ "annotations": { (kinds::ANNOTATION_REGION): "eu" } });
+    let host = json!({ "metadata": annotations, "status": { "regionalIntents": true } });
+    let record = json!({ "spec": { "group": 2, "region": "eu", "generation": 1 } });
+    let store = json!({ "spec": { "tenant": "a", "cluster": "eu", "group": 2 } });
+    let tenant = json!({ "status": { "store": { "region": "eu" } } });
+    for (kind, name, object) in [
+        (kinds::PROJECTS, "default", json!({})),
+        (kinds::STORE_GROUPS, "eu", group),
+        (kinds::CLUSTERS, "eu", host),
+        (kinds::REGIONAL_REGISTRIES, "2", record),
+        (TENANT_STORES, "a", store),
+        (VIRTUAL_CLUSTER_INSTANCES, "a", tenant),
+    ] {
+        patch(&management, &kind, name, object).await;
+    }
+    add_machine(&management, "old").await;
+    let link = FaultyStore::new(management.store().clone(), Arc::default());
+    let regional = Regional {
+        group: 2,
+        region: "eu".into(),
+        management: Objects::new(link.clone()),
+    };
+    start(&management, Manager::default(), supervisor).await;
+    start(&region, Manager::regional(regional), supervisor).await;
+    until(&region, &TENANT_STORES, &["a"]).await;
+    link.set(LinkState::Partitioned);
+    for (kind, name) in [(NODE_CLAIMS, "old"), (PROVIDER_RECORDS, "p.state.old")] {
+        let (key, expected) = (key(&kind, name), get(&region, &kind, name).await.1.unwrap());
+        region.commit(vec![Op::Delete { key, expected }]).await.unwrap();
+    }
+    add_machine(&region, "new").await;
+    (management, region, link)
+}
+
+#[tokio::test]
+async fn deleted_tenant_returns_with_the_machines_that_it_got_in_a_partition() {
+    let supervisor = Supervisor::default();
+    let (management, region, link) = diverged(&supervisor).await;
+    let deleted = json!({ "metadata": { "deletionTimestamp": START } });
+    patch(&management, &VIRTUAL_CLUSTER_INSTANCES, "a", deleted).await;
+    link.set(LinkState::Open);
+    for kind in [TENANT_STORES, NODE_CLAIMS, PROVIDER_RECORDS, kinds::MERGE_BASES] {
+        until(&region, &kind, &[]).await;
+    }
+    until(&management, &kinds::MERGE_BASES, &[]).await;
+    until(&management, &NODE_CLAIMS, &["new"]).await;
+    until(&management, &PROVIDER_RECORDS, &["p.state.new"]).await;
+    assert!(get(&management, &TENANT_STORES, "a").await.0["spec"]["delegation"].is_null());
+}
+
+#[tokio::test]
+async fn registry_that_was_written_off_is_replaced_by_the_copies() {
+    let supervisor = Supervisor::default();
+    let (management, region, link) = diverged(&supervisor).await;
+    let raised = json!({ "spec": { "generation": 2, "holder": 0 } });
+    patch(&management, &kinds::REGIONAL_REGISTRIES, "2", raised).await;
+    link.set(LinkState::Open);
+    until(&region, &NODE_CLAIMS, &["old"]).await;
+    until(&region, &PROVIDER_RECORDS, &["p.state.old"]).await;
+    assert!(get(&region, &TENANT_STORES, "a").await.0["spec"]["epoch"].as_u64() > Some(0));
+}
