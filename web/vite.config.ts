@@ -34,7 +34,14 @@ export default defineConfig({
   // The Content Security Policy does not allow fonts in data URLs.
   build: { assetsInlineLimit: 0, reportCompressedSize: false },
   server: {
-    proxy: { '/kubernetes': proxy, '/auth': proxy, '/heartbeat': proxy, '/version': proxy, '/diagnostics': proxy },
+    proxy: {
+      '/kubernetes': proxy,
+      '/auth': proxy,
+      '/heartbeat': proxy,
+      '/region': proxy,
+      '/version': proxy,
+      '/diagnostics': proxy,
+    },
     fs: { allow: ['.', NODE_EXAMPLES] },
   },
   test: {

@@ -1,5 +1,6 @@
 //! Context shared by all commands: clock, random number generator, output and global flags.
 
+use crate::client::http::Contact;
 use crate::client::{BaseUrl, HttpClient, ManagementClient};
 use crate::logins::{Login, Logins};
 use crate::output::Output;
@@ -9,12 +10,14 @@ use hanse_local::layout::Layout;
 use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::rng::{SharedRng, SystemRng};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 /// Context of one command invocation.
 pub(crate) struct App {
     pub(crate) clock: SharedClock,
     pub(crate) rng: SharedRng,
     pub(crate) output: Output,
+    pub(crate) contact: Arc<Contact>,
     /// Value of `--home`.
     #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "the client has no installer"))]
     pub(crate) home: Option<PathBuf>,
@@ -29,6 +32,7 @@ impl App {
             clock: SystemClock::shared(),
             rng: SystemRng::shared(),
             output: Output::detect(),
+            contact: Arc::default(),
             home,
             server,
         }
@@ -63,12 +67,14 @@ impl App {
 
     /// Returns an HTTP client that uses the server and credentials of `login`.
     pub(crate) fn http(&self, login: &Login) -> Result<HttpClient> {
-        HttpClient::new(
+        let mut http = HttpClient::new(
             BaseUrl::parse(&login.server)?,
             &login.trust(),
             Some(&login.access_key),
             self.clock.clone(),
-        )
+        )?;
+        http.contact = Arc::clone(&self.contact);
+        Ok(http)
     }
 
     /// Returns a management API client for the current login.

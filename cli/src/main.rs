@@ -9,6 +9,7 @@
 //! - [`manifest`]: objects that are created and updated from files.
 //! - [`wait`]: waiting on a watch, with progress and a deadline.
 //! - [`confirm`]: the confirmation of destructive commands.
+//! - [`partition`]: what commands show about a region that is cut off.
 //! - [`logins`]: stored credentials.
 //! - [`browser`]: opens pages in the user's browser.
 //! - [`kubeconfig`]: kubeconfig contexts.
@@ -34,6 +35,7 @@ mod logins;
 mod manifest;
 mod objects;
 mod output;
+mod partition;
 mod signal;
 mod suggest;
 mod tenant;

@@ -234,7 +234,16 @@ impl<'a> Instance<'a> {
         wait: Wait<'_>,
         mut check: impl AsyncFnMut(&VirtualClusterInstance) -> Result<Progress<T>>,
     ) -> Result<T> {
-        let check = async |found: Option<Served<_>>| check(&*self.or_not_found(found).await?).await;
+        let check = async |found: Option<Served<VirtualClusterInstance>>| -> Result<Progress<T>> {
+            let vci = Box::new(self.or_not_found(found).await?);
+            let (mut progress, store) = (check(&vci).await?, &vci.status.store);
+            if let Some(time) = store.cut_off_since
+                && let Progress::Waiting(status) | Progress::Polling(status) = &mut progress
+            {
+                *status = format!("waiting for region {}, which is cut off since {time}", store.region);
+            }
+            Ok(progress)
+        };
         wait.wait_for(self.api(), self.name, check).await
     }
 

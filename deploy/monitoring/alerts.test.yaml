@@ -299,7 +299,17 @@ tests:
         values: 0+0x21
       - series: 'hanse_gateway_replica_age_seconds{instance="cut-off"}'
         values: 60+0x21
+      - series: 'hanse_store_groups_cut_off{instance="a"}'
+        values: 0+0x15 1+0x6
     alert_rule_test:
+      - {alertname: HanseRegionCutOff, eval_time: 17m, exp_alerts: []}
+      - alertname: HanseRegionCutOff
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: A region with regional tenant clusters is cut off.
+              runbook_url: docs/guides/alerts.md#hanseregioncutoff
       - {alertname: HanseAgentOffline, eval_time: 15m, exp_alerts: []}
       - {alertname: HanseAgentOffline, eval_time: 20m, exp_alerts: []}
       - alertname: HanseAgentOffline

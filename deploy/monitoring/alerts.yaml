@@ -153,6 +153,13 @@ groups:
           runbook_url: docs/guides/alerts.md#hanseauditsinklagging
   - name: hanse-tenants
     rules:
+      - alert: HanseRegionCutOff
+        expr: max(hanse_store_groups_cut_off and on (instance) hanse_gateway_replica_age_seconds < 15) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: A region with regional tenant clusters is cut off.
+          runbook_url: docs/guides/alerts.md#hanseregioncutoff
       - alert: HanseAgentOffline
         expr: max by (agent) (hanse_cluster_online and on (instance) hanse_gateway_replica_age_seconds < 15) == 0
         for: 5m
@@ -294,7 +301,7 @@ groups:
       - alert: HanseUsageMeteringStalled
         expr: >-
           time() - max(hanse_usage_metered_until_seconds
-          and on (instance) hanse_controller_queue_depth{controller="usage"}) > 120
+          and on (instance) hanse_controller_queue_depth{controller="usage",registry=""}) > 120
         for: 2m
         labels: {severity: warning}
         annotations:

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 pub(crate) use hanse_runtime::http_client::{FailureStage, TransportError};
 
@@ -89,6 +89,15 @@ impl HttpRequest {
     }
 }
 
+/// What responses have shown about the gateway's contact with a quorum.
+#[derive(Default)]
+pub(crate) struct Contact {
+    /// True once a response was stale, or the management API was unavailable.
+    pub(crate) is_in_doubt: AtomicBool,
+    /// Notified when the management API responds with 503.
+    pub(crate) unavailable: Notify,
+}
+
 /// HTTP client for one gateway. Clones share their connections.
 #[derive(Clone)]
 pub(crate) struct HttpClient {
@@ -96,6 +105,7 @@ pub(crate) struct HttpClient {
     client: Arc<Client>,
     trust: Arc<Trust>,
     bearer: Option<header::HeaderValue>,
+    pub(crate) contact: Arc<Contact>,
     clock: SharedClock,
 }
 
@@ -119,6 +129,7 @@ impl HttpClient {
             client: Arc::new(client),
             trust: Arc::new(trust.clone()),
             bearer,
+            contact: Arc::default(),
             clock,
         })
     }
@@ -146,7 +157,16 @@ impl HttpClient {
     /// Sends a request once, without retries.
     pub(crate) async fn send_once(&self, req: &HttpRequest) -> std::result::Result<HttpResponse, TransportError> {
         let request = self.request(req, req.buffered_body())?;
-        Ok(self.client.fetch(request, BUFFERED_LIMITS).await?.into())
+        let response = self.client.fetch(request, BUFFERED_LIMITS).await?;
+        let is_management = req.path.starts_with("/kubernetes/management/") || req.path == "/diagnostics";
+        let is_unavailable = is_management && response.status() == StatusCode::SERVICE_UNAVAILABLE;
+        if is_unavailable || response.headers().contains_key("hanse-stale-seconds") {
+            self.contact.is_in_doubt.store(true, Ordering::Relaxed);
+        }
+        if is_unavailable {
+            self.contact.unavailable.notify_one();
+        }
+        Ok(response.into())
     }
 
     /// Checks that the gateway is reachable and that its certificate is trusted.

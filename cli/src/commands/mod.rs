@@ -19,9 +19,11 @@ use crate::current_project::{self, Need};
 #[cfg(feature = "server")]
 use crate::daemon::ProcessArgs;
 use crate::flags::{KubeconfigArgs, OutputArgs};
+use crate::partition;
 use clap::{ArgMatches, FromArgMatches as _, Parser, Subcommand};
 use hanse_local::error::{EXIT_CODES, Error, Result};
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use tenants::verbs::{TenantCommand, TenantVerb};
 
 /// A multi-region control plane for fleets of tenant Kubernetes clusters
@@ -116,7 +118,7 @@ pub(crate) enum Command {
     /// Add and remove the Kubernetes clusters that host tenant clusters
     #[command(subcommand)]
     Cluster(fleet::cluster::ClusterCommand),
-    /// List regions, or drain one for maintenance
+    /// List, configure, drain or write off regions
     #[command(subcommand)]
     Region(fleet::drain::RegionCommand),
     /// Choose the servers that store the objects of tenant clusters
@@ -210,7 +212,13 @@ pub(crate) fn run() -> Result<()> {
         Need::Named(project) => Some(project),
         // Without a login, the command says so, unless it finds an error in its arguments first.
         Need::Chosen if app.login().is_ok() => current_project::chosen(app)?,
-        Need::Current if app.login().is_ok() => Some(block_on(current_project::current(app))?),
+        Need::Current if app.login().is_ok() => Some(match &cli.command {
+            Command::Everyday(TenantVerb::Get(args))
+            | Command::Tenant(TenantCommand::Everyday(TenantVerb::Get(args))) => {
+                block_on(tenants::list::project_of(app, args))?
+            }
+            _ => block_on(current_project::current(app))?,
+        }),
         Need::Nothing | Need::Chosen | Need::Current => None,
     };
     let command = match &project {
@@ -219,7 +227,14 @@ pub(crate) fn run() -> Result<()> {
     };
     // A server runs inside this function, and should not keep the tree in memory.
     drop((tree, matches));
-    match (run_command(app, command), project) {
+    let outcome = run_command(app, command);
+    if app.contact.is_in_doubt.load(Ordering::Relaxed) {
+        block_on(async {
+            partition::warn_about_server(app).await;
+            Ok(())
+        })?;
+    }
+    match (outcome, project) {
         (Err(error), Some(project)) => block_on(async { Err(current_project::explain(app, &project, error).await) }),
         (outcome, _) => outcome,
     }

@@ -13,6 +13,7 @@ mod login;
 mod nodes;
 #[path = "../../../gateway/tests/it/access/oidc_browser.rs"]
 mod oidc_browser;
+mod partition;
 mod projects;
 mod store;
 mod store_kubeadm;

@@ -40,6 +40,8 @@ storage:
 
 # Values of this region.
 
+# Path of the readiness probe. A region with a store group can stay ready while cut off (docs/guides/partitions.md).
+readinessPath: /readyz
 # Required. Name of the region. It cannot be changed.
 region: ""
 # Required. One DNS name or IPv4 address per server, at which other regions reach it. The first belongs to the server

@@ -1,10 +1,23 @@
 import { useDebouncedValue } from '@mantine/hooks';
 import { WifiOff } from 'lucide-react';
+import { lazy, Suspense } from 'react';
 import { connection } from '@/api/connection';
 import { watchInterrupted } from '@/api/live';
 import type { Tone } from '@/components/Badge';
 import { useStore } from '@/lib/store';
 import classes from './Shell.module.css';
+
+// The script cannot be loaded if the server is gone, which the page already says.
+const RegionReport = lazy(() => import('./RegionReport').catch(() => ({ default: () => null })));
+
+/** The region's own view of its tenant clusters, if it is cut off. */
+export function OwnRegion() {
+  return (
+    <Suspense>
+      <RegionReport />
+    </Suspense>
+  );
+}
 
 export interface Status {
   label: string;
@@ -17,18 +30,19 @@ export interface Status {
 
 /** Returns whether the page shows current data. It is live only if the heartbeat and all its watches are. */
 export function useConnectionStatus(): Status {
-  const { state, server, staleSince } = useStore(connection);
+  const { state, server, region, staleSince } = useStore(connection);
   const interrupted = useStore(watchInterrupted);
   // A watch that resumes at once is not worth a banner.
   const [stillInterrupted] = useDebouncedValue(interrupted, 1000);
-  const age = `This page shows data from ${new Date(staleSince ?? 0).toLocaleTimeString()}.`;
+  const age = `This page shows data from ${new Date(staleSince ?? 0).toLocaleString()}.`;
   if (state === 'connecting') return { label: 'Connecting', tone: 'neutral' };
   if (state === 'lost') {
     const problem = `The connection to ${server ? `server ${server}` : 'Hanse'} was lost. Reconnecting… ${age}`;
     return { label: 'Reconnecting', tone: 'danger', problem };
   }
   if (state === 'no-quorum') {
-    const problem = `Server ${server} has no contact with a quorum and cannot save changes. ${age}`;
+    const cause = `Region ${region} is cut off, or the other servers are down.`;
+    const problem = `Server ${server} has no contact with a quorum and cannot save changes. ${cause} ${age}`;
     return { label: 'Stale', tone: 'warning', server, problem };
   }
   if (!interrupted) return { label: 'Live', tone: 'success', server };

@@ -5,7 +5,7 @@ import { lazy, Suspense, useEffect } from 'react';
 import { monitorConnection } from '@/api/connection';
 import { followOtherTabs, useSelf } from '@/api/session';
 import { DialogHost } from '@/components/dialogHost';
-import { ConnectionBanner, useConnectionStatus } from './ConnectionStatus';
+import { ConnectionBanner, OwnRegion, useConnectionStatus } from './ConnectionStatus';
 import classes from './Shell.module.css';
 import { Sidebar } from './Sidebar';
 
@@ -32,6 +32,7 @@ export function Shell() {
       <main id="content" className={classes.main}>
         <Burger className={classes.burger} size="sm" opened={menuOpen} onClick={menu.toggle} aria-label="Menu" />
         <ConnectionBanner status={status} />
+        {status.label === 'Stale' && <OwnRegion />}
         <div className={classes.content} data-stale={status.problem ? true : undefined}>
           <Outlet />
         </div>

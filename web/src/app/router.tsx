@@ -1,13 +1,14 @@
 import { Button } from '@mantine/core';
 import { createRootRoute, createRoute, createRouter, lazyRouteComponent } from '@tanstack/react-router';
 import { Compass, TriangleAlert } from 'lucide-react';
-import { sessionEnded } from '@/api/client';
+import { ApiError, sessionEnded } from '@/api/client';
 import { queryClient } from '@/api/live';
 import { requireSignIn } from '@/api/session';
 import { AppLink } from '@/components/AppLink';
 import { Page } from '@/components/Page';
 import { EmptyState, Loading } from '@/components/states';
 import { sentence } from '@/lib/format';
+import { OwnRegion } from './ConnectionStatus';
 import { PUBLIC_ROUTES, ROUTES } from './routes';
 import { Shell } from './Shell';
 
@@ -26,9 +27,12 @@ function ErrorPage({ error }: { error: unknown }) {
   if (sessionEnded.get()) return <Loading />;
   const reload = <Button onClick={() => location.reload()}>Reload</Button>;
   return (
-    <EmptyState icon={TriangleAlert} title="This page could not be shown" action={reload}>
-      {sentence(error instanceof Error ? error.message : String(error))}
-    </EmptyState>
+    <>
+      {ApiError.from(error).code >= 500 && <OwnRegion />}
+      <EmptyState icon={TriangleAlert} title="This page could not be shown" action={reload}>
+        {sentence(error instanceof Error ? error.message : String(error))}
+      </EmptyState>
+    </>
   );
 }
 

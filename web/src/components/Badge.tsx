@@ -7,12 +7,14 @@ import {
   Moon,
   Trash2,
   TriangleAlert,
+  Unplug,
   type LucideIcon,
 } from 'lucide-react';
 import type { ReactNode } from 'react';
 import type { Tenant } from '@/api/resources';
-import { sentence } from '@/lib/format';
+import { cutOffSince, sentence } from '@/lib/format';
 import { isSimulated, shownState, waitingFor, type ShownState } from '@/lib/tenant';
+import { Age } from './Age';
 import classes from './components.module.css';
 
 export type Tone = 'success' | 'warning' | 'danger' | 'info' | 'neutral';
@@ -48,6 +50,14 @@ export const TENANT_STATE_STYLES: Record<ShownState, { tone: Tone; icon: LucideI
 
 export function TenantStatus({ tenant }: { tenant: Tenant }) {
   const state = shownState(tenant);
+  const { region, cutOffSince: time } = tenant.status?.store ?? {};
+  if (time) {
+    return (
+      <Badge tone="warning" icon={Unplug} hint={`Region ${region} is ${cutOffSince(time)}.`}>
+        {state} <Age time={time} relative />
+      </Badge>
+    );
+  }
   return (
     <Badge {...TENANT_STATE_STYLES[state]} hint={state === 'Ready' ? undefined : waitingFor(tenant)}>
       {state}

@@ -68,3 +68,8 @@ export function formatBytes(bytes: number): string {
   );
   return `${(bytes / 1024 ** power).toFixed(power > 0 ? 1 : 0)} ${BYTE_UNITS[power]}`;
 }
+
+/** Describes a region whose last contact was at `time`. */
+export function cutOffSince(time: string): string {
+  return `cut off since ${new Date(time).toLocaleString()}`;
+}

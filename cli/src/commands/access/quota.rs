@@ -73,7 +73,25 @@ pub(crate) async fn quota(app: &App, args: QuotaArgs) -> Result<()> {
     }
     let mut table = Table::new(&["SCOPE", "RESOURCE", "USED", "LIMIT", "AVAILABLE"]);
     rows(&status).into_iter().for_each(|row| table.row(row));
-    app.output.print(&table.render(app.output.out))
+    app.output.print(&table.render(app.output.out))?;
+    if status.allowances.is_empty() {
+        return Ok(());
+    }
+    let mut table = Table::new(&["REGION", "SCOPE", "RESOURCE", "USED", "ALLOWANCE", "STATUS"]);
+    for part in status.allowances {
+        let contact = part
+            .cut_off_since
+            .map_or("Connected".to_owned(), |since| format!("Cut off since {since}"));
+        table.row(vec![
+            part.region,
+            part.scope,
+            part.resource,
+            part.used,
+            part.amount,
+            contact,
+        ]);
+    }
+    app.output.print(&format!("\n{}", table.render(app.output.out)))
 }
 
 async fn load(management: &ManagementClient, project: &str) -> Result<QuotaStatus> {

@@ -340,6 +340,14 @@ pub(crate) fn read_passphrase(args: &PassphraseArgs, confirm: bool) -> Result<Pa
     Ok(Passphrase::new(text))
 }
 
+pub(super) fn note_omitted_groups(output: &Output, summary: &Summary) {
+    for group in &summary.header.omitted_groups {
+        output.note(&format!(
+            "warning: this file does not contain store group {group}, which has its own backups (--store-group {group})"
+        ));
+    }
+}
+
 pub(crate) fn print_summary(
     output: &Output,
     format: Format,
@@ -347,11 +355,7 @@ pub(crate) fn print_summary(
     summary: &Summary,
     tenants: &TenantNames,
 ) -> Result<()> {
-    for group in &summary.header.omitted_groups {
-        output.note(&format!(
-            "warning: this file does not contain store group {group}, which has its own backups (--store-group {group})"
-        ));
-    }
+    note_omitted_groups(output, summary);
     if output.print_document(format, &document(file, summary, tenants))? {
         return Ok(());
     }

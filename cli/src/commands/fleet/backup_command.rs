@@ -1,6 +1,8 @@
 //! `hanse backup`: its subcommands, and the implementation of those for scheduled backups (docs/guides/backup.md).
 
-use super::backup::{BackupArgs, EncryptionArgs, PartialFile, backup, backup_error, check_new_file};
+use super::backup::{
+    BackupArgs, EncryptionArgs, PartialFile, backup, backup_error, check_new_file, note_omitted_groups,
+};
 use super::restore::{RestoreArgs, restore};
 use crate::app::App;
 use crate::flags::{self, OutputArgs};
@@ -188,6 +190,8 @@ async fn download(
     partial.sync()?;
     partial.persist(file)?;
     step.done("the checksum matches");
+    let summary = hanse_server::backup::restore::verify(file, passphrase.as_ref()).map_err(backup_error)?;
+    note_omitted_groups(&app.output, &summary);
     Ok(())
 }
 

@@ -1,17 +1,20 @@
-//! `hanse region`: lists, drains and undrains regions.
+//! `hanse region`: lists, updates, drains and undrains regions.
 
 use crate::app::App;
 use crate::client::management::path;
 use crate::client::{ManagementClient, Served};
+use crate::confirm::ConfirmArgs;
+use crate::duration::parse_grace_period;
 use crate::flags::{OutputArgs, TimeoutArgs};
 use crate::objects;
 use crate::output::Format;
 use crate::output::progress::Step;
 use crate::output::table::Table;
-use crate::tenant;
 use crate::wait::{Progress, Wait};
+use crate::{partition, tenant};
 use clap::{Args, Subcommand};
-use hanse_api::fleet::region::{DrainPlan, PlannedMove};
+use hanse_api::Timestamp;
+use hanse_api::fleet::region::{DrainPlan, MAX_AUTONOMY_SECONDS, PlannedMove};
 use hanse_api::fleet::{HostChangeReason, MemberRole, RaftGroupName, Region, Server};
 use hanse_api::kinds::REGIONS;
 use hanse_api::tenants::VirtualClusterInstance;
@@ -34,6 +37,16 @@ pub(crate) enum RegionCommand {
         #[command(flatten)]
         output: OutputArgs,
     },
+    /// Set how long credentials stay valid in a region that is cut off
+    ///
+    /// It applies to the region's regional tenant clusters. Revocations reach them up to that much later.
+    Update {
+        /// Name of the region
+        region: String,
+        /// Time of up to 7d, or 0 for the servers' default of 30s
+        #[arg(long, value_name = "TIME", value_parser = parse_autonomy)]
+        autonomy: u32,
+    },
     /// Move Raft leaders, coordinators and tenant clusters out of a region, and place nothing new there
     ///
     /// The region's servers keep voting and serving requests. The drain is refused if the other regions would have no
@@ -47,6 +60,21 @@ pub(crate) enum RegionCommand {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Give up a region that is gone for good, and take back its quota allowances and tenant clusters
+    ///
+    /// A region that is only cut off needs no command: it catches up when it is back.
+    WriteOff {
+        /// Name of the region
+        region: String,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+    },
+}
+
+fn parse_autonomy(text: &str) -> std::result::Result<u32, String> {
+    let seconds = u32::try_from(parse_grace_period(text)?.as_secs()).ok();
+    let seconds = seconds.filter(|seconds| *seconds <= MAX_AUTONOMY_SECONDS);
+    seconds.ok_or_else(|| "must be at most 7d".to_owned())
 }
 
 /// Options of `region drain`.
@@ -71,7 +99,19 @@ pub(crate) struct DrainArgs {
 pub(crate) async fn region(app: &App, command: &RegionCommand) -> Result<()> {
     let management = app.management()?;
     match command {
-        RegionCommand::List(output) => list(app, &management, output.output).await,
+        RegionCommand::List(output) => {
+            partition::show_or_regional(app, output.output, list(app, &management, output.output), |_| true).await
+        }
+        RegionCommand::Update { region, autonomy } => {
+            let edit = |object: &mut Region| object.spec.autonomy_seconds = *autonomy;
+            management.api().update_with(region, edit).await?;
+            if *autonomy > 0 {
+                app.output
+                    .note("while it is cut off, a revoked credential also works for that long");
+            }
+            app.output.line(&format!("{region} updated"))
+        }
+        RegionCommand::WriteOff { region, confirm } => super::write_off::write_off(app, region, *confirm).await,
         RegionCommand::Get { name, output } => objects::get::<Region>(app, name, output.output).await,
         RegionCommand::Drain(args) => drain(app, &management, args).await,
         RegionCommand::Undrain { region, dry_run } => {
@@ -90,7 +130,16 @@ pub(crate) async fn region(app: &App, command: &RegionCommand) -> Result<()> {
 }
 
 /// Returns the state of a region that is shown to users.
-pub(crate) fn state(region: &Region, servers: &[Served<Server>]) -> &'static str {
+pub(crate) fn state(
+    region: &Region,
+    servers: &[Served<Server>],
+    tenants: &[Served<VirtualClusterInstance>],
+    now: Timestamp,
+) -> String {
+    if let Some(time) = region.status.cut_off_since {
+        return format!("CutOff {}", partition::since(time, now));
+    }
+    let has_tenants = tenants.iter().any(|vci| tenant::region(vci) == region.name());
     let count = |is_counted: &dyn Fn(&Server) -> bool| {
         let counted = Vec::from_iter(servers.iter().filter(|server| is_counted(server)));
         (
@@ -103,6 +152,7 @@ pub(crate) fn state(region: &Region, servers: &[Served<Server>]) -> &'static str
     let states = [
         ("Offline", online == 0 && total > 0),
         ("NoQuorum", online_voters <= voters / 2 && voters > 0),
+        ("Draining", region.spec.drain && has_tenants),
         ("Drained", region.spec.drain),
         ("Degraded", online < total),
     ];
@@ -110,6 +160,7 @@ pub(crate) fn state(region: &Region, servers: &[Served<Server>]) -> &'static str
         .iter()
         .find(|(_, applies)| *applies)
         .map_or("Active", |(state, _)| *state)
+        .to_owned()
 }
 
 async fn set_drain(management: &ManagementClient, name: &str, drain: bool) -> Result<()> {
@@ -128,7 +179,7 @@ async fn list(app: &App, management: &ManagementClient, format: Format) -> Resul
         let hosted = tenants.iter().filter(|vci| tenant::region(vci) == name).count();
         vec![
             name.to_owned(),
-            state(region, &servers).to_owned(),
+            state(region, &servers, &tenants, app.clock.wall()),
             format!("{online}/{}", own.len()),
             region.status.coordinator.clone(),
             hosted.to_string(),
@@ -319,6 +370,15 @@ mod tests {
             "{text}"
         );
         assert!(summary(&vec!["x".to_owned(); MAX_NAMED + 2], 0).ends_with("x and 2 more"));
+    }
+
+    #[test]
+    fn region_is_drained_only_once_its_tenants_have_left() {
+        let region = decoded(json!({"metadata": {"name": "eu"}, "spec": {"drain": true}}));
+        for (location, expected) in [("eu", "Draining"), ("us", "Drained")] {
+            let tenants = [decoded(json!({"status": {"placement": {"region": location}}}))];
+            assert_eq!(state(&region, &[], &tenants, Timestamp::from_millis(0)), expected);
+        }
     }
 
     #[test]

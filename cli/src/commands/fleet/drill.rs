@@ -17,7 +17,7 @@ use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
 use hanse_api::Timestamp;
 use hanse_api::fleet::drill::{MAX_DURATION_SECONDS, MIN_DURATION_SECONDS};
-use hanse_api::fleet::{Drill, DrillPhase, DrillSpec, Region, Server};
+use hanse_api::fleet::{Drill, DrillPhase, DrillSpec, Region, Server, StoreGroup};
 use hanse_api::kinds::DRILLS;
 use hanse_local::error::{Error, ErrorClass, Result};
 use std::time::Duration;
@@ -30,7 +30,7 @@ const RESULT_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) enum DrillCommand {
     /// Isolate a region, measure what clients see through the other regions, and restore it
     ///
-    /// The region's tenant clusters really fail over, and may fail back afterwards. The drill is refused if the
+    /// Its multi-region tenant clusters really fail over, and may fail back afterwards. The drill is refused if the
     /// other regions would have no quorum. The region is restored on time even if this command is interrupted.
     RegionLoss(RegionLossArgs),
     /// List drills
@@ -85,8 +85,16 @@ pub(crate) async fn drill(app: &App, command: &DrillCommand) -> Result<()> {
 
 async fn region_loss(app: &App, management: &ManagementClient, args: &RegionLossArgs) -> Result<()> {
     let (region, seconds, format) = (&args.region, args.seconds, args.output.output);
-    management.api::<Region>().require(region).await?;
+    let autonomy = management.api::<Region>().require(region).await?.spec.autonomy_seconds;
     let servers = management.api::<Server>().list().await?;
+    // The warning is optional, and a server or a role may be older than store groups.
+    let groups = management.api::<StoreGroup>().list().await.unwrap_or_default();
+    if autonomy < seconds && groups.iter().any(|g| g.spec.is_regional() && g.spec.region == *region) {
+        app.output.note(&format!(
+            "warning: credentials for the regional tenant clusters of {region} may expire during the drill; extend \
+             them beforehand with `hanse region update {region} --autonomy TIME`"
+        ));
+    }
     let name = drill_name(app.clock.wall());
     let spec = DrillSpec {
         region: region.clone(),

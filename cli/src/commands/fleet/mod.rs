@@ -31,3 +31,4 @@ pub(crate) mod store_group;
 pub(crate) mod support_bundle;
 #[cfg(feature = "server")]
 pub(crate) mod up;
+mod write_off;

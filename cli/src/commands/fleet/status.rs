@@ -30,6 +30,10 @@ struct StatusReport {
 
 /// Runs `hanse status`.
 pub(crate) async fn status(app: &App, format: Format) -> Result<()> {
+    crate::partition::show_or_regional(app, format, show(app, format), |_| true).await
+}
+
+async fn show(app: &App, format: Format) -> Result<()> {
     let management = app.management()?;
     let apis = (management.api(), management.api(), management.api(), management.api());
     let groups = Box::pin(async {
@@ -97,7 +101,7 @@ fn render(status: &StatusReport, now: Timestamp, wide: bool, paint: Painter) -> 
         out.push_str(rest);
     };
     let non_empty = |count: usize, table: Table| (count > 0).then_some(table);
-    let table = regions(&status.regions, &status.servers);
+    let table = regions(status, now);
     section("Regions", non_empty(status.regions.len(), table), "");
     section(
         "Servers",
@@ -127,13 +131,13 @@ fn render(status: &StatusReport, now: Timestamp, wide: bool, paint: Painter) -> 
     out
 }
 
-fn regions(regions: &[Served<Region>], servers: &[Served<Server>]) -> Table {
+fn regions(status: &StatusReport, now: Timestamp) -> Table {
     let mut table = Table::new(&["NAME", "COORDINATOR", "STATE"]);
-    for region in regions {
+    for region in &status.regions {
         table.row(vec![
             region.name().to_owned(),
             region.status.coordinator.clone(),
-            super::drain::state(region, servers).to_owned(),
+            super::drain::state(region, &status.servers, &status.tenants, now),
         ]);
     }
     table
@@ -256,7 +260,7 @@ mod tests {
             ([("eu", true), ("eu", false), ("ap", true)], "Degraded"),
         ] {
             assert_eq!(
-                crate::commands::fleet::drain::state(&region, &servers.map(server)),
+                crate::commands::fleet::drain::state(&region, &servers.map(server), &[], Timestamp::from_millis(0)),
                 expected
             );
         }

@@ -262,6 +262,7 @@ fn state(group: &StoreGroup) -> String {
     let status = &group.status;
     let mut parts = vec![if status.ready { "Ready" } else { "Not ready" }.to_owned()];
     parts.extend(pending(group));
+    parts.extend(status.cut_off_since.map(|time| format!("cut off since {time}")));
     if status.ready {
         let offline = status.members.iter().filter(|member| !member.online);
         parts.extend(offline.map(|member| format!("{} is offline", member.server)));

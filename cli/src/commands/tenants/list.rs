@@ -10,14 +10,17 @@ use crate::output::progress::age;
 use crate::output::style::Painter;
 use crate::output::table::Table;
 use crate::tenant::{self, Instance};
+use crate::{current_project, partition};
 use clap::Args;
+use futures::future::Either;
 use hanse_api::Timestamp;
 use hanse_api::fleet::HostChange;
 use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
+use hanse_api::fleet::region::RegionalTenant;
 use hanse_api::name::project_namespace;
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::tenants::{InstanceKind, NodeKind, VirtualClusterInstance};
-use hanse_local::error::Result;
+use hanse_local::error::{Error, Result};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -56,6 +59,12 @@ pub(crate) struct GetArgs {
 
 /// Runs `hanse list`, for one project or for all.
 pub(crate) async fn list(app: &App, args: &ListArgs) -> Result<()> {
+    let is_plain = !args.deleted && !args.watch && args.selector.is_none();
+    let wanted = |tenant: &RegionalTenant| is_plain && args.project.project().is_none_or(|name| name == tenant.project);
+    partition::show_or_regional(app, args.output.output, list_all(app, args), wanted).await
+}
+
+async fn list_all(app: &App, args: &ListArgs) -> Result<()> {
     let (management, project, format) = (app.management()?, args.project.project(), args.output.output);
     if args.deleted {
         return super::undelete::list(app, &management, project, format).await;
@@ -68,6 +77,7 @@ pub(crate) async fn list(app: &App, args: &ListArgs) -> Result<()> {
     let table = table(&tenants, app.clock.wall(), format == Format::Wide)
         .or_note("no tenant clusters found; create one with `hanse create NAME`");
     app.output.list(format, &tenants, &table)?;
+    partition::warn_about(app, tenants.iter().map(|vci| &*vci.status.store));
     match args.watch {
         true => {
             watch(
@@ -141,7 +151,10 @@ pub(crate) fn table(tenants: &[Served<VirtualClusterInstance>], now: Timestamp, 
             vci.name().to_owned(),
             objects::project(&vci.metadata).to_owned(),
             host(vci).to_owned(),
-            tenant::shown_phase(vci).to_owned(),
+            match vci.status.store.cut_off_since {
+                Some(time) => format!("{} ({} old)", tenant::shown_phase(vci), age(now.since(time))),
+                None => tenant::shown_phase(vci).to_owned(),
+            },
             vci.status.kubernetes_version.clone(),
             objects::variant(vci.status.nodes),
             owner(vci).to_owned(),
@@ -184,13 +197,29 @@ fn host_namespace(instance: &VirtualClusterInstance) -> &str {
     }
 }
 
+/// Returns the current project for `hanse get`. A server that is cut off lists no projects, so the name decides there.
+pub(crate) async fn project_of(app: &App, args: &GetArgs) -> Result<String> {
+    let wanted = |tenant: &RegionalTenant| tenant.name == args.name;
+    match partition::read_or_regional(app, current_project::current(app), wanted).await? {
+        Either::Left(project) => Ok(project),
+        Either::Right(tenants) => match tenants.as_slice() {
+            [only] => Ok(only.project.clone()),
+            _ => Err(Error::usage("several projects use this name").with_hint("write PROJECT/NAME")),
+        },
+    }
+}
+
 /// Runs `hanse get`.
 pub(crate) async fn get(app: &App, args: &GetArgs) -> Result<()> {
     let (name, project, format) = (&args.name, &args.project.project, args.output.output);
     let management = app.management()?;
-    let vci = Instance::tenant(&management, project, name).require().await?;
-    let text = describe(&vci, app.clock.wall(), app.output.out);
-    app.output.show(format, &vci, &text)
+    let show = async {
+        let vci = Instance::tenant(&management, project, name).require().await?;
+        let text = describe(&vci, app.clock.wall(), app.output.out);
+        app.output.show(format, &vci, &text)
+    };
+    let wanted = |tenant: &RegionalTenant| tenant.name == *name && tenant.project == *project;
+    partition::show_or_regional(app, format, show, wanted).await
 }
 
 pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Painter) -> String {
@@ -211,6 +240,8 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     let policy = objects::annotation(&vci.metadata, ANNOTATION_PLACEMENT_POLICY);
     line("Placement", policy);
     line("Phase", tenant::shown_phase(vci));
+    let cut_off = |time| partition::since(time, now) + "; this status is from then";
+    line("Cut off", &objects::cell(vci.status.store.cut_off_since.map(cut_off)));
     line("Version", &vci.status.kubernetes_version);
     line("Runtime", &objects::variant(vci.status.runtime));
     if let Some((ready, requested)) = vci.status.ready_replicas.zip(vci.status.replicas) {

@@ -16,6 +16,10 @@ use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::tenants::{InstanceKind, VirtualClusterInstance};
 use hanse_local::error::{Error, Result};
 
+/// What follows a move to a regional store group in another region.
+const HOST_CHANGE: &str = "the control plane then moves to a host there, and watches and shells have to reconnect; \
+                           `hanse get` shows its progress, or why it stays";
+
 /// Options of `move`.
 #[derive(Clone, Debug, Args)]
 #[command(group(ArgGroup::new("destination").required(true).args(["to", "store_group", "abort"])))]
@@ -66,7 +70,7 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
     let before = Instance::tenant(&management, project, name).require().await?;
     tenant::require_not_terminating(&before)?;
     let Some(to) = &args.to else {
-        return move_store(app, &management, args, &before.status.store).await;
+        return move_store(app, &management, args, &before).await;
     };
     let placement = &before.status.placement;
     if !before.status.is_unschedulable()
@@ -171,8 +175,13 @@ fn progress(vci: &VirtualClusterInstance, to: &str, epoch: u64) -> MoveState {
 }
 
 /// Starts or aborts a move to another store group, and waits for its end.
-async fn move_store(app: &App, management: &ManagementClient, args: &MoveArgs, before: &StoreStatus) -> Result<()> {
-    let name = &args.name;
+async fn move_store(
+    app: &App,
+    management: &ManagementClient,
+    args: &MoveArgs,
+    vci: &VirtualClusterInstance,
+) -> Result<()> {
+    let (name, before) = (&args.name, &vci.status.store);
     if before.migration.is_none() && args.store_group.as_ref() == Some(&before.group) {
         return app
             .output
@@ -194,6 +203,13 @@ async fn move_store(app: &App, management: &ManagementClient, args: &MoveArgs, b
         Some(to) => (to, ["would move to", "is moving to", "moved to"]),
         None => (&from, ["would stay in", "is returning to", "stays in"]),
     };
+    if !args.abort && (args.dry_run || args.no_wait) {
+        // Project members may not read store groups, so the target's region is known only after the move.
+        app.output.note(&format!(
+            "if {wanted} is regional and outside {}, {HOST_CHANGE}",
+            tenant::region(vci)
+        ));
+    }
     if args.dry_run {
         return app
             .output
@@ -210,10 +226,14 @@ async fn move_store(app: &App, management: &ManagementClient, args: &MoveArgs, b
         "it continues in the background; run {} for details",
         instance.get_command()
     ));
-    instance
+    let region = instance
         .wait_for(wait, async |vci| store_progress(&vci.status.store, wanted))
         .await?;
     step.done("");
+    if !region.is_empty() && region != tenant::region(vci) {
+        app.output
+            .note(&format!("{wanted} is in region {region}, so {HOST_CHANGE}"));
+    }
     app.output.line(&format!("{name} {done} store group {wanted}"))
 }
 
@@ -231,11 +251,12 @@ pub(super) fn describe_migration(store: &StoreStatus) -> Option<String> {
     Some(format!("to {}, {state}{separator}{}", migration.target, store.error))
 }
 
-/// Returns the progress of a move, or of its abort, after which the objects should be in the group `wanted`.
-fn store_progress(store: &StoreStatus, wanted: &str) -> Result<Progress<()>> {
+/// Returns the progress of a move, or of its abort, after which the objects should be in the group `wanted`. It
+/// ends with the region of that group, if it is regional.
+fn store_progress(store: &StoreStatus, wanted: &str) -> Result<Progress<String>> {
     let reason = match (describe_migration(store), store.error.as_str()) {
         (Some(status), _) => return Ok(Progress::Waiting(status)),
-        _ if store.group == wanted => return Ok(Progress::Done(())),
+        _ if store.group == wanted => return Ok(Progress::Done(store.region.clone())),
         (None, "") => "a move to that group has finished first",
         (None, error) => error,
     };
@@ -257,8 +278,8 @@ mod tests {
         let aborting = json!({"group": "us", "migration": {"target": "eu", "phase": "Aborting"}});
         assert_eq!(check(aborting).unwrap(), Progress::Waiting("to eu, aborting".into()));
         assert_eq!(
-            check(json!({"group": "us", "error": "aborted"})).unwrap(),
-            Progress::Done(())
+            check(json!({"group": "us", "region": "west", "error": "aborted"})).unwrap(),
+            Progress::Done("west".to_owned())
         );
         let error = check(json!({"group": "eu", "error": "no space"})).unwrap_err();
         assert!(error.to_string().ends_with("eu: no space"), "{error}");

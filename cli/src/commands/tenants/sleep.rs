@@ -152,6 +152,10 @@ async fn sleep_one(app: &App, args: &SleepArgs, instance: Instance<'_>) -> Resul
             return Err(Error::new(ErrorClass::Conflict, message)
                 .with_hint("use --for or --until-woken to reject requests while it sleeps"));
         }
+        if vci.status.sleep.is_stopped() && crate::partition::is_outdated(app, &vci.status.store).await {
+            let message = format!("tenant cluster {name} was asleep when a region was cut off, but may be awake now");
+            return Err(Error::failed(message).with_hint("repeat the command when the region is connected again"));
+        }
         Ok(match vci.status.reason.as_str() {
             _ if vci.status.sleep.is_stopped() => Progress::Done(describe_sleep(vci)),
             hanse_api::tenants::sleep::REASON_FALLING_ASLEEP => {

@@ -68,7 +68,7 @@ spec:
           {{- end }}
           # The threshold is longer than an election, during which no server is ready.
           readinessProbe:
-            httpGet: {path: /readyz, port: https, scheme: HTTPS}
+            httpGet: {path: {{ $.Values.readinessPath | default "/readyz" | quote }}, port: https, scheme: HTTPS}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 4

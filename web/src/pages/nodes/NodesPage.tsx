@@ -1,7 +1,8 @@
 import { Cpu } from 'lucide-react';
 import { useList } from '@/api/live';
-import { objectKey } from '@/api/resources';
+import { objectKey, TENANTS } from '@/api/resources';
 import { useCan } from '@/api/session';
+import { CutOffNotice } from '@/components/CutOffNotice';
 import { Page, PageTabs, type Tab } from '@/components/Page';
 import { EmptyState, Loading } from '@/components/states';
 import { DataTable } from '@/components/table/DataTable';
@@ -28,7 +29,12 @@ export default function NodesPage() {
 }
 
 function Claims() {
-  return <ClaimTable list={useList(NODE_CLAIMS)} />;
+  return (
+    <>
+      <CutOffNotice tenants={useList(TENANTS).items} />
+      <ClaimTable list={useList(NODE_CLAIMS)} />
+    </>
+  );
 }
 
 function Types() {

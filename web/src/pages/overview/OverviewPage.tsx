@@ -4,6 +4,7 @@ import { useList } from '@/api/live';
 import { AUDIT_EVENTS, CLUSTERS, REGIONS, SERVERS, TENANTS, type Resource } from '@/api/resources';
 import { useCan } from '@/api/session';
 import { AppLink, LinkButton } from '@/components/AppLink';
+import { CutOffNotice } from '@/components/CutOffNotice';
 import { Card, Page } from '@/components/Page';
 import { paths } from '@/lib/paths';
 import { RecentActivity } from '../audit/RecentActivity';
@@ -38,6 +39,7 @@ export default function OverviewPage() {
   return (
     <Page title="Overview" actions={create}>
       <Invitations />
+      <CutOffNotice tenants={tenants.items} />
       <TenantStates list={tenants} />
       <UsageCard />
       <div className={classes.columns}>

@@ -13,6 +13,7 @@ import { Card } from '@/components/Page';
 import { EmptyState, ErrorState, Loading } from '@/components/states';
 import { DataTable, type Column } from '@/components/table/DataTable';
 import { UsageBar } from '@/components/UsageBar';
+import { cutOffSince, sentence } from '@/lib/format';
 import { useSearchParams } from '@/lib/navigation';
 import { gpuModels } from '../nodes/model';
 import { changeField } from './actions';
@@ -44,6 +45,7 @@ export function QuotasTab({ project }: { project: Project }) {
   const counted = projects?.find(({ metadata }) => metadata.uid === project.metadata.uid);
   const { quotas } = project.spec ?? {};
   const hasLimits = Object.keys({ ...quotas?.project, ...quotas?.user }).length > 0;
+  const isCutOff = counted && quotaStatus(counted).allowances?.some(({ cutOffSince }) => cutOffSince);
   const edit = (
     <ActionButton
       icon={Pencil}
@@ -67,7 +69,7 @@ export function QuotasTab({ project }: { project: Project }) {
               ) : (
                 'is being counted'
               )}
-              .
+              {isCutOff && ', except in regions that are cut off'}.
             </Text>
             <ActionButton variant="default" icon={RefreshCw} onClick={refetch}>
               Refresh
@@ -102,6 +104,27 @@ const OWNER_COLUMNS: Column<QuotaUsage>[] = [
   },
 ];
 
+type Allowance = NonNullable<ReturnType<typeof quotaStatus>['allowances']>[number];
+
+const ALLOWANCE_COLUMNS: Column<Allowance>[] = [
+  { id: 'region', header: 'Region', value: ({ region }) => region },
+  { id: 'scope', header: 'Scope', value: ({ scope }) => scope },
+  { id: 'limit', header: 'Limit', value: ({ resource = '' }) => quotaLabel(resource) },
+  {
+    id: 'used',
+    header: 'Used',
+    essential: true,
+    value: ({ resource = '', used = '0', amount = '0' }) =>
+      `${formatAmount(resource, used)} of ${formatAmount(resource, amount)}`,
+  },
+  {
+    id: 'status',
+    header: 'Status',
+    width: 280,
+    value: ({ cutOffSince: time }) => (time ? sentence(cutOffSince(time)) : 'Connected'),
+  },
+];
+
 function Usage({ project }: { project: Project }) {
   const usage = useMemo(() => usageOf(project), [project]);
   const owners = useMemo(() => usage.filter(({ owner }) => owner), [usage]);
@@ -131,6 +154,19 @@ function Usage({ project }: { project: Project }) {
             defaultSort="-usage"
             rowKey={({ owner, resource }) => JSON.stringify([owner, resource])}
             empty={<EmptyState title="Nobody owns a tenant cluster here yet" />}
+          />
+        </Card>
+      )}
+      {status.allowances && (
+        <Card title="Allowances" description="What each region can use while it is cut off" flush>
+          <DataTable
+            bare
+            label="Allowances"
+            list={{ items: status.allowances }}
+            columns={ALLOWANCE_COLUMNS}
+            defaultSort="region"
+            rowKey={(row) => JSON.stringify(row)}
+            empty={<EmptyState title="No allowances" />}
           />
         </Card>
       )}

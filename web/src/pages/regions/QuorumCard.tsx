@@ -32,7 +32,8 @@ export function QuorumCard({ summary: { quorum, servers, regions } }: { summary:
         ))}
       </div>
       <p className={classes.note}>
-        {quorum.online} of {plural(quorum.voters, 'voter')} online. A write needs {quorum.needed}.
+        {quorum.online} of {plural(quorum.voters, 'voter')} online. A write needs {quorum.needed}. Regional store groups
+        have their own quorums.
         {quorum.held && quorum.regionFailures === 0 && ` ${advice(quorum.online < quorum.voters, regions.length)}`}
       </p>
     </Card>

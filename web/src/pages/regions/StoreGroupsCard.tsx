@@ -3,7 +3,7 @@ import { resource, type ObjectOf } from '@/api/resources';
 import { Card } from '@/components/Page';
 import { EmptyState } from '@/components/states';
 import { DataTable, type Column } from '@/components/table/DataTable';
-import { formatBytes, sentence } from '@/lib/format';
+import { cutOffSince, formatBytes, sentence } from '@/lib/format';
 import { StateBadge } from './ServerStatus';
 
 type StoreGroup = ObjectOf<'dev.hanse.v1.StoreGroup'>;
@@ -11,6 +11,7 @@ const STORE_GROUPS = resource<StoreGroup>('hanse.dev/v1', 'StoreGroup', 'storegr
 
 function GroupStatus({ group: { status } }: { group: StoreGroup }) {
   const offline = (status?.members ?? []).filter(({ online }) => !online).map(({ server }) => server);
+  if (status?.cutOffSince) return <StateBadge state="Cut off" tone="danger" hint={cutOffSince(status.cutOffSince)} />;
   if (!status?.ready) return <StateBadge state="Not ready" tone="danger" hint={sentence(status?.message ?? '')} />;
   if (offline.length > 0) return <StateBadge state="Degraded" tone="warning" hint={`Offline: ${offline.join(', ')}`} />;
   if (!status.redundant) return <StateBadge state="Not redundant" tone="warning" hint="It stops if one voter fails." />;

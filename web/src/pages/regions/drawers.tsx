@@ -1,4 +1,4 @@
-import { Drawer, Stack, Text, TextInput } from '@mantine/core';
+import { Drawer, NumberInput, Stack, Text, TextInput } from '@mantine/core';
 import { REGIONS, type Cluster, type Region } from '@/api/resources';
 import { CodeBlock } from '@/components/CodeBlock';
 import { Conditions } from '@/components/Conditions';
@@ -6,7 +6,7 @@ import { ObjectForm } from '@/components/editor/ObjectForm';
 import { useEditor } from '@/components/editor/useEditor';
 import { Card, Facts, type Fact } from '@/components/Page';
 import { Notice } from '@/components/states';
-import { command, sentence } from '@/lib/format';
+import { command } from '@/lib/format';
 import { clustersIn } from '../clusters/cluster';
 import { ClusterLinks } from '../clusters/ClusterLinks';
 import type { Quorum, RegionHealth, ServerHealth } from './health';
@@ -76,7 +76,7 @@ export function RegionDrawer({ health, region, quorum, clusters, onClose }: Regi
   const facts: Fact[] = [
     ['Status', <StateBadge key="status" state={health.state} tone={health.tone} />],
     ['Servers', health.servers.map(({ name }) => name).join(', ')],
-    ['Leads', sentence(health.leads.join(', '))],
+    ['Leads', health.servers.flatMap(({ leadsAll }) => leadsAll).join(', ')],
     ['Connected clusters', hosted.length > 0 && <ClusterLinks names={hosted} />],
     ['If it fails now', quorum.held && health.online > 0 && outcome],
   ];
@@ -85,12 +85,26 @@ export function RegionDrawer({ health, region, quorum, clusters, onClose }: Regi
     <Drawer opened onClose={close} title={`Region ${health.name}`} size="min(860px, 92vw)">
       <Stack>
         <Facts facts={facts} />
+        {health.state === 'Cut off' && (
+          <Card title="If it is gone for good" description="The command shows what is lost, and asks.">
+            <CodeBlock label="write-off command" code={command('hanse', 'region', 'write-off', health.name)} />
+          </Card>
+        )}
         <Card title="Conditions" flush>
           <Conditions conditions={region.status?.conditions} />
         </Card>
         <Card title="Settings">
           <ObjectForm editor={editor}>
             <TextInput label="Display name" placeholder={health.name} {...editor.text('spec.displayName')} />
+            <NumberInput
+              label="Autonomy in seconds"
+              description="While the region is cut off, credentials work this long for its regional tenant clusters, even if revoked."
+              allowNegative={false}
+              allowDecimal={false}
+              value={editor.draft.spec?.autonomySeconds ?? ''}
+              error={editor.errorAt('spec.autonomySeconds')}
+              onChange={(value) => editor.set('spec.autonomySeconds', Number(value) || undefined)}
+            />
           </ObjectForm>
         </Card>
       </Stack>

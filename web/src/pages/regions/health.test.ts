@@ -53,6 +53,18 @@ describe('summarizeRegions', () => {
     ]);
   });
 
+  test.each([
+    [['us-1'], 'Store group local stops without 1 of its servers.'],
+    [['us-1', 'us-2', 'us-3'], 'Store group local stops without region us.'],
+  ])('a store group on %s has a leader and a margin of its own', (voters, text) => {
+    const all = servers('us:vll eu:L ap:v');
+    all[0]!.status!.replicas = [{ group: 2, name: 'local', voters }];
+    all[0]!.status!.groups!.push({ group: 2, role: 'Leader' });
+    const summary = summarizeRegions(all);
+    expect(summary.headline).toContain(text);
+    expect(summary.servers.find(({ name }) => name === 'us-1')?.leadsAll).toEqual(['local']);
+  });
+
   test('of two servers that claim to lead a group, the later term wins', () => {
     const all = servers('ap:L eu:L us:v');
     all[1]!.status!.groups![1]!.term = 3;
@@ -90,4 +102,10 @@ test('a leader preference leaves its old region first, and the other group stays
   expect(changes('ap')).toEqual(['eu=management', 'ap=tenants']);
   expect(changes('eu')).toEqual([]);
   expect(changes()).toEqual(['eu=management']);
+});
+
+test('a region that is cut off is not called down', () => {
+  const ap = { metadata: { name: 'ap' }, status: { cutOffSince: '2040-06-01T00:00:00Z' } };
+  const { problems } = summarizeRegions(servers('ap:x eu:L us:v'), [ap]);
+  expect(problems).toEqual([expect.stringMatching(/^Region ap is cut off since .*2040/)]);
 });

@@ -1,6 +1,6 @@
 import type { Region, Server } from '@/api/resources';
 import type { Tone } from '@/components/Badge';
-import { plural } from '@/lib/format';
+import { cutOffSince, plural, sentence } from '@/lib/format';
 
 /** The built-in Raft groups, indexed by their IDs. */
 export const GROUPS = ['management', 'tenants'] as const;
@@ -16,6 +16,8 @@ export interface ServerHealth {
   /** Role in the Raft membership. */
   role: 'Voter' | 'Promoting' | 'Learner' | 'None';
   leads: Group[];
+  /** Names of all groups that it leads, including those that are not built in. */
+  leadsAll: string[];
   /** Log entries by which the server is behind the leader, in the group where it lags most. Unset if unknown. */
   lag?: number;
   server: Server;
@@ -23,7 +25,7 @@ export interface ServerHealth {
 
 export interface RegionHealth {
   name: string;
-  state: 'Healthy' | 'Degraded' | 'Down' | 'No servers';
+  state: 'Healthy' | 'Degraded' | 'Down' | 'Cut off' | 'No servers';
   tone: Tone;
   servers: ServerHealth[];
   /** Number of servers that respond. */
@@ -55,13 +57,19 @@ export interface RegionsSummary {
   leaders: Partial<Record<Group, ServerHealth>>;
   state: 'Healthy' | 'Degraded' | 'No leader' | 'No quorum';
   tone: Tone;
-  /** One sentence about how many more failures the quorum survives. */
+  /** How many more failures the quorum survives, and which store groups survive fewer. */
   headline: string;
   /** What needs attention, as sentences, most serious first. */
   problems: string[];
 }
 
-const REGION_TONES = { Healthy: 'success', Degraded: 'warning', Down: 'danger', 'No servers': 'neutral' } as const;
+const REGION_TONES = {
+  Healthy: 'success',
+  Degraded: 'warning',
+  Down: 'danger',
+  'Cut off': 'danger',
+  'No servers': 'neutral',
+} as const;
 const SUMMARY_TONES = {
   Healthy: 'success',
   Degraded: 'warning',
@@ -79,16 +87,36 @@ function leaderOf(servers: readonly Server[], id: number): string | undefined {
   return claims.toSorted((a, b) => b.term - a.term)[0]?.name;
 }
 
-function serverHealth(server: Server, leaders: (string | undefined)[]): ServerHealth {
+function addedGroups({ status }: Server) {
+  return (status?.replicas ?? []).filter(({ group = 0 }) => group >= GROUPS.length);
+}
+
+/** Describes the store groups that survive fewer failures than the quorum. */
+function weakerGroups(all: ServerHealth[], { serverFailures, regionFailures }: Quorum): string[] {
+  const groups = new Map(all.flatMap(({ server }) => addedGroups(server)).map(({ name, voters }) => [name, voters]));
+  return [...groups].flatMap(([group, voters = []]) => {
+    const online = all.filter(({ name, state }) => voters.includes(name) && state !== 'Offline');
+    const spare = online.length - Math.floor(voters.length / 2) - 1;
+    if (spare < 0) return [];
+    if (spare < serverFailures) return `Store group ${group} stops without ${spare + 1} of its servers.`;
+    const [home, other] = new Set(online.map(({ region }) => region));
+    return regionFailures > 0 && !other ? `Store group ${group} stops without region ${home}.` : [];
+  });
+}
+
+function serverHealth(server: Server, leaders: (string | undefined)[], all: readonly Server[]): ServerHealth {
   const { metadata, spec, status } = server;
   const lags = status?.online ? (status.groups ?? []).flatMap(({ lag }) => lag ?? []) : [];
   const lag = lags.length > 0 ? Math.max(...lags) : undefined;
+  const leads = GROUPS.filter((_, id) => leaders[id] === metadata.name);
+  const others = addedGroups(server).filter(({ group = 0 }) => leaderOf(all, group) === metadata.name);
   return {
     name: metadata.name,
     region: spec?.region ?? '',
     state: status?.online ? ((lag ?? 0) >= LAG_LIMIT ? 'Behind' : 'Online') : 'Offline',
     role: status?.role ?? 'None',
-    leads: GROUPS.filter((_, id) => leaders[id] === metadata.name),
+    leads,
+    leadsAll: [...leads.map(sentence), ...others.map(({ name = '' }) => name)],
     lag,
     server,
   };
@@ -98,6 +126,7 @@ function regionHealth(name: string, servers: ServerHealth[], region: Region | un
   const online = servers.filter(({ state }) => state !== 'Offline').length;
   let state: RegionHealth['state'] = servers.every((server) => server.state === 'Online') ? 'Healthy' : 'Degraded';
   if (online === 0) state = servers.length > 0 ? 'Down' : 'No servers';
+  if (region?.status?.cutOffSince) state = 'Cut off';
   const leads = GROUPS.filter((group) => servers.some((server) => server.leads.includes(group)));
   return { name, state, tone: REGION_TONES[state], servers, online, leads, region };
 }
@@ -136,11 +165,14 @@ function headlineOf({ held, online, needed, serverFailures, regionFailures, crit
 }
 
 function problemsOf(regions: RegionHealth[], leaderless: Group[]): string[] {
-  const servers = regions.filter(({ state }) => state !== 'Down').flatMap((region) => region.servers);
+  const servers = regions.filter(({ online }) => online > 0).flatMap((region) => region.servers);
   const inState = (wanted: ServerHealth['state']) => servers.filter(({ state }) => state === wanted);
   return [
     ...leaderless.map((group) => `The ${group} group has no leader.`),
     ...regions.filter(({ state }) => state === 'Down').map(({ name }) => `Region ${name} is down.`),
+    ...regions.flatMap(({ name, region }) =>
+      region?.status?.cutOffSince ? [`Region ${name} is ${cutOffSince(region.status.cutOffSince)}.`] : [],
+    ),
     ...inState('Offline').map(({ name }) => `Server ${name} does not respond.`),
     ...inState('Behind').map(({ name, lag = 0 }) => `Server ${name} is ${plural(lag, 'entry', 'entries')} behind.`),
     ...servers.flatMap(({ name, server }) => {
@@ -153,7 +185,7 @@ function problemsOf(regions: RegionHealth[], leaderless: Group[]): string[] {
 /** Returns the health of the regions and of the quorum. Without `regions`, those that have no server are left out. */
 export function summarizeRegions(servers: readonly Server[], regions: readonly Region[] = []): RegionsSummary {
   const leaderNames = GROUPS.map((_, id) => leaderOf(servers, id));
-  const all = servers.map((server) => serverHealth(server, leaderNames));
+  const all = servers.map((server) => serverHealth(server, leaderNames, servers));
   all.sort((a, b) => collator.compare(a.region, b.region) || collator.compare(a.name, b.name));
   const objects = new Map(regions.map((region) => [region.metadata.name, region]));
   const names = [...new Set([...objects.keys(), ...all.map(({ region }) => region)])].toSorted(collator.compare);
@@ -172,7 +204,7 @@ export function summarizeRegions(servers: readonly Server[], regions: readonly R
     leaders: Object.fromEntries(all.flatMap((server) => server.leads.map((group) => [group, server]))),
     state,
     tone: SUMMARY_TONES[state],
-    headline: headlineOf(quorum),
+    headline: [headlineOf(quorum), ...weakerGroups(all, quorum)].join(' '),
     problems,
   };
 }

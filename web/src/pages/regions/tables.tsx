@@ -24,7 +24,7 @@ const SERVER_COLUMNS: Column<ServerHealth>[] = [
     cell: (s) => <ServerStatus server={s} />,
   },
   { id: 'role', header: 'Role', width: 88, value: ({ role }) => role },
-  { id: 'leads', header: 'Leads', width: 160, value: ({ leads }) => sentence(leads.join(', ')) },
+  { id: 'leads', header: 'Leads', width: 240, value: ({ leadsAll }) => leadsAll.join(', ') },
   { id: 'lag', header: 'Lag (entries)', width: 110, value: ({ lag }) => lag, cell: (s) => s.lag?.toLocaleString('en') },
   {
     id: 'agents',
@@ -97,7 +97,7 @@ export function RegionsCard({ regions, onSelect }: { regions: RegionHealth[]; on
                 </th>
                 <td>
                   <StateBadge state={from.state} tone={from.tone} />{' '}
-                  {from.region?.spec?.drain && <Badge tone="warning">Drained</Badge>}
+                  {from.region?.spec?.drain && <Badge tone="warning">Drain on</Badge>}
                 </td>
                 <td>
                   {from.online} of {from.servers.length}

@@ -2,6 +2,7 @@ import { lazy } from 'react';
 import { useObject } from '@/api/live';
 import { TENANTS, type Tenant } from '@/api/resources';
 import { Badge, TenantStatus } from '@/components/Badge';
+import { CutOffNotice } from '@/components/CutOffNotice';
 import { NodesNotice } from '@/components/NodesNotice';
 import { ObjectPage, Page, PageTabs, type Fact, type Tab } from '@/components/Page';
 import { excerpt } from '@/lib/format';
@@ -42,6 +43,7 @@ export default function TenantPage() {
           facts={facts(tenant)}
         >
           {state.unwatched && <NotLive tenant={tenant} />}
+          <CutOffNotice tenants={[tenant]} />
           <NodesNotice tenant={tenant} />
           <PageTabs base={tenantPath(tenant)} tabs={tabs(tenant)} />
         </Page>

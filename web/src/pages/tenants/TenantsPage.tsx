@@ -3,6 +3,7 @@ import { History } from 'lucide-react';
 import { lazy, Suspense } from 'react';
 import { useList } from '@/api/live';
 import { TENANTS } from '@/api/resources';
+import { CutOffNotice } from '@/components/CutOffNotice';
 import { Page } from '@/components/Page';
 import { decodeFilter } from '@/components/table/model';
 import { useSearchParams } from '@/lib/navigation';
@@ -30,6 +31,7 @@ export default function TenantsPage() {
   );
   return (
     <Page title="Tenant clusters" actions={actions}>
+      <CutOffNotice tenants={items} />
       {(loading || items.length > 0) && <StateSummary tenants={items} loading={loading} />}
       <TenantTable />
       <Suspense>{params.deleted && <DeletedTenants onClose={() => update({ deleted: undefined })} />}</Suspense>

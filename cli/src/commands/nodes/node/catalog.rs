@@ -47,7 +47,9 @@ pub(super) async fn claims(app: &App, args: &ScopeArgs) -> Result<()> {
     let claims = tenant::list_in(app.management()?.api(), args.project()).await?;
     let format = args.output.output;
     let table = tables::claim_table(&claims, app.clock.wall(), true, format == Format::Wide);
-    app.output.list(format, &claims, &table.or_note("no node claims found"))
+    app.output
+        .list(format, &claims, &table.or_note("no node claims found"))?;
+    crate::partition::warn_about_claims(app, args.project(), &claims).await
 }
 
 /// Runs `hanse node pools`.

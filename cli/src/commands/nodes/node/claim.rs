@@ -119,7 +119,9 @@ pub(super) async fn wait(
 pub(super) async fn get(app: &App, args: &GetArgs) -> Result<()> {
     let claim = require(&app.management()?, &args.claim).await?;
     let text = describe(&claim, app.clock.wall(), app.output.out);
-    app.output.show(args.output.output, &claim, &text)
+    app.output.show(args.output.output, &claim, &text)?;
+    let project = objects::project(&claim.metadata).to_owned();
+    crate::partition::warn_about_claims(app, Some(&project), &[claim]).await
 }
 
 /// Runs `hanse node logs`.

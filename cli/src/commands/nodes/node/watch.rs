@@ -65,6 +65,7 @@ pub(super) async fn list(app: &App, args: &ListArgs) -> Result<()> {
             ));
         }
     }
+    crate::partition::warn_about(app, [&*instance.status.store]);
     match args.watch {
         true => watch(app, &management, args, name, overview).await,
         false => Ok(()),

@@ -1,0 +1,59 @@
+//! `hanse region write-off`: stops waiting for a region that is gone for good.
+
+use crate::app::App;
+use crate::client::ManagementClient;
+use crate::confirm::{ConfirmArgs, with_losses};
+use crate::{objects, partition};
+use hanse_api::access::Project;
+use hanse_api::fleet::Region;
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_local::error::{Error, ErrorClass, Result};
+
+/// Runs `hanse region write-off`.
+pub(super) async fn write_off(app: &App, name: &str, confirm: ConfirmArgs) -> Result<()> {
+    let management = app.management()?;
+    let regions = management.api::<Region>();
+    let Some(time) = regions.require(name).await?.status.cut_off_since else {
+        let message = format!("region {name} has no regional store group that is cut off");
+        let hint = format!("to empty a region that is in contact, run `hanse region drain {name}`");
+        return Err(Error::new(ErrorClass::Conflict, message).with_hint(hint));
+    };
+    let heading = format!(
+        "region {name} is cut off {}. If it still runs, a write-off lets projects exceed their quotas. It loses:",
+        partition::since(time, app.clock.wall())
+    );
+    let warning = with_losses(&heading, &losses(&management, name).await?);
+    match confirm.yes {
+        true => app.output.note(&warning),
+        false => confirm.ask(app, &warning, "region", name)?,
+    }
+    let path = format!("{}/writeoff", regions.path(name));
+    management.post(path, &serde_json::json!({})).await?;
+    app.output
+        .note("to recover the data of its tenant clusters, see \"Failures\" in docs/guides/store-groups.md");
+    app.output.line(&format!("{name} written off"))
+}
+
+async fn losses(management: &ManagementClient, region: &str) -> Result<Vec<String>> {
+    let mut losses =
+        vec!["the record of machines that it has created since; look for them at their providers".to_owned()];
+    for tenant in management.api::<VirtualClusterInstance>().list().await? {
+        if tenant.status.store.region == region && tenant.status.store.cut_off_since.is_some() {
+            let (project, name) = (objects::project(&tenant.metadata), tenant.name());
+            losses.push(format!(
+                "later changes to the host, sleep state and nodes of {project}/{name}"
+            ));
+        }
+    }
+    for project in management.api::<Project>().list().await? {
+        let parts = project.status.quotas.iter().flat_map(|quotas| &quotas.allowances);
+        for part in parts.filter(|part| part.region == region && part.cut_off_since.is_some()) {
+            let (amount, resource, scope) = (&part.amount, &part.resource, &part.scope);
+            losses.push(format!(
+                "its allowance of {amount} {resource} in {} ({scope})",
+                project.name()
+            ));
+        }
+    }
+    Ok(losses)
+}

@@ -1,0 +1,97 @@
+//! Tests of what commands show on both sides of a partition, against a fake server.
+
+use crate::support::{Server, User, status_body};
+use serde_json::json;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+const SINCE: &str = "2020-01-01T00:00:00Z";
+
+#[test]
+fn server_that_is_cut_off_shows_its_regional_tenants() {
+    let is_cut_off = Arc::new(AtomicBool::new(false));
+    let flag = is_cut_off.clone();
+    let server = Server::start(move |_, path, _| match path {
+        "/region" => {
+            let tenants = ["train", "other"].map(|name| json!({"project": "ml", "name": name, "ageSeconds": 7}));
+            (
+                200,
+                json!({"region": "eu", "cutOffSince": SINCE, "tenants": tenants}).to_string(),
+            )
+        }
+        _ if flag.load(Ordering::Relaxed) => (503, status_body(503, "ServiceUnavailable", "no quorum")),
+        _ => (200, "{}".to_owned()),
+    });
+    let user = User::new();
+    user.log_in(&server);
+    is_cut_off.store(true, Ordering::Relaxed);
+    for (line, code, rows) in [
+        ("status", 0, 2),
+        ("region list", 0, 2),
+        ("list", 0, 2),
+        ("get train", 0, 1),
+        ("doctor", 1, 0),
+        ("list -o json", 6, 0),
+    ] {
+        let run = user.run(&Vec::from_iter(line.split(' ')));
+        assert_eq!(
+            (run.code, run.out.matches(" 7s ").count()),
+            (code, rows),
+            "{line}: {run:?}"
+        );
+        assert!(
+            run.err.contains(&format!("eu is cut off since {SINCE}")),
+            "{line}: {run:?}"
+        );
+    }
+}
+
+#[test]
+fn sleep_does_not_trust_the_last_known_status() {
+    for (transition, code, expected) in [(None, 1, "may be awake"), (Some("Stopping"), 124, "for region eu")] {
+        let server = Server::start(move |_, _, _| {
+            let sleep = json!({"sleepingSince": SINCE, "transition": transition});
+            let status = json!({"sleep": sleep, "store": {"region": "eu", "cutOffSince": SINCE}});
+            let tenant = json!({"metadata": {"name": "train"}, "status": status});
+            (200, tenant.to_string())
+        });
+        let user = User::new();
+        user.log_in(&server);
+        let run = user.run(&["sleep", "ml/train", "--timeout", "1s"]);
+        assert!(run.code == code && run.err.contains(expected), "{run:?}");
+    }
+}
+
+#[test]
+fn majority_shows_the_last_contact_and_what_a_write_off_loses() {
+    let server = Server::start(|_, path, _| {
+        let cut_off = json!({"region": "eu", "cutOffSince": SINCE, "amount": "8", "resource": "pods"});
+        let object = |name: &str, status| json!({"metadata": {"name": name, "namespace": "p-ml"}, "status": status});
+        let reply = match path.split('?').next().unwrap().rsplit('/').next().unwrap() {
+            "eu" => object("eu", cut_off),
+            "regions" => json!({"items": [object("eu", cut_off)]}),
+            "train" => object("train", json!({"store": cut_off})),
+            "virtualclusterinstances" => json!({"items": [object("train", json!({"store": cut_off}))]}),
+            "projects" => json!({"items": [object("ml", json!({"quotas": {"allowances": [cut_off]}}))]}),
+            _ => json!({"items": []}),
+        };
+        (200, reply.to_string())
+    });
+    let user = User::new();
+    user.log_in(&server);
+    for (line, expected) in [
+        ("status", "CutOff"),
+        ("region list", "CutOff"),
+        ("list", "d old)"),
+        ("get train", "Cut off:"),
+        ("node list train", "eu is cut off"),
+        ("region write-off eu", "ml/train\n  - its allowance of 8 pods in ml"),
+    ] {
+        let run = user.run(&Vec::from_iter(line.split(' ')));
+        let text = run.out + &run.err;
+        assert!(text.contains(expected) && text.contains(SINCE), "{line}: {text}");
+    }
+    let is_written_off = || server.requests().iter().any(|line| line.ends_with("/eu/writeoff"));
+    assert!(!is_written_off());
+    assert!(user.run(&["region", "write-off", "eu", "--yes"]).code == 0 && is_written_off());
+}
