@@ -3,6 +3,7 @@
 use hanse_api::audit::{Head, Link};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::{Range, RangeInclusive};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -207,6 +208,67 @@ pub struct Probe {
     pub problem: Option<String>,
 }
 
+/// Work that must go on while a region is cut off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Work {
+    /// A job in the region gets machines, runs, and releases them.
+    RegionalJob,
+    /// The same in another region.
+    RivalJob,
+    /// A tenant cluster in the region has fallen asleep, and a write wakes it.
+    Wake,
+}
+
+/// What both a region and the management API show about the regional tenant clusters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StatusView {
+    /// The region is cut off.
+    CutOff,
+    /// It is connected, and the phases agree.
+    Current,
+}
+
+/// An item of the cost report.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Bill {
+    /// What was used.
+    pub item: String,
+    /// The billed time.
+    pub seconds: u64,
+    /// The time that the workload observed, with its uncertainty.
+    pub expected: RangeInclusive<u64>,
+}
+
+/// What the `autonomy` workload observed. Each list is in the order of time.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct AutonomyHistory {
+    /// The target and the region of the requests that no partition may affect.
+    pub endpoint: (String, String),
+    /// The start of each such request that was not served, and the reason.
+    pub failures: Vec<(Duration, String)>,
+    /// The number of machines that the quota allows.
+    pub gpu_quota: usize,
+    /// The provider's changes on both sides.
+    pub machines: Vec<(Duration, MachineChange)>,
+    /// The completed work.
+    pub work: Vec<(Work, Range<Duration>)>,
+    /// The moments at which both sides showed the same.
+    pub views: Vec<(Duration, StatusView)>,
+    /// The names of the objects whose creation must be in the audit log.
+    pub audited: Vec<(Duration, String)>,
+    /// The usage after healing.
+    pub bills: Vec<Bill>,
+    /// Violations that the workload itself has found.
+    pub problems: Vec<String>,
+}
+
+impl AutonomyHistory {
+    /// Returns true if no partition may affect the request.
+    pub fn covers(&self, sample: &Sample) -> bool {
+        sample.target == self.endpoint.0 && sample.region == self.endpoint.1
+    }
+}
+
 /// Everything that the workloads observed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct History {
@@ -230,6 +292,8 @@ pub struct History {
     pub store_writes: Vec<StoreWrite>,
     /// The changes of machines, from the servers' journal, in any order.
     pub machine_changes: Vec<MachineChange>,
+    /// The observations of the `autonomy` workload.
+    pub autonomy: AutonomyHistory,
 }
 
 impl History {

@@ -10,6 +10,7 @@ use hanse_chaos_tests::report::Report;
 use hanse_chaos_tests::runner::{self, RunOptions};
 use hanse_chaos_tests::scenario::{Arguments, Scenario};
 use hanse_chaos_tests::schedule::Schedule;
+use hanse_chaos_tests::workloads::Selection;
 use hanse_runtime::rng::{Rng as _, SystemRng};
 
 /// Exit code of a run in which a checker found a violation.
@@ -63,6 +64,10 @@ fn run(mut arguments: Arguments) -> Result<Report> {
         seed,
         rtt: arguments.rtt.unwrap_or_default(),
         failover_seconds: arguments.failover_seconds,
+        selection: match arguments.scenario {
+            Scenario::Autonomy => Selection::regional(),
+            _ => Selection::all(),
+        },
         keep_logs: arguments.keep_logs,
         command: Some(command.clone()),
         ..RunOptions::new(name, schedule, &out)

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 
-/// Duration of the `random` scenario without `--duration`.
+/// Shortest `--duration` of `autonomy`. Each side needs time for a whole job.
+const MIN_PARTITION: Duration = Duration::from_secs(90);
+/// Default of `--duration`.
 const DEFAULT_DURATION: Duration = Duration::from_secs(600);
 /// Longest `--duration`. The whole history of a run is kept in memory.
 const MAX_DURATION: Duration = Duration::from_secs(2 * 3600);
@@ -45,6 +47,8 @@ pub enum Scenario {
     Moves,
     /// Move the tenant between store groups, and kill either leader or the coordinator at each step
     Migration,
+    /// Cut off a region with a regional store group for --duration, while both sides compete for one GPU quota
+    Autonomy,
 }
 
 impl Scenario {
@@ -77,10 +81,10 @@ pub struct Arguments {
     /// Seed of the fault schedule and the workloads [default: a new one]
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
-    /// Number of times to repeat a scenario other than `random` [default: 1]
+    /// Number of times to repeat a scenario other than `random` and `autonomy` [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MAX_ROUNDS))]
     pub rounds: Option<u32>,
-    /// Length of the `random` scenario, such as 90s, 10m or 1h [default: 10m]
+    /// Length of `random`, or of the first partition of `autonomy`, such as 90s, 10m or 1h [default: 10m]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub duration: Option<Duration>,
     /// Round-trip time between regions, such as 100ms. Faults add to it [default: 0ms]
@@ -105,15 +109,21 @@ impl Arguments {
     /// Returns the reason and the remedy if one does not.
     pub fn validate(&self) -> Result<(), String> {
         match (self.scenario, self.rounds, self.duration) {
-            (Scenario::Random, Some(_), _) => {
-                Err("--rounds does not apply to `random`; use --duration, or name another scenario".to_owned())
+            (Scenario::Random | Scenario::Autonomy, Some(_), _) => {
+                let name = self.scenario.name();
+                Err(format!(
+                    "--rounds does not apply to `{name}`; use --duration, or name another scenario"
+                ))
             }
-            (Scenario::Random, None, _) | (_, _, None) => Ok(()),
+            (Scenario::Autonomy, ..) if self.duration() < MIN_PARTITION => {
+                Err(format!("`autonomy` needs a --duration of at least {MIN_PARTITION:?}"))
+            }
+            (Scenario::Random | Scenario::Autonomy, None, _) | (_, _, None) => Ok(()),
             (other, _, Some(_)) => Err(format!("--duration does not apply to `{}`; use --rounds", other.name())),
         }
     }
 
-    /// Returns the length of the `random` scenario.
+    /// Returns `--duration`, or its default.
     pub fn duration(&self) -> Duration {
         self.duration.unwrap_or(DEFAULT_DURATION)
     }
@@ -173,6 +183,8 @@ mod tests {
             ("region-loss --rounds 30 --out x", Some("region-loss --rounds=30")),
             ("--rtt 100ms", Some("random --rtt=100ms")),
             ("--failover-seconds 5", Some("random --failover-seconds=5")),
+            ("autonomy --duration 90s", Some("autonomy --duration=90s")),
+            ("autonomy --duration 1m", None),
             ("--rtt 100", None),
             ("region-los", None),
             ("--rounds 2", None),

@@ -31,6 +31,16 @@ pub struct CheckResult {
     pub violations: Vec<String>,
 }
 
+impl CheckResult {
+    pub(crate) fn new(name: &str, checked: usize, violations: Vec<String>) -> Self {
+        Self {
+            name: name.to_owned(),
+            checked,
+            violations,
+        }
+    }
+}
+
 /// The number of things that a checker examined, and the violations among them.
 #[derive(Debug, Default)]
 struct Findings {
@@ -62,11 +72,7 @@ pub fn check_all(history: &History) -> Vec<CheckResult> {
             let omitted = violations.split_off(MAX_VIOLATIONS).len();
             violations.push(format!("and {omitted} more"));
         }
-        CheckResult {
-            name: name.to_owned(),
-            checked,
-            violations,
-        }
+        CheckResult::new(name, checked, violations)
     };
     CHECKERS.into_iter().map(run).collect()
 }

@@ -119,7 +119,7 @@ impl Access {
         self.gateway_client(region, &format!("/kubernetes/project/{project}/virtualcluster/{name}"))
     }
 
-    fn gateway_client(&self, region: &str, prefix: &str) -> Result<kube::Client> {
+    pub(crate) fn gateway_client(&self, region: &str, prefix: &str) -> Result<kube::Client> {
         let address = SocketAddr::from((self.ip(region)?, network::GATEWAY_PORT));
         let mut config = kube::Config::new(format!("https://{address}{prefix}").parse()?);
         config.root_cert = Some(self.ca.clone());

@@ -98,6 +98,15 @@ fn as_seconds<S: Serializer>(time: &Duration, serializer: S) -> Result<S::Ok, S:
     serializer.serialize_f64(time.as_secs_f64())
 }
 
+/// A time that a scenario measures. It does not affect the verdict.
+#[derive(Clone, Debug, Serialize)]
+pub struct Measurement {
+    /// What was measured.
+    pub name: String,
+    /// Each sample.
+    pub seconds: Vec<f64>,
+}
+
 /// What the runner observed, apart from the history.
 #[derive(Clone, Debug, Default)]
 pub struct Observations {
@@ -105,6 +114,8 @@ pub struct Observations {
     pub events: Vec<Event>,
     /// Results of the checkers.
     pub checks: Vec<CheckResult>,
+    /// Times that only this scenario measures.
+    pub measurements: Vec<Measurement>,
     /// Number of failovers of any tenant cluster.
     pub failovers: usize,
     /// Time at which the clients were running. The time before it was spent on creating the tenant clusters.
@@ -138,6 +149,8 @@ pub struct Report {
     pub failovers: usize,
     /// Results of the checkers.
     pub checks: Vec<CheckResult>,
+    /// Times that only this scenario measures.
+    pub measurements: Vec<Measurement>,
     /// Recovery times by kind of fault.
     pub recovery: Vec<RecoverySummary>,
     /// Faults, moves and drains, in the order of their start.
@@ -152,6 +165,7 @@ impl Report {
         let Observations {
             mut events,
             checks,
+            measurements,
             failovers,
             start,
             end,
@@ -180,6 +194,7 @@ impl Report {
             region_losses: events.iter().filter(|event| event.kind == "kill-region").count(),
             failovers,
             checks,
+            measurements,
             recovery: recovery::summarize(&events),
             events,
             timeline,
@@ -206,9 +221,13 @@ impl Report {
             .timeline
             .iter()
             .map(|series| format!("{} {:.1} s", series.writes.workload(), series.longest_gap_seconds));
+        let measured = self
+            .measurements
+            .iter()
+            .map(|one| format!("\n{}: {:.2?} s.", one.name, one.seconds));
         format!(
             "Seed {}, {:.0} s. Requests: {}. Faults: {}. Region losses: {}. Failovers: {}.\n\
-             Longest time without an acknowledged write: {}.",
+             Longest time without an acknowledged write: {}.{}",
             self.seed,
             self.duration_seconds,
             self.requests,
@@ -216,6 +235,7 @@ impl Report {
             self.region_losses,
             self.failovers,
             Vec::from_iter(gaps).join(", "),
+            String::from_iter(measured),
         )
     }
 }
@@ -291,6 +311,7 @@ mod tests {
                 checked: 2,
                 violations: violations.iter().map(ToString::to_string).collect(),
             }],
+            measurements: Vec::new(),
             failovers: 1,
             start: Duration::from_secs(5),
             end: Duration::from_secs(600),

@@ -41,7 +41,7 @@ impl<'a> Execution<'a> {
             host: String::new(),
             events: Vec::new(),
             failovers: BTreeSet::new(),
-            liveness: check("liveness", 0, Vec::new()),
+            liveness: CheckResult::new("liveness", 0, Vec::new()),
         }
     }
 
@@ -69,10 +69,10 @@ impl<'a> Execution<'a> {
         }
         tokio::time::sleep(BASELINE).await;
         let failovers = self.failovers.len();
-        let exits = check("unexpected-exits", self.events.len(), self.lab.unexpected_exits());
+        let exits = CheckResult::new("unexpected-exits", self.events.len(), self.lab.unexpected_exits());
         let mut checks = vec![self.liveness, exits];
         if schedule.forbids_failover {
-            checks.push(check(
+            checks.push(CheckResult::new(
                 "false-failovers",
                 schedule.rounds.len(),
                 Vec::from_iter(self.failovers),
@@ -81,6 +81,7 @@ impl<'a> Execution<'a> {
         Ok(Observations {
             events: self.events,
             checks,
+            measurements: Vec::new(),
             failovers,
             start,
             end: self.recorder.now(),
@@ -219,13 +220,5 @@ impl<'a> Execution<'a> {
 
     fn log(&self, line: &str) {
         super::progress(&format!("{:>6.1} s  {line}", self.recorder.now().as_secs_f64()));
-    }
-}
-
-fn check(name: &str, checked: usize, violations: Vec<String>) -> CheckResult {
-    CheckResult {
-        name: name.to_owned(),
-        checked,
-        violations,
     }
 }

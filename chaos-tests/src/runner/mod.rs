@@ -1,5 +1,6 @@
 //! Runs a schedule in a lab under load, checks the history, and writes the reports.
 
+mod autonomy;
 mod execution;
 mod migration;
 mod tenants;
@@ -159,8 +160,13 @@ async fn observe(options: &RunOptions, lab: &mut Lab) -> Result<(History, Observ
     progress("creating the tenant clusters and starting the clients");
     let recorder = Recorder::new();
     let workloads = Workloads::start(lab.access(), recorder.clone(), &options.selection, options.seed);
-    let workloads = workloads.await.context("start the workloads")?;
-    let observations = Execution::new(lab, &workloads, recorder).run(&options.schedule).await?;
+    let mut workloads = workloads.await.context("start the workloads")?;
+    let mut observations = Execution::new(lab, &workloads, recorder).run(&options.schedule).await?;
+    workloads.stop_clients().await?;
+    if let Some(clients) = &workloads.autonomy {
+        observations.measurements = autonomy::measure_distance(lab, clients).await?;
+        clients.expect(Box::pin(clients.finish()).await);
+    }
     progress("waiting for convergence");
     let history = workloads.finish().await.context("read the final state")?;
     Ok((history, observations))
@@ -180,6 +186,11 @@ fn check_and_report(
     // The history comes first, so that it survives a checker that does not finish.
     write(history_json, serde_json::to_string(history)?)?;
     let mut checks = checkers::check_all(history);
+    if options.selection.autonomy {
+        checks.extend(autonomy::check(history, &observations.events));
+        let catch_up = autonomy::measure_catch_up(&history.autonomy, &observations.events);
+        observations.measurements.push(catch_up);
+    }
     checks.append(&mut observations.checks);
     observations.checks = checks;
     let mut report = Report::new(&options.name, options.seed, observations, &history.samples());

@@ -38,9 +38,9 @@ impl Schedule {
         }
     }
 
-    /// Returns the schedule of `scenario`. `random` uses `seed` and `duration`, and the others use `repetitions`.
+    /// Returns the schedule of `scenario`. Only `random` uses `seed`, and only it and `autonomy` use `duration`.
     pub fn of(scenario: Scenario, seed: u64, repetitions: u32, duration: Duration) -> Self {
-        let rounds = match named::rounds(scenario) {
+        let rounds = match named::rounds(scenario, duration) {
             Some(rounds) => (0..repetitions).flat_map(|_| rounds.clone()).collect(),
             None => random::rounds(seed, duration),
         };

@@ -1,11 +1,13 @@
 //! The fixed schedules of the named scenarios.
 
+use std::time::Duration;
+
 use super::{Action, HOST, MIGRATION_STEPS, Round, SECOND, Step, THIRD, Victim};
 use crate::lab::Fault;
 use crate::scenario::Scenario;
 
 /// Returns the rounds of one repetition of `scenario`, or `None` if they depend on the seed.
-pub(super) fn rounds(scenario: Scenario) -> Option<Vec<Round>> {
+pub(super) fn rounds(scenario: Scenario, duration: Duration) -> Option<Vec<Round>> {
     let rounds = match scenario {
         Scenario::Random => return None,
         Scenario::RegionLoss => vec![vec![Step::until_failover(Fault::SilenceRegion { region: HOST.into() })]],
@@ -19,6 +21,7 @@ pub(super) fn rounds(scenario: Scenario) -> Option<Vec<Round>> {
         Scenario::Disks => disks(),
         Scenario::Membership => membership(),
         Scenario::Migration => migrations(),
+        Scenario::Autonomy => autonomy(duration),
         Scenario::Moves => vec![
             vec![Step::new(1, 3, Action::Move(SECOND.into()))],
             vec![Step::new(1, 5, Action::Drain(HOST.into()))],
@@ -66,33 +69,47 @@ fn pauses() -> Vec<Vec<Step>> {
 }
 
 fn partitions() -> Vec<Vec<Step>> {
-    let one_way = |from: &str, to: &str| {
-        Step::fault(
-            1,
-            15,
-            Fault::OneWayPartition {
-                from: from.into(),
-                to: to.into(),
-            },
-        )
-    };
     let partial = Fault::PartialPartition {
         a: HOST.into(),
         b: SECOND.into(),
+    };
+    let rounds = vec![
+        vec![Step::until_failover(Fault::Partition { region: HOST.into() })],
+        // This outlasts the 30 s for which a region without a quorum serves stale reads.
+        vec![Step::fault(1, 35, Fault::Partition { region: SECOND.into() })],
+        vec![Step::fault(1, 15, partial)],
+    ];
+    [rounds, one_way_and_flapping()].concat()
+}
+
+fn one_way_and_flapping() -> Vec<Vec<Step>> {
+    let one_way = |from: &str, to: &str| {
+        let (from, to) = (from.into(), to.into());
+        Step::fault(1, 15, Fault::OneWayPartition { from, to })
     };
     let flapping = Fault::FlappingPartition {
         region: HOST.into(),
         period_ms: 3000,
     };
     vec![
-        vec![Step::until_failover(Fault::Partition { region: HOST.into() })],
-        // This outlasts the 30 s for which a region without a quorum serves stale reads.
-        vec![Step::fault(1, 35, Fault::Partition { region: SECOND.into() })],
-        vec![Step::fault(1, 15, partial)],
         vec![one_way(HOST, SECOND), one_way(HOST, THIRD)],
         vec![one_way(SECOND, HOST), one_way(THIRD, HOST)],
         vec![Step::fault(1, 24, flapping)],
     ]
+}
+
+/// Each full partition is followed by a pause, in which the status catches up and allowances move.
+fn autonomy(duration: Duration) -> Vec<Vec<Step>> {
+    let cut = |region: &str, hold| Step::fault(1, hold, Fault::Partition { region: region.into() });
+    let restart = Step::fault(10, 2, Fault::KillServer { region: HOST.into() });
+    let partitions = [
+        vec![cut(HOST, duration.as_secs())],
+        vec![cut(HOST, 50), restart],
+        // No region has a quorum.
+        vec![cut(HOST, 35), cut(SECOND, 35)],
+    ];
+    let rounds = partitions.into_iter().flat_map(|round| [round, vec![Step::pause(12)]]);
+    rounds.chain(one_way_and_flapping()).collect()
 }
 
 fn lossy_network() -> Vec<Vec<Step>> {

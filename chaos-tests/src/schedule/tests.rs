@@ -13,7 +13,7 @@ const DEGRADATIONS: [&str; 4] = ["delay", "packet-loss", "clock-skew", "slow-dis
 
 fn named_rounds() -> Vec<Round> {
     let scenarios = Scenario::value_variants().iter().copied();
-    scenarios.filter_map(named::rounds).flatten().collect()
+    scenarios.filter_map(|one| named::rounds(one, HOUR)).flatten().collect()
 }
 
 fn kinds(rounds: &[Round]) -> BTreeSet<&'static str> {

@@ -138,9 +138,10 @@ impl Endpoint {
     /// Sends a request and records it.
     pub(super) async fn record(&self, workload: &str, action: Action, call: Call) -> Outcome {
         let start = self.recorder.now();
-        let outcome = match self.send(&call).await {
+        let result = self.send(&call).await;
+        let outcome = match &result {
             Ok(response) => response.outcome(&call),
-            Err(error) if was_never_sent(&error) => Outcome::Failed,
+            Err(error) if was_never_sent(error) => Outcome::Failed,
             Err(_) => Outcome::Indeterminate,
         };
         let sample = Sample {
@@ -152,6 +153,13 @@ impl Endpoint {
             ok: !matches!(outcome, Outcome::Failed | Outcome::Indeterminate),
         };
         self.recorder.with(|history| {
+            if !sample.ok && history.autonomy.covers(&sample) {
+                let reason = match result {
+                    Ok(response) => format!("{}: {}", response.status, response.body["message"]),
+                    Err(error) => format!("{error:#}"),
+                };
+                history.autonomy.failures.push((start, reason));
+            }
             history.requests.push(Request {
                 sample,
                 action,

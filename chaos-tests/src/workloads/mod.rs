@@ -2,6 +2,7 @@
 //!
 //! The rates are low, because a whole installation of debug binaries shares the machine with them.
 
+mod autonomy;
 mod context;
 mod endpoint;
 mod final_state;
@@ -10,6 +11,9 @@ mod quota;
 mod sleep;
 mod watches;
 mod writes;
+
+pub(crate) use autonomy::Autonomy;
+pub use autonomy::quantity;
 
 use crate::history::{History, MANAGEMENT, MAX_REQUESTS, Recorder, TENANT};
 use crate::lab::Access;
@@ -32,7 +36,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of concurrent clients of each register.
 const REGISTER_CLIENTS: usize = 2;
 
-/// The workloads to run. The default is all of them.
+/// The workloads to run. The default is [`Self::all`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Selection {
     /// Writes, reads and watches of the management API.
@@ -45,10 +49,12 @@ pub struct Selection {
     pub sleep: bool,
     /// Scaling of a node pool of the main tenant cluster, which then exists even without `tenant`.
     pub nodes: bool,
+    /// Regional tenant clusters that compete with another for GPUs. It needs `tenant`, and replaces the previous two.
+    pub autonomy: bool,
 }
 
 impl Selection {
-    /// Selects every workload.
+    /// Selects every workload for multi-region tenant clusters.
     pub const fn all() -> Self {
         Self {
             management: true,
@@ -56,6 +62,7 @@ impl Selection {
             quota: true,
             sleep: true,
             nodes: true,
+            autonomy: false,
         }
     }
 
@@ -67,6 +74,16 @@ impl Selection {
             quota: false,
             sleep: false,
             nodes: false,
+            autonomy: false,
+        }
+    }
+
+    /// Selects every workload for regional tenant clusters.
+    pub const fn regional() -> Self {
+        Self {
+            quota: true,
+            autonomy: true,
+            ..Self::basic()
         }
     }
 }
@@ -82,6 +99,7 @@ pub struct Workloads {
     access: Access,
     context: Arc<Context>,
     has_node_pool: bool,
+    pub(crate) autonomy: Option<Autonomy>,
     /// Tasks that end after their current request when they are told to stop, so that every request is recorded.
     clients: JoinSet<()>,
     /// Tasks that run until the installation has converged.
@@ -114,22 +132,29 @@ impl Workloads {
         let context = Context {
             management: endpoints(&access, &recorder, MANAGEMENT, true)?,
             tenant: endpoints(&access, &recorder, MAIN_TENANT, selection.tenant || selection.nodes)?,
-            sleeper: endpoints(&access, &recorder, SLEEPER, selection.sleep)?,
+            sleeper: endpoints(&access, &recorder, SLEEPER, selection.sleep || selection.autonomy)?,
             recorder,
             rng: SeededRng::new(seed),
             last_number: AtomicU64::new(0),
             stop: tokio::sync::watch::Sender::new(false),
         };
         ensure!(!context.management.is_empty(), "the lab has no regions");
+        let context = Arc::new(context);
         let mut workloads = Self {
+            autonomy: selection
+                .autonomy
+                .then(|| Autonomy::new(&access, &context))
+                .transpose()?,
             access,
-            context: Arc::new(context),
+            context: Arc::clone(&context),
             has_node_pool: selection.nodes,
             clients: JoinSet::new(),
             watchers: JoinSet::new(),
         };
         workloads.prepare(selection).await.context("prepare the workloads")?;
-        let context = Arc::clone(&workloads.context);
+        if let Some(autonomy) = &workloads.autonomy {
+            autonomy.start(&mut workloads.clients);
+        }
         if selection.management {
             workloads.start_writes(&context.management, MANAGEMENT);
         }
@@ -148,16 +173,16 @@ impl Workloads {
         Ok(workloads)
     }
 
-    async fn prepare(&self, selection: &Selection) -> Result<()> {
+    async fn prepare(&mut self, selection: &Selection) -> Result<()> {
         let context = &*self.context;
         eventually("the management API", || probe_all(&context.management)).await?;
         if selection.quota {
             quota::prepare(&self.access).await?;
         }
-        if selection.nodes {
-            nodes::create_provider(context.pick(&context.management)).await?;
-            let values = self.access.home().join("node-pool.yaml").display().to_string();
-            std::fs::write(&values, nodes::VALUES).with_context(|| format!("write {values}"))?;
+        if let Some(autonomy) = &self.autonomy {
+            Box::pin(autonomy.prepare(&mut self.watchers)).await?;
+        } else if selection.nodes {
+            let values = nodes::prepare(&self.access, context.pick(&context.management)).await?;
             self.create_tenant(MAIN_TENANT, "--values", &values).await?;
             nodes::scale_up(context.pick(&context.tenant), TIMEOUT).await?;
         } else if selection.tenant {
@@ -234,6 +259,14 @@ impl Workloads {
         eventually_within("writes through every region", timeout, || probe_all(&endpoints)).await
     }
 
+    pub(crate) async fn stop_clients(&mut self) -> Result<()> {
+        self.context.stop.send_replace(true);
+        while let Some(ended) = self.clients.join_next().await {
+            ended.context("a workload failed")?;
+        }
+        Ok(())
+    }
+
     /// Stops the clients, waits for convergence, and reads the final state. Call it after every fault is healed. If the
     /// installation does not converge within 90 seconds, the history says why.
     ///
@@ -241,10 +274,7 @@ impl Workloads {
     ///
     /// Returns an error if a client panicked, the history reached its limit, or the servers' journal is unreadable.
     pub async fn finish(mut self) -> Result<History> {
-        self.context.stop.send_replace(true);
-        while let Some(ended) = self.clients.join_next().await {
-            ended.context("a workload failed")?;
-        }
+        self.stop_clients().await?;
         ensure!(
             !self.context.is_full(),
             "the history has {MAX_REQUESTS} requests; make the run shorter"

@@ -3,7 +3,8 @@
 use super::context::{Context, PROJECT};
 use super::endpoint::{Call, Endpoint, collection, items, revision};
 use crate::history::{Action, Claims, Outcome};
-use anyhow::{Result, ensure};
+use crate::lab::Access;
+use anyhow::{Context as _, Result, ensure};
 use hanse_api::kinds::{NODE_CLAIMS, NODE_PROVIDERS};
 use hanse_testkit::eventually_within;
 use http::Method;
@@ -14,7 +15,7 @@ use std::time::Duration;
 /// The name of the node provider.
 pub(super) const PROVIDER: &str = "chaos";
 /// Values of the tenant cluster. The pool allows more nodes than the pod needs.
-pub(super) const VALUES: &str = "
+const VALUES: &str = "
 privateNodes:
   enabled: true
   autoNodes:
@@ -22,13 +23,13 @@ privateNodes:
       dynamic:
         - {name: gpu, limits: {nodes: 3}, disruption: {consolidateAfter: 5s}}
 ";
-const PODS: &str = "/api/v1/namespaces/default/pods";
+pub(super) const PODS: &str = "/api/v1/namespaces/default/pods";
 const POD: &str = "/api/v1/namespaces/default/pods/job";
 /// Interval at which the pod and the claims are read.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Creates the provider. Provisioning takes long enough for a fault to interrupt it.
-pub(super) async fn create_provider(management: &Endpoint) -> Result<()> {
+/// Creates the provider, and returns a file with [`VALUES`]. Provisioning takes long enough for a fault to hit it.
+pub(super) async fn prepare(access: &Access, management: &Endpoint) -> Result<String> {
     let node_type = json!({
         "name": "l4", "properties": { "hanse.dev/gpu-model": "l4" },
         "resources": { "cpu": "8", "memory": "32Gi", "nvidia.com/gpu": "1" },
@@ -38,13 +39,16 @@ pub(super) async fn create_provider(management: &Endpoint) -> Result<()> {
         "spec": { "simulated": { "provisioningSeconds": 3, "gpuStartupSeconds": 0, "nodeTypes": [node_type] } },
     });
     let call = Call::with_body(Method::POST, collection(&NODE_PROVIDERS, PROJECT), provider);
-    management.fetch(call).await.map(drop)
+    management.fetch(call).await?;
+    let values = access.home().join("node-pool.yaml").display().to_string();
+    std::fs::write(&values, VALUES).with_context(|| format!("write {values}"))?;
+    Ok(values)
 }
 
-fn create_pod() -> Call {
+pub(super) fn create_pod(name: &str) -> Call {
     let container = json!({ "name": "main", "image": "nginx", "resources": { "limits": { "nvidia.com/gpu": "1" } } });
     let spec = json!({ "nodeSelector": { "hanse.dev/gpu-model": "l4" }, "containers": [container] });
-    let pod = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "job" }, "spec": spec });
+    let pod = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": name }, "spec": spec });
     Call::with_body(Method::POST, PODS, pod)
 }
 
@@ -54,7 +58,7 @@ pub(super) async fn reconcile_pod(tenant: &Endpoint, is_wanted: bool) -> Result<
     let call = match (items(&pods).first(), is_wanted) {
         (Some(pod), true) => return Ok(pod["status"]["phase"] == "Running"),
         (None, false) => return Ok(true),
-        (None, true) => create_pod(),
+        (None, true) => create_pod("job"),
         (Some(_), false) => Call::delete(format!("{POD}?gracePeriodSeconds=0")),
     };
     let outcome = tenant.record("nodes", Action::Other, call).await;

@@ -23,6 +23,7 @@ const NOTHING: Selection = Selection {
     quota: false,
     sleep: false,
     nodes: false,
+    autonomy: false,
 };
 const MANAGEMENT: Selection = Selection {
     management: true,

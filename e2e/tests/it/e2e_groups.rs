@@ -22,7 +22,7 @@ const GLOBAL: Marker = ["B3nQy7EkU0ra", "t9GiM5oCx2Sh", "W8lAe4DpZ6vF"];
 const ACKS: usize = 20;
 
 /// Runs `hanse`, and prints the command and its output.
-fn step(site: &Installation, line: &str) -> Result<String> {
+pub fn step(site: &Installation, line: &str) -> Result<String> {
     println!("$ hanse {line}");
     site.hanse(line).inspect(|output| println!("{output}"))
 }
@@ -31,7 +31,7 @@ fn refused(site: &Installation, line: &str, reason: &str) -> Result<()> {
     ensure_fails(step(site, line), reason).map(|message| println!("{message}"))
 }
 
-fn wait_for_group(site: &Installation, what: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
+pub fn wait_for_group(site: &Installation, what: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
     println!("waiting for eu-local to have {what}");
     eventually(what, || {
         let group = site.json("store-group get eu-local")?;
@@ -40,7 +40,7 @@ fn wait_for_group(site: &Installation, what: &str, holds: impl Fn(&Value) -> boo
     })
 }
 
-fn create_bank(site: &Installation) -> Result<()> {
+pub fn create_bank(site: &Installation) -> Result<()> {
     step(site, "create bank --region eu --store regional --simulated-nodes 0")?;
     step(site, "connect bank")?;
     ensure!(site.store_group("bank")?.0 == "eu-local");
@@ -62,7 +62,7 @@ fn search(site: &Installation, marker: Marker, path: &str) -> Result<String> {
     ))
 }
 
-fn join_eu(site: &Installation, name: &'static str, subnet: u8) -> Result<JoiningServer> {
+pub fn join_eu(site: &Installation, name: &'static str, subnet: u8) -> Result<JoiningServer> {
     let mut server = JoiningServer::new(site, name, subnet, name);
     println!("joining {name}, whose log is in {}", server.dir.display());
     let token = server.token(site, "eu")?;

@@ -9,6 +9,7 @@
 
 pub(crate) mod access;
 mod deploy;
+mod e2e_autonomy;
 mod e2e_autoscaling;
 mod e2e_certificates;
 mod e2e_clients;

@@ -62,6 +62,8 @@ enum Suite {
     Servers,
     /// Regional store groups, moves between groups, and the promotion of a learner
     Groups,
+    /// Regional tenant clusters keep working while their region is cut off
+    Autonomy,
     /// Certificate renewal and key rotation
     Certificates,
     /// Node pools under quotas, and through the loss of their coordinator

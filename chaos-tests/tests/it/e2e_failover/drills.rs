@@ -46,7 +46,7 @@ fn check_drain(installation: &Installation, context: &str) -> Result<()> {
         "{plan}"
     );
     ensure!(
-        !installation.hanse("region list")?.contains("Drained"),
+        !installation.hanse("region list")?.contains("Drain"),
         "the dry run drained the region"
     );
 

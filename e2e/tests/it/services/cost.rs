@@ -1,15 +1,11 @@
 //! Prices, cost reports and who may see them, with a real server.
 
 use anyhow::{Result, ensure};
-use hanse_api::services::cost::{CostReport, MeteredResource, Usage};
+use hanse_api::services::cost::{CostReport, MeteredResource};
+pub(crate) use hanse_chaos_tests::workloads::quantity;
 use hanse_e2e::{Installation, MANAGEMENT, ensure_fails};
 use hanse_testkit::blocking::eventually;
 use serde_json::json;
-
-pub(crate) fn quantity(usage: &Usage, resource: MeteredResource) -> u64 {
-    let items = usage.items.iter().filter(|item| item.resource == resource);
-    items.map(|item| item.quantity).sum()
-}
 
 /// Returns the first report that meets `condition`.
 pub(crate) fn wait_for_report(
