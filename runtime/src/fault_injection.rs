@@ -48,6 +48,8 @@ pub enum Bug {
     NoSeal,
     /// Concurrent requests can exceed a quota.
     QuotaRace,
+    /// An allowance is used elsewhere as soon as it is recalled, before the region has returned it.
+    EarlyReclaim,
     /// A machine outlives the object that claimed it.
     LeakedMachine,
     /// An audit event does not link to its predecessor.
@@ -66,6 +68,7 @@ impl Bug {
             Self::NoFence => "NoFence",
             Self::NoSeal => "NoSeal",
             Self::QuotaRace => "QuotaRace",
+            Self::EarlyReclaim => "EarlyReclaim",
             Self::LeakedMachine => "LeakedMachine",
             Self::BrokenAuditChain => "BrokenAuditChain",
             Self::NoConvergence => "NoConvergence",
