@@ -47,6 +47,8 @@ const MAX_ORPHANS: usize = 100;
 const PAGE_SIZE: i64 = 100;
 /// Number of heartbeats of a region of which the last is sure to cover the changes before the first was read.
 const HEARTBEATS: usize = 3;
+/// Annotation of a heartbeat that a region sent although it could not copy all of its claims.
+pub const INCOMPLETE_HEARTBEAT: &str = "hanse.dev/incomplete";
 /// The key for logs and credentials. It is not the name of a provider.
 const LEFTOVERS: &str = "(leftovers)";
 /// Annotation of a provider whose orphans are not released. The sweep removes it once there are none.
@@ -241,12 +243,14 @@ pub(crate) async fn wait_for_regions(ctx: &StepCtx) -> Result<bool, StepError> {
     let deadline = ctx.clock.mono() + CUT_OFF_AFTER;
     while !seen.is_empty() {
         if ctx.clock.mono() >= deadline {
-            tracing::info!(groups = ?seen.keys(), "nothing is swept while a region is cut off");
+            tracing::info!(groups = ?seen.keys(), "nothing is swept while a region is cut off or behind");
             return Ok(false);
         }
         ctx.clock.sleep(HEARTBEAT_INTERVAL / 3).await;
         for heartbeat in ctx.objects.api::<RegistryHeartbeat>().list().await? {
-            if let Some(times) = seen.get_mut(&heartbeat.key.name) {
+            if let Some(times) = seen.get_mut(&heartbeat.key.name)
+                && !heartbeat.metadata.annotations.contains_key(INCOMPLETE_HEARTBEAT)
+            {
                 times.insert(heartbeat.spec.synced_at);
             }
         }

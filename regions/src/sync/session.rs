@@ -44,6 +44,8 @@ struct Backlog {
     round: u64,
     waiting: BTreeMap<Unit, u64>,
     running: BTreeMap<Unit, u64>,
+    /// The units whose last run failed. A heartbeat may not have waited for them.
+    failing: BTreeSet<Unit>,
 }
 
 impl Backlog {
@@ -145,7 +147,11 @@ async fn announce(link: &Link<'_>, backlog: &watch::Sender<Backlog>) -> Result<(
                 .await
                 .map(drop);
         }
-        let heartbeat = RegistryHeartbeat::new(&REGISTRY_HEARTBEATS, "", record.name(), spec);
+        let mut heartbeat = RegistryHeartbeat::new(&REGISTRY_HEARTBEATS, "", record.name(), spec);
+        if !backlog.borrow().failing.is_empty() {
+            let annotations = &mut heartbeat.metadata.annotations;
+            annotations.insert(hanse_nodes::INCOMPLETE_HEARTBEAT.to_owned(), "true".to_owned());
+        }
         link.write(
             MANAGEMENT,
             vec![heartbeats.replacement(record.name(), &heartbeat).await?],
@@ -241,9 +247,12 @@ async fn follow(link: &Link<'_>, backlog: &watch::Sender<Backlog>, errors: &IntC
         tokio::select! {
             item = region.next() => woken = observe(link, &mut view, REGION, item)?,
             Some((unit, known, result)) = runs.next() => {
+                let has_failed = result.is_err();
                 let is_attempted = finish(&mut queues[lane(&unit)], &unit, result, clock.mono(), errors)?;
                 backlog.send_modify(|backlog| {
                     backlog.waiting.extend(backlog.running.remove_entry(&unit).filter(|_| !is_attempted));
+                    backlog.failing.remove(&unit);
+                    backlog.failing.extend(has_failed.then(|| unit.clone()));
                 });
                 settled.extend((!known.is_empty()).then_some((unit, known)));
             }

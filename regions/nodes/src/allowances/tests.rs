@@ -124,6 +124,20 @@ async fn cut_off_region_uses_what_it_was_granted_in_advance() {
 }
 
 #[tokio::test]
+async fn region_is_granted_nothing_while_it_is_silent() {
+    for [eu, _, model, _] in LIMITS {
+        let [mut management, mut region] = registries(eu, model).await;
+        region.scale(eu, model, 1).await;
+        for (time, expected) in [(Timestamp::from_millis(-5000), (0, WAITING)), (NOW, (1, ""))] {
+            let heartbeat = json!({ "spec": { "syncedAt": time } });
+            management.put(REGISTRY_HEARTBEATS, "2", heartbeat).await;
+            settle(&mut management, &mut region, true).await;
+            assert_eq!(region.state(eu), expected);
+        }
+    }
+}
+
+#[tokio::test]
 async fn unused_allowance_follows_the_demand() {
     for [eu, us, model, exhausted] in LIMITS {
         let [mut management, mut region] = registries(eu, model).await;
@@ -184,7 +198,9 @@ async fn only_a_complete_registry_acts_on_a_delegated_tenant() {
 
 #[tokio::test]
 async fn sweep_waits_for_new_heartbeats() {
-    for is_connected in [true, false] {
+    for (is_connected, is_complete) in [(true, true), (true, false), (false, true)] {
+        let annotations =
+            std::collections::BTreeMap::from_iter((!is_complete).then_some((crate::INCOMPLETE_HEARTBEAT, "true")));
         let ([mut management, _], clock) = (registries("p-free/eu", "l4").await, Arc::new(ManualClock::new(NOW)));
         let ctx = StepCtx {
             clock: clock.clone(),
@@ -197,11 +213,10 @@ async fn sweep_waits_for_new_heartbeats() {
                 break result.unwrap();
             }
             time = time.plus(Duration::from_secs(is_connected.into()));
-            management
-                .put(REGISTRY_HEARTBEATS, "2", json!({ "spec": { "syncedAt": time } }))
-                .await;
+            let heartbeat = json!({ "metadata": { "annotations": annotations }, "spec": { "syncedAt": time } });
+            management.put(REGISTRY_HEARTBEATS, "2", heartbeat).await;
             clock.advance(Duration::from_millis(100));
         };
-        assert_eq!(result, is_connected);
+        assert_eq!(result, is_connected && is_complete);
     }
 }
