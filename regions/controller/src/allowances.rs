@@ -1,14 +1,17 @@
 //! Reads and writes the allowances of `hanse_api::access::quota::allowance`, for any source of limits and usage.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use hanse_api::Timestamp;
 use hanse_api::access::quota::allowance::{
     Allowance, AllowanceGrant, AllowanceReport, Consumer, Demand, Grant, Report, distribute, parse_name, total,
 };
 use hanse_api::access::quota::{Amounts, add, amount, growth, raise};
-use hanse_api::fleet::delegation::RegionalRegistry;
-use hanse_api::kinds::{ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, KindName, PLATFORM_NAMESPACE, REGIONAL_REGISTRIES};
+use hanse_api::fleet::delegation::{HEARTBEAT_INTERVAL, RegionalRegistry, RegistryHeartbeat};
+use hanse_api::kinds::{
+    ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, KindName, PLATFORM_NAMESPACE, REGIONAL_REGISTRIES, REGISTRY_HEARTBEATS,
+};
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_state::GroupId;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
@@ -18,12 +21,23 @@ use serde::Serialize;
 use crate::delta::Delta;
 use crate::kind_cache::KindCache;
 
+/// Age of its last heartbeat from which a region is granted nothing, because it could neither use nor return it.
+const SILENT_AFTER: Duration = Duration::from_secs(8);
+
 /// An allowance, and the revisions of its two objects.
 #[derive(Clone, Debug, Default)]
 struct Entry {
     allowance: Allowance,
     grant: Option<i64>,
     report: Option<i64>,
+    /// Time of the region's last heartbeat.
+    synced_at: Option<Timestamp>,
+}
+
+impl Entry {
+    fn is_silent(&self, now: Timestamp) -> bool {
+        self.synced_at.is_some_and(|time| time.plus(SILENT_AFTER) <= now)
+    }
 }
 
 /// The allowances for the limits of one source in one namespace, as one registry sees them.
@@ -112,6 +126,23 @@ impl Allowances {
         }
     }
 
+    fn insert_heartbeat(&mut self, group: &str, synced_at: Timestamp) {
+        let group = group.parse::<u32>().ok();
+        for (name, entry) in &mut self.entries {
+            if parse_name(name).map(|name| name.1) == group {
+                entry.synced_at = Some(synced_at);
+            }
+        }
+    }
+
+    /// Returns when to repeat a step at `now` although nothing changes: a request expires, or a region may be back.
+    pub fn next_step(&self, now: Timestamp) -> Option<Timestamp> {
+        let has_silent = self.entries.values().any(|entry| entry.is_silent(now));
+        let deadlines = self.own().into_iter().flat_map(|own| own.report.deadlines.values());
+        let deadlines = deadlines.copied().filter(|deadline| *deadline > now);
+        deadlines.chain(has_silent.then(|| now.plus(HEARTBEAT_INTERVAL))).min()
+    }
+
     /// Reads the allowances from the local replica.
     ///
     /// # Errors
@@ -134,6 +165,12 @@ impl Allowances {
         }
         for stored in reports {
             loaded.insert_report(&stored.key.name, stored.object.spec, stored.revision);
+        }
+        if !loaded.entries.is_empty() {
+            let heartbeats = objects.api::<RegistryHeartbeat>().local().list().await?;
+            for stored in heartbeats {
+                loaded.insert_heartbeat(&stored.key.name, stored.object.spec.synced_at);
+            }
         }
         Ok(loaded)
     }
@@ -198,10 +235,9 @@ impl Allowances {
             .regions
             .keys()
             .map(|name| require(&ALLOWANCE_GRANTS, name, |e| e.grant));
-        let registries = self
-            .revision
-            .map(|revision| Op::none_modified_since(&REGIONAL_REGISTRIES, "", revision));
-        grants.chain(registries).collect()
+        // Also without a registry: the first one can get a grant before a delayed commit arrives.
+        let registries = Op::none_modified_since(&REGIONAL_REGISTRIES, "", self.revision.unwrap_or(0));
+        grants.chain([registries]).collect()
     }
 
     /// Returns the operation that changes this registry's report, unless `change` leaves it as it is.
@@ -258,6 +294,13 @@ impl Allowances {
                 ops.extend(revision.map(|expected| Op::Delete { key, expected }));
             }
         }
+        let (silent, current): (Vec<_>, Vec<_>) = current.into_iter().partition(|(_, entry)| entry.is_silent(now));
+        for (_, entry) in silent {
+            let withheld = entry.allowance.withheld(&demand.consumers);
+            for (key, limit) in &mut demand.limits {
+                *limit = limit.minus(amount(&withheld, key));
+            }
+        }
         let allowances = Vec::from_iter(current.iter().map(|(_, entry)| &entry.allowance));
         for ((name, entry), grant) in current.iter().zip(distribute(&allowances, &demand)) {
             let Allowance { grant: old, report } = entry.allowance.clone();
@@ -296,14 +339,17 @@ pub struct AllowanceCache {
     registries: KindCache<RegionalRegistry>,
     grants: KindCache<AllowanceGrant>,
     reports: KindCache<AllowanceReport>,
+    heartbeats: KindCache<RegistryHeartbeat>,
 }
 
 impl AllowanceCache {
     /// Applies a change of `ALLOWANCE_GRANTS`, `ALLOWANCE_REPORTS` or `REGIONAL_REGISTRIES`. The last of these affects
-    /// all namespaces.
+    /// all namespaces. It also takes `REGISTRY_HEARTBEATS`, which need no step.
     pub fn apply(&mut self, delta: &Delta) {
         if delta.kind == REGIONAL_REGISTRIES {
             self.registries.apply(delta);
+        } else if delta.kind == REGISTRY_HEARTBEATS {
+            self.heartbeats.apply(delta);
         } else if delta.kind == ALLOWANCE_GRANTS {
             self.grants.apply(delta);
         } else {
@@ -334,6 +380,9 @@ impl AllowanceCache {
             .zip(self.reports.of_namespace(namespace))
         {
             found.insert_report(&key.name, cached.object.spec.clone(), cached.revision);
+        }
+        for (key, cached) in self.heartbeats.iter() {
+            found.insert_heartbeat(&key.name, cached.object.spec.synced_at);
         }
         found
     }

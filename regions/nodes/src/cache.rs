@@ -18,8 +18,8 @@ use hanse_api::fleet::{Cluster, Region, Server, TenantStore};
 use hanse_api::kinds::{
     ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, ANNOTATION_REGION, CLUSTERS, GPU_RESERVATIONS, NODE_CLAIMS, NODE_CREDENTIALS,
     NODE_ENVIRONMENTS, NODE_LEDGERS, NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROFILES, NODE_PROVIDERS, NODE_TYPES,
-    PRICE_LISTS, PROJECTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES, REGIONS, SERVERS, SPACE_INSTANCES, TENANT_STORES,
-    VIRTUAL_CLUSTER_INSTANCES,
+    PRICE_LISTS, PROJECTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES, REGIONS, REGISTRY_HEARTBEATS, SERVERS, SPACE_INSTANCES,
+    TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::nodes::catalog::split_type_name;
@@ -512,6 +512,10 @@ impl Cache for NodesCache {
             .on(REGIONAL_REGISTRIES, Self::apply_registry)
             .on(ALLOWANCE_GRANTS, Self::apply_allowance)
             .on(ALLOWANCE_REPORTS, Self::apply_allowance)
+            .on(REGISTRY_HEARTBEATS, |c, delta| {
+                c.allowances.apply(delta);
+                None
+            })
             .on(PRICE_LISTS, |c, delta| {
                 c.prices.apply(delta);
                 None

@@ -19,8 +19,8 @@ use hanse_api::access::quota::{Account, QuotaAccount};
 use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::delegation::{Delegation, is_reconciled_by};
 use hanse_api::kinds::{
-    ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, PROJECTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES, SPACE_INSTANCES, TENANT_STORES,
-    VIRTUAL_CLUSTER_INSTANCES,
+    ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, PROJECTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES, REGISTRY_HEARTBEATS,
+    SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::tenants::VirtualClusterInstance;
@@ -151,6 +151,10 @@ impl Cache for QuotaCache {
             })
             .on(ALLOWANCE_GRANTS, Self::apply_allowance)
             .on(ALLOWANCE_REPORTS, Self::apply_allowance)
+            .on(REGISTRY_HEARTBEATS, |c, delta| {
+                c.allowances.apply(delta);
+                None
+            })
             .on(REGIONAL_REGISTRIES, Self::apply_allowance)
             .on(TENANT_STORES, |c, delta| {
                 let group = |store: &TenantStore| (store.spec.group_id(), store.spec.delegation);

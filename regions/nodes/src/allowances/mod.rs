@@ -272,8 +272,10 @@ impl Reconciler for Allowances {
     fn plan(&self, cache: &NodesCache, scope: &String, now: Timestamp) -> Plan<Self::Step> {
         cache.plan_if_settled(now, || {
             let guard = LedgerGuard::for_allowances(cache, scope);
-            let ops = guard.and_then(|guard| cache.allowances_in(scope).step(demand(cache, scope, now), guard, now));
-            let plan = Plan::converged().with_requeue(cache.ledger(now).next_change());
+            let allowances = cache.allowances_in(scope);
+            let ops = guard.and_then(|guard| allowances.step(demand(cache, scope, now), guard, now));
+            let times = [cache.ledger(now).next_change(), allowances.next_step(now)];
+            let plan = Plan::converged().with_requeue(times.into_iter().flatten().min());
             match ops.as_ref().is_ok_and(Vec::is_empty) {
                 true => plan,
                 false => plan.then("the demand for machines has changed", ops),

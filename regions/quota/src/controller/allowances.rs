@@ -18,7 +18,7 @@ impl Reconciler for AllowanceController {
     type Cache = QuotaCache;
     /// The namespace of a project, and a source.
     type Key = ObjectRef;
-    type Step = ObjectRef;
+    type Step = (ObjectRef, Timestamp);
 
     const NAME: &'static str = "allowances";
     const CONCURRENCY: usize = 32;
@@ -43,19 +43,14 @@ impl Reconciler for AllowanceController {
         cache.stores.refs_in(&key.namespace).count()
     }
 
-    fn plan(&self, cache: &QuotaCache, key: &ObjectRef, now: Timestamp) -> Plan<ObjectRef> {
+    fn plan(&self, cache: &QuotaCache, key: &ObjectRef, now: Timestamp) -> Plan<Self::Step> {
         let allowances = cache.allowances.get(self.0, &key.namespace, &key.name);
-        let deadlines = allowances
-            .own()
-            .into_iter()
-            .flat_map(|own| own.report.deadlines.values());
-        let next = deadlines.copied().filter(|deadline| *deadline > now).min();
-        Plan::one("limits or usage may have changed", key.clone()).with_requeue(next)
+        Plan::one("limits or usage may have changed", (key.clone(), now)).with_requeue(allowances.next_step(now))
     }
 
-    async fn step(&self, ctx: &StepCtx, key: &ObjectRef) -> Result<StepOutcome, StepError> {
+    async fn step(&self, ctx: &StepCtx, step: &Self::Step) -> Result<StepOutcome, StepError> {
         retry_on_conflict(|| async {
-            let ops = adjust(&ctx.objects, key, ctx.clock.wall()).await?;
+            let ops = adjust(&ctx.objects, &step.0, step.1).await?;
             if !ops.is_empty() {
                 ctx.commit(ops).await?;
             }

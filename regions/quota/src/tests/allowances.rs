@@ -12,7 +12,7 @@ use hanse_api::quantity::Quantity;
 use hanse_controller::allowances::Allowances;
 use hanse_runtime::clock::SystemClock;
 use hanse_state::GroupId;
-use hanse_state::objects::{ObjectKey, Objects, Op};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use hanse_testkit::eventually;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -146,4 +146,15 @@ async fn region_wakes_a_tenant_on_its_own_and_keeps_its_allowance_until_it_is_wr
         set_awake(&world.objects, "m", true).await.unwrap();
     });
     with_controller_in(world, &world.objects, with_controller_in(world, region, test)).await;
+}
+
+#[tokio::test]
+async fn admission_from_before_the_first_registry_does_not_commit_after_it() {
+    let world = World::new(&[]).await;
+    let allowances = Allowances::load(&world.objects, NAMESPACE, ACTIVE).await.unwrap();
+    world.objects.commit(allowances.guards()).await.unwrap();
+    let registry = json!({ "group": 2, "region": "eu", "generation": 1 });
+    world.put(&REGIONAL_REGISTRIES, "2", registry).await;
+    let error = world.objects.commit(allowances.guards()).await.unwrap_err();
+    assert!(matches!(error, ObjectError::PreconditionFailed { .. }), "{error}");
 }
