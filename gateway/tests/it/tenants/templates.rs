@@ -329,10 +329,13 @@ async fn roles_inside_a_tenant_come_from_its_template() {
     let patch = json!({ "spec": { "template": { "access": access } } });
     admin.merge(&format!("{TEMPLATES}/small"), &patch).await.ok();
     eve.get(&format!("{TEMPLATES}/small")).await.fails(403);
-    // The fixture has a host for this name.
     fixture.remove(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo").await;
     let spec = json!({ "templateRef": { "name": "small" }, "clusterRef": { "cluster": CLUSTER } });
-    bob.post(VCIS, &object("demo", spec)).await.ok();
+    let created = bob.post(VCIS, &object("demo", spec)).await.ok();
+    let store = json!({ "tenant": created["metadata"]["uid"], "cluster": CLUSTER, "epoch": 1 });
+    fixture
+        .put(&hanse_api::kinds::TENANT_STORES, "p-default", "demo", store)
+        .await;
     for (client, role) in [(&bob, "edit"), (&eve, "auditor")] {
         assert_eq!(client.get(&format!("{DEMO}/version")).await.code, 200);
         let asserted = format!("{:?}", fixture.agent.last().verified);
