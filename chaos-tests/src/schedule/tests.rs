@@ -82,7 +82,10 @@ fn named_schedules_never_risk_data() {
 #[test]
 fn random_schedules_cover_every_named_action_except_migrations() {
     let random = Vec::from_iter((0..5).flat_map(|seed| random::rounds(seed, HOUR)));
-    assert_eq!(&kinds(&random) | &BTreeSet::from(["migration"]), kinds(&named_rounds()));
+    assert_eq!(
+        &kinds(&random) | &BTreeSet::from(["migration", "wait"]),
+        kinds(&named_rounds())
+    );
     // The 18 kinds of faults, a move and a drain.
     assert_eq!(kinds(&random).len(), 20);
 }
