@@ -1,6 +1,4 @@
 //! Runs Kubernetes' conformance tests through the gateway. See `docs/conformance/README.md`.
-//!
-//! Each test has a process of its own, so its result and its log are on disk as soon as it ends.
 
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -15,8 +13,10 @@ use super::pod;
 use crate::cargo;
 use crate::step::{self, Step};
 use crate::tools::{conformance_images, kubernetes, local_node, programs};
+use ginkgo::Report;
 use results::Results;
 
+mod ginkgo;
 mod results;
 
 const SCRIPT: &str = "deploy/conformance/tenant.sh";
@@ -24,8 +24,10 @@ const SHORT_SELECTION: &str = "deploy/conformance/short.txt";
 const RECORD: &str = "docs/conformance/results.md";
 /// Number of tests that run at once, unless they are marked `[Serial]`.
 const PARALLEL_TESTS: usize = 4;
-/// Time after which a test fails.
-const TEST_TIMEOUT: &str = "20m";
+/// Number of tests that share a process. Starting one takes more CPU time than most tests do.
+const BATCH_SIZE: usize = 10;
+/// Time after which the unfinished tests of a batch fail.
+const BATCH_TIMEOUT: &str = "30m";
 
 /// Flags that only this suite accepts.
 #[derive(clap::Args)]
@@ -44,7 +46,7 @@ pub(super) struct Options {
     /// Run the control plane as two pods of a local cluster, instead of as processes
     #[arg(long, conflicts_with_all = ["newest", "record"])]
     pod: bool,
-    /// Start no further test after this time
+    /// Start no further batch of tests after this time
     #[arg(long)]
     minutes: Option<u16>,
 }
@@ -132,6 +134,17 @@ fn select<'a>(tests: &[&'a str], selection: &str) -> Result<Vec<&'a str>> {
     Ok(tests.iter().copied().filter(is_selected).collect())
 }
 
+/// Divides `tests` among processes. Neighbours go to different ones, because slow tests have similar names.
+fn batches<'a>(tests: &[&'a str], threads: usize) -> Vec<Vec<&'a str>> {
+    let count = tests
+        .len()
+        .div_ceil(BATCH_SIZE)
+        .next_multiple_of(threads)
+        .min(tests.len());
+    let batch = |first| tests.iter().copied().skip(first).step_by(count).collect();
+    (0..count).map(batch).collect()
+}
+
 struct Runner {
     dir: PathBuf,
     suite: PathBuf,
@@ -171,10 +184,14 @@ impl Runner {
         let limit = minutes.map_or(Duration::MAX, |minutes| Duration::from_mins(minutes.into()));
         let started = Instant::now();
         for (is_serial, threads) in [(false, PARALLEL_TESTS), (true, 1)] {
-            let queue = tests.iter().filter(|test| test.contains("[Serial]") == is_serial);
+            let tests = tests
+                .iter()
+                .copied()
+                .filter(|test| test.contains("[Serial]") == is_serial);
+            let queue = batches(&Vec::from_iter(tests), threads).into_iter();
             let queue = Mutex::new(queue.take_while(|_| started.elapsed() < limit));
             let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
-            let work = || std::iter::from_fn(next).try_for_each(|test| self.run_test(test));
+            let work = || std::iter::from_fn(next).try_for_each(|batch| self.run_batch(&batch));
             std::thread::scope(|scope| {
                 let mut workers = Vec::from_iter((0..threads).map(|_| scope.spawn(work))).into_iter();
                 workers.try_for_each(|worker| worker.join().map_err(|_| anyhow!("a thread panicked"))?)
@@ -183,31 +200,36 @@ impl Runner {
         Ok(())
     }
 
-    /// Runs one test and stores its result. An error means that there is no result.
-    fn run_test(&self, test: &str) -> Result<()> {
+    /// Runs `tests` in one process and stores their results. An error means that a test has no result.
+    fn run_batch(&self, tests: &[&str]) -> Result<()> {
         let mut hash = DefaultHasher::new();
-        test.hash(&mut hash);
+        tests.hash(&mut hash);
         let path = self.dir.join(format!("tests/{:016x}.log", hash.finish()));
         let log = File::create(&path).with_context(|| format!("create {}", path.display()))?;
         let mut command = self.script("run");
         command.arg(&self.suite).stdout(log.try_clone()?).stderr(log);
         command.args(["--provider=skeleton", "--ginkgo.no-color", "--ginkgo.silence-skips"]);
-        command.args(["--ginkgo.v", "--ginkgo.timeout", TEST_TIMEOUT]);
-        command.arg(format!(r"--ginkgo.focus=\Q{test}\E$"));
-        let started = Instant::now();
+        command.args(["--ginkgo.v", "--ginkgo.timeout", BATCH_TIMEOUT]);
+        let report = path.with_extension("json");
+        command.arg("--ginkgo.json-report").arg(&report);
+        command.args(tests.iter().map(|test| format!(r"--ginkgo.focus=\Q{test}\E$")));
         command.status().context("start the test binary")?;
-        let time = step::elapsed(started.elapsed());
-        let log = fs::read(&path).context("read the log of a test")?;
-        let failure = results::failure(&String::from_utf8_lossy(&log));
-        let failure = failure.with_context(|| format!("{test}: see {}", path.display()))?;
-        let failure = failure.map(|message| message.replace(&*self.dir.to_string_lossy(), "."));
-        match &failure {
-            None => println!("PASS [{time:>11}] {test}"),
-            Some(message) => println!("FAIL [{time:>11}] {test}\n    {message}\n    {}", path.display()),
-        }
+        let report = Report::take(&report).with_context(|| format!("see {}", path.display()))?;
         let date = step::stdout(Command::new("date").args(["-u", "+%F"]))?;
         let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
-        results.set(test, [date.trim(), &self.build, &time], failure.as_deref())
+        for test in tests {
+            let (time, failure) = report
+                .outcome(test)
+                .with_context(|| format!("{test}: see {}", path.display()))?;
+            let time = step::elapsed(time);
+            let failure = failure.map(|message| message.replace(&*self.dir.to_string_lossy(), "."));
+            match &failure {
+                None => println!("PASS [{time:>11}] {test}"),
+                Some(message) => println!("FAIL [{time:>11}] {test}\n    {message}\n    {}", path.display()),
+            }
+            results.set(test, [date.trim(), &self.build, &time], failure.as_deref())?;
+        }
+        Ok(())
     }
 }
 
@@ -220,5 +242,12 @@ mod tests {
         let tests = ["DNS for pods", "DNS for services", "Jobs"];
         assert_eq!(select(&tests, "# Jobs\n\nDNS\npods").unwrap(), tests[..2]);
         assert!(select(&tests, "DNS\nrenamed").is_err());
+    }
+
+    #[test]
+    fn batches_hold_each_test_once_and_are_never_empty() {
+        assert!(batches(&[], 4).is_empty());
+        assert_eq!(batches(&["a"], 4), [["a"]]);
+        assert_eq!(batches(&["a", "b", "c"], 2), [vec!["a", "c"], vec!["b"]]);
     }
 }

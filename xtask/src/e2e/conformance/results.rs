@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
 const PASSED: &str = "Passed";
 const FAILED: &str = "**Failed**";
 const NOT_RUN: &str = "Not run yet";
-/// Number of characters of a failure's message that are kept. The log has the rest.
-const MAX_MESSAGE: usize = 400;
 const INTRODUCTION: &str = "\
 `cargo xtask e2e conformance` writes this page. Do not edit it by hand. [Conformance](README.md) describes the setup and
 the causes of failures. \"Binary\" is the beginning of the SHA-256 digest of the `hanse` that was tested.
@@ -87,40 +85,9 @@ impl Results {
     }
 }
 
-/// Returns why the one test in Ginkgo's `log` did not pass, or `None` if it passed. A test that skips itself has not
-/// passed. An error means that the test did not run to its end.
-pub(super) fn failure(log: &str) -> Result<Option<String>> {
-    if log.contains("\nSUCCESS! -- 1 Passed | 0 Failed") {
-        return Ok(None);
-    }
-    let has_ended = log.contains("\nRan 1 of ") || log.contains("[SKIPPED]");
-    ensure!(
-        has_ended && !log.contains("[INTERRUPTED]"),
-        "the test was interrupted or did not start"
-    );
-    // Earlier lines with these markers only say where the test stopped.
-    let is_message = |line: &&str| {
-        let rest = ["[FAILED]", "[PANICKED]", "[TIMEDOUT]", "[SKIPPED]"].map(|marker| line.strip_prefix(marker));
-        rest.iter().flatten().any(|rest| !rest.starts_with(" in ["))
-    };
-    let lines = log.lines().map(str::trim).skip_while(|line| !is_message(line));
-    let message = Vec::from_iter(lines.take_while(|line| !line.starts_with("In ["))).join(" ");
-    Ok(Some(message.chars().take(MAX_MESSAGE).collect()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_test_that_ran_can_pass() {
-        assert_eq!(failure("\nSUCCESS! -- 1 Passed | 0 Failed").unwrap(), None);
-        let none = "\nRan 0 of 9 Specs\nSUCCESS! -- 0 Passed | 0 Failed";
-        assert!(failure(none).is_err());
-        assert!(failure(&format!("[SKIPPED] one node{none}")).unwrap().is_some());
-        let log = " [FAILED] in [It] - a.go\n [FAILED] no\n reply\n In [It] at: a.go\nRan 1 of 9 Specs";
-        assert_eq!(failure(log).unwrap().unwrap(), "[FAILED] no reply");
-    }
 
     #[test]
     fn merge_keeps_results_that_are_later_or_were_not_repeated() {
