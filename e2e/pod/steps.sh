@@ -87,7 +87,7 @@ delegate() {
   create other --region eu --store regional
   hanse connect other
   other create configmap data
-  for action in 'delete_agent leader' sleep_and_wake 'hanse delete other --purge --yes'; do
+  for action in delay_follower 'delete_agent leader' sleep_and_wake 'hanse delete other --purge --yes'; do
     eventually matches '^pod [0-9]+$' field other '{.status.runtime} {.status.store.delegation.group}'
     $action
   done
@@ -199,13 +199,29 @@ delete_agent() {
   wait_for_agents
 }
 
-# kill_agent leader|follower
-kill_agent() {
-  local pod count='{..restartCount}' restarts
-  pod=$("$1")
+# restart_agent POD
+restart_agent() {
+  local pod=$1 count='{..restartCount}' restarts
   restarts=$(agent_field "$pod" "$count")
   cluster run home "kill -KILL $(agent_pid "$pod")"
   eventually matches "^$((restarts + 1))$" agent_field "$pod" "$count"
+}
+
+# kill_agent leader|follower
+kill_agent() {
+  restart_agent "$("$1")"
+  wait_for_agents
+}
+
+# An agent must not ask for requests while it cannot yet reach a control plane that is ready.
+delay_follower() {
+  local pod route
+  host_of other wait pods --all --for condition=Ready --timeout 5m
+  pod=$(follower) route="unreachable $(replica_address other)"
+  cluster run home "nsenter --target $(agent_pid "$pod") --net ip route add $route"
+  restart_agent "$pod"
+  matches 'timed out' home -n hanse wait "pod/$pod" --for condition=Ready --timeout 15s
+  cluster run home "nsenter --target $(agent_pid "$pod") --net ip route delete $route"
   wait_for_agents
 }
 

@@ -68,7 +68,10 @@ impl Worker<'_> {
         if self.traffic.awaits_probe() && !self.host.status_cache.contains(self.tenant) {
             return;
         }
-        if self.error.is_none() && !self.traffic.awaits_probe() {
+        // One failed probe must not make this agent ask for requests that the others could serve.
+        let is_up = self.session.observed.pods.iter().any(|pod| pod.ready_address.is_some());
+        let is_unreached = self.traffic.awaits_probe() || (is_up && !self.traffic.health().ready);
+        if self.error.is_none() && !is_unreached {
             self.host.data_paths.set_up(self.tenant);
         }
         let (session, (state, message)) = (&self.session, self.state(desired));
