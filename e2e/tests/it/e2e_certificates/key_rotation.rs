@@ -250,7 +250,7 @@ fn ca_rotates_in_three_guarded_steps_and_agents_follow_or_enrol_again() -> Resul
         )?;
     }
     // The agent that was never restarted must accept the assertions of servers with the new certificates.
-    site.hanse("create work --cluster eu --simulated-nodes")?;
+    site.hanse("create work --cluster eu --simulated-nodes 1")?;
     site.hanse("connect work")?;
     eventually("the tenant", || {
         site.installation
