@@ -106,10 +106,16 @@ pub(crate) fn build_under_test(profile: &str) -> Result<String> {
     Ok(format!("{} {checksum:.8}", dir.display()))
 }
 
-/// Returns `page` with `row` in place of an earlier row of the same name.
+/// Returns `page` with `row` in place of earlier rows of the same name.
+///
+/// Runs of the same commit with other arguments stay, because one benchmark can be the source of several figures.
 fn with_row(page: &str, row: &str) -> String {
-    let is_other_row = |line: &&str| line.starts_with("| `") && line.split('`').nth(1) != row.split('`').nth(1);
-    let mut rows = Vec::from_iter(page.lines().filter(is_other_row).chain([row]));
+    let stays = |line: &&str| {
+        let [same_name, same_args, same_commit] =
+            [0, 1, 3].map(|column| line.split(" | ").nth(column) == row.split(" | ").nth(column));
+        line.starts_with("| `") && (!same_name || (same_commit && !same_args))
+    };
+    let mut rows = Vec::from_iter(page.lines().filter(stays).chain([row]));
     rows.sort_unstable();
     format!("{HEADER}{}\n", rows.join("\n"))
 }
@@ -119,9 +125,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_last_run_of_each_name_is_kept() {
-        let rows = ["| `e2e b` | Passed |", "| `e2e a` | Passed |", "| `e2e b` | Failed |"];
-        let page = rows.iter().fold(String::new(), |page, row| with_row(&page, row));
-        assert_eq!(page, format!("{HEADER}{}\n{}\n", rows[1], rows[2]));
+    fn run_replaces_earlier_ones_except_its_variants_on_the_same_commit() {
+        let earlier = "| `bench a` |  | 2027-01-01 | c1 | Passed |";
+        let cases = [
+            ("| `bench b` |  | 2027-01-01 | c2 | Passed |", true),
+            ("| `bench a` | --x | 2027-01-02 | c1 | Passed |", true),
+            ("| `bench a` | --x | 2027-01-01 | c2 | Passed |", false),
+            ("| `bench a` |  | 2027-01-02 | c1 | Failed |", false),
+        ];
+        for (row, stays) in cases {
+            let kept = if stays { format!("{earlier}\n") } else { String::new() };
+            assert_eq!(with_row(&with_row("", earlier), row), format!("{HEADER}{kept}{row}\n"));
+        }
     }
 }
