@@ -54,7 +54,10 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
             .push(Problem::new(Check::Quorum, &error, "Read this server's log.")),
     }
     match crate::backup::scheduled::statuses(objects).await {
-        Ok(mut statuses) => (facts.backups, facts.group_backups) = (statuses.remove(""), statuses),
+        Ok(mut statuses) => {
+            (facts.backups, facts.group_backups) = (statuses.remove(""), statuses);
+            facts.lacks_backups = facts.backups.is_none();
+        }
         Err(error) => facts
             .problems
             .push(Problem::new(Check::Backups, &error, "Read this server's log.")),

@@ -27,6 +27,8 @@ pub struct InstallationFacts {
     pub agents: Vec<AgentFacts>,
     /// Scheduled backups, if they are configured. Only a gateway reports them.
     pub backups: Option<BackupStatus>,
+    /// True if a gateway has found that no scheduled backup was attempted. `backups` is also empty if that is unknown.
+    pub lacks_backups: bool,
     /// Scheduled backups of the regional store groups, by name.
     pub group_backups: BTreeMap<String, BackupStatus>,
     /// Errors that occurred while the facts were collected.

@@ -103,6 +103,11 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     findings.extend(versions(facts));
     findings.extend(agents(&facts.agents));
     findings.extend(facts.backups.as_ref().map(|status| backups(INSTALLATION, status, now)));
+    if facts.lacks_backups {
+        let remedy = "Add [backup] to every server.toml (see docs/guides/backup.md), and wait for the first backup.";
+        let finding = Finding::new(Check::Backups, INSTALLATION, "there is no scheduled backup");
+        findings.push(finding.warn_if(true, remedy));
+    }
     let of_group = |(name, status)| backups(&format!("store group {name}"), status, now);
     findings.extend(facts.group_backups.iter().map(of_group));
     for server in &facts.servers {

@@ -21,7 +21,10 @@ fn healthy() -> Value {
     let agent = json!({"cluster": "host", "online": true, "version": "1.4.0"});
     let mut servers = ["a", "b", "c"].map(server);
     servers[0]["groups"]["local"] = json!({"leader": true, "appliedIndex": 50_000});
-    json!({"observer": "a", "servers": servers, "agents": [agent], "regionalGroups": {}, "cutOffGroups": {}})
+    json!({
+        "observer": "a", "servers": servers, "agents": [agent], "regionalGroups": {}, "cutOffGroups": {},
+        "lacksBackups": false,
+    })
 }
 
 #[test]
@@ -39,6 +42,7 @@ fn each_fault_is_reported_by_its_check_with_a_remedy() {
         ("/regionalGroups", json!({"local": ["a", "b", "c"]}), "quorum Failed"),
         ("/regionalGroups", json!({"lost": ["b"]}), "quorum Failed"),
         ("/cutOffGroups", json!({"local": day("1970-01-01")}), "quorum Failed"),
+        ("/lacksBackups", json!(true), "backups Warning"),
         ("voter", json!(false), "quorum Warning"),
         ("groups/management/appliedIndex", json!(1), "quorum Warning"),
         ("differingSettings", json!(["oidc"]), "configuration Warning"),

@@ -45,6 +45,12 @@ pub(crate) fn wait_for_finding(machines: &Machines, expected: &str) -> Result<()
     wait_for_text(expected, || machines.command("", "doctor -o json").run_failing())
 }
 
+/// Returns whether `hanse doctor` warns that there is no scheduled backup. Its other checks depend on the machine.
+fn doctor_warns(machines: &Machines) -> Result<bool> {
+    let report = String::from_utf8(machines.command("", "doctor").output()?.stdout)?;
+    Ok(report.contains("there is no scheduled backup"))
+}
+
 /// Destroys the data of the only server, and restores it as the guide describes. It must have the project `kept`.
 pub(crate) fn lose_and_restore(machines: &mut Machines) -> Result<()> {
     machines.kill("s1")?;
@@ -76,11 +82,13 @@ fn lost_installation_is_restored_from_its_storage_after_a_key_rotation() -> Resu
     machines.start_server("s1", &machines.init(1))?;
     machines.login(1)?;
     machines.run("project create kept")?;
+    ensure!(doctor_warns(&machines)?);
     configure(&machines, &storage, "never")?;
     machines.fails("config check s1/server.toml", "backup.schedule")?;
     configure(&machines, &storage, "0 0 29 2 *")?;
     restart(&mut machines)?;
     let first = wait_for(&machines, "Completed", None)?;
+    ensure!(!doctor_warns(&machines)?);
 
     machines.run("server keyring add-encryption-key")?;
     machines.run("backup download first.backup --no-encrypt --config s1/server.toml")?;
