@@ -8,6 +8,7 @@ use hanse_runtime::metrics::{self, MetricFamily, Registry, gauge_value, with_lab
 use hanse_runtime::metrics_endpoint;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::Store;
+use hanse_state::engine::SharedEngine;
 use hanse_state::store::Role;
 use hanse_tunnel::{Hub, Transport};
 use std::collections::BTreeMap;
@@ -40,6 +41,14 @@ pub(crate) async fn start(
     let Some(endpoint) = &config.metrics else { return Ok(()) };
     let started = metrics_endpoint::start(endpoint, registry, clock, supervisor).await;
     started.map_err(|error| ServerError::component("the metrics endpoint", error))
+}
+
+/// Exports the part of the server's memory that the storage engine uses as a cache.
+pub(crate) fn export_engine(registry: &Registry, engine: SharedEngine) {
+    metrics::register_callback(registry, "engine", move || {
+        let help = "Memory in bytes that holds RocksDB's memtables and block cache";
+        vec![gauge_value("hanse_engine_cache_bytes", help, engine.cache_size())]
+    });
 }
 
 /// Exports which transport agents and nodes use.

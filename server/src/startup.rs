@@ -296,6 +296,7 @@ impl Startup<'_> {
     async fn serve(&self, engine: SharedEngine, listener: TcpListener, manager: Manager) -> Result<(), ServerError> {
         let (credentials, signer) = credentials_and_signer(self.secrets)?;
         self.open_admin_etcd().await?;
+        crate::metrics::export_engine(self.metrics, Arc::clone(&engine));
         let (backups, storage) = self.start_backups(Arc::clone(&engine)).await?;
         let handlers = self.tunnel_handlers()?;
         let hub = self.start_hub(credentials, Arc::clone(&handlers))?;

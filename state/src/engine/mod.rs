@@ -283,4 +283,8 @@ pub trait Engine: Reader + 'static {
     fn snapshot<'a>(&'a self) -> Box<dyn Reader + 'a>;
     /// Returns the size on disk in bytes.
     fn size(&self) -> u64;
+    /// Returns the memory in bytes that holds recent writes and cached reads. It does not shrink when keys are deleted.
+    fn cache_size(&self) -> u64 {
+        0
+    }
 }

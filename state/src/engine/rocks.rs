@@ -54,6 +54,7 @@ const OP_OVERHEAD_BYTES: usize = 16;
 /// An [`Engine`] backed by RocksDB.
 pub struct RocksEngine {
     db: DB,
+    block_cache: Cache,
     sync: WriteOptions,
     no_sync: WriteOptions,
     /// Serializes updates of the manifest marker, which share one temporary file.
@@ -133,6 +134,7 @@ impl RocksEngine {
         sync.set_sync(true);
         let engine = Self {
             db,
+            block_cache: cache,
             sync,
             no_sync: WriteOptions::default(),
             mark_lock: Mutex::default(),
@@ -147,6 +149,15 @@ impl RocksEngine {
             detail: "the column family does not exist".to_owned(),
         };
         self.db.cf_handle(cf.name()).ok_or_else(missing)
+    }
+
+    /// Returns the sum of a RocksDB property over the column families.
+    fn total_of(&self, property: &str) -> u64 {
+        let family_value = |cf: Cf| -> Option<u64> {
+            let family = self.family(cf).ok()?;
+            self.db.property_int_value_cf(&family, property).ok().flatten()
+        };
+        Cf::ALL.into_iter().filter_map(family_value).sum()
     }
 
     fn cursor_with(
@@ -386,14 +397,11 @@ impl Engine for RocksEngine {
     }
 
     fn size(&self) -> u64 {
-        let property = |name: &str| -> u64 {
-            let family_value = |cf: Cf| -> Option<u64> {
-                let family = self.family(cf).ok()?;
-                self.db.property_int_value_cf(&family, name).ok().flatten()
-            };
-            Cf::ALL.into_iter().filter_map(family_value).sum()
-        };
-        property("rocksdb.total-sst-files-size") + property("rocksdb.size-all-mem-tables")
+        self.total_of("rocksdb.total-sst-files-size") + self.total_of("rocksdb.size-all-mem-tables")
+    }
+
+    fn cache_size(&self) -> u64 {
+        self.total_of("rocksdb.size-all-mem-tables") + self.block_cache.get_usage() as u64
     }
 }
 
@@ -422,6 +430,29 @@ mod tests {
                 }
             });
         }
+    }
+
+    #[test]
+    fn cache_size_counts_unflushed_writes_and_cached_reads() {
+        const VALUE_BYTES: usize = 4 << 20;
+        let dir = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(dir.path(), &RocksOptions::default()).unwrap();
+        let keys = (0..64).map(|n| format!("key-{n}"));
+        let mut batch = WriteBatch::new();
+        for key in keys.clone() {
+            batch.put(Cf::Rev, key, vec![0_u8; VALUE_BYTES / 64]);
+        }
+        engine.write(batch, false).unwrap();
+        assert!(engine.cache_size() >= VALUE_BYTES as u64);
+        drop(engine);
+
+        // Opening flushes the WAL.
+        let engine = RocksEngine::open(dir.path(), &RocksOptions::default()).unwrap();
+        assert!(engine.cache_size() < VALUE_BYTES as u64);
+        for key in keys {
+            engine.get(Cf::Rev, key.as_bytes()).unwrap().unwrap();
+        }
+        assert!(engine.cache_size() >= VALUE_BYTES as u64);
     }
 
     #[test]
