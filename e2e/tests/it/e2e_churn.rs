@@ -12,6 +12,7 @@ use hanse_e2e::usage::memory_mib;
 use hanse_e2e::{Installation, REGIONS, wait_for_output};
 use hanse_state::backup::format::BackupEntry;
 use hanse_state::backup::{BackupReader, KeySpace};
+use hanse_state::engine::RocksOptions;
 use hanse_state::keys::kind_prefix;
 use hanse_testkit::blocking::eventually;
 use std::collections::BTreeMap;
@@ -52,7 +53,9 @@ const RETAINED: [(&str, KindName, u64, Duration); 5] = [
 
 /// Amounts by process or registry, and by what is measured. For keys, that is their prefix.
 type Levels = BTreeMap<(String, String), u64>;
-const MEMORY: &str = "memory in MiB";
+const MEMORY: &str = "memory in MiB, without RocksDB's caches";
+/// RocksDB fills its memtables and its block cache up to fixed limits, and does not empty them when keys are deleted.
+const ENGINE_CACHES: &str = "RocksDB's caches in MiB";
 const DESCRIPTORS: &str = "file descriptors";
 /// A purged key space leaves its fence, which rejects the writes of a host that returns.
 const FENCES: &str = "fences of dropped key spaces";
@@ -147,6 +150,24 @@ fn scrape(site: &Installation, subnet: u8, port: u16) -> Result<String> {
     metrics::get(&format!("{}:{port}", site.ip(subnet, 1)), "/metrics", None)
 }
 
+/// Returns the size of the block cache, of the memtables that are being flushed, and of their successors.
+fn engine_caches_limit_mib() -> u64 {
+    let options = RocksOptions::default();
+    (options.block_cache as u64 + 2 * options.max_wal) >> 20
+}
+
+/// Moves the size of RocksDB's caches, from the `metrics` of `server`, out of its memory to a level of its own.
+fn separate_engine_caches(metrics: &str, server: &str, levels: &mut Levels) -> Result<()> {
+    let size = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix("hanse_engine_cache_bytes "));
+    let mib = size.context("the size of the caches is not exported")?.parse::<u64>()? >> 20;
+    *level(levels, server, ENGINE_CACHES) = mib;
+    let memory = level(levels, server, MEMORY);
+    *memory = memory.saturating_sub(mib);
+    Ok(())
+}
+
 /// Returns the current levels. Fails while a key, key space, metric series or process of a round remains.
 fn measure(site: &Installation) -> Result<Levels> {
     let (mut levels, mut leftovers) = (Levels::new(), Vec::new());
@@ -155,6 +176,9 @@ fn measure(site: &Installation) -> Result<Levels> {
         for (role, port) in [("server", 8447), ("agent", 8448)] {
             measure_process(site, role, region, &mut levels)?;
             let text = scrape(site, subnet, port)?;
+            if role == "server" {
+                separate_engine_caches(&text, &format!("{role} {region}"), &mut levels)?;
+            }
             let series = text
                 .lines()
                 .filter(|line| line.contains(MARKER) || line.contains("\"tenant/"));
@@ -169,24 +193,9 @@ fn measure(site: &Installation) -> Result<Levels> {
     Ok(levels)
 }
 
-/// Raises `peaks` to the size of each server's memtables and table files. RocksDB fills its memtables and its block
-/// cache up to fixed limits, and does not empty them when keys are deleted.
-fn track_engines(site: &Installation, peaks: &mut Levels) -> Result<()> {
-    for (region, subnet) in REGIONS.into_iter().zip(1..) {
-        let text = scrape(site, subnet, 8447)?;
-        let size = text
-            .lines()
-            .find_map(|line| line.strip_prefix("etcd_mvcc_db_total_size_in_bytes "));
-        let bytes: u64 = size.context("the size of the engine is not exported")?.parse()?;
-        let peak = level(peaks, &format!("server {region}"), MEMORY);
-        *peak = (bytes >> 20).max(*peak);
-    }
-    Ok(())
-}
-
 /// Returns the growth that is by design, for rounds that ended at `ends`. `measurements` is how often `measure` ran.
-fn expected_growth(engines: &Levels, ends: &[Instant], measurements: u64) -> Levels {
-    let mut growth = engines.clone();
+fn expected_growth(ends: &[Instant], measurements: u64) -> Levels {
+    let mut growth = Levels::new();
     for (registry, kind, per_round, retention) in RETAINED {
         let rounds = ends.iter().filter(|end| end.elapsed() < retention).count();
         *level(&mut growth, registry, &kind_prefix(&kind)) = per_round * rounds as u64;
@@ -210,6 +219,7 @@ fn compare(baseline: &Levels, current: &Levels, expected: &Levels) -> Result<Str
         let [before, growth] = [baseline, expected].map(|levels| levels.get(key).copied().unwrap_or(0));
         let tolerance = match what.as_str() {
             MEMORY => MEMORY_TOLERANCE_MIB,
+            ENGINE_CACHES => engine_caches_limit_mib().saturating_sub(before),
             DESCRIPTORS => DESCRIPTOR_TOLERANCE,
             _ => 0,
         };
@@ -240,11 +250,10 @@ fn memory_descriptors_and_keys_return_to_their_level() -> Result<()> {
 
     // The warm-up round counts, because its usage and the activity of its keys are written with a delay.
     let started = Instant::now();
-    let (mut ends, mut engines) = (vec![started], Levels::new());
+    let mut ends = vec![started];
     while ends.len() == 1 || started.elapsed() < duration {
         let round = ends.len();
         run_round(&site, round).with_context(|| format!("round {round}"))?;
-        track_engines(&site, &mut engines)?;
         ends.push(Instant::now());
         println!("round {round} ended after {:.0?}", started.elapsed());
     }
@@ -252,12 +261,7 @@ fn memory_descriptors_and_keys_return_to_their_level() -> Result<()> {
     let mut measurements = 0;
     let table = eventually("the levels of the baseline", || {
         measurements += 1;
-        track_engines(&site, &mut engines)?;
-        compare(
-            &baseline,
-            &measure(&site)?,
-            &expected_growth(&engines, &ends, measurements),
-        )
+        compare(&baseline, &measure(&site)?, &expected_growth(&ends, measurements))
     })?;
     println!("{table}");
     site.finish()
