@@ -36,8 +36,8 @@ pub(super) struct AgentOptions {
     /// Seconds for which Raft writes are counted, both without and with the agents
     #[arg(long, default_value = "20")]
     idle_seconds: NonZeroU64,
-    /// Send keep-alives this many times less often, for a machine that cannot run all agents. It also lowers the
-    /// server's CPU use
+    /// Send keep-alives this many times less often, and wait that much longer for them, on a machine that cannot run
+    /// all agents. It also lowers the server's CPU use
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
     slowdown: u32,
 }
@@ -48,6 +48,7 @@ pub(super) async fn measure(options: &AgentOptions) -> Result<()> {
     raise_file_limit()?;
     let mut settings = Settings::default();
     settings.store.keep_alive *= options.slowdown;
+    settings.store.idle *= options.slowdown;
     settings.suspect_after *= options.slowdown;
     settings.watchdog_step *= options.slowdown;
     println!("agents send a keep-alive every {:?}", settings.store.keep_alive);
