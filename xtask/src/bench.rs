@@ -97,5 +97,10 @@ pub(crate) fn run_against(hanse: &Path, benchmark: Benchmark, args: &[String]) -
     let subcommand = benchmark.to_possible_value().context("the benchmark has no name")?;
     let mut command = Command::new(build::binary("hanse-bench", Profile::Release)?);
     command.current_dir(cargo::root()).env("HANSE_BIN", hanse);
+    if benchmark == Benchmark::Tunnel {
+        // Each connection has a receive buffer of 3 MB, of which it touches little. Once glibc has freed one, it would
+        // take the next ones from its heap and clear them, so 5,000 agents that reconnect would need 30 GB.
+        command.env("MALLOC_MMAP_THRESHOLD_", (2 << 20).to_string());
+    }
     step::run_visibly("the benchmark", command.arg(subcommand.get_name()).args(args))
 }
