@@ -9,6 +9,7 @@
 //! write a key before it compacts.
 
 use super::{Service, to_status};
+use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_state::error::StoreError;
 use hanse_state::mvcc::limits::MAX_HISTORY_FACTOR;
 use hanse_state::pb::AlarmType;
@@ -21,7 +22,8 @@ pub(super) const LEASE_BYTES: u64 = 64;
 impl Service {
     /// Rejects a write of `growth` bytes if it would exceed the quota.
     pub(super) async fn check_quota(&self, access: &Access, growth: u64) -> Result<(), Status> {
-        if growth == 0 {
+        // Reading the usage fails for a sealed key space, which would hide the planted bug.
+        if growth == 0 || planted(Bug::NoSeal) {
             return Ok(());
         }
         let machine = self.store.machine();
