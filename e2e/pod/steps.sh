@@ -8,8 +8,8 @@ set -euo pipefail
 shopt -s inherit_errexit nullglob
 steps=(start_home install_hanse delegate start_cloud run_gpu_job share_traffic delete_agents kill_agents delete_replicas
   kill_replica add_machine_host compare_startup fail_over_to_process move_back drain_host miss_image upgrade deny_egress
-  enforce_policy use_host_name sleep_and_wake restore clone undelete change_owner enforce_quota run_out_of_memory
-  start_lab move_to_lab lose_cluster delete_tenant)
+  enforce_policy use_host_name sleep_and_wake restore restore_backup clone undelete change_owner enforce_quota
+  run_out_of_memory start_lab move_to_lab lose_cluster delete_tenant)
 
 fail() { echo "error: $*" >&2 && return 1; }
 
@@ -374,6 +374,19 @@ restore() {
   other delete configmap data
   hanse snapshot restore other before --yes
   other get configmap data
+}
+
+# The control plane must forget what it has cached, and keep its node.
+restore_backup() {
+  hanse backup create train.backup --tenant train --project default --no-encrypt
+  train delete configmap data
+  start_pod later sleep 1d
+  host_of train get pods -o name >replicas
+  hanse backup restore train.backup --tenant train --project default --yes
+  eventually matches NotFound train get pod later
+  wait_for_replicas
+  eventually matches '^$' host_of train get --ignore-not-found $(<replicas)
+  runs_on local-eu pod
 }
 
 clone() {
