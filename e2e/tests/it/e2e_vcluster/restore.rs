@@ -1,6 +1,6 @@
 //! Restores a real vCluster from a snapshot and a backup, and clones it on the same host.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use hanse_e2e::Installation;
 use hanse_e2e::connected::{BUSYBOX, CLUSTER};
 use serde_json::json;
@@ -58,16 +58,36 @@ fn restored_and_cloned_vclusters_run_the_workloads_of_the_snapshot() -> Result<(
     restore_backup_under_a_running_pod(&admin, &host("app"))
 }
 
-/// Checks that the restore of a backup reaches the host's copy of a ConfigMap, and leaves the pod running.
+/// Checks that the restore of a backup reaches the host's copy of a ConfigMap, deletes the copies of newer objects, and
+/// keeps the running pod and the older volume claim.
 fn restore_backup_under_a_running_pod(admin: &Installation, host: &str) -> Result<()> {
     let has_state = |state| format!("{host} get cm settings-x-default-x-app -o yaml | grep 'STATE: {state}'");
+    let create_claim = |name: &str| {
+        let spec = json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Mi" } } });
+        let metadata = json!({ "name": name });
+        let claim = json!({ "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec });
+        admin.run(&format!("kubectl create -f - <<<'{claim}'"))?;
+        admin.wait_for(&format!("{host} get pvc {name}-x-default-x-app"))
+    };
+    let older_uid = || admin.run(&format!("{host} get pvc older-x-default-x-app -o jsonpath={{..uid}}"));
+    create_claim("older")?;
+    let uid = older_uid()?;
     admin.run(
         r#"kubectl exec web -- touch /dev/shm/running
            hanse backup create second --tenant app -p restores --no-encrypt
-           kubectl patch configmap settings -p '{"data":{"STATE":"new"}}'"#,
+           kubectl patch configmap settings -p '{"data":{"STATE":"new"}}'
+           kubectl create secret generic newer; kubectl annotate secret newer vcluster.loft.sh/force-sync=true"#,
     )?;
+    create_claim("newer")?;
+    admin.wait_for(&format!("{host} get secret newer-x-default-x-app"))?;
     admin.wait_for(&has_state("new"))?;
+
     admin.run("hanse backup restore second --tenant app -p restores --yes")?;
     admin.wait_for(&has_state("old"))?;
+    admin.wait_for(&format!(
+        r#"newer=$({host} get secret,pvc newer-x-default-x-app --ignore-not-found); test -z "$newer"
+           newer=$(kubectl get secret,pvc newer --ignore-not-found); test -z "$newer""#
+    ))?;
+    ensure!(older_uid()? == uid, "the older volume claim was replaced");
     admin.wait_for("kubectl exec web -- ls /dev/shm/running").map(drop)
 }
