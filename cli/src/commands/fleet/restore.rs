@@ -151,7 +151,10 @@ async fn restore_group(app: &App, args: &RestoreArgs, group: &str, passphrase: O
     if tenants.is_empty() {
         return Err(Error::not_found(format!("no tenant cluster is in store group {group}")));
     }
-    let warning = format!("this replaces the objects of every tenant cluster in {group} with those in the backup");
+    let warning = format!(
+        "this replaces the objects of every tenant cluster in {group} with those in the backup; pods, volume claims \
+         and other objects that were created later are deleted for good"
+    );
     args.confirm.ask(app, &warning, "store group", group)?;
     let http = member_client(app, group).await?;
     let (mut table, mut results, mut failures) = (Table::new(&COLUMNS), Vec::new(), Vec::new());
