@@ -73,6 +73,10 @@ impl Error {
         }
     }
 
+    fn wrong_type(expected: &dyn de::Expected) -> Self {
+        Self::new(format!("wrong type, expected {expected}"))
+    }
+
     fn reserved_key() -> Self {
         Self::new(format!("the key {RESERVED_KEY:?} is reserved"))
     }
@@ -111,7 +115,7 @@ impl de::Error for Error {
 
     /// Omits the value, which may be secret.
     fn invalid_type(_value: de::Unexpected<'_>, expected: &dyn de::Expected) -> Self {
-        Self::new(format!("wrong type, expected {expected}"))
+        Self::wrong_type(expected)
     }
 }
 

@@ -23,8 +23,12 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Value, Error> {
 ///
 /// Returns an error if `written` is not a `T`, or if [`encode`] fails.
 pub fn encode_over<T: Serialize + DeserializeOwned>(written: &Value, new: &T) -> Result<Value, Error> {
-    let normalize = |value: &Value| encode(&decode::<T>(value)?);
-    let (before, after) = (normalize(written)?, encode(new)?);
+    respell(written, encode(new)?, |value| encode(&decode::<T>(value)?))
+}
+
+/// Spells `after` like `written`. `normalize` decodes a document and encodes it again.
+fn respell(written: &Value, after: Value, normalize: fn(&Value) -> Result<Value, Error>) -> Result<Value, Error> {
+    let before = normalize(written)?;
     let merged = merge(written, &before, &after);
     // They can differ if a field has an alias, or a default that depends on the presence of its parent.
     let is_equivalent = before == after || normalize(&merged).is_ok_and(|merged| merged == after);

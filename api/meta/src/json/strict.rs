@@ -1,9 +1,12 @@
 //! A deserializer for [`Value`] that accepts only one representation of each type, and records the path of an error.
+//!
+//! Its generic methods are compiled once for each type and field of the API. They therefore call only the one method of
+//! the visitor that can succeed, and leave all other work to functions that are not generic.
 
 use super::{Error, RESERVED_KEY, Segment};
-use serde::de::value::{BorrowedStrDeserializer, MapAccessDeserializer, MapDeserializer, SeqDeserializer};
-use serde::de::{Deserializer, Error as _, IntoDeserializer, Visitor};
-use serde::forward_to_deserialize_any;
+use serde::de::value::{BorrowedStrDeserializer, MapAccessDeserializer, StrDeserializer};
+use serde::de::{DeserializeSeed, Deserializer, Expected, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, forward_to_deserialize_any};
 use serde_json::{Map, Value};
 
 /// A value and its position in its parent.
@@ -20,18 +23,28 @@ impl<'a> Strict<'a> {
     const fn at(segment: Segment<'a>, value: &'a Value) -> Self {
         Self { value, segment }
     }
-}
 
-fn members(map: &Map<String, Value>) -> impl Iterator<Item = (&str, Strict<'_>)> {
-    map.iter()
-        .map(|(key, value)| (key.as_str(), Strict::at(Segment::Key(key), value)))
-}
+    fn members(&self, expected: &dyn Expected) -> Result<Members<'a>, Error> {
+        match self.value {
+            Value::Object(map) if map.contains_key(RESERVED_KEY) => Err(Error::reserved_key().within(self.segment)),
+            Value::Object(map) => Ok(Members::new(map)),
+            _ => Err(Error::wrong_type(expected).within(self.segment)),
+        }
+    }
 
-impl<'de> IntoDeserializer<'de, Error> for Strict<'de> {
-    type Deserializer = Self;
+    fn items(&self, expected: &dyn Expected) -> Result<Items<'a>, Error> {
+        match self.value {
+            Value::Array(items) => Ok(Items { items, visited: 0 }),
+            _ => Err(Error::wrong_type(expected).within(self.segment)),
+        }
+    }
 
-    fn into_deserializer(self) -> Self {
-        self
+    /// Adds the position of this value to the path of an error.
+    fn locate<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+        match result {
+            Ok(value) => Ok(value),
+            Err(error) => Err(error.within(self.segment)),
+        }
     }
 }
 
@@ -48,15 +61,24 @@ impl<'de> Deserializer<'de> for Strict<'de> {
                 (None, None) => visitor.visit_f64(number.as_f64().unwrap_or_default()),
             },
             Value::String(text) => visitor.visit_borrowed_str(text),
-            Value::Array(items) => {
-                let items = items.iter().enumerate();
-                let items = items.map(|(index, item)| Self::at(Segment::Index(index), item));
-                SeqDeserializer::<_, Error>::new(items).deserialize_any(visitor)
-            }
-            Value::Object(map) if map.contains_key(RESERVED_KEY) => Err(Error::reserved_key()),
-            Value::Object(map) => MapDeserializer::<_, Error>::new(members(map)).deserialize_any(visitor),
+            Value::Array(_) => return self.deserialize_seq(visitor),
+            Value::Object(_) => return self.deserialize_map(visitor),
         };
-        result.map_err(|error: Error| error.within(self.segment))
+        self.locate(result)
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let mut items = self.items(&visitor)?;
+        let result = visitor.visit_seq(&mut items);
+        if result.is_ok() {
+            self.locate(items.end())?;
+        }
+        self.locate(result)
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let members = self.members(&visitor)?;
+        self.locate(visitor.visit_map(members))
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -65,10 +87,8 @@ impl<'de> Deserializer<'de> for Strict<'de> {
         _fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        if self.value.is_object() {
-            return self.deserialize_any(visitor);
-        }
-        Err(Error::custom("wrong type, expected an object").within(self.segment))
+        let members = self.members(&"an object")?;
+        self.locate(visitor.visit_map(members))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -79,14 +99,12 @@ impl<'de> Deserializer<'de> for Strict<'de> {
     ) -> Result<V::Value, Error> {
         let result = match self.value {
             Value::String(name) => visitor.visit_enum(BorrowedStrDeserializer::<Error>::new(name)),
-            // A variant with data. Null would be a second spelling of a variant without data.
-            Value::Object(map) if map.len() == 1 && !map.values().any(Value::is_null) => {
-                let entry = MapDeserializer::<_, Error>::new(members(map));
-                visitor.visit_enum(MapAccessDeserializer::new(entry))
+            Value::Object(map) if is_variant_with_data(map) => {
+                visitor.visit_enum(MapAccessDeserializer::new(Members::new(map)))
             }
-            _ => Err(Error::custom("wrong type, expected a string")),
+            _ => Err(Error::wrong_type(&"a string")),
         };
-        result.map_err(|error| error.within(self.segment))
+        self.locate(result)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -105,7 +123,104 @@ impl<'de> Deserializer<'de> for Strict<'de> {
     }
 
     forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit unit_struct seq tuple
-        tuple_struct map identifier
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit unit_struct tuple
+        tuple_struct identifier
+    }
+}
+
+/// Returns true if `map` spells an enum variant with data. Null would be a second spelling of a variant without data.
+fn is_variant_with_data(map: &Map<String, Value>) -> bool {
+    map.len() == 1 && !map.values().any(Value::is_null)
+}
+
+/// The members of an object that have not been visited.
+struct Members<'a> {
+    rest: serde_json::map::Iter<'a>,
+    /// Value of the last key.
+    value: Option<Strict<'a>>,
+}
+
+impl<'a> Members<'a> {
+    fn new(map: &'a Map<String, Value>) -> Self {
+        Self {
+            rest: map.iter(),
+            value: None,
+        }
+    }
+
+    fn take_key(&mut self) -> Option<StrDeserializer<'a, Error>> {
+        let (key, value) = self.rest.next()?;
+        self.value = Some(Strict::at(Segment::Key(key), value));
+        Some(StrDeserializer::new(key))
+    }
+
+    fn take_value(&mut self) -> Result<Strict<'a>, Error> {
+        self.value
+            .take()
+            .ok_or_else(|| Error::new("a value was read before its key"))
+    }
+}
+
+impl<'de> MapAccess<'de> for Members<'de> {
+    type Error = Error;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Error> {
+        match self.take_key() {
+            Some(key) => seed.deserialize(key).map(Some),
+            None => Ok(None),
+        }
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Error> {
+        seed.deserialize(self.take_value()?)
+    }
+
+    fn next_value<V: Deserialize<'de>>(&mut self) -> Result<V, Error> {
+        V::deserialize(self.take_value()?)
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.rest.len())
+    }
+}
+
+/// The items of a list.
+struct Items<'a> {
+    items: &'a [Value],
+    visited: usize,
+}
+
+impl<'a> Items<'a> {
+    fn take_item(&mut self) -> Option<Strict<'a>> {
+        let item = Strict::at(Segment::Index(self.visited), self.items.get(self.visited)?);
+        self.visited += 1;
+        Some(item)
+    }
+
+    /// Fails if items are left, as in a list that is longer than its tuple.
+    fn end(&self) -> Result<(), Error> {
+        let length = self.items.len();
+        if self.visited < length {
+            return Err(Error::new(format!(
+                "invalid length {length}, expected {}",
+                self.visited
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl<'de> SeqAccess<'de> for &mut Items<'de> {
+    type Error = Error;
+
+    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Error> {
+        match self.take_item() {
+            Some(item) => seed.deserialize(item).map(Some),
+            None => Ok(None),
+        }
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.items.len() - self.visited)
     }
 }
