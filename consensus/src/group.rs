@@ -10,6 +10,7 @@ use crate::state_machine::{AppliedMembership, StateMachine};
 use crate::transport::peers::Peers;
 use crate::types::{ClusterMembership, GroupId, Leadership, LogId, NodeId, StoredMembership, TypeConfig, Vote};
 use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::opaque::Opaque;
 use hanse_state::mvcc::Machine;
 use hanse_state::{KeySpace, Role, StoreStatus};
 use openraft::async_runtime::WatchReceiver;
@@ -39,7 +40,7 @@ pub(crate) struct Group {
     /// The entry that a log needs to get this server's vote. See [`crate::log::erase`].
     pub(crate) erased_at: Option<LogId>,
     /// The Raft instance.
-    pub(crate) raft: GroupRaft,
+    pub(crate) raft: Opaque<GroupRaft>,
     /// The replicated state.
     pub(crate) machine: Arc<Machine>,
     /// Writes from this server that await their outcome.

@@ -37,6 +37,7 @@ use hanse_resources::cleanup;
 use hanse_resources::context::{Context, Inspector, LatestSamples};
 use hanse_resources::kinds::REGISTRY;
 use hanse_resources::template_metrics::TemplateMetrics;
+use hanse_runtime::opaque::Opaque;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
 use hanse_state::objects::{ObjectKey, Op, Stored, StoredObject};
@@ -49,7 +50,7 @@ use tokio::sync::Semaphore;
 /// The gateway of one server. Cheap to clone.
 #[derive(Clone)]
 pub struct Gateway {
-    pub(crate) state: Arc<GatewayState>,
+    pub(crate) state: Opaque<Arc<GatewayState>>,
 }
 
 impl fmt::Debug for Gateway {
@@ -102,7 +103,9 @@ impl Gateway {
             shutdown,
             deps,
         };
-        Self { state: Arc::new(state) }
+        Self {
+            state: Opaque::new(Arc::new(state)),
+        }
     }
 
     /// Serves `listener` until shutdown begins, then lets in-flight requests finish. Build `tls` with

@@ -18,6 +18,7 @@
 //! - [`address`]: classification of network addresses, and allow-lists.
 //! - [`fs`], [`procfs`]: atomic file writes, and information about processes from `/proc`.
 //! - [`fault_injection`]: switches for the chaos tests, which release builds do not have.
+//! - [`opaque`]: a shared pointer for types that would slow the compiler down.
 //! - [`rate_limiter`]: a bandwidth limit for one stream.
 //! - [`backoff`], [`cache`], [`work_queue`], [`cork`]: retries, a bounded cache, a work queue and write coalescing.
 
@@ -38,6 +39,7 @@ pub mod http_client;
 pub mod metrics;
 #[cfg(feature = "server")]
 pub mod metrics_endpoint;
+pub mod opaque;
 pub mod pki;
 pub mod process;
 #[cfg(feature = "server")]

@@ -165,7 +165,7 @@ impl Node {
             .members()
             .remove(&self.id())
             .ok_or_else(|| failed("it was removed"))?;
-        let inner = Arc::clone(inner);
+        let inner = inner.clone();
         let promote = move || -> Result<(), BoxError> {
             let (_lifecycle, engine, me) = (lifecycle, inner.writer.engine(), inner.config.id);
             let end = survivor::read_log_end(engine, &inner.config.data_dir, id)?;
@@ -366,7 +366,7 @@ impl Node {
         id: GroupId,
         departure: Option<Departure>,
     ) -> Result<(), BoxError> {
-        let (inner, machine) = (Arc::clone(&self.inner), lifecycle.retired.remove(&id));
+        let (inner, machine) = (self.inner.clone(), lifecycle.retired.remove(&id));
         let work = move || {
             let mut erase = || {
                 let erased = erase_replica(inner.writer.engine(), &inner.config.data_dir, id, departure);

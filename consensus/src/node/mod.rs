@@ -28,6 +28,7 @@ use groups::Lifecycle;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{MetricFamily, with_label};
+use hanse_runtime::opaque::Opaque;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
@@ -71,7 +72,7 @@ impl fmt::Debug for NodeDeps {
 /// A running node. Cheap to clone.
 #[derive(Clone)]
 pub struct Node {
-    inner: Arc<Inner>,
+    inner: Opaque<Inner>,
 }
 
 struct Inner {
@@ -165,7 +166,7 @@ impl Node {
             supervisor.spawn(TaskKind::Consensus, "startup check", task);
         }
         let node = Self {
-            inner: Arc::new(Inner {
+            inner: Opaque::new(Inner {
                 config,
                 replicas,
                 local_status,
@@ -355,7 +356,7 @@ impl Node {
         supervisor.spawn(TaskKind::Consensus, "disk monitor", async move {
             let Inner {
                 local_status, peers, ..
-            } = node.inner.as_ref();
+            } = &*node.inner;
             let members = || (node.members(), node.membership().voters);
             let is_mirror = |group| local_status.replicas.is_mirror(group);
             local_status

@@ -32,6 +32,7 @@ use crate::transport::incoming::Listener;
 use crate::transport::peers::Peers;
 use crate::transport::tls::Tls;
 use crate::types::{GROUPS, GroupId, GroupSpec, Leadership, generation_of, group_name};
+use hanse_runtime::opaque::Opaque;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
@@ -180,7 +181,7 @@ impl StartupContext<'_> {
             me: self.config.id,
             generation,
             erased_at,
-            raft,
+            raft: Opaque::new(raft),
             machine,
             pending,
             flow_control,

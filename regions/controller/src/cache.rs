@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use hanse_api::kinds::KindName;
 use hanse_api::meta::Object;
 use hanse_runtime::metrics::{MetricFamily, Registry, register_callback};
+use hanse_runtime::opaque::Opaque;
 use hanse_state::objects::ObjectKey;
 use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
@@ -130,7 +131,7 @@ impl<C: Cache> Changes<C> {
 
 /// A cache that one reflector task writes and many tasks read.
 pub struct SharedCache<C: Cache> {
-    cache: RwLock<C>,
+    cache: Opaque<RwLock<C>>,
     /// The watched kinds, each with the highest revision that has been applied.
     applied: Vec<(KindName, AtomicI64)>,
     changes: broadcast::Sender<Option<C::Change>>,
@@ -156,7 +157,7 @@ impl<C: Cache> SharedCache<C> {
             .map(|kind| (kind, AtomicI64::new(0)));
         Self {
             applied: applied.collect(),
-            cache: RwLock::new(cache),
+            cache: Opaque::new(RwLock::new(cache)),
             changes: broadcast::Sender::new(CHANGE_BUFFER),
             version: watch::Sender::new(0),
             live: watch::Sender::new(false),

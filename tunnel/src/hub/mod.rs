@@ -31,6 +31,7 @@ use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use hanse_api::Timestamp;
 use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::opaque::Opaque;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
@@ -125,7 +126,7 @@ struct Inner {
 /// The server's end of all tunnels. Cheap to clone.
 #[derive(Clone)]
 pub struct Hub {
-    inner: Arc<Inner>,
+    inner: Opaque<Arc<Inner>>,
 }
 
 impl fmt::Debug for Hub {
@@ -202,7 +203,9 @@ impl Hub {
             draining.drain().await;
             Ok(())
         });
-        Ok(Self { inner })
+        Ok(Self {
+            inner: Opaque::new(inner),
+        })
     }
 
     /// Returns the UDP address that the hub listens on.

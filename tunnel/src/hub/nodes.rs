@@ -19,6 +19,7 @@ use crate::wire::{self, DialHead, Drain, Welcome};
 use async_trait::async_trait;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
+use hanse_runtime::opaque::Opaque;
 use hanse_runtime::supervisor::TaskKind;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
@@ -188,7 +189,7 @@ pub(super) async fn serve_agent_dial(
     let clock = &*inner.deps.clock;
     let head = relay::read_head(&mut reader, inner.settings.handshake_timeout, clock).await?;
     let hub = Hub {
-        inner: Arc::clone(inner),
+        inner: Opaque::new(Arc::clone(inner)),
     };
     let connect = async {
         match inner.nodes.events.get() {
@@ -404,7 +405,7 @@ async fn accept(inner: &Arc<Inner>, events: &Arc<dyn NodeEvents>, session: &Arc<
             continue;
         };
         let hub = Hub {
-            inner: Arc::clone(inner),
+            inner: Opaque::new(Arc::clone(inner)),
         };
         let (events, session) = (Arc::clone(events), Arc::clone(session));
         let supervisor = &inner.deps.supervisor;
