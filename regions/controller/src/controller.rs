@@ -9,6 +9,7 @@
 //! reads the same object.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,9 +24,10 @@ use hanse_state::objects::Conflict;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::cache::{Cache, SharedCache};
+use crate::cache::SharedCache;
+use crate::erased::{AffectedKeys, ErasedReconciler, ErasedStep, erase};
 use crate::error::{StepError, chain};
-use crate::reconciler::{Commit, Plan, PlannedStep, Reconciler, StepCtx, StepOutcome};
+use crate::reconciler::{Plan, PlannedStep, Reconciler, StepCtx, StepOutcome};
 
 /// Consecutive failures after which the failure is reported in a condition. The key is still retried, with the maximum
 /// backoff.
@@ -92,24 +94,33 @@ enum RunOutcome {
 
 type Run<K> = BoxFuture<'static, (K, RunOutcome)>;
 
-/// Controller that runs one reconciler.
-pub struct Controller<R: Reconciler> {
-    reconciler: Arc<R>,
-    cache: Arc<SharedCache<R::Cache>>,
+/// Controller that runs one reconciler, whose keys are of type `K`.
+pub struct Controller<K> {
+    reconciler: Arc<dyn ErasedReconciler<K>>,
+    name: &'static str,
+    resync_interval: Duration,
+    max_hot_loop_delay: Duration,
     ctx: StepCtx,
     stats: SharedStats,
-    queue: WorkQueue<R::Key>,
-    backoffs: BTreeMap<R::Key, Backoff>,
+    queue: WorkQueue<K>,
+    backoffs: BTreeMap<K, Backoff>,
     resync_at: Duration,
     count_due_at: Duration,
 }
 
-impl<R: Reconciler> Controller<R> {
+impl<K: Ord + Clone + Display + Send + Sync + 'static> Controller<K> {
     /// Creates a controller that plans from `cache`. All writes use the fence in `ctx`.
-    pub fn new(reconciler: R, cache: Arc<SharedCache<R::Cache>>, ctx: StepCtx, stats: SharedStats) -> Self {
+    pub fn new<R: Reconciler<Key = K>>(
+        reconciler: R,
+        cache: Arc<SharedCache<R::Cache>>,
+        ctx: StepCtx,
+        stats: SharedStats,
+    ) -> Self {
         Self {
-            reconciler: Arc::new(reconciler),
-            cache,
+            reconciler: erase(reconciler, cache),
+            name: R::NAME,
+            resync_interval: R::RESYNC_INTERVAL,
+            max_hot_loop_delay: R::MAX_HOT_LOOP_DELAY,
             ctx,
             stats,
             queue: WorkQueue::new(R::CONCURRENCY),
@@ -121,12 +132,12 @@ impl<R: Reconciler> Controller<R> {
 
     /// Runs until `cancel` is cancelled or the lease is lost.
     pub async fn run(mut self, cancel: CancellationToken) -> ExitReason {
-        let mut changes = self.cache.subscribe();
-        let mut runs: FuturesUnordered<Run<R::Key>> = FuturesUnordered::new();
-        let cache = Arc::clone(&self.cache);
-        let can_plan = |contents: &R::Cache| cache.is_live() && contents.can_plan();
+        let reconciler = Arc::clone(&self.reconciler);
+        let mut changes = Arc::clone(&reconciler).subscribe();
+        let mut runs: FuturesUnordered<Run<K>> = FuturesUnordered::new();
+
         loop {
-            let is_ready = cache.read(can_plan);
+            let is_ready = reconciler.cache().is_ready();
             if is_ready {
                 self.start_due(&mut runs);
             }
@@ -146,43 +157,44 @@ impl<R: Reconciler> Controller<R> {
                     tokio::task::coop::consume_budget().await;
                 }
                 change = changes.recv() => match change {
-                    Some(change) => self.wake(|reconciler, cache| reconciler.affected_keys(cache, &change)),
+                    Some(affected_keys) => self.wake(affected_keys),
                     None => self.resync_at = Duration::ZERO,
                 },
                 () = self.ctx.clock.sleep(wait), if is_ready => {}
-                () = cache.wait_until(can_plan), if !is_ready => {}
+                () = reconciler.cache().ready(), if !is_ready => {}
             }
         }
     }
 
-    fn start_due(&mut self, runs: &mut FuturesUnordered<Run<R::Key>>) {
+    fn start_due(&mut self, runs: &mut FuturesUnordered<Run<K>>) {
         let now = self.ctx.clock.mono();
         if now >= self.resync_at {
-            self.wake(R::keys);
+            let reconciler = Arc::clone(&self.reconciler);
+            self.wake(Box::new(move || reconciler.keys()));
             // Add jitter so that controllers on different servers do not resync at the same time.
-            self.resync_at = now + R::RESYNC_INTERVAL.mul_f64(0.8 + 0.4 * self.ctx.rng.unit());
+            self.resync_at = now + self.resync_interval.mul_f64(0.8 + 0.4 * self.ctx.rng.unit());
         }
         while let Some(key) = self.queue.take(now) {
-            let (reconciler, cache, ctx) = (Arc::clone(&self.reconciler), Arc::clone(&self.cache), self.ctx.clone());
+            let reconciler = Arc::clone(&self.reconciler);
+            let ctx = self.ctx.clone();
             runs.push(Box::pin(async move {
-                let hundreds = cache.read(|cache| reconciler.scanned_objects(cache, &key)) / 100;
+                let hundreds = reconciler.scanned_objects(&key) / 100;
                 if hundreds > 0 {
                     ctx.clock
                         .sleep(SCAN_DELAY * u32::try_from(hundreds).unwrap_or(u32::MAX))
                         .await;
                 }
                 let now = ctx.clock.wall();
-                let plan = || cache.read(|cache| reconciler.plan(cache, &key, now));
-                let outcome = execute(reconciler.as_ref(), &cache, &ctx, &key, plan).await;
+                let plan = || reconciler.plan(&ctx, &key, now);
+                let outcome = execute(reconciler.as_ref(), &ctx, &key, plan).await;
                 (key, outcome)
             }));
         }
     }
 
-    fn wake(&mut self, select: impl FnOnce(&R, &R::Cache) -> Vec<R::Key>) {
-        let select = || self.cache.read(|cache| select(&self.reconciler, cache));
+    fn wake(&mut self, select: AffectedKeys<K>) {
         let Ok(keys) = catch_unwind(AssertUnwindSafe(select)) else {
-            tracing::error!(controller = R::NAME, "panicked while selecting the keys to reconcile");
+            tracing::error!(controller = self.name, "panicked while selecting the keys to reconcile");
             self.stats.lock().errors += 1;
             return;
         };
@@ -201,12 +213,7 @@ impl<R: Reconciler> Controller<R> {
         next.saturating_sub(now)
     }
 
-    fn finish(
-        &mut self,
-        key: &R::Key,
-        outcome: RunOutcome,
-        runs: &mut FuturesUnordered<Run<R::Key>>,
-    ) -> Option<ExitReason> {
+    fn finish(&mut self, key: &K, outcome: RunOutcome, runs: &mut FuturesUnordered<Run<K>>) -> Option<ExitReason> {
         let now = self.ctx.clock.mono();
         self.stats.lock().plans += 1;
         match outcome {
@@ -219,17 +226,17 @@ impl<R: Reconciler> Controller<R> {
                 self.stats.lock().steps += 1;
                 let hot_loop = self.queue.consecutive_changes(key) + 1 >= HOT_LOOP_THRESHOLD;
                 let next = if hot_loop {
-                    now + self.backoff(key).min(R::MAX_HOT_LOOP_DELAY)
+                    now + self.backoff(key).min(self.max_hot_loop_delay)
                 } else {
                     now
                 };
                 if hot_loop {
-                    tracing::warn!(controller = R::NAME, %key, "reconciliation is not converging; backing off");
+                    tracing::warn!(controller = self.name, %key, "reconciliation is not converging; backing off");
                 }
                 self.queue.finish_changed(key, next, now);
             }
             RunOutcome::Failed(StepError::Fenced(scope)) => {
-                tracing::warn!(controller = R::NAME, %scope, "another server holds the lease; stopping the controller");
+                tracing::warn!(controller = self.name, %scope, "another server holds the lease; stopping the controller");
                 return Some(ExitReason::Fenced);
             }
             RunOutcome::Failed(error) => self.fail(key, error, now, runs),
@@ -238,37 +245,38 @@ impl<R: Reconciler> Controller<R> {
         None
     }
 
-    fn fail(&mut self, key: &R::Key, error: StepError, now: Duration, runs: &mut FuturesUnordered<Run<R::Key>>) {
+    fn fail(&mut self, key: &K, error: StepError, now: Duration, runs: &mut FuturesUnordered<Run<K>>) {
         let next = now + self.backoff(key);
         let (conflict, permanent) = (error.is_conflict(), !error.retryable());
         let text = chain(error);
         self.queue.finish_failed(key, next, now);
         let failures = self.queue.failures(key);
         if conflict {
-            tracing::debug!(controller = R::NAME, %key, failures, error = text, "plan conflicted with a concurrent change");
+            tracing::debug!(controller = self.name, %key, failures, error = text, "plan conflicted with a concurrent change");
         } else {
             self.stats.lock().errors += 1;
-            tracing::warn!(controller = R::NAME, %key, failures, error = text, "step failed");
+            tracing::warn!(controller = self.name, %key, failures, error = text, "step failed");
         }
         self.stats.lock().last_error = Some(format!("{key}: {text}"));
         // A permanent failure may follow a conflict, and its first report may fail.
         if failures == GIVE_UP_AFTER || (permanent && failures == 1) {
-            tracing::error!(controller = R::NAME, %key, error = text, "giving up; retrying with backoff");
+            tracing::error!(controller = self.name, %key, error = text, "giving up; retrying with backoff");
             runs.push(self.give_up(key.clone(), text));
         }
     }
 
     /// Reports on the object that the controller gave up. This runs outside the queue, while the key waits for its next
     /// retry.
-    fn give_up(&self, key: R::Key, failure: String) -> Run<R::Key> {
-        let (reconciler, cache, ctx) = (Arc::clone(&self.reconciler), Arc::clone(&self.cache), self.ctx.clone());
+    fn give_up(&self, key: K, failure: String) -> Run<K> {
+        let reconciler = Arc::clone(&self.reconciler);
+        let ctx = self.ctx.clone();
         Box::pin(async move {
             let now = ctx.clock.wall();
-            let plan = || cache.read(|cache| reconciler.on_give_up(cache, &key, now, &failure));
-            let outcome = match execute(reconciler.as_ref(), &cache, &ctx, &key, plan).await {
+            let plan = || reconciler.on_give_up(&ctx, &key, now, &failure);
+            let outcome = match execute(reconciler.as_ref(), &ctx, &key, plan).await {
                 RunOutcome::Failed(fenced @ StepError::Fenced(_)) => RunOutcome::Failed(fenced),
                 RunOutcome::Failed(error) => {
-                    tracing::warn!(controller = R::NAME, %key, %error, "cannot write the failure condition");
+                    tracing::warn!(controller = reconciler.name(), %key, %error, "cannot write the failure condition");
                     RunOutcome::Background
                 }
                 RunOutcome::Converged(_) | RunOutcome::Stepped | RunOutcome::Background => RunOutcome::Background,
@@ -277,7 +285,7 @@ impl<R: Reconciler> Controller<R> {
         })
     }
 
-    fn backoff(&mut self, key: &R::Key) -> Duration {
+    fn backoff(&mut self, key: &K) -> Duration {
         let backoff = self
             .backoffs
             .entry(key.clone())
@@ -302,7 +310,7 @@ impl<R: Reconciler> Controller<R> {
     ///
     /// Stops waiting if the management group has no leader, because they then cannot commit. This happens on the last
     /// servers when a whole installation shuts down.
-    async fn drain(&self, runs: FuturesUnordered<Run<R::Key>>) {
+    async fn drain(&self, runs: FuturesUnordered<Run<K>>) {
         let clock = self.ctx.clock.as_ref();
         let leaderless = async {
             while self.ctx.objects.store().has_leader() {
@@ -315,45 +323,45 @@ impl<R: Reconciler> Controller<R> {
             () = leaderless => false,
         };
         if !drained {
-            tracing::warn!(controller = R::NAME, "abandoned steps that did not finish in time");
+            tracing::warn!(controller = self.name, "abandoned steps that did not finish in time");
         }
     }
 }
 
 /// Makes a plan and executes it. A panic in either is a failure.
-async fn execute<R: Reconciler>(
-    reconciler: &R,
-    cache: &SharedCache<R::Cache>,
+async fn execute<'a, K: Display>(
+    reconciler: &dyn ErasedReconciler<K>,
     ctx: &StepCtx,
-    key: &R::Key,
-    plan: impl FnOnce() -> Plan<R::Step>,
+    key: &K,
+    plan: impl FnOnce() -> Plan<ErasedStep<'a>>,
 ) -> RunOutcome {
-    let run = async { execute_steps(reconciler, cache, ctx, key, plan()).await };
+    let run = async { execute_steps(reconciler, ctx, key, plan()).await };
     let outcome = AssertUnwindSafe(run).catch_unwind().await;
     outcome.unwrap_or(RunOutcome::Failed(StepError::Panicked))
 }
 
-async fn execute_steps<R: Reconciler>(
-    reconciler: &R,
-    cache: &SharedCache<R::Cache>,
+async fn execute_steps<K: Display>(
+    reconciler: &dyn ErasedReconciler<K>,
     ctx: &StepCtx,
-    key: &R::Key,
-    plan: Plan<R::Step>,
+    key: &K,
+    plan: Plan<ErasedStep<'_>>,
 ) -> RunOutcome {
+    let controller = reconciler.name();
     let mut outcome = RunOutcome::Converged(plan.requeue_at);
-    for PlannedStep { reason, step } in &plan.steps {
-        let commit = match reconciler.step(ctx, step).await {
+    for PlannedStep { reason, step } in plan.steps {
+        let commit = match step.0.await {
             Ok(StepOutcome::Converged) => continue,
             Ok(StepOutcome::Done) => None,
             Ok(StepOutcome::Committed(commit)) => Some(commit),
             Err(error) => return RunOutcome::Failed(error),
         };
-        tracing::info!(controller = R::NAME, scope = %ctx.fence.scope, %key, reason, "step");
+        tracing::info!(controller, scope = %ctx.fence.scope, %key, reason, "step");
         outcome = RunOutcome::Stepped;
-        if let Some(Commit { revision, keys }) = commit {
-            let synced = cache.wait_for_writes(&keys, revision);
+
+        if let Some(commit) = commit {
+            let synced = reconciler.cache().synced(&commit);
             if timeout(ctx.clock.as_ref(), CACHE_SYNC_TIMEOUT, synced).await.is_err() {
-                tracing::warn!(controller = R::NAME, %key, revision, "the cache is lagging behind a commit");
+                tracing::warn!(controller, %key, revision = commit.revision, "the cache is lagging behind a commit");
             }
         }
     }
@@ -363,7 +371,7 @@ async fn execute_steps<R: Reconciler>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cache::Handlers;
+    use crate::cache::{Cache, Handlers};
     use crate::reconciler::Fence;
     use crate::scope::Scope;
     use async_trait::async_trait;

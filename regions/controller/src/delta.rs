@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use hanse_api::kinds::{KindName, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::meta::Object;
+use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::{SharedConfig, TenantConfig};
 use hanse_api::tenants::virtual_cluster_instance::definition;
@@ -71,28 +71,36 @@ impl Delta {
         }
         let decode = || {
             let decoded = catch_unwind(AssertUnwindSafe(|| hanse_api::json::from_slice(&self.value))).ok()?;
-            let mut object: Object<Spec, Stat> = decoded
-                .inspect_err(|error| {
-                    tracing::error!(
-                        kind = self.kind.kind, object = %self.key, revision = self.revision, %error,
-                        "cannot decode a stored object; ignoring it until it is repaired"
-                    );
-                })
-                .ok()?;
-            object.metadata.name.clone_from(&self.key.name);
-            object.metadata.namespace = Some(self.key.namespace.clone()).filter(|name| !name.is_empty());
-            if self.kind == VIRTUAL_CLUSTER_INSTANCES {
-                // `remove` would keep the map's allocation.
-                let other = std::mem::take(&mut object.metadata.other).into_iter();
-                object
-                    .metadata
-                    .other
-                    .extend(other.filter(|(name, _)| name != MANAGED_FIELDS));
-            }
+            let mut object: Object<Spec, Stat> = decoded.inspect_err(|error| self.log_undecodable(error)).ok()?;
+            self.prepare_metadata(&mut object.metadata);
             Some(Arc::new(object))
         };
-        let shared = self.decoded.get_or_init(|| Box::new(decode()));
+        let shared = self.shared(&|| Box::new(decode()));
         shared.downcast_ref().cloned().unwrap_or_else(decode)
+    }
+
+    /// Returns what the first caller has decoded.
+    fn shared(&self, decode: &dyn Fn() -> Box<dyn Any + Send + Sync>) -> &(dyn Any + Send + Sync) {
+        self.decoded.get_or_init(decode).as_ref()
+    }
+
+    fn log_undecodable(&self, error: &hanse_api::json::Error) {
+        tracing::error!(
+            kind = self.kind.kind, object = %self.key, revision = self.revision, %error,
+            "cannot decode a stored object; ignoring it until it is repaired"
+        );
+    }
+
+    /// Names the object after its key, and drops the metadata that caches do not keep.
+    fn prepare_metadata(&self, metadata: &mut ObjectMeta) {
+        metadata.name.clone_from(&self.key.name);
+        metadata.namespace = Some(self.key.namespace.clone()).filter(|name| !name.is_empty());
+
+        if self.kind == VIRTUAL_CLUSTER_INSTANCES {
+            // `remove` would keep the map's allocation.
+            let other = std::mem::take(&mut metadata.other).into_iter();
+            metadata.other.extend(other.filter(|(name, _)| name != MANAGED_FIELDS));
+        }
     }
 
     /// Returns the configuration of a tenant cluster or a space. The reflector parses it before a cache sees the delta.

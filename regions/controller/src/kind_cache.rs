@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use hanse_api::meta::Object;
 use serde::de::DeserializeOwned;
+use slab::Slab;
 
 use crate::delta::Delta;
 use crate::object_ref::ObjectRef;
@@ -31,14 +32,17 @@ impl<T> Clone for CachedObject<T> {
 /// Cached objects of one kind.
 #[derive(Debug)]
 pub struct KindCache<T> {
-    items: BTreeMap<ObjectRef, CachedObject<T>>,
+    /// Position of each object in `items`. A B-tree of the objects themselves would be compiled again for every `T`.
+    slots: BTreeMap<ObjectRef, usize>,
+    items: Slab<CachedObject<T>>,
     unreadable: BTreeSet<ObjectRef>,
 }
 
 impl<T> Default for KindCache<T> {
     fn default() -> Self {
         Self {
-            items: BTreeMap::new(),
+            slots: BTreeMap::new(),
+            items: Slab::new(),
             unreadable: BTreeSet::new(),
         }
     }
@@ -47,42 +51,44 @@ impl<T> Default for KindCache<T> {
 impl<T> KindCache<T> {
     /// Returns the object that `object_ref` refers to.
     pub fn get(&self, object_ref: &ObjectRef) -> Option<&CachedObject<T>> {
-        self.items.get(object_ref)
+        self.items.get(*self.slots.get(object_ref)?)
     }
 
     /// Returns the object that `object_ref` refers to, without its revision.
     pub fn object(&self, object_ref: &ObjectRef) -> Option<&T> {
-        Some(&self.items.get(object_ref)?.object)
+        Some(&self.get(object_ref)?.object)
     }
 
     /// Iterates over all objects, without their references and revisions.
     pub fn objects(&self) -> impl Iterator<Item = &T> {
-        self.items.values().map(|cached| cached.object.as_ref())
+        self.slots.values().map(|slot| self.items[*slot].object.as_ref())
     }
 
     /// Returns true if the object exists, whether or not it can be decoded.
     pub fn exists(&self, object_ref: &ObjectRef) -> bool {
-        self.items.contains_key(object_ref) || self.is_unreadable(object_ref)
+        self.slots.contains_key(object_ref) || self.is_unreadable(object_ref)
     }
 
     /// Returns the cluster-scoped object called `name`.
     pub fn get_by_name(&self, name: &str) -> Option<&CachedObject<T>> {
-        self.items.get(&ObjectRef::cluster_scoped(name))
+        self.get(&ObjectRef::cluster_scoped(name))
     }
 
     /// Iterates over all objects, ordered by namespace and name.
     pub fn iter(&self) -> impl Iterator<Item = (&ObjectRef, &CachedObject<T>)> {
-        self.items.iter()
+        self.slots.iter().map(|(key, slot)| (key, &self.items[*slot]))
     }
 
     /// Iterates over the objects in `namespace`, ordered by name.
     pub fn of_namespace<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a CachedObject<T>> + use<'a, T> {
-        self.items.range(range_of(namespace)).map(|(_, cached)| cached)
+        self.slots
+            .range(range_of(namespace))
+            .map(|(_, slot)| &self.items[*slot])
     }
 
     /// Iterates over the references to the objects of [`Self::of_namespace`].
     pub fn refs_in<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a ObjectRef> + use<'a, T> {
-        self.items.range(range_of(namespace)).map(|(key, _)| key)
+        self.slots.range(range_of(namespace)).map(|(key, _)| key)
     }
 
     /// Returns true if the object exists but this version cannot decode it. Callers must not treat it as absent.
@@ -102,7 +108,7 @@ impl<T> KindCache<T> {
 
     /// Returns references to all objects, including the undecodable ones.
     pub fn object_refs(&self) -> Vec<ObjectRef> {
-        self.items.keys().chain(&self.unreadable).cloned().collect()
+        self.slots.keys().chain(&self.unreadable).cloned().collect()
     }
 
     /// Applies a delta, but stores what `derive` makes of the object. Returns the previous entry.
@@ -114,17 +120,30 @@ impl<T> KindCache<T> {
     where
         Object<Spec, Stat>: DeserializeOwned + Send + Sync + 'static,
     {
-        let (key, revision) = (&delta.key, delta.revision);
-        let before = self.items.remove(key);
         // The object is marked first, so that a panic in `derive` does not make it look absent.
-        self.unreadable.insert(key.clone());
-        let object = delta.object().map(|object| derive(object).into());
-        if object.is_some() || delta.is_deleted {
-            self.unreadable.remove(key);
+        let before = self.mark_unreadable(&delta.key);
+
+        if let Some(object) = delta.object() {
+            self.insert(delta, derive(object).into());
+        } else if delta.is_deleted {
+            self.unreadable.remove(&delta.key);
         }
-        self.items
-            .extend(object.map(|object| (key.clone(), CachedObject { revision, object })));
-        before.map(|cached| cached.object)
+        before
+    }
+
+    /// Marks an object as unreadable, and returns its previous entry.
+    fn mark_unreadable(&mut self, key: &ObjectRef) -> Option<Arc<T>> {
+        self.unreadable.insert(key.clone());
+        let slot = self.slots.remove(key)?;
+        Some(self.items.remove(slot).object)
+    }
+
+    /// Stores the entry of an object that is marked as unreadable.
+    fn insert(&mut self, delta: &Delta, object: Arc<T>) {
+        let revision = delta.revision;
+        let slot = self.items.insert(CachedObject { revision, object });
+        self.slots.insert(delta.key.clone(), slot);
+        self.unreadable.remove(&delta.key);
     }
 
     /// Applies a delta, but stores only a summary of the object. Returns true if the entry has changed.

@@ -18,6 +18,7 @@ pub mod allowances;
 pub mod cache;
 pub mod controller;
 pub mod delta;
+mod erased;
 pub mod error;
 pub mod events;
 pub mod kind_cache;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Phase;
@@ -145,7 +146,12 @@ impl Tenure {
 
     /// Runs a task, which must end when [`Self::cancel`] is cancelled.
     pub fn spawn(&self, name: &str, task: impl Future<Output = ()> + Send + 'static) {
-        let (name, running) = (format!("{name} of {}", self.scope()), Arc::clone(&self.running));
+        self.spawn_boxed(name, Box::pin(task));
+    }
+
+    fn spawn_boxed(&self, name: &str, task: BoxFuture<'static, ()>) {
+        let name = format!("{name} of {}", self.scope());
+        let running = Arc::clone(&self.running);
         running.send_modify(|n| *n += 1);
         self.supervisor.spawn(TaskKind::Controller, name, async move {
             task.await;
