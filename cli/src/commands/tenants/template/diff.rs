@@ -12,6 +12,7 @@ use crate::output::{Format, document};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use clap::Args;
+use diffy::{DiffOptions, PatchFormatter};
 use hanse_api::fleet::Cluster;
 use hanse_api::tenants::rollout::validate_annotations;
 use hanse_api::tenants::{
@@ -21,7 +22,6 @@ use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_template::update::{Action, Digests, Target, pattern};
 use serde::Serialize;
 use serde_json::Value;
-use similar::TextDiff;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -113,7 +113,7 @@ pub(crate) async fn diff(app: &App, args: &DiffArgs) -> Result<()> {
 fn read_manifest(path: &Path) -> Result<VirtualClusterTemplate> {
     let (_, manifest) = manifest::read::<VirtualClusterTemplate>(path)?;
     let invalid = |problem: String| Error::usage(format!("{} is not a valid template: {problem}", path.display()));
-    let template: VirtualClusterTemplate = serde_json::from_value(manifest).map_err(|e| invalid(e.to_string()))?;
+    let template: VirtualClusterTemplate = hanse_api::json::decode(&manifest).map_err(|e| invalid(e.to_string()))?;
     let mut errors = hanse_template::validate(&template.spec);
     errors.extend(validate_annotations(&template.metadata));
     if errors.is_empty() {
@@ -200,8 +200,12 @@ fn unified(old: &Definition, new: &Definition, passwords: &[String]) -> Result<S
     for ((name, old), (_, new)) in parts(old)?.into_iter().zip(parts(new)?) {
         let [old, new] = [old, new].map(|part| mask(&part, passwords));
         if old != new {
-            let diff = TextDiff::from_lines(old.as_str(), new.as_str());
-            text.push_str(&diff.unified_diff().header(name, name).to_string());
+            let mut options = DiffOptions::new();
+            options.set_original_filename(name).set_modified_filename(name);
+            let patch = options.create_patch(&old, &new);
+
+            let formatter = PatchFormatter::new().suppress_blank_empty(false);
+            text.push_str(&formatter.fmt_patch(&patch).to_string());
         }
     }
     Ok(text)
