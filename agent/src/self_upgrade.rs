@@ -7,10 +7,9 @@ use crate::error::AgentError;
 use hanse_api::fleet::version_skew::Skew;
 use hanse_runtime::clock::{Clock, timeout};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::{Container, PodSpec};
 use kube::api::{Api, ApiResource, DynamicObject, Patch, PatchParams};
 use kube::{Client, ResourceExt as _};
-use serde::Deserialize as _;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -149,6 +148,20 @@ impl SelfUpgrade {
             clock.sleep(ATTEMPT_INTERVAL).await;
         }
     }
+}
+
+/// The part of a pod's spec that an upgrade reads.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PodSpec {
+    containers: Vec<Container>,
+    init_containers: Option<Vec<Container>>,
+}
+
+#[derive(Deserialize)]
+struct Container {
+    name: String,
+    image: Option<String>,
 }
 
 /// Returns the strategic merge patch that upgrades `workload` to `version`, or `None` if it needs none.

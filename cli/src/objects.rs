@@ -95,7 +95,7 @@ pub(crate) fn describe(app: &App, object: &Served<AnyObject>, format: Format) ->
     let (now, mut status) = (app.clock.wall(), object.document()["status"].clone());
     let listed = status.as_object_mut().and_then(|fields| fields.remove("conditions"));
     let listed: Vec<Condition> = listed
-        .and_then(|all| serde_json::from_value(all).ok())
+        .and_then(|all| hanse_api::json::decode(&all).ok())
         .unwrap_or_default();
     let mut text = format!("Name: {}\nAge:  {}\n", object.name(), age(&object.metadata, now));
     for (title, part) in [("Spec", &object.document()["spec"]), ("Status", &status)] {

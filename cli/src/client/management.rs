@@ -4,6 +4,7 @@ use super::http::{HttpClient, HttpRequest, HttpResponse};
 use super::retry;
 use ::http::Method;
 use bytes::Bytes;
+use hanse_api::json;
 use hanse_api::kinds::KindName;
 use hanse_api::tenants::loss::Refusal;
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -130,7 +131,8 @@ impl ManagementClient {
 
     /// Deserializes the response body.
     pub(crate) fn parse<T: DeserializeOwned>(&self, reply: &HttpResponse) -> Result<T> {
-        serde_json::from_slice(&reply.body).map_err(|e| self.decode_error(&e))
+        let document = json::parse(&reply.body).map_err(|e| self.decode_error(&e))?;
+        json::decode(&document).map_err(|e| self.decode_error(&e))
     }
 
     /// Returns the error for a response that does not match its type.

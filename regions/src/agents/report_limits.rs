@@ -136,7 +136,7 @@ fn fit<T: Serialize + DeserializeOwned>(entry: &mut T, share: usize) -> Result<(
     for max in TEXT_BYTES {
         shorten(&mut value, max, false);
         if value.to_string().len() < share {
-            *entry = serde_json::from_value(value).map_err(|_| InvalidReport::TooLarge)?;
+            *entry = hanse_api::json::decode(&value).map_err(|_| InvalidReport::TooLarge)?;
             return Ok(());
         }
     }

@@ -193,8 +193,7 @@ impl ApiClient {
     ///
     /// Returns an error if a request fails, or a response exceeds the limits.
     pub async fn get_text(&self, path: &str) -> Result<String, ApiError> {
-        let exchange = async { read(self.send(Method::GET, path, "text/plain, */*", None).await?).await };
-        let bytes = self.in_time(exchange).await?;
+        let bytes = self.fetch(Method::GET, path, "text/plain, */*", None).await?;
         str::from_utf8(&bytes)
             .map(str::to_owned)
             .map_err(|_invalid| ApiError::Malformed)
@@ -366,8 +365,19 @@ impl ApiClient {
         accept: &str,
         body: Option<Content<'_>>,
     ) -> Result<T, ApiError> {
+        decode(&self.fetch(method, path, accept, body).await?)
+    }
+
+    /// Sends a request, and reads the whole body of a successful response.
+    async fn fetch(
+        &self,
+        method: Method,
+        path: &str,
+        accept: &str,
+        body: Option<Content<'_>>,
+    ) -> Result<bytes::Bytes, ApiError> {
         let exchange = async { read(self.send(method, path, accept, body).await?).await };
-        decode(&self.in_time(exchange).await?)
+        self.in_time(exchange).await
     }
 
     /// Sends a request, and returns the body of a successful response.
@@ -422,7 +432,8 @@ async fn read(body: Body) -> Result<bytes::Bytes, ApiError> {
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
-    serde_json::from_slice(bytes).map_err(|_may_quote_secret| ApiError::Malformed)
+    // kube decodes from a string too. With `from_slice`, every Kubernetes type would be compiled for a second reader.
+    serde_json::from_str(&String::from_utf8_lossy(bytes)).map_err(|_may_quote_secret| ApiError::Malformed)
 }
 
 #[cfg(test)]
