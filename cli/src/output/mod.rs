@@ -129,6 +129,17 @@ impl Output {
 
     /// Prints `value` as JSON or YAML if requested. Returns `false` if the caller should print a table.
     pub(crate) fn print_document(&self, format: Format, value: &impl Serialize) -> Result<bool> {
+        if matches!(format, Format::Table | Format::Wide) {
+            return Ok(false);
+        }
+
+        // Through a `Value`, the writers of JSON and YAML are compiled once, and not for each type of result.
+        let value =
+            hanse_api::json::encode(value).map_err(|e| Error::failed(format!("cannot write the result: {e}")))?;
+        self.print_value(format, &value)
+    }
+
+    fn print_value(&self, format: Format, value: &serde_json::Value) -> Result<bool> {
         match format {
             Format::Json => self.print(&document::json(value)?)?,
             Format::Yaml => self.print(&document::yaml(value)?)?,
