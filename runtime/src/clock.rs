@@ -4,6 +4,7 @@ use futures::future::{BoxFuture, FutureExt};
 use hanse_meta::Timestamp;
 use std::fmt;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// A source of time. All code outside this crate takes one as an argument.
@@ -77,11 +78,16 @@ impl std::error::Error for Elapsed {}
 ///
 /// Returns [`Elapsed`] if the future does not complete in time.
 pub async fn timeout<F: Future>(clock: &dyn Clock, limit: Duration, future: F) -> Result<F::Output, Elapsed> {
-    tokio::select! {
-        biased;
-        output = future => Ok(output),
-        () = clock.sleep(limit) => Err(Elapsed(limit)),
-    }
+    let mut future = std::pin::pin!(future);
+    let mut deadline = clock.sleep(limit);
+
+    // This is compiled once for each of several hundred callers, and `select!` expands to much more code.
+    std::future::poll_fn(|context| match future.as_mut().poll(context) {
+        Poll::Ready(output) => Poll::Ready(Ok(output)),
+        Poll::Pending if deadline.poll_unpin(context).is_ready() => Poll::Ready(Err(Elapsed(limit))),
+        Poll::Pending => Poll::Pending,
+    })
+    .await
 }
 
 /// A manually advanced clock for tests.

@@ -296,7 +296,12 @@ impl<'a, K: Serialize + DeserializeOwned> Api<'a, K> {
     /// # Errors
     ///
     /// Returns an error if a read fails.
-    pub async fn select(&self, mut keep: impl FnMut(&K) -> bool) -> Result<Vec<Stored<K>>, ObjectError> {
+    pub async fn select(&self, mut keep: impl FnMut(&K) -> bool + Send) -> Result<Vec<Stored<K>>, ObjectError> {
+        self.select_with(&mut keep).await
+    }
+
+    /// The body of [`Self::select`], which is compiled once per kind and not once per caller.
+    async fn select_with(&self, keep: &mut (dyn FnMut(&K) -> bool + Send)) -> Result<Vec<Stored<K>>, ObjectError> {
         let mut items = Vec::new();
         self.scan(|item| {
             match item {
