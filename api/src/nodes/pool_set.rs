@@ -39,6 +39,10 @@ pub struct NodePoolSetStatus {
     /// Nodes that are cordoned for a voluntary removal. Their claims are deleted once they are empty.
     #[serde(skip_serializing_if = "is_default")]
     pub removals: Vec<Removal>,
+    /// Nodes on which evicted pods are expected.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub arrivals: Vec<Arrival>,
     /// Progress of the replacement of outdated nodes.
     #[serde(skip_serializing_if = "is_default")]
     pub rollout: Rollout,
@@ -134,6 +138,21 @@ pub struct Removal {
     /// Start of the cordon, or of the eviction.
     #[serde(skip_serializing_if = "is_default")]
     pub since: Option<Timestamp>,
+}
+
+/// The expected arrival of evicted pods on a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Arrival {
+    /// Name of the node and of its claim.
+    pub node: String,
+    /// ID of the pods' shape.
+    pub shape: String,
+    /// Number of pods of that shape in the tenant cluster before the eviction. The node stays while there are fewer.
+    pub total_pods: u32,
+    /// Time at which the node stops waiting. Unset while no pod is missing.
+    #[serde(skip_serializing_if = "is_default")]
+    pub until: Option<Timestamp>,
 }
 
 /// Observed state of a pool.

@@ -269,8 +269,7 @@ fn nodes_follow_a_new_image_a_cheaper_type_and_an_upgrade() -> Result<()> {
     ensure!(seen.0.len() == 4, "the claims were {:?}", seen.0);
 
     offer("v2", &[16, 2], 0)?;
-    // The last replacement is empty until the upgraded controller manager has started and recreated the pod.
-    let disruption = json!({ "consolidationPolicy": "WhenEmptyOrUnderutilized", "consolidateAfter": "30s" });
+    let disruption = json!({ "consolidationPolicy": "WhenEmptyOrUnderutilized", "consolidateAfter": "5s" });
     let dynamic = values("dynamic", json!({ "name": "cpu", "disruption": disruption }))?;
     installation.hanse(&["update", "train", "--values", &dynamic, "--yes"])?;
     seen.until(&installation, |claims| {

@@ -48,7 +48,7 @@ pub struct Input<'a> {
     /// Its latest report. It must be `None` if the report is from an earlier host epoch or its agent is disconnected.
     /// Without a report, no pod gets a node, and no node is released for being empty, drifted or unhealthy.
     pub report: Option<&'a NodesReport>,
-    /// The status of the previous plan, which carries the backoffs and the removals.
+    /// The status of the previous plan, which carries the backoffs, the removals and the arrivals.
     pub previous: &'a NodePoolSetStatus,
     /// The node types of all providers that can launch machines.
     pub types: &'a [&'a NodeType],

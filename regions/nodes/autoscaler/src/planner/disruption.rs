@@ -122,14 +122,15 @@ impl<'a> Planner<'a> {
         candidates
     }
 
-    /// Returns true if this plan expects pods on a node, or if the node that it replaces is being drained. An evicted
-    /// pod may be recreated only after it has ended.
+    /// Returns true if pods are expected on a node, or if the node that it replaces is being drained. An evicted pod
+    /// may be recreated only after it has ended.
     pub(super) fn is_needed(&self, member: usize) -> bool {
         let replaces = &self.members[member].claim.status.replaces;
         let is_draining = |old: &Member<'_>| old.is_leaving && true_since(old.claim, TERMINATING).is_none();
         self.bins
             .iter()
             .any(|bin| bin.member == Some(member) && !bin.placed.is_empty())
+            || self.awaits_arrival(member)
             || self
                 .members
                 .iter()

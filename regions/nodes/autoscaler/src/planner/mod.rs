@@ -5,9 +5,11 @@
 //! - `failures`, `backoff`: claims that failed, repair, and the pauses after failures.
 //! - `static_pools`, `demand`, `gangs`, `requests`, `packing`, `related`: new claims.
 //! - `disruption`, `relocation`, `removal`: which nodes go, where their pods go, and the steps of a removal.
+//! - `arrivals`: the nodes that are kept for evicted pods.
 //! - `drift`, `rollout`: which nodes are outdated, and the order of their replacement.
 //! - `explain`: why pods get no node.
 
+mod arrivals;
 mod backoff;
 mod bins;
 mod catalog;
@@ -126,7 +128,9 @@ impl<'a> Planner<'a> {
             self.grow_static(pool);
         }
         self.provision(&gangs);
+        self.keep_missing_arrivals();
         self.disrupt();
+        self.record_arrivals();
         self.plan.status.rollout = self.rollout_status();
         if let Some(time) = self.input.ledger.next_change() {
             self.replan_at(time);

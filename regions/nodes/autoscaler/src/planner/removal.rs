@@ -69,7 +69,7 @@ impl Planner<'_> {
     }
 
     /// Returns the time as it is stored, and as the agent returns it.
-    fn whole_second(&self) -> Timestamp {
+    pub(super) fn whole_second(&self) -> Timestamp {
         Timestamp::from_millis(self.input.now.as_millis() / 1000 * 1000)
     }
 

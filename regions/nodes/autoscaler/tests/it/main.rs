@@ -1,5 +1,6 @@
 //! Tests of the planner and the ledger through their public interface.
 
+mod arrivals;
 mod disruption;
 mod drift;
 mod failures;
