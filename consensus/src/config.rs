@@ -33,6 +33,8 @@ pub struct Settings {
     pub append_timeout: Duration,
     /// Timeout for connecting to another server. The default covers one retransmission of the SYN.
     pub connect_timeout: Duration,
+    /// Time without a response to a ping after which a connection is closed.
+    pub keepalive_timeout: Duration,
     /// Timeout for a write or a linearizable read, including the wait for a leader.
     pub request_timeout: Duration,
     /// Delay before a rejected write or read is retried. A leader change ends the delay early.
@@ -81,6 +83,7 @@ impl Default for Settings {
             election_max: Duration::from_millis(700),
             append_timeout: Duration::from_millis(700),
             connect_timeout: Duration::from_millis(1500),
+            keepalive_timeout: Duration::from_secs(3),
             request_timeout: Duration::from_secs(5),
             retry_pause: Duration::from_millis(25),
             status_timeout: Duration::from_millis(1500),

@@ -8,7 +8,7 @@ use crate::replica::Replica;
 use crate::status::LocalStatus;
 use crate::transport::incoming::{Accepted, Listener, PeerStream};
 use crate::transport::peers::{
-    CONNECTION_WINDOW, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, MAX_MESSAGE_BYTES, Peers, STREAM_WINDOW, TARGET_ID_HEADER,
+    CONNECTION_WINDOW, KEEPALIVE_INTERVAL, MAX_MESSAGE_BYTES, Peers, STREAM_WINDOW, TARGET_ID_HEADER,
 };
 use crate::transport::revocation::{Caller, authorized_caller};
 use crate::transport::tls::{RELAY_ALPN, Tls};
@@ -436,7 +436,7 @@ impl Server {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_concurrent_streams(MAX_CONCURRENT_CALLS)
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-            .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+            .http2_keepalive_timeout(Some(self.peers.settings().keepalive_timeout))
             .add_service(service)
             .add_service(self.peers.handlers().clone())
             .serve_with_incoming(ReceiverStream::new(connections));

@@ -39,8 +39,6 @@ pub(crate) const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
 pub(crate) const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 /// Interval between pings on an idle connection, to detect a dead path.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// Time without a ping response after which the connection is closed.
-pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Initial and maximum backoff between attempts to reach a peer that is down.
 pub(crate) const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 
@@ -285,7 +283,7 @@ impl Peers {
         if let Some(channel) = peer.channels.get(&class) {
             return Ok(channel.clone());
         }
-        let channel = channel_for(class, &self.inner.tls, member, self.inner.settings.connect_timeout)?;
+        let channel = channel_for(class, &self.inner.tls, member, &self.inner.settings)?;
         peer.channels.insert(class, channel.clone());
         Ok(channel)
     }
@@ -297,15 +295,20 @@ impl Peers {
 ///
 /// Returns an error if the member's address or the TLS configuration is invalid.
 pub fn channel(tls: &Tls, member: &Member, connect_timeout: Duration) -> Result<Channel, ConsensusError> {
-    channel_for(TrafficClass::Control, tls, member, connect_timeout)
+    let settings = Settings {
+        connect_timeout,
+        ..Settings::default()
+    };
+    channel_for(TrafficClass::Control, tls, member, &settings)
 }
 
 fn channel_for(
     class: TrafficClass,
     tls: &Tls,
     member: &Member,
-    connect_timeout: Duration,
+    settings: &Settings,
 ) -> Result<Channel, ConsensusError> {
+    let connect_timeout = settings.connect_timeout;
     let (stream_window, connection_window) = match class {
         TrafficClass::Calls(..) => calls::WINDOWS,
         _ => (STREAM_WINDOW, CONNECTION_WINDOW),
@@ -316,7 +319,7 @@ fn channel_for(
         .initial_connection_window_size(connection_window)
         .http2_adaptive_window(false)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .keep_alive_timeout(settings.keepalive_timeout)
         .keep_alive_while_idle(true);
     if let Some(simulator) = simulator() {
         let address = member.address.clone();

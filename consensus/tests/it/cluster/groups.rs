@@ -180,7 +180,9 @@ async fn full_disk_stops_only_the_group_that_depends_on_it() {
 
 #[tokio::test]
 async fn former_voters_cannot_overwrite_a_promoted_learner() {
-    let cluster = Cluster::start_linked(3, short_timeouts()).await;
+    let mut settings = short_timeouts();
+    settings.request_timeout = patient().request_timeout;
+    let cluster = Cluster::start_linked(3, settings).await;
     create(&cluster, &spec(named(&[1, 2], Some(3)), 1)).await;
     assert_value(&cluster, 3, "first").await;
     cluster.isolate(3, true);

@@ -501,6 +501,7 @@ pub fn patient() -> Settings {
         election_max: long,
         append_timeout: long,
         connect_timeout: long,
+        keepalive_timeout: long,
         status_timeout: long,
         snapshot_stall: long,
         request_timeout: long * 2,
