@@ -15,6 +15,13 @@ use std::time::Duration;
 /// that.
 pub(crate) const LAGGING_RETENTION_FACTOR: u64 = 4;
 
+/// A named point at which a test makes a server fail, like the failpoints of etcd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailPoint {
+    /// A snapshot has been installed, and its sender gets a connection error instead of the response.
+    SnapshotResponse,
+}
+
 /// Timeouts and size limits. The defaults suit round-trip times of up to 300 ms between servers.
 ///
 /// The election, append and status timeouts are minimums, which grow with the measured round trips. `election_max` must
@@ -73,6 +80,8 @@ pub struct Settings {
     pub peer_keys: Option<PeerKeys>,
     /// The successors of [`TlsPem::cert`], for [`Trust::Names`]. If `None`, that certificate is never replaced.
     pub renewing: Option<RenewingCertificate>,
+    /// The point at which this server fails, for tests. A build without `debug_assertions` ignores it.
+    pub fail_point: Option<FailPoint>,
 }
 
 impl Default for Settings {
@@ -102,6 +111,7 @@ impl Default for Settings {
             revoked: None,
             peer_keys: None,
             renewing: None,
+            fail_point: None,
         }
     }
 }
@@ -111,6 +121,11 @@ fn millis(duration: Duration) -> u64 {
 }
 
 impl Settings {
+    /// Returns true if a test wants this server to fail at `point`.
+    pub(crate) fn fails_at(&self, point: FailPoint) -> bool {
+        cfg!(debug_assertions) && self.fail_point == Some(point)
+    }
+
     /// Converts the settings to an openraft configuration.
     pub(crate) fn to_raft_config(&self, cluster_name: String) -> Result<openraft::Config, ConsensusError> {
         let config = openraft::Config {

@@ -48,7 +48,7 @@ mod status;
 pub mod transport;
 pub mod types;
 
-pub use config::{NodeConfig, Settings, TlsPem, Trust};
+pub use config::{FailPoint, NodeConfig, Settings, TlsPem, Trust};
 pub use disk::Disk;
 pub use error::{CodecError, ConsensusError};
 pub use identity::{Discovery, JoinInfo};

@@ -1,6 +1,7 @@
 //! Server side of the Raft port.
 
 use crate::codec::{self, pb};
+use crate::config::FailPoint;
 use crate::error::CodecError;
 use crate::membership::manager::MembershipManager;
 use crate::read::rounds::MAX_ROUNDS;
@@ -248,10 +249,15 @@ impl Service {
         let replica = self.replica_for(head.group, head.vote).await?;
         let group = &replica.group;
         let frames = frames.map(move |frame| caller.check().and(frame));
-        group
+        let reply = group
             .snapshot_receiver
             .receive(&group.raft, || group.record_contact(), head, frames)
-            .await
+            .await?;
+
+        if group.settings().fails_at(FailPoint::SnapshotResponse) {
+            return Err(Status::unavailable("the response was dropped at a fail point"));
+        }
+        Ok(reply)
     }
 }
 

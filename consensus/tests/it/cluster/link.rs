@@ -24,8 +24,6 @@ pub struct Link {
     pub breaks_after: Arc<AtomicU64>,
     /// Total number of bytes at which the link is cut.
     pub cuts_at: Arc<AtomicU64>,
-    /// Total number of bytes at which the link is muted.
-    pub mutes_at: Arc<AtomicU64>,
     cut: watch::Sender<bool>,
     mute: watch::Sender<bool>,
     hold: watch::Sender<bool>,
@@ -44,7 +42,7 @@ impl Link {
         let breaks = broken.clone();
         let (bytes, breaks_after) = (Arc::<AtomicU64>::default(), Arc::new(AtomicU64::new(u64::MAX)));
         let (cuts_at, mute) = (Arc::new(AtomicU64::new(u64::MAX)), watch::Sender::new(false));
-        let (mutes_at, muted) = (Arc::new(AtomicU64::new(u64::MAX)), mute.subscribe());
+        let muted = mute.subscribe();
         let (delay, delayed) = watch::channel(Duration::ZERO);
         let (hold, held) = watch::channel(false);
         let counter = ByteCounter {
@@ -53,8 +51,6 @@ impl Link {
             broke_at: Arc::default(),
             cuts_at: Arc::clone(&cuts_at),
             cut: cut.clone(),
-            mutes_at: Arc::clone(&mutes_at),
-            mute: mute.clone(),
         };
         let listening = tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
@@ -84,7 +80,6 @@ impl Link {
             bytes,
             breaks_after,
             cuts_at,
-            mutes_at,
             cut,
             mute,
             hold,
@@ -136,8 +131,6 @@ struct ByteCounter {
     broke_at: Arc<AtomicU64>,
     cuts_at: Arc<AtomicU64>,
     cut: watch::Sender<bool>,
-    mutes_at: Arc<AtomicU64>,
-    mute: watch::Sender<bool>,
 }
 
 impl ByteCounter {
@@ -146,9 +139,6 @@ impl ByteCounter {
         let bytes = self.bytes.fetch_add(more as u64, Ordering::SeqCst) + more as u64;
         if bytes >= self.cuts_at.load(Ordering::SeqCst) {
             self.cut.send_replace(true);
-        }
-        if bytes >= self.mutes_at.load(Ordering::SeqCst) {
-            self.mute.send_replace(true);
         }
         if bytes - self.broke_at.load(Ordering::SeqCst) < self.breaks_after.load(Ordering::SeqCst) {
             return Some(());

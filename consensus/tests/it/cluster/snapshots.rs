@@ -3,7 +3,7 @@
 use super::TENANTS;
 use super::harness::{Cluster, eager_snapshots};
 use super::link::Link;
-use hanse_consensus::NodeId;
+use hanse_consensus::{FailPoint, NodeId};
 use hanse_state::Store;
 use hanse_testkit::eventually;
 use std::fs;
@@ -52,28 +52,6 @@ impl Scenario {
         .await
         .unwrap();
         scenario
-    }
-
-    /// Returns a scenario whose receiver has installed the snapshot behind a muted link.
-    async fn with_lost_response() -> Self {
-        // The link counts all traffic, so it can be muted while the sender still needs a response. The transfer then
-        // cannot end, which is not the fault to be injected.
-        for _ in 0..3 {
-            let mut scenario = Self::new().await;
-            let mutes_at = scenario.link().bytes.load(Ordering::SeqCst) + (VALUE_BYTES * (VALUES - 1)) as u64;
-            scenario.link().mutes_at.store(mutes_at, Ordering::SeqCst);
-            scenario.cluster.boot(scenario.behind).await;
-            let all_values = (VALUE_BYTES * VALUES) as u64;
-            let is_installed = async || scenario.metric(scenario.behind, INSTALLED) > all_values;
-            let Err(error) = eventually("the snapshot", is_installed).await else {
-                return scenario;
-            };
-            assert!(
-                scenario.link().bytes.load(Ordering::SeqCst) >= mutes_at,
-                "the link was not muted: {error}"
-            );
-        }
-        panic!("the link was always muted before the end of the snapshot");
     }
 
     /// Returns the link that carries the snapshot.
@@ -135,11 +113,11 @@ async fn snapshot_completes_despite_repeated_disconnects() {
 
 #[tokio::test]
 async fn snapshot_is_not_resent_when_only_the_response_was_lost() {
-    let scenario = Scenario::with_lost_response().await;
-    scenario.link().mutes_at.store(u64::MAX, Ordering::SeqCst);
-    scenario.link().close_connections();
-    scenario.link().mute(false);
+    let mut scenario = Scenario::new().await;
+    scenario.cluster.settings.fail_point = Some(FailPoint::SnapshotResponse);
+    scenario.cluster.boot(scenario.behind).await;
     let [received, installed] = scenario.finish().await;
+    assert!(installed > (VALUE_BYTES * VALUES) as u64, "{installed}");
     assert_eq!(received, installed);
 }
 
