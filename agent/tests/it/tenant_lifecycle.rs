@@ -295,10 +295,8 @@ async fn tenant_lifecycle_from_creation_to_removal() {
     exercise_tenant(&fixture, &kubectl).await;
     log_memory(&fixture);
 
-    // The count may be above zero already, because kwok sometimes crashes while it starts.
-    let restarts = report(&agent).restarts;
     kill_and_await_restart(&fixture, "kube-scheduler").await;
-    let is_counted = async || report(&agent).restarts == restarts + 1;
+    let is_counted = async || report(&agent).restarts == 1;
     eventually("the restart to be counted", is_counted).await.unwrap();
 
     // As JSON, this role is larger than any response that the agent accepts.

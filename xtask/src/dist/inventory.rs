@@ -162,6 +162,10 @@ pub(super) fn go_modules(program: &Path) -> Result<Vec<Component>> {
         let [role, name, version] = Vec::from_iter(line.split_whitespace())[..] else {
             continue;
         };
+        // Hanse's own modules are not third-party components.
+        if name.starts_with("hanse.dev/") {
+            continue;
+        }
         // A module from a local directory has no version of its own.
         if version == "(devel)" && (role == "=>" || conda.is_some()) {
             continue;
