@@ -359,7 +359,13 @@ async fn tenant_lifecycle_from_creation_to_removal() {
     .unwrap();
     assert_eq!(fixture.pids(), before);
 
+    // These checks share the control plane, because starting one is expensive.
+    supervisor.shut_down(Duration::from_secs(2)).await;
+    drop((agent, kubectl));
+    let (agent, supervisor) = Box::pin(egress::reaches_only_its_own_nodes_and_the_allow_list(&fixture)).await;
+
     // Removing the tenant leaves nothing behind.
+    let before = fixture.pids();
     agent.intent("eu-1", fixture.intent(3, None));
     eventually("the tenant to be gone", async || agent.status_cache().all().is_empty())
         .await
@@ -384,7 +390,8 @@ async fn kill_and_await_restart(fixture: &Fixture, name: &str) {
 
 async fn exercise_tenant(fixture: &Fixture, kubectl: &Kubectl) {
     kubectl.ok("create deployment web --image=nginx --replicas=3").await;
-    kubectl.ok("rollout status deployment/web --timeout=60s").await;
+    let rollout = format!("rollout status deployment/web --timeout={}s", TIMEOUT.as_secs());
+    kubectl.ok(&rollout).await;
     fixture.log_step("3 pods run");
     let pods = kubectl.ok("get pods -o wide").await;
     assert_eq!(pods.matches("Running").count(), 3, "{pods}");

@@ -1,15 +1,15 @@
 //! Tests a tenant's network access with real binaries. A hostile administrator points everything that the API server
 //! dials at listeners on the host, and uses an aggregated API and a webhook that the operator has allowed.
 
-use super::{Cleanup, Fixture, Kubectl, wait_ready};
+use super::{Fixture, Kubectl, wait_ready};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use hanse_agent::{AgentConfig, PortRange};
+use hanse_agent::{Agent, AgentConfig, PortRange};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
+use hanse_runtime::supervisor::Supervisor;
 use hanse_testkit::{TIMEOUT, eventually};
-use hanse_tunnel::AgentEvents;
 use http::{Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -144,9 +144,8 @@ impl Admin<'_> {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tenant_reaches_only_its_own_nodes_and_the_allow_list() {
-    let fixture = Fixture::new().await;
+/// Checks the egress of a running tenant whose agent has stopped. Returns the agent that serves the tenant afterwards.
+pub(super) async fn reaches_only_its_own_nodes_and_the_allow_list(fixture: &Fixture) -> (Arc<Agent>, Supervisor) {
     // The neighbour listens among the tenants' ports, as another tenant's kwok does. Even a rule must not open it.
     let among_tenants = SocketAddr::from((fixture.block.as_ref().unwrap().ip(1, 1), PortRange::default().last));
     let neighbour = Canary::at(among_tenants);
@@ -157,13 +156,16 @@ async fn tenant_reaches_only_its_own_nodes_and_the_allow_list() {
         let rules = [format!("127.0.0.1:{allowed_port}"), among_tenants.to_string()];
         config.egress.allow = rules.map(|rule| rule.parse().unwrap()).to_vec();
     };
+
+    let old_kwok = fixture.pids()["kwok"];
     let (agent, supervisor) = fixture.agent_with(|config| configure(config, false)).await;
-    let guard = Cleanup(fixture.data_dir());
-    agent.intent("eu-1", fixture.intent(1, Some(1)));
-    wait_ready(&agent, &fixture).await;
+    let is_restarted = async || fixture.pids().get("kwok").is_some_and(|pid| *pid != old_kwok);
+    eventually("kwok to restart without exec", is_restarted).await.unwrap();
+    wait_ready(&agent, fixture).await;
+
     let ca = Ca::generate("allowed", 1, SystemClock::new().wall()).unwrap();
     let mut admin = Admin {
-        fixture: &fixture,
+        fixture,
         kubectl: fixture.kubectl(&agent).await,
         ca_bundle: STANDARD.encode(ca.cert_pem()),
     };
@@ -191,12 +193,7 @@ async fn tenant_reaches_only_its_own_nodes_and_the_allow_list() {
     canary.assert_untouched();
     neighbour.assert_untouched();
 
-    agent.intent("eu-1", fixture.intent(2, None));
-    eventually("the tenant to be gone", async || agent.status_cache().all().is_empty())
-        .await
-        .unwrap();
-    supervisor.shut_down(Duration::from_secs(2)).await;
-    drop(guard);
+    (agent, supervisor)
 }
 
 async fn exec_says_that_the_pod_is_simulated(admin: &Admin<'_>) {
