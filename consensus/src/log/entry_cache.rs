@@ -5,6 +5,7 @@
 //! older entries.
 
 use crate::types::Entry;
+use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use std::collections::VecDeque;
@@ -36,6 +37,11 @@ impl EntryCache {
         }
     }
 
+    /// Returns the estimated size of the cached entries in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Returns the half-open range of cached indexes.
     fn span(&self) -> Option<(u64, u64)> {
         let (first, last) = (self.entries.front()?, self.entries.back()?);
@@ -44,7 +50,12 @@ impl EntryCache {
 
     /// Adds appended entries, evicting the oldest ones.
     pub(crate) fn append(&mut self, entries: impl IntoIterator<Item = Entry>) {
-        for entry in entries {
+        for mut entry in entries {
+            // A command from a peer is a slice of a receive buffer, all of which it would keep allocated.
+            if let EntryPayload::Normal(proposal) = &mut entry.payload {
+                proposal.command = Bytes::copy_from_slice(&proposal.command);
+            }
+
             if self.span().is_some_and(|(_, next)| next != entry.index()) {
                 self.clear();
             }
@@ -146,6 +157,22 @@ mod tests {
         cache.append([entry(1, 10), entry(2, 10), entry(3, 4000)]);
         assert_eq!(indexes(cache.read(3, 4, 0)), Some(vec![3]));
         assert_eq!(indexes(cache.read(2, 4, 0)), None);
+    }
+
+    #[test]
+    fn cached_entry_does_not_keep_its_receive_buffer() {
+        let buffer = Bytes::from(vec![0; 8192]);
+        let mut received = entry(1, 0);
+        received.payload = EntryPayload::Normal(Proposal {
+            id: ProposalId { origin: 1, sequence: 1 },
+            command: buffer.slice(..10),
+        });
+
+        let mut cache = EntryCache::new(500);
+        cache.append([received]);
+
+        assert_eq!(cache.bytes(), ENTRY_OVERHEAD + 10);
+        assert!(buffer.is_unique());
     }
 
     #[derive(Clone, Debug)]

@@ -55,6 +55,8 @@ struct Inner {
     size: Mutex<LogSize>,
     /// Size of the log in bytes, for metrics.
     bytes: Arc<AtomicU64>,
+    /// Size of the cached entries in bytes, for metrics.
+    cache_bytes: Arc<AtomicU64>,
 }
 
 impl Debug for LogStore {
@@ -120,6 +122,7 @@ impl LogStore {
                 cache: Mutex::new(EntryCache::new(ENTRY_CACHE_BYTES)),
                 size: Mutex::default(),
                 bytes: Arc::default(),
+                cache_bytes: Arc::default(),
             }),
         };
         store.verify_against_watermark()?;
@@ -151,9 +154,20 @@ impl LogStore {
         Arc::clone(&self.inner.bytes)
     }
 
+    /// Returns a shared counter of the cached entries' size in bytes.
+    pub(crate) fn cache_bytes(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.inner.cache_bytes)
+    }
+
     /// Returns the log's watermark.
     pub(crate) fn watermark(&self) -> Arc<LogWatermark> {
         Arc::clone(&self.inner.watermark)
+    }
+
+    fn update_cache(&self, change: impl FnOnce(&mut EntryCache)) {
+        let mut cache = self.inner.cache.lock();
+        change(&mut cache);
+        self.inner.cache_bytes.store(cache.bytes() as u64, Ordering::Relaxed);
     }
 
     fn update_size(&self, change: impl FnOnce(&mut LogSize)) {
@@ -389,11 +403,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let done = self.on_flushed(last, callback);
         // Update the cache first, because tasks woken by the callback read immediately.
-        self.inner.cache.lock().append(entries);
+        self.update_cache(|cache| cache.append(entries));
         self.update_size(|size| sizes.into_iter().for_each(|(index, bytes)| size.append(index, bytes)));
         let appended = self.inner.writer.append(batch, done).await;
         if appended.is_err() {
-            self.inner.cache.lock().truncate(first);
+            self.update_cache(|cache| cache.truncate(first));
             self.update_size(|size| size.truncate(first));
         }
         appended.map_err(io_error)
@@ -405,14 +419,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             engine,
             writer,
             watermark,
-            cache,
             ..
         } = self.inner.as_ref();
         let keep = last_log_id.map_or(0, |id| id.index + 1);
         // Callbacks of earlier appends raise the watermark, so they must finish before it is lowered.
         writer.write(WriteBatch::new()).await.map_err(io_error)?;
         watermark.lower(keep)?;
-        cache.lock().truncate(keep);
+        self.update_cache(|cache| cache.truncate(keep));
         self.update_size(|size| size.truncate(keep));
         let prefix = group.prefix();
         let last = engine.last(Cf::Log, &prefix, &prefix_end(&prefix)).map_err(io_error)?;
@@ -430,7 +443,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         let group = self.inner.group;
-        self.inner.cache.lock().purge(log_id.index + 1);
+        self.update_cache(|cache| cache.purge(log_id.index + 1));
         self.update_size(|size| size.purge(log_id.index + 1));
         let mut batch = WriteBatch::new();
         batch.put(Cf::Meta, meta_key(group, PURGED_KEY), codec::encode_purged(&log_id));

@@ -173,6 +173,7 @@ impl StartupContext<'_> {
         let network = NetworkFactory::new(self.peers.clone(), id, log.watermark(), snapshots);
         let paused = Arc::clone(&network.paused);
         spool.metrics().log_bytes.get_or_init(|| log.bytes());
+        spool.metrics().log_cache_bytes.get_or_init(|| log.cache_bytes());
         let applied_membership = state_machine.applied_membership();
         let raft = GroupRaft::new(self.config.id, Arc::new(config), network, log, state_machine).await;
         let raft = raft.map_err(raft_error(id, "start"))?;

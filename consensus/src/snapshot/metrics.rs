@@ -18,6 +18,8 @@ pub struct SnapshotMetrics {
     pub(crate) installed: IntCounter,
     /// Size of the log in bytes, as counted by the log store.
     pub(crate) log_bytes: OnceLock<Arc<AtomicU64>>,
+    /// Size in bytes of the entries that the log store caches.
+    pub(crate) log_cache_bytes: OnceLock<Arc<AtomicU64>>,
 }
 
 impl Default for SnapshotMetrics {
@@ -51,6 +53,7 @@ impl Default for SnapshotMetrics {
                 "Number of snapshots installed.",
             ),
             log_bytes: OnceLock::new(),
+            log_cache_bytes: OnceLock::new(),
         }
     }
 }
@@ -72,6 +75,13 @@ impl SnapshotMetrics {
             "hanse_store_log_bytes",
             "Size of the Raft log on this member in bytes.",
             self.log_bytes.get().map_or(0, |bytes| bytes.load(Ordering::Relaxed)),
+        ));
+        families.push(gauge_value(
+            "hanse_store_log_cache_bytes",
+            "Memory in bytes that holds the most recent entries of the Raft log.",
+            self.log_cache_bytes
+                .get()
+                .map_or(0, |bytes| bytes.load(Ordering::Relaxed)),
         ));
         families
     }

@@ -104,6 +104,9 @@ async fn log_of_few_large_entries_is_purged_by_size() {
         cluster.put(leader, &format!("k{n}"), &value).await.unwrap();
     }
     eventually("a purge", async || purged(&cluster)).await.unwrap();
+    let cached = metric(&cluster, leader, "hanse_store_log_cache_bytes ") as usize;
+    assert!((LARGE..=4 << 20).contains(&cached), "{cached}");
+
     // The log is retained for an absent member only up to the limit. It then catches up from a snapshot.
     cluster.kill(behind);
     for n in 0..60 {
