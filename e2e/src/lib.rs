@@ -9,6 +9,7 @@ mod installation;
 pub mod kube_cluster;
 pub mod latency_proxy;
 pub mod loopback_machines;
+pub mod memory_leak;
 mod output;
 pub mod processes;
 pub mod s3;

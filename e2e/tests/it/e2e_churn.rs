@@ -8,12 +8,12 @@ use anyhow::{Context as _, Result, ensure};
 use hanse_api::kinds::{
     ALLOWANCE_GRANTS, AUDIT_EVENTS, EVENTS, KEY_ACTIVITIES, KindName, NODE_LEDGERS, USAGE_ENTRIES, USAGE_RECORDS,
 };
-use hanse_e2e::usage::memory_mib;
-use hanse_e2e::{Installation, REGIONS, wait_for_output};
+use hanse_e2e::{Installation, REGIONS, memory_leak, wait_for_output};
 use hanse_state::backup::format::BackupEntry;
 use hanse_state::backup::{BackupReader, KeySpace};
 use hanse_state::engine::RocksOptions;
 use hanse_state::keys::kind_prefix;
+use hanse_testkit::Run as _;
 use hanse_testkit::blocking::eventually;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -27,8 +27,8 @@ const STORES: [&str; 2] = ["regional", "multi-region"];
 const KEYS_PER_ROUND: u64 = 5;
 /// The backups that are counted, with their flags. That of a regional group has key spaces, but not its registry.
 const BACKUPS: [(&str, &str); 2] = [("management", ""), ("eu-local", "--store-group eu-local")];
-/// Tolerance for the free pages of the allocator, and for program code that is paged in.
-const MEMORY_TOLERANCE_MIB: u64 = 48;
+/// The processes of a region, with the ports of their metrics.
+const ROLES: [(&str, u16); 2] = [("server", 8447), ("agent", 8448)];
 /// Tolerance for pooled connections. A leak of one descriptor per round exceeds it well within the hour.
 const DESCRIPTOR_TOLERANCE: u64 = 8;
 /// The interval of the `expiry` controller, and a minute for its work.
@@ -53,7 +53,6 @@ const RETAINED: [(&str, KindName, u64, Duration); 5] = [
 
 /// Amounts by process or registry, and by what is measured. For keys, that is their prefix.
 type Levels = BTreeMap<(String, String), u64>;
-const MEMORY: &str = "memory in MiB, without RocksDB's caches";
 /// RocksDB fills its memtables and its block cache up to fixed limits, and does not empty them when keys are deleted.
 const ENGINE_CACHES: &str = "RocksDB's caches in MiB";
 const DESCRIPTORS: &str = "file descriptors";
@@ -135,9 +134,10 @@ fn count_keys(site: &Installation, registry: &str, flags: &str, levels: &mut Lev
     Ok(leftovers)
 }
 
-fn measure_process(site: &Installation, role: &str, region: &str, levels: &mut Levels) -> Result<()> {
-    let (pid, name) = (site.process(role, region)?.pid, format!("{role} {region}"));
-    *level(levels, &name, MEMORY) = memory_mib(&[pid.try_into()?]);
+fn count_descriptors(site: &Installation, role: &str, region: &str, levels: &mut Levels) -> Result<()> {
+    let pid = site.process(role, region)?.pid;
+    let name = format!("{role} {region}");
+
     for entry in fs::read_dir(format!("/proc/{pid}/fd"))? {
         // RocksDB keeps its tables open, up to a limit. The link to a deleted one has another ending, and counts.
         let target = fs::read_link(entry?.path()).unwrap_or_default();
@@ -156,28 +156,41 @@ fn engine_caches_limit_mib() -> u64 {
     (options.block_cache as u64 + 2 * options.max_wal) >> 20
 }
 
-/// Moves the size of RocksDB's caches, from the `metrics` of `server`, out of its memory to a level of its own.
-fn separate_engine_caches(metrics: &str, server: &str, levels: &mut Levels) -> Result<()> {
+/// Returns the size of RocksDB's caches, from the `metrics` of a server.
+fn engine_caches_mib(metrics: &str) -> Result<u64> {
     let size = metrics
         .lines()
         .find_map(|line| line.strip_prefix("hanse_engine_cache_bytes "));
-    let mib = size.context("the size of the caches is not exported")?.parse::<u64>()? >> 20;
-    *level(levels, server, ENGINE_CACHES) = mib;
-    let memory = level(levels, server, MEMORY);
-    *memory = memory.saturating_sub(mib);
-    Ok(())
+    Ok(size.context("the size of the caches is not exported")?.parse::<u64>()? >> 20)
+}
+
+/// Returns the memory of each process without its caches, in KiB.
+fn sample_memory(site: &Installation) -> Result<BTreeMap<String, u64>> {
+    let sample = |role: &str, region: &str, metrics: &str| {
+        let pid = site.process(role, region)?.pid;
+        memory_leak::sample_kib(&fs::read_to_string(format!("/proc/{pid}/status"))?, metrics)
+    };
+
+    let mut memory = BTreeMap::from([("load-balancer".to_owned(), sample("load-balancer", "", "")?)]);
+    for (region, subnet) in REGIONS.into_iter().zip(1..) {
+        for (role, port) in ROLES {
+            let metrics = scrape(site, subnet, port)?;
+            memory.insert(format!("{role} {region}"), sample(role, region, &metrics)?);
+        }
+    }
+    Ok(memory)
 }
 
 /// Returns the current levels. Fails while a key, key space, metric series or process of a round remains.
 fn measure(site: &Installation) -> Result<Levels> {
     let (mut levels, mut leftovers) = (Levels::new(), Vec::new());
-    measure_process(site, "load-balancer", "", &mut levels)?;
+    count_descriptors(site, "load-balancer", "", &mut levels)?;
     for (region, subnet) in REGIONS.into_iter().zip(1..) {
-        for (role, port) in [("server", 8447), ("agent", 8448)] {
-            measure_process(site, role, region, &mut levels)?;
+        for (role, port) in ROLES {
+            count_descriptors(site, role, region, &mut levels)?;
             let text = scrape(site, subnet, port)?;
             if role == "server" {
-                separate_engine_caches(&text, &format!("{role} {region}"), &mut levels)?;
+                *level(&mut levels, &format!("{role} {region}"), ENGINE_CACHES) = engine_caches_mib(&text)?;
             }
             let series = text
                 .lines()
@@ -218,7 +231,6 @@ fn compare(baseline: &Levels, current: &Levels, expected: &Levels) -> Result<Str
     for (key @ (owner, what), &after) in current {
         let [before, growth] = [baseline, expected].map(|levels| levels.get(key).copied().unwrap_or(0));
         let tolerance = match what.as_str() {
-            MEMORY => MEMORY_TOLERANCE_MIB,
             ENGINE_CACHES => engine_caches_limit_mib().saturating_sub(before),
             DESCRIPTORS => DESCRIPTOR_TOLERANCE,
             _ => 0,
@@ -240,7 +252,10 @@ fn compare(baseline: &Levels, current: &Levels, expected: &Levels) -> Result<Str
 fn memory_descriptors_and_keys_return_to_their_level() -> Result<()> {
     let seconds = std::env::var("HANSE_CHURN_SECONDS").map_or(Ok(DEFAULT_SECONDS), |text| text.parse());
     let duration = Duration::from_secs(seconds.context("read HANSE_CHURN_SECONDS")?);
-    let site = Installation::up()?;
+
+    // By default, mimalloc keeps free pages for a while, and they would count as used.
+    let site = Installation::new()?;
+    site.up_command("").env("MIMALLOC_PURGE_DELAY", "0").run()?;
     site.hanse("store-group create eu-local --region eu")?;
     // With quotas, tenant clusters have accounts, and the region has allowances.
     site.hanse("quota set pods=100 gpu.hanse.dev/l4=8")?;
@@ -251,11 +266,17 @@ fn memory_descriptors_and_keys_return_to_their_level() -> Result<()> {
     // The warm-up round counts, because its usage and the activity of its keys are written with a delay.
     let started = Instant::now();
     let mut ends = vec![started];
-    while ends.len() == 1 || started.elapsed() < duration {
+    let mut samples = BTreeMap::<String, Vec<u64>>::new();
+    while ends.len() <= memory_leak::MIN_SAMPLES || started.elapsed() < duration {
         let round = ends.len();
         run_round(&site, round).with_context(|| format!("round {round}"))?;
         ends.push(Instant::now());
-        println!("round {round} ended after {:.0?}", started.elapsed());
+
+        let memory = sample_memory(&site)?;
+        println!("round {round} ended after {:.0?}, KiB: {memory:?}", started.elapsed());
+        for (process, kib) in memory {
+            samples.entry(process).or_default().push(kib);
+        }
     }
 
     let mut measurements = 0;
@@ -264,5 +285,10 @@ fn memory_descriptors_and_keys_return_to_their_level() -> Result<()> {
         compare(&baseline, &measure(&site)?, &expected_growth(&ends, measurements))
     })?;
     println!("{table}");
+
+    for (process, samples) in samples {
+        let change = memory_leak::check(&samples).with_context(|| process.clone())?;
+        println!("{process}: {change}");
+    }
     site.finish()
 }
