@@ -90,9 +90,10 @@ pub async fn timeout<F: Future>(clock: &dyn Clock, limit: Duration, future: F) -
     .await
 }
 
-/// A manually advanced clock for tests.
+/// Clocks for tests.
 pub mod testing {
-    use super::{BoxFuture, Clock, Duration, FutureExt, Timestamp};
+    use super::{BoxFuture, Clock, Duration, FutureExt, SharedClock, SystemClock, Timestamp};
+    use parking_lot::Mutex;
     use std::sync::Arc;
     use tokio::sync::watch;
 
@@ -144,11 +145,74 @@ pub mod testing {
             .boxed()
         }
     }
+
+    /// A clock whose monotonic time leaves out the pauses in which the test did not run. Its wall time is unchanged.
+    ///
+    /// It is for tests with real sockets or threads, which cannot tell when to advance a [`ManualClock`]. The product's
+    /// timers run at their normal speed, but a machine that stalls the test does not make them expire.
+    #[derive(Clone)]
+    pub struct PauseFreeClock {
+        source: SharedClock,
+        last: Arc<Mutex<Reading>>,
+    }
+
+    /// The monotonic times of a [`PauseFreeClock`] and its source at one moment.
+    #[derive(Default)]
+    struct Reading {
+        source: Duration,
+        own: Duration,
+    }
+
+    impl PauseFreeClock {
+        /// Maximum time that counts between two readings. A sleeper that gets to run reads twice as often.
+        pub(super) const MAX_STEP: Duration = Duration::from_millis(100);
+
+        /// Creates a clock that follows the system clock.
+        pub fn shared() -> SharedClock {
+            Arc::new(Self::following(SystemClock::shared()))
+        }
+
+        pub(super) fn following(source: SharedClock) -> Self {
+            Self {
+                source,
+                last: Arc::default(),
+            }
+        }
+    }
+
+    impl Clock for PauseFreeClock {
+        fn wall(&self) -> Timestamp {
+            self.source.wall()
+        }
+
+        fn mono(&self) -> Duration {
+            let mut last = self.last.lock();
+            let source = self.source.mono();
+            let own = last.own + (source - last.source).min(Self::MAX_STEP);
+            *last = Reading { source, own };
+            own
+        }
+
+        fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+            let clock = self.clone();
+            let deadline = self.mono().saturating_add(duration);
+            async move {
+                loop {
+                    let left = deadline.saturating_sub(clock.mono());
+                    clock.source.sleep(left.min(Self::MAX_STEP / 2)).await;
+                    if clock.mono() >= deadline {
+                        return;
+                    }
+                }
+            }
+            .boxed()
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::testing::ManualClock;
+    use super::testing::{ManualClock, PauseFreeClock};
     use super::*;
 
     #[tokio::test]
@@ -160,6 +224,23 @@ mod tests {
         clock.advance(Duration::from_secs(1));
         sleep.await;
         assert_eq!(clock.wall().as_millis(), 1_700_000_005_000);
+    }
+
+    #[tokio::test]
+    async fn pause_counts_as_one_step_of_a_pause_free_clock() {
+        let source = ManualClock::default();
+        let clock = PauseFreeClock::following(Arc::new(source.clone()));
+        let mut sleep = clock.sleep(2 * PauseFreeClock::MAX_STEP);
+
+        source.advance(Duration::from_secs(60));
+        assert_eq!(clock.mono(), PauseFreeClock::MAX_STEP);
+        assert_eq!(clock.wall(), source.wall());
+
+        for _ in 0..2 {
+            assert!(futures::poll!(&mut sleep).is_pending());
+            source.advance(PauseFreeClock::MAX_STEP / 2);
+        }
+        assert!(futures::poll!(&mut sleep).is_ready());
     }
 
     #[tokio::test]

@@ -10,7 +10,8 @@ use hanse_gateway::{
     AuditPolicy, AuditSinks, BackupScope, BackupStream, Backups, ClusterStatus, Gateway, GatewayDeps, Limits,
     MembershipError, PreparedRestore, access_key, tls_config,
 };
-use hanse_runtime::clock::{SharedClock, SystemClock};
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::clock::testing::PauseFreeClock;
 use hanse_runtime::metrics::Registry;
 use hanse_runtime::pki::{LeafSpec, load_certs, load_key, sha256_hex};
 use hanse_runtime::rng::SystemRng;
@@ -229,7 +230,7 @@ impl Fixture {
         adapt: impl FnOnce(&mut GatewayDeps),
         prepare: impl AsyncFnOnce(&Objects),
     ) -> Self {
-        let (supervisor, clock, rng) = (Supervisor::default(), SystemClock::shared(), SystemRng::shared());
+        let (supervisor, clock, rng) = (Supervisor::default(), PauseFreeClock::shared(), SystemRng::shared());
         let writer = LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap();
         let deps = || LocalStoreDeps {
             writer: writer.clone(),

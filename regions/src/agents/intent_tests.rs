@@ -4,7 +4,7 @@ use hanse_api::Conditions;
 use hanse_api::kinds::{INTENT_RECORDS, INTENTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::{Cache, Delta, Fence, ObjectRef, Reconciler, Scope, StepCtx, StepError, StepOutcome};
-use hanse_runtime::clock::SystemClock;
+use hanse_runtime::clock::testing::PauseFreeClock;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
 use hanse_state::objects::{ObjectKey, Objects, Op, Page, StoredObject};
@@ -22,7 +22,7 @@ struct Host {
 
 impl Host {
     async fn new() -> Self {
-        let (clock, rng) = (SystemClock::shared(), SystemRng::shared());
+        let (clock, rng) = (PauseFreeClock::shared(), SystemRng::shared());
         let (management, tenants) = stores(&clock, &rng);
         let ctx = StepCtx {
             objects: Objects::new(management),

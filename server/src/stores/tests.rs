@@ -8,6 +8,7 @@ use hanse_api::kinds::{KindName, RETAINED_STORES, STORE_GROUPS, TENANT_STORES};
 use hanse_consensus::{GroupMembers, GroupSpec, Member, Node, NodeConfig, NodeDeps, Settings, TlsPem, Trust};
 use hanse_controller::{Cache as _, Delta, ObjectRef, SharedCache};
 use hanse_runtime::clock::SystemClock;
+use hanse_runtime::clock::testing::PauseFreeClock;
 use hanse_runtime::metrics::Registry;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
@@ -16,12 +17,11 @@ use hanse_state::migration::{Migration, Progress};
 use hanse_state::pb::{self, kv_client::KvClient, watch_client::WatchClient, watch_request::RequestUnion};
 use hanse_state::watch::{WatchItem, WatchRequest};
 use hanse_state::{Access, GroupId};
-use hanse_testkit::eventually;
+use hanse_testkit::{TIMEOUT, eventually};
 use hanse_tunnel::StoreHead;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::TcpListener;
 use tonic::Code;
 
@@ -72,6 +72,8 @@ async fn start_nodes(dir: &std::path::Path) -> Vec<Node> {
             members: members.clone(),
             settings: Settings {
                 trust: Trust::Open,
+                connect_timeout: TIMEOUT,
+                request_timeout: TIMEOUT,
                 ..Settings::default()
             },
             version: String::new(),
@@ -86,7 +88,7 @@ async fn start_nodes(dir: &std::path::Path) -> Vec<Node> {
         Node::start(config, deps)
     });
     let nodes = try_join_all(starts).await.unwrap();
-    let founded = nodes.iter().map(|node| node.initialize(Duration::from_secs(60)));
+    let founded = nodes.iter().map(|node| node.initialize(TIMEOUT));
     try_join_all(founded).await.unwrap();
     for (node, group) in nodes.iter().zip(&groups) {
         node.set_groups(groups.clone(), BTreeSet::new());
@@ -103,7 +105,12 @@ async fn calls_and_watches_follow_a_key_space_to_another_server() {
     );
     let record = |spec: Value| directory.update(|cache| cache.apply(&put(TENANT_STORES, json!({"spec": spec}))));
     let servers = Vec::from_iter(start_nodes(dir.path()).await.iter().map(|node| {
-        let router = Router::new(node, Arc::clone(&directory), &SystemClock::shared(), &Registry::new());
+        let router = Router::new(
+            node,
+            Arc::clone(&directory),
+            &PauseFreeClock::shared(),
+            &Registry::new(),
+        );
         let etcd = TenantEtcd::start(&router, Box::new(hanse_etcd::services));
         (RoutedKeySpaces::start(&router), etcd, router)
     }));

@@ -6,7 +6,7 @@ use axum::extract::Path;
 use hanse_api::kinds::{PLATFORM_NAMESPACE, VIRTUAL_CLUSTER_INSTANCES, WEBHOOK_DELIVERIES, WEBHOOKS};
 use hanse_api::services::webhook::{SigningSecret, Webhook, WebhookStatus};
 use hanse_controller::{Fence, Manager, Regional, Scope, StepCtx, spool};
-use hanse_runtime::clock::SystemClock;
+use hanse_runtime::clock::testing::PauseFreeClock;
 use hanse_runtime::http_client::{Guard, OutboundConfig};
 use hanse_runtime::metrics::Registry;
 use hanse_runtime::rng::SystemRng;
@@ -31,7 +31,7 @@ struct Fixture {
 impl Fixture {
     /// Starts a receiver that never responds to the webhook `slow`, and rejects events of the tenant `rejected`.
     async fn new() -> Self {
-        let (supervisor, clock, rng) = (Supervisor::default(), SystemClock::shared(), SystemRng::shared());
+        let (supervisor, clock, rng) = (Supervisor::default(), PauseFreeClock::shared(), SystemRng::shared());
         let deps = LocalStoreDeps {
             writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
             clock: Arc::clone(&clock),
@@ -80,12 +80,12 @@ impl Fixture {
             allow: vec![self.address.parse().unwrap()],
             deny: Vec::new(),
         };
-        let guard = Guard::new(config, SystemClock::shared());
+        let guard = Guard::new(config, PauseFreeClock::shared());
         let unseal: crate::Unseal = Box::new(|stored: StoredObject| {
             Box::pin(async move { Ok(serde_json::from_slice(&stored.value).unwrap()) })
         });
         let mut manager = Manager::default();
-        Dispatcher::register(&mut manager, guard, unseal, SystemClock::shared(), &Registry::new());
+        Dispatcher::register(&mut manager, guard, unseal, PauseFreeClock::shared(), &Registry::new());
         manager.start_with_lease(self.ctx.clone(), &self.supervisor);
     }
 

@@ -47,6 +47,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hanse_runtime::BoxError;
+use hanse_runtime::clock::testing::PauseFreeClock;
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
@@ -179,7 +180,7 @@ struct AgentHandle {
 
 fn deps(supervisor: &Supervisor) -> TunnelDeps {
     TunnelDeps {
-        clock: SystemClock::shared(),
+        clock: PauseFreeClock::shared(),
         rng: SystemRng::shared(),
         supervisor: supervisor.clone(),
     }

@@ -153,12 +153,12 @@ async fn reports_go_to_the_preferred_server_and_else_to_another(transport: Trans
     agent.dialer.report(Bytes::from_static(b"a"));
     let got = soon("report", fixture.reports.recv()).await.unwrap();
     assert_eq!(got, ("s1".into(), "eu".into(), Bytes::from_static(b"a")));
-    one.supervisor.shut_down(Duration::from_secs(5)).await;
+    one.supervisor.shut_down(TIMEOUT).await;
     agent.dialer.report(Bytes::from_static(b"b"));
     let got = soon("report", fixture.reports.recv()).await.unwrap();
     assert_eq!(got, ("s2".into(), "eu".into(), Bytes::from_static(b"b")));
     // With no server left, the report is retained until one is available.
-    two.supervisor.shut_down(Duration::from_secs(5)).await;
+    two.supervisor.shut_down(TIMEOUT).await;
     agent.connected(0).await;
     agent.dialer.report(Bytes::from_static(b"c"));
     let address = two.address;
@@ -189,7 +189,7 @@ async fn agents_reconnect_after_a_clean_restart(transport: Transport) {
     soon("answer", again.hub.request("eu", request("/"), empty_body()))
         .await
         .unwrap();
-    agent.supervisor.shut_down(Duration::from_secs(5)).await;
+    agent.supervisor.shut_down(TIMEOUT).await;
     assert!(
         agent.supervisor.running().is_empty(),
         "{:?}",

@@ -211,7 +211,7 @@ async fn draining_server_loses_no_call(transport: Transport) {
     for _ in 0..50 {
         assert_eq!(soon("call", served.recv()).await.unwrap(), "s1");
     }
-    three.servers[0].supervisor.shut_down(Duration::from_secs(5)).await;
+    three.servers[0].supervisor.shut_down(TIMEOUT).await;
     three.agent.connected(4).await;
     soon("another server", async {
         while served.recv().await.unwrap() == "s1" {}

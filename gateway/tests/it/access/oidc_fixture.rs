@@ -6,7 +6,8 @@ use crate::fixture::Fixture;
 use futures::future::BoxFuture;
 use hanse_api::Timestamp;
 use hanse_gateway::{GatewayDeps, Oidc, OidcFiles, OidcIssuer};
-use hanse_runtime::clock::{Clock, SharedClock, SystemClock};
+use hanse_runtime::clock::testing::PauseFreeClock;
+use hanse_runtime::clock::{Clock, SharedClock};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
 use serde_json::Value;
@@ -44,7 +45,7 @@ impl BoundGateway {
     /// Starts serving with `issuers`, each with its CA certificate. Also returns the dependencies, for starting more
     /// servers.
     pub async fn serve(self, issuers: Vec<(OidcIssuer, &str)>) -> (Fixture, GatewayDeps) {
-        self.serve_with_clock(issuers, SystemClock::shared(), Duration::from_secs(3600))
+        self.serve_with_clock(issuers, PauseFreeClock::shared(), Duration::from_secs(3600))
             .await
     }
 
@@ -77,16 +78,16 @@ impl BoundGateway {
     }
 }
 
-/// The system clock plus an adjustable wall-clock offset.
+/// The fixture's clock plus an adjustable wall-clock offset.
 pub struct OffsetClock {
-    system: SharedClock,
+    base: SharedClock,
     offset_millis: AtomicU64,
 }
 
 impl OffsetClock {
     pub fn new() -> Arc<Self> {
         Arc::new(Self {
-            system: SystemClock::shared(),
+            base: PauseFreeClock::shared(),
             offset_millis: AtomicU64::new(0),
         })
     }
@@ -101,14 +102,14 @@ impl OffsetClock {
 impl Clock for OffsetClock {
     fn wall(&self) -> Timestamp {
         let offset_millis = self.offset_millis.load(Ordering::SeqCst);
-        self.system.wall().plus(Duration::from_millis(offset_millis))
+        self.base.wall().plus(Duration::from_millis(offset_millis))
     }
 
     fn mono(&self) -> Duration {
-        self.system.mono()
+        self.base.mono()
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        self.system.sleep(duration)
+        self.base.sleep(duration)
     }
 }

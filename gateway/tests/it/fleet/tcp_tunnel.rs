@@ -4,7 +4,7 @@ use crate::fixture::{Fixture, plain};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_runtime::BoxError;
-use hanse_runtime::clock::SystemClock;
+use hanse_runtime::clock::testing::PauseFreeClock;
 use hanse_runtime::metrics::{Registry, encode};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
@@ -53,7 +53,7 @@ async fn load_balancer(gateway: SocketAddr) -> SocketAddr {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn accepted_agents_keep_their_address_and_do_not_count_against_the_connection_limit() {
     let tunnel = TunnelDeps {
-        clock: SystemClock::shared(),
+        clock: PauseFreeClock::shared(),
         rng: SystemRng::shared(),
         supervisor: Supervisor::default(),
     };

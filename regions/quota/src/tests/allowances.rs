@@ -12,7 +12,7 @@ use hanse_api::kinds::{
 };
 use hanse_api::quantity::Quantity;
 use hanse_controller::allowances::{Allowances, fence_grants};
-use hanse_runtime::clock::SystemClock;
+use hanse_runtime::clock::testing::PauseFreeClock;
 use hanse_state::GroupId;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use hanse_testkit::eventually;
@@ -35,7 +35,7 @@ async fn copy(from: &Objects, to: &Objects, kind: KindName, name: &str) {
 
 /// Runs `test` while the registries are connected. Otherwise they are not.
 async fn connected<T>(world: &World, region: &Objects, test: impl Future<Output = T>) -> T {
-    let (mut test, clock) = (Box::pin(test), SystemClock::shared());
+    let (mut test, clock) = (Box::pin(test), PauseFreeClock::shared());
     loop {
         copy(region, &world.objects, QUOTA_ACCOUNTS, "r").await;
         copy(region, &world.objects, VIRTUAL_CLUSTER_INSTANCES, "r").await;
@@ -56,7 +56,8 @@ async fn set_awake(objects: &Objects, name: &str, is_awake: bool) -> Result<i64,
     let instance = json!({ "spec": { "owner": { "user": "ann" } }, "status": { "sleep": sleep, "store": store } });
     let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, NAMESPACE, name);
     let revision = objects.get(&key).await.unwrap().map(|old| old.revision);
-    let (ops, clock) = (vec![Op::put(key, &instance, revision).unwrap()], SystemClock::shared());
+    let ops = vec![Op::put(key, &instance, revision).unwrap()];
+    let clock = PauseFreeClock::shared();
     crate::commit(objects, clock.as_ref(), ops)
         .await
         .map_err(|error| error.to_string())
@@ -104,7 +105,7 @@ async fn until_usable(region: &Objects, source: &str, key: &str, expected: u64) 
 #[tokio::test]
 async fn each_side_has_a_share_in_a_partition_and_the_whole_quota_otherwise() {
     let (world, region) = &start(json!({ "project": { "cpu": "20" }, "user": { "cpu": "8" } })).await;
-    let global = world.server(&["cpu"], SystemClock::shared());
+    let global = world.server(&["cpu"], PauseFreeClock::shared());
     let local = global
         .with_store(Arc::clone(&world.groups[1]))
         .with_registry(region.clone());
@@ -171,7 +172,8 @@ async fn patched(objects: &Objects, patch: &Value) -> Vec<Op> {
 }
 
 async fn change_spec(objects: &Objects, spec: &Value) -> Result<i64, ObjectError> {
-    let (ops, clock) = (patched(objects, &json!({ "spec": spec })).await, SystemClock::shared());
+    let ops = patched(objects, &json!({ "spec": spec })).await;
+    let clock = PauseFreeClock::shared();
     crate::commit(objects, clock.as_ref(), ops).await
 }
 

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::quantity::Quantity;
 use hanse_controller::{Fence, Manager, Scope, StepCtx};
-use hanse_runtime::clock::SystemClock;
+use hanse_runtime::clock::testing::PauseFreeClock;
 use hanse_runtime::metrics::Registry;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
@@ -28,7 +28,7 @@ async fn with_controller(world: &World, test: impl Future<Output = ()>) {
 }
 
 pub(super) async fn with_controller_in(world: &World, registry: &Objects, test: impl Future<Output = ()>) {
-    let (clock, rng) = (SystemClock::shared(), SystemRng::shared());
+    let (clock, rng) = (PauseFreeClock::shared(), SystemRng::shared());
     let ctx = StepCtx {
         objects: registry.clone(),
         tenants: Arc::clone(&world.tenants),
@@ -79,7 +79,7 @@ async fn count_now(world: &World, tenant: &str) {
 #[tokio::test]
 async fn concurrent_pods_fill_the_quota_exactly_and_deletions_free_it() {
     let world = World::new(&[("a", "ann"), ("b", "ann"), ("c", "bob")]).await;
-    let servers = [(); 3].map(|()| world.server(&["pods"], SystemClock::shared()));
+    let servers = [(); 3].map(|()| world.server(&["pods"], PauseFreeClock::shared()));
     write(&servers[0], ("c", "old"), pod("1"), 0).await.unwrap();
     world.set_quotas(json!({ "project": { "pods": "10" } })).await;
     with_controller(&world, async {
@@ -107,7 +107,7 @@ async fn concurrent_pods_fill_the_quota_exactly_and_deletions_free_it() {
 async fn unused_reservation_expires_and_cannot_be_used_afterwards() {
     let world = World::new(&[("a", "ann")]).await;
     world.set_quotas(json!({ "project": { "pods": "1" } })).await;
-    let (server, access) = (world.server(&["pods"], SystemClock::shared()), Access::tenant("a"));
+    let (server, access) = (world.server(&["pods"], PauseFreeClock::shared()), Access::tenant("a"));
     let subject = crate::Subject {
         namespace: NAMESPACE.to_owned(),
         name: "a".to_owned(),
@@ -125,7 +125,7 @@ async fn unused_reservation_expires_and_cannot_be_used_afterwards() {
 #[tokio::test]
 async fn lowered_quota_blocks_only_growth_even_on_a_server_that_has_not_seen_it() {
     let world = World::new(&[("a", "ann")]).await;
-    let stale = world.server(&[], SystemClock::shared());
+    let stale = world.server(&[], PauseFreeClock::shared());
     let before = world.objects.store().revision();
     let created = write(&stale, ("a", "x"), pod("4"), 0).await.unwrap();
     assert_eq!(world.objects.store().revision(), before, "no quota, no reservation");
@@ -157,7 +157,7 @@ async fn lowered_quota_blocks_only_growth_even_on_a_server_that_has_not_seen_it(
 #[tokio::test]
 async fn nothing_grows_while_another_tenant_cannot_be_counted() {
     let world = World::new(&[("a", "ann"), ("b", "bob")]).await;
-    let server = world.server(&["pods"], SystemClock::shared());
+    let server = world.server(&["pods"], PauseFreeClock::shared());
     let damaged = put_pod("damaged", Bytes::from_static(b"?"), 0);
     world.tenants.txn(&Access::tenant("b"), damaged).await.unwrap();
     world.set_quotas(json!({ "project": { "pods": "10" } })).await;
@@ -180,7 +180,7 @@ async fn usage_follows_a_new_owner_and_a_restored_tenant_only_if_it_fits() {
     world.set_quotas(json!({ "user": { CPU: "3" } })).await;
     count_now(&world, "a").await;
     count_now(&world, "b").await;
-    let hook = InstanceQuotas::new(Arc::clone(&world.tenants), SystemClock::shared(), &Registry::new());
+    let hook = InstanceQuotas::new(Arc::clone(&world.tenants), PauseFreeClock::shared(), &Registry::new());
     let objects = world.objects.with_hook(Arc::new(hook));
     let own = |name: &str, user: &str, revision: Option<i64>| {
         let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, NAMESPACE, name);
@@ -205,7 +205,7 @@ async fn usage_follows_a_new_owner_and_a_restored_tenant_only_if_it_fits() {
 #[tokio::test]
 async fn quota_stays_exact_across_a_migration() {
     let world = World::new(&[("a", "ann"), ("b", "ann")]).await;
-    let before = world.server(&["pods"], SystemClock::shared());
+    let before = world.server(&["pods"], PauseFreeClock::shared());
     let after = before.with_store(Arc::clone(&world.groups[1]));
     world.set_quotas(json!({ "project": { "pods": "3" } })).await;
     with_controller(&world, async {

@@ -7,7 +7,7 @@ use hanse_api::access::quota::host::HostUsage;
 use hanse_api::kinds::SPACE_INSTANCES;
 use hanse_api::quantity::Quantity;
 use hanse_api::tenants::InstanceKind::{self, Space, Tenant};
-use hanse_runtime::clock::SystemClock;
+use hanse_runtime::clock::testing::PauseFreeClock;
 use hanse_state::objects::{ObjectKey, Op};
 use hanse_state::{Access, Store};
 use serde_json::json;
@@ -60,7 +60,7 @@ async fn world(level: &str) -> World {
 }
 
 async fn admits(world: &World, tenant: &str, cpu: &str) -> bool {
-    let server = world.server(&[CPU], SystemClock::shared());
+    let server = world.server(&[CPU], PauseFreeClock::shared());
     server
         .txn(&Access::tenant(tenant), put_pod("p", pod(cpu), 0))
         .await

@@ -13,7 +13,8 @@ use crate::{QuotaStore, Subject};
 use bytes::Bytes;
 use hanse_api::kinds::{KindName, PROJECTS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::quantity::Quantity;
-use hanse_runtime::clock::{SharedClock, SystemClock};
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::clock::testing::PauseFreeClock;
 use hanse_runtime::metrics::Registry;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
@@ -43,7 +44,7 @@ impl World {
         let open = |group: GroupId| -> Arc<dyn Store> {
             let deps = LocalStoreDeps {
                 writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
-                clock: SystemClock::shared(),
+                clock: PauseFreeClock::shared(),
                 rng: SystemRng::shared(),
                 supervisor: supervisor.clone(),
             };

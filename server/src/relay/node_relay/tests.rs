@@ -5,7 +5,7 @@ use bytes::Bytes;
 use hanse_api::status::Status;
 use hanse_nodes::credentials::{Issuer, MANUAL_TOKEN_LIFETIME};
 use hanse_runtime::BoxError;
-use hanse_runtime::clock::SystemClock;
+use hanse_runtime::clock::testing::PauseFreeClock;
 use hanse_runtime::pki::{generate_key_pair, sha256_hex};
 use hanse_runtime::rng::SystemRng;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
@@ -116,7 +116,7 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        let (clock, rng, supervisor) = (SystemClock::shared(), SystemRng::shared(), Supervisor::default());
+        let (clock, rng, supervisor) = (PauseFreeClock::shared(), SystemRng::shared(), Supervisor::default());
         let store = LocalStoreDeps {
             writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
             clock: clock.clone(),

@@ -5,7 +5,8 @@ mod sequences;
 
 use crate::support::Fixture;
 use crate::support::etcd::{Etcd, wait_until_ready};
-use hanse_runtime::clock::{Clock as _, SystemClock, timeout};
+use hanse_runtime::clock::testing::PauseFreeClock;
+use hanse_runtime::clock::timeout;
 use hanse_runtime::rng::{Rng, SeededRng};
 use hanse_state::Access;
 use hanse_state::pb::{self, compare, request_op::Request, response_op::Response};
@@ -439,8 +440,8 @@ impl Stream {
     }
 
     async fn next_response(&mut self) -> pb::WatchResponse {
-        let clock = SystemClock::new();
-        let response = timeout(&clock, Duration::from_secs(60), self.responses.message())
+        let clock = PauseFreeClock::shared();
+        let response = timeout(&*clock, Duration::from_secs(60), self.responses.message())
             .await
             .expect("timed out waiting for a response");
         let response = response.unwrap().expect("the stream ended unexpectedly");
@@ -455,13 +456,13 @@ impl Stream {
 
     /// Reads until all events up to `revision` have arrived, and returns the responses in order.
     async fn collect(&mut self, revision: i64) -> Vec<pb::WatchResponse> {
-        let clock = SystemClock::new();
+        let clock = PauseFreeClock::shared();
         let mut all = Vec::new();
         let end = clock.mono() + PROGRESS_TIMEOUT;
         while self.open > 0 && clock.mono() < end {
             self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))
                 .await;
-            let Ok(response) = timeout(&clock, Duration::from_millis(100), self.responses.message()).await else {
+            let Ok(response) = timeout(&*clock, Duration::from_millis(100), self.responses.message()).await else {
                 continue;
             };
             let response = response.unwrap().expect("the stream ended unexpectedly");

@@ -2,7 +2,7 @@
 
 pub(crate) mod etcd;
 
-use hanse_runtime::clock::SystemClock;
+use hanse_runtime::clock::testing::PauseFreeClock;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
@@ -22,7 +22,7 @@ impl Fixture {
         let supervisor = Supervisor::default();
         let deps = LocalStoreDeps {
             writer: writer.clone(),
-            clock: SystemClock::shared(),
+            clock: PauseFreeClock::shared(),
             rng: SystemRng::shared(),
             supervisor: supervisor.clone(),
         };
