@@ -9,7 +9,7 @@ use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::loss::{Loss, REQUEST_REJECTED};
 use hanse_api::tenants::sleep::{Client, SleepType, WakeCause, fall_asleep, wake};
 use hanse_controller::{Fence, Manager, ObjectRef, Regional, Scope, StepCtx};
-use hanse_runtime::clock::SystemClock;
+use hanse_runtime::clock::testing::PauseFreeClock;
 use hanse_runtime::rng::{Rng, SeededRng, SystemRng};
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::Supervisor;
@@ -44,36 +44,92 @@ fn merge(rule: Rule, base: &mut Value, sides: &mut [Value; 2], commits: usize) -
     has_writes
 }
 
+/// Returns the value that a field has after a merge, from its last common value and its values on both sides.
+type Resolve = fn(u64, [u64; 2]) -> u64;
+
+fn prefer(winner: usize, common: u64, values: [u64; 2]) -> u64 {
+    if values[winner] == common {
+        values[1 - winner]
+    } else {
+        values[winner]
+    }
+}
+
+/// Returns fields with the winners that `docs/design/0071-regional-autonomy.md` names.
+fn contested_fields(rule: Rule) -> Vec<(&'static str, Resolve)> {
+    let management: Resolve = |common, values| prefer(MANAGEMENT, common, values);
+    let region: Resolve = |common, values| prefer(REGION, common, values);
+    let only_management: Resolve = |_, values| values[MANAGEMENT];
+    let higher: Resolve = |common, values| prefer(REGION, common, values).max(prefer(MANAGEMENT, common, values));
+    let in_spec = |resolve| if rule == Rule::Merged { resolve } else { only_management };
+
+    vec![
+        ("/metadata/labels/a", management),
+        ("/metadata/labels/b", management),
+        ("/spec/a", in_spec(region)),
+        ("/spec/power", in_spec(management)),
+        ("/spec/epoch", in_spec(higher)),
+        ("/status/conditions/0/n", region),
+        ("/status/conditions/1/n", region),
+        ("/status/placement/cluster", region),
+        ("/status/placement/requestedCluster", management),
+        ("/status/store/a", management),
+    ]
+}
+
 #[test]
-fn interrupted_merges_converge_and_never_undo_a_write() {
-    let fields = [
-        (MANAGEMENT, "/spec/a"),
-        (MANAGEMENT, "/metadata/labels/a"),
-        (MANAGEMENT, "/status/conditions/0/n"),
-        (REGION, "/metadata/labels/b"),
-        (REGION, "/status/conditions/1/n"),
-    ];
-    for seed in 0..200 {
-        let (rng, rule) = (
-            SeededRng::new(seed),
-            [Rule::Merged, Rule::MergedStatus][seed as usize % 2],
-        );
+fn interrupted_merges_converge_and_undo_only_writes_that_lose_a_conflict() {
+    let initial = json!({
+        "metadata": { "labels": { "a": 0, "b": 0 } },
+        "spec": { "a": 0, "power": 0, "epoch": 0 },
+        "status": {
+            "conditions": [{ "type": "A", "n": 0 }, { "type": "B", "n": 0 }],
+            "placement": { "cluster": 0, "requestedCluster": 0 },
+            "store": { "a": 0 },
+        },
+    });
+
+    for seed in 0..100 {
+        let rng = SeededRng::new(seed);
         let below = |limit: usize| (rng.unit() * limit as f64) as usize;
-        let status = json!({ "conditions": [{ "type": "A", "n": 0 }, { "type": "B", "n": 0 }] });
-        let mut expected =
-            json!({ "metadata": { "labels": { "a": 0, "b": 0 } }, "spec": { "a": 0 }, "status": status });
-        let (mut base, mut sides) = (Value::Null, [Value::Null, expected.clone()]);
+        let rule = [Rule::Merged, Rule::MergedStatus][seed as usize % 2];
+        let fields = contested_fields(rule);
+
+        let mut base = Value::Null;
+        let mut sides = [Value::Null, initial.clone()];
         merge(rule, &mut base, &mut sides, 2);
-        for _ in 0..40 {
-            // With two values, fields often return to an earlier one.
-            let ((side, path), value, commits) = (fields[below(fields.len())], below(2), below(5).saturating_sub(2));
-            for object in [&mut expected, &mut sides[side]] {
-                *object.pointer_mut(path).unwrap() = value.into();
+        let mut common = initial.clone();
+
+        for _ in 0..30 {
+            // With three values, fields often conflict, and often return to an earlier value.
+            for _ in 0..below(8) {
+                let (path, _) = fields[below(fields.len())];
+                *sides[below(2)].pointer_mut(path).unwrap() = below(3).into();
             }
+
+            let mut expected = initial.clone();
+            for (path, resolve) in &fields {
+                let read = |object: &Value| object.pointer(path).unwrap().as_u64().unwrap();
+                *expected.pointer_mut(path).unwrap() = resolve(read(&common), sides.each_ref().map(read)).into();
+            }
+
+            // The link fails before the first commit, between the two, or not at all.
+            let commits = below(3);
+            let is_news_for_region = sides[REGION] != expected;
             merge(rule, &mut base, &mut sides, commits);
+            if commits == 0 {
+                continue;
+            }
+
+            assert_eq!(sides[REGION], expected, "seed {seed}");
             if commits == 2 {
-                assert_eq!(sides.each_ref(), [&expected; 2], "seed {seed}");
+                assert_eq!(sides[MANAGEMENT], expected, "seed {seed}");
                 assert!(!merge(rule, &mut base, &mut sides, 2), "seed {seed}");
+            }
+
+            // If the only write was the one that failed, the merge has left no trace.
+            if is_news_for_region || sides[MANAGEMENT] == expected {
+                common.clone_from(&sides[MANAGEMENT]);
             }
         }
     }
@@ -164,7 +220,7 @@ async fn until(objects: &Objects, kind: &KindName, names: &[&str]) {
         if Vec::from_iter(list.items.iter().map(|item| item.name.as_str())) == names {
             return;
         }
-        SystemClock::shared().sleep(Duration::from_millis(5)).await;
+        PauseFreeClock::shared().sleep(Duration::from_millis(5)).await;
     }
     panic!("the {} are not {names:?}", kind.plural);
 }
@@ -174,7 +230,7 @@ fn inspector(objects: &Objects) -> hanse_nodes::Inspector {
         objects: objects.clone(),
         tenants: hanse_state::LocalKeySpaces::shared(objects.store().clone()),
         clusters: None,
-        clock: SystemClock::shared(),
+        clock: PauseFreeClock::shared(),
     }
 }
 
@@ -198,7 +254,7 @@ async fn lease(objects: &Objects) -> StepCtx {
         tenants: hanse_state::LocalKeySpaces::shared(objects.store().clone()),
         sealer: Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap(),
         fence: Fence { scope, token },
-        clock: SystemClock::shared(),
+        clock: PauseFreeClock::shared(),
         rng,
     }
 }
@@ -294,7 +350,7 @@ async fn until_decided(management: &Objects, region: &Objects, is_applied: impl 
         if copy.to_string().contains("was not applied") || is_applied(&own) || is_back {
             return (copy, own);
         }
-        SystemClock::shared().sleep(Duration::from_millis(5)).await;
+        PauseFreeClock::shared().sleep(Duration::from_millis(5)).await;
     }
     panic!("the request has not reached the region");
 }
@@ -357,7 +413,7 @@ async fn tenant_is_taken_back_on_request_and_that_fences_grants() {
     let supervisor = Supervisor::default();
     let (management, region, link) = diverged(&supervisor).await;
     let needed =
-        json!({ "spec": { "undelegatedUntil": SystemClock::shared().wall().plus(Duration::from_secs(3600)) } });
+        json!({ "spec": { "undelegatedUntil": PauseFreeClock::shared().wall().plus(Duration::from_secs(3600)) } });
     patch(&management, &TENANT_STORES, "a", needed).await;
     link.set(LinkState::Open);
     until(&region, &TENANT_STORES, &[]).await;
@@ -371,7 +427,7 @@ async fn tenant_is_taken_back_on_request_and_that_fences_grants() {
 #[tokio::test]
 async fn grant_that_is_on_its_way_at_a_take_back_is_returned_too() {
     let groups = [hanse_state::GroupId::MANAGEMENT, hanse_state::GroupId(2)];
-    let [management, region] = open_groups(&SystemClock::shared(), &SystemRng::shared(), groups).map(Objects::new);
+    let [management, region] = open_groups(&PauseFreeClock::shared(), &SystemRng::shared(), groups).map(Objects::new);
     for side in [&management, &region] {
         let record = json!({ "spec": { "group": 2, "region": "eu", "generation": 1 } });
         patch(side, &kinds::REGIONAL_REGISTRIES, "2", record).await;
