@@ -22,6 +22,31 @@ const BUILD_FLAGS_VERSION: u32 = 1;
 const CPU_BASELINE: &str = if cfg!(target_arch = "x86_64") { "westmere" } else { "1" };
 /// Source files per unity translation unit. A build with 16 takes a third longer.
 const UNITY_BATCH: u32 = 48;
+/// Source files per unit of the unoptimized library, whose time goes into the headers that each unit compiles again.
+const UNOPTIMIZED_UNITY_BATCH: u32 = 78;
+/// Beginnings of the paths of sources that Hanse never calls. The C API refers to some of them, but only from functions
+/// that the linker discards. If a link fails with an undefined symbol, remove its source from this list.
+const UNUSED_SOURCES: &[&str] = &[
+    "table/sst_file_dumper",
+    "test_util/testutil",
+    "test_util/transaction_test_util",
+    "tools/",
+    "utilities/agg_merge/",
+    "utilities/backup/",
+    "utilities/blob_db/",
+    "utilities/cache_dump_load",
+    "utilities/cassandra/",
+    "utilities/fault_injection_",
+    "utilities/persistent_cache/",
+    "utilities/secondary_index/",
+    "utilities/simulator_cache/",
+    "utilities/sorted_run_builder/",
+    "utilities/transactions/lock/",
+    "utilities/transactions/optimistic_",
+    "utilities/transactions/pessimistic_",
+    "utilities/transactions/transaction_",
+    "utilities/transactions/write_",
+];
 /// Features of `librocksdb-sys` that this build supports.
 const SUPPORTED_FEATURES: &[&str] = &[
     "default",
@@ -179,6 +204,10 @@ fn build(step: &Step, sources: &Sources, opt_level: u8, out: &Path) -> Result<()
     let source = scratch.join("src");
     let copy = |from: &Path, to: &Path| step.run(Command::new("cp").arg("-r").arg(from).arg(to));
     copy(&sources.dir, &source)?;
+    if opt_level == 0 {
+        leave_out_unused_sources(&source.join("CMakeLists.txt"))?;
+    }
+
     let mut flags = format!("-O{opt_level} -w -DNDEBUG -ffunction-sections -fdata-sections");
     if let Some(headers) = &sources.lz4 {
         // Only the headers are needed. The library itself comes from the `lz4-sys` crate.
@@ -203,7 +232,12 @@ fn build(step: &Step, sources: &Sources, opt_level: u8, out: &Path) -> Result<()
         .arg(format!("-DCMAKE_CXX_FLAGS_RELEASE={flags}"))
         .arg(format!("-DPORTABLE={CPU_BASELINE}"));
     cmake.arg("-DCMAKE_UNITY_BUILD=ON");
-    cmake.arg(format!("-DCMAKE_UNITY_BUILD_BATCH_SIZE={UNITY_BATCH}"));
+    let batch = if opt_level == 0 {
+        UNOPTIMIZED_UNITY_BATCH
+    } else {
+        UNITY_BATCH
+    };
+    cmake.arg(format!("-DCMAKE_UNITY_BUILD_BATCH_SIZE={batch}"));
     for part in [
         "GFLAGS",
         "TESTS",
@@ -223,6 +257,17 @@ fn build(step: &Step, sources: &Sources, opt_level: u8, out: &Path) -> Result<()
     fs::rename(build.join("librocksdb.a"), out.join("lib/librocksdb.a")).context("the build left no librocksdb.a")?;
     fs::rename(source.join("include"), out.join("include")).context("keep the headers")?;
     cache::remove_dir(&scratch)
+}
+
+/// Edits RocksDB's CMake project so that the library does not contain [`UNUSED_SOURCES`].
+fn leave_out_unused_sources(project: &Path) -> Result<()> {
+    const LIBRARY: &str = "add_library(${ROCKSDB_STATIC_LIB} ";
+
+    let text = fs::read_to_string(project).context("read CMakeLists.txt")?;
+    let (before, after) = text.split_once(LIBRARY).context("find the library in CMakeLists.txt")?;
+
+    let filter = format!("list(FILTER SOURCES EXCLUDE REGEX \"^({})\")", UNUSED_SOURCES.join("|"));
+    fs::write(project, format!("{before}{filter}\n{LIBRARY}{after}")).context("write CMakeLists.txt")
 }
 
 /// Returns the library directory that `.cargo/local.toml` names.
