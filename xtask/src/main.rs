@@ -18,6 +18,7 @@ mod down;
 mod e2e;
 mod local_clusters;
 mod prerequisites;
+mod progress;
 mod record;
 mod sim;
 mod stages;

@@ -1,24 +1,32 @@
-//! Progress reporting: a spinner with the elapsed time on a terminal, and plain lines elsewhere.
+//! Runs commands as named steps, whose progress and duration the user sees.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{BufRead, BufReader, IsTerminal, Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
+
+pub(crate) use crate::progress::elapsed;
+use crate::progress::{self, Line};
 
 /// Number of output lines shown when a command fails.
 const TAIL_LINES: usize = 200;
 /// Prefixes of Cargo's progress lines, which are left out of a failure's output.
-const PROGRESS_PREFIXES: &[&str] = &["Compiling ", "Checking ", "Downloading ", "Downloaded "];
-/// Interval between progress lines when there is no terminal.
-const PLAIN_INTERVAL: Duration = Duration::from_secs(30);
+const PROGRESS_PREFIXES: &[&str] = &["Compiling ", "Checking ", "Downloading ", "Downloaded ", "Fetch ["];
+/// Variables that make Cargo write its progress bar to a pipe, as plain text.
+const CARGO_PROGRESS: [(&str, &str); 3] = [
+    ("CARGO_TERM_PROGRESS_WHEN", "always"),
+    ("CARGO_TERM_PROGRESS_WIDTH", "120"),
+    ("CARGO_TERM_COLOR", "never"),
+];
+/// Variables that make rustc's allocator use transparent huge pages, which saves page faults. The name depends on how
+/// jemalloc was built.
+const HUGE_PAGES: [(&str, &str); 2] = [("MALLOC_CONF", "thp:always"), ("_RJEM_MALLOC_CONF", "thp:always")];
 
 /// Position of the current stage in its task, such as `[2/6] `. It starts every progress line.
 static POSITION: Mutex<String> = Mutex::new(String::new());
@@ -29,42 +37,30 @@ pub(crate) fn begin_stage(number: usize, total: usize, title: &str) {
     eprintln!("[{number}/{total}] {title}");
 }
 
-fn use_spinner() -> bool {
-    std::io::stderr().is_terminal() && std::env::var_os("CI").is_none()
-}
-
 /// One step of a task. Dropping it without calling [`Step::finish`] reports it as failed.
 pub(crate) struct Step {
     name: String,
     started: Instant,
     log: RefCell<Option<PathBuf>>,
-    status: Arc<Mutex<String>>,
-    done: Arc<AtomicBool>,
-    painter: Option<thread::JoinHandle<()>>,
+    /// `None` once the step has finished.
+    line: Option<Line>,
 }
 
 impl Step {
-    /// Starts a step. `description` tells the user what happens and how long it may take, and may be empty.
+    /// Starts a step. `description` tells the user what happens, and may be empty.
     pub(crate) fn start(name: &str, description: &str) -> Self {
         let name = format!("{}{name}", lock(&POSITION));
-        let status = Arc::new(Mutex::new(description.to_owned()));
-        let done = Arc::new(AtomicBool::new(false));
-        if !use_spinner() && !description.is_empty() {
-            eprintln!("{name}: {description}");
-        }
-        let started = Instant::now();
-        let painter = {
-            let (name, status, done) = (name.clone(), Arc::clone(&status), Arc::clone(&done));
-            thread::spawn(move || paint(&name, started, &status, &done))
-        };
-        Self {
+        let step = Self {
+            line: Some(Line::new(&name)),
             name,
-            started,
+            started: Instant::now(),
             log: RefCell::new(None),
-            status,
-            done,
-            painter: Some(painter),
+        };
+
+        if !description.is_empty() {
+            step.report(description);
         }
+        step
     }
 
     /// Writes the output of the step's commands to a new file at `path`.
@@ -76,17 +72,25 @@ impl Step {
 
     /// Shows `text` as the step's status.
     pub(crate) fn report(&self, text: &str) {
-        text.clone_into(&mut lock(&self.status));
-        if !use_spinner() {
-            eprintln!("{}: {text}", self.name);
+        self.set_status(text);
+        if !progress::is_interactive() {
+            progress::print(&format!("{}: {text}", self.name));
         }
     }
 
-    /// Runs a command and shows its latest line as the status. If it fails, the error contains its last lines.
+    fn set_status(&self, text: &str) {
+        if let Some(line) = &self.line {
+            line.set_status(text);
+        }
+    }
+
+    /// Runs a command, and shows how far it is or else its latest line. If it fails, the error contains its last lines.
     pub(crate) fn run(&self, command: &mut Command) -> Result<()> {
         let command_line = command_line(command);
         let (reader, writer) = std::io::pipe().context("create a pipe")?;
         let mut child = command
+            .envs(CARGO_PROGRESS)
+            .envs(HUGE_PAGES)
             .stdin(Stdio::null())
             .stdout(writer.try_clone().context("create a pipe")?)
             .stderr(writer)
@@ -121,17 +125,28 @@ impl Step {
             None => None,
         };
         let mut tail = VecDeque::with_capacity(TAIL_LINES);
-        for line in BufReader::new(output).split(b'\n') {
+        let mut has_count = false;
+
+        for line in BufReader::new(ReturnsAsNewlines(output)).split(b'\n') {
             let line = line.context("read a command's output")?;
             let line = String::from_utf8_lossy(&line).trim_end().to_owned();
             if let Some(log) = &mut log {
                 writeln!(log, "{line}").context("write the log")?;
             }
+
             let text = line.trim();
             if text.is_empty() {
                 continue;
             }
-            text.clone_into(&mut lock(&self.status));
+            if let Some(count) = progress::parse_count(text) {
+                self.set_status(&count);
+                has_count = true;
+                continue;
+            }
+            if !has_count {
+                self.set_status(text);
+            }
+
             if !PROGRESS_PREFIXES.iter().any(|start| text.starts_with(start)) {
                 if tail.len() == TAIL_LINES {
                     tail.pop_front();
@@ -144,27 +159,39 @@ impl Step {
 
     /// Reports the step as successful, with its duration.
     pub(crate) fn finish(mut self, result: &str) {
-        self.stop();
-        eprintln!("{}: {result} ({})", self.name, elapsed(self.started.elapsed()));
-    }
-
-    fn stop(&mut self) {
-        self.done.store(true, Ordering::Relaxed);
-        if let Some(painter) = self.painter.take() {
-            painter.thread().unpark();
-            if painter.join().is_err() {
-                eprintln!("{}: the progress thread panicked", self.name);
-            }
-        }
+        self.line = None;
+        progress::print(&format!(
+            "{}: {result} ({})",
+            self.name,
+            elapsed(self.started.elapsed())
+        ));
     }
 }
 
 impl Drop for Step {
     fn drop(&mut self) {
-        if self.painter.is_some() {
-            self.stop();
-            eprintln!("{}: FAILED after {}", self.name, elapsed(self.started.elapsed()));
+        if self.line.take().is_some() {
+            progress::print(&format!(
+                "{}: FAILED after {}",
+                self.name,
+                elapsed(self.started.elapsed())
+            ));
         }
+    }
+}
+
+/// A reader that turns carriage returns into newlines, so that each update of a progress bar is a line.
+struct ReturnsAsNewlines<R>(R);
+
+impl<R: Read> Read for ReturnsAsNewlines<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        let length = self.0.read(buffer)?;
+        for byte in &mut buffer[..length] {
+            if *byte == b'\r' {
+                *byte = b'\n';
+            }
+        }
+        Ok(length)
     }
 }
 
@@ -203,59 +230,8 @@ fn open_log(path: &Path) -> Result<File> {
         .with_context(|| format!("open {}", path.display()))
 }
 
-fn paint(name: &str, started: Instant, status: &Mutex<String>, done: &AtomicBool) {
-    const FRAMES: [char; 4] = ['|', '/', '-', '\\'];
-    let spinner = use_spinner();
-    let pause = if spinner {
-        Duration::from_millis(200)
-    } else {
-        PLAIN_INTERVAL
-    };
-    let mut frame = 0;
-    loop {
-        if spinner {
-            let line = format!(
-                "{} {name} {}  {}",
-                FRAMES[frame % FRAMES.len()],
-                elapsed(started.elapsed()),
-                lock(status)
-            );
-            let line: String = line.chars().take(terminal_width() - 1).collect();
-            eprint!("\r\x1b[2K{line}");
-        } else if frame > 0 {
-            eprintln!("{name}: {}: {}", elapsed(started.elapsed()), lock(status));
-        }
-        frame += 1;
-        let until = Instant::now() + pause;
-        while Instant::now() < until && !done.load(Ordering::Relaxed) {
-            thread::park_timeout(until.saturating_duration_since(Instant::now()));
-        }
-        if done.load(Ordering::Relaxed) {
-            break;
-        }
-    }
-    if spinner {
-        eprint!("\r\x1b[2K");
-    }
-}
-
-/// Returns the terminal width in columns. The spinner stays within it, because `\r` cannot erase a wrapped line.
-fn terminal_width() -> usize {
-    let columns = std::env::var("COLUMNS").ok().and_then(|c| c.parse().ok());
-    columns.filter(|c| *c > 20).unwrap_or(80)
-}
-
 fn lock(text: &Mutex<String>) -> std::sync::MutexGuard<'_, String> {
     text.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Formats a duration, such as `0.4 s`, `12 s`, `5 min 41 s`.
-pub(crate) fn elapsed(time: Duration) -> String {
-    match time.as_secs() {
-        0..10 => format!("{:.1} s", time.as_secs_f64()),
-        s @ 10..60 => format!("{s} s"),
-        s => format!("{} min {:02} s", s / 60, s % 60),
-    }
 }
 
 #[cfg(test)]
@@ -263,10 +239,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_formatted_by_magnitude() {
-        assert_eq!(elapsed(Duration::from_millis(420)), "0.4 s");
-        assert_eq!(elapsed(Duration::from_secs(12)), "12 s");
-        assert_eq!(elapsed(Duration::from_secs(341)), "5 min 41 s");
+    fn progress_bars_are_left_out_of_the_last_lines() {
+        let step = Step::start("test", "");
+        let output = "  Building [> ] 1/3: a  \r   Compiling b v1\n  Building [=>] 2/3: b  \rerror: no\n";
+        assert_eq!(step.follow(output.as_bytes()).unwrap(), ["error: no"]);
+        step.finish("ok");
     }
 
     #[test]

@@ -43,7 +43,7 @@ fn install(step: &Step, out: &Path) -> Result<()> {
     let extract = ["--extract", "--touch", "--file=all.tar"];
     step.run(Command::new("tar").args(extract).current_dir(&source))?;
 
-    step.report("building (about 10 minutes on two cores)");
+    step.report("building");
     let target = cargo::target_dir()?.join("previous");
     // Cargo runs in this checkout, whose `.cargo/local.toml` names the prebuilt RocksDB.
     let mut build = build::command("build", build::Profile::Dev)?;

@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use super::packages::{self, on_path};
 use super::versions::{NodeVersions, Versions};
 use super::{cache, conda};
+use crate::progress;
 use crate::step::Step;
 
 /// Returns a command that runs npm in `dir`. Installs Node.js first if the one on `PATH` is missing or too old.
@@ -46,7 +47,9 @@ fn install() -> Result<PathBuf> {
         if conda::client().is_some() {
             match conda::install(step, out, &[format!("nodejs={}", versions.node)], &["node", "npm"]) {
                 Ok(()) => return Ok(()),
-                Err(error) => eprintln!("Node.js: no package from conda-forge, using npm instead: {error:#}"),
+                Err(error) => progress::print(&format!(
+                    "Node.js: no package from conda-forge, using npm instead: {error:#}"
+                )),
             }
         }
         install_with_npm(step, out, &versions)

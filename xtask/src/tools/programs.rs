@@ -12,6 +12,7 @@ use super::go::Optimization;
 use super::versions::Versions;
 use super::{cache, conda, go, kubernetes, packages};
 use crate::cargo;
+use crate::progress;
 use crate::step::Step;
 
 pub(crate) fn etcd() -> Result<PathBuf> {
@@ -56,7 +57,7 @@ pub(crate) fn etcd_suite() -> Result<PathBuf> {
 pub(crate) fn kubernetes_suite() -> Result<PathBuf> {
     let version = Versions::read()?.go.conformance;
     ensure("kubernetes-suite", &version, |step, out| {
-        step.report("building (about 10 minutes on two cores)");
+        step.report("building");
         let (flags, out) = (kubernetes::version_flags(&version)?, out.join("bin/kubernetes-suite"));
         step.run(&mut go::build_tests(
             "conformance",
@@ -234,7 +235,7 @@ pub(crate) fn mdbook() -> Result<PathBuf> {
 fn from_crate(name: &'static str, version: &str) -> Result<PathBuf> {
     prebuilt_or(name, name, version, || {
         ensure(name, version, |step, out| {
-            step.report("building with cargo install (about 5 minutes on two cores)");
+            step.report("building with cargo install");
             let mut install = cargo::command();
             install
                 .args(["install", name, "--locked", "--version", version, "--root"])
@@ -257,7 +258,9 @@ fn prebuilt_or(
     }
     let packages = [format!("{package}={version}")];
     ensure(name, version, |step, out| conda::install(step, out, &packages, &[name])).or_else(|error| {
-        eprintln!("{name}: no prebuilt package, building from source instead: {error:#}");
+        progress::print(&format!(
+            "{name}: no prebuilt package, building from source instead: {error:#}"
+        ));
         build()
     })
 }
