@@ -19,6 +19,7 @@ jobs:
           grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
           grep -F "## ${GITHUB_REF_NAME#v} - " CHANGELOG.md
       - run: cargo xtask advisories
+      - run: cargo xtask check
       - run: cargo xtask test
   dist:
     runs-on: ubuntu-24.04

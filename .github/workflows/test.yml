@@ -21,5 +21,7 @@ jobs:
         with:
           path: ~/.cache/hanse
           key: tools-${{ hashFiles('deploy/kube-tools/**', 'Cargo.lock') }}
+      - run: cargo xtask check
       - run: cargo xtask test
+        if: ${{ !cancelled() }}
       - run: cargo xtask docs

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use crate::step::Step;
 use crate::tools::{packages, rocksdb};
-use crate::{cargo, web};
+use crate::{cargo, jobs, web};
 
 /// Cargo profile of a build.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,14 +45,14 @@ pub(crate) fn command(subcommand: &str, profile: Profile) -> Result<Command> {
 
 /// Builds the binary that has the same name as `package`, and returns its path.
 pub(crate) fn binary(package: &'static str, profile: Profile) -> Result<PathBuf> {
-    let (minutes, dir) = match profile {
-        Profile::Dev => (10, "debug"),
-        Profile::Release => (30, "release"),
-        Profile::Lto => (60, "release-lto"),
+    let dir = match profile {
+        Profile::Dev => "debug",
+        Profile::Release => "release",
+        Profile::Lto => "release-lto",
     };
+
     let mut build = command("build", profile)?;
-    let description = format!("building (the first time, about {minutes} minutes on two cores)");
-    let step = Step::start(package, &description);
+    let step = Step::start(package, "building");
     step.run(build.args(["--package", package, "--bin", package]))?;
     step.finish("built");
     Ok(cargo::target_dir()?.join(dir).join(package))
@@ -85,9 +85,20 @@ fn variant(name: &str, profile: Profile, selection: &[&str]) -> Result<PathBuf> 
 
 /// Installs what the build needs, builds `hanse` with the web UI, and returns its path.
 pub(crate) fn hanse(profile: Profile) -> Result<PathBuf> {
-    packages::install_build_packages()?;
-    web::build()?;
+    prepare(profile)?;
     binary("hanse", profile)
+}
+
+/// Builds the parts of `hanse` that Cargo does not: the RocksDB library and the web UI.
+pub(crate) fn prepare(profile: Profile) -> Result<()> {
+    packages::install_build_packages()?;
+
+    let build_rocksdb = || match profile {
+        Profile::Dev => rocksdb::ensure(),
+        Profile::Release | Profile::Lto => rocksdb::optimized().map(drop),
+    };
+    jobs::join(build_rocksdb, web::build)?;
+    Ok(())
 }
 
 /// Returns the absolute path of the binary that the user has named in `HANSE_BIN`.

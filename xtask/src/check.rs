@@ -4,6 +4,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
+use crate::build::{self, Profile};
 use crate::stages::Stage;
 use crate::step::{self, Step};
 use crate::{cargo, tidy, tools, web};
@@ -47,8 +48,8 @@ pub(crate) fn tidy() -> Result<()> {
 
 fn clippy(selection: &[&str]) -> Result<()> {
     // First, or clippy would check the binary again once a later command has built the UI.
-    web::build()?;
-    tools::ensure_build_dependencies()?;
+    build::prepare(Profile::Dev)?;
+
     let step = Step::start("clippy", "");
     let mut clippy = cargo::command();
     clippy.args(["clippy", "--keep-going"]).args(selection);

@@ -13,9 +13,11 @@ mod chaos;
 mod check;
 mod deflake;
 mod dist;
+mod doc_tests;
 mod docs;
 mod down;
 mod e2e;
+mod jobs;
 mod local_clusters;
 mod prerequisites;
 mod progress;
@@ -54,7 +56,7 @@ enum Task {
         #[arg(long)]
         release: bool,
     },
-    /// Run all checks and tests, or only the selected tests
+    /// Run all tests of the default tier, or only the selected ones
     Test(test::Options),
     /// Repeat the selected tests under CPU load, until one fails
     Deflake(deflake::Options),
@@ -194,6 +196,8 @@ mod tests {
             "--nocapture",
         ];
         assert!(matches!(&test, Ok(Task::Test(options)) if options.nextest_args() == expected));
-        assert!(matches!(parse(&["test"]), Ok(Task::Test(options)) if options.nextest_args() == ["--workspace"]));
+
+        let expected = ["--workspace", "--tests"];
+        assert!(matches!(parse(&["test"]), Ok(Task::Test(options)) if options.nextest_args() == expected));
     }
 }

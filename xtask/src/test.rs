@@ -11,7 +11,7 @@ use crate::cargo;
 use crate::stages::{self, Stage};
 use crate::step::{self, Step};
 use crate::web_runner::Set;
-use crate::{check, tools, web};
+use crate::{doc_tests, jobs, tools};
 
 /// Crate through which tests find external programs. A package that does not depend on it needs none.
 const TESTKIT: &str = "hanse-testkit";
@@ -20,7 +20,7 @@ const RUN_HANSE: [&str; 3] = ["hanse-e2e", "hanse-chaos-tests", "hanse-bench"];
 /// Names that select the tests of the web UI, which are not written in Rust.
 const WEB: [&str; 2] = ["web", "hanse-web"];
 
-/// Selection of tests. An empty selection runs the static checks and all tests.
+/// Selection of tests. An empty selection runs all tests of the default tier.
 #[derive(clap::Args)]
 pub(crate) struct Options {
     /// Build and run only the tests of this package. `web` selects the unit tests and journeys of the web UI
@@ -48,7 +48,8 @@ impl Options {
             }
             .to_owned(),
         );
-        args.extend(self.lib.then(|| "--lib".to_owned()));
+        // By default, Cargo also builds the examples, which no test runs and which clippy checks.
+        args.push(if self.lib { "--lib" } else { "--tests" }.to_owned());
         args.extend(self.name.clone());
         if !self.harness_args.is_empty() {
             args.push("--".to_owned());
@@ -87,14 +88,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if !options.selects_everything() {
         return commands(options)?.iter_mut().try_for_each(run_tests);
     }
-    let mut all = check::stages();
-    all.extend([
+
+    stages::run(vec![
         Stage::new("Rust tests", || run_tests(&mut rust_command(options)?)),
-        Stage::new("Documentation tests", documentation_tests),
+        Stage::new("Documentation tests", doc_tests::run),
         Stage::new("Web unit tests", || run_tests(&mut Set::Unit.command()?)),
         Stage::new("Browser journeys", || run_tests(&mut Set::Journeys.command()?)),
-    ]);
-    stages::run(all)
+    ])
 }
 
 /// Builds and installs what the selected tests need, and returns the commands that run them.
@@ -122,21 +122,15 @@ pub(crate) fn run_tests(runner: &mut Command) -> Result<()> {
 
 fn rust_command(options: &Options) -> Result<Command> {
     let needs_tools = options.needs_tools(&cargo::metadata()?)?;
-    tools::ensure_build_dependencies()?;
-    if options.package.is_empty() || options.selects_any(&["hanse"]) {
-        web::build()?;
-    }
-    if needs_tools {
-        tools::ensure_test_tools()?;
-        if options.selects_any(&RUN_HANSE) {
-            build::hanse(Profile::Dev)?;
-        }
-    }
     let args = options.nextest_args();
-    let selection = args.iter().take_while(|arg| *arg != "--");
-    let step = Step::start("tests", "building");
-    step.run(nextest("run")?.arg("--no-run").args(selection.clone()))?;
-    step.finish("built");
+    let selection = Vec::from_iter(args.iter().take_while(|arg| *arg != "--").cloned());
+
+    if needs_tools {
+        jobs::join(|| build_tests(options, &selection), tools::ensure_test_tools)?;
+    } else {
+        build_tests(options, &selection)?;
+    }
+
     let mut run = nextest("run")?;
     if let Some((modules, reason)) = skipped_modules()? {
         let filter = format!("test(/(^|::)({modules})::/)");
@@ -151,6 +145,23 @@ fn rust_command(options: &Options) -> Result<Command> {
     Ok(run)
 }
 
+/// Builds the tests that the nextest arguments `selection` name, and the `hanse` binary if they run it.
+fn build_tests(options: &Options, selection: &[String]) -> Result<()> {
+    if options.selects_any(&RUN_HANSE) && !options.lib {
+        build::hanse(Profile::Dev)?;
+    } else if options.package.is_empty() || options.selects_any(&["hanse"]) {
+        build::prepare(Profile::Dev)?;
+    } else {
+        tools::ensure_build_dependencies()?;
+    }
+
+    let mut build = nextest("run")?;
+    let step = Step::start("tests", "building");
+    step.run(build.arg("--no-run").args(selection))?;
+    step.finish("built");
+    Ok(())
+}
+
 /// Returns a pattern of the test modules that cannot run here, and the reason.
 fn skipped_modules() -> Result<Option<(&'static str, &'static str)>> {
     if !tools::packages::is_root()? {
@@ -158,18 +169,6 @@ fn skipped_modules() -> Result<Option<(&'static str, &'static str)>> {
     }
     let cgroup = std::fs::File::options().write(true).open("/sys/fs/cgroup/memory/tasks");
     Ok(cgroup.is_err().then_some(("with_memory_cgroup", "needs cgroup v1")))
-}
-
-/// Runs the examples in doc comments, which nextest does not.
-fn documentation_tests() -> Result<()> {
-    let step = Step::start("documentation tests", "");
-    step.run(
-        cargo::command()
-            .args(["test", "--doc", "--workspace"])
-            .args(cargo::locked()),
-    )?;
-    step.finish("ok");
-    Ok(())
 }
 
 /// Returns the command `cargo nextest SUBCOMMAND`.

@@ -11,7 +11,7 @@ use crate::local_clusters::{self, LocalClusters};
 use crate::step::Step;
 use crate::tools::packages::on_path;
 use crate::tools::{cache, kubernetes, local_node, packages, programs};
-use crate::{cargo, chaos, prerequisites, step, web};
+use crate::{cargo, chaos, jobs, prerequisites, step};
 
 /// Options of `cargo xtask up`. Those of `hanse up` are repeated here so that mistakes are reported before the build.
 #[derive(clap::Args)]
@@ -38,7 +38,7 @@ pub(crate) struct Options {
     /// Add the template `production`, whose nodes are real kubelets on this machine. Needs root
     #[arg(long)]
     real_nodes: bool,
-    /// Run an optimized binary. It is several times faster, but takes about 30 minutes to build
+    /// Run an optimized binary. It is several times faster, but takes much longer to build
     #[arg(long)]
     release: bool,
 }
@@ -68,19 +68,17 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         chaos::require_root()?;
     }
     let profile = Profile::from_flag(options.release);
-    let stage = |number, title| step::begin_stage(number, 6, title);
+    let stage = |number, title| step::begin_stage(number, 3, title);
+
     stage(1, "Checking prerequisites");
     prerequisites::ensure(options.address_block.unwrap_or(0))?;
-    stage(2, "Installing Kubernetes and helm");
+
+    stage(2, "Building Hanse, and installing Kubernetes and helm");
     // The agents find helm in the cache, and install apps with it.
-    let (helm, tools) = (programs::helm()?, kubernetes::ensure_all()?);
-    stage(3, "Building the web UI");
-    web::build()?;
-    stage(4, "Building RocksDB");
-    build::command("build", profile)?;
-    stage(5, "Building Hanse");
-    let binary = build::binary("hanse", profile)?;
-    stage(6, "Starting Hanse");
+    let install_tools = || Ok((programs::helm()?, kubernetes::ensure_all()?));
+    let (binary, (helm, tools)) = jobs::join(|| build::hanse(profile), install_tools)?;
+
+    stage(3, "Starting Hanse");
     match link_into_path("hanse", &binary) {
         Ok(link) => eprintln!("hanse: {} (linked as {})", binary.display(), link.display()),
         Err(error) => eprintln!("hanse: {} (not linked into PATH: {error:#})", binary.display()),

@@ -7,9 +7,9 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::cargo;
 use crate::step::Step;
 use crate::tools::node;
+use crate::{cargo, progress};
 
 /// Files and directories of `web/` from which `dist` is built, besides the configuration of Vite and TypeScript.
 const BUILD_INPUTS: &[&str] = &["src", "public", "index.html", "package.json", "package-lock.json"];
@@ -27,7 +27,7 @@ pub(crate) fn build() -> Result<()> {
     // The output is part of the stamp, because it may have been deleted or built from other sources by hand.
     let state = || anyhow::Ok(format!("{sources} {}", digest(&web, &list_files(&web.join("dist"))?)?));
     if fs::read_to_string(&stamp).ok() == Some(state()?) {
-        eprintln!("web UI: up to date");
+        progress::print("web UI: up to date");
         return Ok(());
     }
     let mut build = script(&web, "build")?;
@@ -76,7 +76,7 @@ pub(crate) fn install_packages(dir: &Path) -> Result<()> {
     }
     let mut install = node::npm(dir)?;
     let step = Step::start("npm packages", "installing with npm ci");
-    step.run(install.args(["ci", "--include=dev"]))?;
+    step.run(install.args(["ci", "--include=dev", "--no-audit", "--no-fund"]))?;
     fs::write(&stamp, lock).with_context(|| format!("write {}", stamp.display()))?;
     step.finish(&format!("installed in {}", modules.display()));
     Ok(())

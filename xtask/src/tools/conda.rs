@@ -3,12 +3,16 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result};
 
 use super::cache;
 use super::packages::on_path;
 use crate::step::Step;
+
+/// Lock for the client's package cache, which not every client protects from concurrent installations.
+static PACKAGE_CACHE: Mutex<()> = Mutex::new(());
 
 /// Returns the first conda client on `PATH`.
 pub(super) fn client() -> Option<PathBuf> {
@@ -28,6 +32,7 @@ pub(super) fn install(step: &Step, out: &Path, packages: &[String], programs: &[
         "--prefix",
     ]);
     step.report(&format!("downloading {} from conda-forge", packages.join(", ")));
+    let _guard = PACKAGE_CACHE.lock().unwrap_or_else(PoisonError::into_inner);
     step.run(create.arg(out.join("env")).args(packages))?;
     let bin = out.join("bin");
     fs::create_dir_all(&bin).with_context(|| format!("create {}", bin.display()))?;

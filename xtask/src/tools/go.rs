@@ -72,6 +72,8 @@ fn compile(
     };
     let mut go = command(module)?;
     go.args(subcommand);
+    // Beside a Rust build, the compiler gets the cores that Cargo leaves idle. Downloads keep their priority.
+    go.arg("-toolexec=nice -n 19");
     go.args([compiler_flags, "-ldflags", &format!("-s -w {linker_flags}"), "-o"]);
     go.arg(out).arg(package);
     Ok(go)

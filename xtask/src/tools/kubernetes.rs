@@ -12,6 +12,7 @@ use super::go::Optimization;
 use super::packages::on_path;
 use super::versions::Versions;
 use super::{cache, conda, go};
+use crate::progress;
 use crate::step::Step;
 
 /// Environment variable that names a directory to use instead of the cache, or contains the word `PATH`.
@@ -44,7 +45,9 @@ pub(crate) fn ensure_default() -> Result<Option<PathBuf>> {
         .filter(|_| conda::client().is_some())
     {
         Some(newest) => install(&versions, newest).or_else(|error| {
-            eprintln!("Kubernetes: no prebuilt package, building from source instead: {error:#}");
+            progress::print(&format!(
+                "Kubernetes: no prebuilt package, building from source instead: {error:#}"
+            ));
             from_source()
         })?,
         None => from_source()?,
@@ -72,7 +75,7 @@ pub(super) fn ensure_older() -> Result<Vec<PathBuf>> {
     for version in versions.prebuilt.kubernetes.iter().skip(1) {
         match install(&versions, version) {
             Ok(dir) => dirs.push(dir),
-            Err(error) => eprintln!("Kubernetes {version} is not installed: {error:#}"),
+            Err(error) => progress::print(&format!("Kubernetes {version} is not installed: {error:#}")),
         }
     }
     Ok(dirs)
@@ -151,21 +154,28 @@ fn install(versions: &Versions, version: &str) -> Result<PathBuf> {
             conda::install(step, out, &packages, &KUBERNETES_PROGRAMS)?;
             Optimization::Off
         };
-        // kwok is not available prebuilt. Go's build cache makes this quick for every further Kubernetes version.
-        step.report("building kwok (about 2 minutes on two cores)");
-        step.run(&mut go::build(
-            "kube",
-            "sigs.k8s.io/kwok/cmd/kwok",
-            optimization,
-            "",
-            &out.join("bin/kwok"),
-        )?)?;
+
+        step.report("waiting for kwok");
+        fs::copy(ensure_kwok(versions, optimization)?, out.join("bin/kwok")).context("copy kwok")?;
         copy_kwok_stages(&out.join("kwok-stages"))
     })
 }
 
+/// Builds kwok, which is not available prebuilt, once for all Kubernetes versions. Returns its path.
+fn ensure_kwok(versions: &Versions, optimization: Optimization) -> Result<PathBuf> {
+    let parent = cache::root()?.join("tools");
+    let key = format!("kwok-{}-r{}", versions.go.kwok, versions.go.recipe);
+
+    let dir = cache::ensure("kwok", &parent, &key, &["kwok"], |step, out| {
+        let mut build = go::build("kube", "./kwok", optimization, "", &out.join("kwok"))?;
+        step.report("building whenever a core is idle");
+        step.run(&mut build)
+    })?;
+    Ok(dir.join("kwok"))
+}
+
 fn build_kubernetes(step: &Step, module: &str, version: &str, bin: &Path) -> Result<()> {
-    step.report("building from source (about 8 minutes on two cores; micromamba on PATH provides the default)");
+    step.report("building from source (with micromamba on PATH, the default version is downloaded)");
     step.run(&mut go::build(
         module,
         ".",

@@ -36,14 +36,18 @@ pub(crate) fn ensure_browser_test_tools() -> Result<()> {
 
 /// Installs the programs that `cargo xtask test` runs.
 pub(crate) fn ensure_test_tools() -> Result<()> {
-    ensure_browser_test_tools()?;
-    programs::etcd()?;
-    programs::etcdctl()?;
-    programs::etcdutl()?;
+    // Downloads come first, because the Go compiler may have to wait for an idle core.
+    packages::install_test_packages()?;
     programs::helm()?;
     programs::tofu()?;
     programs::prometheus()?;
+    oidc_provider::ensure()?;
+
+    kubernetes::ensure_all()?;
+    programs::etcd()?;
+    programs::etcdctl()?;
+    programs::etcdutl()?;
     programs::gotemplate()?;
     programs::kubevirt_crds()?;
-    oidc_provider::ensure()
+    Ok(())
 }

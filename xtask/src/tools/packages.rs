@@ -2,10 +2,14 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, bail};
 
 use crate::step::Step;
+
+/// Lock for apt. A second `apt-get update` fails instead of waiting for the first.
+static APT: Mutex<()> = Mutex::new(());
 
 /// Required program or library, with the Debian package that provides it and a check for its presence.
 struct Requirement {
@@ -160,6 +164,7 @@ pub(super) fn install_npm() -> Result<()> {
 
 /// Unpacks `package` into `out`. Installing it would also start its service.
 pub(super) fn unpack(step: &Step, package: &str, out: &Path) -> Result<()> {
+    let _guard = APT.lock().unwrap_or_else(PoisonError::into_inner);
     if let Ok(prefix) = root_prefix() {
         step.run(&mut apt(&prefix, &["update"]))
             .context("refresh the package lists")?;
@@ -189,6 +194,8 @@ fn install_all(title: &'static str, requirements: &[Requirement]) -> Result<()> 
             bail!("missing: {what}\n{error}; install them yourself, on Debian with: apt-get install {packages}")
         }
     };
+
+    let _guard = APT.lock().unwrap_or_else(PoisonError::into_inner);
     step.run(&mut apt(&prefix, &["update"]))
         .context("refresh the package lists")?;
     let mut args = vec!["install", "--yes", "--no-install-recommends"];

@@ -7,13 +7,15 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, anyhow, bail};
 use serde_json::Value;
 
 use super::cache;
 use crate::cargo::{self, root};
-use crate::step::Step;
+use crate::progress;
+use crate::step::{self, Step};
 
 /// Version of the build flags, which is part of the cache key. Increase it when they change.
 const BUILD_FLAGS_VERSION: u32 = 1;
@@ -72,15 +74,27 @@ struct Sources {
 ///
 /// If the unity build fails, this prints a warning and leaves the build to the crate.
 pub(crate) fn ensure() -> Result<()> {
+    // One attempt per process: it resolves the whole dependency graph, and a failed build would fail again.
+    static IS_CONFIGURED: AtomicBool = AtomicBool::new(false);
+    if !IS_CONFIGURED.load(Ordering::Relaxed) {
+        configure()?;
+        IS_CONFIGURED.store(true, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+fn configure() -> Result<()> {
     match locate_or_build(0) {
         Ok(dir) => write_cargo_config(Some(&dir)),
         // For example, a manifest is being edited. The library that worked before still works.
         Err(error) if configured_library().is_some_and(|dir| is_complete(&dir)) => {
-            eprintln!("RocksDB: keeping the configured library: {error:#}");
+            progress::print(&format!("RocksDB: keeping the configured library: {error:#}"));
             Ok(())
         }
         Err(error) => {
-            eprintln!("RocksDB: the unity build failed, so Cargo will build it (10 to 20 minutes): {error:#}");
+            progress::print(&format!(
+                "RocksDB: the unity build failed, so Cargo will build it, which is slower: {error:#}"
+            ));
             write_cargo_config(None)
         }
     }
@@ -114,8 +128,7 @@ fn locate_or_build(opt_level: u8) -> Result<PathBuf> {
     );
     let parent = cache::root()?.join("rocksdb");
     cache::ensure("RocksDB", &parent, &key, &REQUIRED_FILES, |step, out| {
-        let minutes = if opt_level == 0 { 3 } else { 8 };
-        step.report(&format!("building (about {minutes} minutes on two cores)"));
+        step.report("building");
         build(step, &sources, opt_level, out)
     })
 }
@@ -126,15 +139,13 @@ fn is_complete(dir: &Path) -> bool {
 
 /// Locates the sources through Cargo, which downloads them if necessary.
 fn sources() -> Result<Sources> {
-    let output = cargo::command()
-        .args(["metadata", "--format-version", "1"])
-        .stderr(std::process::Stdio::inherit())
-        .output()
-        .context("run cargo metadata")?;
-    if !output.status.success() {
-        bail!("cargo metadata failed ({})", output.status);
-    }
-    let graph: Value = serde_json::from_slice(&output.stdout).context("read cargo metadata")?;
+    let step = Step::start("crate sources", "");
+    // Without the filter, Cargo also downloads the crates of all other platforms.
+    let args = ["metadata", "--format-version=1", "--filter-platform=host-tuple"];
+    let output = step::stdout(cargo::command().args(args).args(cargo::locked()))?;
+    step.finish("ready");
+
+    let graph: Value = serde_json::from_str(&output).context("read cargo metadata")?;
     let (version, dir) =
         package(&graph, "librocksdb-sys").ok_or_else(|| anyhow!("no crate of the workspace uses librocksdb-sys"))?;
     for feature in features(&graph, "librocksdb-sys") {
@@ -252,7 +263,9 @@ fn build(step: &Step, sources: &Sources, opt_level: u8, out: &Path) -> Result<()
     step.run(&mut cmake)?;
     // By default, ninja runs two more compilers than there are cores, and each needs up to 2 GiB.
     let jobs = format!("-j{}", std::thread::available_parallelism().map_or(1, usize::from));
-    step.run(Command::new("ninja").args([&jobs, "-C"]).arg(&build).arg("rocksdb"))?;
+    // Through a pipe, ninja prints nothing until the first file is done.
+    step.report("compiling the first of a few large files");
+    step.run(Command::new("ninja").args([&jobs, "rocksdb"]).current_dir(&build))?;
     fs::create_dir_all(out.join("lib")).context("create the library directory")?;
     fs::rename(build.join("librocksdb.a"), out.join("lib/librocksdb.a")).context("the build left no librocksdb.a")?;
     fs::rename(source.join("include"), out.join("include")).context("keep the headers")?;
