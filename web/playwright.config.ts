@@ -17,8 +17,8 @@ const ALONE = ['audit.spec.ts', 'every-page.spec.ts', 'failover.spec.ts'];
 export default defineConfig({
   testDir: 'e2e',
   globalSetup: './e2e/installation.ts',
-  grep: tier === 'slow' ? /@slow/ : undefined,
-  grepInvert: tier === 'default' ? /@slow/ : undefined,
+  grep: tier === 'default' ? /@main/ : undefined,
+  grepInvert: tier === 'slow' ? /@main/ : undefined,
   // One journey uses the processor while the other waits for a control plane.
   workers: 2,
   retries: 0,

@@ -103,7 +103,7 @@ test('an administrator invites a user to a team, then disables and deletes the u
   await expect(api('GET', `${LOFT}/users/${user}`)).rejects.toThrow('404');
 });
 
-test('a role that a team has shows in the permission checks of its member @slow', async ({ page, api }) => {
+test('a role that a team has shows in the permission checks of its member', async ({ page, api }) => {
   const [user, team, role] = [await createUser(api), reserve(`${LOFT}/teams`), reserve(`${LOFT}/clusterroletemplates`)];
   await api('POST', `${LOFT}/teams`, { metadata: { name: team }, spec: { clusterRoles: [{ name: role }] } });
   await page.goto('/ui/access/roles?create=true');
@@ -126,7 +126,7 @@ test('a role that a team has shows in the permission checks of its member @slow'
   await expect(page.getByRole('row', { name: user })).toContainText(role);
 });
 
-test('a user creates, rotates and revokes a key, and changes their password @slow', async ({
+test('a user creates, rotates and revokes a key, and changes their password', async ({
   page,
   context,
   api,
@@ -175,7 +175,7 @@ test('a user creates, rotates and revokes a key, and changes their password @slo
   await expect(page).toHaveURL(/\/ui\/sign-in/);
 });
 
-test('an administrator creates a key with a scope for another user @slow', async ({ page, api }) => {
+test('an administrator creates a key with a scope for another user', async ({ page, api }) => {
   const [user, key] = [await createUser(api), uniqueName('access')];
   await page.goto('/ui/access/keys?create=true');
   const name = page.getByRole('textbox', { name: 'Name', exact: true });
@@ -188,7 +188,7 @@ test('an administrator creates a key with a scope for another user @slow', async
   expect(spec).toMatchObject({ user, scope: { projects: [{ project: 'default' }] } });
 });
 
-test('a new identity provider starts disabled, hides its secret and is tested @slow', async ({ page, api }) => {
+test('a new identity provider starts disabled, hides its secret and is tested', async ({ page, api }) => {
   const name = reserve(PROVIDERS);
   await page.goto('/ui/access/providers?create=true');
   await page.getByRole('textbox', { name: 'Name', exact: true }).fill(name);

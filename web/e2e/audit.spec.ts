@@ -3,7 +3,7 @@ import { test } from './accounts';
 import { expect, LOFT, signIn, uniqueName } from './fixtures';
 import { visit } from './visit';
 
-test('a change appears live, and can be found, read and exported @slow', async ({ page, api }) => {
+test('a change appears live, and can be found, read and exported', async ({ page, api }) => {
   const name = uniqueName('audit');
   const rows = page.getByRole('row', { name });
   await api('POST', `${LOFT}/teams`, { metadata: { name }, spec: {} });
@@ -38,7 +38,7 @@ test('a change appears live, and can be found, read and exported @slow', async (
   await expect(rows).toHaveText([/Created team/]);
 });
 
-test('older events are loaded without gaps, back to the first @slow', async ({ page, api }) => {
+test('older events are loaded without gaps, back to the first', async ({ page, api }) => {
   // A list of keys is recorded, and leaves nothing else behind.
   const count = async () => (await api('GET', `${LOFT}/events?limit=1`)).metadata.remainingItemCount + 1;
   for (let missing = 110 - (await count()); missing > 0; missing--) {
@@ -61,7 +61,7 @@ test('older events are loaded without gaps, back to the first @slow', async ({ p
   expect(lines.map((line) => line.split(',')[0])).toEqual(lines.map((_, index) => `"${index + 1}"`));
 });
 
-test('the overview shows a change as it happens @slow', async ({ page, api }) => {
+test('the overview shows a change as it happens', async ({ page, api }) => {
   const name = uniqueName('audit');
   await page.goto('/ui/');
   const activity = page.getByRole('region', { name: 'Recent activity' });
@@ -71,7 +71,7 @@ test('the overview shows a change as it happens @slow', async ({ page, api }) =>
   await expect(activity).toContainText(`admin deleted team ${name}`);
 });
 
-test('the operations page shows the checks of the doctor, backups and certificates @slow', async ({ page }) => {
+test('the operations page shows the checks of the doctor, backups and certificates', async ({ page }) => {
   await page.goto('/ui/operations');
   const checks = page.getByRole('region', { name: 'Checks' });
   await checks.getByText(/checks have passed/).click();
@@ -80,7 +80,7 @@ test('the operations page shows the checks of the doctor, backups and certificat
   await expect(page.getByRole('table', { name: 'Certificates' })).toContainText(/CAin \d+/);
 });
 
-test('members see what their role allows, and cause no denial @slow', async ({ page, context, api, account }) => {
+test('members see what their role allows, and cause no denial', async ({ page, context, api, account }) => {
   const name = uniqueName('audit');
   const [project, tenants] = [`${LOFT}/projects/${name}`, `${LOFT}/namespaces/p-${name}/virtualclusterinstances`];
   const as = (role: string) => ({

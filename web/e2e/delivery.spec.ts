@@ -33,7 +33,7 @@ test('the root leads to the UI, whose scripts are compressed and cached', async 
 });
 
 // This also shows that the fixtures notice what fails every other test.
-test('the policy blocks injected scripts and requests to other hosts', async ({ page, problems }) => {
+test('the policy blocks injected scripts and requests to other hosts @main', async ({ page, problems }) => {
   await visit(page, '/profile');
   await page.evaluate(() => {
     document.head.append(

@@ -7,7 +7,7 @@ import { isPublic, visit } from './visit';
 for (const [name, path] of Object.entries(PAGES)) {
   test.describe(() => {
     test.use({ signedIn: !isPublic(path) });
-    test(`${name} is accessible in both themes and loads nothing from other hosts @slow`, async ({ page }) => {
+    test(`${name} is accessible in both themes and loads nothing from other hosts`, async ({ page }) => {
       const origins = new Set<string>();
       page.on('request', (request) => origins.add(new URL(request.url()).origin));
       await visit(page, path);
@@ -17,7 +17,7 @@ for (const [name, path] of Object.entries(PAGES)) {
   });
 }
 
-test('the accessibility check reports a button without a name @slow', async ({ page }) => {
+test('the accessibility check reports a button without a name', async ({ page }) => {
   await visit(page, '/profile');
   await page.getByRole('main').evaluate((main) => main.prepend(document.createElement('button')));
   expect(await seriousViolations(page)).toContainEqual(expect.stringMatching(/^button-name:/));

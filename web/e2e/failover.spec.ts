@@ -70,7 +70,7 @@ async function openProjects(page: Page, api: Api) {
   return { server, region, rename, renamed: page.getByText(change.spec.displayName) };
 }
 
-test('a page whose region is killed says so, and catches up through another', async ({ page, api, regions }) => {
+test('a page whose region is killed says so, and catches up through another @main', async ({ page, api, regions }) => {
   const { server, region, rename, renamed } = await openProjects(page, api);
   const claims = await recordClaims(page);
   // The page would reconnect within a second. Refusing new requests prolongs the outage; open streams are unaffected.
@@ -89,7 +89,7 @@ test('a page whose region is killed says so, and catches up through another', as
   expect(liveSince(await claims(), 'Reconnecting').filter(({ status }) => status.endsWith(`${server}`))).toEqual([]);
 });
 
-test('a page whose server has lost its quorum is stale until the quorum returns @slow', async ({
+test('a page whose server has lost its quorum is stale until the quorum returns', async ({
   page,
   api,
   regions,

@@ -39,7 +39,7 @@ function startAgent(cluster: string, joinCommand: string, token: string): () => 
   };
 }
 
-test('the regions page shows the quorum and the leaders, and sets a leader preference @slow', async ({ page, api }) => {
+test('the regions page shows the quorum and the leaders, and sets a leader preference', async ({ page, api }) => {
   const servers: Server[] = (await api('GET', `${HANSE}/servers`)).items;
   const leader = servers.find(({ status }) => status.groups?.some((it) => it.group === 0 && it.role === 'Leader'))!;
   const { region } = leader.spec;
@@ -86,7 +86,7 @@ test('the regions page shows the quorum and the leaders, and sets a leader prefe
   await expect(progress).not.toHaveText(before);
 });
 
-test('an administrator connects a cluster, and later revokes its agent and deletes it @slow', async ({ page, api }) => {
+test('an administrator connects a cluster, and later revokes its agent and deletes it', async ({ page, api }) => {
   const name = uniqueName('fleet');
   const path = `${LOFT}/clusters/${name}`;
   let stopAgent: (() => Promise<void>) | undefined;

@@ -16,6 +16,12 @@ export const BINARY = process.env.HANSE_BIN ?? 'hanse';
 /** True unless HANSE_URL names an existing installation. Only a temporary one may have its regions killed. */
 export const IS_TEMPORARY = process.env.HANSE_URL === undefined;
 
+/** Flags of `hanse up`. The main journeys need neither demo data nor a control plane, which are slow to start. */
+const TEST_FLAGS =
+  process.env.HANSE_WEB_TIER === 'default'
+    ? ['--no-tenant']
+    : ['--demo', '--exec-on-host', `--allow-outbound=${WEBHOOK_RECEIVER.host}`];
+
 async function succeed(child: ChildProcess, name: string): Promise<void> {
   const [code, signal] = await once(child, 'exit');
   if (code !== 0) throw new Error(`${name} failed (${signal ?? `exit status ${code}`})`);
@@ -39,10 +45,10 @@ function keepLogs(home: string, destination: string): void {
   }
 }
 
-/** Playwright's global setup: starts three regions, by default with demo data, and returns the teardown. */
+/** Playwright's global setup: starts three regions, and returns the teardown. */
 export default async function start(
   { projects }: FullConfig,
-  flags = ['--demo', '--exec-on-host', `--allow-outbound=${WEBHOOK_RECEIVER.host}`],
+  flags = TEST_FLAGS,
 ): Promise<(() => Promise<void>) | undefined> {
   if (!IS_TEMPORARY) return undefined;
   const directory = mkdtempSync(join(tmpdir(), 'hanse-web-'));

@@ -15,7 +15,7 @@ async function openForm(page: Page, name: string, kind: string) {
   return { dialog, create: dialog.getByRole('button', { name: 'Create', exact: true }) };
 }
 
-test('a module that is chosen and left blank is rejected at its field @slow', async ({ page }) => {
+test('a module that is chosen and left blank is rejected at its field', async ({ page }) => {
   const { dialog, create } = await openForm(page, uniqueName('tofu'), 'OpenTofu');
   await choose(dialog, 'Machine module', 'Inline');
   await dialog.getByRole('textbox', { name: 'Source' }).fill('# Nothing');
@@ -24,7 +24,7 @@ test('a module that is chosen and left blank is rejected at its field @slow', as
   await expect(dialog.getByRole('textbox', { name: 'Repository' })).toHaveAttribute('aria-invalid', 'true');
 });
 
-test('a KubeVirt provider needs a disk image @slow', async ({ page, api }) => {
+test('a KubeVirt provider needs a disk image', async ({ page, api }) => {
   const name = uniqueName('kubevirt');
   const { dialog, create } = await openForm(page, name, 'KubeVirt');
   await dialog.getByRole('combobox', { name: 'Connected cluster' }).fill('eu');
@@ -41,7 +41,7 @@ test('a KubeVirt provider needs a disk image @slow', async ({ page, api }) => {
   ]);
 });
 
-test('a cloud preset needs its IDs, and amounts are stored with their units @slow', async ({ page, api }) => {
+test('a cloud preset needs its IDs, and amounts are stored with their units', async ({ page, api }) => {
   const name = uniqueName('preset');
   const { dialog, create } = await openForm(page, name, 'Simulated');
   await choose(dialog, 'Cloud preset', 'AWS');
@@ -64,7 +64,7 @@ test('a cloud preset needs its IDs, and amounts are stored with their units @slo
   expect(spec.terraform.nodeTypes[0]).toMatchObject({ cost: 2050, resources: { memory: '2Ti' } });
 });
 
-test('a connection test shows what it checked, and what failed @slow', async ({ page, api }) => {
+test('a connection test shows what it checked, and what failed', async ({ page, api }) => {
   const nodeTypes = [{ name: 'small', resources: { cpu: '2', memory: '4Gi' } }];
   const terraform = { nodeTypes, nodeTemplate: { inline: '# Nothing' }, credentialsSecret: 'missing' };
   for (const [spec, summary, check] of [

@@ -12,7 +12,7 @@ async function search(page: Page, text: string) {
   return palette;
 }
 
-test('the command palette opens objects and pages, and runs actions, from the keyboard @slow', async ({ page }) => {
+test('the command palette opens objects and pages, and runs actions, from the keyboard', async ({ page }) => {
   await visit(page, '/profile');
   // The user types faster than the tenant clusters load.
   let release = () => {};
@@ -35,7 +35,7 @@ test('the command palette opens objects and pages, and runs actions, from the ke
   await expect(page.locator('html')).toHaveAttribute('data-mantine-color-scheme', 'light');
 });
 
-test('shortcuts open pages and the help, but not while the user types @slow', async ({ page }) => {
+test('shortcuts open pages and the help, but not while the user types', async ({ page }) => {
   await visit(page, '/');
   const palette = await search(page, 'gt?');
   await expect(palette.getByText('Nothing matches.')).toBeVisible();

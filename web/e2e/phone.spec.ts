@@ -35,7 +35,7 @@ test('the main pages fit on a phone', async ({ page }) => {
   await expect(page.getByRole('table', { name: 'Tenant clusters' }).getByRole('row').nth(8)).toBeInViewport();
 });
 
-test('the main button and column of a table need no sideways scrolling @slow', async ({ page }) => {
+test('the main button and column of a table need no sideways scrolling', async ({ page }) => {
   await visit(page, '/apps');
   await expect(page.getByRole('button', { name: 'Install app' })).toBeInViewport({ ratio: 1 });
   await visit(page, '/projects/ml-research/members');

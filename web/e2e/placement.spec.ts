@@ -13,7 +13,7 @@ async function choose(page: Page, name: string, option: string) {
   await page.getByRole('option', { name: option, exact: true }).click();
 }
 
-test('an administrator creates, edits and deletes a placement policy @slow', async ({ page, api }) => {
+test('an administrator creates, edits and deletes a placement policy', async ({ page, api }) => {
   const name = uniqueName('policy');
   const path = `${HANSE}/placementpolicies/${name}`;
   const [row, wait] = [page.getByRole('row', { name }), page.getByLabel('Wait in seconds')];
@@ -45,7 +45,7 @@ test('an administrator creates, edits and deletes a placement policy @slow', asy
 });
 
 // A real drill or drain would move the demo's tenant clusters, which other journeys use.
-test('a drill and a drain are previewed without any change @slow', async ({ page, api }) => {
+test('a drill and a drain are previewed without any change', async ({ page, api }) => {
   const dialog = page.getByRole('dialog');
   const drills = async () => (await api('GET', `${HANSE}/drills`)).items.length;
   const before = await drills();
@@ -66,7 +66,7 @@ test('a drill and a drain are previewed without any change @slow', async ({ page
   expect((await api('GET', `${HANSE}/regions/${region}`)).spec.drain).toBeUndefined();
 });
 
-test('a member moves a tenant cluster within its policy, and sees the move @slow', async ({
+test('a member moves a tenant cluster within its policy, and sees the move', async ({
   page,
   context,
   api,

@@ -24,7 +24,7 @@ async function chooseAction(page: Page, row: string, action: string) {
   await page.getByRole('menuitem', { name: action }).click();
 }
 
-test('an administrator creates a project, manages its members and deletes it', async ({ page, api }) => {
+test('an administrator creates a project, manages its members and deletes it @main', async ({ page, api }) => {
   await api('POST', `${LOFT}/users`, { metadata: { name }, spec: {} });
   const dialog = page.getByRole('dialog');
   await page.goto('/ui/projects?create=true');
@@ -84,7 +84,7 @@ test('a deleted project is restored with its secrets, and then purged', async ({
   await expect.poll(() => api('GET', `${secrets}/kept`).catch(String)).toContain('404');
 });
 
-test('a quota is validated, and its usage follows the tenant clusters @slow', async ({ page, api }) => {
+test('a quota is validated, and its usage follows the tenant clusters', async ({ page, api }) => {
   await createProject(api);
   await page.goto(`/ui/projects/${name}/quotas`);
   await page.getByRole('button', { name: 'Set quotas' }).click();
@@ -107,7 +107,7 @@ test('a quota is validated, and its usage follows the tenant clusters @slow', as
   await expect(meter).toHaveAttribute('aria-valuenow', '25');
 });
 
-test('the value of a secret is hidden until the user asks for it @slow', async ({ page, api }) => {
+test('the value of a secret is hidden until the user asks for it', async ({ page, api }) => {
   await createProject(api);
   const dialog = page.getByRole('dialog');
   const value = dialog.getByRole('textbox', { name: 'password' });

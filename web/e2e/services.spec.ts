@@ -81,7 +81,7 @@ test('a member takes, restores, clones and deletes a snapshot', async ({ context
   await api('DELETE', `${TENANTS}/copy`);
 });
 
-test('a member reads and downloads the cost of their project only @slow', async ({ context, page }) => {
+test('a member reads and downloads the cost of their project only', async ({ context, page }) => {
   const exported = () => hanse('cost', '--project', project, '-o', 'csv');
   await expect.poll(exported).toContain('shop');
   await signIn(context, member);
@@ -111,7 +111,7 @@ test('a member reads and downloads the cost of their project only @slow', async 
   await expect(button(page, 'Save')).toBeHidden();
 });
 
-test('an administrator sets a price, and changes it again @slow', async ({ page, api }) => {
+test('an administrator sets a price, and changes it again', async ({ page, api }) => {
   await page.goto('/ui/cost/prices');
   const field = page.getByLabel('Control plane, per hour');
   await field.fill('free');
@@ -129,7 +129,7 @@ test('an administrator sets a price, and changes it again @slow', async ({ page,
   await api('DELETE', PRICES);
 });
 
-test('a new webhook signs its test event with the secret that the form showed @slow', async ({ page }) => {
+test('a new webhook signs its test event with the secret that the form showed', async ({ page }) => {
   await page.goto(`/ui/projects/${project}/integrations?create=true`);
   const secret = await page.getByRole('group', { name: 'signing secret' }).innerText();
   const url = page.getByRole('textbox', { name: 'URL' });
@@ -168,7 +168,7 @@ test('a new webhook signs its test event with the secret that the form showed @s
   await expect(page.getByText('No webhooks yet')).toBeVisible();
 });
 
-test('a member sees where Argo CD runs, and finds its fields in the API reference @slow', async ({
+test('a member sees where Argo CD runs, and finds its fields in the API reference', async ({
   context,
   page,
   api,

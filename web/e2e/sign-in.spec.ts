@@ -33,7 +33,7 @@ async function readableState(page: Page): Promise<string> {
 test.describe('in a form', () => {
   test.use({ signedIn: false });
 
-  test('an access key signs in, and neither it nor the session is left for scripts', async ({ page, account }) => {
+  test('an access key signs in, and neither it nor the session is left for scripts @main', async ({ page, account }) => {
     await page.goto('/ui/tenants?q=a+b');
     await button(page, 'Use an access key').click();
     await expect(page.getByText('Your session has ended')).toBeHidden();
@@ -53,7 +53,7 @@ test.describe('in a form', () => {
     expect(await readableState(page)).not.toContain('hak1');
   });
 
-  test('a user sets a password with a reset code, and signs in with it @slow', async ({ page, account }) => {
+  test('a user sets a password with a reset code, and signs in with it', async ({ page, account }) => {
     const code = (await hanse('user', 'reset-password', account.name)).trim();
     const submit = async (password: string, confirmation = password) => {
       await field(page, 'New password').fill(password);
@@ -94,7 +94,7 @@ test.describe('in a form', () => {
 test.describe('with a link or a provider', () => {
   test.use({ signedIn: false });
 
-  test('the link of `hanse ui` works once, and leaves the history', async ({ page }) => {
+  test('the link of `hanse ui` works once, and leaves the history @main', async ({ page }) => {
     const link = (await hanse('ui', '--no-browser')).trim();
     await page.goto(link);
     await expect(page.getByRole('status', { name: 'Connection' })).toContainText('Live');
@@ -113,7 +113,7 @@ test.describe('with a link or a provider', () => {
     await expect(field(page, 'Password')).toBeVisible();
   });
 
-  test('an identity provider signs in, and returns to the page @slow', async ({ page, api, baseURL }) => {
+  test('an identity provider signs in, and returns to the page', async ({ page, api, baseURL }) => {
     const name = uniqueName('session');
     const providers = '/apis/hanse.dev/v1/identityproviders';
     const provider = await startProvider(`${baseURL}/auth/${name}/callback`, { [name]: { preferred_username: name } });
@@ -165,7 +165,7 @@ test.describe('with the session of a user', () => {
     await expect.poll(statuses).toEqual([401, 401, 401]);
   });
 
-  test('revocation ends an open page, and signing in resumes it @slow', async ({ page, account }) => {
+  test('revocation ends an open page, and signing in resumes it', async ({ page, account }) => {
     await hanse('user', 'sign-out', account.name);
     await expect(page.getByRole('alert')).toContainText('Your session has ended');
     await button(page, 'Use an access key').click();
@@ -178,7 +178,7 @@ test.describe('with the session of a user', () => {
     await expect(page.getByRole('alert')).toContainText('Your session has ended');
   });
 
-  test('a link asks before it replaces the session, and other tabs follow @slow', async ({
+  test('a link asks before it replaces the session, and other tabs follow', async ({
     page,
     context,
     account,

@@ -61,7 +61,7 @@ async function remove(page: Page, action: string) {
   await button(page, action).click();
 }
 
-test('a member creates a space, installs and upgrades an app in it, and removes both @slow', async ({ page, api }) => {
+test('a member creates a space, installs and upgrades an app in it, and removes both', async ({ page, api }) => {
   const read = (plural: string) => api('GET', `${inProject(plural)}/${name}`);
   await page.goto(`/ui/spaces?project=${name}`);
   await button(page, 'Create space').click();
@@ -102,7 +102,7 @@ test('a member creates a space, installs and upgrades an app in it, and removes 
   await expect(page.getByText('No spaces yet')).toBeVisible();
 });
 
-test('an external tenant cluster offers only the actions that apply to it @slow', async ({ page, api, account }) => {
+test('an external tenant cluster offers only the actions that apply to it', async ({ page, api, account }) => {
   const spec = { external: true, template: {}, owner: { user: account.name } };
   await api('POST', inProject('virtualclusterinstances'), { metadata: { name }, spec });
   await page.goto(`/ui/tenants/${name}/${name}`);

@@ -13,7 +13,7 @@ test.afterEach(async ({ api }) => {
   await Promise.allSettled([api('DELETE', path), api('DELETE', `${LOFT}/projects/${name}`)]);
 });
 
-test('an administrator writes a template with a parameter, previews it and deletes it @slow', async ({ page, api }) => {
+test('an administrator writes a template with a parameter, previews it and deletes it', async ({ page, api }) => {
   const dialog = page.getByRole('dialog');
   await page.goto('/ui/templates?create=true');
   await dialog.getByRole('textbox', { name: /^Name/ }).fill(name);

@@ -57,7 +57,7 @@ async function save(page: Page, label = 'Save') {
 
 const showView = (page: Page, view: string) => page.getByLabel('View as').getByText(view, { exact: true }).click();
 
-test('a form shows server errors at their field, and keeps an edit that conflicts @slow', async ({
+test('a form shows server errors at their field, and keeps an edit that conflicts', async ({
   context,
   page,
   api,
@@ -117,7 +117,7 @@ test('a form shows server errors at their field, and keeps an edit that conflict
   });
 });
 
-test('an upgrade shows what will change, and then changes that @slow', async ({ context, page, api }) => {
+test('an upgrade shows what will change, and then changes that', async ({ context, page, api }) => {
   const read = await createTenant(api, 'old', TEMPLATE);
   await openAs(context, page, owner, 'old');
   await page.getByRole('link', { name: 'Review upgrade' }).click();
@@ -136,7 +136,7 @@ test('an upgrade shows what will change, and then changes that @slow', async ({ 
   expect(result.virtualCluster.helmRelease.values).toContain(change);
 });
 
-test('the preview warns of the Kubernetes upgrade in a new template version @slow', async ({ context, page, api }) => {
+test('the preview warns of the Kubernetes upgrade in a new template version', async ({ context, page, api }) => {
   const versions = Object.entries({ '1.0.0': '1.33', '1.1.0': '1.34' }).map(([version, kubernetes]) => ({
     version,
     template: { helmRelease: { values: `controlPlane: {distro: {k8s: {version: "${kubernetes}"}}}` } },
@@ -151,7 +151,7 @@ test('the preview warns of the Kubernetes upgrade in a new template version @slo
   await api('DELETE', `${LOFT}/virtualclustertemplates/${project}`);
 });
 
-test('a viewer sees why actions are disabled @slow', async ({ context, page, api }) => {
+test('a viewer sees why actions are disabled', async ({ context, page, api }) => {
   // The role viewer does not include other members' tenant clusters.
   await createTenant(api, 'seen', { ...TEMPLATE, access: [{ verbs: ['get'], users: [viewer] }] });
   await openAs(context, page, viewer, 'seen');
@@ -178,7 +178,7 @@ test('an owner offers a tenant cluster, and the recipient takes it', async ({ co
   expect((await read()).spec.owner).toEqual({ user: viewer });
 });
 
-test('a guest wakes and uses a shared tenant cluster, and its owner sleeps and deletes it @slow', async ({
+test('a guest wakes and uses a shared tenant cluster, and its owner sleeps and deletes it', async ({
   context,
   page,
   api,
@@ -239,7 +239,7 @@ test('a guest wakes and uses a shared tenant cluster, and its owner sleeps and d
   await expect(async () => expect(read()).rejects.toThrow(': 404 ')).toPass({ timeout: 90_000 });
 });
 
-test('the owner rotates the encryption key of a sleeping tenant cluster @slow', async ({ api, context, page }) => {
+test('the owner rotates the encryption key of a sleeping tenant cluster', async ({ api, context, page }) => {
   const read = await createTenant(api, 'keys', {});
   await openAs(context, page, owner, 'keys');
   await expect(page.getByText('Encrypted at rest')).toBeVisible();

@@ -1,23 +1,39 @@
 import type { Page } from '@playwright/test';
-import { expect, hanse, LOFT, test, uniqueName } from './fixtures';
+import { expect, hanse, LOFT, test, uniqueName, type Api } from './fixtures';
 
+/** The projects that the current test has created. */
+const created: string[] = [];
 let project: string;
 let tenants: string;
 
-test.beforeEach(async ({ api }) => {
-  project = uniqueName('tenants');
-  tenants = `${LOFT}/namespaces/p-${project}/virtualclusterinstances`;
-  // The project allows no cluster that exists, so none of its tenant clusters ever starts.
+const tenantsOf = (name: string) => `${LOFT}/namespaces/p-${name}/virtualclusterinstances`;
+
+/** Creates a project and returns its name. It allows no cluster that exists, so its tenant clusters never start. */
+async function createProject(api: Api): Promise<string> {
+  const name = uniqueName('tenants');
   const spec = { allowedClusters: [{ name: 'nowhere' }], allowedTemplates: [{ name: 'standard' }] };
-  await api('POST', `${LOFT}/projects`, { metadata: { name: project }, spec });
+  await api('POST', `${LOFT}/projects`, { metadata: { name }, spec });
+  created.push(name);
+  return name;
+}
+
+test.beforeEach(async ({ api }) => {
+  project = await createProject(api);
+  tenants = tenantsOf(project);
 });
 
-test.afterEach(({ api }) => api('DELETE', `${LOFT}/projects/${project}`));
+test.afterEach(async ({ api }) => {
+  for (const name of created.splice(0)) await api('DELETE', `${LOFT}/projects/${name}`);
+});
 
 const button = (page: Page, name: string) => page.getByRole('button', { name, exact: true });
 const textbox = (page: Page, name: string) => page.getByRole('textbox', { name, exact: true });
 
-test('the table follows changes, and a bulk action applies to the selected rows only', async ({ page, api }) => {
+test('the table follows changes, and a bulk action applies to the selected rows only @main', async ({ page, api }) => {
+  // The filter must hide this tenant cluster of another project.
+  const hidden = { metadata: { name: 'hidden' }, spec: { templateRef: { name: 'standard' } } };
+  await api('POST', tenantsOf(await createProject(api)), hidden);
+
   const rows = page.getByRole('table', { name: 'Tenant clusters' }).getByRole('link');
   const dialog = page.getByRole('dialog');
   await page.goto(`/ui/tenants?project=${project}`);
@@ -49,7 +65,7 @@ test('the table follows changes, and a bulk action applies to the selected rows 
   await expect.poll(async () => (await api('GET', tenants)).items).toMatchObject([{ metadata: { name: 'b' } }]);
 });
 
-test('the form and its command create the same tenant cluster @slow', async ({ page, api }) => {
+test('the form and its command create the same tenant cluster @main', async ({ page, api }) => {
   await page.goto(`/ui/tenants/new?project=${project}`);
   await page.getByRole('combobox', { name: 'Version of Standard' }).click();
   await page.getByRole('option', { name: 'Follow 1.x.x' }).click();
@@ -80,7 +96,7 @@ test('the form and its command create the same tenant cluster @slow', async ({ p
   expect(original.status.virtualCluster).toEqual(twin.status.virtualCluster);
 });
 
-test('a tenant cluster without a template is created from its own vcluster.yaml @slow', async ({ page, api }) => {
+test('a tenant cluster without a template is created from its own vcluster.yaml', async ({ page, api }) => {
   const values = 'sleep:\n  auto:\n    afterInactivity: 3h\nunknown: 1\n';
   await page.goto(`/ui/tenants/new?project=${project}`);
   await page.getByRole('radio', { name: 'No template' }).click();

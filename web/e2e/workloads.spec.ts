@@ -16,7 +16,7 @@ async function choose(page: Page, label: string, option: string) {
   await page.getByRole('option', { name: option, exact: true }).click();
 }
 
-test('a deployment appears live, and can be inspected, scaled and deleted @slow', async ({ page }) => {
+test('a deployment appears live, and can be inspected, scaled and deleted', async ({ page }) => {
   const namespace = uniqueName('workloads');
   const deployments = `/apis/apps/v1/namespaces/${namespace}/deployments`;
   await inDemo(page, 'POST', '/api/v1/namespaces', { metadata: { name: namespace } });
@@ -106,7 +106,7 @@ test('a pod has a log and a terminal, within the Content Security Policy', async
   await expect(page.getByText('The shell exited with code 42.')).toBeVisible();
 });
 
-test('the control plane log follows new lines @slow', async ({ page }) => {
+test('the control plane log follows new lines', async ({ page }) => {
   const name = uniqueName('workloads');
   await page.goto(`${DEMO}/logs?find=${name}`);
   await choose(page, 'Component', 'Controller manager');
@@ -116,7 +116,7 @@ test('the control plane log follows new lines @slow', async ({ page }) => {
   await expect(page.getByRole('log')).toContainText(`namespace="${name}"`);
 });
 
-test('the tabs of a sleeping tenant cluster do not wake it @slow', async ({ page, api }) => {
+test('the tabs of a sleeping tenant cluster do not wake it', async ({ page, api }) => {
   const requests: string[] = [];
   page.on('request', (request) => requests.push(request.url()));
   await page.goto('/ui/tenants/ci/load-test');

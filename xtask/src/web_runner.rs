@@ -20,9 +20,9 @@ pub(crate) struct ScreenshotOptions {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Set {
     Unit,
-    /// The main journeys in a browser.
+    /// The few browser tests that have the tag `@main`.
     Journeys,
-    /// The other journeys, and the accessibility scan of every page.
+    /// All other browser tests, including the accessibility scan of every page.
     Slow,
 }
 
