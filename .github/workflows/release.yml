@@ -1,4 +1,4 @@
-# Checked with actionlint, but never run. See docs/RELEASING.md.
+# See docs/RELEASING.md, and docs/STATUS.md for what has run.
 name: Release
 on:
   push:

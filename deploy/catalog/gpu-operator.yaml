@@ -1,4 +1,4 @@
-# This app has not been run: the tests have no GPUs. See docs/guides/gpu-training.md.
+# This app is experimental. See docs/STATUS.md and docs/guides/gpu-training.md.
 apiVersion: management.loft.sh/v1
 kind: App
 metadata:
