@@ -14,7 +14,7 @@ pub use fuzz::Fuzzer;
 pub use lease::{AddressBlock, lease_port};
 pub use paths::{hanse_binary, local_node_dir, oidc_provider_dir, optional_tool, repo_path, tool};
 pub use tofu::mirror_tofu_plugin;
-pub use wait::{Outcome, TIMEOUT, blocking, eventually, eventually_within};
+pub use wait::{NotBool, Outcome, TIMEOUT, blocking, eventually, eventually_within};
 
 /// Fails a test that needs root and does not have it.
 ///

@@ -37,7 +37,6 @@ impl<T> Outcome for Option<T> {
     }
 }
 
-/// Any `Ok` ends the wait, even `Ok(false)`. State the condition with `ensure!`.
 impl<T, E: Display> Outcome for Result<T, E> {
     type Value = T;
 
@@ -46,12 +45,37 @@ impl<T, E: Display> Outcome for Result<T, E> {
     }
 }
 
+/// Bound that rejects a check of type `Result<bool>` or `Option<bool>`, whose `false` would end the wait.
+///
+/// Rust has no negative bounds. Instead, `bool` has two implementations, so the compiler cannot infer `M` and reports
+/// "type annotations needed". Return a plain `bool`, or state the condition with `ensure!`.
+///
+/// ```
+/// hanse_testkit::blocking::eventually("a file", || std::fs::metadata(".")).unwrap();
+/// ```
+///
+/// ```compile_fail,E0283
+/// hanse_testkit::blocking::eventually("a file", || std::fs::exists(".")).unwrap();
+/// ```
+///
+/// ```compile_fail,E0283
+/// drop(hanse_testkit::eventually("a file", async || std::fs::exists(".").ok()));
+/// ```
+pub trait NotBool<M> {}
+
+impl<T> NotBool<()> for T {}
+
+impl NotBool<bool> for bool {}
+
 /// Calls `check` until it returns `true`, `Some` or `Ok`, and returns the value. `what` completes "waiting for".
 ///
 /// # Errors
 ///
 /// Returns the last failure of `check` after [`TIMEOUT`].
-pub async fn eventually<O: Outcome>(what: &str, check: impl AsyncFnMut() -> O) -> Result<O::Value> {
+pub async fn eventually<O: Outcome, M>(what: &str, check: impl AsyncFnMut() -> O) -> Result<O::Value>
+where
+    O::Value: NotBool<M>,
+{
     eventually_within(what, TIMEOUT, check).await
 }
 
@@ -60,11 +84,14 @@ pub async fn eventually<O: Outcome>(what: &str, check: impl AsyncFnMut() -> O) -
 /// # Errors
 ///
 /// Returns the last failure of `check` after `limit`. A check that is still running then is cancelled.
-pub async fn eventually_within<O: Outcome>(
+pub async fn eventually_within<O: Outcome, M>(
     what: &str,
     limit: Duration,
     mut check: impl AsyncFnMut() -> O,
-) -> Result<O::Value> {
+) -> Result<O::Value>
+where
+    O::Value: NotBool<M>,
+{
     let started = tokio::time::Instant::now();
     let mut failure = "the first check did not return".to_owned();
     let poll = async {
@@ -82,14 +109,17 @@ pub async fn eventually_within<O: Outcome>(
 
 /// The same waits for synchronous code.
 pub mod blocking {
-    use super::{Duration, Outcome, Result, TIMEOUT, pause, timed_out};
+    use super::{Duration, NotBool, Outcome, Result, TIMEOUT, pause, timed_out};
 
     /// Waits like [`super::eventually`], and blocks the thread.
     ///
     /// # Errors
     ///
     /// Returns the last failure of `check` after [`TIMEOUT`].
-    pub fn eventually<O: Outcome>(what: &str, check: impl FnMut() -> O) -> Result<O::Value> {
+    pub fn eventually<O: Outcome, M>(what: &str, check: impl FnMut() -> O) -> Result<O::Value>
+    where
+        O::Value: NotBool<M>,
+    {
         eventually_within(what, TIMEOUT, check)
     }
 
@@ -98,11 +128,14 @@ pub mod blocking {
     /// # Errors
     ///
     /// Returns the first failure of `check` after `limit`.
-    pub fn eventually_within<O: Outcome>(
+    pub fn eventually_within<O: Outcome, M>(
         what: &str,
         limit: Duration,
         mut check: impl FnMut() -> O,
-    ) -> Result<O::Value> {
+    ) -> Result<O::Value>
+    where
+        O::Value: NotBool<M>,
+    {
         let started = std::time::Instant::now();
         loop {
             match check().into_result() {
