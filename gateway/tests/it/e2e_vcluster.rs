@@ -4,7 +4,7 @@ use crate::access::oidc::{CLI_CALLBACK, start_with_provider};
 use crate::fixture::soon;
 use hanse_api::kinds::ACCESS_KEYS;
 use hanse_state::objects::Page as Objects;
-use hanse_testkit::{eventually, tool};
+use hanse_testkit::{eventually, tool, try_lease_port};
 use serde_json::json;
 
 /// Runs the unmodified `vcluster` CLI with a fake `xdg-open`, which records the URL for the test's browser.
@@ -12,9 +12,9 @@ use serde_json::json;
 async fn unmodified_vcluster_cli_logs_in_through_the_browser() {
     let program = tool("vcluster");
     let (fixture, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
-    // The CLI's port is fixed, so a file lock serializes concurrent test runs.
-    let lock = std::fs::File::create(std::env::temp_dir().join("hanse-vcluster-login.lock")).unwrap();
-    let lock = tokio::task::spawn_blocking(move || lock.lock().map(|()| lock))
+    let callback: http::Uri = CLI_CALLBACK.parse().unwrap();
+    let port = callback.port_u16().unwrap();
+    eventually("the CLI's fixed port", async || try_lease_port(port))
         .await
         .unwrap();
     let home = tempfile::tempdir().unwrap();
@@ -52,7 +52,6 @@ async fn unmodified_vcluster_cli_logs_in_through_the_browser() {
         "the response must link to /spaces: {response}"
     );
     assert!(soon(child.wait()).await.unwrap().success());
-    drop(lock);
     let me = soon(vcluster(&["platform", "get", "current-user"]).output())
         .await
         .unwrap();

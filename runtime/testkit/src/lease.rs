@@ -60,17 +60,21 @@ impl AddressBlock {
 ///
 /// Panics if all ports are in use.
 pub fn lease_port() -> u16 {
-    for port in rotated(PORTS) {
-        let name = SocketAddr::from_abstract_name(format!("hanse-test-port-{port}"));
-        if let Ok(lease) = name.and_then(|name| UnixListener::bind_addr(&name))
-            && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
-            && UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
-        {
-            std::mem::forget(lease);
-            return port;
-        }
+    let port = rotated(PORTS).find(|port| try_lease_port(*port));
+    port.unwrap_or_else(|| panic!("all ports in {PORTS:?} are in use"))
+}
+
+/// Leases `port` like [`lease_port`], for a program whose port is fixed. Returns false if it is in use.
+pub fn try_lease_port(port: u16) -> bool {
+    let name = SocketAddr::from_abstract_name(format!("hanse-test-port-{port}"));
+    if let Ok(lease) = name.and_then(|name| UnixListener::bind_addr(&name))
+        && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
+        && UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
+    {
+        std::mem::forget(lease);
+        return true;
     }
-    panic!("all ports in {PORTS:?} are in use");
+    false
 }
 
 /// Returns `candidates` from a position that depends on the process, so that a released one is rarely reused at once.
@@ -112,5 +116,6 @@ mod tests {
     #[test]
     fn unbound_port_is_not_leased_again() {
         assert_ne!(lease_port(), lease_port());
+        assert!(!try_lease_port(lease_port()));
     }
 }

@@ -11,7 +11,7 @@ mod wait;
 
 pub use command::{Run, checked_stdout};
 pub use fuzz::Fuzzer;
-pub use lease::{AddressBlock, lease_port};
+pub use lease::{AddressBlock, lease_port, try_lease_port};
 pub use paths::{hanse_binary, local_node_dir, oidc_provider_dir, optional_tool, repo_path, tool};
 pub use tofu::mirror_tofu_plugin;
 pub use wait::{NotBool, Outcome, TIMEOUT, blocking, eventually, eventually_within};
