@@ -2,6 +2,7 @@
 
 use crate::client::http::Contact;
 use crate::client::{BaseUrl, HttpClient, ManagementClient};
+use crate::duration::parse_timeout;
 use crate::logins::{Login, Logins};
 use crate::output::Output;
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -11,6 +12,10 @@ use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::rng::{SharedRng, SystemRng};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Environment variable that overrides the timeouts of optional lookups.
+const LOOKUP_TIMEOUT_ENV_VAR: &str = "HANSE_LOOKUP_TIMEOUT";
 
 /// Context of one command invocation.
 pub(crate) struct App {
@@ -36,6 +41,18 @@ impl App {
             home,
             server,
         }
+    }
+
+    /// Returns the timeout of a lookup that the user can do without: the one in the environment, or else `default`.
+    pub(crate) fn lookup_timeout(&self, default: Duration) -> Duration {
+        let Some(text) = std::env::var_os(LOOKUP_TIMEOUT_ENV_VAR) else {
+            return default;
+        };
+
+        parse_timeout(&text.to_string_lossy()).unwrap_or_else(|reason| {
+            self.output.note(&format!("warning: {LOOKUP_TIMEOUT_ENV_VAR} {reason}"));
+            default
+        })
     }
 
     /// Returns the paths of the local installation.

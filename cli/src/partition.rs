@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Maximum time to wait for a server's report about its region.
+/// Default time to wait for a server's report about its region.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Describes the time of the last contact, as in `since 2040-01-01T08:00:00Z (5m ago)`.
@@ -58,7 +58,8 @@ pub(crate) async fn warn_about_claims(app: &App, project: Option<&str>, claims: 
 /// Returns the server's report if it is cut off. Errors are left to the command, which the report only explains.
 async fn report(app: &App) -> Option<RegionReport> {
     let (management, request) = (app.management().ok()?, HttpRequest::get("/region"));
-    let sent = timeout(&*app.clock, REPORT_TIMEOUT, management.http().send_once(&request)).await;
+    let limit = app.lookup_timeout(REPORT_TIMEOUT);
+    let sent = timeout(&*app.clock, limit, management.http().send_once(&request)).await;
     let response = management.check_status(sent.ok()?.ok()?).ok()?;
     let report: RegionReport = management.parse(&response).ok()?;
     report.cut_off_since.is_some().then_some(report)

@@ -17,7 +17,7 @@ use std::time::Duration;
 pub(super) const SHELLS: [&str; 5] = ["bash", "elvish", "fish", "powershell", "zsh"];
 /// Environment variable with which the script asks for completions.
 const ENV_VAR: &str = "HANSE_COMPLETE";
-/// Time after which a shell gets no names, so that an unreachable server does not block it.
+/// Default time after which a shell gets no names, so that an unreachable server does not block it.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs `hanse completion`.
@@ -99,8 +99,9 @@ fn candidates(kind: &KindName, is_qualified: bool) -> Vec<CompletionCandidate> {
         None,
         flag_value(&["--server"]).or_else(|| std::env::var("HANSE_SERVER").ok()),
     );
+    let limit = app.lookup_timeout(TIMEOUT);
     let found = block_on(async {
-        let found = timeout(&*app.clock, TIMEOUT, Box::pin(names(&app, kind, is_qualified))).await;
+        let found = timeout(&*app.clock, limit, Box::pin(names(&app, kind, is_qualified))).await;
         found.unwrap_or_else(|_| Ok(Vec::new()))
     });
     let mut found = found.unwrap_or_default();

@@ -6,6 +6,7 @@ use serde_json::json;
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 /// Logs in to a server on which the user has `projects`, each with the tenant cluster `dev`.
 fn member_of(projects: &'static [&'static str]) -> (User, Server) {
@@ -140,6 +141,19 @@ fn several_names_keep_their_projects_and_outlast_an_error() {
     assert_eq!(user.run(&["delete", "-l", " ", "--yes"]).code, 2);
 }
 
+/// Returns the names that bash is offered for the last word of `line`.
+fn offered_names(user: &User, line: &str) -> String {
+    let words = Vec::from_iter(["--", "hanse"].into_iter().chain(line.split(' ')));
+    let mut command = user.command(&words);
+    command
+        .env("HANSE_COMPLETE", "bash")
+        .env("_CLAP_COMPLETE_INDEX", (words.len() - 2).to_string());
+
+    let run = finish(command.output().unwrap());
+    assert_eq!(run.code, 0, "{line}: {run:?}");
+    Vec::from_iter(run.out.lines().filter(|word| !word.starts_with('-'))).join(" ")
+}
+
 #[test]
 fn completion_offers_names() {
     let (user, _server) = member_of(&["default", "shop"]);
@@ -152,15 +166,23 @@ fn completion_offers_names() {
         ("create new --template ", "small"),
         ("create ", ""),
     ] {
-        let words = Vec::from_iter(["--", "hanse"].into_iter().chain(line.split(' ')));
-        let mut command = user.command(&words);
-        command
-            .env("HANSE_COMPLETE", "bash")
-            .env("_CLAP_COMPLETE_INDEX", (words.len() - 2).to_string());
-        let run = finish(command.output().unwrap());
-        let names = Vec::from_iter(run.out.lines().filter(|word| !word.starts_with('-')));
-        assert_eq!(names.join(" "), expected, "{line}: {run:?}");
+        assert_eq!(offered_names(&user, line), expected, "{line}");
     }
+}
+
+#[test]
+fn completion_waits_as_long_as_the_environment_allows() {
+    let server = Server::start(|method, path, _| {
+        // The response takes longer than the default timeout.
+        if method == "GET" && path.contains("/users") {
+            std::thread::sleep(Duration::from_secs(3));
+        }
+        (200, json!({ "items": [{ "metadata": { "name": "ann" } }] }).to_string())
+    });
+    let user = User::new();
+    user.log_in(&server);
+
+    assert_eq!(offered_names(&user, "user delete "), "ann");
 }
 
 #[test]

@@ -5,7 +5,7 @@ pub(crate) mod processes;
 use hanse_api::Timestamp;
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
-use hanse_testkit::hanse_binary;
+use hanse_testkit::{TIMEOUT, hanse_binary};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -55,6 +55,7 @@ impl User {
         command
             .env("HOME", self.dir.path())
             .env("PATH", "/usr/bin:/bin")
+            .env("HANSE_LOOKUP_TIMEOUT", TIMEOUT.as_secs().to_string())
             .env("HANSE_HOME", self.path("h"));
         command
     }
