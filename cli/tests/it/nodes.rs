@@ -58,7 +58,7 @@ fn watch_ends_when_the_tenants_last_node_is_released() {
 fn watch_of_an_idle_tenant_lasts_until_its_timeout() {
     let (user, server) = (User::new(), server(vec![json!([])]));
     user.log_in(&server);
-    let run = user.run(&["node", "list", "train", "--watch", "--timeout", "3s"]);
+    let run = user.run(&["node", "list", "train", "--watch", "--timeout", "1s"]);
     assert_eq!(run.code, 124, "{run:?}");
     assert!(run.err.contains("no nodes and no pods"), "{run:?}");
 }

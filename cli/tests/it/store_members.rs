@@ -67,8 +67,7 @@ fn ok(endpoint: &str, args: &[&str]) -> String {
 
 /// Returns etcdctl's last error line, or an empty string if the command succeeds.
 fn last_error(endpoint: &str, args: &[&str]) -> String {
-    // etcdctl retries some errors until its timeout.
-    let output = etcdctl(endpoint, args).arg("--command-timeout=5s").output().unwrap();
+    let output = etcdctl(endpoint, args).output().unwrap();
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     let last = text.lines().rfind(|line| line.starts_with("Error: "));
     last.unwrap_or_default().to_owned()
