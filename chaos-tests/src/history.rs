@@ -256,8 +256,10 @@ pub struct AutonomyHistory {
     pub views: Vec<(Duration, StatusView)>,
     /// The names of the objects whose creation must be in the audit log.
     pub audited: Vec<(Duration, String)>,
-    /// The usage after healing.
+    /// The usage of the tenant clusters after healing.
     pub bills: Vec<Bill>,
+    /// The usage of GPUs, or `None` if no journal shows a machine.
+    pub gpu_bill: Option<Bill>,
     /// Violations that the workload itself has found.
     pub problems: Vec<String>,
 }

@@ -11,6 +11,7 @@
 //! - [`linearizability`]: linearizability checker for store histories.
 //! - [`workloads`], [`history`] and [`checkers`]: the clients of a chaos run, what they observed, and its checks.
 //! - [`scenario`], [`schedule`], [`runner`] and [`report`]: the faults of a chaos run, their execution, and the result.
+//! - [`summary`]: what a run hands to `cargo xtask --record`.
 //! - [`watcher`]: a client that lists and watches a collection, as controllers do.
 //! - [`informer`]: the same with client-go's informer.
 
@@ -28,6 +29,7 @@ pub mod scenario;
 pub mod schedule;
 pub mod small_disk;
 pub mod soak;
+pub mod summary;
 pub mod watcher;
 pub mod workloads;
 pub mod writers;

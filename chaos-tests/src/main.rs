@@ -8,10 +8,10 @@ use clap::Parser;
 use hanse_chaos_tests::lab;
 use hanse_chaos_tests::report::Report;
 use hanse_chaos_tests::runner::{self, RunOptions};
-use hanse_chaos_tests::scenario::{Arguments, Scenario};
+use hanse_chaos_tests::scenario::{Arguments, Scenario, new_seed};
 use hanse_chaos_tests::schedule::Schedule;
+use hanse_chaos_tests::summary::Summary;
 use hanse_chaos_tests::workloads::Selection;
-use hanse_runtime::rng::{Rng as _, SystemRng};
 
 /// Exit code of a run in which a checker found a violation.
 const VIOLATION: u8 = 1;
@@ -20,7 +20,7 @@ const COULD_NOT_RUN: u8 = 2;
 
 /// Injects faults into three regions under load, checks the history, and writes a report
 #[derive(Parser)]
-#[command(after_help = "Exit code: 0 if the run passed, 1 if it found a violation, 2 if it could not be made.")]
+#[command(after_help = "Exit code: 0 if the run found no violation, 1 if it found one, 2 if it could not be made.")]
 struct Cli {
     #[command(flatten)]
     arguments: Arguments,
@@ -34,7 +34,10 @@ fn main() -> ExitCode {
     }
     // hanse-testkit panics, with the remedy, if a program is missing.
     let outcome = std::panic::catch_unwind(|| run(arguments));
-    match outcome.unwrap_or_else(|_| Err(anyhow!("the run could not be made; see the message above"))) {
+    let outcome = outcome.unwrap_or_else(|_| Err(anyhow!("the run could not be made; see the message above")));
+
+    let summary = outcome.as_ref().map_or_else(Summary::of_error, Report::summary);
+    match summary.submit().and(outcome) {
         Ok(report) if report.passed() => ExitCode::SUCCESS,
         Ok(_) => ExitCode::from(VIOLATION),
         Err(error) => {
@@ -82,11 +85,4 @@ fn run(mut arguments: Arguments) -> Result<Report> {
     }
     println!("Repeat this run with: {command}");
     outcome
-}
-
-/// Returns a seed of 32 bits, which is short enough to type and exact in JavaScript.
-fn new_seed() -> u64 {
-    let mut bytes = [0; 4];
-    SystemRng.fill(&mut bytes);
-    u32::from_le_bytes(bytes).into()
 }

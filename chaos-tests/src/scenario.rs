@@ -3,6 +3,7 @@
 //! xtask includes this file, so that it lists the scenarios and rejects a mistake without a build. The file therefore
 //! uses nothing but clap and the standard library.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -138,6 +139,12 @@ impl Arguments {
         let args = [Some(self.scenario.name()), seed, rounds, duration, rtt, wait];
         args.into_iter().flatten().collect()
     }
+}
+
+/// Returns a random seed of 32 bits, which is short enough to type and exact in JavaScript.
+pub fn new_seed() -> u64 {
+    // The keys of a hasher are the standard library's only stable source of randomness.
+    RandomState::new().hash_one("seed") >> 32
 }
 
 fn parse_duration(text: &str) -> Result<Duration, String> {

@@ -66,6 +66,8 @@ pub struct Lab {
     changes: BTreeMap<(usize, Role), JoinSet<Result<()>>>,
     _supervision: JoinSet<()>,
     active: Vec<Fault>,
+    /// True if the binary has the switches for clock skew and slow disks.
+    has_switches: bool,
     /// Number in the name of the last server that was added.
     last_server: u32,
     access: Access,
@@ -96,10 +98,11 @@ impl Lab {
                 tokio::time::sleep(SUPERVISION_INTERVAL).await;
             }
         });
-        let lab = Self {
+        let mut lab = Self {
             changes: BTreeMap::new(),
             _supervision: supervision,
             active: Vec::new(),
+            has_switches: false,
             last_server: 1,
             access,
             services,
@@ -110,6 +113,7 @@ impl Lab {
         let logs = options.dir.join("logs");
         let exits = lab.unexpected_exits();
         ready.with_context(|| format!("start the lab; see {} (exits: {exits:?})", logs.display()))?;
+        lab.has_switches = services::has_switches(lab.sandbox.layout())?;
         Ok(lab)
     }
 
@@ -170,6 +174,11 @@ impl Lab {
             (_, None) => {}
         }
         Ok(())
+    }
+
+    /// Returns true if `fault` is active, the binary supports it, and no other fault hides it.
+    pub fn is_in_effect(&self, fault: &Fault) -> bool {
+        services::is_in_effect(fault, &self.active, self.has_switches)
     }
 
     /// Heals `fault` and restarts the processes that no other fault keeps down, without waiting for them to be ready.

@@ -81,6 +81,55 @@ fn is_disk_full(faults: &[Fault], own: &str) -> bool {
         .any(|fault| matches!(fault, Fault::FullDisk { region } if region == own))
 }
 
+/// Returns true if a server that has started has logged the switches for clock skew and slow disks as active. A
+/// release build does not have them.
+pub(super) fn has_switches(layout: &Layout) -> Result<bool> {
+    let path = layout.in_region(REGIONS[0], "log/server.log");
+    let log = fs::read(&path).with_context(|| format!("read {}", path.display()))?;
+    let log = String::from_utf8_lossy(&log);
+    Ok(log.contains(CLOCK_SKEW_VARIABLE) && log.contains(DISK_DELAY_VARIABLE))
+}
+
+/// Returns true if `fault` is among the `active` faults, and changes something that the others leave working.
+pub(super) fn is_in_effect(fault: &Fault, active: &[Fault], has_switches: bool) -> bool {
+    if !active.contains(fault) {
+        return false;
+    }
+
+    let others = Vec::from_iter(active.iter().filter(|other| *other != fault).cloned());
+    let runs = |region: &str, role: Role| target(&others, region, role) == Target::Running;
+    let is_up = |region: &str| runs(region, Role::Server) || runs(region, Role::Agent);
+    let is_connected = |region: &str| is_up(region) && !others.contains(&Fault::Partition { region: region.into() });
+
+    match fault {
+        Fault::KillServer { .. }
+        | Fault::KillAgent { .. }
+        | Fault::KillRegion { .. }
+        | Fault::SilenceRegion { .. }
+        | Fault::KillAll
+        | Fault::PauseServer { .. }
+        | Fault::PauseAgent { .. }
+        | Fault::PauseRegion { .. } => REGIONS.into_iter().any(|region| {
+            let mut roles = [Role::Server, Role::Agent, Role::Descendant].into_iter();
+            roles.any(|role| target(active, region, role) != target(&others, region, role))
+        }),
+        Fault::Partition { .. }
+        | Fault::PartialPartition { .. }
+        | Fault::OneWayPartition { .. }
+        | Fault::FlappingPartition { .. }
+        | Fault::PacketLoss { .. }
+        | Fault::Delay { .. } => {
+            let has_traffic = REGIONS.into_iter().filter(|region| is_connected(region)).count() > 1;
+            has_traffic && fault.regions().iter().all(|region| is_connected(region))
+        }
+        Fault::ClockSkew { region, .. } => has_switches && is_up(region),
+        Fault::SlowDisk { region, .. } => has_switches && runs(region, Role::Server),
+        Fault::FullDisk { region } => runs(region, Role::Server),
+        // Healing fails unless these have changed the membership.
+        Fault::WipeDisk { .. } | Fault::MembershipChange { .. } => true,
+    }
+}
+
 /// A process that the lab starts.
 #[derive(Debug)]
 struct Service {
@@ -391,6 +440,44 @@ mod tests {
             let roles = [Role::Server, Role::ExtraServer, Role::Agent, Role::Descendant];
             assert_eq!(roles.map(|role| target(&faults, "eu", role)), expected, "{faults:?}");
             assert_eq!(target(&faults, "eu", Role::LoadBalancer), Running);
+        }
+    }
+
+    #[test]
+    fn fault_has_no_effect_without_its_switch_or_behind_another_fault() {
+        let region = || "eu".to_owned();
+        let slow = Fault::SlowDisk {
+            region: region(),
+            millis: 50,
+        };
+        let skew = Fault::ClockSkew {
+            region: region(),
+            millis: 50,
+        };
+        let kill = Fault::KillServer { region: region() };
+        let pause = Fault::PauseServer { region: region() };
+        let partition = Fault::Partition { region: region() };
+        let partial = Fault::PartialPartition {
+            a: region(),
+            b: "us".into(),
+        };
+
+        for (fault, works_in_release) in [(&slow, false), (&skew, false), (&kill, true), (&partial, true)] {
+            let active = std::slice::from_ref(fault);
+            assert!(is_in_effect(fault, active, true), "{fault}");
+            assert_eq!(is_in_effect(fault, active, false), works_in_release, "{fault}");
+            assert!(!is_in_effect(fault, &[], true), "{fault}");
+        }
+
+        for (hidden, stronger) in [
+            (&slow, &kill),
+            (&pause, &kill),
+            (&partial, &partition),
+            (&skew, &Fault::KillAll),
+        ] {
+            let active = [hidden.clone(), stronger.clone()];
+            assert!(!is_in_effect(hidden, &active, true), "{hidden}");
+            assert!(is_in_effect(stronger, &active, true), "{stronger}");
         }
     }
 

@@ -15,8 +15,9 @@ svg{max-width:100%;height:auto}
 table{border-collapse:collapse;width:100%;font-variant-numeric:tabular-nums}
 th,td{text-align:left;padding:.3rem .8rem .3rem 0;border-bottom:1px solid #8884}
 li{overflow-wrap:anywhere}
-.passed,.failed{color:#fff;padding:.1em .5em;border-radius:.3em}
+.passed,.partial,.failed{color:#fff;padding:.1em .5em;border-radius:.3em}
 .passed{background:#1a7f37}
+.partial{background:#9a6700}
 .failed{background:#cf222e}";
 
 /// Returns the page for `report`.
@@ -26,7 +27,8 @@ pub(super) fn render(report: &Report) -> String {
         "<!doctype html>\n<html lang='en'>\n<meta charset='utf-8'>\n\
          <meta name='viewport' content='width=device-width,initial-scale=1'>\n\
          <title>Chaos run {name}: {verdict}</title>\n<style>{STYLE}</style>\n<main>\n\
-         <h1>Chaos run {name} <span class='{verdict}'>{verdict}</span></h1>\n<p>{totals}</p>\n{repeat}\n\
+         <h1>Chaos run {name} <span class='{verdict}'>{verdict}</span></h1>\n\
+         <p>{conclusion}</p>\n<p>{totals}</p>\n{repeat}\n\
          <h2>Timeline</h2>\n<p>It includes the clients of regions that a fault hits.</p>\n{timeline}\
          <h2>Checkers</h2>\n{checks}\n\
          <h2>Recovery time</h2>\n\
@@ -36,6 +38,7 @@ pub(super) fn render(report: &Report) -> String {
          <h2>Faults</h2>\n{faults}\n</main>\n</html>\n",
         name = escape(&report.scenario),
         verdict = report.verdict,
+        conclusion = escape(&report.conclusion()),
         totals = escape(&report.totals()),
         repeat = repeat.map_or_else(String::new, |command| format!(
             "<p>Repeat it with <code>{command}</code></p>"
@@ -98,6 +101,7 @@ fn faults(report: &Report) -> String {
             seconds(Some(event.start.as_secs_f64())),
             seconds(Some(event.end.saturating_sub(event.start).as_secs_f64())),
             event.description.clone(),
+            if event.had_effect { "yes" } else { "no" }.to_owned(),
             recovery(event, Writes::Management),
             recovery(event, Writes::Tenant),
             event.error.clone().unwrap_or_default(),
@@ -108,6 +112,7 @@ fn faults(report: &Report) -> String {
             "Start",
             "Length",
             "Fault",
+            "Had effect",
             "Management recovery",
             "Tenant recovery",
             "Error",

@@ -5,7 +5,7 @@ mod markup;
 mod recovery;
 mod timeline;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use serde::{Serialize, Serializer};
 
 use crate::checkers::CheckResult;
 use crate::history::Sample;
+use crate::summary::Summary;
 
 pub use recovery::{Percentiles, Recovery, RecoverySummary};
 pub use timeline::{Bucket, Series};
@@ -24,8 +25,10 @@ const MAX_PRINTED_VIOLATIONS: usize = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// No checker found a violation.
+    /// No checker found a violation, each had evidence, and each kind of fault had an effect.
     Passed,
+    /// No checker found a violation, but the run did not test what [`Report::not_run`] names.
+    Partial,
     /// A checker found a violation.
     Failed,
 }
@@ -34,6 +37,7 @@ impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Passed => "passed",
+            Self::Partial => "partial",
             Self::Failed => "failed",
         })
     }
@@ -78,6 +82,8 @@ pub struct Event {
     pub regions: Vec<String>,
     /// True if it hit the region that hosted the main tenant cluster, or all regions.
     pub hits_host: bool,
+    /// False if the binary lacks the fault, if other faults hid it throughout, or if the move or drain failed.
+    pub had_effect: bool,
     /// Time at which the injection began.
     #[serde(rename = "startSeconds", serialize_with = "as_seconds")]
     pub start: Duration,
@@ -130,6 +136,8 @@ pub struct Observations {
 pub struct Report {
     /// Verdict. Recovery times do not affect it.
     pub verdict: Verdict,
+    /// The checkers that had no evidence, and the kinds of faults that never had an effect.
+    pub not_run: Vec<String>,
     /// Name of the scenario.
     pub scenario: String,
     /// Seed of the schedule and the workloads.
@@ -182,9 +190,19 @@ impl Report {
             }
             timeline.push(Series::new(writes, &samples, start, end));
         }
-        let passed = checks.iter().all(|check| check.violations.is_empty());
+
+        let not_run = not_run(&checks, &events);
+        let verdict = if checks.iter().any(|check| !check.violations.is_empty()) {
+            Verdict::Failed
+        } else if not_run.is_empty() {
+            Verdict::Passed
+        } else {
+            Verdict::Partial
+        };
+
         Self {
-            verdict: if passed { Verdict::Passed } else { Verdict::Failed },
+            verdict,
+            not_run,
             scenario: scenario.to_owned(),
             seed,
             command: None,
@@ -201,9 +219,19 @@ impl Report {
         }
     }
 
-    /// Returns true if no checker found a violation.
+    /// Returns true if no checker found a violation, even if the run was partial.
     pub fn passed(&self) -> bool {
-        self.verdict == Verdict::Passed
+        self.verdict != Verdict::Failed
+    }
+
+    /// Returns the summary for the record, with the first violation of each checker.
+    pub fn summary(&self) -> Summary {
+        let first_violation = |check: &CheckResult| Some(format!("{}: {}", check.name, check.violations.first()?));
+        Summary {
+            failures: self.checks.iter().filter_map(first_violation).collect(),
+            not_run: self.not_run.clone(),
+            ..Summary::default()
+        }
     }
 
     /// Returns the report as a self-contained HTML page.
@@ -216,6 +244,21 @@ impl Report {
         timeline::render(self)
     }
 
+    /// Returns the verdict in words, with what did not run.
+    fn conclusion(&self) -> String {
+        let result = match self.verdict {
+            Verdict::Passed => "passed",
+            Verdict::Partial => "found no violation, but ran only in part",
+            Verdict::Failed => "failed",
+        };
+
+        let mut text = format!("Scenario {} {result}.", self.scenario);
+        if !self.not_run.is_empty() {
+            text += &format!(" Did not run: {}.", self.not_run.join(", "));
+        }
+        text
+    }
+
     fn totals(&self) -> String {
         let gaps = self
             .timeline
@@ -226,18 +269,36 @@ impl Report {
             .iter()
             .map(|one| format!("\n{}: {:.2?} s.", one.name, one.seconds));
         format!(
-            "Seed {}, {:.0} s. Requests: {}. Faults: {}. Region losses: {}. Failovers: {}.\n\
+            "Seed {}, {:.0} s. Requests: {}. Faults: {}, of which {} had no effect. Region losses: {}. Failovers: {}.\n\
              Longest time without an acknowledged write: {}.{}",
             self.seed,
             self.duration_seconds,
             self.requests,
             self.events.len(),
+            self.events.iter().filter(|event| !event.had_effect).count(),
             self.region_losses,
             self.failovers,
             Vec::from_iter(gaps).join(", "),
             String::from_iter(measured),
         )
     }
+}
+
+/// Names the checkers that had no evidence, and the kinds of faults that never had an effect.
+fn not_run(checks: &[CheckResult], events: &[Event]) -> Vec<String> {
+    let mut names = Vec::new();
+    for check in checks {
+        if check.checked == 0 && check.violations.is_empty() {
+            names.push(format!("checker {} (no evidence)", check.name));
+        }
+    }
+
+    for kind in BTreeSet::from_iter(events.iter().map(|event| &event.kind)) {
+        if !events.iter().any(|event| event.kind == *kind && event.had_effect) {
+            names.push(format!("fault {kind} (no effect)"));
+        }
+    }
+    names
 }
 
 /// Formats the summary for a terminal.
@@ -272,7 +333,7 @@ impl fmt::Display for Report {
             }
             writeln!(f)?;
         }
-        write!(f, "\n{}\nScenario {} {}.", self.totals(), self.scenario, self.verdict)
+        write!(f, "\n{}\n{}", self.totals(), self.conclusion())
     }
 }
 
@@ -296,6 +357,7 @@ mod tests {
             kind: "kill-region".to_owned(),
             description: format!("kill region {region}"),
             regions: vec![region.to_owned()],
+            had_effect: true,
             start: Duration::from_secs(10),
             active: Duration::from_secs(11),
             end: Duration::from_secs(20),
@@ -323,10 +385,43 @@ mod tests {
     #[test]
     fn violation_fails_a_run_and_slow_recovery_does_not() {
         let slow = report(&[]);
-        assert!(slow.passed());
+        assert_eq!(slow.verdict, Verdict::Passed);
         assert_eq!(slow.region_losses, 1);
         assert_eq!(slow.recovery[0].seconds.map(|times| times.max), Some(490.0));
         assert_eq!(serde_json::to_value(report(&["lost"])).unwrap()["verdict"], "failed");
+        assert_eq!(report(&["lost"]).summary().failures, ["durability: lost"]);
+    }
+
+    #[test]
+    fn verdict_names_checkers_without_evidence_and_faults_without_effect() {
+        let ineffective = |kind: &str| Event {
+            kind: kind.to_owned(),
+            had_effect: false,
+            ..event("eu")
+        };
+        let observations = Observations {
+            events: vec![event("eu"), ineffective("kill-region"), ineffective("slow-disk")],
+            checks: vec![
+                CheckResult::new("watches", 5, Vec::new()),
+                CheckResult::new("fencing", 0, Vec::new()),
+            ],
+            end: Duration::from_secs(60),
+            ..Observations::default()
+        };
+
+        let report = Report::new("test", 1, observations, &[sample("us", 11, 12, true)]);
+
+        let expected = ["checker fencing (no evidence)", "fault slow-disk (no effect)"];
+        assert_eq!(report.verdict, Verdict::Partial);
+        assert_eq!(report.summary().not_run, expected);
+        for text in [
+            report.to_string(),
+            report.html(),
+            serde_json::to_string(&report).unwrap(),
+        ] {
+            assert!(expected.iter().all(|name| text.contains(name)), "{text}");
+        }
+        assert!(!report.to_string().contains("passed"));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use anyhow::Result;
 use serde_json::Value;
 
 use crate::checkers::CheckResult;
-use crate::history::{AutonomyHistory, History, StatusView, Work};
+use crate::history::{AutonomyHistory, Bill, History, StatusView, Work};
 use crate::lab::{Fault, Lab};
 use crate::report::{Event, Measurement};
 use crate::workloads::Autonomy;
@@ -85,18 +85,20 @@ pub(super) fn check(all: &History, events: &[Event]) -> Vec<CheckResult> {
             .take(1)
             .flat_map(|partition| stalls(history, partition)),
     );
-    let bills = history
-        .bills
-        .iter()
-        .filter(|bill| !bill.expected.contains(&bill.seconds));
-    let bills = bills.map(|bill| format!("{}: {} s instead of {:?}", bill.item, bill.seconds, bill.expected));
     vec![
         CheckResult::new("regional-requests", requests.count(), failures.collect()),
         CheckResult::new("regional-progress", history.work.len(), problems),
         CheckResult::new("regional-audit", history.audited.len(), audit(all, events)),
         CheckResult::new("gpu-quota", history.machines.len(), gpu_quota(history)),
-        CheckResult::new("usage", history.bills.len(), bills.collect()),
+        check_bills("usage", &history.bills),
+        check_bills("gpu-usage", history.gpu_bill.as_slice()),
     ]
+}
+
+fn check_bills(name: &str, bills: &[Bill]) -> CheckResult {
+    let wrong = bills.iter().filter(|bill| !bill.expected.contains(&bill.seconds));
+    let violations = wrong.map(|bill| format!("{}: {} s instead of {:?}", bill.item, bill.seconds, bill.expected));
+    CheckResult::new(name, bills.len(), violations.collect())
 }
 
 /// Checks that all work went on during `partition`, and that both sides showed its beginning and its end.
@@ -169,7 +171,7 @@ fn gpu_quota(history: &AutonomyHistory) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{AuditLog, Bill, MachineChange};
+    use crate::history::{AuditLog, MachineChange};
     use hanse_api::audit::Head;
     use hanse_runtime::pki::sha256_hex;
 
@@ -229,7 +231,7 @@ mod tests {
             ..Event::default()
         });
         type Edit = fn(&mut History);
-        let cases: [(&str, Edit); 10] = [
+        let cases: [(&str, Edit); 11] = [
             ("", |_| {}),
             ("regional-requests", |all| all.autonomy.failures[0].0 = at(10)),
             ("regional-progress", |all| all.autonomy.work[0].1.end = at(30)),
@@ -242,6 +244,10 @@ mod tests {
             ("gpu-quota", |all| all.autonomy.machines.swap(1, 2)),
             ("gpu-quota", |all| all.autonomy.machines.clear()),
             ("usage", |all| all.autonomy.bills[0].seconds *= 2),
+            ("gpu-usage", |all| {
+                all.autonomy.bills[0].seconds *= 2;
+                all.autonomy.gpu_bill = all.autonomy.bills.pop();
+            }),
         ];
         for (expected, edit) in cases {
             let mut history = correct_history();

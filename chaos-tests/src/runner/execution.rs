@@ -101,6 +101,13 @@ impl<'a> Execution<'a> {
                 (Edge::End, Some(event)) => self.end(step, event).await?,
                 (_, slot) => *slot = Some(self.begin(&step.action, has_faults).await?),
             }
+
+            // A fault that another one hides takes effect when that one is healed.
+            for (step, event) in round.steps.iter().zip(&mut events) {
+                if let (Action::Fault(fault), Some(event)) = (&step.action, event) {
+                    event.had_effect |= self.lab.is_in_effect(fault);
+                }
+            }
         }
         self.events.extend(events.into_iter().flatten());
         self.events.sort_by_key(|event| event.start);
@@ -126,10 +133,12 @@ impl<'a> Execution<'a> {
         } else if let Action::Migrate(victim, step) = action {
             event.hits_host = true;
             let result = Box::pin(migration::migrate(self.lab, *victim, step)).await;
+            event.had_effect = result.is_ok();
             self.expect(&event.description, result);
         } else {
             event.hits_host = !matches!(action, Action::Drain(region) if *region != self.host);
             let result = self.relocate(action).await;
+            event.had_effect = result.is_ok();
             event.error = result.as_ref().err().map(|error| format!("{error:#}"));
             if !has_faults {
                 self.expect(&event.description, result);

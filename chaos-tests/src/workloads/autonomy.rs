@@ -305,7 +305,9 @@ impl Autonomy {
             // Each end of a machine's time is rounded to a second.
             expected: seconds.saturating_sub(machines / 2)..=seconds + 2 * machines + BILLED_OUTAGE * GPU_QUOTA as u64,
         };
-        let mut bills = Vec::from_iter((machines > 0).then_some(gpus));
+        self.with(|history| history.gpu_bill = (machines > 0).then_some(gpus));
+
+        let mut bills = Vec::new();
         for tenant in self.instances().await? {
             let created = tenant.metadata.creation_timestamp.unwrap_or_default();
             let age = report.metered_until.since(created).as_secs();
