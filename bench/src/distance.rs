@@ -24,10 +24,10 @@ const POLICY: &str = "bench";
 pub(crate) struct Setup {
     /// Seconds for which a host must be silent before its tenant clusters fail over
     #[arg(long, default_value_t = DEFAULT_FAILOVER_AFTER_SECONDS)]
-    failover_seconds: u32,
+    pub(crate) failover_seconds: u32,
     /// Percentage of the packets between regions that are lost during the failover
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(..100))]
-    loss: u8,
+    pub(crate) loss: u8,
     /// Output directory for the tables, the plots and the logs
     #[arg(long, default_value = "target/bench")]
     out: PathBuf,

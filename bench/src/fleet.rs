@@ -3,6 +3,7 @@
 
 use crate::distance::{LEADER, Setup, TENANTS, create_project, parse_duration};
 use crate::light_agent::{ENROL_CONCURRENCY, LightAgent, TUNNEL_PORT, enrol, raise_file_limit};
+use crate::measure::Targets;
 use crate::measure::curves::Curves;
 use crate::measure::requests::{API, create, get, poll, wait_for_status};
 use crate::measure::stats::median_time;
@@ -29,6 +30,11 @@ const PAGE_SIZE: usize = 1000;
 const LISTS: usize = 5;
 /// Region of the client. It has no leader, and is not lost.
 const CLIENT_REGION: &str = REGIONS[1];
+/// Names of the results and the series that have a target.
+const IDLE_CPU: &str = "Idle CPU (% of a core)";
+const TENANT_MEMORY: &str = "Memory per tenant cluster (KiB)";
+const ASLEEP: &str = "asleep";
+const ON_NEW_HOST: &str = "on a new host";
 const CREATION: &str = "Creation (s per thousand)";
 
 /// Options of the benchmark.
@@ -71,7 +77,7 @@ pub struct Options {
 /// # Errors
 ///
 /// Returns an error if the sizes contradict each other, the installation does not start or a request fails.
-pub fn run(options: &Options) -> Result<()> {
+pub fn run(options: &Options) -> Result<Targets> {
     let (tenants, awake, claims) = (options.tenants, options.awake, options.claims);
     ensure!(awake <= tenants, "--awake must not exceed --tenants");
     ensure!(awake > 0 || claims == 0, "--awake=0 needs --claims=0");
@@ -104,7 +110,32 @@ pub fn run(options: &Options) -> Result<()> {
          - {} agents, on which a start takes {:?}. The round-trip time is {:?}",
         options.projects, options.agents, options.start_time, options.rtt
     );
-    options.setup.write("fleet", &size, &curves, outcome)
+    options.setup.write("fleet", &size, &curves, outcome)?;
+    Ok(check_targets(options, &curves))
+}
+
+/// Compares the results with the targets in `docs/bench/distance.md`. The server that uses most counts.
+fn check_targets(options: &Options, curves: &Curves) -> Targets {
+    let mut targets = Targets::default();
+    let asleep = options.tenants - options.awake;
+
+    let first = curves.highest(CREATION, ASLEEP, options.step.get());
+    let last = curves
+        .highest(CREATION, ASLEEP, asleep)
+        .filter(|_| asleep > options.step.get());
+    let slowdown = last.zip(first).map(|(last, first)| last / first);
+    targets.at_most("Creation (ratio of the last step to the first)", slowdown, 1.1);
+
+    for tenants in BTreeSet::from([asleep, options.tenants]) {
+        let memory = curves.highest(TENANT_MEMORY, "", tenants);
+        targets.at_most(&format!("{TENANT_MEMORY}, with {tenants}"), memory, 25.0);
+    }
+    targets.at_most(IDLE_CPU, curves.highest(IDLE_CPU, "", options.tenants), 3.0);
+
+    let failover = curves.highest(&options.setup.failover_title(), ON_NEW_HOST, options.tenants);
+    let after_wait = failover.map(|seconds| seconds - f64::from(options.setup.failover_seconds));
+    targets.at_most("New hosts, after the wait (s)", after_wait, 5.0);
+    targets
 }
 
 async fn concurrently(requests: impl Iterator<Item = impl Future<Output = Result<()>>>) -> Result<()> {
@@ -198,11 +229,11 @@ impl Fleet<'_> {
         for (index, pid) in self.servers.iter().enumerate() {
             let mut add = |title, value| self.curves.add(title, REGIONS[index], tenants, value);
             let (cpu, memory) = (cpu_time(&[*pid]).saturating_sub(before[index]), memory_mib(&[*pid]));
-            add("Idle CPU (% of a core)", cpu.div_duration_f64(window) * 100.0);
+            add(IDLE_CPU, cpu.div_duration_f64(window) * 100.0);
             add("Memory (MiB)", memory as f64);
             if let Some(empty) = self.empty_mib.get(index) {
                 let kib = memory.saturating_sub(*empty) * 1024;
-                add("Memory per tenant cluster (KiB)", kib as f64 / tenants as f64);
+                add(TENANT_MEMORY, kib as f64 / tenants as f64);
             } else {
                 self.empty_mib.push(memory);
             }
@@ -231,7 +262,7 @@ impl Fleet<'_> {
         add("stored");
         let is_asleep = |status: &Value| status["phase"] == "Sleeping" && status["appliedTemplate"].is_object();
         wait_for_status(&self.client, (TENANTS, &batch), count, is_asleep).await?;
-        add("asleep");
+        add(ASLEEP);
         Ok(())
     }
 
@@ -287,7 +318,7 @@ impl Fleet<'_> {
                 Ok(())
             })
             .await?;
-            add(format!("{moved} on a new host"));
+            add(format!("{moved} {ON_NEW_HOST}"));
         }
         let is_ready = |status: &Value| status["phase"] == "Ready" && status["placement"]["region"] != LEADER;
         wait_for_status(&self.client, (TENANTS, "awake"), options.awake, is_ready).await?;

@@ -1,7 +1,9 @@
 //! Command line of the benchmarks. `cargo xtask bench` installs the programs that they need and runs this binary.
 
 use clap::Parser;
+use hanse_bench::measure::Targets;
 use hanse_bench::{api, fleet, gateway, nodes, noisy_neighbour, noisy_user, snapshot, soak, store, tunnel, wan};
+use hanse_chaos_tests::summary::Summary;
 
 /// Benchmarks of Hanse. HANSE_BIN names the binary to measure
 #[derive(Parser)]
@@ -31,17 +33,31 @@ enum Benchmark {
 }
 
 fn main() -> anyhow::Result<()> {
+    match run(Benchmark::parse()) {
+        // A missed target is a result and not an error, because speed depends on the machine.
+        Ok(targets) => {
+            print!("\n{targets}");
+            targets.summary().submit()
+        }
+        Err(error) => {
+            Summary::of_error(&error).submit()?;
+            Err(error)
+        }
+    }
+}
+
+fn run(benchmark: Benchmark) -> anyhow::Result<Targets> {
     // Each benchmark builds its own runtime, because the threading affects what it measures.
-    match Benchmark::parse() {
+    match benchmark {
         Benchmark::Store(options) => store::run(options),
         Benchmark::Api(options) => api::command::run(options),
         Benchmark::Fleet(options) => fleet::run(&options),
-        Benchmark::Gateway(options) => gateway::run(options),
+        Benchmark::Gateway(options) => gateway::run(options).map(|()| Targets::default()),
         Benchmark::Nodes(options) => nodes::run(&options),
         Benchmark::NoisyNeighbour(options) => noisy_neighbour::run(&options),
         Benchmark::NoisyUser(options) => noisy_user::run(options),
         Benchmark::Snapshot(options) => snapshot::run(&options),
-        Benchmark::Soak(options) => soak::run(options),
+        Benchmark::Soak(options) => soak::run(options).map(|()| Targets::default()),
         Benchmark::Tunnel(options) => tunnel::run(options),
         Benchmark::Wan(options) => wan::run(&options),
     }

@@ -5,6 +5,7 @@
 //! cargo xtask bench nodes [--pods N] [--types N] [--cases N] [--launches N]
 //! ```
 
+use crate::measure::Targets;
 use crate::measure::requests::{get, post};
 use crate::measure::stats::median_time;
 use crate::measure::table::machine;
@@ -28,6 +29,8 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 const ZONES: [&str; 3] = ["a", "b", "c"];
 /// Number of times that each large plan is timed.
 const RUNS: usize = 5;
+/// Target for the cost of a plan, relative to the optimum.
+const MAX_COST_RATIO: f64 = 1.1;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const LAUNCH_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -53,24 +56,32 @@ pub struct Options {
 /// # Errors
 ///
 /// Returns an error if a pod gets no node, the installation does not start, or a request fails.
-pub fn run(options: &Options) -> Result<()> {
+pub fn run(options: &Options) -> Result<Targets> {
     println!("{}", machine());
+    let mut targets = Targets::default();
     let mut rng = StdRng::seed_from_u64(1);
     for shapes in [10, 100, 1000] {
-        time_plan(&mut rng, options, shapes, false)?;
+        time_plan(&mut rng, options, shapes, false, &mut targets)?;
     }
     // The planner packs up to 10 different pods exactly, so only the larger cases measure its heuristic.
     for pods in [6, 10, 12, 14] {
-        compare_costs(&mut rng, options.cases, pods)?;
+        compare_costs(&mut rng, options.cases, pods, &mut targets)?;
     }
     // Each replica needs a node of its own, so fewer shapes would exceed the limit on nodes.
     for shapes in [50, 200, 1000] {
-        time_plan(&mut rng, options, shapes, true)?;
+        time_plan(&mut rng, options, shapes, true, &mut targets)?;
     }
-    if options.launches > 0 {
-        tokio::runtime::Runtime::new()?.block_on(time_launches(options.launches))?;
-    }
-    Ok(())
+
+    let launch = match options.launches {
+        0 => None,
+        launches => Some(tokio::runtime::Runtime::new()?.block_on(time_launches(launches))?),
+    };
+    targets.at_most(
+        "From a pod to its provider (s)",
+        launch.map(|time| time.as_secs_f64()),
+        2.0,
+    );
+    Ok(targets)
 }
 
 /// Returns `count` node types whose prices vary by 30 % around their size. Every pod fits one of the first two.
@@ -101,7 +112,7 @@ fn random_shape(rng: &mut StdRng, max_cpus: u32) -> PodShape {
     shape(cpus, memory, random_gpus(rng))
 }
 
-fn time_plan(rng: &mut StdRng, options: &Options, shapes: u32, has_rules: bool) -> Result<()> {
+fn time_plan(rng: &mut StdRng, options: &Options, shapes: u32, has_rules: bool, targets: &mut Targets) -> Result<()> {
     let mut scenario = Scenario::new(random_types(rng, options.types));
     for (index, node_type) in scenario.types.iter_mut().enumerate().skip(2) {
         node_type
@@ -142,18 +153,23 @@ fn time_plan(rng: &mut StdRng, options: &Options, shapes: u32, has_rules: bool) 
     } else {
         ""
     };
+    let median = median_time(times)?;
+    targets.at_most(
+        &format!("Plan for {shapes} shapes{rules} (s)"),
+        median.as_secs_f64(),
+        1.0,
+    );
     println!(
-        "{} pods of {shapes} shapes{rules} on {} types: median {:.1?} (target 1s), {} nodes, \
+        "{} pods of {shapes} shapes{rules} on {} types: median {median:.1?}, {} nodes, \
          {blocked} pods without a node",
         options.pods,
         scenario.types.len(),
-        median_time(times)?,
         plan.create.len(),
     );
     Ok(())
 }
 
-fn compare_costs(rng: &mut StdRng, cases: u32, pods: usize) -> Result<()> {
+fn compare_costs(rng: &mut StdRng, cases: u32, pods: usize, targets: &mut Targets) -> Result<()> {
     let (mut sum, mut worst, mut misses) = (0.0, 0.0_f64, 0_u32);
     for _ in 0..cases {
         let mut scenario = Scenario::new(random_types(rng, 8));
@@ -166,16 +182,21 @@ fn compare_costs(rng: &mut StdRng, cases: u32, pods: usize) -> Result<()> {
         let ratio = cost_of(&plan) as f64 / scenario.optimal_cost().context("there is no optimum")? as f64;
         sum += ratio;
         worst = worst.max(ratio);
-        misses += u32::from(ratio > 1.1);
+        misses += u32::from(ratio > MAX_COST_RATIO);
     }
     let mean = sum / f64::from(cases);
-    println!("cost of {pods} pods over the optimum: mean {mean:.3}, worst {worst:.3}, {misses} of {cases} above 1.1");
+    println!("cost of {pods} pods over the optimum: mean {mean:.3}, worst {worst:.3}, {misses} of {cases} missed");
+    targets.at_most(
+        &format!("Worst cost of {pods} pods (ratio to the optimum)"),
+        worst,
+        MAX_COST_RATIO,
+    );
     Ok(())
 }
 
 /// Times pods from their creation until one more claim shows a call of its provider. That is an upper bound, because it
-/// includes the scheduler's verdict and the commit of the claim's status.
-async fn time_launches(launches: usize) -> Result<()> {
+/// includes the scheduler's verdict and the commit of the claim's status. Returns the median.
+async fn time_launches(launches: usize) -> Result<Duration> {
     let installation = Installation::up()?;
     installation.hanse("create train --template gpu")?;
     installation.hanse("connect train")?;
@@ -201,11 +222,8 @@ async fn time_launches(launches: usize) -> Result<()> {
         }
         times.push(started.elapsed());
     }
-    println!(
-        "from a pod to its provider: median {:.2?} (target 2s)",
-        median_time(times)?
-    );
-    installation.finish()
+    installation.finish()?;
+    median_time(times)
 }
 
 /// Returns the number of claims whose provider has been called.

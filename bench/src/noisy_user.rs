@@ -7,6 +7,7 @@
 
 use crate::api::client::{ApiRequest, Connection, Target};
 use crate::measure::priority::SchedPriority;
+use crate::measure::targets::{MAX_NOISY_SLOWDOWN, Targets};
 use crate::measure::{ClientOperation, RunStats, Window, closed_loop};
 use anyhow::{Context as _, Result, ensure};
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
@@ -231,7 +232,7 @@ async fn flood(caller: Target, count: usize, path: String, window: Window) -> Re
 ///
 /// Returns an error if the setup or a measurement fails.
 #[tokio::main]
-pub async fn run(options: Options) -> Result<()> {
+pub async fn run(options: Options) -> Result<Targets> {
     let (busy, idle) = (
         start_fixture(&options, options.projects).await?,
         start_fixture(&options, 1).await?,
@@ -253,18 +254,25 @@ pub async fn run(options: Options) -> Result<()> {
     let one = format!("{inside}/t-0");
     let alone = measure_client(&busy.ann, window, &one, None).await?;
     show("quiet get, alone", &alone);
+
+    let mut targets = Targets::default();
     for (title, path) in [("gets", format!("{API}/projects/team-1")), ("lists", all)] {
         // An idle server is the control: any slowdown there comes from sharing the machine.
-        for (label, caller) in [("quiet get", &busy.ann), ("quiet get at an idle server", &idle.ann)] {
+        for (label, caller, is_control) in [
+            ("quiet get", &busy.ann, false),
+            ("quiet get at an idle server", &idle.ann, true),
+        ] {
             let flood = flood(busy.admin.clone(), options.flood, path.clone(), window);
             let (flood, quiet) = tokio::join!(flood, measure_client(caller, window, &one, None));
             let quiet = quiet?;
+            let slowdown = quiet.p99 / alone.p99;
             show(&format!("{title} by {} other clients", options.flood), &flood?);
-            show(
-                &format!("{label} during the flood ({:.1} times p99)", quiet.p99 / alone.p99),
-                &quiet,
-            );
+            show(&format!("{label} during the flood ({slowdown:.1} times p99)"), &quiet);
+            if !is_control {
+                let name = format!("p99 during a flood of {title} (ratio to p99 alone)");
+                targets.at_most(&name, slowdown, MAX_NOISY_SLOWDOWN);
+            }
         }
     }
-    Ok(())
+    Ok(targets)
 }

@@ -3,7 +3,7 @@
 //! The tenant cluster is filled with ConfigMaps, and its key space is copied to etcd. It then sleeps, because `etcdutl`
 //! starts no API server either. Each time is that of a whole command. etcd is restored once per member.
 
-use crate::measure::table;
+use crate::measure::{Targets, table};
 use anyhow::{Context as _, Result};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hanse_e2e::store_cluster::{StoreCluster, StoreKind, StorePrograms};
@@ -41,7 +41,7 @@ pub struct Options {
 /// # Errors
 ///
 /// Returns an error if a program fails.
-pub fn run(options: &Options) -> Result<()> {
+pub fn run(options: &Options) -> Result<Targets> {
     let installation = Installation::up_with_regions(&REGIONS[..options.servers.into()])?;
     let context = installation.create_tenant("bench", REGIONS[0])?;
     let runtime = tokio::runtime::Runtime::new()?;
@@ -58,14 +58,17 @@ pub fn run(options: &Options) -> Result<()> {
         runs[runs.len() / 2][column]
     };
     println!(
-        "\n{}\n\n| Median | Hanse | etcd | Ratio (target: at most 1) |\n|---|---|---|---|",
+        "\n{}\n\n| Median | Hanse | etcd | Ratio |\n|---|---|---|---|",
         table::machine()
     );
+    let mut targets = Targets::default();
     for (name, hanse, etcd) in [("Snapshot", median(0), median(1)), ("Restore", median(2), median(3))] {
         println!("| {name} | {hanse:.2} s | {etcd:.2} s | {:.2} |", hanse / etcd);
+        targets.at_most(&format!("{name} (time relative to etcd)"), hanse / etcd, 1.0);
     }
     drop(etcd);
-    installation.finish()
+    installation.finish()?;
+    Ok(targets)
 }
 
 /// Creates ConfigMaps with `megabytes` of random text.

@@ -2,12 +2,13 @@
 //! member in each region. `docs/bench/distance.md` describes the method.
 
 mod groups;
+mod targets;
 
 use crate::distance::{LEADER, Setup, TENANTS, create_project, parse_duration};
 use crate::measure::curves::Curves;
 use crate::measure::requests::{API, get, poll, post, wait_for_status};
 use crate::measure::stats::median_time;
-use crate::measure::{ClientOperation, Window, closed_loop};
+use crate::measure::{ClientOperation, Targets, Window, closed_loop};
 use anyhow::{Context as _, Result};
 use hanse_api::kinds::ANNOTATION_REQUESTED_REGION;
 use hanse_chaos_tests::lab::{Access, Lab, REGIONS};
@@ -34,6 +35,9 @@ const SETTLE_TIME: Duration = Duration::from_secs(5);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 const CREATE: &str = "Create, or first start (s)";
 const WAKE: &str = "Wake, or later start (s)";
+/// Names of the two systems in the results.
+const HANSE: &str = "Hanse";
+const BASELINE: &str = "kube-apiserver";
 
 /// Options of the benchmark.
 #[derive(Clone, clap::Args)]
@@ -74,7 +78,7 @@ type Figures = Vec<(String, f64)>;
 /// # Errors
 ///
 /// Returns an error if a system does not start or a workload fails. The results so far are kept.
-pub fn run(options: &Options) -> Result<()> {
+pub fn run(options: &Options) -> Result<Targets> {
     let mut curves = Curves::new("ms round trip");
     let (seconds, wakes) = (options.seconds, options.wakes);
     let (name, size) = match options.groups {
@@ -96,18 +100,18 @@ pub fn run(options: &Options) -> Result<()> {
                 return Box::pin(groups::measure(&access, options, &mut add)).await;
             }
             for region in options.regions.iter().filter(|_| !options.no_baseline) {
-                add("kube-apiserver", region, baseline(&access, region, options).await?);
+                add(BASELINE, region, baseline(&access, region, options).await?);
             }
             for region in &options.regions {
-                add("Hanse", region, tenant(&access, region, options).await?);
+                add(HANSE, region, tenant(&access, region, options).await?);
             }
             let lost = options.regions.first().context("--regions is empty")?;
-            add("Hanse", lost, fail_over(lab, lost, *rtt, &options.setup).await?);
+            add(HANSE, lost, fail_over(lab, lost, *rtt, &options.setup).await?);
             Ok(())
         });
         options.setup.write(name, &size, &curves, outcome)?;
     }
-    Ok(())
+    Ok(targets::check(options, &curves))
 }
 
 /// Creates and measures a tenant cluster in `region`, which is also its name.
@@ -209,6 +213,13 @@ enum Operation {
     Write,
 }
 
+impl Operation {
+    /// Returns the title of the results with this number of `clients`.
+    fn title(self, clients: usize, unit: &str) -> String {
+        format!("{self:?}, {clients:3} at a time ({unit})")
+    }
+}
+
 impl ClientOperation<Client> for Operation {
     type Error = anyhow::Error;
 
@@ -228,10 +239,9 @@ async fn time_requests(client: &Client, options: &Options) -> Result<Figures> {
     let mut figures = Figures::new();
     for (operation, clients) in reads.chain([(Operation::Write, 1)]) {
         let stats = closed_loop(&[], vec![client.clone(); clients], window, operation).await?;
-        let title = format!("{operation:?}, {clients:3} at a time");
-        figures.push((format!("{title} (ms)"), stats.p50));
+        figures.push((operation.title(clients, "ms"), stats.p50));
         if stats.errors > 0 {
-            figures.push((format!("{title} (errors)"), stats.errors as f64));
+            figures.push((operation.title(clients, "errors"), stats.errors as f64));
         }
     }
     Ok(figures)

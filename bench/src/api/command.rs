@@ -1,6 +1,7 @@
 //! Command line of `cargo xtask bench api`.
 
 use super::{Plan, Programs};
+use crate::measure::Targets;
 use anyhow::Result;
 use hanse_testkit::{hanse_binary, tool};
 use std::path::PathBuf;
@@ -46,7 +47,7 @@ pub struct Options {
 ///
 /// Returns an error if the setup or a measurement fails.
 #[tokio::main]
-pub async fn run(options: Options) -> Result<()> {
+pub async fn run(options: Options) -> Result<Targets> {
     let plan = Plan {
         runs: options.runs,
         seconds: options.seconds,
@@ -66,5 +67,11 @@ pub async fn run(options: Options) -> Result<()> {
     };
     let report = super::run(&plan, &programs).await?;
     print!("\n{}", report.markdown());
-    report.write(&options.out)
+    report.write(&options.out)?;
+
+    let mut targets = Targets::default();
+    for line in &report.lines {
+        line.check_targets("", &mut targets);
+    }
+    Ok(targets)
 }

@@ -35,6 +35,13 @@ impl Curves {
         chart.entry(series.to_owned()).or_default().insert(x, y);
     }
 
+    /// Returns the highest value at `x` in the chart with `title`, among the series whose names contain `series`.
+    pub(crate) fn highest(&self, title: &str, series: &str, x: usize) -> Option<f64> {
+        let matching = self.charts.get(title)?.iter().filter(|(name, _)| name.contains(series));
+        let values = matching.filter_map(|(_, points)| points.get(&x).copied());
+        values.max_by(f64::total_cmp)
+    }
+
     /// Writes `NAME.md`, which begins with `preface`, and `NAME.svg` to `dir`.
     pub(crate) fn write(&self, dir: &Path, name: &str, preface: &str) -> Result<()> {
         let (page, plot) = (format!("{name}.md"), format!("{name}.svg"));

@@ -7,6 +7,7 @@
 //! - [`priority`]: scheduling priorities for load generators and servers that share CPUs.
 //! - [`cpu_affinity`]: CPU pinning, so that they do not share CPUs.
 //! - [`table`]: tables, plots and the machine description.
+//! - [`targets`]: whether the measurements meet their targets.
 //! - `curves`: results that depend on one variable.
 //! - `requests`: creates objects and waits for them.
 
@@ -19,6 +20,8 @@ pub mod priority;
 pub(crate) mod requests;
 pub mod stats;
 pub mod table;
+pub mod targets;
 
 pub use closed_loop::{ClientOperation, closed_loop};
 pub use stats::{Comparison, RunStats, TargetRatios, Window};
+pub use targets::Targets;

@@ -1,5 +1,6 @@
 //! Statistics of one benchmark run, and the comparison of all runs with the baseline system.
 
+use super::targets::{Bound, Targets};
 use anyhow::{Context as _, Result};
 use hanse_e2e::usage::ResourceUsage;
 use serde::{Deserialize, Serialize};
@@ -142,22 +143,36 @@ impl Comparison {
 
     /// Describes each target and whether it was met.
     pub fn verdict(&self) -> String {
-        let p99 = self.compare(|f| f.p99).2;
-        let cpu = self.compare(|f| f.server_micros).2;
-        let (throughput, memory) = (self.throughput().2, self.memory().2);
-        let describe = |name: &str, sign: &str, aim: Option<f64>, met: &dyn Fn(f64) -> bool| {
-            aim.map(|aim| format!("{name} {sign} {aim}: {}", if met(aim) { "met" } else { "missed" }))
-        };
-        [
-            describe("rate", "≥", self.aim.throughput, &|aim| throughput >= aim),
-            describe("p99", "≤", self.aim.p99, &|aim| p99 <= aim),
-            describe("CPU", "≤", self.aim.cpu, &|aim| cpu <= aim),
-            describe("memory", "≤", self.aim.memory, &|aim| memory <= aim),
-        ]
-        .into_iter()
-        .flatten()
-        .collect::<Vec<_>>()
-        .join("; ")
+        let verdicts = self.bounded_ratios().map(|(name, ratio, bound)| {
+            let result = if bound.is_met_by(ratio) { "met" } else { "missed" };
+            format!("{name} {bound}: {result}")
+        });
+        Vec::from_iter(verdicts).join("; ")
+    }
+
+    /// Adds the targets of this workload to `targets`. `suffix` follows its title.
+    pub(crate) fn check_targets(&self, suffix: &str, targets: &mut Targets) {
+        for (name, ratio, bound) in self.bounded_ratios() {
+            let name = format!("{}{suffix}, cluster of {} ({name} ratio)", self.title, self.nodes);
+            targets.check(&name, Some(ratio), bound);
+        }
+    }
+
+    /// Returns the name, the ratio to the baseline and the bound of each metric that has a target.
+    fn bounded_ratios(&self) -> impl Iterator<Item = (&'static str, f64, Bound)> {
+        let metrics = [
+            ("rate", self.throughput(), self.aim.throughput.map(Bound::AtLeast)),
+            ("p99", self.compare(|f| f.p99), self.aim.p99.map(Bound::AtMost)),
+            (
+                "CPU",
+                self.compare(|f| f.server_micros),
+                self.aim.cpu.map(Bound::AtMost),
+            ),
+            ("memory", self.memory(), self.aim.memory.map(Bound::AtMost)),
+        ];
+        metrics
+            .into_iter()
+            .filter_map(|(name, (_, _, ratio), bound)| Some((name, ratio, bound?)))
     }
 }
 

@@ -18,6 +18,7 @@ mod installation;
 mod tenant;
 
 use crate::measure::pauses::PauseDetector;
+use crate::measure::targets::{MAX_NOISY_SLOWDOWN, Targets};
 use bytes::Bytes;
 use hanse_runtime::cpu_shares::EVENT_INTERVAL;
 use hanse_runtime::rng::SystemRng;
@@ -209,18 +210,21 @@ impl NoisyTenants<'_> {
 /// # Errors
 ///
 /// Returns an error if the setup or a measurement fails.
-pub fn run(options: &Options) -> anyhow::Result<()> {
+pub fn run(options: &Options) -> anyhow::Result<Targets> {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.enable_all().event_interval(EVENT_INTERVAL).build()?;
-    let work = async |quiet, noisy: Vec<Tenant>| measure(options, &quiet, &noisy).await;
-    if !options.in_process {
-        return runtime.block_on(installation::run(options, work));
+
+    let mut targets = Targets::default();
+    let work = async |quiet, noisy: Vec<Tenant>| measure(options, &quiet, &noisy, &mut targets).await;
+    if options.in_process {
+        runtime.block_on(in_process::run(options, work));
+    } else {
+        runtime.block_on(installation::run(options, work))?;
     }
-    runtime.block_on(in_process::run(options, work));
-    Ok(())
+    Ok(targets)
 }
 
-async fn measure(options: &Options, quiet_tenant: &Tenant, tenants: &[Tenant]) {
+async fn measure(options: &Options, quiet_tenant: &Tenant, tenants: &[Tenant], targets: &mut Targets) {
     let fill = NoisyTenants {
         tenants: tenants.get(..1).unwrap_or_default(),
         writers: PREFILL_WRITERS,
@@ -253,4 +257,7 @@ async fn measure(options: &Options, quiet_tenant: &Tenant, tenants: &[Tenant]) {
         all.add(stats);
     }
     all.show("all");
+
+    let slowdown = percentile_ms(&all.contended, 99) / percentile_ms(&all.alone, 99);
+    targets.at_most("p99 under load (ratio to p99 alone)", slowdown, MAX_NOISY_SLOWDOWN);
 }

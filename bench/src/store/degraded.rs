@@ -4,7 +4,7 @@ use super::client::{Client, closed_loop};
 use super::faults::WAN_ROUND_TRIP;
 use super::slow_disk::SlowDisk;
 use super::workloads::Puts;
-use crate::measure::{ClientOperation, RunStats, Window};
+use crate::measure::{ClientOperation, RunStats, Targets, Window};
 use anyhow::{Context as _, Result, ensure};
 use hanse_e2e::latency_proxy::SlowLink;
 use hanse_e2e::store_cluster::{StoreCluster, StoreKind, StorePrograms};
@@ -82,6 +82,23 @@ pub(super) struct DegradedResult {
 pub(super) struct DegradedReport {
     pub lines: Vec<DegradedResult>,
     pub notes: Vec<String>,
+}
+
+impl DegradedReport {
+    /// Adds the targets of the leadership transfers to `targets`. The other cases have none.
+    pub(super) fn check_targets(&self, targets: &mut Targets) {
+        for (title, _, degradation) in CASES {
+            if !degradation.moves_leader() {
+                continue;
+            }
+
+            let line = self.lines.iter().find(|line| line.title == title);
+            let errors = line.map(|line| line.hanse.errors as f64);
+            let pause = line.map(|line| line.hanse.silence);
+            targets.at_most(&format!("{title} (failed writes)"), errors, 0.0);
+            targets.at_most(&format!("{title} (longest pause, ms)"), pause, 50.0);
+        }
+    }
 }
 
 /// Runs the cases whose title contains `only` on both stores.

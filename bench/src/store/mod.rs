@@ -18,7 +18,7 @@ mod watch;
 mod workloads;
 
 use crate::measure::table::{machine, version};
-use crate::measure::{Comparison, RunStats, Window};
+use crate::measure::{Comparison, RunStats, Targets, Window};
 use anyhow::{Context as _, Result, ensure};
 use hanse_e2e::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use hanse_testkit::{hanse_binary, tool};
@@ -70,7 +70,7 @@ pub struct Options {
 ///
 /// Returns an error if the setup or a measurement fails.
 #[tokio::main]
-pub async fn run(mut options: Options) -> Result<()> {
+pub async fn run(mut options: Options) -> Result<Targets> {
     options.etcd_load = options.etcd_load.or_else(|| hanse_testkit::optional_tool("etcd-load"));
     ensure!(options.runs > 0, "--runs must be at least 1");
     // Fail now, not after half an hour of measurements.
@@ -130,7 +130,8 @@ pub async fn run(mut options: Options) -> Result<()> {
         report.bulk = Some((etcd, ours));
     }
     print!("{}", report.markdown());
-    report.write(&options.out)
+    report.write(&options.out)?;
+    Ok(report.targets())
 }
 
 /// Performs all runs of `workloads`, using `etcd_load` as the load generator if it is given.

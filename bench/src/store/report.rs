@@ -2,7 +2,7 @@
 
 use super::degraded::{DegradedReport, DegradedResult};
 use super::faults::{BulkStats, FailoverStats};
-use crate::measure::{Comparison, table};
+use crate::measure::{Comparison, Targets, table};
 use anyhow::{Context as _, Result};
 use serde::Serialize;
 use std::path::Path;
@@ -42,6 +42,19 @@ impl Report {
             ]
         };
         table::write(dir, &files)
+    }
+
+    /// Compares the results with their targets.
+    pub(super) fn targets(&self) -> Targets {
+        let mut targets = Targets::default();
+        for line in &self.lines {
+            line.check_targets("", &mut targets);
+        }
+        for line in &self.by_etcd_load {
+            line.check_targets(", by etcd-load", &mut targets);
+        }
+        self.degraded.check_targets(&mut targets);
+        targets
     }
 
     /// Renders the report as Markdown.

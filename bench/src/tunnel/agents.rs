@@ -3,6 +3,7 @@
 //! The agents run in this process. Each enrols for its own cluster, and hosts no tenant.
 
 use crate::light_agent::{ENROL_CONCURRENCY, LightAgent, TUNNEL_PORT, enrol, raise_file_limit};
+use crate::measure::Targets;
 use crate::measure::table::machine;
 use anyhow::{Context as _, Result, ensure};
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
@@ -43,7 +44,7 @@ pub(super) struct AgentOptions {
 }
 
 /// Runs the measurement and prints its results.
-pub(super) async fn measure(options: &AgentOptions) -> Result<()> {
+pub(super) async fn measure(options: &AgentOptions) -> Result<Targets> {
     println!("{}", machine());
     raise_file_limit()?;
     let mut settings = Settings::default();
@@ -94,19 +95,23 @@ pub(super) async fn measure(options: &AgentOptions) -> Result<()> {
     let cpu = cpu_time(&pids).saturating_sub(cpu).div_duration_f64(started.elapsed()) * 100.0;
     let (after, redialled) = (memory_mib(&pids), connected_since(&dialers, idle_since));
     let each = after.saturating_sub(before) * 1024 / count as u64;
-    println!("server memory: from {before} to {after} MiB, {each} KiB per agent (target 64)");
-    println!("Raft entries in {window:?}: {baseline} without the agents, {writes} with them (target: no more)");
+    println!("server memory: from {before} to {after} MiB, {each} KiB per agent");
+    println!("Raft entries in {window:?}: {baseline} without the agents, {writes} with them");
     println!("while idle: server CPU {cpu:.0} % of a core, {redialled} connections were made again");
 
     server.kill()?;
     let (killed_at, started) = (clock.wall(), Instant::now());
     installation.hanse(&["start", REGION])?;
     wait_for_connections(&dialers, killed_at).await?;
-    println!(
-        "all reconnected {:.1?} after the server was killed (target 60s)",
-        started.elapsed()
-    );
-    installation.finish()
+    let reconnection = started.elapsed();
+    println!("all reconnected {reconnection:.1?} after the server was killed");
+    installation.finish()?;
+
+    let mut targets = Targets::default();
+    targets.at_most("Memory per agent (KiB)", each as f64, 64.0);
+    targets.at_most("Raft entries with idle agents", writes as f64, baseline as f64);
+    targets.at_most("Reconnection (s)", reconnection.as_secs_f64(), 60.0);
+    Ok(targets)
 }
 
 /// Returns the number of open connections that were made after `since`.

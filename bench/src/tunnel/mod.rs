@@ -8,6 +8,8 @@
 mod agents;
 mod latency;
 
+use crate::measure::Targets;
+
 /// Options of the benchmark.
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -29,9 +31,9 @@ enum Other {
 /// # Errors
 ///
 /// Returns an error if the setup or a measurement fails.
-pub fn run(options: Options) -> anyhow::Result<()> {
+pub fn run(options: Options) -> anyhow::Result<Targets> {
     match options.other {
-        Some(Other::Latency(options)) => latency::run(options),
+        Some(Other::Latency(options)) => latency::run(options).map(|()| Targets::default()),
         None => tokio::runtime::Runtime::new()?.block_on(agents::measure(&options.agents)),
     }
 }

@@ -1,6 +1,6 @@
 //! The measurements of `wan --groups`.
 
-use super::{Figures, Options, PROJECT, SETTLE_TIME, programs, start_api_server, time_requests};
+use super::{BASELINE, Figures, HANSE, Options, PROJECT, SETTLE_TIME, programs, start_api_server, time_requests};
 use crate::snapshot::fill;
 use anyhow::{Context as _, Result};
 use hanse_chaos_tests::lab::{Access, REGIONS};
@@ -16,6 +16,11 @@ const LOCAL: &str = "regional";
 /// Number of idle groups that are added, and the time for which CPU time is counted before and after that.
 const IDLE_GROUPS: usize = 10;
 const IDLE_TIME: Duration = Duration::from_secs(15);
+/// Names of the series and the results that have a target.
+pub(super) const MULTI_REGION: &str = "Multi-region";
+pub(super) const REGIONAL: &str = "Regional";
+pub(super) const PAUSE: &str = "Move, pause (s)";
+pub(super) const IDLE_CPU: &str = "Idle CPU per group and server (% of a core)";
 
 /// Calls `add` with the system, the region and the figures of each measurement.
 pub(super) async fn measure(
@@ -24,23 +29,23 @@ pub(super) async fn measure(
     add: &mut impl FnMut(&str, &str, Figures),
 ) -> Result<()> {
     let home = options.regions.first().context("--regions is empty")?;
-    add("Hanse", "all regions", idle_cost(access).await?);
+    add(HANSE, "all regions", idle_cost(access).await?);
     for region in &options.regions {
         let client = create(access, region, region, "multi-region").await?;
-        add("Multi-region", region, time_requests(&client, options).await?);
+        add(MULTI_REGION, region, time_requests(&client, options).await?);
         access.hanse(&["sleep", region, "--project", PROJECT]).await?;
     }
     if !options.no_baseline {
         let etcd = StoreCluster::start(StoreKind::Etcd, &programs(), 1).await?;
         let (server, _) = start_api_server(&etcd, 0, "/readyz").await?;
         sleep(SETTLE_TIME).await;
-        add("kube-apiserver", home, time_requests(&server.client, options).await?);
+        add(BASELINE, home, time_requests(&server.client, options).await?);
     }
     access
         .hanse(&["store-group", "create", LOCAL, "--region", home])
         .await?;
     let client = create(access, LOCAL, home, "regional").await?;
-    add("Regional", home, time_requests(&client, options).await?);
+    add(REGIONAL, home, time_requests(&client, options).await?);
     fill(client.clone(), options.megabytes).await?;
     add("To multi-region", home, time_move(access, &client, home).await?);
     add("To regional", home, time_move(access, &client, LOCAL).await?);
@@ -65,7 +70,7 @@ async fn time_move(access: &Access, client: &Client, group: &str) -> Result<Figu
     writes.wait_for_acks(5).await?;
     let figures = vec![
         ("Move (s)".to_owned(), time.as_secs_f64()),
-        ("Move, pause (s)".to_owned(), writes.outage(started).as_secs_f64()),
+        (PAUSE.to_owned(), writes.outage(started).as_secs_f64()),
         ("Move, failed writes".to_owned(), writes.failures().len() as f64),
     ];
     writes.stop().await.map(|_| figures)
@@ -92,5 +97,5 @@ async fn idle_cost(access: &Access) -> Result<Figures> {
     for name in &names {
         access.hanse(&["store-group", "delete", name, "--yes"]).await?;
     }
-    Ok(vec![("Idle CPU per group and server (% of a core)".to_owned(), cost)])
+    Ok(vec![(IDLE_CPU.to_owned(), cost)])
 }
