@@ -8,7 +8,7 @@ use clap::ValueEnum;
 
 use crate::build::{self, Profile};
 use crate::cargo;
-use crate::record::{self, Record};
+use crate::record::{self, Record, Summary};
 use crate::step;
 use crate::tools::{self, kubernetes, programs};
 
@@ -59,6 +59,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         !options.args.iter().any(|arg| arg == "--record"),
         "put --record before the arguments of the benchmark"
     );
+    let asks_for_help = options.args.iter().any(|arg| arg == "--help" || arg == "-h");
+    ensure!(
+        !(asks_for_help && options.record.is_requested()),
+        "--help makes no run to record"
+    );
+
     let name = options
         .benchmark
         .to_possible_value()
@@ -68,12 +74,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         _ => record::build_under_test("release")?,
     };
     let name = format!("bench {}", name.get_name());
-    options
-        .record
-        .run(&name, &options.args, &profile, || build_and_run(options))
+    options.record.run(&name, &options.args, &profile, |summary| {
+        build_and_run(options, summary)
+    })
 }
 
-fn build_and_run(options: &Options) -> Result<()> {
+fn build_and_run(options: &Options, summary: &mut Summary) -> Result<()> {
     tools::packages::install_build_packages()?;
     if options.benchmark == Benchmark::Micro {
         let mut criterion = build::command("bench", Profile::Release)?;
@@ -81,11 +87,18 @@ fn build_and_run(options: &Options) -> Result<()> {
         return step::run_visibly("the benchmark", criterion.args(&options.args));
     }
     let hanse = build::under_test(Profile::Release)?;
-    run_against(&hanse, options.benchmark, &options.args)
+    let status = record::run_with_summary(prepare(&hanse, options.benchmark)?.args(&options.args), summary)?;
+    ensure!(status.success(), "the benchmark failed ({status})");
+    Ok(())
 }
 
 /// Runs `benchmark` against the binary `hanse`. Relative paths in `args` are relative to the checkout.
 pub(crate) fn run_against(hanse: &Path, benchmark: Benchmark, args: &[String]) -> Result<()> {
+    step::run_visibly("the benchmark", prepare(hanse, benchmark)?.args(args))
+}
+
+/// Installs and builds what `benchmark` needs, and returns the command that runs it against `hanse`.
+fn prepare(hanse: &Path, benchmark: Benchmark) -> Result<Command> {
     kubernetes::ensure_default()?;
     programs::etcd()?;
     match benchmark {
@@ -102,5 +115,6 @@ pub(crate) fn run_against(hanse: &Path, benchmark: Benchmark, args: &[String]) -
         // take the next ones from its heap and clear them, so 5,000 agents that reconnect would need 30 GB.
         command.env("MALLOC_MMAP_THRESHOLD_", (2 << 20).to_string());
     }
-    step::run_visibly("the benchmark", command.arg(subcommand.get_name()).args(args))
+    command.arg(subcommand.get_name());
+    Ok(command)
 }

@@ -14,10 +14,12 @@ use crate::tools::{self, packages};
 #[allow(unreachable_pub, dead_code, reason = "the file is shared with hanse-chaos-tests")]
 mod scenario;
 
-pub(crate) use scenario::Arguments;
 use scenario::Scenario;
+pub(crate) use scenario::{Arguments, new_seed};
 
-/// Exit code of a run that could not be made. The code 1 means that a checker found a violation.
+/// Exit code of a run in which a checker found a violation.
+const VIOLATION: u8 = 1;
+/// Exit code of a run that could not be made.
 const COULD_NOT_RUN: u8 = 2;
 
 /// Lists the scenarios, or runs one, and returns the exit code.
@@ -33,32 +35,34 @@ pub(crate) fn run(arguments: &Arguments, record: &Record) -> ExitCode {
 }
 
 fn run_scenario(arguments: &Arguments, record: &Record) -> Result<ExitCode> {
-    let name = format!("chaos {}", arguments.scenario.name());
-    let needs_switches = matches!(
-        arguments.scenario,
-        Scenario::Random | Scenario::ClockSkew | Scenario::Disks
-    );
-    ensure!(
-        !(needs_switches && record.is_requested() && build::prebuilt()?.is_some()),
-        "only a debug build has all the faults of {name}; unset HANSE_BIN to record it"
-    );
-    let run = record.begin(
-        &name,
-        &arguments.schedule_args()[1..],
-        &record::build_under_test("dev")?,
-    )?;
-    let mut runner = prepare(arguments)?;
-    let Some(run) = run else {
+    arguments.validate().map_err(anyhow::Error::msg)?;
+    require_root()?;
+    if !record.is_requested() {
         // With exec, every signal reaches the runner, which cleans up before it exits.
-        return Err(runner.exec()).context("start the chaos runner");
-    };
-    let status = runner.status().context("start the chaos runner")?;
-    ensure!(
-        matches!(status.code(), Some(0 | 1)),
-        "the run has no verdict ({status}), so it is not recorded"
-    );
-    run.finish(status.success())?;
-    Ok(ExitCode::from(u8::from(!status.success())))
+        return Err(prepare(arguments)?.exec()).context("start the chaos runner");
+    }
+
+    // The runner would draw a seed too, but the record needs it even if the runner crashes.
+    let mut arguments = arguments.clone();
+    arguments.seed.get_or_insert_with(new_seed);
+
+    let name = format!("chaos {}", arguments.scenario.name());
+    let build = record::build_under_test("dev")?;
+    let mut found_violation = false;
+    let outcome = record.run(&name, &arguments.schedule_args()[1..], &build, |summary| {
+        let status = record::run_with_summary(&mut prepare(&arguments)?, summary)?;
+        found_violation = status.code() == Some(VIOLATION.into());
+        ensure!(status.success(), "the chaos run failed ({status})");
+        Ok(())
+    });
+
+    match outcome {
+        Err(error) if found_violation => {
+            eprintln!("error: {error:#}");
+            Ok(ExitCode::from(VIOLATION))
+        }
+        other => other.map(|()| ExitCode::SUCCESS),
+    }
 }
 
 /// Fails unless this process can create network namespaces, which requires root.
@@ -73,8 +77,6 @@ pub(crate) fn require_root() -> Result<()> {
 
 /// Installs and builds what a run needs, and returns the command that makes it.
 fn prepare(arguments: &Arguments) -> Result<Command> {
-    arguments.validate().map_err(anyhow::Error::msg)?;
-    require_root()?;
     let out = arguments.out.as_deref().map(std::path::absolute).transpose();
     let out = out.context("resolve --out")?;
     packages::install_chaos_packages()?;

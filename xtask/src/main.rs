@@ -71,6 +71,8 @@ enum Task {
     },
     /// Run the replicated store under simulated faults. One seed always gives the same run
     Sim(sim::Options),
+    /// Render docs/VERIFICATION.md from the log of recorded runs
+    Verification,
     /// Check formatting, project rules, lints and dependency licences
     Check,
     /// Check the Rust dependencies for security advisories. Needs the network
@@ -123,6 +125,7 @@ fn run(task: Task) -> Result<ExitCode> {
         }
         Task::E2e(options) => e2e::run(&options),
         Task::Sim(options) => sim::run(&options),
+        Task::Verification => record::write_page(&cargo::root()),
         Task::Check => stages::run(check::stages()),
         Task::Advisories => check::advisories(),
         Task::Tidy => check::tidy(),

@@ -2,11 +2,11 @@
 
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::build::{self, Profile};
-use crate::record::Record;
-use crate::step;
+use crate::chaos;
+use crate::record::{self, Record};
 use crate::tools::packages;
 
 #[path = "../../chaos-tests/sim/src/arguments.rs"]
@@ -23,15 +23,22 @@ pub(crate) struct Options {
 /// Runs the selected seeds, and fails if any of them does.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let arguments::Arguments { seed, seeds, trace } = options.arguments;
+    // Repeating the same seeds would add nothing to the record.
+    let seed = seed.or_else(|| options.record.is_requested().then(chaos::new_seed));
     let mode = if trace {
         "--trace".to_owned()
     } else {
         format!("--seeds={seeds}")
     };
-    let args = [format!("--seed={seed}"), mode];
-    options.record.run("sim", &args, "dev", || {
+    let mut args = Vec::from_iter(seed.map(|seed| format!("--seed={seed}")));
+    args.push(mode);
+    eprintln!("sim: cargo xtask sim {}", args.join(" "));
+
+    options.record.run("sim", &args, "dev", |summary| {
         packages::install_build_packages()?;
         let program = build::binary("hanse-sim", Profile::Dev)?;
-        step::run_visibly("the simulation", Command::new(program).args(&args))
+        let status = record::run_with_summary(Command::new(program).args(&args), summary)?;
+        ensure!(status.success(), "the simulation failed ({status})");
+        Ok(())
     })
 }

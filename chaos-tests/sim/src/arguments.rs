@@ -2,9 +2,9 @@
 
 #[derive(clap::Parser)]
 pub(crate) struct Arguments {
-    /// The first seed
-    #[arg(long, default_value_t = 1)]
-    pub(crate) seed: u64,
+    /// The first seed [default: 1, or a new one with --record]
+    #[arg(long)]
+    pub(crate) seed: Option<u64>,
     /// The number of seeds
     #[arg(long, default_value_t = 20)]
     pub(crate) seeds: u64,

@@ -16,6 +16,7 @@ mod world;
 use anyhow::{Context as _, Result, ensure};
 use arguments::Arguments;
 use clap::Parser as _;
+use hanse_chaos_tests::summary::Summary;
 use rand::SeedableRng as _;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,6 +26,7 @@ use tracing_subscriber::fmt::format::Writer;
 
 fn main() -> Result<()> {
     let Arguments { seed, seeds, trace } = Arguments::parse();
+    let seed = seed.unwrap_or(1);
     ensure!(cfg!(debug_assertions), "the simulation needs the dev profile");
     if trace {
         run_here(seed)
@@ -35,9 +37,10 @@ fn main() -> Result<()> {
 
 /// Runs each seed in a new process, because libraries keep random state in statics.
 fn run_in_children(first: u64, seeds: u64) -> Result<()> {
-    let (started, passed) = (AtomicU64::new(0), AtomicU64::new(0));
+    let started = AtomicU64::new(0);
     let program = std::env::current_exe()?;
     let work = || {
+        let mut failures = Vec::new();
         let offsets = std::iter::repeat_with(|| started.fetch_add(1, Ordering::Relaxed));
         for offset in offsets.take_while(|offset| *offset < seeds) {
             let seed = first.wrapping_add(offset);
@@ -45,19 +48,38 @@ fn run_in_children(first: u64, seeds: u64) -> Result<()> {
             child
                 .args(["--trace", &format!("--seed={seed}")])
                 .env("RUST_LOG", "off");
-            match child.output() {
+            let passed = match child.output() {
                 Ok(output) => {
-                    passed.fetch_add(output.status.success().into(), Ordering::Relaxed);
                     let text = [output.stdout, output.stderr].concat();
                     println!("seed {seed}: {}", String::from_utf8_lossy(&text).trim());
+                    output.status.success()
                 }
-                Err(error) => println!("seed {seed}: cannot start: {error}"),
+                Err(error) => {
+                    println!("seed {seed}: cannot start: {error}");
+                    false
+                }
+            };
+            if !passed {
+                failures.push(format!("seed {seed}"));
             }
         }
+        failures
     };
+
     let threads = thread::available_parallelism()?.get();
-    thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
-    let failed = seeds - passed.into_inner();
+    let mut summary = Summary::default();
+    thread::scope(|scope| {
+        let workers = Vec::from_iter((0..threads).map(|_| scope.spawn(work)));
+        for worker in workers {
+            summary
+                .failures
+                .extend(worker.join().ok().context("a worker panicked")?);
+        }
+        anyhow::Ok(())
+    })?;
+    summary.submit()?;
+
+    let failed = summary.failures.len();
     ensure!(
         failed == 0,
         "{failed} of {seeds} seeds failed; repeat one with `cargo xtask sim --seed SEED --trace`"

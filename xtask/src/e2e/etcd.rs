@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
+use super::failures::failed_test;
 use crate::build::{self, Profile};
 use crate::cargo;
 use crate::tools::{cache, go, programs};
@@ -15,8 +16,8 @@ use crate::tools::{cache, go, programs};
 /// `go test -run` pattern of the tests that must pass.
 const REQUIRED_TESTS: &str = "^Test(Alarm.*|Compact|DefragOnline|Endpoint.*|VerifyHashKV.*|KV.*|Lease.*|Member.*|Status|Txn.*|WaitLeader.*|Watch)$";
 
-/// Runs the tests that match `pattern`, or the required tests.
-pub(super) fn run(pattern: Option<&str>) -> Result<()> {
+/// Runs the tests that match `pattern`, or the required tests, and adds those that fail to `failures`.
+pub(super) fn run(pattern: Option<&str>, failures: &mut Vec<String>) -> Result<()> {
     let suite = programs::etcd_suite()?;
     let hanse = build::under_test(Profile::Dev)?;
     let work_dir = cargo::target_dir()?.join("e2e-etcd");
@@ -33,11 +34,11 @@ pub(super) fn run(pattern: Option<&str>) -> Result<()> {
     tests.current_dir(&work_dir).args(["-test.v", "-test.timeout=60m"]);
     tests.arg(format!("-test.run={}", pattern.unwrap_or(REQUIRED_TESTS)));
     tests.arg("-bin-dir").arg(&bin).arg("-cert-dir").arg(certificates);
-    run_and_log(&mut tests, &work_dir.join("log"))
+    run_and_log(&mut tests, &work_dir.join("log"), failures)
 }
 
 /// Prints each test's result as it finishes, and writes the full output to `log`.
-fn run_and_log(tests: &mut Command, log: &Path) -> Result<()> {
+fn run_and_log(tests: &mut Command, log: &Path, failures: &mut Vec<String>) -> Result<()> {
     let mut file = fs::File::create(log).with_context(|| format!("create {}", log.display()))?;
     let mut child = tests.stdout(Stdio::piped()).spawn().context("start etcd's tests")?;
     let output = child.stdout.take().context("capture the test output")?;
@@ -47,6 +48,7 @@ fn run_and_log(tests: &mut Command, log: &Path) -> Result<()> {
         writeln!(file, "{line}").context("write the log")?;
         if line.starts_with("--- ") {
             println!("{line}");
+            failures.extend(failed_test(&line));
         }
     }
     let status = child.wait().context("wait for etcd's tests")?;

@@ -3,10 +3,12 @@
 //! A Rust test belongs to a suite if it is in a module named `e2e_<suite>`. `cargo xtask test` compiles such tests but
 //! does not run them.
 
+use std::process::Command;
+
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
 
-use crate::record::{self, Record};
+use crate::record::{self, Record, Summary};
 use crate::stages::{self, Stage};
 use crate::tools::{self, packages};
 use crate::web_runner::Set;
@@ -14,6 +16,7 @@ use crate::{build, chaos, test, web};
 
 mod conformance;
 mod etcd;
+mod failures;
 mod pod;
 mod upgrade;
 mod vcluster;
@@ -146,21 +149,21 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             continue;
         }
         all.push(Stage::new(&title.clone(), move || {
-            options
-                .record
-                .run(&title, flags, &suite.build()?, || run_suite(suite, options))
+            options.record.run(&title, flags, &suite.build()?, |summary| {
+                run_suite(suite, options, summary)
+            })
         }));
     }
     stages::run(all)
 }
 
-fn run_suite(suite: Suite, options: &Options) -> Result<()> {
+fn run_suite(suite: Suite, options: &Options, summary: &mut Summary) -> Result<()> {
     let name = options.name.as_deref();
     if matches!(suite, Suite::Conformance) {
-        return conformance::run(&options.conformance, name, options.record.is_requested());
+        return conformance::run(&options.conformance, name, options.record.is_requested(), summary);
     }
     if matches!(suite, Suite::Pod) {
-        return pod::run(name);
+        return pod::run(name, |steps| run_tests(steps, options, summary));
     }
     tools::ensure_build_dependencies()?;
     tools::ensure_test_tools()?;
@@ -176,10 +179,12 @@ fn run_suite(suite: Suite, options: &Options) -> Result<()> {
         None => tests.env_remove("HANSE_BIN"),
     };
     match suite {
-        Suite::Etcd => return etcd::run(name),
-        Suite::Web => return test::run_tests(Set::Slow.command()?.args(name)),
+        Suite::Etcd => return etcd::run(name, &mut summary.failures),
+        Suite::Web => return run_tests(Set::Slow.command()?.args(name), options, summary),
         Suite::Vcluster => {
-            return vcluster::with_installation(|home| test::run_tests(tests.env(vcluster::HOME_VARIABLE, home)));
+            return vcluster::with_installation(|home| {
+                run_tests(tests.env(vcluster::HOME_VARIABLE, home), options, summary)
+            });
         }
         Suite::Snapshots => drop(tools::programs::seaweedfs()?),
         Suite::Integrations => tools::integrations::ensure()?,
@@ -203,11 +208,20 @@ fn run_suite(suite: Suite, options: &Options) -> Result<()> {
         Suite::Install => prepare_install(&mut tests)?,
         _ => {}
     }
-    test::run_tests(&mut tests)
+    run_tests(&mut tests, options, summary)
+}
+
+/// Runs a test runner. It keeps the terminal, unless the record needs the names of the failed tests.
+fn run_tests(runner: &mut Command, options: &Options, summary: &mut Summary) -> Result<()> {
+    if options.record.is_requested() {
+        failures::run_and_collect(runner, &mut summary.failures)
+    } else {
+        test::run_tests(runner)
+    }
 }
 
 /// Makes `tests` run on the artifacts of a release.
-fn prepare_install(tests: &mut std::process::Command) -> Result<()> {
+fn prepare_install(tests: &mut Command) -> Result<()> {
     packages::install_machine_packages()?;
     tools::local_node::ensure_with_addons()?;
     tools::local_node::ensure_control_plane()?;
@@ -221,8 +235,6 @@ fn prepare_install(tests: &mut std::process::Command) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
-
     use super::*;
     use crate::{cargo, step};
 

@@ -8,15 +8,15 @@ use anyhow::{Context, Result};
 
 use crate::build::{self, Profile};
 use crate::tools::{cache, gpu_stack, kubernetes, local_node, packages, programs};
-use crate::{cargo, dist, test};
+use crate::{cargo, dist};
 
-/// Runs all steps, or those up to `last_step`, after which the clusters keep running.
-pub(super) fn run(last_step: Option<&str>) -> Result<()> {
+/// Runs all steps with `run_tests`, or those up to `last_step`, after which the clusters keep running.
+pub(super) fn run(last_step: Option<&str>, run_tests: impl FnOnce(&mut Command) -> Result<()>) -> Result<()> {
     let (dir, _lock) = suite_dir("e2e-pod")?;
     add_packages(&dir)?;
     cache::relink(&dir.join("bin/fake-gpu"), &gpu_stack::fake_gpu()?)?;
     let mut steps = Command::new(cargo::root().join("e2e/pod/steps.sh"));
-    test::run_tests(steps.arg(dir).arg("all").args(last_step))
+    run_tests(steps.arg(dir).arg("all").args(last_step))
 }
 
 /// Returns a suite's directory and its lock. It has the Kubernetes programs, and kubectl and hanse in `bin`.

@@ -11,6 +11,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 
 use super::pod;
 use crate::cargo;
+use crate::record::Summary;
 use crate::step::{self, Step};
 use crate::tools::{conformance_images, kubernetes, local_node, programs};
 use ginkgo::Report;
@@ -66,7 +67,7 @@ impl Options {
 }
 
 /// Runs the selected tests on a new tenant cluster. With `record`, copies this machine's results to the documentation.
-pub(super) fn run(options: &Options, name: Option<&str>, record: bool) -> Result<()> {
+pub(super) fn run(options: &Options, name: Option<&str>, record: bool, summary: &mut Summary) -> Result<()> {
     ensure!(
         !(record && options.newest),
         "only the results of the default version can be recorded"
@@ -112,7 +113,15 @@ pub(super) fn run(options: &Options, name: Option<&str>, record: bool) -> Result
         Results::read(cargo::root().join(RECORD), &tests)?.merge(&results)?;
     }
     eprintln!("{} Results and logs are in {}", results.summary(), runner.dir.display());
-    let failed = selected.iter().filter(|test| results.has_failed(test)).count();
+
+    for test in selected {
+        if results.has_failed(test) {
+            summary.failures.push(test.to_owned());
+        } else if !results.has_passed(test) {
+            summary.not_run.push(test.to_owned());
+        }
+    }
+    let failed = summary.failures.len();
     ensure!(failed == 0, "{failed} of the selected tests failed");
     Ok(())
 }

@@ -1,0 +1,228 @@
+//! Renders the log of recorded runs as Markdown.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Entry;
+use crate::step;
+
+/// Number of failures, missed targets or omissions that a row shows. The log has all.
+const MAX_ITEMS: usize = 10;
+
+const INTRODUCTION: &str = "\
+# Verification
+
+This page shows the recorded runs of the [slow suites](TESTING.md), the [chaos scenarios](guides/chaos.md), the
+simulation and the [benchmarks](bench/README.md). With `--record`, `cargo xtask e2e`, `chaos`, `sim` and `bench` append
+their result to [a log](verification.jsonl), and render this page from it. After a merge, `cargo xtask verification`
+renders it again. Do not edit either file by hand. What is not listed has no recorded run.
+
+These results do not count as passes:
+
+- **Failed:** a test or a checker failed, or the run ended with an error.
+- **Missed:** a benchmark missed a target. Its arguments select the workloads and their size.
+- **Partial:** nothing failed, but a checker had no evidence, a fault had no effect, or a test or a measurement was
+  left out.
+- **Unrated:** nothing failed, but the run is older than the log, and its targets or omissions were not recorded. The
+  pages of the benchmarks have their figures, many of which are misses.
+
+The runs up to commit `44aac2cc` come from the history of this page, which then kept only the last run. A failure that
+was overwritten before a commit is missing.
+
+\"Modified\" means that the checkout differed from the commit in more than its documentation. Times include builds. The
+build is a Cargo profile, or the directory of `HANSE_BIN` and the start of its SHA-256 checksum. `dist` holds the files
+of a release. Such a binary can be older than the commit, which then identifies only the tests.
+";
+
+const LAST_RUNS: &str = "
+## Passes and last runs
+
+A benchmark has a row for each set of arguments.
+
+| Run | Passes | Last result | Arguments | Date (UTC) | Commit | Build | Time |
+|---|---|---|---|---|---|---|---|
+";
+
+const FAILURES: &str = "
+## Failures
+
+The newest is first.
+
+| Run | Result | Arguments | Date (UTC) | Commit | Build | Time |
+|---|---|---|---|---|---|---|
+";
+
+/// The class of a run's result. [`INTRODUCTION`] defines each.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rating {
+    Passed,
+    Failed,
+    Missed,
+    Partial,
+    Unrated,
+}
+
+/// Returns the page for `entries`, which are in the order of the log.
+pub(super) fn render(entries: &[Entry]) -> String {
+    // A merge can leave the log out of order.
+    let mut entries = Vec::from_iter(entries);
+    entries.sort_by_key(|&entry| &entry.date);
+
+    let mut groups: BTreeMap<(&str, &str), Vec<&Entry>> = BTreeMap::new();
+    for &entry in &entries {
+        // An easier variant of a benchmark must not hide the miss of a harder one.
+        let variant = if is_benchmark(entry) {
+            entry.arguments.as_str()
+        } else {
+            ""
+        };
+        groups.entry((&entry.name, variant)).or_default().push(entry);
+    }
+
+    let mut page = format!("{INTRODUCTION}{LAST_RUNS}");
+    for runs in groups.values() {
+        if let Some(last) = runs.last() {
+            page += &format!("| `{}` | {} | {} |\n", last.name, passes(runs), cells(last));
+        }
+    }
+
+    page += FAILURES;
+    for entry in entries.iter().rev().filter(|entry| entry.failed) {
+        page += &format!("| `{}` | {} |\n", entry.name, cells(entry));
+    }
+    page
+}
+
+fn is_benchmark(entry: &Entry) -> bool {
+    entry.name.starts_with("bench ")
+}
+
+fn rating(entry: &Entry) -> Rating {
+    match &entry.summary {
+        _ if entry.failed => Rating::Failed,
+        None => Rating::Unrated,
+        Some(summary) if !summary.missed.is_empty() => Rating::Missed,
+        Some(summary) if !summary.not_run.is_empty() => Rating::Partial,
+        Some(_) => Rating::Passed,
+    }
+}
+
+/// Returns the passes out of `runs` and the counts of the other results, such as `2 of 3; 1 failed`.
+fn passes(runs: &[&Entry]) -> String {
+    let count = |wanted: Rating| runs.iter().filter(|run| rating(run) == wanted).count();
+
+    let mut text = format!("{} of {}", count(Rating::Passed), runs.len());
+    for (other, label) in [
+        (Rating::Failed, "failed"),
+        (Rating::Missed, "missed"),
+        (Rating::Partial, "partial"),
+        (Rating::Unrated, "unrated"),
+    ] {
+        if count(other) > 0 {
+            text += &format!("; {} {label}", count(other));
+        }
+    }
+    text
+}
+
+/// Returns the cells that both tables have, from the result to the time.
+fn cells(entry: &Entry) -> String {
+    format!(
+        "{} | {} | {} | {} | {} | {}",
+        result(entry),
+        escape(&entry.arguments),
+        entry.date,
+        entry.commit,
+        entry.build,
+        step::elapsed(Duration::from_secs(entry.seconds))
+    )
+}
+
+fn result(entry: &Entry) -> String {
+    let summary = entry.summary.clone().unwrap_or_default();
+    let missed = summary.missed.len();
+    let targets = summary.met.len() + missed;
+
+    let mut text = match rating(entry) {
+        Rating::Failed if summary.failures.is_empty() => "**Failed**; the cause was not recorded".to_owned(),
+        Rating::Failed => format!("**Failed**: {}", list(&summary.failures)),
+        Rating::Missed => format!("**Missed** {missed} of {targets} targets: {}", list(&summary.missed)),
+        Rating::Partial => "**Partial**".to_owned(),
+        Rating::Unrated if is_benchmark(entry) => "Completed; its targets were not recorded".to_owned(),
+        Rating::Unrated => "No violation; what did not run was not recorded".to_owned(),
+        Rating::Passed if targets > 0 => format!("Met {targets} of {targets} targets"),
+        Rating::Passed if is_benchmark(entry) => "Completed; it has no target".to_owned(),
+        Rating::Passed => "Passed".to_owned(),
+    };
+    if !summary.not_run.is_empty() {
+        text += &format!(". Did not run: {}", list(&summary.not_run));
+    }
+    text
+}
+
+fn list(items: &[String]) -> String {
+    let mut shown = Vec::from_iter(items.iter().take(MAX_ITEMS).map(|item| escape(item)));
+    if items.len() > MAX_ITEMS {
+        shown.push(format!("and {} more", items.len() - MAX_ITEMS));
+    }
+    shown.join("; ")
+}
+
+/// Escapes the characters that would end a cell, or begin code, a link or a tag.
+fn escape(text: &str) -> String {
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if "\\|`[<".contains(character) {
+            escaped.push('\\');
+        }
+        escaped.push(character);
+    }
+    escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn entry(name: &str, arguments: &str, summary: Value) -> Entry {
+        Entry {
+            name: name.to_owned(),
+            arguments: arguments.to_owned(),
+            failed: summary.get("failures").is_some(),
+            summary: serde_json::from_value(summary).unwrap(),
+            ..Entry::default()
+        }
+    }
+
+    #[test]
+    fn failure_stays_after_a_later_pass() {
+        let page = render(&[
+            entry("chaos pause", "--seed=7", json!({"failures": ["a|b"]})),
+            entry("chaos pause", "--seed=8", json!({})),
+        ]);
+
+        assert!(page.contains("| 1 of 2; 1 failed | Passed | --seed=8 |"), "{page}");
+        assert!(page.contains("| **Failed**: a\\|b | --seed=7 |"), "{page}");
+    }
+
+    #[test]
+    fn misses_omissions_and_unknown_results_are_not_passes() {
+        let page = render(&[
+            entry("bench a", "", json!({"met": ["rate"], "missed": ["p99"]})),
+            entry("bench a", "--small", json!({"met": ["rate", "p99"]})),
+            entry("bench b", "", Value::Null),
+            entry("chaos c", "", json!({"notRun": ["checker fencing"]})),
+        ]);
+
+        for row in [
+            "| `bench a` | 0 of 1; 1 missed | **Missed** 1 of 2 targets: p99 |",
+            "| `bench a` | 1 of 1 | Met 2 of 2 targets | --small |",
+            "| `bench b` | 0 of 1; 1 unrated | Completed; its targets were not recorded |",
+            "| `chaos c` | 0 of 1; 1 partial | **Partial**. Did not run: checker fencing |",
+        ] {
+            assert!(page.contains(row), "{row}\n{page}");
+        }
+    }
+}
