@@ -69,6 +69,8 @@ pub(crate) enum AgentBehaviour {
     IgnoresObjects,
     /// Reports that it cannot apply a tenant's new objects.
     FailsObjects,
+    /// Reports that it has rolled back any configuration with arguments for the API server.
+    RollsBackArguments,
     /// Has the `helm` runtime.
     Helm,
     /// Is of a version that does not encrypt Secrets.
@@ -138,6 +140,14 @@ impl Agent {
         };
         let tenants = running.iter().map(|(tenant, epoch)| TenantReport {
             config_digest: desired(tenant).map(|t| t.config_digest()).unwrap_or_default(),
+            failed_config: desired(tenant)
+                .filter(|_| behaviour == AgentBehaviour::RollsBackArguments)
+                .filter(|t| !t.control_plane.api_server_args.is_empty())
+                .map(|t| ApplyResult {
+                    digest: t.config_digest(),
+                    error: "kube-apiserver exited".into(),
+                    ..ApplyResult::default()
+                }),
             objects: objects(tenant),
             encryption: desired(tenant)
                 .filter(|_| behaviour == AgentBehaviour::Normal)

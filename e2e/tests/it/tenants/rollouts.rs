@@ -1,4 +1,5 @@
-//! Changes a template that two running tenant clusters follow: first harmlessly, and then in a way that fails.
+//! Changes a template that a running tenant cluster follows: first harmlessly, and then in a way that fails.
+//! The simulation in `hanse-regions` tests the order and the batches of several tenant clusters.
 
 use anyhow::{Result, ensure};
 use hanse_e2e::{Installation, ensure_fails};
@@ -21,20 +22,16 @@ fn manifest(installation: &Installation, plan: &str, values: &str) -> Result<Str
     installation.write("web.json", template)
 }
 
-fn plans(installation: &Installation) -> Result<[String; 2]> {
-    let get = ["get", "configmap", "plan", "-o=jsonpath={.data.plan}"];
-    let plan = |name: &str| installation.kubectl(&format!("hanse_{name}_rollouts"), &get);
-    Ok([plan("a")?, plan("b")?])
+fn plan(installation: &Installation) -> Result<String> {
+    installation.kubectl("hanse_a_rollouts", "get configmap plan -o=jsonpath={.data.plan}")
 }
 
 #[test]
-fn template_change_is_previewed_rolled_out_and_stopped_at_the_first_failure() -> Result<()> {
+fn template_change_is_previewed_rolled_out_and_stopped_by_a_failure() -> Result<()> {
     let installation = Installation::shared("rollouts")?;
     installation.management(&["apply", "-f", &manifest(&installation, "bronze", "")?])?;
-    for name in ["a", "b"] {
-        installation.hanse(&["create", name, "--template", "web", "--template-version", "x.x.x"])?;
-        installation.hanse(&["connect", name])?;
-    }
+    installation.hanse("create a --template web --template-version x.x.x")?;
+    installation.hanse("connect a")?;
     ensure_fails(
         installation.management("annotate vct web hanse.dev/rollout-batch-size=0"),
         "from 1 to 100",
@@ -42,16 +39,16 @@ fn template_change_is_previewed_rolled_out_and_stopped_at_the_first_failure() ->
 
     let silver = manifest(&installation, "silver", "")?;
     let preview = installation.hanse(&["template", "diff", "-f", &silver])?;
-    ensure!(preview.contains("in a rollout: rollouts/a, rollouts/b"), "{preview}");
+    ensure!(preview.contains("in a rollout: rollouts/a\n"), "{preview}");
     ensure!(preview.contains("-  plan: bronze\n+  plan: silver\n"), "{preview}");
     installation.hanse("template rollout pause web")?;
     installation.management(&["apply", "-f", &silver])?;
-    ensure_fails(installation.hanse(WATCH), "0 of 2 processed")?;
+    ensure_fails(installation.hanse(WATCH), "0 of 1 processed")?;
     ensure!(installation.hanse("template diff web")? == preview);
     installation.hanse("template rollout resume web")?;
     let status = installation.hanse(WATCH)?;
-    ensure!(status.contains("2 of 2 processed, 2 verified"), "{status}");
-    ensure!(plans(&installation)? == ["silver", "silver"]);
+    ensure!(status.contains("1 of 1 processed, 1 verified"), "{status}");
+    ensure!(plan(&installation)? == "silver");
 
     let broken =
         "controlPlane:\n  distro:\n    k8s:\n      apiServer:\n        extraArgs: [--kubernetes-service-node-port=1]\n";
@@ -61,12 +58,11 @@ fn template_change_is_previewed_rolled_out_and_stopped_at_the_first_failure() ->
         failed.contains("rollouts/a") && failed.contains("RolledBack"),
         "{failed}"
     );
-    ensure!(plans(&installation)?[1] == "silver");
 
     installation.management(&["apply", "-f", &manifest(&installation, "silver", "")?])?;
     installation.hanse(WATCH)?;
-    ensure!(plans(&installation)? == ["silver", "silver"]);
-    let audit = installation.hanse("audit list --resource virtualclusterinstances --limit 1000 -o json")?;
+    ensure!(plan(&installation)? == "silver");
+    let audit = installation.hanse("audit list -p rollouts --resource virtualclusterinstances --limit 1000 -o json")?;
     ensure!(audit.contains("applied template web"), "no audit event for the rollout");
     installation.finish()
 }

@@ -298,6 +298,28 @@ async fn render_failure_pauses_the_rollout_and_a_revert_ends_it() {
 }
 
 #[tokio::test]
+async fn rolled_back_configuration_reaches_no_second_tenant_and_a_revert_repairs_the_first() {
+    let names = ["eu-a", "eu-b"];
+    let sim = installation(&names).await;
+    *sim.agents["eu"].behaviour.lock() = AgentBehaviour::RollsBackArguments;
+
+    let values = "controlPlane: {distro: {k8s: {apiServer: {extraArgs: [--kubernetes-service-node-port=1]}}}}";
+    let mut broken = definition("large");
+    broken["helmRelease"]["values"] = values.into();
+    edit_template(&sim, |template| template["spec"]["template"] = broken.clone()).await;
+    let paused = until_phase(&sim, RolloutPhase::Paused).await;
+    assert_eq!(
+        json!(paused.failures),
+        json!([{ "uid": "uid-eu-a", "reason": "RolledBack" }])
+    );
+    assert_eq!(sizes(&sim, &names).await, ["large", "small"]);
+
+    set_size(&sim, "small").await;
+    assert!(until_phase(&sim, RolloutPhase::Complete).await.failures.is_empty());
+    assert_eq!(sizes(&sim, &names).await, ["small"; 2]);
+}
+
+#[tokio::test]
 async fn controllers_keep_a_spec_as_it_was_written() {
     let sim = installation(&[]).await;
     let written = json!({
