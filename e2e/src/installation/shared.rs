@@ -7,6 +7,7 @@ use super::{Installation, MANAGEMENT, Ownership};
 use anyhow::{Context as _, Result};
 use hanse_testkit::{AddressBlock, Run as _};
 use std::fs::{self, File};
+use std::net::SocketAddr;
 use std::os::unix::process::{CommandExt as _, parent_id};
 use std::path::Path;
 use std::process::Stdio;
@@ -50,13 +51,26 @@ impl Installation {
         let repetition = std::env::var("NEXTEST_STRESS_CURRENT").unwrap_or_default();
         let root = std::env::temp_dir().join(format!("hanse-shared-{run:.8}-{repetition}"));
         fs::create_dir_all(&root)?;
-        let (home, lock) = (root.join("h"), File::create(root.join("lock"))?);
+
+        let home = root.join("h");
+        let lock = File::create(root.join("lock"))?;
         lock.lock().context("lock the shared installation")?;
         if !home.exists() {
             Self::start_shared(&root, runner)?;
         }
         drop(lock);
         Self::log_in_as_admin(&root, &home, Ownership::Shared)
+    }
+
+    /// Returns the only loopback address to which the shared installation may send webhooks. One test may listen on it.
+    pub fn webhook_address(&self) -> SocketAddr {
+        (self.ip(99, 1), 9000).into()
+    }
+
+    /// Returns the address to which the shared installation exports spans, with OTLP over HTTP. It samples only the
+    /// requests that ask for it. One test may listen on it.
+    pub fn trace_address(&self) -> SocketAddr {
+        (self.ip(99, 1), 4318).into()
     }
 
     fn start_shared(root: &Path, runner: u32) -> Result<()> {
@@ -71,7 +85,16 @@ impl Installation {
             .arg(root);
         cleanup.env("HANSE_HOME", &starter.home).process_group(0);
         cleanup.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        starter.up_command("--regions=eu").run()?;
+
+        starter
+            .up_command(&format!("--regions=eu --allow-outbound={}", starter.webhook_address()))
+            .env(
+                "OTEL_EXPORTER_OTLP_ENDPOINT",
+                format!("http://{}", starter.trace_address()),
+            )
+            .env("OTEL_TRACES_SAMPLER", "parentbased_always_off")
+            .env("OTEL_BSP_SCHEDULE_DELAY", "100")
+            .run()?;
         starter.finish()
     }
 }

@@ -1,6 +1,7 @@
 //! Tests that roles and secrets granted by the platform take effect inside tenant clusters automatically, and grant
 //! nothing more. It uses real kube-apiservers and real clients.
 
+use crate::tenants::isolation::check_host_is_out_of_reach;
 use anyhow::{Context as _, Result, ensure};
 use hanse_e2e::{Installation, MANAGEMENT, ensure_fails};
 use hanse_testkit::Run as _;
@@ -19,7 +20,7 @@ struct TestUser<'a> {
     api_path: &'a str,
 }
 
-const INNER: &str = "/kubernetes/project/default/virtualcluster/inner";
+const INNER: &str = "/kubernetes/project/grants/virtualcluster/inner";
 
 impl<'a> TestUser<'a> {
     fn new(installation: &'a Installation, name: &str, api_path: &'a str) -> Result<Self> {
@@ -80,39 +81,37 @@ fn share(installation: &Installation, rules: &Value) -> Result<()> {
 
 /// Tests a role that a platform administrator defines, and a role that belongs to the tenant.
 fn check_roles(installation: &Installation, context: &str) -> Result<()> {
-    let (ann, bob) = (
-        TestUser::new(installation, "ann", INNER)?,
-        TestUser::new(installation, "bob", INNER)?,
-    );
+    let gail = TestUser::new(installation, "gail", INNER)?;
+    let gus = TestUser::new(installation, "gus", INNER)?;
     installation.apply(MANAGEMENT, role("deployer", &["get", "list"], &["pods", "pods/log"]))?;
     // The tenant already has this role, so the platform's definition must not widen it.
     let own = ["create", "clusterrole", "own", "--verb=get", "--resource=services"];
     installation.kubectl(context, &own)?;
     installation.apply(MANAGEMENT, role("own", &["*"], &["*"]))?;
-    let bob_rule = json!({ "users": ["bob"], "clusterRole": "own" });
+    let gus_rule = json!({ "users": ["gus"], "clusterRole": "own" });
     share(
         installation,
-        &json!([{ "users": ["ann"], "clusterRole": "deployer" }, bob_rule]),
+        &json!([{ "users": ["gail"], "clusterRole": "deployer" }, gus_rule]),
     )?;
-    ann.wait_for_permission("list pods", true)?;
-    bob.wait_for_permission("get services", true)?;
+    gail.wait_for_permission("list pods", true)?;
+    gus.wait_for_permission("get services", true)?;
     for (user, what, allowed) in [
-        (&ann, "get pods", true),
-        (&ann, "get pods --subresource=log", true),
-        (&ann, "get pods -n kube-system", true),
-        (&ann, "watch pods", false),
-        (&ann, "create pods", false),
-        (&ann, "create pods --subresource=exec", false),
-        (&ann, "list secrets", false),
-        (&ann, "get services", false),
-        (&ann, "bind clusterroles", false),
-        (&bob, "list services", false),
-        (&bob, "get pods", false),
+        (&gail, "get pods", true),
+        (&gail, "get pods --subresource=log", true),
+        (&gail, "get pods -n kube-system", true),
+        (&gail, "watch pods", false),
+        (&gail, "create pods", false),
+        (&gail, "create pods --subresource=exec", false),
+        (&gail, "list secrets", false),
+        (&gail, "get services", false),
+        (&gail, "bind clusterroles", false),
+        (&gus, "list services", false),
+        (&gus, "get pods", false),
     ] {
         ensure!(user.can_i(what)? == allowed, "{what}: not {allowed}");
     }
-    ann.kubectl("get pods").run()?;
-    ann.kubectl("get secrets").run_failing()?;
+    gail.kubectl("get pods").run()?;
+    gail.kubectl("get secrets").run_failing()?;
     ensure!(installation.kubectl(context, "get clusterrole deployer -o jsonpath={.metadata.labels.team}")? == "web");
 
     // A cluster administrator can check other users' permissions, as in any cluster.
@@ -121,8 +120,8 @@ fn check_roles(installation: &Installation, context: &str) -> Result<()> {
     for (user, what, allowed) in [
         ("system:serviceaccount:default:reader", "list pods", true),
         ("system:serviceaccount:default:reader", "create pods", false),
-        ("ann", "list pods", true),
-        ("ann", "list secrets", false),
+        ("gail", "list pods", true),
+        ("gail", "list secrets", false),
         ("eve", "list pods", false),
     ] {
         let message = installation.kubectl(context, &format!("auth can-i --as {user} {what}"));
@@ -131,11 +130,11 @@ fn check_roles(installation: &Installation, context: &str) -> Result<()> {
 
     // A change of the definition propagates to the tenant.
     installation.apply(MANAGEMENT, role("deployer", &["list"], &["configmaps"]))?;
-    ann.wait_for_permission("list configmaps", true)?;
-    ann.wait_for_permission("list pods", false)?;
+    gail.wait_for_permission("list configmaps", true)?;
+    gail.wait_for_permission("list pods", false)?;
 
     // Once no rule refers to a role, its objects are removed. The tenant's own role stays.
-    share(installation, &json!([bob_rule]))?;
+    share(installation, &json!([gus_rule]))?;
     let all = ["get", "clusterroles,clusterrolebindings", "-o", "name"];
     // Shorter than the periodic resync, which would hide a lost notification.
     let limit = Duration::from_secs(45);
@@ -159,7 +158,7 @@ fn check_roles(installation: &Installation, context: &str) -> Result<()> {
 
 fn project_secret(values: &Value) -> Value {
     json!({
-        "apiVersion": "management.loft.sh/v1", "kind": "ProjectSecret", "metadata": { "name": "mail", "namespace": "p-default" },
+        "apiVersion": "management.loft.sh/v1", "kind": "ProjectSecret", "metadata": { "name": "mail", "namespace": "p-grants" },
         "spec": { "data": values },
     })
 }
@@ -195,11 +194,11 @@ fn check_secrets(installation: &Installation, context: &str) -> Result<()> {
         let patch = json!({ "spec": { "owner": { "user": user } } }).to_string();
         installation.management(&["patch", TENANT, "--type=merge", "-p", &patch])
     };
-    owner("bob")?;
+    owner("gus")?;
     wait_for_secret("the Secret reports that the new owner has no access", &two, true)?;
     let three = json!({ "password": "dGhyZWU=" });
     installation.apply(MANAGEMENT, project_secret(&three))?;
-    installation.hanse("member add --user bob --role user --project default")?;
+    installation.hanse("member add --user gus --role user --project grants")?;
     wait_for_secret("a member may", &three, false)?;
     installation.management("delete projectsecret mail")?;
     wait_for_secret("programs go on when the source is gone", &three, true)?;
@@ -213,7 +212,7 @@ fn check_logs(installation: &Installation) -> Result<()> {
         ensure!(last.lines().count() == 1, "{last}");
         Ok(())
     })?;
-    let log = "/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances/inner/log?tailLines=2";
+    let log = "/apis/management.loft.sh/v1/namespaces/p-grants/virtualclusterinstances/inner/log?tailLines=2";
     let raw = installation.management(&["get", "--raw", log])?;
     ensure!(raw.lines().count() == 2, "{raw}");
     ensure_fails(
@@ -222,10 +221,10 @@ fn check_logs(installation: &Installation) -> Result<()> {
     )?;
     share(
         installation,
-        &json!([{ "users": ["ann"], "clusterRole": "cluster-admin" }]),
+        &json!([{ "users": ["gail"], "clusterRole": "cluster-admin" }]),
     )?;
-    let why = "auth why get virtualclusterinstances/inner --subresource log --project default --user";
-    for (user, allowed) in [("ann", false), ("bob", true)] {
+    let why = "auth why get virtualclusterinstances/inner --subresource log --project grants --user";
+    for (user, allowed) in [("gail", false), ("gus", true)] {
         let output = installation.hanse_command().args(why.split(' ')).arg(user).output()?;
         let message = String::from_utf8_lossy(&output.stdout).into_owned();
         ensure!(message.starts_with("yes") == allowed, "{user}: {message}");
@@ -243,13 +242,13 @@ fn check_grantors(installation: &Installation, context: &str) -> Result<()> {
         lead.hanse("member invite --user dan")?;
         ensure!(lead.hanse("member list")?.contains("user (invited)"));
         ensure!(dan.hanse("member invitations")?.contains("lead"));
-        dan.hanse(&["member", answer, "default"])?;
+        dan.hanse(&["member", answer, "grants"])?;
     }
-    lead.hanse("owner offer inner --user dan")?;
-    lead.hanse("owner withdraw inner")?;
-    ensure_fails(dan.hanse("owner take inner"), "there is no tenant")?;
-    lead.hanse("owner offer inner --user dan")?;
-    dan.hanse("owner take inner")?;
+    lead.hanse("owner offer inner -p grants --user dan")?;
+    lead.hanse("owner withdraw inner -p grants")?;
+    ensure_fails(dan.hanse("owner take inner -p grants"), "there is no tenant")?;
+    lead.hanse("owner offer inner -p grants --user dan")?;
+    dan.hanse("owner take inner -p grants")?;
 
     installation.kubectl(context, "create serviceaccount ci")?;
     let metadata = json!({ "name": "ci", "annotations": { "kubernetes.io/service-account.name": "ci" } });
@@ -274,7 +273,7 @@ fn check_grantors(installation: &Installation, context: &str) -> Result<()> {
         .run()
     };
     lead.hanse("member add --user dan --role admin")?;
-    lead.hanse("owner take inner")?;
+    lead.hanse("owner take inner -p grants")?;
     for token in &tokens {
         call(token)?;
     }
@@ -377,13 +376,26 @@ fn check_status_and_events(installation: &Installation) -> Result<()> {
 
 #[test]
 fn platform_grants_take_effect_inside_tenant_clusters() -> Result<()> {
-    let installation = Installation::up_with_regions(&["eu"])?;
+    let installation = Installation::shared("grants")?;
     let context = installation.create_tenant("inner", "eu")?;
     check_status_and_events(&installation)?;
     check_roles(&installation, &context)?;
     check_secrets(&installation, &context)?;
     check_logs(&installation)?;
     check_grantors(&installation, &context)?;
-    check_connected_cluster(&installation)?;
+    check_host_is_out_of_reach(&installation, "inner", &context)?;
     installation.finish()
+}
+
+/// Tests that reconfigure the agent.
+mod e2e_clients {
+    use super::*;
+
+    #[test]
+    fn cluster_access_takes_effect_in_a_connected_cluster() -> Result<()> {
+        let installation = Installation::up_with_regions(&["eu"])?;
+        installation.create_tenant("inner", "eu")?;
+        check_connected_cluster(&installation)?;
+        installation.finish()
+    }
 }

@@ -4,5 +4,5 @@ pub mod cost;
 pub mod gitops;
 pub mod metrics;
 pub(crate) mod restore;
-mod traces;
+pub mod traces;
 pub mod webhooks;

@@ -1,4 +1,4 @@
-//! Restores a tenant cluster from intact and from damaged snapshots.
+//! Clones a tenant cluster, and restores it from intact and from damaged snapshots.
 
 use crate::tenants::{control_plane, status, uid};
 use anyhow::{Context as _, Result, ensure};
@@ -15,6 +15,8 @@ fn only_an_intact_snapshot_replaces_the_data_and_the_restore_can_be_undone() -> 
     let names = || inside("get secrets -o=jsonpath={.items[*].metadata.name}");
     installation.create_tenant("work", "eu")?;
     ensure_fails(run("snapshot restore work --yes"), "no completed")?;
+    check_clone(&installation)?;
+
     inside("create secret generic old --from-literal=value=c4n4ry-in-a-tenant")?;
     let snapshot = installation.json("snapshot create work")?;
     run("backup create plain --tenant work --no-encrypt")?;
@@ -57,8 +59,9 @@ fn only_an_intact_snapshot_replaces_the_data_and_the_restore_can_be_undone() -> 
     run(&format!("snapshot restore work {safety} --yes"))?;
     ensure!(status(&installation, "work")?["phase"] == "Sleeping");
     ensure!(control_plane(&uid(&installation, "work")?).is_empty());
-    run("wake work")?;
     ensure!(names()? == "new");
+    let shown = run("auto-sleep work")?;
+    ensure!(shown.contains("by a request from admin with kubectl/"), "{shown}");
 
     run("sleep work")?;
     let older = r#"{"status":{"kubernetesVersion":"v1.20.0"}}"#;
@@ -98,25 +101,20 @@ metadata: {name: web}
 spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}
 ";
 
-#[test]
-fn clone_refers_to_no_disk_or_load_balancer_of_its_source() -> Result<()> {
+/// Checks that a clone refers to no disk or load balancer of its source.
+fn check_clone(installation: &Installation) -> Result<()> {
     const REQUESTS: &str = "pvc/data service/web ingress/web";
-    let installation = Installation::shared("clone")?;
-    let source = installation.create_tenant("source", "eu")?;
-    installation.apply(&source, DISKS)?;
+    installation.apply(WORK, DISKS)?;
     let address = r#"{"status":{"loadBalancer":{"ingress":[{"ip":"192.0.2.7"}]}}}"#;
     let patch = format!("patch service/web ingress/web --subresource=status --type=merge -p {address}");
-    installation.kubectl(&source, &patch)?;
-    wait_for_text("Bound", || installation.kubectl(&source, "get pvc data"))?;
-    let uids = installation.kubectl(
-        &source,
-        &format!("get {REQUESTS} -o=jsonpath={{.items[*].metadata.uid}}"),
-    )?;
-    installation.hanse("snapshot create source")?;
-    installation.hanse("snapshot restore source --into copy")?;
-    installation.hanse("connect copy")?;
+    installation.kubectl(WORK, &patch)?;
+    wait_for_text("Bound", || installation.kubectl(WORK, "get pvc data"))?;
+    let uids = installation.kubectl(WORK, &format!("get {REQUESTS} -o=jsonpath={{.items[*].metadata.uid}}"))?;
+    installation.hanse("snapshot create work")?;
+    installation.hanse("snapshot restore work --into clone")?;
+    installation.hanse("connect clone")?;
 
-    let copy = "hanse_copy_clone";
+    let copy = "hanse_clone_restore";
     let disks = installation.kubectl(copy, "get pv,volumeattachments -o=name")?;
     ensure!(disks.is_empty(), "{disks}");
     let requests = installation.kubectl(copy, &format!("get {REQUESTS} -o=yaml"))?;
@@ -127,5 +125,5 @@ fn clone_refers_to_no_disk_or_load_balancer_of_its_source() -> Result<()> {
         requests.contains("phase: Pending") && requests.contains("note: kept"),
         "{requests}"
     );
-    installation.finish()
+    installation.hanse("delete clone --no-wait --yes").map(drop)
 }

@@ -1,6 +1,6 @@
 //! Traces of a running installation, received with the OpenTelemetry project's own OTLP definitions.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use bytes::Bytes;
 use hanse_e2e::Installation;
 use hanse_runtime::clock::SystemClock;
@@ -19,9 +19,40 @@ use tonic::transport::{Identity, Server, ServerTlsConfig};
 
 /// The received spans, each with a description of its resource.
 #[derive(Clone, Default)]
-struct Collector(Arc<Mutex<Vec<(String, Span)>>>);
+pub struct Collector(Arc<Mutex<Vec<(String, Span)>>>);
 
 impl Collector {
+    /// Receives the spans of the shared installation until the test ends.
+    pub async fn listen(installation: &Installation) -> Result<Self> {
+        let collector = Self::default();
+        let sink = collector.clone();
+        let receive = move |body: Bytes| async move { sink.add(Message::decode(body).unwrap()) };
+        let router = axum::Router::new().route("/v1/traces", axum::routing::post(receive));
+
+        let listener = TcpListener::bind(installation.trace_address()).await?;
+        tokio::spawn(axum::serve(listener, router).into_future());
+        Ok(collector)
+    }
+
+    /// Checks that a trace follows the request of [`send_sampled_request`] through a wake, the tunnel and the agent,
+    /// and that nothing else was recorded.
+    pub fn check_trace_of_wake(&self) -> Result<()> {
+        eventually("the complete trace", || {
+            let gateway = self.find("hanse-server", "gateway tenant", &[vec![2; 8]])?;
+            self.find("hanse-server", "wait for tenant", &ids(&gateway))?;
+            let tunnel = self.find("hanse-server", "tunnel", &ids(&gateway))?;
+            let agent = self.find("hanse-agent", "agent", &ids(&tunnel))?;
+            ensure!(format!("{agent:?}").contains("IntValue(200)"), "{agent:?}");
+            Ok(())
+        })?;
+
+        for (_, span) in self.0.lock().unwrap().iter() {
+            ensure!(span.trace_id == [1; 16], "an unsampled request was recorded: {span:?}");
+            ensure!(!format!("{span:?}").contains("canary"), "the query was recorded");
+        }
+        Ok(())
+    }
+
     fn add(&self, request: ExportTraceServiceRequest) {
         for batch in request.resource_spans {
             let resource = format!("{:?}", batch.resource);
@@ -33,12 +64,30 @@ impl Collector {
         }
     }
 
-    fn find(&self, service: &str, name: &str, parent: &[u8]) -> Result<Span> {
-        let spans = self.0.lock().unwrap();
-        let mut own = spans.iter().filter(|(resource, _)| resource.contains(service));
-        let found = own.find(|(_, span)| span.name == name && span.parent_span_id == parent);
-        Ok(found.with_context(|| format!("no span {name:?}"))?.1.clone())
+    /// Returns the children of `parents` that have this service and name. Fails if there is none.
+    fn find(&self, service: &str, name: &str, parents: &[Vec<u8>]) -> Result<Vec<Span>> {
+        let mut spans = self.0.lock().unwrap().clone();
+        spans.retain(|(resource, span)| {
+            resource.contains(service) && span.name == name && parents.contains(&span.parent_span_id)
+        });
+        ensure!(!spans.is_empty(), "no span {name:?}");
+        Ok(spans.into_iter().map(|(_, span)| span).collect())
     }
+}
+
+fn ids(spans: &[Span]) -> Vec<Vec<u8>> {
+    spans.iter().map(|span| span.span_id.clone()).collect()
+}
+
+/// Sends a request that asks to be traced to a tenant cluster. Like kubectl, it follows the `Retry-After` with which
+/// the gateway ends a long wait for a wake.
+pub fn send_sampled_request(installation: &Installation, project: &str, tenant: &str) -> Result<()> {
+    let parent = format!("00-{}-{}-01", "01".repeat(16), "02".repeat(8));
+    let script = format!(
+        r#"curl -fsS --retry 10 --cacert $HANSE_CA --oauth2-bearer $(cat access.key) -H 'traceparent: {parent}' \
+           "$HANSE_URL/kubernetes/project/{project}/virtualcluster/{tenant}/api/v1/namespaces?labelSelector=canary""#
+    );
+    installation.run(&script).map(drop)
 }
 
 #[tonic::async_trait]
@@ -55,75 +104,41 @@ impl TraceService for Collector {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_trace_follows_a_request_through_gateway_tunnel_and_agent() -> Result<()> {
-    let (collector, listener) = (Collector::default(), TcpListener::bind("127.0.0.1:0").await?);
-    let endpoint = format!("http://{}", listener.local_addr()?);
-    let sink = collector.clone();
-    let receive = move |body: Bytes| async move { sink.add(Message::decode(body).unwrap()) };
-    let router = axum::Router::new().route("/v1/traces", axum::routing::post(receive));
-    tokio::spawn(axum::serve(listener, router).into_future());
-    let installation = Installation::new()?;
-    let variables = [
-        ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_str()),
-        ("OTEL_TRACES_SAMPLER", "parentbased_always_off"),
-        ("OTEL_BSP_SCHEDULE_DELAY", "100"),
-    ];
-    installation.up_command("--regions=eu").envs(variables).run()?;
-    let client = installation.client(&installation.create_tenant("a", "eu")?).await?;
-    client.apiserver_version().await?;
-    installation.hanse("sleep a")?;
+/// Tests that stop the server.
+mod e2e_monitoring {
+    use super::*;
 
-    let request = http::Request::get("/api/v1/namespaces?labelSelector=canary")
-        .header("traceparent", format!("00-{}-{}-01", "01".repeat(16), "02".repeat(8)));
-    client.request_text(request.body(Vec::new())?).await?;
-
-    eventually("the trace is complete", || {
-        let gateway = collector.find("hanse-server", "gateway tenant", &[2; 8])?;
-        collector.find("hanse-server", "wait for tenant", &gateway.span_id)?;
-        let tunnel = collector.find("hanse-server", "tunnel", &gateway.span_id)?;
-        let agent = collector.find("hanse-agent", "agent", &tunnel.span_id)?;
-        ensure!(format!("{agent:?}").contains("IntValue(200)"), "{agent:?}");
-        Ok(())
-    })?;
-    installation.finish()?;
-    for (_, span) in collector.0.lock().unwrap().iter() {
-        ensure!(span.trace_id == [1; 16], "an unsampled request was recorded: {span:?}");
-        ensure!(!format!("{span:?}").contains("canary"), "the query was recorded");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_stopping_server_exports_its_spans_over_grpc_with_tls() -> Result<()> {
+        let installation = Installation::new()?;
+        let now = SystemClock::shared().wall();
+        let (ca, ca_file) = (Ca::generate("collector", 1, now)?, installation.scratch_path("ca.pem"));
+        std::fs::write(&ca_file, ca.cert_pem())?;
+        let spec = LeafSpec {
+            common_name: "localhost".to_owned(),
+            ips: vec![Ipv4Addr::LOCALHOST.into()],
+            server: true,
+            days: 1,
+            ..LeafSpec::default()
+        };
+        let leaf = ca.issue(&spec, now)?;
+        let tls = ServerTlsConfig::new().identity(Identity::from_pem(&leaf.cert, &leaf.key));
+        let (collector, listener) = (Collector::default(), TcpListener::bind("127.0.0.1:0").await?);
+        let endpoint = format!("https://{}", listener.local_addr()?);
+        let service = TraceServiceServer::new(collector.clone());
+        let router = Server::builder().tls_config(tls)?.add_service(service);
+        tokio::spawn(router.serve_with_incoming(TcpIncoming::from(listener)));
+        let variables = [
+            ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_str()),
+            ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"),
+            ("OTEL_EXPORTER_OTLP_CERTIFICATE", ca_file.to_str().unwrap()),
+            ("OTEL_EXPORTER_OTLP_HEADERS", "api-key=key"),
+            ("OTEL_BSP_SCHEDULE_DELAY", "3600000"),
+        ];
+        installation.up_command("--regions=eu").envs(variables).run()?;
+        installation.hanse("list")?;
+        installation.hanse("down")?;
+        collector.find("hanse-server", "gateway management", &[Vec::new()])?;
+        installation.finish()
     }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_stopping_server_exports_its_spans_over_grpc_with_tls() -> Result<()> {
-    let installation = Installation::new()?;
-    let now = SystemClock::shared().wall();
-    let (ca, ca_file) = (Ca::generate("collector", 1, now)?, installation.scratch_path("ca.pem"));
-    std::fs::write(&ca_file, ca.cert_pem())?;
-    let spec = LeafSpec {
-        common_name: "localhost".to_owned(),
-        ips: vec![Ipv4Addr::LOCALHOST.into()],
-        server: true,
-        days: 1,
-        ..LeafSpec::default()
-    };
-    let leaf = ca.issue(&spec, now)?;
-    let tls = ServerTlsConfig::new().identity(Identity::from_pem(&leaf.cert, &leaf.key));
-    let (collector, listener) = (Collector::default(), TcpListener::bind("127.0.0.1:0").await?);
-    let endpoint = format!("https://{}", listener.local_addr()?);
-    let service = TraceServiceServer::new(collector.clone());
-    let router = Server::builder().tls_config(tls)?.add_service(service);
-    tokio::spawn(router.serve_with_incoming(TcpIncoming::from(listener)));
-    let variables = [
-        ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_str()),
-        ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"),
-        ("OTEL_EXPORTER_OTLP_CERTIFICATE", ca_file.to_str().unwrap()),
-        ("OTEL_EXPORTER_OTLP_HEADERS", "api-key=key"),
-        ("OTEL_BSP_SCHEDULE_DELAY", "3600000"),
-    ];
-    installation.up_command("--regions=eu").envs(variables).run()?;
-    installation.hanse("list")?;
-    installation.hanse("down")?;
-    collector.find("hanse-server", "gateway management", &[])?;
-    installation.finish()
 }

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use hanse_e2e::{Installation, ensure_fails, wait_for_output, wait_for_text};
 use serde_json::{Value, json};
 
-const TENANT: &str = "hanse_team_default";
+const TENANT: &str = "hanse_team_config";
 
 const VALUES: &str = "
 controlPlane:
@@ -67,16 +67,24 @@ fn patch_definition(installation: &Installation, definition: &Value) -> Result<S
 
 #[test]
 fn settings_take_effect_and_objects_stay_in_sync() -> Result<()> {
-    let installation = Installation::up_with_regions(&["eu"])?;
-    installation.write("vcluster.yaml", VALUES)?;
-    let notes = installation.run("hanse create team --simulated-nodes=1 -f vcluster.yaml 2>&1 >/dev/null")?;
-    ensure!(notes.contains("[sync.toHost.ingresses] has no effect"), "{notes}");
-    installation.hanse("connect team")?;
+    let installation = Installation::shared("config")?;
+    create_tenant(&installation)?;
     check_settings(&installation)?;
     check_objects(&installation)?;
+
+    make_own_changes(&installation)?;
+    shrink_definition(&installation)?;
     check_pruning(&installation)?;
+
     check_app_upgrade(&installation)?;
     installation.finish()
+}
+
+fn create_tenant(installation: &Installation) -> Result<()> {
+    installation.write("vcluster.yaml", VALUES)?;
+    let notes = installation.run("hanse create team -p config --simulated-nodes=1 -f vcluster.yaml 2>&1 >/dev/null")?;
+    ensure!(notes.contains("[sync.toHost.ingresses] has no effect"), "{notes}");
+    installation.hanse("connect team").map(drop)
 }
 
 fn check_settings(installation: &Installation) -> Result<()> {
@@ -125,26 +133,36 @@ fn check_objects(installation: &Installation) -> Result<()> {
     wait_for_text("secret/s", || {
         installation.kubectl(TENANT, "get secrets -n apps -o=name")
     })?;
-    let found = installation.run("grep -rl canary-value $HANSE_HOME/regions/eu/agent || true")?;
+
+    // The files of other tenants may vanish during the search, so grep's exit code says nothing.
+    let agent = installation.region_dir("eu").join("agent");
+    let found = installation.run(&format!("cd {agent:?}; grep -rl canary-value . || true"))?;
     ensure!(found.is_empty(), "{found}");
     Ok(())
 }
 
-/// Removes objects from the definition while no agent runs, so only the inventory in the tenant cluster has them.
-fn check_pruning(installation: &Installation) -> Result<()> {
+/// Creates an object that the definition never had, and makes the widget the owner of the volume claim.
+fn make_own_changes(installation: &Installation) -> Result<()> {
     installation.kubectl(TENANT, "create configmap own")?;
     let uid = installation.kubectl(TENANT, "get widget w -n apps -o=jsonpath={.metadata.uid}")?;
     let owner = json!({ "apiVersion": "a.example/v1", "kind": "Widget", "name": "w", "uid": uid });
     let patch = json!({ "metadata": { "ownerReferences": [owner] } });
-    installation.kubectl(TENANT, &format!("patch pvc data -n apps -p {patch}"))?;
-    installation.process("agent", "eu")?.kill()?;
+    installation
+        .kubectl(TENANT, &format!("patch pvc data -n apps -p {patch}"))
+        .map(drop)
+}
+
+fn shrink_definition(installation: &Installation) -> Result<()> {
     let objects = "{apiVersion: v1, kind: Secret, metadata: {name: s, namespace: apps}}";
     let values = VALUES.replace("limitRange: {enabled: true", "limitRange: {enabled: false");
     patch_definition(
         installation,
         &json!({ "objects": objects, "helmRelease": { "values": values } }),
-    )?;
-    installation.ensure_up()?;
+    )
+    .map(drop)
+}
+
+fn check_pruning(installation: &Installation) -> Result<()> {
     for line in [
         "get configmap c --ignore-not-found",
         "get gadgets.a.example -o=name",
@@ -171,6 +189,8 @@ fn check_pruning(installation: &Installation) -> Result<()> {
 /// Checks that objects with data outlive their entries, and each way to end that.
 fn check_retention(installation: &Installation) -> Result<()> {
     let line = "get vci team -o=jsonpath={.status.conditions[?(@.type=='ObjectsPruned')].message}";
+    // `ObjectsSynced` may still be about the previous definition.
+    wait_for_text("Namespace old", || installation.management(line))?;
     let message = installation.management(line)?;
     for kept in [
         "Namespace old",
@@ -210,20 +230,42 @@ fn check_app_upgrade(installation: &Installation) -> Result<()> {
         set("other"),
     ];
     installation.write("db.yaml", first.concat())?;
-    installation.hanse("app create db --tenant team --manifests db.yaml")?;
+    installation.hanse("app create db -p config --tenant team --manifests db.yaml")?;
     let uid = installation.kubectl(TENANT, "get statefulset owner -o=jsonpath={.metadata.uid}")?;
     let owner = format!("{{apiVersion: apps/v1, kind: StatefulSet, name: owner, uid: {uid}}}");
     installation.write("owner.yaml", format!("metadata: {{ownerReferences: [{owner}]}}"))?;
     installation.kubectl(TENANT, "patch pvc old --patch-file owner.yaml")?;
     installation.write("db.yaml", claim("new", "false"))?;
-    installation.hanse("app update db --manifests db.yaml")?;
+    installation.hanse("app update db -p config --manifests db.yaml")?;
     let message = installation.management("get appinstance db -o=jsonpath={.status.message}")?;
     ensure!(
         message.contains("data: PersistentVolumeClaim default/old, statefulsets.apps default/owner;"),
         "{message}"
     );
-    installation.hanse("app delete db --yes")?;
+    installation.hanse("app delete db -p config --yes")?;
     wait_for_output("old", || {
         installation.kubectl(TENANT, "get pvc -o=jsonpath={.items[*].metadata.name}")
     })
+}
+
+/// Tests that kill the agent.
+mod e2e_recovery {
+    use super::*;
+
+    #[test]
+    fn objects_that_leave_the_definition_while_no_agent_runs_are_pruned() -> Result<()> {
+        let mut installation = Installation::up_with_regions(&["eu"])?;
+        installation.create_project("config")?;
+        create_tenant(&installation)?;
+        check_settings(&installation)?;
+        check_objects(&installation)?;
+        make_own_changes(&installation)?;
+
+        // Only the inventory in the tenant cluster tells the next agent about the objects.
+        installation.process("agent", "eu")?.kill()?;
+        shrink_definition(&installation)?;
+        installation.ensure_up()?;
+        check_pruning(&installation)?;
+        installation.finish()
+    }
 }

@@ -8,11 +8,16 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 /// Waits until the status and reason of a condition of the tenant cluster satisfy `is_expected`.
-fn wait_for_condition(installation: &Installation, kind: &str, is_expected: impl Fn(&str) -> bool) -> Result<()> {
+fn wait_for_condition(
+    installation: &Installation,
+    tenant: &str,
+    kind: &str,
+    is_expected: impl Fn(&str) -> bool,
+) -> Result<()> {
     let path = format!("jsonpath={{.status.conditions[?(@.type==\"{kind}\")]['status','reason']}}");
     let tenants = "virtualclusterinstances.management.loft.sh";
     eventually(kind, || {
-        let args = ["get", tenants, "work", "-o", &path];
+        let args = ["get", tenants, tenant, "-o", &path];
         let condition = installation.management(&args)?;
         ensure!(is_expected(&condition), "{condition}");
         Ok(())
@@ -49,32 +54,50 @@ fn check_volume_reclaim(installation: &Installation, context: &str) -> Result<()
     Ok(())
 }
 
-#[test]
-fn tenant_reaches_the_host_only_with_exec_on_host() -> Result<()> {
-    let installation = Installation::up_with_regions(&["eu"])?;
-    let context = installation.create_tenant("work", "eu")?;
-    let is_reported = |text: &str| text.starts_with(['T', 'F']) && !text.contains("ExecOnHost");
-    wait_for_condition(&installation, "Isolated", is_reported)?;
-    check_volume_reclaim(&installation, &context)?;
-    eventually("a pod", || installation.kubectl(&context, "run p --image=nginx"))?;
-    installation.kubectl(&context, "wait --for=condition=Ready pod/p --timeout=3m")?;
-    let user_id = |installation: &Installation| {
-        let output = installation.kubectl(&context, "exec p -- id -u")?;
-        Ok::<u32, anyhow::Error>(output.trim().parse()?)
-    };
-    ensure!(user_id(&installation).is_err(), "a command ran on the host by default");
+fn is_reported(condition: &str) -> bool {
+    condition.starts_with(['T', 'F']) && !condition.contains("ExecOnHost")
+}
 
-    installation.start("--exec-on-host")?;
-    wait_for_condition(&installation, "Isolated", |text| text == "False ExecOnHost")?;
-    wait_for_condition(&installation, "Ready", |text| text.starts_with("True"))?;
-    eventually("exec on the host, not as root", || {
-        ensure!(user_id(&installation)? != 0);
-        Ok(())
-    })?;
+fn user_id(installation: &Installation, context: &str) -> Result<u32> {
+    Ok(installation.kubectl(context, "exec p -- id -u")?.trim().parse()?)
+}
 
-    installation.ensure_up()?;
-    wait_for_condition(&installation, "Isolated", is_reported)?;
-    eventually("the pod's log", || installation.kubectl(&context, "logs p"))?;
-    ensure!(user_id(&installation).is_err(), "exec on the host stayed on");
-    installation.finish()
+/// Checks a tenant cluster that has a simulated node, and leaves the pod `p` running in it.
+pub fn check_host_is_out_of_reach(installation: &Installation, tenant: &str, context: &str) -> Result<()> {
+    wait_for_condition(installation, tenant, "Isolated", is_reported)?;
+    check_volume_reclaim(installation, context)?;
+
+    eventually("a pod", || installation.kubectl(context, "run p --image=nginx"))?;
+    installation.kubectl(context, "wait --for=condition=Ready pod/p --timeout=3m")?;
+    ensure!(
+        user_id(installation, context).is_err(),
+        "a command ran on the host by default"
+    );
+    Ok(())
+}
+
+/// Tests that reconfigure the agent.
+mod e2e_clients {
+    use super::*;
+
+    #[test]
+    fn tenant_reaches_the_host_only_with_exec_on_host() -> Result<()> {
+        let installation = Installation::up_with_regions(&["eu"])?;
+        let context = installation.create_tenant("work", "eu")?;
+        check_host_is_out_of_reach(&installation, "work", &context)?;
+
+        installation.start("--exec-on-host")?;
+        wait_for_condition(&installation, "work", "Isolated", |text| text == "False ExecOnHost")?;
+        wait_for_condition(&installation, "work", "Ready", |text| text.starts_with("True"))?;
+        eventually("exec on the host, not as root", || {
+            ensure!(user_id(&installation, &context)? != 0);
+            Ok(())
+        })?;
+
+        installation.ensure_up()?;
+        wait_for_condition(&installation, "work", "Isolated", is_reported)?;
+        eventually("the pod's log", || installation.kubectl(&context, "logs p"))?;
+        ensure!(user_id(&installation, &context).is_err(), "exec on the host stayed on");
+        installation.finish()
+    }
 }

@@ -3,7 +3,7 @@
 mod config;
 mod forced_deletion;
 mod host_names;
-mod isolation;
+pub(crate) mod isolation;
 mod issuer;
 pub(crate) mod rollouts;
 pub(crate) mod sleep;

@@ -1,6 +1,7 @@
 //! Puts real tenant clusters to sleep and wakes them, with `hanse`, kubectl and the unmodified `vcluster` CLI.
 
 use super::{control_plane, issuer, status, uid};
+use crate::services::traces::{Collector, send_sampled_request};
 use anyhow::{Result, ensure};
 use hanse_e2e::{Installation, ensure_fails};
 use hanse_testkit::blocking::eventually;
@@ -54,9 +55,10 @@ fn check_audit_log(installation: &Installation, token: &str) -> Result<()> {
     eventually("access", || auditor.hanse(read)).map(drop)
 }
 
-#[test]
-fn tenant_sleeps_without_processes_and_a_request_wakes_it() -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn tenant_sleeps_without_processes_and_a_traced_request_wakes_it() -> Result<()> {
     let installation = Installation::shared("sleep")?;
+    let collector = Collector::listen(&installation).await?;
     installation.write("audit.yaml", "controlPlane: {audit: {level: RequestResponse}}")?;
     installation.hanse("create dev --region eu --simulated-nodes 1 -f audit.yaml")?;
     installation.hanse("connect dev")?;
@@ -81,12 +83,13 @@ fn tenant_sleeps_without_processes_and_a_request_wakes_it() -> Result<()> {
     ensure!(installation.hanse("list")?.contains("Sleeping"));
     ensure_stopped(&installation, "forcedSleep")?;
 
+    send_sampled_request(&installation, "sleep", "dev")?;
     let pods = installation.kubectl(context, "get pods -o name")?;
     ensure!(pods.trim() == "pod/web", "{pods}");
     installation.kubectl(context, "run after-wake --image=nginx")?;
     installation.kubectl(context, "wait --for=condition=Ready pod/after-wake --timeout=3m")?;
     let shown = installation.hanse("auto-sleep dev --after 3s")?;
-    ensure!(shown.contains("by a request from admin with kubectl/"), "{shown}");
+    ensure!(shown.contains("by a request from admin with curl/"), "{shown}");
     eventually("sleep after inactivity", || {
         installation.kubectl(context, "get --raw /readyz").ok();
         ensure_stopped(&installation, "inactivitySleep")
@@ -95,6 +98,8 @@ fn tenant_sleeps_without_processes_and_a_request_wakes_it() -> Result<()> {
     installation.hanse("sleep dev --until-woken")?;
     ensure_fails(installation.kubectl(context, "get pods"), "hanse wake dev")?;
     installation.hanse("delete dev --yes")?;
+
+    collector.check_trace_of_wake()?;
     installation.finish()
 }
 
