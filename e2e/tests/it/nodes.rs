@@ -2,7 +2,7 @@
 //! `e2e_autoscaling` has the slow cases.
 
 use anyhow::{Result, ensure};
-use hanse_e2e::{Installation, ensure_fails, wait_for_output, wait_for_text};
+use hanse_e2e::{Background, Installation, ensure_fails, wait_for_output, wait_for_text};
 use hanse_testkit::blocking::eventually;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -37,10 +37,14 @@ fn example_job_gets_a_node_from_zero_which_is_then_released() -> Result<()> {
     let installation = Installation::shared("pools")?;
     run_example(&installation)?;
     oversized_pod_is_told_why_it_waits(&installation)?;
-    reservation_keeps_gpus_from_a_standalone_machine(&installation)?;
     token_creates_a_claim_that_waits_for_its_machine(&installation)?;
     running_job_is_lost_only_with_a_confirmation(&installation)?;
     installation.finish()
+}
+
+/// Returns the example job, with a duration that outlasts the test.
+fn long_job() -> String {
+    crate::deploy::read("deploy/examples/gpu-job.yaml").replace("20s", "2h")
 }
 
 fn run_example(installation: &Installation) -> Result<()> {
@@ -49,16 +53,27 @@ fn run_example(installation: &Installation) -> Result<()> {
     wait_for_text("workers", || installation.hanse("node list train"))?;
     ensure!(installation.kubectl(TRAIN, "get nodes -o name")?.is_empty());
 
-    let (out, err) = (installation.scratch_path("out"), installation.scratch_path("err"));
+    let out = installation.scratch_path("out");
+    let err = installation.scratch_path("err");
     let mut command = installation.hanse_command();
     command.args(["node", "list", "train", "-p=pools", "--watch", "--timeout", "4m"]);
-    let mut watch = command
-        .stdout(File::create(&out)?)
-        .stderr(File::create(&err)?)
-        .spawn()?;
+    command.stdout(File::create(&out)?).stderr(File::create(&err)?);
+    let mut watch = Background(command.spawn()?);
     wait_for_text("watching train", || Ok(std::fs::read_to_string(&err)?))?;
-    installation.apply(TRAIN, crate::deploy::read("deploy/examples/gpu-job.yaml"))?;
-    let (status, output) = (watch.wait()?, std::fs::read_to_string(&out)?);
+
+    // The job ends when the watch has seen it, and not after a time in which a slow watch could miss it.
+    installation.apply(TRAIN, long_job())?;
+    wait_for_text("1/1 l4 GPUs in use", || Ok(std::fs::read_to_string(&out)?))?;
+    installation.kubectl(
+        TRAIN,
+        "annotate pods --all --overwrite hanse.dev/simulated-duration=1ms",
+    )?;
+
+    // This needs no pool, so it fills the time for which the empty node is kept.
+    reservation_keeps_gpus_from_a_standalone_machine(installation)?;
+
+    let status = watch.0.wait()?;
+    let output = std::fs::read_to_string(&out)?;
     println!("{output}");
     ensure!(status.success(), "{}", std::fs::read_to_string(&err)?);
     let node_lines = Vec::from_iter(output.lines().filter(|line| line.contains(" node/")));
@@ -134,8 +149,7 @@ fn token_creates_a_claim_that_waits_for_its_machine(installation: &Installation)
 }
 
 fn running_job_is_lost_only_with_a_confirmation(installation: &Installation) -> Result<()> {
-    let job = crate::deploy::read("deploy/examples/gpu-job.yaml");
-    installation.apply(TRAIN, job.replace("gpu-job", "long").replace("20s", "2h"))?;
+    installation.apply(TRAIN, long_job().replace("gpu-job", "long"))?;
     wait_for_text("Running", || installation.kubectl(TRAIN, "get pods -l job-name=long"))?;
     installation.write("other.yaml", "sleep: {auto: {afterInactivity: 9h}}")?;
     for (command, loss) in [
