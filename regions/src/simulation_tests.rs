@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hanse_api::Conditions;
-use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{FINALIZER_TENANT, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::{Phase, VirtualClusterInstance};
 use hanse_controller::{Fence, Scope, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::{ObjectError, Op};
@@ -172,6 +172,34 @@ async fn deletion_stops_processes_then_fences_keys_then_removes_objects() {
     let again = sim.vci("demo").await.unwrap();
     assert_eq!(again.status.phase, Phase::Ready);
     assert_ne!(again.metadata.uid, tenant);
+}
+
+#[tokio::test]
+async fn tenant_on_a_dead_host_is_deleted_only_by_force_and_is_not_in_the_intent_when_the_host_returns() {
+    let mut sim = Simulation::three_regions().await;
+    sim.create_vci("demo", Some("eu")).await;
+    sim.run_until_quiet().await;
+
+    sim.cluster_offline("eu");
+    sim.delete_vci("demo").await;
+    sim.advance(Duration::from_secs(30)).await;
+    sim.run_until_quiet().await;
+    let vci = sim.vci("demo").await.unwrap();
+    assert_eq!(condition(&vci, CLEANED_UP), ("False", "AgentOffline"));
+    let remedy = "hanse delete demo --project default --force";
+    assert!(vci.status.message.contains(remedy), "{}", vci.status.message);
+
+    let key = tenant_ref("demo").key(TENANT_STORES);
+    sim.edit(key, |store| store["spec"]["forceDeletion"] = true.into())
+        .await;
+    sim.run_until_quiet().await;
+    assert!(sim.vci("demo").await.is_none());
+    put(&sim, &vci.metadata.uid, 1).await.unwrap_err();
+
+    let agent = sim.cluster_online("eu");
+    sim.until("the agent has an intent", |_| agent.last_intent().is_some())
+        .await;
+    assert!(agent.last_intent().unwrap().tenants.is_empty());
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
-//! Recovery from an interrupted start, from the loss of a majority, and from backups.
+//! Recovery from an interrupted start, from the loss of a host or a majority, and from backups.
 
+mod forced_deletion;
 mod interrupted_up;
 mod majority_loss;
 mod restore_controllers;

@@ -1,7 +1,6 @@
 //! Tests of the life of tenant clusters.
 
 mod config;
-mod forced_deletion;
 mod host_names;
 pub(crate) mod isolation;
 mod issuer;
