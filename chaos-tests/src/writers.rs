@@ -70,6 +70,20 @@ pub fn management_writes(client: &Client, prefix: &str) -> WriteLoad {
     WriteLoad::start("management writes", prefix, Box::new(write))
 }
 
+/// Creates the project `name` through `writer`, and checks that the next read through `reader` finds it.
+///
+/// # Errors
+///
+/// Returns an error if either request fails.
+pub async fn write_and_read_project(writer: &Client, reader: &Client, name: &str) -> kube::Result<()> {
+    let (resource, writer) = projects(writer);
+    let (_, reader) = projects(reader);
+    let object = DynamicObject::new(name, &resource).data(json!({ "spec": {} }));
+
+    writer.create(&PostParams::default(), &object).await?;
+    reader.get(name).await.map(drop)
+}
+
 /// Lists the names of all projects.
 ///
 /// # Errors

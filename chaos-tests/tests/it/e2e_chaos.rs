@@ -1,4 +1,6 @@
-//! Tests of the chaos runner's binary. `cargo xtask e2e chaos` runs them, as root.
+//! Tests of the chaos runner's binary, and of starts on a full disk. `cargo xtask e2e chaos` runs them, as root.
+
+mod full_disk;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,8 +1,5 @@
-//! Grants, quotas, auditing, revocation and the handling of secrets.
+//! Members, grants and quotas.
 
-mod audit_sinks;
 pub(crate) mod grants;
-pub(crate) mod quota_races;
+mod members;
 pub mod quotas;
-mod revocation;
-mod secret_leaks;

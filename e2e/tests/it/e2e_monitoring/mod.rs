@@ -1,5 +1,6 @@
 //! Dashboards, alerts, usage reports and notifications while regions fail.
 
+mod audit_sinks;
 mod monitoring;
 mod usage;
 mod webhooks;

@@ -1,6 +1,7 @@
 //! Recovery from an interrupted start, from the loss of a host or a majority, and from backups.
 
 mod forced_deletion;
+mod interrupted_init;
 mod interrupted_up;
 mod majority_loss;
 mod restore_controllers;

@@ -2,5 +2,6 @@
 
 mod encryption;
 mod restore;
+mod scheduled_backups;
 mod snapshots;
 mod storage;

@@ -1,7 +1,7 @@
 //! Storage and scheduled backups with a real S3 server, and with several servers.
 
+use super::scheduled_backups::{configure, lose_and_restore, restart, shell, wait_for, wait_for_finding};
 use crate::storage::conformance::{self, assert_fails, content, for_project};
-use crate::storage::scheduled_backups::{configure, lose_and_restore, restart, shell, wait_for, wait_for_finding};
 use anyhow::{Result, ensure};
 use hanse_e2e::loopback_machines::Machines;
 use hanse_e2e::s3::S3Server;

@@ -1,9 +1,7 @@
-//! Storage in a directory, hostile storage settings and services, backups and snapshots. The tests with a real S3
+//! Storage in a directory, hostile storage settings and services, and snapshots. The tests with a real S3
 //! server are in `e2e_snapshots`.
 
-mod backup;
 pub(crate) mod conformance;
-pub(crate) mod scheduled_backups;
 pub(crate) mod snapshots;
 
 use anyhow::{Result, ensure};

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use hanse_e2e::{Installation, ensure_fails, wait_for_output};
 use hanse_testkit::blocking::eventually;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::fs;
 
 /// A schedule that does not fire during a test.
@@ -31,37 +32,63 @@ pub(crate) fn run_schedule(shop: &Installation, reason: &str) -> Result<()> {
     })
 }
 
-fn files(shop: &Installation) -> Result<Vec<Vec<u8>>> {
-    let mut files = Vec::new();
-    for folder in fs::read_dir(shop.home().join("storage/snapshots"))
-        .into_iter()
-        .flatten()
-    {
-        for file in fs::read_dir(folder?.path())? {
-            files.push(fs::read(file?.path())?);
-        }
+/// The folders of one project's snapshots, in a storage that other tests also use.
+#[derive(Default)]
+struct Folders {
+    /// UIDs of the snapshots seen so far. Deleted ones stay, so that a file that they leave behind is counted.
+    uids: BTreeSet<String>,
+}
+
+impl Folders {
+    /// Adds the folders of the snapshots that exist now.
+    fn update(&mut self, shop: &Installation) -> Result<()> {
+        let uids = shop.management("get vcs -o=jsonpath={.items[*].metadata.uid}")?;
+        self.uids.extend(uids.split_whitespace().map(str::to_owned));
+        Ok(())
     }
-    Ok(files)
+
+    /// Returns the content of each file.
+    fn files(&mut self, shop: &Installation) -> Result<Vec<Vec<u8>>> {
+        self.update(shop)?;
+
+        let root = shop.home().join("storage/snapshots");
+        let mut files = Vec::new();
+        for folder in self
+            .uids
+            .iter()
+            .map(|uid| root.join(uid))
+            .filter(|folder| folder.exists())
+        {
+            for file in fs::read_dir(folder)? {
+                files.push(fs::read(file?.path())?);
+            }
+        }
+        Ok(files)
+    }
 }
 
 #[test]
 fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
-    // The test counts all files in the storage, so it cannot share an installation.
-    let mut shop = Installation::up_with_regions(&["eu"])?;
-    shop.create_project("shop")?;
-    let (ann, bob) = (shop.add_user("ann", "user")?, shop.add_user("bob", "user")?);
+    let shop = Installation::shared("snapshots")?;
+    let ann = shop.add_user("snapshots-ann", "user")?;
+    let bob = shop.add_user("snapshots-bob", "user")?;
+    let mut folders = Folders::default();
     let patch = |object: &str, change: Value| shop.management(&format!("patch {object} --type=merge -p={change}"));
-    let limit = |value: &str| shop.management(&format!("annotate project shop limits.hanse.dev/{value}"));
+    let limit = |value: &str| shop.management(&format!("annotate project snapshots limits.hanse.dev/{value}"));
     ann.hanse("create dev --simulated-nodes 0")?;
     ann.hanse("snapshot create dev first --description manual")?;
-    let first = files(&shop)?;
+    let first = folders.files(&shop)?;
     ensure!(first.len() == 1 && first[0].len() > 10_000 && !String::from_utf8_lossy(&first[0]).contains("/registry/"));
 
-    let processes = shop.tenant_processes("eu")?;
+    let uid = shop.management("get vci dev -o=jsonpath={.metadata.uid}")?;
+    let mut processes = shop.tenant_processes("eu")?;
+    processes.retain(|name, _| name.starts_with(&uid));
+    ensure!(!processes.is_empty(), "the control plane was not found");
     let values = json!({ "snapshots": { "auto": { "schedule": LEAP_DAY, "retention": { "maxSnapshots": 1 } } } });
     ann.write("auto.yaml", values)?;
     ann.hanse("update dev -f auto.yaml --yes")?;
     run_schedule(&shop, "SnapshotCompleted")?;
+    folders.update(&shop)?;
     let running = shop.tenant_processes("eu")?;
     ensure!(
         processes.iter().all(|(name, old)| running.get(name) == Some(old)),
@@ -76,21 +103,23 @@ fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
         shop.management("get vcs -o=jsonpath={.items[*].status.trigger}")
     })?;
     ann.hanse("snapshot create dev second")?;
-    ensure!(sleep()? == asleep && files(&shop)?.len() == 3);
+    ensure!(sleep()? == asleep && folders.files(&shop)?.len() == 3);
     limit("manual-snapshots-per-tenant=2")?;
     ensure_fails(ann.hanse("snapshot create dev"), "exceeded quota")?;
     ann.hanse("snapshot delete dev second --yes")?;
     limit("snapshot-storage-bytes=1000")?;
     ensure_fails(ann.hanse("snapshot create dev"), "would exceed 1000 bytes")?;
+    folders.update(&shop)?;
     limit("snapshots=1")?;
     run_schedule(&shop, "QuotaExceeded")?;
     limit("snapshots-")?;
-    ensure!(files(&shop)?.len() == 2);
+    ensure!(folders.files(&shop)?.len() == 2);
 
     // Every verb on the object is not enough without cluster-admin.
     ensure!(bob.hanse("snapshot list")?.is_empty());
     let spec = json!({
-        "access": [{ "users": ["bob"], "verbs": ["*"] }], "extraAccessRules": [{ "users": ["bob"], "clusterRole": "edit" }],
+        "access": [{ "users": ["snapshots-bob"], "verbs": ["*"] }],
+        "extraAccessRules": [{ "users": ["snapshots-bob"], "clusterRole": "edit" }],
     });
     patch("vci dev", json!({ "spec": spec }))?;
     ensure!(bob.hanse("snapshot list dev")?.contains("first"));
@@ -103,7 +132,7 @@ fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
         ensure_fails(bob.hanse(line), "cluster-admin")?;
     }
     ensure_fails(
-        patch("vcs first", json!({ "spec": { "owner": { "user": "bob" } } })),
+        patch("vcs first", json!({ "spec": { "owner": { "user": "snapshots-bob" } } })),
         "immutable",
     )?;
     patch(
@@ -122,7 +151,7 @@ fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
     ann.hanse("delete dev --purge --yes")?;
     let successor = json!({
         "apiVersion": "management.loft.sh/v1", "kind": "VirtualClusterInstance", "metadata": { "name": "dev" },
-        "spec": { "owner": { "user": "bob" }, "clusterRef": { "cluster": "none" } },
+        "spec": { "owner": { "user": "snapshots-bob" }, "clusterRef": { "cluster": "none" } },
     });
     shop.management(&["create", "-f", &shop.write("successor.json", successor)?])?;
     ensure!(bob.hanse("snapshot list")?.is_empty());
@@ -131,7 +160,7 @@ fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
     shop.management("wait vcs first --for=jsonpath={.status.expires} --timeout=3m")?;
     ensure!(ann.hanse("snapshot list dev")?.contains("kept until"));
     ann.hanse("snapshot delete dev first --yes")?;
-    shop.hanse("project delete shop --purge --yes")?;
-    ensure!(files(&shop)?.is_empty());
+    shop.hanse("project delete snapshots --purge --yes")?;
+    ensure!(folders.files(&shop)?.is_empty());
     shop.finish()
 }

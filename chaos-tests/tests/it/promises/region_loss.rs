@@ -1,14 +1,17 @@
 //! Kills servers with `kill -9` while clients write and watch through the load balancer.
 //!
-//! A tenant hosted in `us` and the management API must recover without losing an acknowledged write.
+//! A tenant hosted in `us` and the management API must recover without losing an acknowledged write. A write
+//! that one region has acknowledged must be visible in the others at once.
 
 use anyhow::{Context as _, Result, ensure};
 use futures::FutureExt as _;
 use futures::future::try_join_all;
 use hanse_chaos_tests::load::{WriteOutcome, check_no_lost_writes};
-use hanse_chaos_tests::writers::{config_map_names, management_writes, project_names, tenant_writes};
+use hanse_chaos_tests::writers::{
+    config_map_names, management_writes, project_names, tenant_writes, write_and_read_project,
+};
 use hanse_chaos_tests::{Watcher, WriteLoad};
-use hanse_e2e::{Installation, MANAGEMENT};
+use hanse_e2e::{Installation, MANAGEMENT, REGIONS};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -16,6 +19,42 @@ use std::time::Instant;
 /// kubectl.
 const CLIENT_ACKS: usize = 30;
 const KUBECTL_ACKS: usize = 4;
+/// Number of passes over all pairs of regions.
+const PASSES: usize = 12;
+
+/// Creates a project in one region and reads it in another, for all pairs of `regions`.
+async fn check_all_pairs(installation: &Installation, prefix: &str, regions: &[&str]) -> Result<()> {
+    let mut clients = Vec::new();
+    for region in regions {
+        clients.push((region, installation.client(&format!("{MANAGEMENT}_{region}")).await?));
+    }
+
+    for pass in 0..PASSES {
+        for (from, writer) in &clients {
+            for (to, reader) in &clients {
+                let name = format!("{prefix}-{pass}-{from}-{to}");
+                write_and_read_project(writer, reader, &name)
+                    .await
+                    .with_context(|| format!("write {name} in {from} and read it in {to}"))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that reads see all earlier writes, also right after the leader dies and after it returns.
+async fn check_read_your_writes(installation: &Installation) -> Result<()> {
+    check_all_pairs(installation, "first", &REGIONS).await?;
+
+    let leader = installation.leader(0)?;
+    installation.process("server", &leader)?.kill()?;
+    installation.leader(0)?;
+    let survivors: Vec<&str> = REGIONS.into_iter().filter(|region| *region != leader).collect();
+    check_all_pairs(installation, "second", &survivors).await?;
+
+    installation.hanse(&["start", &leader])?;
+    check_all_pairs(installation, "third", &REGIONS).await
+}
 
 /// Starts a workload in which each attempt is a new kubectl process: a new connection, discovery, and a write.
 fn kubectl_writes(installation: &Arc<Installation>, context: &str) -> WriteLoad {
@@ -64,6 +103,7 @@ async fn kill_and_restart(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_recover_when_a_server_is_killed() -> Result<()> {
     let installation = Arc::new(Installation::up()?);
+    installation.disable_failover()?;
     let context = installation.create_tenant("work", "us")?;
     let (tenant, management) = (
         installation.client(&context).await?,
@@ -86,7 +126,7 @@ async fn clients_recover_when_a_server_is_killed() -> Result<()> {
     }
     let (w, m, k) = (w.stop().await?, m.stop().await?, k.stop().await?);
     watcher.check_seen_once(&[w.clone(), k.clone()].concat()).await?;
-    for region in ["eu", "us", "ap"] {
+    for region in REGIONS {
         let found = config_map_names(&installation.client(&format!("{context}_{region}")).await?).await?;
         check_no_lost_writes(&format!("tenant writes through {region}"), &w, &found)?;
         check_no_lost_writes(&format!("kubectl writes through {region}"), &k, &found)?;
@@ -94,6 +134,8 @@ async fn clients_recover_when_a_server_is_killed() -> Result<()> {
         check_no_lost_writes(&format!("management writes through {region}"), &m, &found)?;
     }
     drop(watcher);
+
+    check_read_your_writes(&installation).await?;
     Arc::into_inner(installation)
         .context("the installation is still in use")?
         .finish()

@@ -1,4 +1,4 @@
-//! What `hanse up` and the processes that it starts must not do.
+//! The switches for fault injection in an ordinary debug build.
 
 use anyhow::{Result, ensure};
 use hanse_e2e::{Installation, MANAGEMENT};
@@ -31,15 +31,5 @@ fn ordinary_build_has_no_planted_bugs_and_logs_active_fault_switches() -> Result
         let is_warning = |line: &str| line.contains("fault injection is active") && line.contains(SKEW);
         ensure!(log.lines().any(is_warning), "{file}: {log}");
     }
-    installation.finish()
-}
-
-#[test]
-fn deleted_built_in_template_is_not_created_again() -> Result<()> {
-    let installation = Installation::up_with_regions(&["eu"])?;
-    installation.management("delete vct standard")?;
-    installation.ensure_up()?;
-    let listed = installation.hanse("template list --project default")?;
-    ensure!(listed.contains("small") && !listed.contains("standard"), "{listed}");
     installation.finish()
 }

@@ -17,6 +17,15 @@ fn check_up_is_idempotent(installation: &Installation) -> Result<()> {
     Ok(())
 }
 
+fn check_deleted_built_in_template_stays_deleted(installation: &Installation) -> Result<()> {
+    installation.management("delete vct standard")?;
+    installation.ensure_up()?;
+
+    let listed = installation.hanse("template list --project default")?;
+    ensure!(listed.contains("small") && !listed.contains("standard"), "{listed}");
+    Ok(())
+}
+
 fn check_kill(installation: &Installation, context: &str) -> Result<()> {
     let names = Vec::from_iter((0..10).map(|n| format!("kept-{n}")));
     let manifest = |name| format!("---\napiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}}}\n");
@@ -49,7 +58,10 @@ fn check_kill(installation: &Installation, context: &str) -> Result<()> {
 #[test]
 fn up_is_idempotent_and_restores_all_data_after_kill_and_down() -> Result<()> {
     let installation = Installation::up()?;
+    installation.disable_failover()?;
     check_up_is_idempotent(&installation)?;
+    check_deleted_built_in_template_stays_deleted(&installation)?;
+
     let context = installation.create_tenant("work", "us")?;
     check_kill(&installation, &context)?;
     installation.kubectl(&context, "create configmap new")?;

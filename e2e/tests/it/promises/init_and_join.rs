@@ -5,77 +5,25 @@ use hanse_e2e::ensure_fails;
 use hanse_e2e::loopback_machines::Machines;
 use hanse_testkit::blocking::eventually;
 use hanse_testkit::{Run as _, tool};
-use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-/// The files of the first server.
-const FILES: [&str; 7] = [
-    "ca.pem",
-    "ca-key.pem",
-    "seal.key",
-    "admin.key",
-    "server-key.pem",
-    "server.pem",
-    "server.toml",
-];
-
-/// Starts the first server and logs in.
-fn one_server() -> Result<Machines> {
-    let mut machines = Machines::new()?;
-    machines.start_server("s1", &machines.init(1))?;
-    machines.login(1)?;
-    Ok(machines)
-}
-
 /// Runs a command that stops when it is about to write `file`, because a directory has the name of its temporary file.
-fn interrupt_at(machines: &Machines, file: &str, args: &str) -> Result<()> {
+pub(crate) fn interrupt_at(machines: &Machines, file: &str, args: &str) -> Result<()> {
     ensure_fails(machines.command(&format!("mkdir -p {file}.$$.tmp"), args).run(), file).map(drop)
 }
 
-#[test]
-fn init_interrupted_at_any_step_leaves_one_administrator_whose_key_works() -> Result<()> {
-    for file in FILES {
-        let mut machines = Machines::new()?;
-        let init = machines.init(1);
-        interrupt_at(&machines, &format!("s1/{file}"), &init)?;
-        let printed = machines.run(&init)?;
-        let key = fs::read_to_string(machines.path("s1/admin.key"))?;
-        ensure!(
-            !printed.contains(key.trim()) && printed.contains("hanse server join https://"),
-            "{printed}"
-        );
-        // An interruption after the last step changes nothing.
-        ensure!(machines.run(&init)? == printed);
-        ensure!(fs::read_to_string(machines.path("s1/admin.key"))? == key);
-
-        machines.start_server("s1", &init)?;
-        let mut commands = printed.lines().filter_map(|line| line.trim().strip_prefix("hanse "));
-        machines.run(
-            commands
-                .find(|args| args.starts_with("login"))
-                .context("no login command")?,
-        )?;
-        for list in ["user list -o json", "key list --all-owners -o json"] {
-            let all: Vec<Value> = serde_json::from_str(&machines.run(list)?)?;
-            ensure!(all.len() == 1, "{all:?}");
-        }
-    }
-    Ok(())
-}
-
-#[test]
-fn no_second_installation_takes_the_place_of_the_first() -> Result<()> {
-    let mut machines = one_server()?;
+/// Checks that no second installation takes the place of the first, even after its data is lost.
+fn check_no_second_installation(machines: &mut Machines) -> Result<()> {
     let init = machines.init(1);
     machines.fails(&init, "already has an installation")?;
     machines.fails(
         &init.replace("--name s1", "--name other --start"),
         "belongs to the server s1",
     )?;
-    let elsewhere = format!("{} --external-url {}", machines.init(2), machines.url(1));
+    let elsewhere = format!("{} --external-url {}", machines.init(3), machines.url(1));
     machines.fails(&elsewhere, "already has an installation")?;
-    machines.run(&machines.init(2))?;
+    machines.run(&machines.init(3))?;
     machines.fails(&elsewhere, "other settings")?;
 
     machines.run("team create kept")?;
@@ -96,12 +44,11 @@ fn no_second_installation_takes_the_place_of_the_first() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn only_the_first_holder_of_a_valid_server_token_receives_the_keys() -> Result<()> {
-    let mut machines = one_server()?;
+/// Checks that only the first holder of a valid server token receives the keys.
+fn check_server_join(machines: &mut Machines) -> Result<()> {
     let (join, create) = (machines.join(2, 1), "server token create --region r2 > token");
     let expiring = machines.run("server token create --region r2 --ttl 1s")?;
-    machines.run("agent token create --cluster lab --region r1 > token")?;
+    machines.run("agent token create --cluster other --region r1 > token")?;
     machines.fails(&join, "not for a server")?;
 
     for (user, revocation) in [("ann", "key delete ann --yes"), ("eve", "user lock eve")] {
@@ -141,7 +88,7 @@ fn only_the_first_holder_of_a_valid_server_token_receives_the_keys() -> Result<(
 
     fs::write(machines.path("token"), &token)?;
     for file in ["s2/join-token.sha256", "s2/server.pem", "s2/server.toml"] {
-        interrupt_at(&machines, file, &join)?;
+        interrupt_at(machines, file, &join)?;
     }
     machines.fails(&machines.init(2), "but no server.toml")?;
     machines.fails(&join.replace("--dir s2", "--dir thief"), "used by another key")?;
@@ -172,9 +119,8 @@ fn only_the_first_holder_of_a_valid_server_token_receives_the_keys() -> Result<(
     Ok(())
 }
 
-#[test]
-fn agent_joins_with_a_url_and_a_token_and_again_after_a_revocation() -> Result<()> {
-    let mut machines = one_server()?;
+/// Checks that an agent joins with a URL and a token, and again after a revocation.
+fn check_agent_join(machines: &mut Machines) -> Result<()> {
     let apiserver = tool("kube-apiserver");
     let tools = apiserver.parent().context("no directory")?.display();
     let without_tools = format!("agent join {} --token-file token --dir a", machines.url(1));
@@ -188,7 +134,7 @@ fn agent_joins_with_a_url_and_a_token_and_again_after_a_revocation() -> Result<(
     machines.run(&format!("{create} --region r1"))?;
     machines.fails(&format!("{without_tools} --kube-tools missing"), "kube-apiserver")?;
     for file in ["a/ca.pem", "a/enrolment.token", "a/agent.toml"] {
-        interrupt_at(&machines, file, &join)?;
+        interrupt_at(machines, file, &join)?;
     }
     ensure!(machines.run(&join)? == machines.run(&join)?);
     machines.fails(&join.replace("--dir a", "--dir thief"), "used")?;
@@ -206,4 +152,15 @@ fn agent_joins_with_a_url_and_a_token_and_again_after_a_revocation() -> Result<(
     machines.run(create)?;
     machines.run(&join)?;
     machines.wait_for_online("agent", 1)
+}
+
+#[test]
+fn only_servers_and_agents_with_a_valid_token_join_an_installation() -> Result<()> {
+    let mut machines = Machines::new()?;
+    machines.start_server("s1", &machines.init(1))?;
+    machines.login(1)?;
+
+    check_no_second_installation(&mut machines)?;
+    check_agent_join(&mut machines)?;
+    check_server_join(&mut machines)
 }

@@ -1,6 +1,6 @@
 //! Project quotas under concurrent requests in three regions.
 
-use super::quotas::{create, pod, wait_for_usage};
+use crate::access::quotas::{create, pod, wait_for_usage};
 use anyhow::{Result, ensure};
 use hanse_e2e::{Installation, MANAGEMENT, ensure_fails};
 use hanse_testkit::blocking::eventually;

@@ -53,6 +53,9 @@ async fn tenant_fails_over_and_moves_back_without_losing_a_write() -> Result<()>
     let host = moved["cluster"].as_str().context("the tenant has no host")?;
     ensure!(host != "us" && moved["history"][0]["reason"] == "Failover", "{moved}");
 
+    // From here on, only the test changes the host, however slowly an agent responds.
+    installation.disable_failover()?;
+
     // The agent of us starts with its stored intent, which still has the tenant.
     installation.hanse("start us")?;
     wait_for_no_processes(&installation, "us")?;

@@ -1,3 +1,0 @@
-//! Tests of the default tier that need root.
-
-mod full_disk;

@@ -1,0 +1,20 @@
+//! Runs the commands of the README's tour as they are written.
+
+use anyhow::{Result, ensure};
+use hanse_e2e::{Installation, guide};
+use hanse_testkit::repo_path;
+
+#[test]
+fn tour_works_as_written() -> Result<()> {
+    let installation = Installation::new()?;
+    installation.ensure_up()?;
+    let blocks = guide::section(&crate::deploy::read("README.md"), "A five-minute tour")?;
+    ensure!(blocks.len() >= 3, "the tour was not found");
+
+    // The tour is run from the root of the repository.
+    std::os::unix::fs::symlink(repo_path("deploy"), installation.scratch_path("deploy"))?;
+    for block in blocks {
+        installation.run(&block.script)?;
+    }
+    installation.finish()
+}
