@@ -89,11 +89,7 @@ test('a page whose region is killed says so, and catches up through another @mai
   expect(liveSince(await claims(), 'Reconnecting').filter(({ status }) => status.endsWith(`${server}`))).toEqual([]);
 });
 
-test('a page whose server has lost its quorum is stale until the quorum returns', async ({
-  page,
-  api,
-  regions,
-}) => {
+test('a page whose server has lost its quorum is stale until the quorum returns', async ({ page, api, regions }) => {
   const { server, region, rename, renamed } = await openProjects(page, api);
   const claims = await recordClaims(page);
   for (const other of REGIONS) if (other !== region) await regions.kill(other);

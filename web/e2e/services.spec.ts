@@ -168,11 +168,7 @@ test('a new webhook signs its test event with the secret that the form showed', 
   await expect(page.getByText('No webhooks yet')).toBeVisible();
 });
 
-test('a member sees where Argo CD runs, and finds its fields in the API reference', async ({
-  context,
-  page,
-  api,
-}) => {
+test('a member sees where Argo CD runs, and finds its fields in the API reference', async ({ context, page, api }) => {
   await signIn(context, member);
   await page.goto(`/ui/projects/${project}/integrations`);
   await expect(page.getByRole('region', { name: 'Webhooks' })).toContainText("Only the project's administrators");

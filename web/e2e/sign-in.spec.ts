@@ -33,7 +33,10 @@ async function readableState(page: Page): Promise<string> {
 test.describe('in a form', () => {
   test.use({ signedIn: false });
 
-  test('an access key signs in, and neither it nor the session is left for scripts @main', async ({ page, account }) => {
+  test('an access key signs in, and neither it nor the session is left for scripts @main', async ({
+    page,
+    account,
+  }) => {
     await page.goto('/ui/tenants?q=a+b');
     await button(page, 'Use an access key').click();
     await expect(page.getByText('Your session has ended')).toBeHidden();
@@ -178,11 +181,7 @@ test.describe('with the session of a user', () => {
     await expect(page.getByRole('alert')).toContainText('Your session has ended');
   });
 
-  test('a link asks before it replaces the session, and other tabs follow', async ({
-    page,
-    context,
-    account,
-  }) => {
+  test('a link asks before it replaces the session, and other tabs follow', async ({ page, context, account }) => {
     const [link, tab] = [(await hanse('ui', '--no-browser')).trim(), await context.newPage()];
     await tab.goto(link);
     await button(tab, `Stay signed in as ${account.name}`).click();

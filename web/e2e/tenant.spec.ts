@@ -57,11 +57,7 @@ async function save(page: Page, label = 'Save') {
 
 const showView = (page: Page, view: string) => page.getByLabel('View as').getByText(view, { exact: true }).click();
 
-test('a form shows server errors at their field, and keeps an edit that conflicts', async ({
-  context,
-  page,
-  api,
-}) => {
+test('a form shows server errors at their field, and keeps an edit that conflicts', async ({ context, page, api }) => {
   const read = await createTenant(api, 'edited', { description: 'first', template: {} });
   await openAs(context, page, owner, 'edited/configuration');
   const [description, nodes] = [page.getByLabel('Description'), page.getByLabel('Simulated nodes')];
