@@ -111,3 +111,29 @@ pub(crate) fn prebuilt() -> Result<Option<PathBuf>> {
 pub(crate) fn under_test(profile: Profile) -> Result<PathBuf> {
     prebuilt()?.map_or_else(|| hanse(profile), Ok)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use crate::{cargo, step};
+
+    /// Returns each crate that `selection` builds, with its features.
+    fn crates(selection: &[&str]) -> BTreeSet<String> {
+        let mut tree = cargo::command();
+        tree.args(["tree", "--color=never", "--prefix=none", "--format={p} [{f}]"]);
+
+        let output = step::stdout(tree.args(selection)).unwrap();
+        BTreeSet::from_iter(output.lines().map(|line| line.trim_end_matches(" (*)").to_owned()))
+    }
+
+    /// Even the feature `default` makes Cargo compile a crate again, with all that depend on it.
+    #[test]
+    fn up_and_test_build_each_crate_with_the_same_features() {
+        let of_up = crates(&["--package=hanse", cargo::UNIFY_FEATURES, "--edges=no-dev"]);
+        let of_test = crates(&["--workspace"]);
+
+        let compiled_twice = Vec::from_iter(of_up.difference(&of_test));
+        assert!(compiled_twice.is_empty(), "{compiled_twice:#?}");
+    }
+}
