@@ -162,6 +162,8 @@ fn install(versions: &Versions, version: &str) -> Result<PathBuf> {
 }
 
 /// Builds kwok, which is not available prebuilt, once for all Kubernetes versions. Returns its path.
+///
+/// `optimization` only selects the compiled packages that Go can reuse, so it is not part of the cache key.
 fn ensure_kwok(versions: &Versions, optimization: Optimization) -> Result<PathBuf> {
     let parent = cache::root()?.join("tools");
     let key = format!("kwok-{}-r{}", versions.go.kwok, versions.go.recipe);

@@ -27,7 +27,8 @@ const UNITY_BATCH: u32 = 48;
 /// Source files per unit of the unoptimized library, whose time goes into the headers that each unit compiles again.
 const UNOPTIMIZED_UNITY_BATCH: u32 = 78;
 /// Beginnings of the paths of sources that Hanse never calls. The C API refers to some of them, but only from functions
-/// that the linker discards. If a link fails with an undefined symbol, remove its source from this list.
+/// that the linker discards. If a link fails with an undefined symbol, remove its source from this list, and increase
+/// [`BUILD_FLAGS_VERSION`].
 const UNUSED_SOURCES: &[&str] = &[
     "table/sst_file_dumper",
     "test_util/testutil",
