@@ -10,6 +10,7 @@ mod client;
 mod code;
 mod cycles;
 mod finding;
+mod installations;
 mod layers;
 mod prose;
 mod source;
@@ -36,6 +37,7 @@ pub(crate) fn check(root: &Path) -> Result<Vec<Finding>> {
             let code = source::code_only(&text);
             findings.extend(code::check(&file, &code));
             findings.extend(code::check_paths(&file, &text));
+            findings.extend(installations::check(&file, &code));
             rust_files.push((file, code));
         } else if source::is_typescript(&file) {
             findings.extend(code::check_length(&file, &text));

@@ -1,6 +1,7 @@
 //! The events that a webhook of the platform receives during the life of a tenant cluster.
 
-use crate::services::webhooks::{events, start_receiver, up_with_webhook};
+use crate::services::webhooks::e2e_monitoring::up_with_webhook;
+use crate::services::webhooks::{events, start_receiver};
 use anyhow::{Result, ensure};
 use hanse_e2e::MANAGEMENT;
 use serde_json::json;

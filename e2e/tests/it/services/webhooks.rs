@@ -11,17 +11,6 @@ use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::net::TcpStream;
 
-/// Starts an installation with the webhook `hook`.
-pub(crate) fn up_with_webhook(scope: &str) -> Result<Installation> {
-    let installation = Installation::new()?;
-    installation.start(&format!(
-        "--allow-outbound 127.0.0.1:9,{}",
-        installation.webhook_address()
-    ))?;
-    create_webhook(&installation, scope)?;
-    Ok(installation)
-}
-
 /// Creates the webhook `hook`, and the files of its receiver.
 fn create_webhook(installation: &Installation, scope: &str) -> Result<()> {
     let address = installation.webhook_address();
@@ -113,8 +102,19 @@ fn webhook_is_signed_reaches_only_allowed_addresses_and_ends_with_its_grantor() 
 }
 
 /// Tests that kill a server.
-mod e2e_monitoring {
+pub(crate) mod e2e_monitoring {
     use super::*;
+
+    /// Starts an installation with the webhook `hook`.
+    pub(crate) fn up_with_webhook(scope: &str) -> Result<Installation> {
+        let installation = Installation::new()?;
+        installation.start(&format!(
+            "--allow-outbound 127.0.0.1:9,{}",
+            installation.webhook_address()
+        ))?;
+        create_webhook(&installation, scope)?;
+        Ok(installation)
+    }
 
     fn wait_for_status(installation: &Installation, condition: impl Fn(&WebhookStatus) -> bool) -> Result<()> {
         eventually("the webhook's status", || {
