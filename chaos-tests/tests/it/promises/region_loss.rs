@@ -42,10 +42,8 @@ async fn check_all_pairs(installation: &Installation, prefix: &str, regions: &[&
     Ok(())
 }
 
-/// Checks that reads see all earlier writes, also right after the leader dies and after it returns.
+/// Checks that reads see all earlier writes right after the leader dies and after it returns.
 async fn check_read_your_writes(installation: &Installation) -> Result<()> {
-    check_all_pairs(installation, "first", &REGIONS).await?;
-
     let leader = installation.leader(0)?;
     installation.process("server", &leader)?.kill()?;
     installation.leader(0)?;
@@ -104,6 +102,8 @@ async fn kill_and_restart(
 async fn clients_recover_when_a_server_is_killed() -> Result<()> {
     let installation = Arc::new(Installation::up()?);
     installation.disable_failover()?;
+    check_all_pairs(&installation, "first", &REGIONS).await?;
+
     let context = installation.create_tenant("work", "us")?;
     let (tenant, management) = (
         installation.client(&context).await?,
