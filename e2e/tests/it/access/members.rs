@@ -20,6 +20,8 @@ fn check_terminating_tenant_is_reported(admin: &Installation, member: &Installat
 #[test]
 fn member_creates_and_uses_tenants_in_the_default_project_and_a_new_one() -> Result<()> {
     let admin = Installation::shared_without_project()?;
+    admin.defer("kubectl -n p-default delete vci mine --ignore-not-found --wait=false");
+    admin.defer("kubectl delete project members --ignore-not-found --wait=false");
     let member = admin.add_user("mia", "user")?;
     admin.hanse("project create members")?;
     admin.hanse("member add --user mia --role user --project members")?;

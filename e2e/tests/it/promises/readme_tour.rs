@@ -2,7 +2,6 @@
 
 use anyhow::{Result, ensure};
 use hanse_e2e::{Installation, guide};
-use hanse_testkit::repo_path;
 
 #[test]
 fn tour_works_as_written() -> Result<()> {
@@ -11,8 +10,6 @@ fn tour_works_as_written() -> Result<()> {
     let blocks = guide::section(&crate::deploy::read("README.md"), "A five-minute tour")?;
     ensure!(blocks.len() >= 3, "the tour was not found");
 
-    // The tour is run from the root of the repository.
-    std::os::unix::fs::symlink(repo_path("deploy"), installation.scratch_path("deploy"))?;
     for block in blocks {
         installation.run(&block.script)?;
     }
