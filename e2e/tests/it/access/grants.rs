@@ -241,8 +241,8 @@ fn check_grantors(installation: &Installation, context: &str) -> Result<()> {
     for answer in ["decline", "accept"] {
         lead.hanse("member invite --user dan")?;
         ensure!(lead.hanse("member list")?.contains("user (invited)"));
-        ensure!(dan.hanse("member invitations")?.contains("lead"));
-        dan.hanse(&["member", answer, "grants"])?;
+        ensure!(dan.run("hanse member invitations")?.contains("lead"));
+        dan.run(&format!("hanse member {answer} grants"))?;
     }
     lead.hanse("owner offer inner -p grants --user dan")?;
     lead.hanse("owner withdraw inner -p grants")?;
