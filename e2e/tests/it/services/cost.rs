@@ -45,6 +45,12 @@ fn usage_is_priced_outlives_its_project_and_is_visible_only_to_members() -> Resu
         matches!(&report.warnings[..], [only] if only.contains("l44")),
         "{report:?}"
     );
+    let gpu_seconds = report.rows.iter().map(|row| quantity(&row.usage, MeteredResource::Gpu));
+    ensure!(
+        quantity(&report.total, MeteredResource::Gpu) == gpu_seconds.sum::<u64>(),
+        "{report:?}"
+    );
+
     // The total of all projects includes the usage of other tests.
     for project in ["cost", "cost-lab"] {
         let report: CostReport = serde_json::from_value(installation.json(&format!("cost --since=1h -p {project}"))?)?;

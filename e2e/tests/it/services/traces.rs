@@ -79,15 +79,21 @@ fn ids(spans: &[Span]) -> Vec<Vec<u8>> {
     spans.iter().map(|span| span.span_id.clone()).collect()
 }
 
-/// Sends a request that asks to be traced to a tenant cluster. Like kubectl, it follows the `Retry-After` with which
-/// the gateway ends a long wait for a wake.
+/// Sends a request that asks to be traced to a tenant cluster. It is repeated only if the gateway asks for that,
+/// which it does when a wake takes long.
 pub fn send_sampled_request(installation: &Installation, project: &str, tenant: &str) -> Result<()> {
     let parent = format!("00-{}-{}-01", "01".repeat(16), "02".repeat(8));
     let script = format!(
-        r#"curl -fsS --retry 10 --cacert $HANSE_CA --oauth2-bearer $(cat access.key) -H 'traceparent: {parent}' \
+        r#"curl -sS --fail-with-body --cacert $HANSE_CA --oauth2-bearer $(cat access.key) \
+           -H 'traceparent: {parent}' \
            "$HANSE_URL/kubernetes/project/{project}/virtualcluster/{tenant}/api/v1/namespaces?labelSelector=canary""#
     );
-    installation.run(&script).map(drop)
+
+    let response = eventually("the end of the wake", || match installation.run(&script) {
+        Err(error) if format!("{error:#}").contains("is waking; try again") => None,
+        response => Some(response),
+    })?;
+    response.map(drop)
 }
 
 #[tonic::async_trait]
