@@ -38,7 +38,7 @@ fn main() -> ExitCode {
 
     let summary = outcome.as_ref().map_or_else(Summary::of_error, Report::summary);
     match summary.submit().and(outcome) {
-        Ok(report) if report.passed() => ExitCode::SUCCESS,
+        Ok(report) if report.found_no_violation() => ExitCode::SUCCESS,
         Ok(_) => ExitCode::from(VIOLATION),
         Err(error) => {
             eprintln!("error: {error:#}");

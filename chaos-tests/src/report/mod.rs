@@ -220,7 +220,7 @@ impl Report {
     }
 
     /// Returns true if no checker found a violation, even if the run was partial.
-    pub fn passed(&self) -> bool {
+    pub fn found_no_violation(&self) -> bool {
         self.verdict != Verdict::Failed
     }
 

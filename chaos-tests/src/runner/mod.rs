@@ -75,7 +75,7 @@ impl RunOptions {
 }
 
 /// Makes one chaos run and writes [`REPORT_FILES`]. Progress goes to standard error. A violation is not an error: see
-/// [`Report::passed`].
+/// [`Report::found_no_violation`].
 ///
 /// This function handles SIGINT and SIGTERM, which from then on no longer end the process.
 ///
@@ -94,7 +94,7 @@ pub async fn run(options: RunOptions) -> Result<Report> {
     let mut signals = Signals::listen()?;
     let dir = prepare_output(&options.out)?;
     let outcome = Box::pin(run_and_check(&options, &dir, &mut signals)).await;
-    if !options.keep_logs && outcome.as_ref().is_ok_and(Report::passed) {
+    if !options.keep_logs && outcome.as_ref().is_ok_and(Report::found_no_violation) {
         fs::remove_dir_all(&dir).with_context(|| format!("remove {}", dir.display()))?;
     } else {
         progress(&format!("the logs are kept in {}", dir.display()));
@@ -146,7 +146,7 @@ async fn run_and_check(options: &RunOptions, dir: &Path, signals: &mut Signals) 
         .await?;
     match stopped {
         // A violation matters more than the cleanup.
-        Err(error) if !report.passed() => progress(&format!("{error:#}")),
+        Err(error) if !report.found_no_violation() => progress(&format!("{error:#}")),
         other => other?,
     }
     Ok(report)

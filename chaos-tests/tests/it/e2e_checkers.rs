@@ -47,7 +47,7 @@ async fn catches(checker: &str, text: &str, bug: Bug, selection: Selection, step
     let violation = violations.find(|violation| violation.contains(text));
     let violation = violation.with_context(|| format!("{checker} missed {bug:?}: {:#?}", report.checks))?;
     println!("{checker}: {violation}");
-    ensure!(!report.passed(), "the run passed despite a violation");
+    ensure!(!report.found_no_violation(), "the run passed despite a violation");
     Ok(())
 }
 
