@@ -107,6 +107,10 @@ pub(super) fn run(options: &Options, name: Option<&str>, record: bool, summary: 
             .start(options)
             .and_then(|()| runner.run_all(&selected, options.minutes));
         outcome.and(step::stdout(&mut runner.script("stop")))?;
+    } else {
+        summary
+            .not_run
+            .push("all tests (the results are from earlier runs)".to_owned());
     }
     let results = runner.results.into_inner().unwrap_or_else(PoisonError::into_inner);
     if record {
