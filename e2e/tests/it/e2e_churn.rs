@@ -286,9 +286,14 @@ fn memory_descriptors_and_keys_return_to_their_level() -> Result<()> {
     })?;
     println!("{table}");
 
+    let mut leaks = Vec::new();
     for (process, samples) in samples {
-        let change = memory_leak::check(&samples).with_context(|| process.clone())?;
-        println!("{process}: {change}");
+        match memory_leak::check(&samples) {
+            Ok(change) => println!("{process}: {change}"),
+            Err(error) => leaks.push(format!("{process}: {error}")),
+        }
     }
+    ensure!(leaks.is_empty(), "{}", leaks.join("\n"));
+
     site.finish()
 }
