@@ -89,7 +89,7 @@ fn interrupted_merges_converge_and_undo_only_writes_that_lose_a_conflict() {
         },
     });
 
-    for seed in 0..100 {
+    for seed in 0..200 {
         let rng = SeededRng::new(seed);
         let below = |limit: usize| (rng.unit() * limit as f64) as usize;
         let rule = [Rule::Merged, Rule::MergedStatus][seed as usize % 2];
@@ -100,7 +100,7 @@ fn interrupted_merges_converge_and_undo_only_writes_that_lose_a_conflict() {
         merge(rule, &mut base, &mut sides, 2);
         let mut common = initial.clone();
 
-        for _ in 0..30 {
+        for _ in 0..40 {
             // With three values, fields often conflict, and often return to an earlier value.
             for _ in 0..below(8) {
                 let (path, _) = fields[below(fields.len())];
