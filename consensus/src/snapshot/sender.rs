@@ -72,6 +72,7 @@ impl SnapshotSender {
             } = self.fetch_progress().await?;
             if let Some(reply) = installed {
                 // The snapshot was installed, and only the response was lost.
+                self.context.metrics.resumed.inc();
                 return Ok(tonic::Response::new(reply));
             }
             failed_attempts = if received_chunks > from { 0 } else { failed_attempts + 1 };

@@ -119,6 +119,7 @@ async fn snapshot_is_not_resent_when_only_the_response_was_lost() {
     let [received, installed] = scenario.finish().await;
     assert!(installed > (VALUE_BYTES * VALUES) as u64, "{installed}");
     assert_eq!(received, installed);
+    assert!(scenario.metric(scenario.leader, RESUMED) > 0, "no response was lost");
 }
 
 #[tokio::test]
