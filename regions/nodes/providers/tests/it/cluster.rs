@@ -146,6 +146,13 @@ impl Cluster {
             .clone()
     }
 
+    /// Deletes all objects of the collection at `path`.
+    pub async fn clear(&self, path: &str) {
+        let (status, body) = self.send("DELETE", path, None).await;
+        assert_eq!(status, 200, "{body}");
+        assert_eq!(self.list(path).await, Vec::<Value>::new());
+    }
+
     /// Returns true if a Secret with this key exists.
     pub async fn has_secret(&self, name: &Value, key: &str) -> bool {
         let secrets = self.list(SECRETS).await;

@@ -4,6 +4,7 @@ use crate::cluster::{self, Cluster, SECRETS, with_operator};
 use crate::conformance::{self, Infrastructure};
 use crate::fixture::{Fixture, request, uid};
 use async_trait::async_trait;
+use futures::FutureExt as _;
 use hanse_providers::ProviderError;
 use hanse_testkit::{Run as _, eventually, tool};
 use serde_json::{Value, json};
@@ -26,6 +27,13 @@ impl KubeVirt {
             cluster.define(definition).await;
         }
         Self(cluster)
+    }
+
+    /// Deletes all machines and their objects.
+    async fn reset(&self) {
+        for path in [MACHINES, INSTANCES, SECRETS] {
+            self.0.clear(path).await;
+        }
     }
 
     /// Starts each machine once its user data exists. No host matches a node selector.
@@ -144,20 +152,37 @@ impl Infrastructure for KubeVirt {
     }
 }
 
+/// The cases share one API server, because its start costs more than most of them.
 #[tokio::test]
-async fn conforms() {
+async fn provider_works_with_a_real_api_server() {
     let kubevirt = KubeVirt::start().await;
+    let cases = [
+        conforms(&kubevirt).boxed_local(),
+        machine_with_a_gpu_and_an_imported_disk_starts(&kubevirt).boxed_local(),
+        delete_waits_until_the_instance_is_gone(&kubevirt).boxed_local(),
+        connection_test_tries_each_type_and_creates_nothing(&kubevirt).boxed_local(),
+        only_a_machine_that_keeps_its_disks_has_power_control(&kubevirt).boxed_local(),
+        // This one removes the API, so it is last.
+        misspelled_field_and_missing_operator_are_errors(&kubevirt).boxed_local(),
+    ];
+
+    for case in cases {
+        kubevirt.reset().await;
+        case.await;
+    }
+}
+
+async fn conforms(kubevirt: &KubeVirt) {
     let fixture = kubevirt.fixture();
     with_operator(
         async || kubevirt.reconcile().await,
-        conformance::check(&fixture, &kubevirt),
+        conformance::check(&fixture, kubevirt),
     )
     .await;
 }
 
-#[tokio::test]
-async fn machine_with_a_gpu_and_an_imported_disk_starts() {
-    let (kubevirt, request) = (KubeVirt::start().await, request("gpu"));
+async fn machine_with_a_gpu_and_an_imported_disk_starts(kubevirt: &KubeVirt) {
+    let request = request("gpu");
     let fixture = kubevirt.fixture();
     let creation = async { assert_eq!(fixture.create(&request).await.unwrap().addresses, ["10.0.0.7"]) };
     with_operator(async || kubevirt.reconcile().await, creation).await;
@@ -166,9 +191,7 @@ async fn machine_with_a_gpu_and_an_imported_disk_starts() {
     assert_eq!(*disk, format!("hanse-{}-root", uid(&request)));
 }
 
-#[tokio::test]
-async fn misspelled_field_and_missing_operator_are_errors() {
-    let kubevirt = KubeVirt::start().await;
+async fn misspelled_field_and_missing_operator_are_errors(kubevirt: &KubeVirt) {
     let fixture = kubevirt.fixture();
     let result = fixture.create(&request("misspelled")).await;
     assert!(
@@ -191,9 +214,8 @@ async fn misspelled_field_and_missing_operator_are_errors() {
         .await;
 }
 
-#[tokio::test]
-async fn delete_waits_until_the_instance_is_gone() {
-    let (kubevirt, request) = (KubeVirt::start().await, request("small"));
+async fn delete_waits_until_the_instance_is_gone(kubevirt: &KubeVirt) {
+    let request = request("small");
     let (fixture, path) = (kubevirt.fixture(), format!("{INSTANCES}/hanse-{}", uid(&request)));
     let set_finalizers = async |finalizers: Value| {
         let patch = json!({ "metadata": { "finalizers": finalizers } });
@@ -214,9 +236,7 @@ async fn delete_waits_until_the_instance_is_gone() {
     deletion.await.unwrap();
 }
 
-#[tokio::test]
-async fn connection_test_tries_each_type_and_creates_nothing() {
-    let kubevirt = KubeVirt::start().await;
+async fn connection_test_tries_each_type_and_creates_nothing(kubevirt: &KubeVirt) {
     let mut fixture = kubevirt.fixture();
     fixture
         .test(&["Passed node type gpu", "Failed node type misspelled", "nodeSelectr"])
@@ -228,9 +248,7 @@ async fn connection_test_tries_each_type_and_creates_nothing() {
     fixture.test(&["Failed list virtualmachines"]).await;
 }
 
-#[tokio::test]
-async fn only_a_machine_that_keeps_its_disks_has_power_control() {
-    let kubevirt = KubeVirt::start().await;
+async fn only_a_machine_that_keeps_its_disks_has_power_control(kubevirt: &KubeVirt) {
     let (fixture, request) = (kubevirt.fixture(), request("small"));
     let is_on = async || kubevirt.0.list(MACHINES).await[0]["status"]["printableStatus"] == "Running";
     let test = async {

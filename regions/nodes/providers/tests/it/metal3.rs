@@ -4,6 +4,7 @@ use crate::cluster::{self, Cluster, SECRETS, with_operator};
 use crate::conformance::{self, Infrastructure};
 use crate::fixture::{Fixture, request};
 use async_trait::async_trait;
+use futures::FutureExt as _;
 use futures::future::join_all;
 use hanse_providers::ProviderError;
 use serde_json::{Value, json};
@@ -57,10 +58,17 @@ fn definition() -> Value {
 struct Metal3(Arc<Cluster>);
 
 impl Metal3 {
-    /// Starts a cluster with three hosts.
     async fn start() -> Self {
         let cluster = Cluster::start().await;
         cluster.define(definition()).await;
+        Self(cluster)
+    }
+
+    /// Replaces all objects with three unused hosts.
+    async fn reset(&self) {
+        self.0.clear(HOSTS).await;
+        self.0.clear(SECRETS).await;
+
         for name in ["a", "b", "c"] {
             let host = json!({
                 "apiVersion": "metal3.io/v1alpha1",
@@ -68,11 +76,9 @@ impl Metal3 {
                 "metadata": { "name": name, "labels": { "size": "small" } },
                 "spec": { "online": false },
             });
-            cluster.create(HOSTS, host).await;
+            self.0.create(HOSTS, host).await;
         }
-        let metal3 = Self(cluster);
-        metal3.reconcile().await;
-        metal3
+        self.reconcile().await;
     }
 
     /// Moves each host to its next state.
@@ -143,16 +149,32 @@ impl Infrastructure for Metal3 {
     }
 }
 
+/// The cases share one API server, because its start costs more than most of them.
 #[tokio::test]
-async fn conforms() {
+async fn provider_works_with_a_real_api_server() {
     let metal3 = Metal3::start().await;
-    let fixture = metal3.fixture();
-    with_operator(async || metal3.reconcile().await, conformance::check(&fixture, &metal3)).await;
+    let cases = [
+        conforms(&metal3).boxed_local(),
+        claims_never_share_a_host_and_projects_only_an_erased_one(&metal3).boxed_local(),
+        host_that_fails_with_the_administrators_image_is_reported_and_released(&metal3).boxed_local(),
+        failure_is_reported_after_the_operator_has_cleared_the_error(&metal3).boxed_local(),
+        connection_test_finds_each_missing_permission_and_claims_no_host(&metal3).boxed_local(),
+        host_has_power_control(&metal3).boxed_local(),
+        host_goes_to_another_project_only_if_it_is_erased_and_not_quarantined(&metal3).boxed_local(),
+    ];
+
+    for case in cases {
+        metal3.reset().await;
+        case.await;
+    }
 }
 
-#[tokio::test]
-async fn claims_never_share_a_host_and_projects_only_an_erased_one() {
-    let metal3 = Metal3::start().await;
+async fn conforms(metal3: &Metal3) {
+    let fixture = metal3.fixture();
+    with_operator(async || metal3.reconcile().await, conformance::check(&fixture, metal3)).await;
+}
+
+async fn claims_never_share_a_host_and_projects_only_an_erased_one(metal3: &Metal3) {
     let (fixture, requests) = (metal3.fixture(), ["small"; 5].map(request));
     let test = async {
         let mut hosts = BTreeSet::new();
@@ -180,9 +202,8 @@ async fn claims_never_share_a_host_and_projects_only_an_erased_one() {
     with_operator(async || metal3.reconcile().await, test).await;
 }
 
-#[tokio::test]
-async fn host_that_fails_with_the_administrators_image_is_reported_and_released() {
-    let (metal3, mut request) = (Metal3::start().await, request("broken"));
+async fn host_that_fails_with_the_administrators_image_is_reported_and_released(metal3: &Metal3) {
+    let mut request = request("broken");
     request
         .claim
         .spec
@@ -198,9 +219,8 @@ async fn host_that_fails_with_the_administrators_image_is_reported_and_released(
     with_operator(async || metal3.reconcile().await, test).await;
 }
 
-#[tokio::test]
-async fn failure_is_reported_after_the_operator_has_cleared_the_error() {
-    let (metal3, request) = (Metal3::start().await, request("corrupt"));
+async fn failure_is_reported_after_the_operator_has_cleared_the_error(metal3: &Metal3) {
+    let request = request("corrupt");
     let fixture = metal3.fixture();
     let test = async {
         let error = fixture.create(&request).await.unwrap_err();
@@ -211,9 +231,7 @@ async fn failure_is_reported_after_the_operator_has_cleared_the_error() {
     with_operator(async || metal3.reconcile().await, test).await;
 }
 
-#[tokio::test]
-async fn connection_test_finds_each_missing_permission_and_claims_no_host() {
-    let metal3 = Metal3::start().await;
+async fn connection_test_finds_each_missing_permission_and_claims_no_host(metal3: &Metal3) {
     let mut fixture = metal3.fixture();
     fixture.deps.clusters = Arc::new(cluster::Impersonating(metal3.0.clone()));
     for verb in ["list", "create", "delete", "patch"] {
@@ -232,9 +250,7 @@ async fn connection_test_finds_each_missing_permission_and_claims_no_host() {
     assert_eq!((metal3.machines().await, metal3.other_objects().await), (0, 0));
 }
 
-#[tokio::test]
-async fn host_has_power_control() {
-    let metal3 = Metal3::start().await;
+async fn host_has_power_control(metal3: &Metal3) {
     let is_on = async || {
         metal3
             .0
@@ -251,9 +267,7 @@ async fn host_has_power_control() {
     .await;
 }
 
-#[tokio::test]
-async fn host_goes_to_another_project_only_if_it_is_erased_and_not_quarantined() {
-    let metal3 = Metal3::start().await;
+async fn host_goes_to_another_project_only_if_it_is_erased_and_not_quarantined(metal3: &Metal3) {
     let (mut fixture, mut other) = (metal3.fixture(), request("small"));
     other.project_uid = "uid-other".into();
     let test = async {
