@@ -90,6 +90,7 @@ impl Installation {
         command
             .env("PATH", format!("{}/bin:{path}", self.dir.display()))
             .env("HANSE_CONFIG", self.dir.join("login.toml"))
+            .env("HANSE_LOOKUP_TIMEOUT", TIMEOUT.as_secs().to_string())
             .env("KUBECONFIG", self.kubeconfig())
             .env("KUBECACHEDIR", self.dir.join("kube-cache"))
             .env_remove("HANSE_SERVER")

@@ -7,8 +7,8 @@ use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
 use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
+use hanse_testkit::TIMEOUT;
 use std::sync::Arc;
-use std::time::Duration;
 
 pub(crate) struct Fixture {
     pub(crate) store: Arc<LocalStore>,
@@ -36,7 +36,7 @@ impl Fixture {
 
     /// Shuts the store down and checks that no task failed or is still running.
     pub(crate) async fn stop(self) {
-        self.supervisor.shut_down(Duration::from_secs(10)).await;
+        self.supervisor.shut_down(TIMEOUT).await;
         assert_eq!(self.supervisor.failure(), None);
         assert_eq!(self.supervisor.running(), Vec::<String>::new());
         drop(self.store);
