@@ -16,10 +16,11 @@ This page shows the recorded runs of the [slow suites](TESTING.md), the [chaos s
 simulation and the [benchmarks](bench/README.md). With `--record`, `cargo xtask e2e`, `chaos`, `sim` and `bench` append
 their result to [a log](verification.jsonl), and render this page from it. After a merge, `cargo xtask verification`
 renders it again. Do not edit either file by hand. What is not listed has no recorded run.
+A run that is interrupted, for example with Ctrl-C, is not recorded.
 
 These results do not count as passes:
 
-- **Failed:** a test or a checker failed, or the run ended with an error.
+- **Failed:** a test or a checker failed, or the command ended with an error, even one of its build.
 - **Missed:** a benchmark missed a target. Its arguments select the workloads and their size.
 - **Partial:** nothing failed, but a checker had no evidence, a fault had no effect, or a test or a measurement was
   left out.
@@ -37,7 +38,7 @@ of a release. Such a binary can be older than the commit, which then identifies 
 const LAST_RUNS: &str = "
 ## Passes and last runs
 
-A benchmark has a row for each set of arguments.
+Each set of arguments has its own row, apart from the seed. So do the chaos runs of a binary from `HANSE_BIN`.
 
 | Run | Passes | Last result | Arguments | Date (UTC) | Commit | Build | Time |
 |---|---|---|---|---|---|---|---|
@@ -62,21 +63,35 @@ enum Rating {
     Unrated,
 }
 
+/// What the runs of one row have in common. An easier variant must not hide the result of a harder one.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Variant<'a> {
+    name: &'a str,
+    arguments: Vec<&'a str>,
+    /// True for a chaos run of a prebuilt binary, which may lack faults and evidence.
+    is_prebuilt_chaos: bool,
+}
+
+impl<'a> Variant<'a> {
+    fn of(entry: &'a Entry) -> Self {
+        let arguments = entry.arguments.split_whitespace();
+        Self {
+            name: &entry.name,
+            arguments: arguments.filter(|argument| !argument.starts_with("--seed=")).collect(),
+            is_prebuilt_chaos: entry.name.starts_with("chaos ") && entry.build != "dev",
+        }
+    }
+}
+
 /// Returns the page for `entries`, which are in the order of the log.
 pub(super) fn render(entries: &[Entry]) -> String {
     // A merge can leave the log out of order.
     let mut entries = Vec::from_iter(entries);
     entries.sort_by_key(|&entry| &entry.date);
 
-    let mut groups: BTreeMap<(&str, &str), Vec<&Entry>> = BTreeMap::new();
+    let mut groups: BTreeMap<Variant<'_>, Vec<&Entry>> = BTreeMap::new();
     for &entry in &entries {
-        // An easier variant of a benchmark must not hide the miss of a harder one.
-        let variant = if is_benchmark(entry) {
-            entry.arguments.as_str()
-        } else {
-            ""
-        };
-        groups.entry((&entry.name, variant)).or_default().push(entry);
+        groups.entry(Variant::of(entry)).or_default().push(entry);
     }
 
     let mut page = format!("{INTRODUCTION}{LAST_RUNS}");
@@ -214,6 +229,11 @@ mod tests {
             entry("bench a", "--small", json!({"met": ["rate", "p99"]})),
             entry("bench b", "", Value::Null),
             entry("chaos c", "", json!({"notRun": ["checker fencing"]})),
+            entry("chaos c", "--duration=1s", json!({})),
+            Entry {
+                build: "dev".to_owned(),
+                ..entry("chaos c", "", json!({}))
+            },
         ]);
 
         for row in [
