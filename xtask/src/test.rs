@@ -11,7 +11,7 @@ use crate::cargo;
 use crate::stages::{self, Stage};
 use crate::step::{self, Step};
 use crate::web_runner::Set;
-use crate::{doc_tests, jobs, tools};
+use crate::{doctests, jobs, tools};
 
 /// Crate through which tests find external programs. A package that does not depend on it needs none.
 const TESTKIT: &str = "hanse-testkit";
@@ -91,7 +91,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
     stages::run(vec![
         Stage::new("Rust tests", || run_tests(&mut rust_command(options)?)),
-        Stage::new("Documentation tests", doc_tests::run),
+        Stage::new("Documentation tests", doctests::run),
         Stage::new("Web unit tests", || run_tests(&mut Set::Unit.command()?)),
         Stage::new("Browser journeys", || run_tests(&mut Set::Journeys.command()?)),
     ])
