@@ -49,10 +49,10 @@ mod tests {
             ("e2e/tests/it/promises/a.rs", "Installation::up()", 0),
             ("e2e/tests/it/e2e_servers/a.rs", "Installation::new()", 0),
             ("e2e/tests/it/e2e_groups.rs", "Installation::new()", 0),
-            ("e2e/tests/it/a.rs", "mod e2e_a {\n\n    Installation::up()\n}", 0),
+            ("e2e/tests/it/a.rs", "mod e2e_pod {\n\n    Installation::up()\n}", 0),
             (
                 "e2e/tests/it/a.rs",
-                "mod e2e_a {\n}\nfn a() {\n    Installation::up()\n}",
+                "mod e2e_pod {\n}\nfn a() {\n    Installation::up()\n}",
                 1,
             ),
             ("bench/src/a.rs", "Installation::up()", 0),
