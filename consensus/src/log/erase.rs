@@ -36,14 +36,7 @@ pub(crate) fn erase_replica(
     departure: Option<Departure>,
 ) -> Result<(), BoxError> {
     // The files go first. After a crash, a watermark without its log would look like data loss.
-    Spool::new(data_dir, group).remove_files("")?;
-    let watermark = watermark_path(data_dir, group);
-    for path in [&watermark, &watermark.with_extension("note")] {
-        if path.try_exists()? {
-            std::fs::remove_file(path)?;
-        }
-    }
-    sync_parent_dir(&watermark)?;
+    remove_files(data_dir, group)?;
     let mut batch = WriteBatch::new();
     for family in Cf::ALL {
         batch.delete_range(family, group.prefix().to_vec(), prefix_end(&group.prefix()));
@@ -55,6 +48,18 @@ pub(crate) fn erase_replica(
         batch.put(Cf::Meta, meta_key(group, ERASED_KEY), entry);
     }
     Ok(engine.write(batch, true)?)
+}
+
+/// Deletes the watermark and the snapshots of a stopped replica.
+pub(crate) fn remove_files(data_dir: &Path, group: GroupId) -> Result<(), BoxError> {
+    Spool::new(data_dir, group).remove_files("")?;
+    let watermark = watermark_path(data_dir, group);
+    for path in [&watermark, &watermark.with_extension("note")] {
+        if path.try_exists()? {
+            std::fs::remove_file(path)?;
+        }
+    }
+    Ok(sync_parent_dir(&watermark)?)
 }
 
 /// Returns [`Departure::membership`] from the last time that this server left `group`.

@@ -169,7 +169,7 @@ impl Node {
         let promote = move || -> Result<(), BoxError> {
             let (_lifecycle, engine, me) = (lifecycle, inner.writer.engine(), inner.config.id);
             let end = survivor::read_log_end(engine, &inner.config.data_dir, id)?;
-            survivor::force_single_voter(engine, id, me, member.clone())?;
+            survivor::force_single_voter(engine, &inner.config.data_dir, id, me, member.clone())?;
             prepare(engine)?;
             survivor::begin_generation(engine, id, generation, &BTreeMap::from([(me, member)]))?;
             tracing::warn!(group = %id, generation, last_index = end.index, "this server is now the only voter");

@@ -4,6 +4,9 @@
 //! have reached. An old server that returns with its data is therefore behind: it receives the restored state as a
 //! snapshot and cannot win an election. All servers restored from the same backup start at the same position, so a
 //! majority of them elects a leader immediately.
+//!
+//! A recovery and a promotion start a group in the same way. Only its state machine is kept. Everything else that the
+//! server has recorded about the group describes a history that has ended, and would constrain the new one.
 
 use crate::codec::{self, AppliedState};
 use crate::error::ConsensusError;
@@ -12,15 +15,17 @@ use crate::state_machine::SNAPSHOT_KEY;
 use crate::types::{GroupId, LogId, Member, MemberInfo, Membership, NodeId, StoredMembership, TypeConfig, Vote};
 use bytes::Bytes;
 use hanse_state::engine::{Cf, WriteBatch};
-use hanse_state::keys::{META_MARKER, meta_key};
+use hanse_state::keys::{META_MARKER, meta_key, prefix_end};
 use openraft::type_config::alias::CommittedLeaderIdOf;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Offset added to the term and the index. It exceeds what a cluster can reach between two backups.
 const POSITION_OFFSET: u64 = 1_000_000_000;
+/// Name prefix of all records that this crate keeps about a group.
+const RAFT_RECORDS: &[u8] = b"raft/";
 
-/// Returns the Raft records that start `group` with `members` on restored data. `marker` is the applied state from the
-/// backup. The caller writes the batch to the engine that holds the data.
+/// Returns the batch that replaces the log and all Raft records of `group` with those that start it with `members`.
+/// `marker` is the applied state of its data. The caller writes the batch to the engine that holds the data.
 ///
 /// # Errors
 ///
@@ -53,7 +58,12 @@ pub fn initial_records(
     applied.last = Some(last);
     // Members of the restored cluster count as new. The startup check determines whether they have data.
     applied.removed.retain(|id| !members.contains_key(id));
+
     let mut batch = WriteBatch::new();
+    let records = meta_key(group, RAFT_RECORDS);
+    batch.delete_range(Cf::Meta, records.clone(), prefix_end(&records));
+    batch.delete_range(Cf::Log, group.prefix().to_vec(), prefix_end(&group.prefix()));
+
     batch.put(Cf::Meta, meta_key(group, META_MARKER), applied.encode());
     batch.put(Cf::Meta, meta_key(group, PURGED_KEY), codec::encode_purged(&last));
     // This is a vote for no member, because no server has ID 0.
@@ -70,7 +80,7 @@ pub fn initial_records(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_state::engine::{BatchOp, Reader as _};
+    use hanse_state::engine::{Engine as _, MemoryEngine, Reader as _};
 
     fn members(ids: &[NodeId]) -> BTreeMap<NodeId, Member> {
         let member = |id: &NodeId| Member {
@@ -97,11 +107,18 @@ mod tests {
             None,
             Membership::new(vec![voters], infos).unwrap(),
         ));
+        let engine = MemoryEngine::new();
+        let mut earlier = WriteBatch::new();
+        for name in ["raft/any", "m/any"] {
+            earlier.put(Cf::Meta, meta_key(group, name.as_bytes()), "record");
+        }
+        engine.write(earlier, true).unwrap();
+
         let batch = initial_records(group, old.encode(), &members(&[1, 2])).unwrap();
-        assert!(batch.ops().iter().all(|op| matches!(op, BatchOp::Put(Cf::Meta, ..))));
-        let engine = hanse_state::engine::MemoryEngine::new();
-        hanse_state::engine::Engine::write(&engine, batch, true).unwrap();
-        let get = |name| engine.get(Cf::Meta, &meta_key(group, name)).unwrap();
+        engine.write(batch, true).unwrap();
+
+        let get = |name: &[u8]| engine.get(Cf::Meta, &meta_key(group, name)).unwrap();
+        assert!(get(b"raft/any").is_none() && get(b"m/any").is_some());
         let applied = AppliedState::decode(get(META_MARKER)).unwrap();
         let last = applied.last.unwrap();
         assert!(last.index > POSITION_OFFSET && last.leader_id.term > POSITION_OFFSET);

@@ -3,13 +3,16 @@
 use super::restore::initial_records;
 use crate::codec::{self, AppliedState};
 use crate::error::ConsensusError;
+use crate::identity::{group_has_data, stored_groups, stored_specs};
+use crate::log::erase::{erase_replica, remove_files};
 use crate::log::store::log_key;
 use crate::snapshot::spool::Spool;
-use crate::types::{ClusterMembership, Entry, GroupId, Member, NodeId, StoredMembership, first_term};
+use crate::types::{ClusterMembership, Entry, GroupId, Member, NodeId, StoredMembership, first_term, generation_of};
 use bytes::Bytes;
+use hanse_runtime::BoxError;
 use hanse_state::StoreError;
 use hanse_state::engine::{Cf, SharedEngine};
-use hanse_state::keys::{META_MARKER, meta_key, prefix_end};
+use hanse_state::keys::{META_MARKER, meta_key};
 use hanse_state::mvcc::Machine;
 use openraft::EntryPayload;
 use std::collections::BTreeMap;
@@ -43,21 +46,45 @@ pub fn read_log_end(engine: &SharedEngine, data_dir: &Path, group: GroupId) -> R
     })
 }
 
+/// Makes `member` the only voter of every group of which it has data, and erases all traces of the other groups. The
+/// list of groups is forgotten too, so the server starts like one that was restored from a backup. Call
+/// [`read_log_end`] first for each group with data. It is safe to repeat this after an interruption.
+///
+/// # Errors
+///
+/// Returns an error if the data cannot be read or written.
+pub fn force_single_member(
+    engine: &SharedEngine,
+    data_dir: &Path,
+    id: NodeId,
+    member: &Member,
+) -> Result<(), BoxError> {
+    for spec in stored_specs(engine)? {
+        // A replica has no data while it installs a snapshot.
+        read_log_end(engine, data_dir, spec.id)?;
+        if !group_has_data(engine, spec.id)? {
+            erase_replica(engine, data_dir, spec.id, None)?;
+        }
+    }
+
+    for group in stored_groups(engine)? {
+        force_single_voter(engine, data_dir, group, id, member.clone())?;
+    }
+    Ok(())
+}
+
 /// Applies the rest of the log of `group`, and makes `member` its only voter. Call [`read_log_end`] first. It is safe
 /// to repeat this after an interruption.
 ///
 /// Entries that this member does not know to be committed are applied too, because the lost leader may have
 /// acknowledged them on the strength of this copy.
-///
-/// # Errors
-///
-/// Returns an error if the data cannot be read or written.
-pub fn force_single_voter(
+pub(crate) fn force_single_voter(
     engine: &SharedEngine,
+    data_dir: &Path,
     group: GroupId,
     id: NodeId,
     member: Member,
-) -> Result<(), ConsensusError> {
+) -> Result<(), BoxError> {
     let machine = Machine::open(group, Arc::clone(engine))?;
     let end = visit_unapplied(engine, group, |entry, applied| {
         if let EntryPayload::Normal(proposal) = entry.payload {
@@ -68,13 +95,15 @@ pub fn force_single_voter(
         }
         Ok(())
     })?;
-    let mut batch = initial_records(group, end.encode(), &BTreeMap::from([(id, member)]))?;
-    batch.delete_range(Cf::Log, group.prefix().to_vec(), prefix_end(&group.prefix()));
-    Ok(engine.write(batch, true).map_err(StoreError::from)?)
+
+    remove_files(data_dir, group)?;
+    let batch = initial_records(group, end.encode(), &BTreeMap::from([(id, member)]))?;
+    Ok(engine.write(batch, true)?)
 }
 
-/// Moves a group into the terms of `generation`, after [`force_single_voter`]. Members of different generations reject
-/// each other's requests, so the former voters never learn of a term with which they could replace this log.
+/// Moves a group into the terms of `generation`, after [`force_single_member`] or a restore. Members of different
+/// generations reject each other's requests, so the former voters never learn of a term with which they could replace
+/// this log.
 ///
 /// # Errors
 ///
@@ -87,7 +116,11 @@ pub fn begin_generation(
 ) -> Result<(), ConsensusError> {
     let mut end = visit_unapplied(engine, group, |_, _| Ok(()))?;
     let (term, index) = end.last.map_or((0, 0), |last| (last.leader_id.term, last.index));
-    let term = term.max(first_term(generation));
+    // The data may also be of a later generation, if the recovery has lost the record of a promotion.
+    let term = match generation_of(term) == generation {
+        true => term,
+        false => first_term(generation),
+    };
     end.last = Some(codec::log_id_from_pb(codec::pb::LogId { term, index }));
     let batch = initial_records(group, end.encode(), voters)?;
     Ok(engine.write(batch, true).map_err(StoreError::from)?)
@@ -161,7 +194,7 @@ mod tests {
         assert_eq!(voters(), [1, 2, 3].into());
         assert_eq!(machine().revision(), before);
         for _ in 0..2 {
-            force_single_voter(&engine, group, 2, Member::default()).unwrap();
+            force_single_member(&engine, dir.path(), 2, &Member::default()).unwrap();
             assert_eq!((voters(), machine().revision()), ([2].into(), before + 1));
             assert_eq!(
                 AppliedState::decode(machine().marker().unwrap()).unwrap().removed,

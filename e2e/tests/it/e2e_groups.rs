@@ -1,10 +1,11 @@
-//! Store groups: tenant data that stays in its region, online moves, backups, and the promotion of a learner.
+//! Store groups: tenant data that stays in its region, online moves, backups, the promotion of a learner, and
+//! repeated recoveries.
 
 use crate::access::quotas::{create, pod, wait_for_usage};
 use crate::e2e_recovery::restore_intents::{lose_and_restore, wait_for_restored_data, write};
 use anyhow::{Result, ensure};
 use hanse_chaos_tests::Informer;
-use hanse_chaos_tests::joining_server::JoiningServer;
+use hanse_chaos_tests::joining_server::{JoiningServer, wait_for_voters};
 use hanse_chaos_tests::load::check_no_lost_writes;
 use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
 use hanse_e2e::{Installation, ensure_fails, wait_for_output, wait_for_text};
@@ -249,5 +250,50 @@ fn promoted_learner_serves_what_it_has_received() -> Result<()> {
     wait_for_group(&site, "only its new voter", |status| {
         status["leader"] == "us-1" && status["members"][1].is_null()
     })?;
+    site.finish()
+}
+
+/// Joins and starts the server us-1, with a new directory.
+fn join_us(site: &Installation, dir: &str) -> Result<JoiningServer> {
+    let mut server = JoiningServer::new(site, "us-1", 4, dir);
+    let token = server.token(site, "us")?;
+    eventually("the join", || server.join(site, &token))?;
+    server.start(site)?;
+    wait_for_voters(site, &["eu-1", "us-1"])?;
+    Ok(server)
+}
+
+#[test]
+fn regional_group_is_restored_after_each_of_two_recoveries() -> Result<()> {
+    let site = Installation::up_with_regions(&["eu", "us"])?;
+    step(&site, "store-group create us-local --region us")?;
+    step(&site, "create bank --region us --store regional --simulated-nodes 0")?;
+    step(&site, "connect bank")?;
+    write(&site, BANK, "backed-up")?;
+    let (_, id) = site.store_group("bank")?;
+    step(&site, "backup create us.backup --no-encrypt --store-group us-local")?;
+    site.process("server", "us")?.kill()?;
+
+    let config = site.region_dir("eu").join("server.toml").display().to_string();
+    let watermark = site.region_dir("eu").join(format!("server/raft/log-group-{id}.note"));
+    for round in 0..2 {
+        site.process("server", "eu")?.kill()?;
+        step(&site, &format!("server recover --yes --config {config}"))?;
+        step(&site, "start eu")?;
+        wait_for_voters(&site, &["eu-1"])?;
+
+        // The survivor holds the empty group until its own server has joined, and then erases its replica.
+        let _server = join_us(&site, &format!("us-{round}"))?;
+        eventually("the group on its own server", || {
+            let status = site.json("store-group get us-local")?["status"].take();
+            ensure!(status["leader"] == "us-1" && status["members"][1].is_null(), "{status}");
+            Ok(())
+        })?;
+        eventually("the erasure", || !watermark.exists())?;
+
+        step(&site, "backup restore us.backup --store-group us-local --yes")?;
+        wait_for_restored_data(&site, BANK)?;
+        eventually("a write", || write(&site, BANK, "lost"))?;
+    }
     site.finish()
 }

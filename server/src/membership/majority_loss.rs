@@ -13,7 +13,7 @@ use hanse_api::fleet::Server;
 use hanse_api::kinds::SERVERS;
 use hanse_consensus::identity::{stored_groups, stored_id};
 use hanse_consensus::probe::ProbeResponse;
-use hanse_consensus::recovery::survivor::{LogEnd, force_single_voter, read_log_end};
+use hanse_consensus::recovery::survivor::{LogEnd, force_single_member, read_log_end};
 use hanse_consensus::{ClusterMembership, GROUPS, GroupId, NodeId};
 use hanse_regions::audit::server_author;
 use hanse_regions::placement::host_epochs;
@@ -221,9 +221,7 @@ impl Survivor {
         let own = own.ok_or("the configuration has no [[member]] section for this server")?;
         let marker = self.config.data_dir.join(RECOVERY_MARKER);
         write_atomic(&marker, b"", FileMode::Umask)?;
-        for group in self.logs.keys() {
-            force_single_voter(&self.engine, *group, self.config.id, own.clone())?;
-        }
+        force_single_member(&self.engine, &self.config.data_dir.join("raft"), self.config.id, &own)?;
         let mut warnings = ownership::settle(&self.engine, self.config.id, &[(self.config.id, own)].into())?;
         let tenant_groups = stored_groups(&self.engine)?.split_off(&GroupId::TENANTS);
         // The management group comes first, so that the changes below get unused revisions. The other groups come

@@ -13,9 +13,9 @@ use hanse_testkit::{TIMEOUT, eventually};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-const GROUP: GroupId = GroupId(2);
+pub(super) const GROUP: GroupId = GroupId(2);
 
-fn spec(members: GroupMembers, founder: NodeId) -> GroupSpec {
+pub(super) fn spec(members: GroupMembers, founder: NodeId) -> GroupSpec {
     GroupSpec {
         id: GROUP,
         name: "local".into(),
@@ -25,21 +25,21 @@ fn spec(members: GroupMembers, founder: NodeId) -> GroupSpec {
     }
 }
 
-fn named(voters: &[NodeId], learner: Option<NodeId>) -> GroupMembers {
+pub(super) fn named(voters: &[NodeId], learner: Option<NodeId>) -> GroupMembers {
     GroupMembers::Named {
         voters: voters.iter().map(|id| format!("s{id}")).collect(),
         learner: learner.map(|id| format!("s{id}")),
     }
 }
 
-fn declare(cluster: &Cluster, spec: &GroupSpec) {
+pub(super) fn declare(cluster: &Cluster, spec: &GroupSpec) {
     for process in cluster.processes.values() {
         process.node.set_groups(vec![spec.clone()], BTreeSet::new());
     }
 }
 
 /// Creates the group, and writes the value `first`.
-async fn create(cluster: &Cluster, spec: &GroupSpec) {
+pub(super) async fn create(cluster: &Cluster, spec: &GroupSpec) {
     declare(cluster, spec);
     let created = async || {
         let store = cluster.processes[&spec.founder]
@@ -54,14 +54,14 @@ async fn create(cluster: &Cluster, spec: &GroupSpec) {
     eventually("the first write", created).await.unwrap();
 }
 
-async fn write(cluster: &Cluster, id: NodeId, value: &str) -> Result<(), StoreError> {
+pub(super) async fn write(cluster: &Cluster, id: NodeId, value: &str) -> Result<(), StoreError> {
     let (process, request) = (&cluster.processes[&id], put("k", value));
     let store = process.node.store(GROUP).ok_or(StoreError::Stopped)?;
     let response = process.spawn(async move { store.txn(&access(), request).await });
     response.await.unwrap().map(|_| ())
 }
 
-async fn assert_value(cluster: &Cluster, id: NodeId, expected: &str) {
+pub(super) async fn assert_value(cluster: &Cluster, id: NodeId, expected: &str) {
     let read = async || {
         let store = cluster.processes[&id].node.store(GROUP).ok_or(StoreError::Stopped)?;
         store.range(&access(), get("k")).await
@@ -79,7 +79,7 @@ async fn wait_for_group(cluster: &Cluster, voters: &[NodeId]) {
         .unwrap();
 }
 
-async fn wait_until_erased(cluster: &Cluster, id: NodeId) {
+pub(super) async fn wait_until_erased(cluster: &Cluster, id: NodeId) {
     let watermark = cluster.data_dir(id).join("log-group-2.note");
     eventually("the erasure", async || !watermark.exists()).await.unwrap();
     assert!(cluster.processes[&id].node.store(GROUP).is_none());

@@ -13,6 +13,7 @@ mod leadership_transfer;
 mod link;
 mod membership;
 mod partitions;
+mod procedures;
 mod reads;
 mod rejoin;
 mod replication;
