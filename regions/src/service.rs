@@ -29,6 +29,7 @@ use crate::placement::residency::{Locations, ResidencyStatus};
 use crate::placement::{Failover, FailoverMetrics, Placement};
 use crate::servers::KeyRotation;
 use crate::store_groups::allocation::StoreGroups;
+use crate::store_groups::leftovers::Leftovers;
 use crate::store_groups::migration::{self, Migrations};
 use crate::store_groups::moves::StoreMoves;
 use crate::store_groups::probe::{await_support, probe_groups};
@@ -336,6 +337,7 @@ fn register_store_groups(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<
         if scope == hanse_controller::Scope::Fleet {
             tenure.run(&shared, StoreGroups);
             tenure.run(&shared, StoreMoves::default());
+            tenure.run(&shared, Leftovers);
         }
         tenure.run(&shared, Migrations { scope, ended });
     });

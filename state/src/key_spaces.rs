@@ -4,7 +4,9 @@ use crate::error::StoreError;
 use crate::mvcc::limits::limits_command;
 use crate::pb;
 use crate::pb::command::change_space::Action;
-use crate::pb::command::{ChangeSpace, CreateSpace, ExportPage, ExportRequest, RestoreSpace, SpaceState, Step};
+use crate::pb::command::{
+    ChangeSpace, ClosedCopy, CreateSpace, ExportPage, ExportRequest, RestoreSpace, SpaceState, Step,
+};
 use crate::simulation::run_blocking;
 use crate::store::{Access, GroupId, Store, Watch, WatchRequest};
 use async_trait::async_trait;
@@ -35,6 +37,8 @@ pub trait KeySpaces: Send + Sync + 'static {
     async fn describe(&self, tenant: &str) -> Result<SpaceState, StoreError>;
     /// Reads one page for a migration in progress.
     async fn export(&self, tenant: &str, request: ExportRequest) -> Result<ExportPage, StoreError>;
+    /// Lists the key spaces that `group` imports or has sealed. The list may be stale.
+    async fn closed_copies(&self, group: GroupId) -> Result<Vec<ClosedCopy>, StoreError>;
     /// Returns a view that sends every call to `group`.
     fn in_group(&self, group: GroupId) -> Arc<dyn KeySpaces>;
 
@@ -142,6 +146,11 @@ impl KeySpaces for LocalKeySpaces {
         let (machine, tenant) = (Arc::clone(store.machine()), tenant.to_owned());
         let read = run_blocking(move || machine.export_page(&tenant, request));
         read.await.unwrap_or(Err(StoreError::Stopped))
+    }
+
+    async fn closed_copies(&self, group: GroupId) -> Result<Vec<ClosedCopy>, StoreError> {
+        let store = self.stores.iter().find(|store| store.machine().group() == group);
+        Ok(store.ok_or(StoreError::NoLeader)?.machine().closed_copies())
     }
 
     fn in_group(&self, group: GroupId) -> Arc<dyn KeySpaces> {

@@ -9,13 +9,16 @@
 //! Calls pause for steps 3 and 4: usually two commits and one read. A sealed source serves again only after the target
 //! has aborted or is gone, so at most one group ever serves. All progress is in the two groups, and they ignore stale
 //! steps, so any number of servers may drive the same migration.
+//!
+//! Only a sealed source exports the last page, so before the seal the source aborts on its own. A migration does not
+//! wait for a group whose copy can no longer serve. That copy is erased later, with [`erase_leftover`].
 
 use crate::error::StoreError;
 use crate::key_spaces::KeySpaces;
 use crate::mvcc::MAX_PAGE_BYTES;
 use crate::pb::command::change_space::Action;
 use crate::pb::command::cursor::Phase;
-use crate::pb::command::{ChangeSpace, Cursor, ExportPage, ExportRequest, Ownership, SpaceState, Step};
+use crate::pb::command::{ChangeSpace, ClosedCopy, Cursor, ExportPage, ExportRequest, Ownership, SpaceState, Step};
 use futures::future::try_join;
 
 /// Maximum number of pages in one step, unless the source is sealed.
@@ -57,6 +60,24 @@ fn rejected(reason: &str) -> StoreError {
     StoreError::MigrationRejected(reason.to_owned())
 }
 
+/// Erases a copy that a migration has left in `group`, unless a later migration has replaced it. The caller must know
+/// that the migration has ended since it listed `copy`, and that another group owns the key space.
+///
+/// # Errors
+///
+/// Returns an error if the group is unavailable.
+pub async fn erase_leftover(group: &dyn KeySpaces, copy: &ClosedCopy) -> Result<(), StoreError> {
+    let action = match copy.ownership() {
+        Ownership::Sealed => Action::Release(Step {}),
+        _ => Action::Abort(Step {}),
+    };
+    let change = ChangeSpace {
+        number: copy.number,
+        action: Some(action),
+    };
+    group.change_space(&copy.tenant, change).await.map(drop)
+}
+
 impl<'a> Migration<'a> {
     /// Returns a driver between two different groups (see [`KeySpaces::in_group`]). `number` must exceed those of the
     /// key space's earlier migrations.
@@ -95,8 +116,8 @@ impl<'a> Migration<'a> {
     ///
     /// # Errors
     ///
-    /// Returns an error if a group is unavailable or a later migration has begun. A source that is not sealed leaves
-    /// the migration even if the target is unavailable.
+    /// Returns an error if the source is unavailable, if it is sealed and the target is unavailable, or if a later
+    /// migration has begun.
     pub async fn abort(&self) -> Result<Progress, StoreError> {
         self.abort_because(ABORTED.to_owned()).await
     }
@@ -112,17 +133,27 @@ impl<'a> Migration<'a> {
         self.change(self.source, Action::Unseal(Step {})).await.map(|_| ())
     }
 
+    /// Checks that the target has been activated, so that the data in the source is no longer needed.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the target is unavailable or has not been activated.
+    pub async fn confirm(&self) -> Result<(), StoreError> {
+        let target = self.target.describe(self.tenant).await?;
+        // A later migration begins only after this one has ended. If it was aborted, the source ignores a release.
+        if !self.is(&target, Ownership::Active) && target.migration() <= self.number {
+            return Err(rejected("the target group has not taken over"));
+        }
+        Ok(())
+    }
+
     /// Erases the data in the source.
     ///
     /// # Errors
     ///
-    /// Returns an error if a group is unavailable or the target has not been activated.
+    /// Fails like [`Self::confirm`], and if the source is unavailable.
     pub async fn finish(&self) -> Result<(), StoreError> {
-        let target = self.target.describe(self.tenant).await?;
-        // A later migration begins only after this one has ended. If it was aborted, the source ignores the step.
-        if !self.is(&target, Ownership::Active) && target.migration() <= self.number {
-            return Err(rejected("the target group has not taken over"));
-        }
+        self.confirm().await?;
         self.change(self.source, Action::Release(Step {})).await.map(|_| ())
     }
 
@@ -216,8 +247,9 @@ impl<'a> Migration<'a> {
         if self.is(&source, Ownership::Moved) {
             return Ok(Progress::Activated);
         }
-        let target = self.change(self.target, Action::Abort(Step {})).await?;
+        // Any other source can no longer be sealed, so its target can never be activated.
         if self.is(&source, Ownership::Sealed) {
+            let target = self.change(self.target, Action::Abort(Step {})).await?;
             if self.is(&target, Ownership::Active) {
                 return Ok(Progress::Activated);
             }

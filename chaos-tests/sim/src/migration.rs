@@ -4,7 +4,7 @@ use crate::world::{Move, REGIONAL_GROUP, STORE_GROUPS, TENANT, random_millis, wo
 use anyhow::{Result, ensure};
 use hanse_consensus::{GroupMembers, GroupSpec, Node};
 use hanse_state::key_spaces::require_ownership;
-use hanse_state::migration::{Migration, Progress};
+use hanse_state::migration::{Migration, Progress, erase_leftover};
 use hanse_state::pb::command::Ownership;
 use hanse_state::{KeySpaces, LocalKeySpaces, Store as _, StoreError};
 use std::sync::Arc;
@@ -63,6 +63,9 @@ pub(crate) async fn drive(node: &Node) -> Result<()> {
     loop {
         let cached = world(|world| world.directory.running);
         sleep(random_millis(1..=1000)).await;
+        if let Err(error) = erase_leftovers(node).await {
+            tracing::info!(%error, "cannot erase a leftover");
+        }
         let Some(cached) = cached else { continue };
         let progress = step(node, cached).await;
         tracing::info!(?cached, ?progress, "migration");
@@ -95,9 +98,27 @@ async fn step(node: &Node, Move { number, source, abort }: Move) -> Result<Progr
         false => migration.step().await?,
     };
     if progress == Progress::Activated {
-        migration.finish().await?;
+        // A coordinator that finds the source down leaves its copy behind.
+        match rand::random_bool(0.5) {
+            true => migration.confirm().await?,
+            false => migration.finish().await?,
+        }
     }
     Ok(progress)
+}
+
+/// Erases the copy in a group that the directory does not name. The next migration may begin meanwhile.
+async fn erase_leftovers(node: &Node) -> Result<(), StoreError> {
+    for (index, id) in STORE_GROUPS.into_iter().enumerate() {
+        let group = key_spaces(node, index)?;
+        for copy in group.closed_copies(id).await? {
+            if world(|world| world.directory.running.is_none() && world.directory.owner != index) {
+                sleep(random_millis(0..=1000)).await;
+                erase_leftover(group.as_ref(), &copy).await?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Fails if the key space is active in both groups, by the latest state that any replica of each has had.
@@ -125,7 +146,7 @@ pub(crate) fn check_one_owner() -> Result<()> {
     })
 }
 
-/// Fails unless no migration runs, and the key space is where the drivers have reported it.
+/// Fails unless no migration runs, the key space is where the drivers have reported it, and no other copy is left.
 pub(crate) fn check_settled() -> Result<()> {
     world(|world| {
         let (directory, (_, is_active)) = (&world.directory, world.ownership[world.directory.owner]);
@@ -134,6 +155,10 @@ pub(crate) fn check_settled() -> Result<()> {
             "the migration is stuck: {directory:?}, {:?}",
             world.ownership
         );
+
+        let (position, _) = world.ownership[1 - directory.owner];
+        let (number, has_ended, _) = position;
+        ensure!(has_ended, "migration {number} has left a copy behind");
         Ok(())
     })
 }

@@ -297,3 +297,35 @@ fn regional_group_is_restored_after_each_of_two_recoveries() -> Result<()> {
     }
     site.finish()
 }
+
+#[test]
+fn move_is_aborted_while_its_target_is_down() -> Result<()> {
+    let site = Installation::up()?;
+    step(&site, "store-group create eu-local --region eu")?;
+    step(&site, "store-group create us-local --region us")?;
+    create_bank(&site)?;
+    site.wait_for("hanse store-group list | grep 'us-local .*Ready'")?;
+    let wait_for_autonomy = || {
+        eventually("the autonomy of bank", || {
+            let store = site.json("get bank")?["status"]["store"].take();
+            ensure!(store["autonomous"] == true, "{store}");
+            Ok(())
+        })
+    };
+    wait_for_autonomy()?;
+
+    site.process("server", "us")?.kill()?;
+    eventually("the request", || {
+        step(&site, "move bank --store-group us-local --no-wait")
+    })?;
+    site.wait_for("(hanse doctor || true) | grep 'hanse move bank --project default --abort'")?;
+    step(&site, "move bank --abort")?;
+    wait_for_autonomy()?;
+    write(&site, BANK, "aborted")?;
+
+    step(&site, "move bank --store-group eu")?;
+    step(&site, "start us")?;
+    step(&site, "move bank --store-group us-local")?;
+    wait_for_text("aborted", || site.kubectl(BANK, "get configmaps"))?;
+    site.finish()
+}

@@ -17,7 +17,7 @@ use hanse_api::kinds::{RETAINED_STORES, STORE_GROUP_IDS, STORE_GROUPS, TENANT_ST
 use hanse_controller::reconciler::{key_of, update_or_remove};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_state::StoreError;
-use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Page, Stored};
+use hanse_state::objects::{ObjectError, Objects, Op, Page, Stored};
 
 use crate::cache::{Change, ManagementCache};
 use crate::placement::host_epochs::unused_epoch;
@@ -187,15 +187,14 @@ async fn release(ctx: &StepCtx, id: u32, is_down: bool) -> Result<StepOutcome, S
     {
         return Ok(StepOutcome::Converged);
     }
-    let mut arriving = Vec::<Stored<TenantStore>>::new();
-    let found = find_tenant(&ctx.objects, id, &mut arriving).await?;
-    if let Some(tenant) = found.or_else(|| arriving.first().filter(|_| !is_down).map(|store| store.key.clone())) {
-        tracing::info!(group = id, %tenant, "a deleted store group is kept, because it has a key space");
+    let stores = select_stores(&ctx.objects, |store| store.spec.group_ids().any(|used| used == id)).await?;
+    if let Some(store) = stores.iter().find(|store| !(is_down && store.spec.is_arriving_in(id))) {
+        tracing::info!(group = id, tenant = %store.key, "a deleted store group is kept, because it has a key space");
         return Ok(StepOutcome::Converged);
     }
     ids.spec.live.remove(&id);
     let mut ops = vec![ids.update()?];
-    for mut store in arriving {
+    for mut store in stores {
         tracing::warn!(group = id, tenant = %store.key, "giving up a move to a deleted store group");
         // Its control plane may have seen writes that are now lost, so it must restart.
         store.spec.epoch = unused_epoch(store.spec.epoch, ctx.clock.wall());
@@ -208,13 +207,12 @@ async fn release(ctx: &StepCtx, id: u32, is_down: bool) -> Result<StepOutcome, S
     ctx.commit(ops).await
 }
 
-/// Returns the key of a `TenantStore` or a `RetainedStore` that has data in the group `id`, if there is one.
-/// Those that are only moving there are added to `arriving` instead.
-async fn find_tenant(
+/// Returns every `TenantStore` and `RetainedStore` for which `keep` is true. Fails if any cannot be decoded.
+pub(super) async fn select_stores(
     objects: &Objects,
-    id: u32,
-    arriving: &mut Vec<Stored<TenantStore>>,
-) -> Result<Option<ObjectKey>, ObjectError> {
+    keep: impl Fn(&TenantStore) -> bool,
+) -> Result<Vec<Stored<TenantStore>>, ObjectError> {
+    let mut selected = Vec::new();
     // Both kinds are read at one revision, because a deletion and an undelete turn one into the other.
     let mut page = Page {
         limit: PAGE_SIZE,
@@ -230,10 +228,8 @@ async fn find_tenant(
                 .map(|last| (last.namespace.clone(), last.name.clone()));
             for item in list.items {
                 let store = Stored::<TenantStore>::decode(&kind, item)?;
-                if store.spec.is_arriving_in(id) {
-                    arriving.push(store);
-                } else if store.spec.group_ids().any(|used| used == id) {
-                    return Ok(Some(store.key));
+                if keep(&store) {
+                    selected.push(store);
                 }
             }
             if page.after.is_none() {
@@ -241,5 +237,5 @@ async fn find_tenant(
             }
         }
     }
-    Ok(None)
+    Ok(selected)
 }

@@ -1,7 +1,9 @@
 //! The `store_migration` controller: carries out the migrations that `store_moves` has begun.
 //!
 //! **Flow.** It runs under the lease of the target's region, and repeats [`Migration::step`] until the target is active
-//! or the migration is aborted. It then records the new group, erases the source, and ends the migration.
+//! or the migration is aborted. It then records the new group, erases the source, and ends the migration. It
+//! waits neither for the target of an abort before the seal, nor for a source that fails after the activation.
+//! `store_leftovers` erases their copies.
 //!
 //! **Guarantees.** The two groups alone decide who owns the key space, so any server can continue at any point. The
 //! fence moves with the data, so a failover need not wait. A deletion aborts the migration, and waits for its end.
@@ -77,6 +79,8 @@ pub(crate) struct Step {
     is_switched: bool,
     /// True if the ID of the target is released.
     is_abandoned: bool,
+    /// True if the source is down.
+    is_source_down: bool,
     /// Reason to abort it.
     abort: Option<String>,
 }
@@ -134,6 +138,7 @@ impl Reconciler for Migrations {
                 .groups
                 .allocated()
                 .is_some_and(|ids| ids.is_removed(migration.target)),
+            is_source_down: cache.groups.is_down(migration.source),
             abort: abort_reason(cache, key, target.as_deref(), now),
             target,
         };
@@ -192,7 +197,11 @@ async fn advance(ctx: &StepCtx, step: &Step) -> Result<Advance, StoreError> {
         return Ok(Advance::Made(Progress::Aborted { reason }));
     }
     if step.is_switched {
-        match migration.finish().await {
+        let finished = match step.is_source_down {
+            true => migration.confirm().await,
+            false => migration.finish().await,
+        };
+        match finished {
             // A promoted learner has missed the activation.
             Err(StoreError::MigrationRejected(_)) => {}
             result => return result.map(|()| Advance::Finished),
@@ -201,6 +210,10 @@ async fn advance(ctx: &StepCtx, step: &Step) -> Result<Advance, StoreError> {
             return Ok(Advance::Lost);
         }
         return migration.abort().await.map(Advance::Made);
+    }
+    // The source may have failed between the activation and the switch.
+    if step.is_source_down && migration.confirm().await.is_ok() {
+        return Ok(Advance::Made(Progress::Activated));
     }
     if let Some(reason) = step.abort.clone() {
         // A group that has lost the key space rejects even the abort.
@@ -228,7 +241,12 @@ async fn record(ctx: &StepCtx, step: &Step, advance: &Advance) -> Result<StepOut
         .local()
         .get_opt(name)
         .await?;
-    let Some(mut store) = store.filter(|store| store.spec.migration == Some(step.migration)) else {
+    // The promotion of the target's learner undoes the switch.
+    let is_as_planned = |spec: &TenantStoreSpec| {
+        let is_switched = spec.group_id() == step.migration.target;
+        spec.migration == Some(step.migration) && is_switched == step.is_switched
+    };
+    let Some(mut store) = store.filter(|store| is_as_planned(&store.spec)) else {
         return Ok(StepOutcome::Converged);
     };
     let tenants = ctx.objects.api::<VirtualClusterInstance>().within(namespace).local();

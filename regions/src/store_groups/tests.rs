@@ -7,10 +7,11 @@ use hanse_api::fleet::store_group::IDS_NAME;
 use hanse_api::fleet::{StoreGroupIds, StoreStatus};
 use hanse_api::kinds::{PROJECTS, RETAINED_STORES, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_controller::ObjectRef;
-use hanse_state::GroupId;
 use hanse_state::key_spaces::require_ownership;
+use hanse_state::migration::{Migration, Progress};
 use hanse_state::objects::{ObjectKey, Op};
 use hanse_state::pb::command::{ChangeSpace, Ownership, Step, change_space::Action};
+use hanse_state::{GroupId, KeySpaces};
 use serde_json::{Value, json};
 
 use crate::testing::faulty_store::LinkState;
@@ -115,11 +116,96 @@ async fn migration_can_be_aborted_and_is_finished_by_another_server() {
     assert_eq!(sim.store("shop").await.unwrap().spec.cluster, "eu");
 }
 
+/// Returns the key spaces of a group, which the test reaches even while the servers do not.
+fn unlinked(sim: &Simulation, id: u32) -> Arc<dyn KeySpaces> {
+    hanse_state::LocalKeySpaces::shared(sim.groups[id as usize - 2].inner())
+}
+
+/// Begins a move from the group `source` to `target`, which has this name, and which fails during the copy. Returns the
+/// ID of the key space.
+async fn lose_target_in_the_copy(sim: &Simulation, source: u32, target: u32, name: &str) -> String {
+    sim.groups[target as usize - 2].set(LinkState::Partitioned);
+    request(sim, "target", name).await;
+    sim.advance(Duration::from_secs(15)).await;
+
+    let store = sim.store("shop").await.unwrap().spec;
+    let step = |action| ChangeSpace {
+        number: store.migration.unwrap().number,
+        action: Some(action),
+    };
+    let source = unlinked(sim, source);
+    let pinned = source.change_space(&store.tenant, step(Action::Pin(Step {}))).await;
+    let target = unlinked(sim, target);
+    let prepared = target.change_space(&store.tenant, step(Action::Prepare(pinned.unwrap())));
+    assert_eq!(prepared.await.unwrap().ownership(), Ownership::Importing);
+    store.tenant
+}
+
 #[tokio::test]
-async fn deletion_waits_for_the_migration_and_only_empty_groups_are_released() {
-    let sim = upgraded().await;
+async fn move_is_aborted_without_its_target_and_the_tenant_is_free_at_once() {
+    let mut sim = upgraded().await;
     request(&sim, "target", "eu-local").await;
-    set_local(&sim, LinkState::Partitioned, 2).await;
+    sim.advance(Duration::from_secs(5)).await;
+    sim.start_registry("eu", LOCAL);
+    let is_autonomous = async || sim.vci("shop").await.unwrap().status.store.autonomous;
+    sim.advance(Duration::from_secs(20)).await;
+    assert!(is_autonomous().await);
+
+    let tenant = lose_target_in_the_copy(&sim, LOCAL, US, "us").await;
+    assert!(!is_autonomous().await);
+    request(&sim, "phase", "Aborting").await;
+    sim.advance(Duration::from_secs(20)).await;
+    assert_eq!(sim.store("shop").await.unwrap().spec.migration, None);
+    assert!(is_autonomous().await);
+
+    request(&sim, "target", "eu").await;
+    sim.advance(Duration::from_secs(20)).await;
+    let leftover = unlinked(&sim, US).describe(&tenant).await.unwrap();
+    assert_eq!(leftover.ownership(), Ownership::Importing);
+    sim.groups[2].set(LinkState::Open);
+    sim.advance(Duration::from_secs(20)).await;
+    assert_stored(&sim, "shop", EU, "eu").await;
+}
+
+#[tokio::test]
+async fn deletion_does_not_wait_for_the_target_and_its_copy_is_erased_later() {
+    let sim = upgraded().await;
+    let tenant = lose_target_in_the_copy(&sim, EU, LOCAL, "eu-local").await;
+    sim.delete_vci("shop").await;
+    sim.advance(Duration::from_secs(20)).await;
+    assert!(sim.store("shop").await.is_none());
+
+    set_local(&sim, LinkState::Open, 20).await;
+    let leftover = unlinked(&sim, LOCAL).describe(&tenant).await.unwrap();
+    assert_eq!(leftover.ownership(), Ownership::Moved);
+}
+
+#[tokio::test]
+async fn move_ends_without_a_source_that_fails_after_the_activation() {
+    let sim = upgraded().await;
+    let tenant = lose_target_in_the_copy(&sim, EU, LOCAL, "eu-local").await;
+    let number = sim.store("shop").await.unwrap().spec.migration.unwrap().number;
+    let source = unlinked(&sim, EU);
+    let target = unlinked(&sim, LOCAL);
+    let migration = Migration::new(&*source, &*target, &tenant, number);
+    while migration.step().await.unwrap() != Progress::Activated {}
+
+    // The copy of a migration that has not ended is kept.
+    sim.advance(Duration::from_secs(20)).await;
+    sim.groups[1].set(LinkState::Partitioned);
+    set_local(&sim, LinkState::Open, 20).await;
+    let store = sim.store("shop").await.unwrap().spec;
+    assert_eq!((store.group_id(), store.migration), (LOCAL, None));
+    assert_eq!(source.describe(&tenant).await.unwrap().ownership(), Ownership::Sealed);
+
+    sim.groups[1].set(LinkState::Open);
+    sim.advance(Duration::from_secs(20)).await;
+    assert_stored(&sim, "shop", LOCAL, "eu-local").await;
+}
+
+#[tokio::test]
+async fn deletion_waits_for_a_sealed_source_and_only_empty_groups_are_released() {
+    let sim = stranded(false).await;
     sim.delete_vci("shop").await;
     set_local(&sim, LinkState::Partitioned, 70).await;
     assert!(sim.store("shop").await.is_some());

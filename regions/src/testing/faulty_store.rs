@@ -64,6 +64,11 @@ impl FaultyStore {
             .store(self.writes.load(Ordering::Relaxed) + count, Ordering::Relaxed);
     }
 
+    /// Returns the store without the link.
+    pub(crate) fn inner(&self) -> Arc<dyn Store> {
+        Arc::clone(&self.inner)
+    }
+
     pub(crate) fn is_open(&self) -> bool {
         *self.link.borrow() == LinkState::Open
     }

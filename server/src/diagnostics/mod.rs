@@ -10,11 +10,32 @@ pub mod local;
 mod ports;
 mod servers;
 
-use hanse_api::fleet::diagnostics::facts::{AgentFacts, Check, InstallationFacts, Problem};
-use hanse_api::fleet::{Cluster, StoreGroup};
+use hanse_api::fleet::diagnostics::facts::{AgentFacts, Check, InstallationFacts, MoveFacts, Problem};
+use hanse_api::fleet::{Cluster, MigrationPhase, StoreGroup};
+use hanse_api::name::project_of_namespace;
+use hanse_api::tenants::VirtualClusterInstance;
 use hanse_consensus::Node;
 use hanse_runtime::clock::SharedClock;
-use hanse_state::objects::Objects;
+use hanse_state::objects::{ObjectError, Objects};
+
+/// Returns the moves to another store group that have begun.
+async fn running_moves(objects: &Objects) -> Result<Vec<MoveFacts>, ObjectError> {
+    let has_begun = |tenant: &VirtualClusterInstance| {
+        let migration = tenant.status.store.migration.as_ref();
+        migration.is_some_and(|migration| migration.phase != MigrationPhase::Pending)
+    };
+    let tenants = objects.api().local().select(has_begun).await?;
+
+    let moves = tenants.iter().filter_map(|tenant| {
+        Some(MoveFacts {
+            project: project_of_namespace(tenant.namespace())?.to_owned(),
+            name: tenant.name().to_owned(),
+            group: tenant.status.store.group.clone(),
+            status: tenant.status.store.migration.clone()?,
+        })
+    });
+    Ok(moves.collect())
+}
 
 /// Collects the facts as a running server sees them.
 pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock) -> InstallationFacts {
@@ -34,6 +55,12 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
         Err(error) => facts
             .problems
             .push(Problem::new(Check::Agents, &error, "Read this server's log.")),
+    }
+    match running_moves(objects).await {
+        Ok(moves) => facts.moves = moves,
+        Err(error) => facts
+            .problems
+            .push(Problem::new(Check::Moves, &error, "Read this server's log.")),
     }
     match objects
         .api()

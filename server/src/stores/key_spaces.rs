@@ -9,7 +9,7 @@ use hanse_api::fleet::StoreLimits;
 use hanse_state::mvcc::is_read_only;
 use hanse_state::mvcc::limits::limits_command;
 use hanse_state::pb::command::{
-    ChangeSpace, ExportPage, ExportRequest, Ownership, RestoreSpace, SetLimits, SpaceState,
+    ChangeSpace, ClosedCopies, ClosedCopy, ExportPage, ExportRequest, Ownership, RestoreSpace, SetLimits, SpaceState,
 };
 use hanse_state::pb::{self, watch_create_request::FilterType};
 use hanse_state::watch::{Watch, WatchItem, WatchRequest, WatchSource};
@@ -136,6 +136,15 @@ impl KeySpaces for RoutedKeySpaces {
         self.call(read("export", &Access::tenant(tenant)), request).await
     }
 
+    async fn closed_copies(&self, group: GroupId) -> Result<Vec<ClosedCopy>, StoreError> {
+        let in_group = Self {
+            router: Arc::clone(&self.router),
+            mode: Mode::Group(group),
+        };
+        let found: ClosedCopies = in_group.call(read("closed-copies", &Access::registry()), ()).await?;
+        Ok(found.copies)
+    }
+
     fn in_group(&self, group: GroupId) -> Arc<dyn KeySpaces> {
         let (router, mode) = (Arc::clone(&self.router), Mode::Group(group));
         Arc::new(Self { router, mode })
@@ -188,6 +197,10 @@ async fn execute(store: Arc<dyn Store>, head: &Head, request: Bytes, is_relayed:
             state.encode_to_vec()
         }
         "export" => spaces.export(tenant, decode(request)?).await?.encode_to_vec(),
+        "closed-copies" => {
+            let copies = spaces.closed_copies(GroupId(head.group)).await?;
+            ClosedCopies { copies }.encode_to_vec()
+        }
         method => return Err(unsupported(method)),
     };
     Ok(response.into())

@@ -14,7 +14,7 @@ use crate::mvcc::stage::Stage;
 use crate::mvcc::{ApplyError, Machine, Shared};
 use crate::pb::command::change_space::Action;
 use crate::pb::command::command::Op;
-use crate::pb::command::{ChangeSpace, CreateSpace, Cursor, Owner, Ownership, SetAlarm, SpaceState};
+use crate::pb::command::{ChangeSpace, ClosedCopy, CreateSpace, Cursor, Owner, Ownership, SetAlarm, SpaceState};
 use crate::simulation::simulator;
 use bytes::Bytes;
 use hanse_meta::StoreLimits;
@@ -193,6 +193,23 @@ impl Machine {
             !(id.is_empty() || state.is_dropped() || matches!(state.ownership(), Ownership::Absent | Ownership::Moved))
         });
         tenants
+    }
+
+    /// Returns the key spaces that the group imports or has sealed.
+    pub(crate) fn closed_copies(&self) -> Vec<ClosedCopy> {
+        let mut copies = Vec::new();
+        for space in self.shared.all_spaces() {
+            let is_dropped = space.fence() == DROPPED_FENCE;
+            let owner = space.owner.lock();
+            if !is_dropped && matches!(owner.ownership(), Ownership::Importing | Ownership::Sealed) {
+                copies.push(ClosedCopy {
+                    tenant: space.name.tenant().to_owned(),
+                    ownership: owner.ownership,
+                    number: owner.number,
+                });
+            }
+        }
+        copies
     }
 
     pub(crate) fn owns(&self, tenant: &str) -> bool {

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use hanse_meta::StoreLimits;
 use hanse_state::engine::{Cf, MemoryEngine, WriteBatch};
 use hanse_state::key_spaces::require_ownership;
-use hanse_state::migration::{Migration, Progress};
+use hanse_state::migration::{Migration, Progress, erase_leftover};
 use hanse_state::mvcc::export::ExportItem;
 use hanse_state::pb::command::{ChangeSpace, Ownership, Step, change_space::Action};
 use hanse_state::{Access, GroupId, KeySpaces, LocalKeySpaces, Store, StoreError, WatchItem, WatchRequest, pb};
@@ -69,6 +69,14 @@ fn drive(source: &Fixture, target: &Fixture, number: u64, abort: bool) -> Driver
             return Ok(progress);
         }
     })
+}
+
+/// Erases the copies in a group that does not own the key space.
+async fn erase_leftovers(group: &Fixture) {
+    let spaces = spaces(group);
+    for copy in spaces.closed_copies(group.store.machine().group()).await.unwrap() {
+        erase_leftover(&*spaces, &copy).await.unwrap();
+    }
 }
 
 fn serves(group: &Fixture) -> bool {
@@ -172,8 +180,14 @@ async fn compare_with_oracle(rounds: Vec<(Vec<Event>, bool)>) {
             Progress::Activated => std::mem::swap(&mut source, &mut target),
             other => assert!(may_abort, "{other:?}"),
         }
-        let left = target.store.machine().describe("t").unwrap();
-        assert_eq!((left.ownership(), left.bytes), (Ownership::Moved, 0));
+        // Every other round finds the leftover of an aborted one.
+        if number % 2 == 0 {
+            erase_leftovers(&target).await;
+            let left = target.store.machine().describe("t").unwrap();
+            assert!(matches!(left.ownership(), Ownership::Absent | Ownership::Moved));
+            assert_eq!(left.bytes, 0);
+        }
+        assert!(!serves(&target));
         assert_eq!(
             contents(&source, |revision| revisions[&revision]),
             contents(&oracle, |revision| revision)
@@ -265,6 +279,39 @@ async fn watch_ends_at_the_seal_and_resumes_in_a_target_that_had_an_orphan() {
     assert_eq!((state.fence, state.store_limits(), state.alarms.len()), (3, LIMITS, 1));
     let revived = spaces(&source).create("t", 1, LIMITS).await;
     assert!(matches!(revived, Err(StoreError::NotOwner(_))));
+}
+
+#[tokio::test]
+async fn source_aborts_alone_and_the_leftover_harms_no_later_migration() {
+    let source = group(2, true).await;
+    let target = group(3, false).await;
+    for key in 0..20 {
+        put(&source.store, &tenant(), &key.to_string(), "v").await;
+    }
+    let from = spaces(&source);
+    let to = spaces(&target);
+    let first = Migration::new(&*from, &*to, "t", 1).with_page_bytes(1);
+    assert!(matches!(first.step().await, Ok(Progress::Copying { .. })));
+
+    let unavailable = LocalKeySpaces::of_groups(Vec::new());
+    let aborted = Migration::new(&*from, &*unavailable, "t", 1).abort().await;
+    assert!(matches!(aborted, Ok(Progress::Aborted { .. })), "{aborted:?}");
+
+    // The target returns, with a driver that knows nothing of the abort.
+    assert!(matches!(first.step().await, Ok(Progress::Aborted { .. })));
+    assert!(serves(&source) && !serves(&target));
+    let leftovers = to.closed_copies(GroupId(3)).await.unwrap();
+    assert_eq!(leftovers.len(), 1);
+
+    // The leftover is erased only after the next migration has begun.
+    put(&source.store, &tenant(), "later", "v").await;
+    let second = Migration::new(&*from, &*to, "t", 2).with_page_bytes(1);
+    assert!(matches!(second.step().await, Ok(Progress::Copying { .. })));
+    erase_leftover(&*to, &leftovers[0]).await.unwrap();
+    assert_eq!(drive(&source, &target, 2, false).await, Ok(Progress::Activated));
+    erase_leftover(&*to, &leftovers[0]).await.unwrap();
+    assert!(!serves(&source) && serves(&target));
+    assert_eq!(to.describe("t").await.unwrap().live_keys, 21);
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 use crate::Timestamp;
 use crate::fleet::backup_status::BackupStatus;
+use crate::fleet::store_status::MigrationStatus;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -23,6 +24,8 @@ pub struct InstallationFacts {
     pub regional_groups: BTreeMap<String, Vec<String>>,
     /// Time of the last contact with each of them that is cut off.
     pub cut_off_groups: BTreeMap<String, Timestamp>,
+    /// Moves to another store group that have begun. Only a gateway reports them.
+    pub moves: Vec<MoveFacts>,
     /// All connected clusters. Only a gateway reports them.
     pub agents: Vec<AgentFacts>,
     /// Scheduled backups, if they are configured. Only a gateway reports them.
@@ -57,6 +60,8 @@ pub enum Check {
     RoundTrip,
     /// Version skew.
     Versions,
+    /// Moves of tenant clusters to another store group.
+    Moves,
     /// Connections of agents.
     Agents,
     /// Scheduled backups.
@@ -76,6 +81,7 @@ impl Check {
             Self::Disk => "disk",
             Self::RoundTrip => "round-trip",
             Self::Versions => "versions",
+            Self::Moves => "moves",
             Self::Agents => "agents",
             Self::Backups => "backups",
         }
@@ -198,6 +204,20 @@ pub struct Certificate {
     pub name: String,
     /// Time at which it expires.
     pub expires: Timestamp,
+}
+
+/// The move of a tenant cluster to another store group.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MoveFacts {
+    /// Name of the project.
+    pub project: String,
+    /// Name of the tenant cluster.
+    pub name: String,
+    /// Name of the store group that has its data.
+    pub group: String,
+    /// Progress of the move.
+    pub status: MigrationStatus,
 }
 
 /// The agent of one connected cluster.

@@ -1,11 +1,12 @@
 //! The checks of `hanse doctor`, as functions of the collected facts. docs/guides/runbook.md lists their thresholds.
 
 use super::facts::{
-    AgentFacts, Check, DIRECTORY_SETTING, Health, InstallationFacts, MIN_FREE_SPACE, Port, ServerFacts,
+    AgentFacts, Check, DIRECTORY_SETTING, Health, InstallationFacts, MIN_FREE_SPACE, MoveFacts, Port, ServerFacts,
 };
 use crate::Timestamp;
 use crate::duration::age;
 use crate::fleet::backup_status::BackupStatus;
+use crate::fleet::store_status::MigrationPhase;
 use crate::fleet::version_skew::Skew;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -22,6 +23,8 @@ const LOW_SPACE_BYTES: u64 = 1 << 30;
 const MAX_LAG: u64 = 10_000;
 /// Time after which a backup that is due should have finished.
 const MAX_BACKUP_DELAY: Duration = Duration::from_secs(2 * 3600);
+/// Time without progress after which a move counts as stuck. An election, or a change of coordinator, takes less.
+const MOVE_STUCK_AFTER: Duration = Duration::from_secs(30);
 /// Maximum number of agents that a finding names.
 const MAX_NAMES: usize = 10;
 /// Subject of the findings that concern no single server.
@@ -43,7 +46,7 @@ pub enum Severity {
 pub struct Finding {
     /// The topic.
     pub check: Check,
-    /// A server, a store group, `agents` or `installation`.
+    /// A server, a store group, a tenant cluster, `agents` or `installation`.
     pub subject: String,
     /// The outcome.
     pub status: Severity,
@@ -101,6 +104,7 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
         findings.push(Finding::new(Check::Quorum, &format!("store group {name}"), message).fail_if(true, remedy));
     }
     findings.extend(versions(facts));
+    findings.extend(facts.moves.iter().filter_map(|running| stuck_move(running, now)));
     findings.extend(agents(&facts.agents));
     findings.extend(facts.backups.as_ref().map(|status| backups(INSTALLATION, status, now)));
     if facts.lacks_backups {
@@ -189,6 +193,36 @@ fn regional_quorum(name: &str, voters: &[String], servers: &[ServerFacts]) -> Fi
         .fail_if(is_stopped, restart)
         .warn_if(up < total, restart)
         .warn_if(total < 3, "Give it three voters with `hanse store-group update`.")
+}
+
+fn stuck_move(running: &MoveFacts, now: Timestamp) -> Option<Finding> {
+    let MoveFacts {
+        project,
+        name,
+        group,
+        status,
+    } = running;
+    let idle = now.since(status.progressed_at?);
+    if idle < MOVE_STUCK_AFTER {
+        return None;
+    }
+
+    let target = &status.target;
+    let message = format!(
+        "its move to store group {target} has made no progress for {}",
+        age(idle)
+    );
+    let remedy = if status.phase == MigrationPhase::Aborting || group == target {
+        "The move needs a store group that is down. Start the servers of the group that `hanse store-group list` \
+         shows as not ready. If they are lost for good, see \"Failures\" in docs/guides/store-groups.md."
+            .to_owned()
+    } else {
+        format!(
+            "Start the servers of the store groups {group} and {target}, or run `hanse move {name} --project \
+             {project} --abort`."
+        )
+    };
+    Some(Finding::new(Check::Moves, &format!("{project}/{name}"), message).warn_if(true, &remedy))
 }
 
 fn lag(server: &ServerFacts, all: &[ServerFacts]) -> Option<Finding> {

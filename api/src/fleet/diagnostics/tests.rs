@@ -90,3 +90,26 @@ fn each_fault_is_reported_by_its_check_with_a_remedy() {
         assert_eq!(Vec::from_iter(found).join(", "), expected, "{path} = {value}");
     }
 }
+
+#[test]
+fn move_without_progress_is_reported_with_the_remedy_for_its_phase() {
+    for (phase, seconds, expected) in [
+        ("Copying", 29, None),
+        ("Copying", 30, Some("`hanse move shop --project web --abort`")),
+        ("Aborting", 30, Some("shows as not ready")),
+    ] {
+        let status = json!({"target": "us", "phase": phase, "progressedAt": "1970-01-01T00:00:00Z"});
+        let mut facts = healthy();
+        facts["moves"] = json!([{"project": "web", "name": "shop", "group": "eu", "status": status}]);
+
+        let now = Timestamp::from_millis(seconds * 1000);
+        let findings = evaluate(&serde_json::from_value(facts).unwrap(), now);
+        let found = findings.iter().find(|finding| finding.subject == "web/shop");
+        assert_eq!(found.is_some(), expected.is_some(), "{phase} for {seconds} s");
+        assert!(
+            found
+                .zip(expected)
+                .is_none_or(|(found, text)| found.remedy.contains(text))
+        );
+    }
+}
