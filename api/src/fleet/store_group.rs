@@ -228,10 +228,8 @@ pub fn validate(old: Option<&StoreGroup>, new: &StoreGroup) -> Vec<Cause> {
     let is_reserved = old.is_none() && [BUILT_IN_NAME, "management"].contains(&new.name());
     let repeats = BTreeSet::from_iter(&spec.voters).len() < spec.voters.len();
     let names_servers = !spec.voters.is_empty() || !spec.learner.is_empty();
-    let is_promoting = before.spec.promote_learner || spec.promote_learner;
     let changes_servers = (&before.spec.voters, &before.spec.learner) != (&spec.voters, &spec.learner);
     let can_promote = old.is_some() && before.status.established && !spec.learner.is_empty();
-    let is_withdrawn = before.spec.promote_learner && !spec.promote_learner;
     let immutable = "field is immutable; create another group, and move the tenant clusters to it";
     let too_many = format!("must name at most {MAX_VOTERS} servers, each once");
     let bad_name = name::check_label(new.name()).err();
@@ -253,9 +251,9 @@ pub fn validate(old: Option<&StoreGroup>, new: &StoreGroup) -> Vec<Cause> {
         "only a regional group has voters and a learner of its own",
     );
     reject(
-        is_promoting && changes_servers || is_withdrawn,
+        spec.promote_learner && changes_servers,
         "spec",
-        "cannot change until the learner is promoted",
+        "cannot change until the learner is promoted; wait, or run `hanse store-group promote NAME --abort`",
     );
     reject(
         spec.promote_learner && !can_promote,

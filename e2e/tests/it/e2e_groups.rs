@@ -221,16 +221,20 @@ fn regional_group_is_restored_from_its_own_backup() -> Result<()> {
     site.finish()
 }
 
+fn wait_for_learner(site: &Installation, revision: i64) -> Result<()> {
+    wait_for_group(site, "a current learner", |status| {
+        let mut members = status["members"].as_array().into_iter().flatten();
+        members.any(|member| member["role"] == "Learner" && member["revision"].as_i64() >= Some(revision))
+    })
+}
+
 #[test]
 fn promoted_learner_serves_what_it_has_received() -> Result<()> {
     let site = Installation::up()?;
     step(&site, "store-group create eu-local --region eu --learner us-1")?;
     create_bank(&site)?;
     let revision = write(&site, BANK, "backed-up")?;
-    wait_for_group(&site, "a current learner", |status| {
-        let mut members = status["members"].as_array().into_iter().flatten();
-        members.any(|member| member["role"] == "Learner" && member["revision"].as_i64() >= Some(revision))
-    })?;
+    wait_for_learner(&site, revision)?;
     refused(&site, "store-group promote eu-local --yes", "quorum")?;
     step(&site, "kill us")?;
     let seen = eventually("a write without the learner", || write(&site, BANK, "lost"))?;
@@ -249,6 +253,20 @@ fn promoted_learner_serves_what_it_has_received() -> Result<()> {
     wait_for_text("promoted", || site.kubectl(&format!("{BANK}_eu"), "get configmaps"))?;
     wait_for_group(&site, "only its new voter", |status| {
         status["leader"] == "us-1" && status["members"][1].is_null()
+    })?;
+
+    // The former voter has erased its replica, and is promoted in turn.
+    refused(&site, "store-group promote eu-local --abort", "not waiting")?;
+    step(&site, "store-group update eu-local --learner eu-1")?;
+    let revision = write(&site, BANK, "promoted-again")?;
+    wait_for_learner(&site, revision)?;
+    step(&site, "kill us")?;
+    wait_for_group(&site, "no quorum", |status| status["ready"] == false)?;
+    eventually("the second promotion", || {
+        step(&site, "store-group promote eu-local --yes")
+    })?;
+    wait_for_text("promoted-again", || {
+        site.kubectl(&format!("{BANK}_eu"), "get configmaps")
     })?;
     site.finish()
 }

@@ -262,8 +262,7 @@ async fn check_store_groups(objects: &Objects, name: &str, region: &str, is_repe
         if spec.region != region && spec.voters.iter().any(|voter| voter == name) {
             return Err(JoinError::VoterElsewhere(group.key.name));
         }
-        // Only a server with this name can cancel a promotion.
-        if spec.learner == name && !is_repeated && !spec.promote_learner {
+        if spec.learner == name && !is_repeated {
             return Err(JoinError::FormerLearner(group.key.name));
         }
     }

@@ -52,6 +52,9 @@ pub(crate) enum StoreGroupCommand {
     Promote {
         #[command(flatten)]
         group: GroupArgs,
+        /// Withdraw a promotion that the learner has not carried out
+        #[arg(long)]
+        abort: bool,
         #[command(flatten)]
         confirm: ConfirmArgs,
     },
@@ -134,7 +137,8 @@ pub(crate) async fn run(app: &App, command: &StoreGroupCommand) -> Result<()> {
             api.update_with(&group.name, |new| members.apply(&mut new.spec)).await?;
             finish(app, group, "updated").await
         }
-        StoreGroupCommand::Promote { group, confirm } => {
+        StoreGroupCommand::Promote { group, abort: true, .. } => abort_promotion(app, &group.name).await,
+        StoreGroupCommand::Promote { group, confirm, .. } => {
             promote(app, &group.name, *confirm).await?;
             finish(app, group, "promoted").await
         }
@@ -170,6 +174,22 @@ async fn promote(app: &App, name: &str, confirm: ConfirmArgs) -> Result<()> {
         false => confirm.ask(app, &warning, "store group", name)?,
     }
     api().try_update_with(name, edit).await.map(drop)
+}
+
+/// Withdraws the request for a promotion. The learner completes it with a conditional write, so only one succeeds.
+async fn abort_promotion(app: &App, name: &str) -> Result<()> {
+    let withdraw = |group: &mut StoreGroup| {
+        if !group.spec.promote_learner {
+            let voters = group.spec.voters.join(", ");
+            let message = format!("{name} is not waiting for a promotion; its voters are {voters}");
+            return Err(Error::new(ErrorClass::Conflict, message));
+        }
+        group.spec.promote_learner = false;
+        Ok(true)
+    };
+    let api = app.management()?.api::<StoreGroup>();
+    api.try_update_with(name, withdraw).await?;
+    app.output.line(&format!("the promotion of {name} was aborted"))
 }
 
 fn promotion_warning(group: &StoreGroup) -> String {

@@ -54,6 +54,26 @@ async fn group_keeps_to_its_region_and_is_deleted_only_when_empty() {
 }
 
 #[tokio::test]
+async fn promotion_is_withdrawn_without_the_learner() {
+    let fixture = start(|_| {}).await;
+    add_group(&fixture, "eu", 2).await;
+    let request = |group: &mut Value| {
+        group["spec"]["learner"] = "ap-1".into();
+        group["spec"]["promoteLearner"] = true.into();
+    };
+    edit(&fixture, &STORE_GROUPS, "eu-local", request).await;
+
+    let admin = fixture.admin();
+    let path = format!("{GROUPS}/eu-local");
+    let other_learner = json!({ "spec": { "learner": "us-1" } });
+    assert_rejected(&admin.merge(&path, &other_learner).await, 422, "--abort");
+
+    let withdrawal = json!({ "spec": { "promoteLearner": false } });
+    admin.merge(&path, &withdrawal).await.ok();
+    admin.merge(&path, &other_learner).await.ok();
+}
+
+#[tokio::test]
 async fn moves_of_members_are_checked_and_limited() {
     let fixture = start(|_| {}).await;
     add_group(&fixture, "eu", 2).await;
