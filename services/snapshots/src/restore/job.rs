@@ -14,6 +14,7 @@ use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::virtual_cluster_instance::{DEFAULT_STORE_LIMITS, store_limits};
 use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, key_of};
 use hanse_state::objects::{ObjectError, Op, Stored, retry_on_conflict};
+use hanse_state::pb::command::Ownership;
 use hanse_state::{Access, GroupId};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -189,12 +190,18 @@ impl Job<'_> {
 
     /// Copies the staged data over the tenant's. A new host epoch fences earlier attempts and control planes.
     async fn replace(&self, mut store: Stored<TenantStore>) -> Result<StepOutcome, Failure> {
+        let staged = self.ctx.tenants.describe(self.staging.space.tenant()).await?;
+        if staged.ownership() != Ownership::Active || staged.restoring {
+            let problem = "the store group has lost the data of this restore in a promotion or a recovery";
+            return Err(Failure::Fatal(problem.to_owned()));
+        }
+
         store.spec.epoch = store.spec.epoch.saturating_add(1);
         self.begin_attempt(&store).await?;
         let (target, progress) = (self.target.clone().with_epoch(store.spec.epoch), Progress::default());
-        let total = self.ctx.tenants.describe(self.staging.space.tenant()).await?.live_bytes;
         let work = copy::replace(self.ctx, &self.staging, &target, &progress);
-        self.with_progress(Box::pin(work), &progress, total).await??;
+        self.with_progress(Box::pin(work), &progress, staged.live_bytes)
+            .await??;
         let stores = self.ctx.objects.api::<TenantStore>().within(&self.key.namespace);
         let current = stores.get_opt(&self.key.name).await?;
         let current = current.filter(|current| current.spec.epoch == store.spec.epoch);
@@ -212,6 +219,7 @@ impl Job<'_> {
     async fn fail(&self, problem: &str) -> Result<StepOutcome, StepError> {
         let effect = match self.restore.is_clone() {
             true => "the clone has no data and does not start, so delete it",
+            false if self.restore.phase == RestorePhase::Replacing => "restore a snapshot or a backup again",
             false => "the tenant cluster's data is unchanged",
         };
         let change = |restore: &mut RestoreStatus| {

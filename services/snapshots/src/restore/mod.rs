@@ -15,6 +15,8 @@ mod copy;
 mod external;
 mod job;
 mod rules;
+#[cfg(test)]
+mod tests;
 
 use crate::files::Files;
 use async_trait::async_trait;
