@@ -179,6 +179,7 @@ fn quorum(facts: &InstallationFacts) -> Option<Finding> {
 
 fn regional_quorum(name: &str, voters: &[String], servers: &[ServerFacts]) -> Finding {
     let named = servers.iter().filter(|server| voters.contains(&server.name));
+    let running = named.clone().filter(|server| !server.groups.is_empty()).count();
     let replicas = Vec::from_iter(named.filter_map(|server| server.groups.get(name)));
     let (up, total) = (replicas.len(), voters.len());
     let is_stopped = up <= total / 2 || !replicas.iter().any(|replica| replica.leader);
@@ -187,11 +188,17 @@ fn regional_quorum(name: &str, voters: &[String], servers: &[ServerFacts]) -> Fi
         (false, true) => "; not redundant",
         (false, false) => "",
     };
-    let restart = "Start its voters. If they are lost for good, see \"Failures\" in docs/guides/store-groups.md.";
-    let message = format!("{up} of {total} voters are up{state}");
+
+    let mut message = format!("{up} of {total} voters are up{state}");
+    let mut remedy = "Start its voters. If they are lost for good, see \"Failures\" in docs/guides/store-groups.md.";
+    if running == total && up < total {
+        message = format!("its voters run, but only {up} of {total} have a copy of it{state}");
+        remedy = "Wait until its leader has sent them a copy. If `hanse store-group list` shows no leader, see \
+                  \"Failures\" in docs/guides/store-groups.md.";
+    }
     Finding::new(Check::Quorum, &format!("store group {name}"), message)
-        .fail_if(is_stopped, restart)
-        .warn_if(up < total, restart)
+        .fail_if(is_stopped, remedy)
+        .warn_if(up < total, remedy)
         .warn_if(total < 3, "Give it three voters with `hanse store-group update`.")
 }
 

@@ -113,3 +113,13 @@ fn move_without_progress_is_reported_with_the_remedy_for_its_phase() {
         );
     }
 }
+
+#[test]
+fn voter_that_runs_without_a_copy_need_not_be_started() {
+    let mut facts = healthy();
+    facts["regionalGroups"] = json!({"local": ["b"]});
+
+    let findings = evaluate(&serde_json::from_value(facts).unwrap(), Timestamp::from_millis(1));
+    let found = findings.iter().find(|finding| finding.subject == "store group local");
+    assert!(found.unwrap().remedy.starts_with("Wait until its leader"), "{found:?}");
+}
