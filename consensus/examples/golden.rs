@@ -23,7 +23,7 @@ use hanse_consensus::{GROUPS, Node};
 use hanse_meta::StoreLimits;
 use hanse_state::mvcc::feature_level::MAX_LEVEL;
 use hanse_state::pb::command::restore_space::Action;
-use hanse_state::pb::command::{LeaseGrant, RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
+use hanse_state::pb::command::{CopiedLease, RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use hanse_state::pb::{self, AlarmType, request_op::Request};
 use hanse_state::{Access, Store};
 use std::path::{Path, PathBuf};
@@ -103,9 +103,10 @@ async fn restore(node: &Node) {
             lease,
         };
         let rows = |keys, leases| Action::Rows(RestoreRows { keys, leases });
-        let lease = LeaseGrant {
+        let lease = CopiedLease {
             id: 78,
             ttl_seconds: 1_000_000_000,
+            deadline_millis: i64::MAX,
         };
         let actions = [
             Action::Begin(RestoreBegin {}),

@@ -280,8 +280,8 @@ impl MaintenanceTask {
         Ok(())
     }
 
-    /// Renews all leases, because clients could not send keep-alives while the store was down. Also raises the feature
-    /// level, which is safe because there are no other members.
+    /// Gives leases a grace period, because clients could not send keep-alives while the store was down. Also raises
+    /// the feature level, which is safe because there are no other members.
     async fn initialize(&self) -> Result<(), StoreError> {
         if self.machine.next_deadline().is_some() {
             self.propose(Op::ExtendLeases(command::ExtendLeases {})).await?;

@@ -1,8 +1,8 @@
 //! Lease expiry: the leader revokes expired leases through the log.
 //!
 //! Members' clocks are never compared. The state machine's time comes from the leaders' timestamps and never runs
-//! backwards. A new leader first extends every lease by its full TTL, because clients could not renew leases while
-//! there was no leader.
+//! backwards. Deadlines are replicated state, so a new leader keeps them. It first gives expiring leases a grace
+//! period, because clients could not renew them while there was no leader.
 
 use crate::group::Group;
 use crate::propose::Proposer;

@@ -13,7 +13,7 @@ use crate::mvcc::index::{Version, stored_bytes};
 use crate::pb::KeyValue;
 use crate::pb::backup::Rows;
 use crate::pb::command::restore_space::Action;
-use crate::pb::command::{LeaseGrant, RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
+use crate::pb::command::{CopiedLease, RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use crate::store::{Access, Store};
 use hanse_runtime::clock::Clock;
 use std::fs::File;
@@ -253,13 +253,14 @@ fn validate_rows(rows: &Rows, revision: i64) -> Result<(), BackupError> {
 }
 
 fn lease_step(chunk: Rows) -> Action {
-    let grant = |lease: crate::pb::backup::Lease| LeaseGrant {
+    let copy = |lease: crate::pb::backup::Lease| CopiedLease {
         id: lease.id,
         ttl_seconds: lease.ttl_seconds,
+        deadline_millis: lease.deadline_millis,
     };
     Action::Rows(RestoreRows {
         keys: Vec::new(),
-        leases: chunk.leases.into_iter().map(grant).collect(),
+        leases: chunk.leases.into_iter().map(copy).collect(),
     })
 }
 

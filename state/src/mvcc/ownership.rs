@@ -314,7 +314,7 @@ impl Stage {
                 self.set_owner(shared, space, sealed);
             }
             (Action::Unseal(_), Sealed) if in_progress => {
-                self.restart_leases(space);
+                self.resume_leases(space);
                 self.set_owner(shared, space, settled(Active));
             }
             (Action::Release(_), Sealed) | (Action::Abort(_), Importing) if in_progress => {

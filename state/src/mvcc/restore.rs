@@ -17,7 +17,7 @@ use crate::mvcc::watchable::Commit;
 use crate::mvcc::{ApplyError, Machine};
 use crate::pb::CommandResult;
 use crate::pb::command::restore_space::Action;
-use crate::pb::command::{LeaseGrant, RestoreEnd, RestoreRows, RestoreSpace, command::Op};
+use crate::pb::command::{CopiedLease, RestoreEnd, RestoreRows, RestoreSpace, command::Op};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -249,7 +249,7 @@ impl Stage {
         let revision = self.revision + 2;
         space.stage_compact_revision(revision);
         self.compactions.push((Arc::clone(space), revision));
-        self.restart_leases(space);
+        self.resume_leases(space);
         self.closed.push(Arc::clone(space));
         self.advance_revision(space, revision);
         Ok(revision)
@@ -262,31 +262,19 @@ impl Stage {
         }
     }
 
-    pub(crate) fn add_paused_leases(&mut self, space: &Space, leases: Vec<LeaseGrant>) {
-        for lease in leases {
+    /// Adds leases with their deadlines. A lease that already exists never loses time.
+    pub(crate) fn add_paused_leases(&mut self, space: &Space, copied: Vec<CopiedLease>) {
+        let mut leases = space.leases.lock();
+        for copy in copied {
+            let existing = leases.get(&copy.id).map_or(0, |lease| lease.record.deadline);
             let record = LeaseRecord {
-                ttl: lease.ttl_seconds,
-                deadline: self.deadline(lease.ttl_seconds),
+                ttl: copy.ttl_seconds,
+                deadline: copy.deadline_millis.max(existing),
             };
-            space.leases.lock().entry(lease.id).or_insert(Lease::new(record)).record = record;
-            self.batch
-                .put(Cf::Lease, keys::lease_key(&space.prefix, lease.id), record.encode());
-        }
-    }
 
-    /// Gives paused leases their full TTL, because clients could not renew them.
-    pub(crate) fn restart_leases(&mut self, space: &Space) {
-        let leases: Vec<_> = {
-            let leases = space.leases.lock();
-            leases.iter().map(|(id, lease)| (*id, lease.record.ttl)).collect()
-        };
-        for (id, ttl) in leases {
-            let deadline = self.deadline(ttl);
-            let record = LeaseRecord { ttl, deadline };
-            if let Some(lease) = space.leases.lock().get_mut(&id) {
-                lease.record = record;
-            }
-            self.write_lease(space, id, record);
+            leases.entry(copy.id).or_insert(Lease::new(record)).record = record;
+            self.batch
+                .put(Cf::Lease, keys::lease_key(&space.prefix, copy.id), record.encode());
         }
     }
 

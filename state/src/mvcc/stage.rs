@@ -21,6 +21,8 @@ use std::sync::Arc;
 
 /// Maximum number of leases that one command expires, regardless of its own limit.
 const MAX_EXPIRED_LEASES: u32 = 1000;
+/// Time in seconds that clients get to renew a lease after the store was unavailable, unless its TTL is shorter.
+const LEASE_GRACE_SECONDS: i64 = 15;
 
 /// The state after all staged commands, and the changes that still have to be published.
 pub(crate) struct Stage {
@@ -245,7 +247,7 @@ impl Stage {
         self.clock_millis.saturating_add(ttl.saturating_mul(1000))
     }
 
-    pub(crate) fn write_lease(&mut self, space: &Space, id: i64, record: LeaseRecord) {
+    fn write_lease(&mut self, space: &Space, id: i64, record: LeaseRecord) {
         self.deadlines.insert((record.deadline, space.name.clone(), id));
         self.batch
             .put(Cf::Lease, keys::lease_key(&space.prefix, id), record.encode());
@@ -290,7 +292,7 @@ impl Stage {
     }
 
     fn keep_alive(&mut self, space: &Space, id: i64) -> CommandResult {
-        let ttl = self.renew(space, id).unwrap_or(0);
+        let ttl = self.renew(space, id, MAX_LEASE_TTL).unwrap_or(0);
         CommandResult::LeaseKeepAlive(pb::LeaseKeepAliveResponse {
             header: header(self.revision),
             id,
@@ -298,25 +300,34 @@ impl Stage {
         })
     }
 
-    /// Renews a lease and returns its TTL, or `None` if it does not exist.
-    fn renew(&mut self, space: &Space, id: i64) -> Option<i64> {
-        let (old, record) = {
-            let mut leases = space.leases.lock();
-            let lease = leases.get_mut(&id)?;
-            let old = lease.record.deadline;
-            lease.record.deadline = old.max(self.deadline(lease.record.ttl));
-            (old, lease.record)
-        };
-        self.deadlines.remove(&(old, space.name.clone(), id));
-        self.write_lease(space, id, record);
+    /// Makes a lease last for at least `seconds` from now, or for its TTL if that is shorter. Returns its TTL, or
+    /// `None` if it does not exist.
+    fn renew(&mut self, space: &Space, id: i64, seconds: i64) -> Option<i64> {
+        let mut leases = space.leases.lock();
+        let record = &mut leases.get_mut(&id)?.record;
+
+        self.deadlines.remove(&(record.deadline, space.name.clone(), id));
+        record.deadline = record.deadline.max(self.deadline(record.ttl.min(seconds)));
+        self.write_lease(space, id, *record);
         Some(record.ttl)
     }
 
+    /// Gives the grace period to the leases that would expire within it. The others keep their deadlines.
     fn extend_leases(&mut self, shared: &Shared) -> CommandResult {
-        for (_, name, id) in self.deadlines.clone() {
-            self.renew(&shared.space(&name), id);
+        let end = self.deadline(LEASE_GRACE_SECONDS);
+        let expiring = self.deadlines.iter().take_while(|(deadline, ..)| *deadline < end);
+        for (_, name, id) in Vec::from_iter(expiring.cloned()) {
+            self.renew(&shared.space(&name), id, LEASE_GRACE_SECONDS);
         }
         CommandResult::Revision(self.revision)
+    }
+
+    /// Lets paused leases expire again, after the grace period at the earliest.
+    pub(crate) fn resume_leases(&mut self, space: &Space) {
+        let ids = Vec::from_iter(space.leases.lock().keys().copied());
+        for id in ids {
+            self.renew(space, id, LEASE_GRACE_SECONDS);
+        }
     }
 
     fn expire_leases(&mut self, shared: &Shared, limit: u32) -> Result<CommandResult, ApplyError> {

@@ -15,7 +15,7 @@ use crate::mvcc::stage::Stage;
 use crate::mvcc::{Machine, Shared};
 use crate::pb::command::cursor::Phase;
 use crate::pb::command::{
-    Cursor, ExportPage, ExportRequest, ExportRow, LeaseGrant, Owner, Ownership, SetAlarm, SpaceState,
+    CopiedLease, Cursor, ExportPage, ExportRequest, ExportRow, Owner, Ownership, SetAlarm, SpaceState,
 };
 use bytes::Bytes;
 use std::ops::Bound;
@@ -156,8 +156,11 @@ impl PageReader<'_> {
                 return false;
             }
             self.remaining = self.remaining.saturating_sub(LEASE_BYTES);
-            let ttl_seconds = lease.record.ttl;
-            self.page.leases.push(LeaseGrant { id, ttl_seconds });
+            self.page.leases.push(CopiedLease {
+                id,
+                ttl_seconds: lease.record.ttl,
+                deadline_millis: lease.record.deadline,
+            });
             self.next.lease = Some(id);
         }
         true
@@ -233,7 +236,7 @@ impl Stage {
         for (key, version) in space.index.read().range(&KeyRange::From(Bytes::new()), i64::MAX) {
             space.update_lease_attachment(key, None, version);
         }
-        self.restart_leases(space);
+        self.resume_leases(space);
         self.advance_revision(space, self.revision.max(source.revision) + 1);
         space.stage_compact_revision(source.compact_revision);
         self.compactions.push((Arc::clone(space), source.compact_revision));

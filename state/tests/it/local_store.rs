@@ -62,6 +62,7 @@ async fn restart_preserves_compact_revision_fences_leases_and_history() {
     store.compact(&access, second).await.unwrap();
     store.set_fence("t", 5).await.unwrap();
     store.lease_grant(&access, 42, 600).await.unwrap();
+    let deadline = store.machine().next_deadline();
     store.drop_space("gone").await.unwrap();
     drop(store);
     fixture.stop().await;
@@ -87,11 +88,7 @@ async fn restart_preserves_compact_revision_fences_leases_and_history() {
         })
     );
     assert_eq!(store.leases(&access).await.unwrap(), [42]);
-    let left = store.lease_time_to_live(&access, 42, true).await.unwrap();
-    assert!(
-        (590..=600).contains(&left.ttl),
-        "the lease is reset to its full TTL: {left:?}"
-    );
+    assert_eq!(store.machine().next_deadline(), deadline);
     let req = WatchRequest {
         key: "a".into(),
         start_revision: second,

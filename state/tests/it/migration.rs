@@ -129,6 +129,7 @@ fn any_event() -> impl Strategy<Value = Event> {
 /// Runs one migration per round, back and forth. A round ends with an abort if its flag is set.
 async fn compare_with_oracle(rounds: Vec<(Vec<Event>, bool)>) {
     let (mut source, mut target, oracle) = (group(2, true).await, group(3, false).await, group(4, true).await);
+    let deadline = source.store.machine().next_deadline();
     let mut revisions = BTreeMap::from([(-1, -1), (0, 0)]);
     let mut drivers = Vec::new();
     for (number, (events, abort)) in (1..).zip(rounds) {
@@ -201,7 +202,7 @@ async fn compare_with_oracle(rounds: Vec<(Vec<Event>, bool)>) {
                 .keys
         };
         assert_eq!(leased(&source), leased(&oracle));
-        assert!(source.store.machine().next_deadline().is_some());
+        assert_eq!(source.store.machine().next_deadline(), deadline);
         assert_eq!(target.store.machine().next_deadline(), None);
     }
     drop(drivers);

@@ -166,6 +166,7 @@ async fn restored_space_gets_new_revisions_and_its_watches_end() {
     let env = TestEnv::new().await;
     let (store, a, b) = (env.store(), Access::tenant("a"), Access::tenant("b"));
     fill(&env, &a).await;
+    let deadline = store.machine().next_deadline();
     put(store, &b, "k", "kept").await;
     let before = env.all(&a).await;
     let file = env.file(
@@ -213,7 +214,8 @@ async fn restored_space_gets_new_revisions_and_its_watches_end() {
     // The backup's leases are restored with their keys, and existing leases are kept.
     assert_eq!(store.leases(&a).await.unwrap(), [42, 43]);
     let left = store.lease_time_to_live(&a, 42, true).await.unwrap();
-    assert!(left.ttl > 590 && left.keys.len() > 60, "{left:?}");
+    assert!(left.keys.len() > 60, "{left:?}");
+    assert_eq!(store.machine().next_deadline(), deadline);
     assert!(store.lease_keep_alive(&a, 42).await.unwrap().ttl > 590);
     put_leased(store, &a, "new", 43).await;
     store.lease_revoke(&a, 42).await.unwrap();

@@ -535,3 +535,27 @@ fn time_never_runs_backwards() {
         Some(CommandResult::Expired(command::Expired { leases: 2, .. }))
     ));
 }
+
+#[test]
+fn new_leader_keeps_the_deadlines_of_leases_apart_from_a_grace_period() {
+    // The lease is granted at 0. All times are in seconds.
+    for (ttl_seconds, elections, deadline) in [
+        (120, vec![70], 120),
+        (120, vec![30, 60, 90], 120),
+        (120, vec![70, 110], 125),
+        (120, vec![1000], 1015),
+        (5, vec![1000], 1005),
+    ] {
+        let engine = memory();
+        let restart_and_run = |seconds: i64, op: Op| {
+            let command = Machine::command(seconds * 1000, &space(0), None, op);
+            machine(&engine).apply(vec![command], None).unwrap();
+        };
+
+        restart_and_run(0, Op::LeaseGrant(command::LeaseGrant { id: 1, ttl_seconds }));
+        for at in &elections {
+            restart_and_run(*at, Op::ExtendLeases(command::ExtendLeases {}));
+        }
+        assert_eq!(machine(&engine).next_deadline(), Some(deadline * 1000), "{elections:?}");
+    }
+}

@@ -48,7 +48,7 @@ pub(crate) fn any_command() -> impl Strategy<Value = Command> {
         3 => (0u8..6, 0u8..6, any::<u8>(), 6u8..9).prop_map(|(from, to, value, key)| {
             Op::Txn(pb::TxnRequest { success: vec![delete_op(from, to), put_op(key, value, 0)], ..Default::default() })
         }),
-        2 => (1i64..4, 1i64..20).prop_map(|(id, ttl_seconds)| Op::LeaseGrant(command::LeaseGrant { id, ttl_seconds })),
+        2 => (1i64..4, 1i64..40).prop_map(|(id, ttl_seconds)| Op::LeaseGrant(command::LeaseGrant { id, ttl_seconds })),
         1 => (1i64..4).prop_map(|id| Op::LeaseRevoke(command::LeaseRevoke { id })),
         1 => (1i64..4).prop_map(|id| Op::LeaseKeepAlive(command::LeaseKeepAlive { id })),
         1 => (0u32..4).prop_map(|limit| Op::ExpireLeases(command::ExpireLeases { limit })),
@@ -80,9 +80,10 @@ pub(crate) fn any_restore() -> impl Strategy<Value = Vec<Command>> {
             lease: if *leased { lease } else { 0 },
         };
         let rows = |keys, leases| Action::Rows(command::RestoreRows { keys, leases });
-        let granted = command::LeaseGrant {
+        let granted = command::CopiedLease {
             id: lease,
-            ttl_seconds: 10,
+            ttl_seconds: 30,
+            deadline_millis: 40_000,
         };
         let actions = [
             Action::Begin(command::RestoreBegin {}),
