@@ -55,6 +55,10 @@ pub struct SpaceUsage {
     pub live_bytes: u64,
     /// Number of live keys.
     pub live_keys: u64,
+    /// The part of `live_bytes` that Kubernetes Events use.
+    pub event_bytes: u64,
+    /// The part of `live_keys` that are Kubernetes Events.
+    pub event_keys: u64,
     /// Limits of the key space.
     pub limits: StoreLimits,
     /// Uncompressed size in bytes of all versions that have not been pruned.

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StoreLimits {
-    /// Maximum total size of the live keys and their latest values, in bytes.
+    /// Maximum total size of the live keys and their latest values, in bytes. Kubernetes Events do not count.
     pub bytes: u64,
-    /// Maximum number of live keys. The same limit applies to leases.
+    /// Maximum number of live keys, without Kubernetes Events. The same limit applies to leases.
     pub keys: u64,
     /// Maximum number of write commands per second that each server accepts.
     pub writes_per_second: u32,

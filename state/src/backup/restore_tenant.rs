@@ -10,6 +10,7 @@ use crate::error::StoreError;
 use crate::key_spaces::{KeySpaces, LocalKeySpaces};
 use crate::mvcc::hash::Fnv;
 use crate::mvcc::index::{Version, stored_bytes};
+use crate::mvcc::limits::{capacity, event_limits};
 use crate::pb::KeyValue;
 use crate::pb::backup::Rows;
 use crate::pb::command::restore_space::Action;
@@ -145,7 +146,12 @@ impl ValidatedBackup {
         let (keys, bytes) = (self.space.keys, self.space.bytes);
         let bytes = bytes.saturating_add(keys.saturating_mul(stored_bytes(0, 0)));
         let exceeds = |limit: u64, required: u64| limit != 0 && required > limit;
-        if exceeds(limits.keys, keys) || exceeds(limits.bytes, bytes) {
+        // The backup of a full key space must fit, and it includes the Events.
+        let objects = capacity(limits);
+        let events = event_limits(limits);
+        let max_keys = objects.keys.saturating_add(events.keys);
+        let max_bytes = objects.bytes.saturating_add(events.bytes);
+        if exceeds(max_keys, keys) || exceeds(max_bytes, bytes) {
             return Err(BackupError::QuotaExceeded { keys, bytes });
         }
         Ok(())

@@ -244,12 +244,12 @@ pub(super) async fn limits(a: &Tenant, b: &Tenant) {
     }
     let third = a.store.lease_grant(&a.access, 3, 600).await;
     assert_eq!(third, Err(StoreError::NoSpace));
-    // The byte quota rejects only writes that grow the key space.
+    // Above the byte quota, only existing keys may grow, and only into the reserve.
     let used = a.store.machine().usage(&a.access).unwrap().live_bytes;
-    set(used + 10, 0).await;
-    assert_eq!(put("c", "10 more bytes!!!").await, Err(StoreError::NoSpace));
+    set(used, 0).await;
+    assert_eq!(put("c", &"x".repeat(100)).await, Err(StoreError::NoSpace));
     assert_eq!(put("c", "12345678901").await, Ok(()));
-    assert_eq!(put("b", "12").await, Err(StoreError::NoSpace));
+    assert_eq!(put("d", "").await, Err(StoreError::NoSpace));
     set(1, 0).await;
     assert_eq!(put("c", "12345678900").await, Ok(()), "no larger than before");
     assert_eq!(put("c", "123456789001").await, Err(StoreError::NoSpace));

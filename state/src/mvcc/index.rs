@@ -5,6 +5,7 @@
 
 use crate::mvcc::key_map::KeyMap;
 use crate::mvcc::limits::LiveUsage;
+use crate::mvcc::shares::Shares;
 use bytes::Bytes;
 use std::fmt;
 
@@ -157,7 +158,7 @@ pub(crate) struct Index {
     keys: KeyMap<History>,
     /// Sum of [`Version::stored_bytes`] over all versions.
     bytes: u64,
-    live: LiveUsage,
+    live: Shares<LiveUsage>,
 }
 
 impl fmt::Debug for Index {
@@ -214,7 +215,7 @@ impl Index {
     }
 
     /// Returns the number and size of live keys, including staged changes.
-    pub(crate) fn live(&self) -> LiveUsage {
+    pub(crate) fn live(&self) -> Shares<LiveUsage> {
         self.live
     }
 
@@ -224,8 +225,9 @@ impl Index {
             Some(version.stored_bytes(key))
         };
         let (before, now) = (size(before), size(now));
-        self.live.bytes = self.live.bytes.saturating_sub(before.unwrap_or(0)) + now.unwrap_or(0);
-        self.live.keys = self.live.keys.saturating_sub(u64::from(before.is_some())) + u64::from(now.is_some());
+        let live = self.live.of_key(key);
+        live.bytes = live.bytes.saturating_sub(before.unwrap_or(0)) + now.unwrap_or(0);
+        live.keys = live.keys.saturating_sub(u64::from(before.is_some())) + u64::from(now.is_some());
     }
 
     /// Appends a new version of a key.

@@ -3,17 +3,78 @@
 //! Limits are replicated state, so they apply only to usage that all members agree on: live keys and their current
 //! values. History does not count, because members prune it independently. The etcd API layer compacts it when it grows
 //! too large (see [`MAX_HISTORY_FACTOR`]).
+//!
+//! A full key space must stay repairable, so three kinds of writes have space beyond the limits:
+//!
+//! - Kubernetes Events have limits of their own, and count against nothing else.
+//! - Existing keys may grow into a reserve, because Kubernetes marks many objects before it deletes them. The less is
+//!   left of the reserve, the less one write may take. Large updates are thus rejected long before these marks are.
+//! - The keys that the control plane needs always have a minimum share, whatever the other keys use.
 
 use crate::error::StoreError;
 use crate::key_space::Access;
 use crate::mvcc::Machine;
 use crate::mvcc::index::{Index, stored_bytes};
+use crate::mvcc::shares::Shares;
 use crate::mvcc::space::Space;
+use crate::pb::PutRequest;
 use crate::pb::command::SetLimits;
 use hanse_meta::StoreLimits;
 
 /// Maximum size of a key space's history, as a multiple of its byte quota. It is compacted at half of that size.
 pub const MAX_HISTORY_FACTOR: u64 = 3;
+
+/// The limits of Events are those of the key space, divided by this.
+const EVENTS_DIVISOR: u64 = 4;
+/// The reserve is the byte limit, divided by this.
+const RESERVE_DIVISOR: u64 = 8;
+/// The minimum share of the system keys is the limits, divided by this.
+const SYSTEM_DIVISOR: u64 = 16;
+/// Number of system keys that fit under any limit. A new control plane has a few hundred.
+const MIN_SYSTEM_KEYS: u64 = 1000;
+/// Bytes that one write may take from an unused reserve.
+const MAX_RESERVE_STEP: u64 = 4096;
+
+/// Returns the limits of the Kubernetes Events in a key space with `limits`.
+pub const fn event_limits(limits: StoreLimits) -> StoreLimits {
+    StoreLimits {
+        bytes: limits.bytes.div_ceil(EVENTS_DIVISOR),
+        keys: limits.keys.div_ceil(EVENTS_DIVISOR),
+        ..limits
+    }
+}
+
+/// Returns how much the system keys may use even if the key space is full.
+fn system_minimum(limits: StoreLimits) -> StoreLimits {
+    let keys = match limits.keys {
+        0 => 0,
+        keys => keys.div_ceil(SYSTEM_DIVISOR).max(MIN_SYSTEM_KEYS),
+    };
+    StoreLimits {
+        bytes: limits.bytes.div_ceil(SYSTEM_DIVISOR),
+        keys,
+        ..limits
+    }
+}
+
+/// Returns the most that a key space with `limits` can come to hold, apart from Events. 0 means no limit.
+pub fn capacity(limits: StoreLimits) -> StoreLimits {
+    let system = system_minimum(limits);
+    let reserve = limits.bytes / RESERVE_DIVISOR;
+    StoreLimits {
+        bytes: limits.bytes.saturating_add(reserve).saturating_add(system.bytes),
+        keys: limits.keys.saturating_add(system.keys),
+        ..limits
+    }
+}
+
+/// Returns the number of bytes that one write may take from the reserve. It falls to 0 as the reserve is used up.
+fn reserve_step(used: u64, limit: u64) -> u64 {
+    let reserve = limit / RESERVE_DIVISOR;
+    let left = reserve.saturating_sub(used.saturating_sub(limit));
+    let step = left.saturating_mul(MAX_RESERVE_STEP).checked_div(reserve);
+    step.unwrap_or(0).min(left)
+}
 
 /// Converts limits to the command that sets them.
 pub const fn limits_command(limits: StoreLimits) -> SetLimits {
@@ -31,54 +92,78 @@ pub(crate) struct LiveUsage {
     pub(crate) keys: u64,
 }
 
-/// Upper bound on how much a transaction grows a key space. Deletes are ignored.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Growth {
-    pub(crate) bytes: i64,
-    pub(crate) keys: i64,
-}
-
-impl Growth {
-    /// Returns the growth that one put causes.
-    pub(crate) fn from_put(index: &Index, key: &[u8], value: usize, keeps_value: bool) -> Self {
-        let now = signed(stored_bytes(key.len(), value));
-        match index.latest(key).filter(|version| !version.is_tombstone()) {
-            Some(_) if keeps_value => Self::default(),
-            Some(before) => Self {
-                bytes: now - signed(before.stored_bytes(key)),
-                keys: 0,
-            },
-            None => Self { bytes: now, keys: 1 },
-        }
-    }
-
-    pub(crate) fn plus(self, other: Self) -> Self {
+impl LiveUsage {
+    const fn plus(self, other: Self) -> Self {
         Self {
             bytes: self.bytes.saturating_add(other.bytes),
             keys: self.keys.saturating_add(other.keys),
         }
     }
+
+    /// Returns true if `growth` can be added within `limits`.
+    const fn has_space_for(self, growth: Self, limits: StoreLimits) -> bool {
+        fits(self.bytes, growth.bytes, limits.bytes) && fits(self.keys, growth.keys, limits.keys)
+    }
 }
 
-fn signed(bytes: u64) -> i64 {
-    i64::try_from(bytes).unwrap_or(i64::MAX)
+impl Shares<LiveUsage> {
+    pub(crate) const fn total(self) -> LiveUsage {
+        self.workloads.plus(self.system).plus(self.events)
+    }
 }
 
 /// Returns true if the growth stays within `limit`. Writes that do not grow always fit, so a full key space can still
 /// be updated.
-fn fits(used: u64, delta: i64, limit: u64) -> bool {
-    limit == 0 || delta <= 0 || used.saturating_add(delta.unsigned_abs()) <= limit
+const fn fits(used: u64, growth: u64, limit: u64) -> bool {
+    limit == 0 || growth == 0 || used.saturating_add(growth) <= limit
+}
+
+/// Returns an upper bound on how much `puts` add to each share. A put that shrinks its key does not pay for another,
+/// or a transaction could move space from one share to the next.
+fn growth(index: &Index, puts: &[&PutRequest]) -> Shares<LiveUsage> {
+    let mut growth = Shares::<LiveUsage>::default();
+    for put in puts.iter().filter(|put| !put.ignore_value) {
+        let size = stored_bytes(put.key.len(), put.value.len());
+        let added = match index.latest(&put.key).filter(|version| !version.is_tombstone()) {
+            Some(before) => LiveUsage {
+                bytes: size.saturating_sub(before.stored_bytes(&put.key)),
+                keys: 0,
+            },
+            None => LiveUsage { bytes: size, keys: 1 },
+        };
+
+        let share = growth.of_key(&put.key);
+        *share = share.plus(added);
+    }
+    growth
+}
+
+/// Returns true if a key space with `limits` accepts a write.
+fn accepts(limits: StoreLimits, used: Shares<LiveUsage>, growth: Shares<LiveUsage>) -> bool {
+    if !used.events.has_space_for(growth.events, event_limits(limits)) {
+        return false;
+    }
+
+    let total = used.workloads.plus(used.system);
+    let added = growth.workloads.plus(growth.system);
+    let fits_reserve = added.keys == 0 && added.bytes <= reserve_step(total.bytes, limits.bytes);
+    let is_system_write = growth.workloads == LiveUsage::default();
+
+    total.has_space_for(added, limits)
+        || fits_reserve
+        || is_system_write && used.system.has_space_for(growth.system, system_minimum(limits))
 }
 
 impl Space {
-    /// Rejects growth that would exceed the key space's quota.
-    pub(crate) fn check_limits(&self, growth: impl FnOnce() -> Growth) -> Result<(), StoreError> {
+    /// Rejects puts that would exceed the key space's quota.
+    pub(crate) fn check_limits(&self, puts: &[&PutRequest]) -> Result<(), StoreError> {
         let limits = *self.limits.lock();
         if limits.bytes == 0 && limits.keys == 0 {
             return Ok(());
         }
-        let (live, growth) = (self.live(), growth());
-        if fits(live.bytes, growth.bytes, limits.bytes) && fits(live.keys, growth.keys, limits.keys) {
+
+        let index = self.index.read();
+        if accepts(limits, index.live(), growth(&index, puts)) {
             Ok(())
         } else {
             Err(StoreError::NoSpace)
@@ -120,69 +205,5 @@ impl Machine {
     /// Returns an error if the key space is inaccessible.
     pub fn limits(&self, access: &Access) -> Result<StoreLimits, StoreError> {
         Ok(*self.resolve_space(access)?.limits.lock())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::keys::KeySpace;
-
-    fn limited(bytes: u64, keys: u64) -> Space {
-        let space = Space::new(
-            crate::keys::GroupId::TENANTS,
-            KeySpace::Tenant("t".into()),
-            Space::default_record(),
-        );
-        let set = SetLimits {
-            bytes,
-            keys,
-            writes_per_second: 0,
-        };
-        assert!(space.set_limits(&set));
-        assert!(!space.set_limits(&set));
-        space
-    }
-
-    #[test]
-    fn limits_apply_independently_and_only_to_growth() {
-        let grow = |bytes, keys| move || Growth { bytes, keys };
-        let space = limited(100, 0);
-        assert_eq!(space.check_limits(grow(100, 1_000_000)), Ok(()));
-        assert_eq!(space.check_limits(grow(101, 0)), Err(StoreError::NoSpace));
-        let space = limited(0, 2);
-        assert_eq!(space.check_limits(grow(1 << 40, 2)), Ok(()));
-        assert_eq!(space.check_limits(grow(1, 3)), Err(StoreError::NoSpace));
-        assert_eq!(space.check_limits(grow(-5, 0)), Ok(()));
-        assert_eq!(space.check_lease_limit(), Ok(()));
-    }
-
-    #[test]
-    fn put_growth_is_relative_to_the_replaced_value() {
-        let mut index = Index::default();
-        let version = crate::mvcc::index::Version {
-            modified: 2,
-            created: 2,
-            version: 1,
-            lease: 0,
-            size: 10,
-        };
-        assert_eq!(
-            Growth::from_put(&index, b"key", 10, false),
-            Growth { bytes: 112, keys: 1 }
-        );
-        index.push(b"key", version);
-        assert_eq!(
-            Growth::from_put(&index, b"key", 4, false),
-            Growth { bytes: -6, keys: 0 }
-        );
-        assert_eq!(Growth::from_put(&index, b"key", 0, true), Growth::default());
-        assert_eq!(index.live(), LiveUsage { bytes: 112, keys: 1 });
-        index.push(b"key", crate::mvcc::index::Version::tombstone(3));
-        assert_eq!(index.live(), LiveUsage::default());
-        assert_eq!(
-            Growth::from_put(&index, b"key", 4, false),
-            Growth { bytes: 106, keys: 1 }
-        );
     }
 }

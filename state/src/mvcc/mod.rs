@@ -28,6 +28,7 @@ pub(crate) mod record;
 mod replay;
 mod replay_cache;
 pub(crate) mod restore;
+mod shares;
 pub(crate) mod space;
 mod stage;
 mod transfer;

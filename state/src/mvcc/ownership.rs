@@ -124,6 +124,8 @@ impl Shared {
             bytes: usage.bytes,
             live_bytes: usage.live_bytes,
             live_keys: usage.live_keys,
+            event_bytes: usage.event_bytes,
+            event_keys: usage.event_keys,
             restoring: space.is_restoring(),
         }
     }

@@ -10,6 +10,7 @@ use crate::mvcc::limits::LiveUsage;
 use crate::mvcc::pending_responses::PendingResponses;
 use crate::mvcc::record::{Alarm, LeaseRecord, SpaceRecord};
 use crate::mvcc::restore::RestoreState;
+use crate::mvcc::shares::Shares;
 use crate::mvcc::watch_budget::WatchBudget;
 use crate::mvcc::watchable::WatchDispatcher;
 use crate::pb::command::Owner;
@@ -90,8 +91,7 @@ pub(crate) struct Space {
     /// Cached size of the index, so that the quota check of a write does not wait for a long range read.
     bytes: AtomicU64,
     keys: AtomicUsize,
-    live_bytes: AtomicU64,
-    live_keys: AtomicU64,
+    live: Mutex<Shares<LiveUsage>>,
     /// Compact revision up to which the engine has been pruned. Physical compactions wait on it.
     pub(crate) pruned: watch::Sender<i64>,
     /// Large responses that clients have not finished reading.
@@ -125,8 +125,7 @@ impl Space {
             owner: Mutex::new(record.owner),
             bytes: AtomicU64::new(0),
             keys: AtomicUsize::new(0),
-            live_bytes: AtomicU64::new(0),
-            live_keys: AtomicU64::new(0),
+            live: Mutex::default(),
             pruned: watch::Sender::new(NOT_COMPACTED),
             pending_responses: Arc::default(),
             large_read_permits: Arc::new(Semaphore::new(LARGE_READ_BYTES as usize)),
@@ -150,29 +149,28 @@ impl Space {
         let out = change(&mut index);
         self.bytes.store(index.bytes(), Ordering::Relaxed);
         self.keys.store(index.len(), Ordering::Relaxed);
-        let live = index.live();
-        self.live_bytes.store(live.bytes, Ordering::Relaxed);
-        self.live_keys.store(live.keys, Ordering::Relaxed);
+        *self.live.lock() = index.live();
         out
     }
 
     pub(crate) fn usage(&self) -> SpaceUsage {
+        let live = *self.live.lock();
+        let all = live.total();
         SpaceUsage {
             bytes: self.bytes.load(Ordering::Relaxed),
             keys: self.keys.load(Ordering::Relaxed),
             compact_revision: self.compact_revision(),
-            live_bytes: self.live().bytes,
-            live_keys: self.live().keys,
+            live_bytes: all.bytes,
+            live_keys: all.keys,
+            event_bytes: live.events.bytes,
+            event_keys: live.events.keys,
             limits: *self.limits.lock(),
         }
     }
 
     /// Returns the number and size of live keys, including staged changes.
     pub(crate) fn live(&self) -> LiveUsage {
-        LiveUsage {
-            bytes: self.live_bytes.load(Ordering::Relaxed),
-            keys: self.live_keys.load(Ordering::Relaxed),
-        }
+        self.live.lock().total()
     }
 
     pub(crate) fn compact_revision(&self) -> i64 {

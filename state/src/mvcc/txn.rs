@@ -9,8 +9,7 @@ use crate::error::StoreError;
 use crate::keys;
 use crate::mvcc::ApplyError;
 use crate::mvcc::budget::{self, BUDGET_LEVEL};
-use crate::mvcc::index::{Index, KeyRange, Version};
-use crate::mvcc::limits::Growth;
+use crate::mvcc::index::{KeyRange, Version};
 use crate::mvcc::record::{self, EventRecord};
 use crate::mvcc::space::Space;
 use crate::mvcc::stage::Stage;
@@ -86,22 +85,6 @@ impl TxnPath {
             }
         }
         puts
-    }
-
-    /// Returns an upper bound on how much this path grows the key space.
-    fn growth(&self, index: &Index, req: &pb::TxnRequest) -> Growth {
-        let mut nested = self.nested.iter();
-        let op_growth = |op: &pb::RequestOp| match &op.request {
-            Some(Request::RequestPut(put)) => Growth::from_put(index, &put.key, put.value.len(), put.ignore_value),
-            Some(Request::RequestTxn(txn)) => nested
-                .next()
-                .map_or_else(Growth::default, |path| path.growth(index, txn)),
-            Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => Growth::default(),
-        };
-        branch_ops(req, self.succeeded)
-            .iter()
-            .map(op_growth)
-            .fold(Growth::default(), Growth::plus)
     }
 
     /// Executes a read-only transaction. Returns `None` if a value was pruned concurrently.
@@ -181,11 +164,11 @@ impl<'a> WriteTxn<'a> {
         }
         let path = TxnPath::choose(&view, &req).map_err(ApplyError::Fatal)?;
         path.check(&view, &req).map_err(ApplyError::Rejected)?;
+        let puts = path.puts(&req);
         if enforced {
-            budget::check_leases(&view, &path.puts(&req)).map_err(ApplyError::Rejected)?;
+            budget::check_leases(&view, &puts).map_err(ApplyError::Rejected)?;
         }
-        let growth = || path.growth(&self.space.index.read(), &req);
-        self.space.check_limits(growth).map_err(ApplyError::Rejected)?;
+        self.space.check_limits(&puts).map_err(ApplyError::Rejected)?;
         if over_budget {
             // Older members make the changes, and may already have. The response is not state, so it can be skipped.
             budget::remove_reads(&mut req);

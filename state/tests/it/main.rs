@@ -5,6 +5,7 @@
 mod audit;
 mod budget;
 mod corruption;
+mod limits;
 mod local_store;
 mod log_writer;
 mod migration;

@@ -375,7 +375,7 @@ async fn invalid_backup_is_rejected_before_data_is_deleted() {
     assert_rejected(&full, "a", "tenants a, b, gone").await;
     assert_rejected(&env.backup(&only("gone"), None), "gone", "permanently deleted").await;
     let limits = StoreLimits {
-        keys: 200,
+        bytes: 1000,
         ..StoreLimits::default()
     };
     store.set_limits("a", limits).await.unwrap();

@@ -1,5 +1,6 @@
 //! `hanse store` as a replacement for etcd.
 
+mod full;
 mod limits;
 mod socket;
 mod watches;

@@ -278,11 +278,13 @@ impl Job<'_> {
         copy::get(ctx, &self.staging, RESTORED_KEY.as_bytes()).await?;
         let usage = ctx.tenants.describe(self.staging.space.tenant()).await?;
         let limits = store_limits(&tenant.metadata).unwrap_or(DEFAULT_STORE_LIMITS);
-        for (unit, used, limit) in [
-            ("bytes", usage.live_bytes, limits.bytes),
-            ("keys", usage.live_keys, limits.keys),
+        // The snapshot of a full store must fit, although it exceeds the limits.
+        let capacity = hanse_state::mvcc::limits::capacity(limits);
+        for (unit, used, limit, capacity) in [
+            ("bytes", usage.live_bytes, limits.bytes, capacity.bytes),
+            ("keys", usage.live_keys, limits.keys, capacity.keys),
         ] {
-            if limit != 0 && used > limit {
+            if limit != 0 && used > capacity {
                 let [used, limit] = [used, limit].map(|amount| match unit {
                     "bytes" => hanse_api::quantity::format_bytes(amount),
                     _ => format!("{amount} {unit}"),

@@ -5,8 +5,8 @@
 //! history, so compaction alone frees space.
 //!
 //! A key space with its own limits needs no administrator. The state machine enforces the limits on live data, and this
-//! module compacts the history when it grows too large. That cannot be left to the tenant, because kube-apiserver must
-//! write a key before it compacts.
+//! module compacts the history when it grows too large. That cannot be left to the tenant, because kube-apiserver
+//! compacts only every five minutes.
 
 use super::{Service, to_status};
 use hanse_runtime::fault_injection::{Bug, planted};

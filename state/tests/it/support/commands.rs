@@ -39,6 +39,27 @@ pub(crate) fn delete_op(from: u8, to: u8) -> pb::RequestOp {
     }
 }
 
+/// Keys that the limits of a key space treat differently.
+const KEYS_OF_EACH_SHARE: [&str; 3] = ["/registry/events/a", "/registry/namespaces/a", "/registry/pods/a"];
+
+/// Returns a transaction that puts a value of `size` bytes.
+pub(crate) fn sized_put(key: &str, size: usize) -> Op {
+    let put = pb::PutRequest {
+        key: key.to_owned().into(),
+        value: vec![0; size].into(),
+        ..Default::default()
+    };
+    single_op(Request::RequestPut(put))
+}
+
+/// Returns a transaction with one operation.
+pub(crate) fn single_op(request: Request) -> Op {
+    Op::Txn(pb::TxnRequest {
+        success: vec![pb::RequestOp { request: Some(request) }],
+        ..Default::default()
+    })
+}
+
 /// Generates an arbitrary command for one of several tenants.
 pub(crate) fn any_command() -> impl Strategy<Value = Command> {
     let op = prop_oneof![
@@ -48,6 +69,7 @@ pub(crate) fn any_command() -> impl Strategy<Value = Command> {
         3 => (0u8..6, 0u8..6, any::<u8>(), 6u8..9).prop_map(|(from, to, value, key)| {
             Op::Txn(pb::TxnRequest { success: vec![delete_op(from, to), put_op(key, value, 0)], ..Default::default() })
         }),
+        3 => (proptest::sample::select(&KEYS_OF_EACH_SHARE), 0usize..60).prop_map(|(key, size)| sized_put(key, size)),
         2 => (1i64..4, 1i64..40).prop_map(|(id, ttl_seconds)| Op::LeaseGrant(command::LeaseGrant { id, ttl_seconds })),
         1 => (1i64..4).prop_map(|id| Op::LeaseRevoke(command::LeaseRevoke { id })),
         1 => (1i64..4).prop_map(|id| Op::LeaseKeepAlive(command::LeaseKeepAlive { id })),

@@ -1,0 +1,58 @@
+//! Fills the store of a tenant cluster, and cleans it up again.
+
+use anyhow::{Result, ensure};
+use hanse_e2e::{Installation, ensure_fails};
+use hanse_testkit::Run as _;
+use serde_json::{Value, json};
+
+const CONTEXT: &str = "hanse_work_full-store";
+const NO_SPACE: &str = "database space exceeded";
+
+/// Creates objects in the namespace `shop`, from a name and a text of each of `sizes`, until each size is rejected.
+fn fill(installation: &Installation, sizes: &[usize], object: impl Fn(&str, &str) -> Value) -> Result<()> {
+    for size in sizes {
+        let text = "x".repeat(*size);
+        // kubectl continues after a rejection, and twenty objects are more than the space that is left.
+        let items = Vec::from_iter((0..20).map(|number| object(&format!("filler-{size}-{number}"), &text)));
+        let list = json!({ "apiVersion": "v1", "kind": "List", "items": items });
+
+        let mut create = installation.kubectl_command(CONTEXT, "-n shop create --validate=false -f -");
+        ensure_fails(create.input(list.to_string())?.run(), NO_SPACE)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn full_store_is_reported_and_its_objects_can_be_deleted() -> Result<()> {
+    let installation = Installation::shared("full-store")?;
+    let kubectl = |args: &str| installation.kubectl(CONTEXT, &format!("-n shop {args}"));
+    installation.hanse("create work --simulated-nodes 1 --store-bytes 16777216")?;
+    installation.hanse("connect work")?;
+    kubectl("create namespace shop")?;
+    installation.wait_for(&format!(
+        "kubectl --context {CONTEXT} -n shop get serviceaccount default"
+    ))?;
+
+    fill(&installation, &[300_000], |name, text| {
+        json!({
+            "apiVersion": "v1", "kind": "Event", "metadata": { "name": name },
+            "involvedObject": { "namespace": "shop" }, "message": text,
+        })
+    })?;
+    kubectl("run web --image=nginx")?;
+    kubectl("run worker --image=nginx")?;
+
+    fill(
+        &installation,
+        &[1_000_000, 60_000, 4000, 0],
+        |name, text| json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": name }, "data": { "text": text } }),
+    )?;
+
+    kubectl("create clusterrolebinding repair --clusterrole=view --user=alice")?;
+    kubectl("delete serviceaccount default --cascade=foreground --wait=false")?;
+    kubectl("delete pod web")?;
+    kubectl("delete namespace shop")?;
+    ensure!(!kubectl("get namespaces")?.contains("shop"));
+    installation.kubectl(CONTEXT, "create configmap again")?;
+    installation.finish()
+}
