@@ -391,6 +391,42 @@ tests:
               runbook_url: docs/guides/alerts.md#hansetenantspending
   - interval: 1m
     input_series:
+      - series: 'hanse_tenant_store_pressure{reason="StoreNearlyFull",instance="a"}'
+        values: 0+0x25 1+0x16
+      - series: 'hanse_tenant_store_pressure{reason="TooManyEvents",instance="a"}'
+        values: 1+0x41
+      - series: 'hanse_gateway_replica_age_seconds{instance="a"}'
+        values: 0+0x41
+    alert_rule_test:
+      - {alertname: HanseTenantStoreNearlyFull, eval_time: 25m, exp_alerts: []}
+      - {alertname: HanseTenantStoreNearlyFull, eval_time: 40m, exp_alerts: []}
+      - alertname: HanseTenantStoreNearlyFull
+        eval_time: 41m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: Tenant clusters use more than 80% of a store limit.
+              runbook_url: docs/guides/alerts.md#hansetenantstorenearlyfull
+  - interval: 1m
+    input_series:
+      - series: 'hanse_tenant_store_pressure{reason="StoreFull",instance="a"}'
+        values: 0+0x25 1+0x16
+      - series: 'hanse_tenant_store_pressure{reason="TooManyEvents",instance="a"}'
+        values: 1+0x41
+      - series: 'hanse_gateway_replica_age_seconds{instance="a"}'
+        values: 0+0x41
+    alert_rule_test:
+      - {alertname: HanseTenantStoreFull, eval_time: 25m, exp_alerts: []}
+      - {alertname: HanseTenantStoreFull, eval_time: 27m, exp_alerts: []}
+      - alertname: HanseTenantStoreFull
+        eval_time: 28m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: The stores of tenant clusters are full, and reject new objects.
+              runbook_url: docs/guides/alerts.md#hansetenantstorefull
+  - interval: 1m
+    input_series:
       - series: 'hanse_tenant_wake_duration_seconds_bucket{le="60"}'
         values: 0+60x25 1500+0x21
       - series: 'hanse_tenant_wake_duration_seconds_bucket{le="120"}'

@@ -197,6 +197,24 @@ groups:
         annotations:
           summary: "There have been pending tenant clusters for 30 minutes."
           runbook_url: docs/guides/alerts.md#hansetenantspending
+      - alert: HanseTenantStoreNearlyFull
+        expr: >-
+          max(hanse_tenant_store_pressure{reason="StoreNearlyFull"}
+          and on (instance) hanse_gateway_replica_age_seconds < 15) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Tenant clusters use more than 80% of a store limit."
+          runbook_url: docs/guides/alerts.md#hansetenantstorenearlyfull
+      - alert: HanseTenantStoreFull
+        expr: >-
+          max(hanse_tenant_store_pressure{reason="StoreFull"}
+          and on (instance) hanse_gateway_replica_age_seconds < 15) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The stores of tenant clusters are full, and reject new objects."
+          runbook_url: docs/guides/alerts.md#hansetenantstorefull
       - alert: HanseSlowWakes
         expr: histogram_quantile(0.9, sum by (le) (rate(hanse_tenant_wake_duration_seconds_bucket[30m]))) > 60
         for: 15m

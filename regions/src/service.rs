@@ -33,6 +33,7 @@ use crate::store_groups::leftovers::Leftovers;
 use crate::store_groups::migration::{self, Migrations};
 use crate::store_groups::moves::StoreMoves;
 use crate::store_groups::probe::{await_support, probe_groups};
+use crate::tenants::store_usage::StoreUsages;
 use crate::tenants::{
     AutoDeletion, DeletionMetrics, Encryption, Retention, RetentionCache, Rollouts, Sleep, Templates, TenantLifecycle,
 };
@@ -170,6 +171,7 @@ impl Regions {
         crate::spaces::export_metrics(registry, &self.cache);
         crate::apps::export_metrics(registry, &self.cache);
         crate::tenants::sleep::export_metrics(registry, &self.cache);
+        crate::tenants::store_usage::export_metrics(registry, &self.cache);
         crate::agents::upgrades::export_metrics(registry, &self.cache);
         crate::tenants::upgrades::export_metrics(registry, &self.cache);
         crate::tenants::versions::export_metrics(registry, &self.cache);
@@ -224,6 +226,7 @@ fn register_regional_controllers(deps: &RegionsDeps, manager: &mut Manager, cach
             metrics: metrics.clone(),
         };
         tenure.run(&cache, lifecycle);
+        tenure.run(&cache, StoreUsages { scope: tenure.scope() });
         if is_management {
             let templates = Templates {
                 inspector: inspector.clone(),

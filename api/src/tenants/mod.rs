@@ -21,6 +21,7 @@ pub mod secret_sync;
 pub mod sleep;
 pub mod sleep_status;
 pub mod space;
+pub mod store_usage;
 pub mod template;
 pub mod version_catalog;
 pub mod virtual_cluster_instance;

@@ -236,6 +236,9 @@ pub struct VciStatus {
     /// Store group that has its objects, and its move to another.
     #[serde(skip_serializing_if = "is_default")]
     pub store: Box<crate::fleet::store_status::StoreStatus>,
+    /// How much of its store it uses. Absent until that is first measured, and if its state is in its host cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store_usage: Option<Box<super::store_usage::StoreUsage>>,
     /// The latest restore from a snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<Box<crate::services::restore::RestoreStatus>>,

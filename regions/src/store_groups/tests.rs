@@ -331,6 +331,54 @@ async fn region_sleeps_wakes_and_fails_over_without_the_management_group() {
 }
 
 #[tokio::test]
+async fn region_reports_a_full_store_until_its_limit_is_raised() {
+    use hanse_api::Conditions as _;
+    use hanse_api::kinds::ANNOTATION_STORE_BYTES;
+    use hanse_api::tenants::store_usage::{STORE_FULL, STORE_PRESSURE};
+    use hanse_state::{Access, Store as _, pb};
+
+    let mut sim = upgraded().await;
+    request(&sim, "target", "eu-local").await;
+    sim.advance(Duration::from_secs(20)).await;
+    sim.start_registry("eu", LOCAL);
+    let id = sim.store("shop").await.unwrap().spec.tenant;
+    let hosts = sim.nodes["eu-1"].regions.hosts().clone();
+    sim.until("the handover", |_| hosts.registry_of(&id).is_some()).await;
+
+    for number in 0..17 {
+        let put = pb::PutRequest {
+            key: format!("/registry/configmaps/default/{number}").into(),
+            value: vec![0; 1 << 20].into(),
+            ..Default::default()
+        };
+        let request = Some(pb::request_op::Request::RequestPut(put));
+        let txn = pb::TxnRequest {
+            success: vec![pb::RequestOp { request }],
+            ..Default::default()
+        };
+        let group = &sim.groups[LOCAL as usize - 2];
+        group.txn(&Access::tenant(&id), txn).await.unwrap();
+    }
+    sim.advance(Duration::from_secs(20)).await;
+    let usage = sim.vci("shop").await.unwrap().status.store_usage.unwrap();
+    assert_eq!(usage.objects.bytes >> 20, 17);
+
+    for (limit, expected) in [(16 << 20, Some(STORE_FULL)), (32 << 20, None)] {
+        let set_limit = |shop: &mut Value| {
+            shop["metadata"]["annotations"][ANNOTATION_STORE_BYTES] = json!(u64::to_string(&limit));
+        };
+        sim.edit(tenant_ref("shop").key(VIRTUAL_CLUSTER_INSTANCES), set_limit)
+            .await;
+        sim.advance(Duration::from_secs(5)).await;
+
+        let status = sim.vci("shop").await.unwrap().status;
+        let pressure = status.conditions.met(STORE_PRESSURE);
+        assert_eq!(pressure.map(|it| it.reason.as_str()), expected);
+        assert_eq!(status.store_usage.unwrap().objects.max_bytes, limit);
+    }
+}
+
+#[tokio::test]
 async fn interrupted_placement_keeps_its_group_under_another_lease_holder() {
     let mut sim = upgraded().await;
     sim.cluster_offline("ap");

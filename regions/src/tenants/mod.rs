@@ -6,6 +6,7 @@
 //!   their changes.
 //! - `sleep_status`, `restore`, [`upgrades`]: the progress of a sleep or wake, a restore and an upgrade.
 //! - `helm`, `external`: what differs under the `helm` runtime, and for external tenant clusters.
+//! - `store_usage`: the controller that reports how full the store of a tenant cluster is.
 //! - [`template_cache`]: the cached templates.
 //! - `node_kinds`: whether the nodes of a tenant cluster are simulated. `replicas`: the size of its control plane.
 
@@ -33,6 +34,7 @@ pub mod rollouts;
 pub(crate) mod settings;
 pub mod sleep;
 pub(crate) mod sleep_status;
+pub(crate) mod store_usage;
 pub mod template_cache;
 pub mod template_conditions;
 pub mod templates;

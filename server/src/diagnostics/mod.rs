@@ -10,10 +10,12 @@ pub mod local;
 mod ports;
 mod servers;
 
+use hanse_api::Conditions;
 use hanse_api::fleet::diagnostics::facts::{AgentFacts, Check, InstallationFacts, MoveFacts, Problem};
 use hanse_api::fleet::{Cluster, MigrationPhase, StoreGroup};
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::store_usage::{STORE_FULL, STORE_NEARLY_FULL, STORE_PRESSURE};
 use hanse_consensus::Node;
 use hanse_runtime::clock::SharedClock;
 use hanse_state::objects::{ObjectError, Objects};
@@ -35,6 +37,23 @@ async fn running_moves(objects: &Objects) -> Result<Vec<MoveFacts>, ObjectError>
         })
     });
     Ok(moves.collect())
+}
+
+/// Adds the tenant clusters whose store is full or nearly full.
+async fn add_stores(objects: &Objects, facts: &mut InstallationFacts) -> Result<(), ObjectError> {
+    let has_pressure = |tenant: &VirtualClusterInstance| tenant.status.conditions.is_true(STORE_PRESSURE);
+    for tenant in objects.api().local().select(has_pressure).await? {
+        let project = project_of_namespace(tenant.namespace()).unwrap_or_default();
+        let name = format!("{project}/{}", tenant.name());
+
+        let pressure = tenant.status.conditions.met(STORE_PRESSURE);
+        match pressure.map(|pressure| pressure.reason.as_str()) {
+            Some(STORE_FULL) => facts.full_stores.push(name),
+            Some(STORE_NEARLY_FULL) => facts.nearly_full_stores.push(name),
+            Some(_) | None => {}
+        }
+    }
+    Ok(())
 }
 
 /// Collects the facts as a running server sees them.
@@ -61,6 +80,10 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
         Err(error) => facts
             .problems
             .push(Problem::new(Check::Moves, &error, "Read this server's log.")),
+    }
+    if let Err(error) = add_stores(objects, &mut facts).await {
+        let problem = Problem::new(Check::Stores, &error, "Read this server's log.");
+        facts.problems.push(problem);
     }
     match objects
         .api()

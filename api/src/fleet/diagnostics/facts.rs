@@ -28,6 +28,10 @@ pub struct InstallationFacts {
     pub moves: Vec<MoveFacts>,
     /// All connected clusters. Only a gateway reports them.
     pub agents: Vec<AgentFacts>,
+    /// Tenant clusters whose store is full, as `PROJECT/NAME`. Only a gateway reports them.
+    pub full_stores: Vec<String>,
+    /// Tenant clusters whose store is nearly full, in the same way.
+    pub nearly_full_stores: Vec<String>,
     /// Scheduled backups, if they are configured. Only a gateway reports them.
     pub backups: Option<BackupStatus>,
     /// True if a gateway has found that no scheduled backup was attempted. `backups` is also empty if that is unknown.
@@ -64,6 +68,8 @@ pub enum Check {
     Moves,
     /// Connections of agents.
     Agents,
+    /// Space in the stores of tenant clusters.
+    Stores,
     /// Scheduled backups.
     Backups,
 }
@@ -83,6 +89,7 @@ impl Check {
             Self::Versions => "versions",
             Self::Moves => "moves",
             Self::Agents => "agents",
+            Self::Stores => "stores",
             Self::Backups => "backups",
         }
     }

@@ -25,7 +25,7 @@ const MAX_LAG: u64 = 10_000;
 const MAX_BACKUP_DELAY: Duration = Duration::from_secs(2 * 3600);
 /// Time without progress after which a move counts as stuck. An election, or a change of coordinator, takes less.
 const MOVE_STUCK_AFTER: Duration = Duration::from_secs(30);
-/// Maximum number of agents that a finding names.
+/// Maximum number of agents or tenant clusters that a finding names.
 const MAX_NAMES: usize = 10;
 /// Subject of the findings that concern no single server.
 const INSTALLATION: &str = "installation";
@@ -106,6 +106,8 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     findings.extend(versions(facts));
     findings.extend(facts.moves.iter().filter_map(|running| stuck_move(running, now)));
     findings.extend(agents(&facts.agents));
+    findings.extend(stores("full", &facts.full_stores));
+    findings.extend(stores("nearly full", &facts.nearly_full_stores));
     findings.extend(facts.backups.as_ref().map(|status| backups(INSTALLATION, status, now)));
     if facts.lacks_backups {
         let remedy = "Add [backup] to every server.toml (see docs/guides/backup.md), and wait for the first backup.";
@@ -442,12 +444,21 @@ fn agents(agents: &[AgentFacts]) -> Option<Finding> {
     })
 }
 
+/// Warns of the `tenants` whose store is in `state`. It is no failure, because the installation itself works.
+fn stores(state: &str, tenants: &[String]) -> Option<Finding> {
+    let names = first_names(tenants.iter().map(String::as_str))?;
+    let remedy = "Delete objects in these tenant clusters, or raise their limits (see docs/guides/limits.md).";
+    Some(Finding::new(Check::Stores, INSTALLATION, format!("{state}: {names}")).warn_if(true, remedy))
+}
+
 /// Lists the agents that match, or returns `None` if there are none.
 fn names(agents: &[AgentFacts], matches: impl Fn(&AgentFacts) -> bool) -> Option<String> {
-    let mut all = agents
-        .iter()
-        .filter(|agent| matches(agent))
-        .map(|agent| agent.cluster.as_str());
+    let matching = agents.iter().filter(|agent| matches(agent));
+    first_names(matching.map(|agent| agent.cluster.as_str()))
+}
+
+/// Lists the first names and counts the rest, or returns `None` if there are none.
+fn first_names<'a>(mut all: impl Iterator<Item = &'a str>) -> Option<String> {
     let first = Vec::from_iter(all.by_ref().take(MAX_NAMES)).join(", ");
     match all.count() {
         0 => Some(first).filter(|names| !names.is_empty()),

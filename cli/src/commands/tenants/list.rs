@@ -13,13 +13,14 @@ use crate::tenant::{self, Instance};
 use crate::{current_project, partition};
 use clap::Args;
 use futures::future::Either;
-use hanse_api::Timestamp;
 use hanse_api::fleet::HostChange;
 use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
 use hanse_api::fleet::region::RegionalTenant;
 use hanse_api::name::project_namespace;
+use hanse_api::tenants::store_usage::STORE_PRESSURE;
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::tenants::{InstanceKind, NodeKind, VirtualClusterInstance};
+use hanse_api::{Conditions as _, Timestamp};
 use hanse_local::error::{Error, Result};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -262,6 +263,13 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     line("Store", &objects::variant(helm.map(|helm| helm.backing_store)));
     let store = &vci.status.store;
     line("Store group", &store.group);
+    if let Some(usage) = &vci.status.store_usage {
+        line("Store usage", &usage.objects.to_string());
+        line("Event usage", &usage.events.to_string());
+    }
+    if let Some(pressure) = vci.status.conditions.met(STORE_PRESSURE) {
+        line("Warning", &pressure.message);
+    }
     line(
         "Store move",
         super::move_tenant::describe_migration(store)

@@ -1,7 +1,7 @@
 //! Fills the store of a tenant cluster, and cleans it up again.
 
 use anyhow::{Result, ensure};
-use hanse_e2e::{Installation, ensure_fails};
+use hanse_e2e::{Installation, ensure_fails, wait_for_text};
 use hanse_testkit::Run as _;
 use serde_json::{Value, json};
 
@@ -42,11 +42,15 @@ fn full_store_is_reported_and_its_objects_can_be_deleted() -> Result<()> {
     kubectl("run web --image=nginx")?;
     kubectl("run worker --image=nginx")?;
 
-    fill(
-        &installation,
-        &[1_000_000, 60_000, 4000, 0],
-        |name, text| json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": name }, "data": { "text": text } }),
-    )?;
+    fill(&installation, &[1_000_000, 60_000, 4000, 0], |name, text| {
+        let metadata = json!({ "name": name });
+        json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": { "text": text } })
+    })?;
+
+    wait_for_text("the store is full", || installation.hanse("get work"))?;
+    wait_for_text("StoreFull", || installation.management("get events"))?;
+    // The exit code of the doctor depends on the machine.
+    installation.wait_for("(hanse doctor || true) | grep 'stores .* full: full-store/work'")?;
 
     kubectl("create clusterrolebinding repair --clusterrole=view --user=alice")?;
     kubectl("delete serviceaccount default --cascade=foreground --wait=false")?;

@@ -4322,6 +4322,31 @@ export interface components {
                     /** @description Times of the latest requests for a move, oldest first. */
                     requests?: string[];
                 };
+                /** @description How much of its store it uses. Absent until that is first measured, and if its state is in its host cluster. */
+                storeUsage?: {
+                    /** @description Kubernetes Events, which have their own limits. */
+                    events?: {
+                        /** @description Size of the current keys and values. */
+                        bytes?: number;
+                        /** @description Number of keys. */
+                        keys?: number;
+                        /** @description Limit on that size, or 0 if there is none. */
+                        maxBytes?: number;
+                        /** @description Limit on that number, or 0 if there is none. */
+                        maxKeys?: number;
+                    };
+                    /** @description All objects apart from Events. */
+                    objects?: {
+                        /** @description Size of the current keys and values. */
+                        bytes?: number;
+                        /** @description Number of keys. */
+                        keys?: number;
+                        /** @description Limit on that size, or 0 if there is none. */
+                        maxBytes?: number;
+                        /** @description Limit on that number, or 0 if there is none. */
+                        maxKeys?: number;
+                    };
+                };
                 /** @description Version to which the tenant cluster is being upgraded. Empty if it runs the requested one. */
                 targetKubernetesVersion?: string;
                 /** @description Definition that was rendered from the template. */

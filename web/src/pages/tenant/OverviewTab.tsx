@@ -11,7 +11,7 @@ import { Conditions, ObjectEvents } from '@/components/Conditions';
 import { confirm } from '@/components/ConfirmDialog';
 import { Card, Facts, type Fact } from '@/components/Page';
 import { Notice } from '@/components/states';
-import { sentence } from '@/lib/format';
+import { formatBytes, sentence } from '@/lib/format';
 import {
   findCondition,
   isDegraded,
@@ -33,7 +33,12 @@ import { UpgradeProgress, VersionNotices } from './UpgradeTab';
 import { Workload } from './Workload';
 
 /** Conditions that report a problem when they are true. */
-const NEGATIVE_CONDITIONS = ['AutoDeletionScheduled', 'AutoSleepBlocked', 'VirtualClusterAutoDeletionBlocked'];
+const NEGATIVE_CONDITIONS = [
+  'AutoDeletionScheduled',
+  'AutoSleepBlocked',
+  'StorePressure',
+  'VirtualClusterAutoDeletionBlocked',
+];
 
 function toneOf({ type = '', status, reason }: { type?: string; status?: string; reason?: string }) {
   if (NEGATIVE_CONDITIONS.includes(type)) return status === 'True' ? 'warning' : 'neutral';
@@ -45,6 +50,7 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
   const outdated = outdatedReason(tenant);
   const postponed = findCondition(tenant, 'AutoSleepBlocked');
   const deletion = findCondition(tenant, 'AutoDeletionScheduled');
+  const pressure = findCondition(tenant, 'StorePressure');
   // Four conditions of a sleeping tenant cluster repeat what the notice says.
   const conditions = tenant.status?.conditions?.map((condition) =>
     condition.reason === 'Sleeping' ? { ...condition, message: undefined } : condition,
@@ -60,6 +66,11 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
       {deletion?.status === 'True' && (
         <Notice tone="warning" title="Automatic deletion is scheduled">
           {sentence(deletion.message ?? '')}
+        </Notice>
+      )}
+      {pressure && (
+        <Notice tone={pressure.reason === 'StoreFull' ? 'danger' : 'warning'}>
+          {sentence(pressure.message ?? '')}
         </Notice>
       )}
       {postponed && <Notice title="Automatic sleep is postponed">{sentence(postponed.message ?? '')}</Notice>}
@@ -94,6 +105,16 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
   );
 }
 
+/** Describes the usage of a part of the store: `1.5 MiB of 16.0 MiB, 300 of 1000 keys`. */
+function describeShare(share?: { bytes?: number; maxBytes?: number; keys?: number; maxKeys?: number }) {
+  if (!share) return undefined;
+
+  const { bytes = 0, maxBytes, keys = 0, maxKeys } = share;
+  const size = maxBytes ? `${formatBytes(bytes)} of ${formatBytes(maxBytes)}` : formatBytes(bytes);
+  const count = maxKeys ? `${keys} of ${maxKeys}` : keys;
+  return `${size}, ${count} keys`;
+}
+
 function details(tenant: Tenant & Space): Fact[] {
   const { annotations = {}, labels = {} } = tenant.metadata;
   const { sleepAfter, sleepSchedule, deleteAfter } = sleepConfig(tenant).spec ?? {};
@@ -115,6 +136,8 @@ function details(tenant: Tenant & Space): Fact[] {
     ['Host namespace', helm?.namespace ?? external?.namespace],
     ['Helm release', helm?.release ?? external?.virtualCluster],
     ['Backing store', helm && (helm.backingStore === 'Cluster' ? 'Connected cluster' : 'Tenant store of Hanse')],
+    ['Store usage', describeShare(tenant.status?.storeUsage?.objects)],
+    ['Event usage', describeShare(tenant.status?.storeUsage?.events)],
     ['Reserved quota', reserved.join(', ')],
     ['Simulated nodes', !usesHostNodes(tenant) && annotations['hanse.dev/simulated-nodes']],
     ['GPUs per node', !usesHostNodes(tenant) && annotations['hanse.dev/simulated-gpus-per-node']],
