@@ -24,11 +24,14 @@ use hanse_tunnel::{StoreHead, full_body};
 use http::StatusCode;
 use http_body_util::{BodyExt as _, Limited};
 use k8s_openapi::api::core::v1::Namespace;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Label of a release with its [`AppContent::digest`].
 const LABEL_DIGEST: &str = "hanse.dev/app-digest";
+/// Label of a release with the digest of the ID of the task that has deployed it.
+const LABEL_TASK: &str = "hanse.dev/app-task";
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds of the backoff after a failed call.
 const RETRY_MIN: Duration = Duration::from_millis(250);
@@ -82,6 +85,14 @@ fn labels_of(namespace: &str, name: &str) -> [String; 2] {
     let full = format!("{namespace}/{name}");
     let own = name.split_once('.').map_or(full.as_str(), |(_, entry)| entry);
     [digest(own), digest(&full)]
+}
+
+/// Returns true if a deployed release with `labels` is what `task` asks for. Deploying it again would repeat its hooks,
+/// and the Jobs that have been cleaned up.
+fn is_up_to_date(labels: &BTreeMap<String, String>, task: &AppTask, content: &AppContent) -> bool {
+    // The task is still in the intent if an earlier agent has stopped before it could report the result.
+    let is_repeated = labels.get(LABEL_TASK) == Some(&digest(&task.id));
+    (content.adopt || is_repeated) && labels.get(LABEL_DIGEST) == Some(&content.digest)
 }
 
 struct Runner {
@@ -172,8 +183,7 @@ impl Runner {
                 .is_some_and(|label| [&instance, &earlier].contains(&label))
         });
         if let (Some(content), Some(labels), Some(true)) = (&job.content, &labels, is_own)
-            && content.adopt
-            && labels.get(LABEL_DIGEST) == Some(&content.digest)
+            && is_up_to_date(labels, task, content)
             && let Some(latest) = helm.status(&release).await?
             && latest.status == ReleaseStatus::Deployed
         {
@@ -182,7 +192,7 @@ impl Runner {
         match (job.content, is_own) {
             (None, Some(true)) => helm.uninstall(&release).await?,
             (None, Some(false) | None) => {}
-            (Some(content), Some(true) | None) => return Ok(self.deploy(&release, content, instance).await?),
+            (Some(content), Some(true) | None) => return Ok(self.deploy(task, &release, content, instance).await?),
             (Some(_), Some(false)) => {
                 let Release { name, namespace, .. } = release;
                 let message = format!(
@@ -238,7 +248,13 @@ impl Runner {
         })
     }
 
-    async fn deploy(&self, release: &Release, content: AppContent, instance: String) -> Result<u32, HelmError> {
+    async fn deploy(
+        &self,
+        task: &AppTask,
+        release: &Release,
+        content: AppContent,
+        instance: String,
+    ) -> Result<u32, HelmError> {
         let helm = &self.host.helm;
         let source = match content.manifests.is_empty() {
             false => ChartSource::Manifests(content.manifests),
@@ -263,6 +279,7 @@ impl Runner {
             labels: [
                 (LABEL_INSTANCE.to_owned(), instance),
                 (LABEL_DIGEST.to_owned(), content.digest),
+                (LABEL_TASK.to_owned(), digest(&task.id)),
             ]
             .into(),
             ..UpgradeOptions::default()
@@ -283,6 +300,25 @@ impl Runner {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn task_whose_result_was_lost_does_not_deploy_again() {
+        let content = AppContent {
+            digest: "content".into(),
+            ..AppContent::default()
+        };
+        let labels = BTreeMap::from([
+            (LABEL_DIGEST.to_owned(), content.digest.clone()),
+            (LABEL_TASK.to_owned(), digest("first")),
+        ]);
+        for (id, expected) in [("first", true), ("redeployment", false)] {
+            let task = AppTask {
+                id: id.into(),
+                ..AppTask::default()
+            };
+            assert_eq!(is_up_to_date(&labels, &task, &content), expected, "{id}");
+        }
+    }
 
     #[test]
     fn entry_of_a_definition_owns_its_release_in_a_clone() {

@@ -48,7 +48,7 @@ pub struct AppJob {
 }
 
 /// The content of a release.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AppContent {
     /// The chart with its user name and password, unless there are manifests.

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 const JSON: &str = "application/json";
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
+const JSON_PATCH: &str = "application/json-patch+json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
 const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
 const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
@@ -308,6 +309,22 @@ impl ApiClient {
             .call(Method::PATCH, path, JSON, Some((STRATEGIC_PATCH, patch)))
             .await;
         patched.map(|_object: IgnoredAny| ())
+    }
+
+    /// Removes `finalizer` from the object at `path`, if its `metadata` has it. Unlike an update, this does not
+    /// conflict with changes of other fields.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a request fails, or the finalizers have changed since `metadata` was read.
+    pub async fn remove_finalizer(&self, path: &str, metadata: &Metadata, finalizer: &str) -> Result<(), ApiError> {
+        let Some(index) = metadata.finalizers.iter().position(|name| name == finalizer) else {
+            return Ok(());
+        };
+        let pointer = format!("/metadata/finalizers/{index}");
+        let patch = json!([{ "op": "test", "path": pointer, "value": finalizer }, { "op": "remove", "path": pointer }]);
+        let patched = self.call(Method::PATCH, path, JSON, Some((JSON_PATCH, &patch))).await;
+        optional(patched).map(|_object: Option<IgnoredAny>| ())
     }
 
     /// Creates an object.

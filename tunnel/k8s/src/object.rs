@@ -27,6 +27,7 @@ pub struct Metadata {
     pub labels: Labels,
     pub annotations: Annotations,
     pub owner_references: Vec<OwnerReference>,
+    pub finalizers: Vec<String>,
 }
 
 /// The annotations that the agent reads.
@@ -35,6 +36,9 @@ pub struct Annotations {
     /// `true` lets the agent prune an object that may hold data.
     #[serde(rename = "hanse.dev/prune")]
     pub prune: Option<String>,
+    /// The version of the manifest from which the agent has created an object that runs to completion.
+    #[serde(rename = "hanse.dev/manifest-version")]
+    pub manifest_version: Option<String>,
 }
 
 /// The owner of an object.

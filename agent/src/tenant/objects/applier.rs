@@ -4,13 +4,14 @@
 //! only if an event shows another resource version than the one that the last apply returned.
 
 use super::inventory::{self, Inventory, Removal, limit_range_id};
+use super::runs::{self, Existing, Step};
 use crate::tenant::settings::ADDON_NAMESPACES;
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll};
 use hanse_api::tenants::config::objects::{
     INVENTORY_NAME, MAX_CLAIMS, Manifest, ObjectBundle, ObjectId, parse_manifests,
 };
-use hanse_k8s::{ApiClient, ApiError, Change, Object, Resource, Selection, optional};
+use hanse_k8s::{ApiClient, ApiError, Change, Metadata, Object, Resource, Selection, optional};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
 use serde_json::{Value, json};
@@ -27,6 +28,8 @@ const MAX_NAMED: usize = 5;
 const ESTABLISH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between discovery requests during that time.
 const ESTABLISH_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum number of steps for one object that runs to completion, in one pass. A new version takes up to six.
+const MAX_RUN_STEPS: usize = 8;
 
 /// The parsed objects of a definition.
 #[derive(Debug, Default)]
@@ -68,6 +71,13 @@ enum Event {
     Ended,
 }
 
+/// The place of an object in the API server.
+struct Location {
+    path: String,
+    /// True if a change of the object will be noticed.
+    is_watched: bool,
+}
+
 /// API version and kind.
 type KindKey = (String, String);
 
@@ -79,10 +89,11 @@ pub(super) struct Applier {
     /// Whether a watch has started, by collection and by whether it has the label selector. Failures last for one pass.
     watches: BTreeMap<(String, bool), bool>,
     events: SelectAll<BoxStream<'static, Event>>,
-    /// Resource versions of the objects that are known to be in sync, by path.
+    /// Resource versions of the objects that are known to be in sync, by path. It is empty for an object that has
+    /// run to completion and is gone.
     applied: BTreeMap<String, String>,
-    /// The entries that the tenant cluster's inventory has. `None` until it is read.
-    recorded: Option<BTreeSet<ObjectId>>,
+    /// The inventory as the tenant cluster has it. `None` until it is read.
+    recorded: Option<Inventory>,
     /// The objects that the last pass has not pruned, because they may hold data.
     retained: BTreeSet<ObjectId>,
     has_drifted: bool,
@@ -187,7 +198,12 @@ impl Applier {
             errors.extend(self.apply_everywhere(limit_range).await.err());
         }
         for manifest in others {
-            errors.extend(self.apply(manifest).await.err());
+            let outcome = if runs::runs_to_completion(manifest) {
+                self.run_once(manifest, inventory).await
+            } else {
+                self.apply(manifest).await
+            };
+            errors.extend(outcome.err());
         }
         self.retained.clear();
         for id in stale {
@@ -213,16 +229,16 @@ impl Applier {
             let mut recorded = Inventory::new(self.api.namespace());
             if let Some(stored) = stored.map_err(|error| describe("read", &inventory.id(), error))? {
                 recorded.merge(&stored);
+                inventory.merge(&stored);
             }
-            inventory.ids.extend(recorded.ids.iter().cloned());
-            self.recorded = Some(recorded.ids);
+            self.recorded = Some(recorded);
         }
         Ok(())
     }
 
     /// Writes the inventory, or deletes it if it has become empty.
     async fn record(&mut self, inventory: &Inventory) -> Result<(), String> {
-        let has_changed = self.recorded.as_ref() != Some(&inventory.ids);
+        let has_changed = self.recorded.as_ref() != Some(inventory);
         if has_changed {
             self.applied.remove(&inventory_path(inventory));
         }
@@ -232,7 +248,7 @@ impl Applier {
             let removed = self.delete(&inventory_path(inventory)).await;
             removed.map_err(|error| describe("remove", &inventory.id(), error))?;
         }
-        self.recorded = Some(inventory.ids.clone());
+        self.recorded = Some(inventory.clone());
         Ok(())
     }
 
@@ -264,6 +280,75 @@ impl Applier {
 
     async fn apply(&mut self, manifest: &Manifest) -> Result<(), String> {
         let id = &manifest.id;
+        let location = self.locate(id).await?;
+        if self.applied.contains_key(&location.path) {
+            return Ok(());
+        }
+
+        let version = self.send(id, &location, manifest.body.clone()).await?;
+        if location.is_watched {
+            self.applied.insert(location.path, version);
+        }
+        if id.kind == "CustomResourceDefinition" {
+            self.await_kinds_until = self.api.clock.mono() + ESTABLISH_TIMEOUT;
+        }
+        Ok(())
+    }
+
+    /// Starts an object that runs to completion, unless this version of its manifest has been started before.
+    async fn run_once(&mut self, manifest: &Manifest, inventory: &mut Inventory) -> Result<(), String> {
+        let id = &manifest.id;
+        let location = self.locate(id).await?;
+        let path = &location.path;
+        if self.applied.contains_key(path) {
+            return Ok(());
+        }
+
+        let version = runs::version(&manifest.body);
+        for _ in 0..MAX_RUN_STEPS {
+            let existing = optional(self.api.get::<Existing>(path).await);
+            let existing = existing.map_err(|error| describe("read", id, error))?;
+            // A run that is only in memory would not survive a crash.
+            let recorded = self.recorded.as_ref().and_then(|recorded| recorded.runs.get(id));
+            let step = runs::next_step(&version, recorded.map(String::as_str), existing.as_ref());
+            let metadata = existing.map(|existing| existing.metadata).unwrap_or_default();
+
+            match step {
+                Step::Start => {
+                    let body = runs::marked(&manifest.body, &version);
+                    let body = body.ok_or_else(|| format!("{id} has malformed annotations or finalizers"))?;
+                    self.send(id, &location, body).await?;
+                }
+                Step::Record => {
+                    inventory.runs.insert(id.clone(), version.clone());
+                    self.record(inventory).await?;
+                }
+                Step::Release => {
+                    let released = self.api.remove_finalizer(path, &metadata, runs::FINALIZER).await;
+                    released.map_err(|error| describe("remove the finalizer of", id, error))?;
+                }
+                Step::DeletePrevious => {
+                    let deleted = self.api.delete(path, &metadata.uid).await;
+                    deleted.map_err(|error| describe("replace", id, error))?;
+                }
+                Step::AwaitPrevious => {
+                    return Err(format!(
+                        "the new version of {id} starts when the previous one has ended; wait, or delete that one"
+                    ));
+                }
+                Step::Done => {
+                    if location.is_watched {
+                        self.applied.insert(location.path, metadata.resource_version);
+                    }
+                    return Ok(());
+                }
+            }
+        }
+        Err(format!("cannot start {id}, because something else keeps changing it"))
+    }
+
+    /// Finds the place of an object, and starts to watch its kind.
+    async fn locate(&mut self, id: &ObjectId) -> Result<Location, String> {
         let resource = self.resource(id).await.map_err(|error| describe("apply", id, error))?;
         let Some(resource) = resource else {
             let (kind, version) = (&id.kind, &id.api_version);
@@ -274,30 +359,26 @@ impl Applier {
         if !self.can_have(&resource) {
             return Err(format!("a space cannot have {id}, because it is not namespaced"));
         }
-        let is_watched = self.watch(&resource, true).await;
-        let path = resource.path(&id.namespace, &id.name);
-        if self.applied.contains_key(&path) {
-            return Ok(());
-        }
-        let mut body = manifest.body.clone();
+        Ok(Location {
+            is_watched: self.watch(&resource, true).await,
+            path: resource.path(&id.namespace, &id.name),
+        })
+    }
+
+    /// Applies `body` with the agent's label. Returns the object's resource version.
+    async fn send(&mut self, id: &ObjectId, location: &Location, mut body: Value) -> Result<String, String> {
         body["metadata"]["labels"][APPLIED_LABEL] = "true".into();
         if let Some(metadata) = body["metadata"].as_object_mut() {
             // The path has the namespace, if the kind has one.
             metadata.remove("namespace");
         }
-        let applied = self.api.apply(&path, &body).await;
-        if applied.is_err() && !is_watched {
+
+        let applied = self.api.apply(&location.path, &body).await;
+        if applied.is_err() && !location.is_watched {
             // Without a watch, nothing else would show that the kind is gone.
             self.resources.remove(&(id.api_version.clone(), id.kind.clone()));
         }
-        let version = applied.map_err(|error| describe("apply", id, error))?;
-        if is_watched {
-            self.applied.insert(path, version);
-        }
-        if id.kind == "CustomResourceDefinition" {
-            self.await_kinds_until = self.api.clock.mono() + ESTABLISH_TIMEOUT;
-        }
-        Ok(())
+        applied.map_err(|error| describe("apply", id, error))
     }
 
     fn can_have(&self, resource: &Resource) -> bool {
@@ -335,10 +416,8 @@ impl Applier {
     async fn prune_data(&mut self, id: &ObjectId, resource: &Resource, removal: Removal) -> Result<(), ApiError> {
         let path = resource.path(&id.namespace, &id.name);
         self.watch(resource, true).await;
-        self.applied.remove(&path);
-        let found = optional(self.api.get_metadata(&path).await)?;
-        let Some(found) = found.filter(|found| found.labels.applied.is_some() && found.deletion_timestamp.is_none())
-        else {
+        let found = self.disown(&path).await?;
+        let Some(found) = found.filter(|found| found.deletion_timestamp.is_none()) else {
             return Ok(());
         };
         let mut is_kept = found.annotations.prune.as_deref() != Some("true");
@@ -359,14 +438,23 @@ impl Applier {
         Ok(())
     }
 
-    /// Deletes an object if the agent has applied it. An entry of the inventory alone does not prove that.
+    /// Deletes an object if the agent has applied it.
     async fn delete(&mut self, path: &str) -> Result<(), ApiError> {
-        self.applied.remove(path);
-        let metadata = optional(self.api.get_metadata(path).await)?;
-        match metadata.filter(|metadata| metadata.labels.applied.is_some()) {
+        match self.disown(path).await? {
             Some(metadata) => self.api.delete(path, &metadata.uid).await,
             None => Ok(()),
         }
+    }
+
+    /// Stops maintaining an object, and removes the finalizer of an interrupted start. Returns its metadata if the
+    /// agent has applied it. An entry of the inventory alone does not prove that.
+    async fn disown(&mut self, path: &str) -> Result<Option<Metadata>, ApiError> {
+        self.applied.remove(path);
+        let Some(metadata) = optional(self.api.get_metadata(path).await)? else {
+            return Ok(None);
+        };
+        self.api.remove_finalizer(path, &metadata, runs::FINALIZER).await?;
+        Ok(metadata.labels.applied.is_some().then_some(metadata))
     }
 
     async fn resource(&mut self, id: &ObjectId) -> Result<Option<Resource>, ApiError> {

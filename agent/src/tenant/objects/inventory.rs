@@ -1,14 +1,16 @@
 //! The list of the objects that the agent has applied, from which it prunes those that a definition no longer has.
+//! It also records which objects that run to completion have been started.
 //!
 //! It is a ConfigMap in the tenant cluster, so it outlives the agent's files and moves with the tenant. The tenant's
 //! administrator can edit it, and so its entries are validated and bounded.
 
+use super::runs::VERSION_DIGITS;
 use hanse_api::tenants::config::objects::{
     DATA_KINDS, INVENTORY_NAME, LIMIT_RANGE_NAME, MAX_OBJECTS, Manifest, ObjectId, may_own_claims,
 };
 use serde::Deserialize;
 use serde_json::json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Namespace of the ConfigMap in a tenant cluster.
 const NAMESPACE: &str = "kube-system";
@@ -26,6 +28,7 @@ pub(super) struct Stored {
 #[serde(default)]
 struct StoredData {
     objects: String,
+    runs: String,
 }
 
 /// Returns the ID of the LimitRange in `namespace`. The entry for `default` stands for all namespaces.
@@ -43,9 +46,11 @@ fn core_id(kind: &str, namespace: &str, name: &str) -> ObjectId {
 }
 
 /// The objects that may exist because the agent has applied them.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Inventory {
     pub(super) ids: BTreeSet<ObjectId>,
+    /// For the objects that run to completion, the version of the manifest that was last started.
+    pub(super) runs: BTreeMap<ObjectId, String>,
     /// For a space, the namespace of the ConfigMap and of all entries.
     namespace: Option<String>,
 }
@@ -53,8 +58,8 @@ pub(super) struct Inventory {
 impl Inventory {
     pub(super) fn new(namespace: Option<&str>) -> Self {
         Self {
-            ids: BTreeSet::new(),
             namespace: namespace.map(str::to_owned),
+            ..Self::default()
         }
     }
 
@@ -67,7 +72,7 @@ impl Inventory {
         )
     }
 
-    /// Adds the valid entries of the ConfigMap.
+    /// Adds the valid entries of the ConfigMap. A run that is already known is never older than the stored one.
     pub(super) fn merge(&mut self, stored: &Stored) {
         let ids: Vec<ObjectId> = serde_json::from_str(&stored.data.objects).unwrap_or_default();
         let own_id = self.id();
@@ -76,12 +81,20 @@ impl Inventory {
             .into_iter()
             .filter(|entry| entry.check().is_ok() && *entry != own_id && is_inside(entry));
         self.ids.extend(valid.take(MAX_OBJECTS + MAX_STALE));
+
+        let runs: Vec<(ObjectId, String)> = serde_json::from_str(&stored.data.runs).unwrap_or_default();
+        for (id, version) in runs {
+            if self.ids.contains(&id) && version.len() == VERSION_DIGITS {
+                self.runs.entry(id).or_insert(version);
+            }
+        }
     }
 
     /// Adds `wanted`, and returns the other entries in the order in which to prune them.
     pub(super) fn update(&mut self, wanted: &BTreeSet<ObjectId>) -> Vec<ObjectId> {
         let mut stale: Vec<ObjectId> = self.ids.difference(wanted).take(MAX_STALE).cloned().collect();
         self.ids = wanted.iter().chain(&stale).cloned().collect();
+        self.runs.retain(|id, _| wanted.contains(id));
         stale.sort_by_key(|entry| std::cmp::Reverse(entry.rank()));
         stale
     }
@@ -92,7 +105,10 @@ impl Inventory {
             "apiVersion": "v1",
             "kind": "ConfigMap",
             "metadata": { "name": INVENTORY_NAME },
-            "data": { "objects": json!(self.ids).to_string() },
+            "data": {
+                "objects": json!(self.ids).to_string(),
+                "runs": json!(Vec::from_iter(&self.runs)).to_string(),
+            },
         });
         Manifest { id: self.id(), body }
     }
@@ -141,12 +157,35 @@ pub(super) fn removal(stale: &ObjectId, is_namespaced: bool, wanted: &BTreeSet<O
 mod tests {
     use super::*;
 
+    fn stored(ids: BTreeSet<ObjectId>, runs: BTreeMap<ObjectId, String>) -> Stored {
+        let inventory = Inventory {
+            ids,
+            runs,
+            namespace: None,
+        };
+        serde_json::from_value(inventory.manifest().body).unwrap()
+    }
+
+    #[test]
+    fn run_is_remembered_while_its_object_is_in_the_definition() {
+        let pod = core_id("Pod", "default", "once");
+        let wanted = BTreeSet::from([pod.clone()]);
+        let runs = BTreeMap::from([(pod, "0".repeat(VERSION_DIGITS))]);
+        let mut inventory = Inventory::default();
+        inventory.merge(&stored(wanted.clone(), runs.clone()));
+
+        inventory.update(&wanted);
+        assert_eq!(inventory.runs, runs);
+        inventory.update(&BTreeSet::new());
+        assert!(inventory.runs.is_empty());
+    }
+
     #[test]
     fn inventory_of_a_space_ignores_other_namespaces() {
         let own = core_id("ResourceQuota", "own", "a");
         let ids = BTreeSet::from([own.clone(), core_id("ResourceQuota", "other", "a")]);
         let mut inventory = Inventory::new(Some("own"));
-        inventory.merge(&serde_json::from_value(Inventory { ids, namespace: None }.manifest().body).unwrap());
+        inventory.merge(&stored(ids, BTreeMap::new()));
         assert_eq!(inventory.ids, BTreeSet::from([own]));
     }
 
@@ -180,9 +219,8 @@ mod tests {
             core_id("Node", "a", ".."),
             core_id("Node", "../b", "c"),
         ]);
-        let stored: Stored = serde_json::from_value(Inventory { ids, namespace: None }.manifest().body).unwrap();
         let mut inventory = Inventory::default();
-        inventory.merge(&stored);
+        inventory.merge(&stored(ids, BTreeMap::new()));
         let wanted = BTreeSet::from([limit_range_id("default")]);
         let stale = inventory.update(&wanted);
         assert_eq!((stale.len(), inventory.ids.len()), (MAX_STALE, MAX_STALE + 1));

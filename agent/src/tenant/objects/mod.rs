@@ -4,10 +4,12 @@
 //! Once they are applied, this task sends no request until one of its watches reports a change.
 //!
 //! - `inventory`: the list of applied objects, which is kept in the tenant cluster.
+//! - `runs`: the decisions about objects that run to completion, such as Jobs.
 //! - `applier`: one pass over the objects, and the watches that make the next one necessary.
 
 mod applier;
 mod inventory;
+mod runs;
 
 use self::applier::{Applier, DesiredObjects};
 use self::inventory::Inventory;

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use hanse_e2e::{Installation, ensure_fails, wait_for_output, wait_for_text};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 const TENANT: &str = "hanse_team_config";
 
@@ -76,6 +77,7 @@ fn settings_take_effect_and_objects_stay_in_sync() -> Result<()> {
     shrink_definition(&installation)?;
     check_pruning(&installation)?;
 
+    check_single_runs(&installation)?;
     check_app_upgrade(&installation)?;
     installation.finish()
 }
@@ -211,6 +213,51 @@ fn check_retention(installation: &Installation) -> Result<()> {
     Ok(())
 }
 
+/// Sets the objects of the definition to a Job and a pod that run to completion, and the Service `marker`. Waits
+/// until the agent has applied them. The Job is deleted as soon as it has finished.
+fn define_runs(installation: &Installation, job_image: &str, marker: &str) -> Result<()> {
+    let pod = |image: &str| json!({ "restartPolicy": "Never", "containers": [{ "name": "c", "image": image }] });
+    let template = json!({
+        "metadata": { "annotations": { "hanse.dev/simulated-duration": "1ms" } }, "spec": pod(job_image),
+    });
+    let objects = json!({ "kind": "List", "items": [
+        {
+            "apiVersion": "batch/v1", "kind": "Job", "metadata": { "name": "migrate" },
+            "spec": { "ttlSecondsAfterFinished": 0, "template": template },
+        },
+        { "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "once" }, "spec": pod("x") },
+        { "apiVersion": "v1", "kind": "Service", "metadata": { "name": marker }, "spec": { "clusterIP": "None" } },
+    ] });
+    patch_definition(installation, &json!({ "objects": objects.to_string() }))?;
+
+    // The agent applies these kinds in the order of the definition.
+    wait_for_text(marker, || installation.kubectl(TENANT, "get services -o=name"))
+}
+
+/// Waits until the Job is gone, and has been created `count` times.
+fn wait_for_job_runs(installation: &Installation, count: usize) -> Result<()> {
+    wait_for_output("", || installation.kubectl(TENANT, "get jobs -o=name"))?;
+    wait_for_output(&count.to_string(), || {
+        let uids = "get events --field-selector=involvedObject.kind=Job -o=jsonpath={.items[*].involvedObject.uid}";
+        let uids = installation.kubectl(TENANT, uids)?;
+        Ok(BTreeSet::from_iter(uids.split_whitespace()).len().to_string())
+    })
+}
+
+fn check_single_runs(installation: &Installation) -> Result<()> {
+    define_runs(installation, "v1", "first")?;
+    wait_for_job_runs(installation, 1)?;
+    installation.kubectl(TENANT, "delete pod once")?;
+
+    define_runs(installation, "v1", "second")?;
+    let pod = installation.kubectl(TENANT, "get pod once --ignore-not-found")?;
+    ensure!(pod.is_empty(), "the pod runs again: {pod}");
+    wait_for_job_runs(installation, 1)?;
+
+    define_runs(installation, "v2", "third")?;
+    wait_for_job_runs(installation, 2)
+}
+
 /// Renames the volume claims of an app. Only the one that allows it is deleted, until the app is uninstalled.
 fn check_app_upgrade(installation: &Installation) -> Result<()> {
     let claim = |name: &str, prune: &str| {
@@ -266,6 +313,53 @@ mod e2e_recovery {
         shrink_definition(&installation)?;
         installation.ensure_up()?;
         check_pruning(&installation)?;
+        installation.finish()
+    }
+
+    /// Rejects every inventory that records a run, as if the agent had stopped just before it wrote one.
+    const DENY_RECORDS: &str = r#"
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: deny}
+spec:
+  matchConstraints:
+    resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [configmaps]}]
+  validations:
+    - expression: "!has(object.data) || !('runs' in object.data) || object.data.runs == '[]'"
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: deny}
+spec: {policyName: deny, validationActions: [Deny]}
+"#;
+
+    #[test]
+    fn job_runs_once_although_the_agent_is_killed_before_it_records_the_run() -> Result<()> {
+        let mut installation = Installation::up_with_regions(&["eu"])?;
+        installation.create_project("config")?;
+        create_tenant(&installation)?;
+        installation.apply(TENANT, DENY_RECORDS)?;
+        wait_for_text("denied", || {
+            let line = "create configmap a --from-literal=runs=a --dry-run=server";
+            ensure_fails(installation.kubectl(TENANT, line), "deny")
+        })?;
+
+        define_runs(&installation, "v1", "first")?;
+        wait_for_text("Z", || {
+            installation.kubectl(TENANT, "get job migrate -o=jsonpath={.metadata.deletionTimestamp}")
+        })?;
+        installation.process("agent", "eu")?.kill()?;
+        installation.ensure_up()?;
+        wait_for_text("deleted", || {
+            installation.kubectl(TENANT, "delete validatingadmissionpolicybinding deny")
+        })?;
+        wait_for_job_runs(&installation, 1)?;
+
+        // Sleep removes everything that the agent has on its host.
+        installation.hanse("sleep team -p config --yes")?;
+        installation.hanse("wake team -p config")?;
+        define_runs(&installation, "v1", "woken")?;
+        wait_for_job_runs(&installation, 1)?;
         installation.finish()
     }
 }
