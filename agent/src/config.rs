@@ -273,7 +273,7 @@ const fn default_listen_address() -> IpAddr {
 }
 
 /// Number of ports that one tenant needs to start. Its first upgrade needs one more.
-const PORTS_PER_TENANT: u16 = 3;
+const PORTS_PER_TENANT: u16 = 5;
 
 impl Validate for AgentConfig {
     fn validate(&self, errors: &mut ConfigErrors) {
@@ -323,7 +323,7 @@ impl Validate for AgentConfig {
         errors.require(
             last.checked_sub(first).is_some_and(|span| span >= PORTS_PER_TENANT - 1),
             "ports.last",
-            "must be greater than ports.first by at least 2",
+            "must be greater than ports.first by at least 4",
         );
         if let Some(helm) = &self.helm {
             errors.require(self.kubernetes.is_some(), "helm", "needs the section [kubernetes]");

@@ -67,6 +67,9 @@ pub(super) struct Configs {
     pub(super) active: Config,
     /// True if the active configuration has worked. Otherwise there is nothing to preserve, and it is simply replaced.
     pub(super) proven: bool,
+    /// True until the other components work with a new API server, under the `process` runtime.
+    #[serde(default)]
+    pub(super) is_verifying: bool,
     pub(super) failure: Option<Failure>,
     /// Failure of the active configuration with new keys.
     pub(super) key_failure: Option<Failure>,
@@ -89,6 +92,7 @@ impl Configs {
             slot: Slot::default(),
             active: previous.map_or_else(|| Config::resolve(intent, None, versions), Ok)?,
             proven,
+            is_verifying: false,
             failure: None,
             key_failure: None,
         })
@@ -158,6 +162,7 @@ impl Configs {
             failure: self.failure.clone().filter(|_| candidate.digest == self.active.digest),
             active: candidate,
             proven: true,
+            is_verifying: false,
             key_failure: None,
         }
     }

@@ -4,6 +4,7 @@ pub(crate) mod api_tasks;
 pub(crate) mod audit;
 mod bootstrap;
 pub(crate) mod certificates;
+pub(crate) mod component_health;
 pub mod health;
 pub(crate) mod network;
 pub(crate) mod nodes;

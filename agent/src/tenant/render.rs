@@ -77,6 +77,10 @@ pub struct TenantPorts {
     pub kubelet: u16,
     /// The HTTP stub for simulated pods.
     pub pods: u16,
+    /// The health endpoints of kube-controller-manager.
+    pub controller_manager: u16,
+    /// The health endpoints of kube-scheduler.
+    pub scheduler: u16,
 }
 
 /// The files and processes that a tenant needs on this host.
@@ -114,7 +118,6 @@ pub fn render(intent: &TenantIntent, host_info: &HostInfo, ports: TenantPorts) -
         store_url: format!("unix://{}", socket.display()),
         egress_config: egress::selector_config(&socket),
         bind_address: host_info.address,
-        scheduler_port: 0,
         leader_elect: false,
     };
     render_with(intent, host_info, ports, wiring)
@@ -128,8 +131,6 @@ pub(crate) struct Wiring {
     /// Content of the API server's egress selector configuration.
     pub(crate) egress_config: String,
     pub(crate) bind_address: IpAddr,
-    /// Zero if the scheduler does not listen.
-    pub(crate) scheduler_port: u16,
     /// True if several controller managers and schedulers can run at once.
     pub(crate) leader_elect: bool,
 }
@@ -425,6 +426,19 @@ impl RenderContext<'_> {
         )
     }
 
+    /// Returns the arguments with which a client of the API server serves its health endpoints at `port`. It has no
+    /// kubeconfig for authorization, so it denies every other path.
+    fn health_args(&self, port: u16) -> [String; 5] {
+        [
+            format!("--bind-address={}", self.wiring.bind_address),
+            format!("--secure-port={port}"),
+            // Otherwise it generates RSA keys at each start.
+            format!("--tls-cert-file={}", self.pki_path("kubelet.crt")),
+            format!("--tls-private-key-file={}", self.pki_path("kubelet.key")),
+            "--profiling=false".to_owned(),
+        ]
+    }
+
     fn controller_manager(&self) -> ProcessSpec {
         let mut args = vec![
             format!("--kubeconfig={}", self.kubeconfig_path("controller-manager").display()),
@@ -434,9 +448,6 @@ impl RenderContext<'_> {
             format!("--cluster-signing-key-file={}", self.pki_path("ca.key")),
             "--use-service-account-credentials=true".to_owned(),
             format!("--leader-elect={}", self.wiring.leader_elect),
-            // Disabling the port saves a listener and the memory of a metrics server.
-            "--secure-port=0".to_owned(),
-            "--profiling=false".to_owned(),
             "--kube-api-qps=100".to_owned(),
             "--kube-api-burst=200".to_owned(),
             format!("--node-monitor-grace-period={NODE_GRACE_PERIOD}"),
@@ -455,13 +466,14 @@ impl RenderContext<'_> {
                 format!("--cluster-cidr={}", self.intent.control_plane.pod_cidr()),
             ]);
         }
+        args.extend(self.health_args(self.ports.controller_manager));
         args.extend(self.host_info.portworx.then(|| NO_PORTWORX.to_owned()));
         args.extend_from_slice(&self.intent.control_plane.controller_manager_args);
         self.spec(
             Component::ControllerManager,
             &self.host_info.tools.controller_manager,
             args,
-            Vec::new(),
+            vec![self.ports.controller_manager],
         )
     }
 
@@ -469,10 +481,15 @@ impl RenderContext<'_> {
         let mut args = vec![
             format!("--kubeconfig={}", self.kubeconfig_path("scheduler").display()),
             format!("--leader-elect={}", self.wiring.leader_elect),
-            format!("--secure-port={}", self.wiring.scheduler_port),
         ];
+        args.extend(self.health_args(self.ports.scheduler));
         args.extend_from_slice(&self.intent.control_plane.scheduler_args);
-        self.spec(Component::Scheduler, &self.host_info.tools.scheduler, args, Vec::new())
+        self.spec(
+            Component::Scheduler,
+            &self.host_info.tools.scheduler,
+            args,
+            vec![self.ports.scheduler],
+        )
     }
 
     fn kwok(&self) -> Option<ProcessSpec> {

@@ -420,7 +420,7 @@ pub struct TenantReport {
     /// requests, a component other than the API server keeps failing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_config: Option<ApplyResult>,
-    /// True if the controller manager or the scheduler keeps exiting. A rollback hides that from `failedConfig`.
+    /// True if the controller manager or the scheduler keeps failing. A rollback hides that from `failedConfig`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub crashing: bool,
     /// [`EncryptionKeys::version`] of the desired keys once every API server has them, or else the obstacle.
@@ -443,7 +443,7 @@ pub enum UpgradeStage {
     Starting,
     /// The new API server is serving, and the old one finishes its requests.
     Draining,
-    /// The other components are being replaced, and must then keep running for a short time.
+    /// The other components are being replaced, and must then become healthy.
     Verifying,
 }
 

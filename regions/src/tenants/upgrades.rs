@@ -235,7 +235,7 @@ fn condition(status: &VciStatus, desired: &TenantIntent, report: Option<&TenantR
     if let Some(failed) = failed {
         let error = &failed.error;
         if is_serving {
-            let remedy = "it is restarted; if its version or arguments are the cause, change them with `hanse upgrade`";
+            let remedy = "if its version or arguments are the cause, change them with `hanse upgrade`";
             let message = format!("the API server has the requested configuration, but {error}; {remedy}");
             return no(COMPONENT_FAILED, message);
         }

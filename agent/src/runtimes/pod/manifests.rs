@@ -12,6 +12,7 @@ use crate::runtimes::configs::Config;
 use crate::runtimes::hosted::observed::ANNOTATION_FINGERPRINT;
 use crate::runtimes::traffic::{API_PORT, CANARY_PORT};
 use crate::store::service::PORT;
+use crate::tenant::component_health::STARTED_PATH;
 use crate::tenant::render::{HostInfo, RenderedTenant, TenantPorts, Wiring, render_with};
 use crate::tools::KubeTools;
 use hanse_api::fleet::intent::TenantIntent;
@@ -44,6 +45,8 @@ const GRACE_SECONDS: u32 = 70;
 const LOST_NODE_SECONDS: u32 = 30;
 /// The store is left out, because a check may cross regions, and an outage would affect all replicas alike.
 const READINESS_PATH: &str = "/readyz?exclude=etcd&exclude=etcd-readiness";
+/// Port of the controller manager's health endpoint. Only the kubelet can reach it.
+const CONTROLLER_MANAGER_PORT: u16 = 10257;
 /// Each renewal is a write to the replicated store, and a leader that misses its deadline exits.
 const LEADER_ELECTION: [&str; 3] = [
     "--leader-elect-lease-duration=40s",
@@ -150,13 +153,14 @@ fn render(intent: &TenantIntent, version: Version, store: SocketAddr) -> Result<
         store_url: format!("https://{store}"),
         egress_config: egress::tcp_selector_config(store, &credentials.join("ca.crt"), &credentials),
         bind_address: Ipv4Addr::UNSPECIFIED.into(),
-        scheduler_port: CANARY_PORT,
         leader_elect: true,
     };
     let ports = TenantPorts {
         api: API_PORT,
         kubelet: 0,
         pods: 0,
+        controller_manager: CONTROLLER_MANAGER_PORT,
+        scheduler: CANARY_PORT,
     };
     render_with(intent, &container, ports, wiring)
 }
@@ -207,11 +211,6 @@ fn pod_args(intent: &TenantIntent, component: Component) -> Vec<String> {
         ],
         _ => LEADER_ELECTION.map(str::to_owned).to_vec(),
     };
-    if component == Component::Scheduler {
-        // Otherwise it generates RSA keys at each start.
-        args.push(format!("--tls-cert-file={ROOT}/pki/kubelet.crt"));
-        args.push(format!("--tls-private-key-file={ROOT}/pki/kubelet.key"));
-    }
     if component == Component::ApiServer && !intent.control_plane.audit_level.is_empty() {
         // The events share the container's log. In the text format, a message with a line break could forge one.
         args.push("--logging-format=json".to_owned());
@@ -251,10 +250,12 @@ fn container(intent: &TenantIntent, component: Component, spec: &ProcessSpec, se
         // The upstream program has this file capability, and cannot be executed without it.
         container["securityContext"]["capabilities"]["add"] = json!(["NET_BIND_SERVICE"]);
     }
-    if component == Component::Scheduler {
-        // The check of the NetworkPolicy must know that the port is open.
-        let socket = json!({"port": CANARY_PORT});
-        container["startupProbe"] = json!({"tcpSocket": socket, "periodSeconds": 1, "failureThreshold": 600});
+    if component.is_configurable_client() {
+        // A pod must not take over before these programs have accepted their arguments. The check of the NetworkPolicy
+        // must also know that the scheduler's port is open.
+        let request = json!({"scheme": "HTTPS", "port": spec.ports.first(), "path": STARTED_PATH});
+        container["startupProbe"] =
+            json!({"httpGet": request, "periodSeconds": 1, "timeoutSeconds": 5, "failureThreshold": 600});
     }
     container
 }
@@ -284,4 +285,30 @@ pub(super) fn network_policy(service: &Service) -> Value {
             "egress": [{"to": agent, "ports": [{"port": PORT}]}],
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::fleet::intent::TenantPki;
+
+    #[test]
+    fn every_container_is_probed_at_the_port_on_which_it_listens() {
+        let intent = TenantIntent {
+            tenant: "t".into(),
+            pki: Some(TenantPki::default()),
+            ..TenantIntent::default()
+        };
+        let store = SocketAddr::from((Ipv4Addr::LOCALHOST, PORT));
+        let rendered = render(&intent, Version::parse("1.34.3").unwrap(), store).unwrap();
+        let pod = pod_spec(&intent, &rendered, &PodConfig::default());
+
+        let containers = pod["containers"].as_array().unwrap();
+        assert_eq!(containers.len(), 3);
+        for container in containers {
+            let probe = container.get("readinessProbe").unwrap_or(&container["startupProbe"]);
+            let listens = json!(format!("--secure-port={}", probe["httpGet"]["port"]));
+            assert!(container["args"].as_array().unwrap().contains(&listens), "{container}");
+        }
+    }
 }

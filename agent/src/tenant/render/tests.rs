@@ -58,6 +58,8 @@ fn rendered(change: impl FnOnce(&mut TenantIntent, &mut HostInfo, &mut TenantPor
             api: 20_001,
             kubelet: 20_002,
             pods: 20_000,
+            controller_manager: 20_003,
+            scheduler: 20_004,
         },
     );
     change(&mut intent, &mut host_info, &mut ports);
@@ -215,6 +217,8 @@ fn unrunnable_intents_are_rejected_with_a_reason() {
         api: 1,
         kubelet: 2,
         pods: 3,
+        controller_manager: 4,
+        scheduler: 5,
     };
     let error_message =
         |intent: &TenantIntent, host_info: &HostInfo| render(intent, host_info, ports).unwrap_err().to_string();

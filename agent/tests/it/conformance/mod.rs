@@ -347,7 +347,8 @@ impl<'a, H: Harness> Suite<'a, H> {
     }
 
     async fn crashing_component_is_rolled_back(&mut self) {
-        let (writes, working) = (self.write_continuously(), self.digest());
+        let writes = self.write_continuously();
+        let working = self.digest();
         self.request(|tenant| tenant.control_plane.controller_manager_args = vec!["--no-such-flag=true".into()]);
         let error = self.wait_failed("the rollback").await.failed_config.unwrap().error;
         assert!(error.contains("no-such-flag"), "{error}");
@@ -355,21 +356,18 @@ impl<'a, H: Harness> Suite<'a, H> {
         writes.await;
     }
 
-    async fn crashing_component_is_a_failure(&mut self) {
-        let writes = self.write_continuously();
-        self.request(|tenant| tenant.control_plane.scheduler_args = vec!["--no-such-flag=true".into()]);
-        let digest = self.digest();
-        let has_ended = |report: &TenantReport| report.config_digest == digest && report.upgrade.is_none();
-        let report = self
-            .wait("the reconfiguration", |report| report.is_some_and(has_ended))
-            .await;
-        writes.await;
-        assert!(report.crashing);
-        let failed = report.failed_config.unwrap();
+    async fn failed_trial_restarts_nothing(&mut self) {
+        let before = self.harness.instances();
+        self.request(|tenant| {
+            tenant.control_plane.controller_manager_args.clear();
+            tenant.control_plane.scheduler_args = vec!["--feature-gates=NoSuchGate=true".into()];
+        });
+        let error = self.wait_failed("the trial").await.failed_config.unwrap().error;
         assert!(
-            failed.digest == digest && failed.error.contains("scheduler"),
-            "{failed:?}"
+            error.contains("kube-scheduler") && error.contains("NoSuchGate"),
+            "{error}"
         );
+        assert_eq!(self.harness.instances(), before);
     }
 }
 
@@ -383,9 +381,9 @@ async fn run<H: Harness>(harness: &H) {
     suite
         .returns_as_it_last_ran_and_upgrades_without_a_failed_request()
         .await;
-    match H::INSTANCES {
-        1 => suite.crashing_component_is_rolled_back().await,
-        _ => suite.crashing_component_is_a_failure().await,
+    suite.crashing_component_is_rolled_back().await;
+    if H::INSTANCES > 1 {
+        suite.failed_trial_restarts_nothing().await;
     }
     suite.remove().await;
     suite.supervisor.shut_down(Duration::from_secs(2)).await;

@@ -13,6 +13,11 @@ use std::time::Duration;
 const CONTEXT: &str = "hanse_old_upgrades";
 /// A setting that is well-formed, and with which kube-apiserver exits.
 const BROKEN: &str = "controlPlane: {distro: {k8s: {apiServer: {extraArgs: [--kubernetes-service-node-port=1]}}}}";
+/// A setting that the controller manager of Kubernetes 1.33 accepts, and that of 1.34 does not.
+const LOCKED_GATE: &str = "
+controlPlane:
+  distro: {k8s: {controllerManager: {extraArgs: [--feature-gates=VolumeAttributesClass=false]}}}
+";
 
 /// Writes and lists until `stop` is set, without retries. Returns the number of rounds.
 async fn send_requests(client: kube::Client, stop: Arc<AtomicBool>) -> Result<usize> {
@@ -63,6 +68,9 @@ async fn project_user_upgrades_and_rolls_back_without_a_failed_request() -> Resu
 
     ann.write("broken.yaml", BROKEN)?;
     fails("upgrade old --kubernetes 1.34 --values broken.yaml", "was rolled back")?;
+    ensure!(client.apiserver_version().await?.minor == "33");
+    ann.write("locked.yaml", LOCKED_GATE)?;
+    fails("update old --values locked.yaml", "feature is locked")?;
     ensure!(client.apiserver_version().await?.minor == "33");
     ann.write("corrected.yaml", "{}")?;
     succeeds("update old --values corrected.yaml", "runs Kubernetes v1.34.")?;

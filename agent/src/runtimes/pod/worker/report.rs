@@ -85,6 +85,10 @@ impl Worker<'_> {
         let failure = rolled_back.map(|failure| (failure.digest, failure.error));
         let failure = failure.or_else(|| start_failure.map(|intent| (intent.config_digest(), message.clone())));
         let serving = proven.filter(|_| session.was_ready);
+        let crashing = state == TenantState::Ready && session.is_crashing();
+        // The controllers start only once their pod has the lease, which is after the switch.
+        let crash = serving.filter(|_| crashing);
+        let failure = failure.or_else(|| crash.map(|configs| (configs.active.digest.clone(), message.clone())));
         let epoch = session.grant.as_ref().map(StoreGrant::epoch);
         let restarts = session.observed.pods.iter().map(|pod| pod.instance.restarts);
         self.host.status_cache.set(TenantReport {
@@ -108,7 +112,7 @@ impl Worker<'_> {
                 error,
                 ..ApplyResult::default()
             }),
-            crashing: state == TenantState::Ready && session.is_crashing(),
+            crashing,
             encryption: desired.and_then(|intent| session.encryption(intent)),
             ..TenantReport::default()
         });

@@ -1,5 +1,6 @@
 //! Reconciliation loop for one tenant: observe, plan, act, and wait for a change. Each tenant has its own task.
 
+mod checks;
 mod report;
 mod upgrade;
 
@@ -93,8 +94,8 @@ pub(super) struct Worker {
     /// Digest of the spec of the API server of the active configuration.
     api_spec: Option<String>,
     standby: Option<StandbyProcess>,
-    /// True from the switch to a new API server until the other components have settled.
-    verifying: bool,
+    /// Describes a component that an upgrade has replaced, and that has long been running without becoming healthy.
+    unhealthy: Option<String>,
     /// Number of consecutive early exits of each component while the API server was serving, and the last message.
     crashes: BTreeMap<Component, (u32, String)>,
     startup_permit: Option<(OwnedSemaphorePermit, Duration)>,
@@ -139,7 +140,7 @@ impl Worker {
             has_candidate: false,
             api_spec: None,
             standby: None,
-            verifying: false,
+            unhealthy: None,
             crashes: BTreeMap::new(),
             startup_permit: None,
             files_due: Timestamp::default(),
@@ -210,7 +211,7 @@ impl Worker {
             if plan.steps.is_empty() {
                 if let Some((intent, rendered)) = wanted {
                     self.ensure_api_tasks(intent)?;
-                    self.finish_verification(&rendered.active);
+                    self.verify(intent, &rendered.active).await?;
                     self.save_configs()?;
                 }
                 self.last_error = None;
@@ -317,11 +318,13 @@ impl Worker {
                 self.track(component, process);
             }
         }
-        // The earlier agent may have been replacing the other components, or they may keep failing.
+        // A component that is missing may keep failing.
         let is_running = |component| self.running.contains_key(&component);
         let is_complete = is_running(Component::ControllerManager) && is_running(Component::Scheduler);
-        let is_interrupted = is_running(Component::ApiServer) && (!is_complete || self.standby.is_some());
-        self.verifying = self.configs.is_some() && is_interrupted;
+        let is_interrupted = is_running(Component::ApiServer) && !is_complete;
+        if let Some(configs) = &mut self.configs {
+            configs.is_verifying |= is_interrupted;
+        }
         Ok(())
     }
 
@@ -391,7 +394,7 @@ impl Worker {
             (Step::Start(component), Some((_, rendered)), _) => self.start(component, &rendered.active),
             (Step::Stop(components), _, _) => self.stop(&components).await,
             (Step::StartCandidate, Some((intent, _)), Some((config, rendered))) => {
-                self.start_candidate(intent, config, rendered);
+                Box::pin(self.start_candidate(intent, config, rendered)).await;
                 Ok(())
             }
             (Step::Promote, _, Some((config, _))) => self.promote(config),
@@ -544,6 +547,7 @@ impl Worker {
         self.backoffs.clear();
         self.exit_messages.clear();
         self.crashes.clear();
+        self.unhealthy = None;
         self.last_error = None;
         let components = &mut self.observed.components;
         components.retain(|_, state| matches!(state, ComponentState::Running(_)));

@@ -78,7 +78,8 @@ impl Worker {
         })
     }
 
-    /// Returns the last exit of the controller manager or the scheduler, if it keeps exiting soon after it starts.
+    /// Describes the controller manager or the scheduler, if it keeps exiting soon after it starts, or has not become
+    /// healthy after an upgrade.
     pub(super) fn failing_component(&self) -> Option<&str> {
         let now = self.host.clock.mono();
         let is_stable = |component: &Component| {
@@ -86,9 +87,10 @@ impl Worker {
             running.is_some_and(|running| now > running.since + STABLE_UPTIME)
         };
         let mut crashes = self.crashes.iter();
-        let (_, (_, message)) =
-            crashes.find(|(component, (count, _))| *count >= MAX_CRASHES && !is_stable(component))?;
-        Some(message)
+        match crashes.find(|(component, (count, _))| *count >= MAX_CRASHES && !is_stable(component)) {
+            Some((_, (_, message))) => Some(message),
+            None => self.unhealthy.as_deref(),
+        }
     }
 
     /// Returns the version of the active configuration, if it is not installed.

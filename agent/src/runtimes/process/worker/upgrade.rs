@@ -1,11 +1,12 @@
 //! The worker's part in upgrades: rendering two configurations, and the API server in the standby slot.
 
+use super::checks::Trial;
 use super::{RunningProcess, STOP_GRACE, Worker};
 use crate::error::AgentError;
 use crate::files;
 use crate::paths::Slot;
 use crate::plan::{Component, ComponentState, Standby};
-use crate::process::{self, Process};
+use crate::process::{self, Process, ProcessSpec};
 use crate::proxy::api_proxy::ApiTarget;
 use crate::runtimes::KubernetesVersions;
 use crate::runtimes::configs::{Config, Configs};
@@ -25,8 +26,6 @@ use tokio::sync::OwnedSemaphorePermit;
 const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time that the old API server has to finish its requests. kube-apiserver itself ends a request after that time.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time for which the replaced components must keep running. An invalid argument ends them well before that.
-const VERIFY_TIME: Duration = Duration::from_secs(3);
 /// Interval between checks of an upgrade's progress.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between attempts to acquire an upgrade permit.
@@ -143,16 +142,32 @@ impl Worker {
     }
 
     fn render_in(&self, intent: &TenantIntent, version: Version, slot: Slot) -> Result<RenderedTenant, AgentError> {
+        self.render_with_ports(intent, version, slot, self.ports_in(slot)?)
+    }
+
+    /// Returns the ports of a control plane whose API server is in `slot`.
+    pub(super) fn ports_in(&self, slot: Slot) -> Result<TenantPorts, AgentError> {
+        let port = |usage| self.host.ports.get(&self.tenant, usage);
+        Ok(TenantPorts {
+            api: port(slot.api_server_name())?,
+            kubelet: port(Component::Kwok.name())?,
+            pods: port(POD_PORT)?,
+            controller_manager: port(Component::ControllerManager.name())?,
+            scheduler: port(Component::Scheduler.name())?,
+        })
+    }
+
+    pub(super) fn render_with_ports(
+        &self,
+        intent: &TenantIntent,
+        version: Version,
+        slot: Slot,
+        ports: TenantPorts,
+    ) -> Result<RenderedTenant, AgentError> {
         let info = self.releases.get(version).unwrap_or(&self.host.info);
         let info = HostInfo {
             layout: info.layout.clone().with_slot(slot),
             ..info.clone()
-        };
-        let port = |usage| self.host.ports.get(&self.tenant, usage);
-        let ports = TenantPorts {
-            api: port(slot.api_server_name())?,
-            kubelet: port(Component::Kwok.name())?,
-            pods: port(POD_PORT)?,
         };
         // The requested version may be empty, or the target of an upgrade.
         let mut intent = intent.clone();
@@ -196,27 +211,13 @@ impl Worker {
             || api_server.is_some_and(|running| now > running.since + CANDIDATE_TIMEOUT);
     }
 
-    /// Ends the verification of the replaced components once they have settled or keep failing.
-    pub(super) fn finish_verification(&mut self, active: &RenderedTenant) {
-        let now = self.host.clock.mono();
-        let is_settled = |(component, spec): (&Component, &String)| {
-            let running = self.running.get(component);
-            running.is_some_and(|running| running.record.spec == *spec && now >= running.since + VERIFY_TIME)
-        };
-        // kwok does not depend on the configuration, and the API server has already proved itself.
-        let components = active.desired.components.iter();
-        let mut replaced = components.filter(|(component, _)| component.is_configurable_client());
-        let is_done = replaced.all(is_settled) || self.failing_component().is_some();
-        self.verifying &= !is_done;
-    }
-
     /// Returns the stage of the upgrade, if there is one.
     pub(super) fn upgrade_stage(&self) -> Option<UpgradeStage> {
         match self.standby.as_ref().map(|standby| &standby.role) {
-            Some(StandbyRole::Candidate { .. }) => self.has_candidate.then_some(UpgradeStage::Starting),
-            _ if self.has_candidate => Some(UpgradeStage::Waiting),
             Some(StandbyRole::Retired { target: Some(_), .. }) => Some(UpgradeStage::Draining),
-            _ => self.verifying.then_some(UpgradeStage::Verifying),
+            _ if self.is_verifying() && self.failing_component().is_none() => Some(UpgradeStage::Verifying),
+            Some(StandbyRole::Candidate { .. }) => self.has_candidate.then_some(UpgradeStage::Starting),
+            _ => self.has_candidate.then_some(UpgradeStage::Waiting),
         }
     }
 
@@ -232,17 +233,28 @@ impl Worker {
         });
     }
 
-    /// Starts the API server of the candidate configuration. A failure counts against that configuration.
-    pub(super) fn start_candidate(&mut self, intent: &TenantIntent, config: &Config, rendered: &RenderedTenant) {
+    /// Tries the other programs of the candidate configuration, and then starts its API server. A failure counts
+    /// against that configuration.
+    pub(super) async fn start_candidate(&mut self, intent: &TenantIntent, config: &Config, rendered: &RenderedTenant) {
         let Ok(permit) = self.upgrade_permits.clone().try_acquire_owned() else {
             self.observed.candidate_backoff = self.host.clock.mono() + PERMIT_RETRY_INTERVAL;
             return;
         };
+
+        // New keys change no program, and one that is already broken must not hold up their rotation.
+        let active = self.configs.as_ref().map(|configs| &configs.active.digest);
+        if active != Some(&config.digest) {
+            match self.try_clients(intent, config).await {
+                Ok(Trial::Passed) => {}
+                Ok(Trial::Postponed) => return,
+                Ok(Trial::Failed(message)) => return self.record_failure(&config.digest, message),
+                Err(error) => return self.record_failure(&config.digest, error_chain(&error)),
+            }
+        }
+
         match self.spawn_candidate(intent, rendered) {
             Ok(None) => {}
             Ok(Some((process, tasks))) => {
-                // Both API servers share the tenant's memory limit, and the one with users must survive.
-                process::set_expendable(process.record(), true);
                 self.standby = Some(StandbyProcess {
                     process: self.watch_exit(process),
                     role: StandbyRole::Candidate {
@@ -264,25 +276,43 @@ impl Worker {
         let Some(spec) = rendered.specs.get(&Component::ApiServer) else {
             return Ok(None);
         };
-        if !self.ensure_free_port(spec)? {
-            return Ok(None);
-        }
+        self.write_standby_files(rendered)?;
+        let address = SocketAddr::new(self.host.info.address, spec.ports.first().copied().unwrap_or_default());
+        let tasks = ApiTasks::start(&self.host, intent, self.admin.as_ref(), address, Origin::Candidate)?;
+        Ok(self.spawn_standby(spec)?.map(|process| (process, tasks)))
+    }
+
+    /// Writes the files of a configuration that was rendered for the free slot.
+    pub(super) fn write_standby_files(&self, rendered: &RenderedTenant) -> Result<(), AgentError> {
         files::private_dir(&self.dir.clone().with_slot(self.slot().other()).conf())?;
         for (path, content) in &rendered.files {
             files::write_if_changed(path, content.as_bytes())?;
         }
+        Ok(())
+    }
+
+    /// Starts a process in the free slot. Returns `None` if its port or the sandbox must be set up first.
+    pub(super) fn spawn_standby(&mut self, spec: &ProcessSpec) -> Result<Option<Process>, AgentError> {
+        if !self.ensure_free_port(spec)? {
+            return Ok(None);
+        }
         // The last line of the log explains a failure, so it must be from this process.
         files::remove_file(&self.log_path(&spec.name))?;
-        let address = SocketAddr::new(self.host.info.address, spec.ports.first().copied().unwrap_or_default());
-        let tasks = ApiTasks::start(&self.host, intent, self.admin.as_ref(), address, Origin::Candidate)?;
-        Ok(self.spawn(spec)?.map(|process| (process, tasks)))
+
+        let process = self.spawn(spec)?;
+        if let Some(process) = &process {
+            // It shares the tenant's memory limit with the API server that has users, which must survive.
+            process::set_expendable(process.record(), true);
+        }
+        Ok(process)
     }
 
     /// Sends new requests to the candidate, and lets the old API server finish those that it has.
     pub(super) fn promote(&mut self, config: &Config) -> Result<(), AgentError> {
-        let Some(promoted) = self.configs.as_ref().map(|configs| configs.promoted(config.clone())) else {
+        let Some(mut promoted) = self.configs.as_ref().map(|configs| configs.promoted(config.clone())) else {
             return Ok(());
         };
+        promoted.is_verifying = true;
         // From here on, another agent would continue with the new configuration.
         promoted.save(&self.dir)?;
         (self.saved_configs, self.configs) = (Some(promoted.clone()), Some(promoted));
@@ -306,7 +336,7 @@ impl Worker {
             process,
             role: StandbyRole::Retired { target, deadline },
         });
-        (self.has_candidate, self.verifying) = (false, true);
+        self.has_candidate = false;
         Ok(())
     }
 
