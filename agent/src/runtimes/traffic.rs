@@ -118,6 +118,12 @@ impl<'a, P> Traffic<'a, P> {
         self.admin.as_ref().map(|(_, due)| *due)
     }
 
+    /// Saves what only the memory of the API servers has, before their pods stop.
+    pub(super) async fn prepare_stop(&self) {
+        let tasks = Vec::from_iter(self.connections().map(|pod| pod.tasks.prepare_stop(self.host)));
+        futures::future::join_all(tasks).await;
+    }
+
     /// Disconnects from all pods.
     pub(super) fn close(&mut self) {
         for standby in self.standby.drain(..) {

@@ -4,10 +4,11 @@
 use super::health::{self, Health, Origin, Probe};
 use super::nodes::NodeSyncer;
 use super::simulated_nodes::DesiredNodes;
-use super::{Host, objects, roles, secret_sync};
+use super::{Host, deprecated_apis, objects, roles, secret_sync};
 use crate::error::AgentError;
 use crate::proxy::api_proxy::{self, ApiTarget};
 use hanse_api::fleet::intent::{KeyPair, TenantIntent, TenantPki};
+use hanse_k8s::ApiClient;
 use hanse_runtime::supervisor::TaskKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -152,9 +153,21 @@ impl ApiTasks {
         let object_syncer = objects::ObjectSyncer::new(host, tenant, desired, &self.health);
         self.reconcile(host, "objects", object_syncer.run(self.client.clone()));
         self.reconcile(host, "secrets", secret_syncer.run(self.client.clone()));
+        let api = ApiClient::new(self.client.clone(), host.clock.clone());
+        let recorder = deprecated_apis::run(tenant.to_owned(), api, desired.clone());
+        self.reconcile(host, "deprecated APIs", recorder);
         let node_syncer = NodeSyncer::new(host, tenant, desired, &self.health);
         self.while_serving(host, "nodes", node_syncer.run(self.client_without_retries.clone()));
         host.targets.switch(self.target.clone())
+    }
+
+    /// Saves what only the API server's memory has, before it stops. This takes at most a few seconds.
+    pub(crate) async fn prepare_stop(&self, host: &Host) {
+        let is_serving = self.health.borrow().serving;
+        if is_serving && host.leadership.is_leader() {
+            let api = ApiClient::new(self.client.clone(), host.clock.clone());
+            deprecated_apis::record(self.target.tenant(), &api).await;
+        }
     }
 
     /// Stops the reconcilers, so that they can run against another replica.

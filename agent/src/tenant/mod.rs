@@ -5,6 +5,7 @@ pub(crate) mod audit;
 mod bootstrap;
 pub(crate) mod certificates;
 pub(crate) mod component_health;
+mod deprecated_apis;
 pub mod health;
 pub(crate) mod network;
 pub(crate) mod nodes;

@@ -86,6 +86,11 @@ impl Selector {
         (self.major, self.minor) == (version.major, version.minor) && self.patch.is_none_or(|n| n == version.patch)
     }
 
+    /// Returns the first release of its minor version.
+    pub(super) fn first_patch(self) -> Version {
+        Self { patch: None, ..self }.oldest()
+    }
+
     fn oldest(self) -> Version {
         Version {
             major: self.major,

@@ -4,6 +4,7 @@ pub mod config;
 pub mod definition;
 pub mod deleted;
 pub mod deletion;
+pub mod deprecated_apis;
 pub mod encryption;
 pub mod external;
 pub mod helm_status;

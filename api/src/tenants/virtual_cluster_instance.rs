@@ -227,9 +227,9 @@ pub struct VciStatus {
     /// Inputs for which the template could not be rendered. The condition `TemplateResolved` gives the reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_render: Option<RenderInputs>,
-    /// Digest of the change of node pools that a user has confirmed, until the template is applied.
+    /// Digest of the node pools and the Kubernetes version that a user has confirmed, until the template is applied.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub confirmed_pools: String,
+    pub confirmed_change: String,
     /// Current host, and the latest failovers and moves.
     #[serde(skip_serializing_if = "is_default")]
     pub placement: PlacementStatus,

@@ -3,6 +3,8 @@
 //! Workloads come from the tenant's key space, which is exact even if its host is unreachable. Those of a space, and of
 //! a vCluster that keeps its state in its host, come from their API server. Neither counts as activity.
 
+mod removed_apis;
+
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;

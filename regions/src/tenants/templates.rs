@@ -6,8 +6,8 @@
 //!
 //! **Guarantees.** The status records digests of the inputs of the last success and the last failure, so the same
 //! inputs are never rendered twice. Rendering runs on a blocking thread, outside the cache's lock. If the template is
-//! missing or cannot be rendered, the definition stays as it is. It also stays if the new one would lose machines,
-//! unless a user has confirmed that.
+//! missing or cannot be rendered, the definition stays as it is. It also stays if the new one would lose machines
+//! or APIs that are in use, unless a user has confirmed that.
 //!
 //! **Caveats.** Only the rendered definition is stored. New parameters are therefore rendered with the template's
 //! current content, even if its rollout has not reached the tenant cluster.
@@ -19,7 +19,7 @@ use hanse_api::event::Notice;
 use hanse_api::fleet::Cluster;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_of_namespace;
-use hanse_api::tenants::loss::{CONFIRMATION_REQUIRED, Operation, changes_pools, pools_digest};
+use hanse_api::tenants::loss::{CONFIRMATION_REQUIRED, Operation, change_digest, changes_pools};
 use hanse_api::tenants::virtual_cluster_instance::template_name;
 use hanse_api::tenants::{VirtualClusterInstance, VirtualClusterTemplate};
 use hanse_api::{Condition, Conditions, Timestamp, json};
@@ -257,8 +257,8 @@ pub(crate) async fn render_for<T: Send + 'static>(
     rendered.map_err(|_| StepError::Timeout("rendering the template"))
 }
 
-fn has_confirmed_pools(before: &VirtualClusterInstance, after: &VirtualClusterInstance) -> bool {
-    before.status.confirmed_pools == pools_digest(before.metadata.generation, after)
+fn has_confirmed_change(before: &VirtualClusterInstance, after: &VirtualClusterInstance) -> bool {
+    before.status.confirmed_change == change_digest(before.metadata.generation, after)
 }
 
 impl Render {
@@ -269,14 +269,14 @@ impl Render {
         let Some((mut tenant, mut event)) = rendered else {
             return Err(StepError::Timeout("rendering the template"));
         };
-        if self.needs_confirmation(inspector, &tenant).await? {
-            (tenant, event) = self.hold(now);
+        if let Some(loss) = self.unconfirmed_loss(inspector, &tenant).await? {
+            (tenant, event) = self.hold(&loss, now);
         }
         let before = self.tenant.object.as_ref();
-        if changes_pools(before, &tenant) && !has_confirmed_pools(before, &tenant) {
+        if changes_pools(before, &tenant) && !has_confirmed_change(before, &tenant) {
             tenant.status.store.confirmed_loss.pools.clear();
         }
-        tenant.status.confirmed_pools.clear();
+        tenant.status.confirmed_change.clear();
         let reason = event.message.clone();
         let mut ops = update_ops(ctx, &self.object_ref, &tenant, self.tenant.revision, Some(event)).await?;
         let quota_ops = hanse_quota::admit(&ctx.objects, ctx.clock.as_ref(), &ops).await;
@@ -290,22 +290,26 @@ impl Render {
             .await
     }
 
-    /// Returns true if the definition of `after` loses machines, and no user has confirmed that.
-    async fn needs_confirmation(
+    /// Describes what the definition of `after` loses, unless that is nothing or a user has confirmed it.
+    async fn unconfirmed_loss(
         &self,
         inspector: &Inspector,
         after: &VirtualClusterInstance,
-    ) -> Result<bool, StepError> {
+    ) -> Result<Option<String>, StepError> {
         let before = self.tenant.object.as_ref();
-        if before.status.virtual_cluster == after.status.virtual_cluster {
-            return Ok(false);
+        let is_unchanged = before.status.virtual_cluster == after.status.virtual_cluster;
+        if is_unchanged || has_confirmed_change(before, after) {
+            return Ok(None);
         }
-        let loss = inspector.loss(before, Operation::Update(after)).await?;
-        Ok(!loss.is_empty() && !has_confirmed_pools(before, after))
+        if !inspector.loss(before, Operation::Update(after)).await?.is_empty() {
+            return Ok(Some("would release machines".to_owned()));
+        }
+        let removed = inspector.removed_apis(before, after).await;
+        Ok(removed.map(|apis| format!("can lose {}", apis.lines().join("; "))))
     }
 
     /// Returns the tenant cluster with its current definition and a request for a confirmation, and the event for that.
-    fn hold(&self, now: Timestamp) -> (Box<VirtualClusterInstance>, Notice) {
+    fn hold(&self, loss: &str, now: Timestamp) -> (Box<VirtualClusterInstance>, Notice) {
         let mut tenant = Box::new(self.tenant.object.as_ref().clone());
         // The user must be able to ask for a sync again.
         if let Some(reference) = tenant
@@ -320,8 +324,8 @@ impl Render {
         let target = self.template.target(pattern(&tenant)).ok();
         tenant.status.failed_render = target.map(|target| target.inputs(&tenant, self.cluster.as_deref()));
         let message = format!(
-            "the tenant cluster keeps its current definition, because the new one would release machines; to see and \
-             confirm that, run `hanse update {} --project {} --sync`",
+            "the tenant cluster keeps its current definition, because the new one {loss}; to see and confirm that, \
+             run `hanse update {} --project {} --sync`",
             self.object_ref.name,
             project_of_namespace(&self.object_ref.namespace).unwrap_or_default()
         );

@@ -650,8 +650,13 @@ impl Simulation {
             true => b"k8s\0\x12\x14\x1a\x12\x0a\x10\x0a\x08Complete\x12\x04True",
             false => b"k8s\0",
         };
+        self.put_in_tenant(tenant, "/registry/jobs/default/train", value).await;
+    }
+
+    /// Stores `value` in the key space of a tenant cluster.
+    pub(crate) async fn put_in_tenant(&self, tenant: &str, key: &'static str, value: &'static [u8]) {
         let put = pb::PutRequest {
-            key: "/registry/jobs/default/train".into(),
+            key: key.into(),
             value: value.into(),
             ..Default::default()
         };

@@ -2,11 +2,12 @@
 //! responses. `limits` bounds their size. This client also bounds their time, reads lists in pages, and decodes only
 //! the fields that the caller needs. Unlike [`kube::Api`], it never logs a response, which could contain a secret.
 
-use crate::limits::{Limits, TooLarge};
-use crate::lines::Lines;
+use crate::limits::{Limits, Relayed, TooLarge};
+use crate::lines::{LineError, Lines};
 use crate::object::{ListMetadata, Metadata, Object, Page, Resource, Selection};
 use hanse_api::access::Principal;
 use hanse_api::tenants::config::objects::ObjectId;
+use hanse_api::tenants::deprecated_apis::DeprecatedApis;
 use hanse_runtime::clock::{SharedClock, timeout};
 use http::Method;
 use http::header::{ACCEPT, CONTENT_TYPE};
@@ -20,12 +21,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const JSON: &str = "application/json";
+const TEXT: &str = "text/plain, */*";
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
 const JSON_PATCH: &str = "application/json-patch+json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
 const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
 const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
 const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
+
+/// Maximum length of a line of metrics, in bytes.
+const MAX_METRIC_BYTES: usize = 64 << 10;
+/// Maximum number of those lines. An API server has some ten thousand.
+const MAX_METRIC_LINES: usize = 2_000_000;
 
 /// The media type and the body of a request.
 type Content<'a> = (&'a str, &'a Value);
@@ -194,10 +201,36 @@ impl ApiClient {
     ///
     /// Returns an error if a request fails, or a response exceeds the limits.
     pub async fn get_text(&self, path: &str) -> Result<String, ApiError> {
-        let bytes = self.fetch(Method::GET, path, "text/plain, */*", None).await?;
+        let bytes = self.fetch(Method::GET, path, TEXT, None).await?;
         str::from_utf8(&bytes)
             .map(str::to_owned)
             .map_err(|_invalid| ApiError::Malformed)
+    }
+
+    /// Returns the deprecated APIs that the API server has served since it started. Its metrics can exceed the limit on
+    /// responses, so they are read line by line.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the request fails, or the lines are too long or too many.
+    pub async fn deprecated_apis(&self) -> Result<DeprecatedApis, ApiError> {
+        let mut request = self.request(Method::GET, "/metrics", TEXT, None)?;
+        request.extensions_mut().insert(Relayed);
+
+        self.in_time(async {
+            let mut lines = Lines::new(self.dispatch(request).await?, MAX_METRIC_BYTES);
+            let mut used = DeprecatedApis::default();
+            for _ in 0..MAX_METRIC_LINES {
+                match lines.next().await {
+                    Ok(Some(line)) => used.add_from_metrics(&String::from_utf8_lossy(&line)),
+                    Ok(None) => return Ok(used),
+                    Err(LineError::TooLong) => return Err(ApiError::Malformed),
+                    Err(LineError::Connection) => return Err(ApiError::Connection),
+                }
+            }
+            Err(ApiError::Malformed)
+        })
+        .await
     }
 
     /// Reads the metadata of an object.
@@ -405,12 +438,16 @@ impl ApiClient {
         accept: &str,
         body: Option<Content<'_>>,
     ) -> Result<Body, ApiError> {
-        #[derive(Default, Deserialize)]
-        #[serde(default)]
-        struct Status {
-            reason: String,
-            message: String,
-        }
+        self.dispatch(self.request(method, path, accept, body)?).await
+    }
+
+    fn request(
+        &self,
+        method: Method,
+        path: &str,
+        accept: &str,
+        body: Option<Content<'_>>,
+    ) -> Result<http::Request<Body>, ApiError> {
         let content_type = body.map_or(JSON, |(content_type, _)| content_type);
         let bytes = body.map(|(_, body)| body.to_string().into_bytes()).unwrap_or_default();
         let mut request = http::Request::builder().method(method).uri(path);
@@ -424,7 +461,16 @@ impl ApiClient {
             .header(ACCEPT, accept)
             .header(CONTENT_TYPE, content_type)
             .body(Body::from(bytes));
-        let request = request.map_err(|_invalid| ApiError::Malformed)?;
+        request.map_err(|_invalid| ApiError::Malformed)
+    }
+
+    async fn dispatch(&self, request: http::Request<Body>) -> Result<Body, ApiError> {
+        #[derive(Default, Deserialize)]
+        #[serde(default)]
+        struct Status {
+            reason: String,
+            message: String,
+        }
         let response = self.client.send(request).await.map_err(|error| match error {
             kube::Error::Service(cause) if cause.is::<TooLarge>() => ApiError::Malformed,
             kube::Error::Service(cause) => cause.downcast().map_or(ApiError::Connection, |error| *error),
@@ -482,6 +528,7 @@ mod tests {
         let (api, _clock) = hostile(usize::MAX);
         assert_eq!(api.get_metadata("/api/v1/x").await.err(), Some(ApiError::Malformed));
         assert_eq!(api.get_text("/metrics").await, Err(ApiError::Malformed));
+        assert_eq!(api.deprecated_apis().await, Err(ApiError::Malformed));
         let mut changes = api.changes(&Selection::metadata("/api/v1/secrets")).await.unwrap();
         assert!(changes.next().await.is_none());
     }

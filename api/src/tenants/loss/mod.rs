@@ -9,6 +9,7 @@
 mod tests;
 
 use super::config::TenantConfig;
+use super::deprecated_apis::{RemovedApis, requested_minor};
 use super::virtual_cluster_instance::definition;
 use super::{InstanceKind, VirtualClusterInstance};
 use crate::nodes::NodeClaim;
@@ -47,7 +48,7 @@ pub enum Operation<'a> {
     Move,
     /// A restore of a snapshot in place.
     Restore,
-    /// A change of the definition to that of this object.
+    /// A change of the definition or the Kubernetes version to that of this object.
     Update(&'a VirtualClusterInstance),
     /// A deletion that a user asks for.
     Delete,
@@ -90,6 +91,9 @@ pub struct Workloads {
 /// What an operation would lose.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Loss {
+    /// The APIs in use that an upgrade removes. They are no part of [`assess`], because an upgrade can come with any
+    /// operation that is an update.
+    pub removed_apis: Option<RemovedApis>,
     /// Machines that can be released.
     pub machines: Vec<String>,
     /// Unfinished Jobs.
@@ -196,6 +200,7 @@ pub fn assess(
         .filter(|node| nodes.contains(*node) && !matches!(operation, Restore));
     volumes.extend(local.map(|node| format!("local storage of {node}")));
     Loss {
+        removed_apis: None,
         pods: workloads
             .pods
             .iter()
@@ -216,14 +221,15 @@ fn digest(value: &Value) -> String {
     format!("c{digest:.11}")
 }
 
-/// Returns the value of `status.confirmedPools` that lets this `generation` of a tenant cluster get the pools of `new`.
-pub fn pools_digest(generation: i64, new: &VirtualClusterInstance) -> String {
-    digest(&json!([generation, pools(new)]))
+/// Returns the value of `status.confirmedChange` that lets this `generation` of a tenant cluster get the pools and the
+/// minor version of `new`.
+pub fn change_digest(generation: i64, new: &VirtualClusterInstance) -> String {
+    digest(&json!([generation, pools(new), requested_minor(new)]))
 }
 
 /// Returns true if the two versions of a tenant cluster have different node pools.
 pub fn changes_pools(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> bool {
-    definition(old) != definition(new) && pools_digest(0, old) != pools_digest(0, new)
+    definition(old) != definition(new) && json!(pools(old)) != json!(pools(new))
 }
 
 impl Loss {
@@ -267,7 +273,8 @@ impl Loss {
         let unread = self
             .is_incomplete
             .then(|| "workloads that cannot be listed now".to_owned());
-        kinds.into_iter().filter_map(line).chain(unread).collect()
+        let apis = self.removed_apis.iter().flat_map(RemovedApis::lines);
+        apis.chain(kinds.into_iter().filter_map(line)).chain(unread).collect()
     }
 
     /// Checks that nothing is lost, or that `code` confirms this loss. `place` says where the caller passes a code.
@@ -303,6 +310,7 @@ impl Loss {
             restore
         ]);
         let is_idle = self.idleness();
+        let target = json!([target, self.removed_apis]);
         let expected = digest(&json!([state, action, target, self.machines, self.volumes, is_idle]));
         if code == expected {
             return Ok(());

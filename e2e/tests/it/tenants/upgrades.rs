@@ -2,7 +2,7 @@
 
 use super::uid;
 use anyhow::{Context as _, Result, ensure};
-use hanse_e2e::{Installation, ensure_fails};
+use hanse_e2e::{Installation, MANAGEMENT, ensure_fails};
 use hanse_testkit::blocking::eventually;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ListParams, ObjectMeta, PostParams};
@@ -13,11 +13,22 @@ use std::time::Duration;
 const CONTEXT: &str = "hanse_old_upgrades";
 /// A setting that is well-formed, and with which kube-apiserver exits.
 const BROKEN: &str = "controlPlane: {distro: {k8s: {apiServer: {extraArgs: [--kubernetes-service-node-port=1]}}}}";
-/// A setting that the controller manager of Kubernetes 1.33 accepts, and that of 1.34 does not.
-const LOCKED_GATE: &str = "
-controlPlane:
-  distro: {k8s: {controllerManager: {extraArgs: [--feature-gates=VolumeAttributesClass=false]}}}
+/// A template that works with Kubernetes 1.33. The next version locks its feature gate, and removes a part of its API.
+const TEMPLATE: &str = "
+apiVersion: management.loft.sh/v1
+kind: VirtualClusterTemplate
+metadata: {name: upgrades}
+spec:
+  template:
+    helmRelease:
+      values: |
+        controlPlane:
+          distro:
+            k8s:
+              apiServer: {extraArgs: [--runtime-config=admissionregistration.k8s.io/v1beta1=true]}
+              controllerManager: {extraArgs: [--feature-gates=JobPodReplacementPolicy=false]}
 ";
+const REMOVED_API: &str = "validatingadmissionpolicies.v1beta1.admissionregistration.k8s.io";
 
 /// Writes and lists until `stop` is set, without retries. Returns the number of rounds.
 async fn send_requests(client: kube::Client, stop: Arc<AtomicBool>) -> Result<usize> {
@@ -60,20 +71,33 @@ async fn project_user_upgrades_and_rolls_back_without_a_failed_request() -> Resu
         "Forbidden",
     )?;
     fails("create old --kubernetes 1.20", "available versions")?;
-    succeeds("create old --kubernetes 1.33 --simulated-nodes 1", "ready")?;
+    installation.apply(MANAGEMENT, TEMPLATE)?;
+    succeeds(
+        "create old --template upgrades --kubernetes 1.33 --simulated-nodes 1",
+        "ready",
+    )?;
     succeeds("connect old", "")?;
+
+    ann.kubectl(CONTEXT, &["get", REMOVED_API])?;
+    fails("upgrade old --kubernetes 1.34", REMOVED_API)?;
+    // The API server forgets the use when it stops.
+    ann.hanse("sleep old")?;
+    fails("upgrade old --kubernetes 1.34", REMOVED_API)?;
+    ann.hanse("wake old")?;
+
     let (client, stop) = (ann.client(CONTEXT).await?, Arc::new(AtomicBool::new(false)));
     ensure!(client.apiserver_version().await?.minor == "33");
     let requests = tokio::spawn(send_requests(client.clone(), stop.clone()));
 
+    fails("upgrade old --kubernetes 1.34 --yes", "feature is locked")?;
     ann.write("broken.yaml", BROKEN)?;
-    fails("upgrade old --kubernetes 1.34 --values broken.yaml", "was rolled back")?;
-    ensure!(client.apiserver_version().await?.minor == "33");
-    ann.write("locked.yaml", LOCKED_GATE)?;
-    fails("update old --values locked.yaml", "feature is locked")?;
+    fails("update old --values broken.yaml --yes", "was rolled back")?;
     ensure!(client.apiserver_version().await?.minor == "33");
     ann.write("corrected.yaml", "{}")?;
-    succeeds("update old --values corrected.yaml", "runs Kubernetes v1.34.")?;
+    succeeds(
+        "upgrade old --kubernetes 1.34 --values corrected.yaml",
+        "runs Kubernetes v1.34.",
+    )?;
     stop.store(true, Ordering::Relaxed);
     println!("{} rounds of requests", requests.await?.context("a request failed")?);
     ensure!(client.apiserver_version().await?.minor == "34");
@@ -92,6 +116,9 @@ async fn project_user_upgrades_and_rolls_back_without_a_failed_request() -> Resu
         ensure!(events.contains(expected), "{events}");
     }
     // Leaving the phase Ready would have caused another warning.
-    ensure!(events.matches("Warning").count() == 1, "{events}");
+    ensure!(
+        !events.replace("Warning/RolledBack", "").contains("Warning"),
+        "{events}"
+    );
     installation.finish()
 }

@@ -1,5 +1,5 @@
-//! Rejects requests that would lose machines, running work or volumes until the caller confirms that, and serves the
-//! `deletionplan` subresource. [`hanse_api::tenants::loss`] has the rules.
+//! Rejects requests that would lose machines, running work, volumes or APIs until the caller confirms that, and serves
+//! the `deletionplan` subresource. [`hanse_api::tenants::loss`] has the rules.
 
 use super::tenants::deletion::undelete_notice;
 use crate::admission::is_stand_in;
@@ -10,7 +10,7 @@ use hanse_api::Conditions;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_api::tenants::loss::{ANNOTATION_CONFIRM, Loss, Operation, REQUEST_REJECTED, changes_pools, pools_digest};
+use hanse_api::tenants::loss::{ANNOTATION_CONFIRM, Loss, Operation, REQUEST_REJECTED, change_digest, changes_pools};
 use hanse_api::tenants::sleep::{Client, SleepStatus};
 use hanse_api::tenants::virtual_cluster_instance::{definition, host, template_name};
 use hanse_apiserver::kind::Subresource;
@@ -39,7 +39,8 @@ pub(super) async fn require(
     Ok(loss)
 }
 
-/// Admits an update that may be a sleep or a change of host or pools. `future` is `new` with its template applied.
+/// Admits an update that may be a sleep or a change of host, pools or version. `future` is `new` with its template
+/// applied.
 pub(super) async fn admit_update(
     context: &Context,
     before: &VirtualClusterInstance,
@@ -67,15 +68,20 @@ pub(super) async fn admit_update(
     if after.status.is_asleep() && state(&before.status.sleep) != state(&after.status.sleep) {
         new.status.store.confirmed_loss.sleep.clear();
     }
+    let removed_apis = Box::pin(context.inspector.removed_apis(before, after)).await;
     let operation = match after.status.is_asleep() && !before.status.is_asleep() {
         _ if leaves_host => Operation::Move,
         // A sleep releases the machines of all pools.
         true => Operation::Sleep,
-        false if is_redefined => Operation::Update(after),
+        false if is_redefined || removed_apis.is_some() => Operation::Update(after),
         false => return Ok(()),
     };
     let place = format!("the annotation {ANNOTATION_CONFIRM}");
-    let loss = require(context, before, operation, &place, code).await?;
+    let loss = Loss {
+        removed_apis,
+        ..Box::pin(context.inspector.loss(before, operation)).await?
+    };
+    loss.require_confirmation(before, operation, &place, code)?;
     new.status.conditions.unset(REQUEST_REJECTED);
     if !before.status.store.region.is_empty() {
         let confirmed = &mut new.status.store.confirmed_loss;
@@ -91,7 +97,7 @@ pub(super) async fn admit_update(
         && template_name(after).is_some()
         && after.kind == VIRTUAL_CLUSTER_INSTANCES.kind
     {
-        new.status.confirmed_pools = pools_digest(after.metadata.generation, after);
+        new.status.confirmed_change = change_digest(after.metadata.generation, after);
     }
     Ok(())
 }

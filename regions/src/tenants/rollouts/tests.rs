@@ -5,7 +5,7 @@ use std::time::Duration;
 use hanse_api::Conditions;
 use hanse_api::kinds::{EVENTS, KindName, PLATFORM_NAMESPACE, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES};
 use hanse_api::tenants::rollout::{
-    ANNOTATION_BATCH_SIZE, ANNOTATION_PAUSED, ANNOTATION_RESUME, RolloutPhase, RolloutStatus,
+    ANNOTATION_BATCH_SIZE, ANNOTATION_MAX_FAILURES, ANNOTATION_PAUSED, ANNOTATION_RESUME, RolloutPhase, RolloutStatus,
 };
 use hanse_api::tenants::{Phase, VirtualClusterInstance};
 use hanse_controller::{ObjectRef, Scope};
@@ -337,4 +337,30 @@ async fn controllers_keep_a_spec_as_it_was_written() {
     assert_eq!(stored["status"]["phase"], "Ready");
     stored["spec"].as_object_mut().unwrap().remove("clusterRef");
     assert_eq!(stored["spec"], written);
+}
+
+#[tokio::test]
+async fn rollout_skips_a_tenant_that_uses_an_api_that_the_new_version_removes() {
+    let names = ["eu-a", "eu-b"];
+    let sim = installation(&names).await;
+    let record = b"k8s\0\x12\x1a\x12\x18\x0a\x10things.v1beta1.a\x12\x041.37";
+    let key = "/registry/configmaps/kube-system/hanse-deprecated-apis";
+    sim.put_in_tenant("eu-a", key, record).await;
+
+    // The fake agents have only one version, so the other tenant cluster fails after it has received the change.
+    annotate(&sim, ANNOTATION_MAX_FAILURES, "1").await;
+    edit_template(&sim, |template| {
+        let values = "controlPlane: {distro: {k8s: {version: v1.37}}}";
+        template["spec"]["template"] = definition("large");
+        template["spec"]["template"]["helmRelease"] = json!({ "values": values });
+    })
+    .await;
+    let rollout = until_phase(&sim, RolloutPhase::Complete).await;
+
+    assert_eq!(sizes(&sim, &names).await, ["small", "large"]);
+    assert_eq!(rollout.render_errors, 1, "{rollout:?}");
+    let skipped = sim.vci("eu-a").await.unwrap();
+    let condition = skipped.status.conditions.find(TEMPLATE_SYNCED).unwrap();
+    assert_eq!(condition.reason, "ConfirmationRequired");
+    assert!(condition.message.contains("things.v1beta1.a"), "{condition:?}");
 }

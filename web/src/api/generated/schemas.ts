@@ -3822,8 +3822,8 @@ export interface components {
                     /** @description Type of the condition, in CamelCase. */
                     type: string;
                 }[];
-                /** @description Digest of the change of node pools that a user has confirmed, until the template is applied. */
-                confirmedPools?: string;
+                /** @description Digest of the node pools and the Kubernetes version that a user has confirmed, until the template is applied. */
+                confirmedChange?: string;
                 /** @description Settings with which the control plane last ran successfully. It starts with them when it wakes. */
                 controlPlane?: Record<string, unknown>;
                 /**

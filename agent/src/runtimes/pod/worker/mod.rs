@@ -177,6 +177,9 @@ impl<'a> Worker<'a> {
 
     /// Deletes the namespace. The session ends when its pods have stopped, because the next grant may admit them again.
     async fn remove(&mut self, desired: Option<&TenantIntent>) -> Result<(), Error> {
+        if self.session.grant.as_ref().is_some_and(|grant| !grant.fenced()) {
+            self.traffic.prepare_stop().await;
+        }
         self.traffic.close();
         self.session.grant = None;
         let deadline = *self.session.stop_deadline.get_or_insert(self.now + STOP_TIMEOUT);

@@ -584,9 +584,14 @@ impl Worker {
     }
 
     async fn stop(&mut self, components: &[Component]) -> Result<(), AgentError> {
+        let epoch = self.desired.borrow().as_ref().map(|intent| intent.epoch);
+        let is_fenced = epoch.is_some_and(|epoch| self.observed.is_from_other_epoch(epoch))
+            || self.socket.as_ref().is_some_and(StoreSocket::fenced);
         if components.contains(&Component::ApiServer) {
             self.host.targets.remove(&self.tenant);
-            self.api_tasks = None;
+            if let Some(tasks) = self.api_tasks.take().filter(|_| !is_fenced) {
+                tasks.prepare_stop(&self.host).await;
+            }
             self.was_ready = false;
         }
         let records = components
@@ -594,9 +599,6 @@ impl Worker {
             .filter_map(|component| self.running.get(component))
             .map(|running| running.record.clone());
         let records: Vec<ProcessRecord> = records.collect();
-        let epoch = self.desired.borrow().as_ref().map(|intent| intent.epoch);
-        let is_fenced = epoch.is_some_and(|epoch| self.observed.is_from_other_epoch(epoch))
-            || self.socket.as_ref().is_some_and(StoreSocket::fenced);
         let grace = if is_fenced { FENCED_STOP_GRACE } else { STOP_GRACE };
         let stopped = process::stop_records(&self.dir.run(), records, grace, &*self.host.clock).await;
         stopped.map_err(self.process_error())?;

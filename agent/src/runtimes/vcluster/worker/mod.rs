@@ -296,6 +296,9 @@ impl<'a> Worker<'a> {
     }
 
     async fn sleep(&mut self, cluster: &Cluster<'_>, intent: &TenantIntent) -> Result<Next, Error> {
+        if intent.is_sleeping() {
+            self.traffic.prepare_stop().await;
+        }
         self.aim_at(Goal::Sleep, "");
         self.save().await?;
         self.observe(cluster).await?;
