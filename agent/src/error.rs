@@ -189,16 +189,6 @@ pub enum AgentError {
         #[source]
         source: ProcessError,
     },
-    /// A tenant's API server did not respond in time.
-    #[error("the API server of tenant {tenant} did not {what} within {} s", limit.as_secs())]
-    Timeout {
-        /// Tenant ID.
-        tenant: String,
-        /// The operation that timed out, as a verb phrase.
-        what: &'static str,
-        /// The time that was allowed.
-        limit: std::time::Duration,
-    },
     /// A request to the connected cluster's own API server failed.
     #[error("the API server of the connected cluster did not {what}")]
     HostApi {
@@ -238,7 +228,7 @@ impl AgentError {
     pub fn retryable(&self) -> bool {
         match self {
             Self::File { .. } | Self::Kube { .. } | Self::Bind { .. } | Self::PortsExhausted { .. } => true,
-            Self::Timeout { .. } | Self::HostApi { .. } | Self::Store { .. } => true,
+            Self::HostApi { .. } | Self::Store { .. } => true,
             Self::UnknownCluster(_) | Self::SharedState(_) => true,
             Self::UidsExhausted { .. } | Self::ProcessesRemain { .. } => true,
             Self::UnsafeDirectory { .. } | Self::NoCgroups(_) | Self::IsolationRequired { .. } => false,

@@ -64,6 +64,7 @@ pub(crate) fn waiting_for(vci: &VirtualClusterInstance) -> String {
         "Relocated",
         "ScheduledSnapshots",
         "AddonsReady",
+        "Unblocked",
         "VersionSupported",
     ];
     let is_unmet = |c: &&Condition| !c.is_true() && !never_delaying.contains(&&*c.kind);

@@ -6,11 +6,9 @@ use crate::config::KubernetesConfig;
 use crate::error::AgentError;
 use crate::files;
 use crate::tenant::Host;
-use crate::tenant::health::Health;
-use crate::tenant::roles::{CLUSTER_MARKERS, RoleReconciler};
+use crate::tenant::roles::RoleReconciler;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hanse_api::access::CLUSTER_ADMIN;
 use hanse_k8s::Limits;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::pki::{load_certs, load_key};
@@ -23,7 +21,6 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// Default port for a server URL without one.
 const DEFAULT_HTTPS_PORT: u16 = 443;
@@ -72,24 +69,15 @@ async fn connect_and_reconcile(
             }
         }
     };
-    // The agent does not manage this API server, so treat it as ready and let failed requests reveal an outage.
-    let (_health_tx, health) = watch::channel(Health {
-        ready: true,
-        ..Health::default()
-    });
     let reconciler = RoleReconciler {
-        display_name: owner,
-        markers: CLUSTER_MARKERS,
-        desired: host.cluster_roles.subscribe(),
-        role_names: |roles| Some(roles.iter().cloned().chain([CLUSTER_ADMIN.to_owned()]).collect()),
+        role_names: host.cluster_roles.subscribe(),
         definitions: host.role_definitions.subscribe(),
-        health,
         clock: host.clock.clone(),
         rng: host.rng.clone(),
     };
     tokio::select! {
         never = host.leadership.lead(host.self_upgrade.run(client.clone(), &*host.clock)) => match never {},
-        result = host.leadership.lead(reconciler.run(client)) => result,
+        never = host.leadership.lead(reconciler.run(client)) => match never {},
     }
 }
 

@@ -3,10 +3,11 @@
 
 use super::health::{self, Health, Origin, Probe};
 use super::nodes::NodeSyncer;
+use super::repair::Repairer;
 use super::simulated_nodes::DesiredNodes;
-use super::{Host, deprecated_apis, objects, roles, secret_sync};
+use super::{Host, deprecated_apis, objects, secret_sync};
 use crate::error::AgentError;
-use crate::proxy::api_proxy::{self, ApiTarget};
+use crate::proxy::api_proxy::ApiTarget;
 use hanse_api::fleet::intent::{KeyPair, TenantIntent, TenantPki};
 use hanse_k8s::ApiClient;
 use hanse_runtime::supervisor::TaskKind;
@@ -35,13 +36,6 @@ pub(crate) fn keys(intent: &TenantIntent) -> Result<&TenantPki, AgentError> {
     })
 }
 
-fn desired_nodes(intent: &TenantIntent) -> DesiredNodes {
-    DesiredNodes {
-        count: intent.simulated_nodes,
-        gpus: intent.simulated_gpus,
-    }
-}
-
 impl ApiTasks {
     /// Starts to probe the API server at `address`. `renewed` is the agent's latest client certificate for it.
     pub(crate) fn start(
@@ -66,7 +60,7 @@ impl ApiTasks {
         target: Arc<ApiTarget>,
     ) -> Result<Self, AgentError> {
         let pki = keys(intent)?;
-        let (nodes, nodes_rx) = watch::channel(desired_nodes(intent));
+        let (nodes, nodes_rx) = watch::channel(DesiredNodes::of(intent));
         let (health_tx, health) = watch::channel(Health::default());
         let probe = Probe {
             target: target.clone(),
@@ -100,7 +94,7 @@ impl ApiTasks {
 
     /// Passes the number of nodes and the latest client certificate on to the tasks.
     pub(crate) fn update(&self, intent: &TenantIntent, renewed: Option<&KeyPair>) -> Result<(), AgentError> {
-        let (pki, desired) = (keys(intent)?, desired_nodes(intent));
+        let (pki, desired) = (keys(intent)?, DesiredNodes::of(intent));
         // The renewed certificate is out of date if the intent has brought another key since.
         let admin = renewed.filter(|admin| admin.key == pki.admin.key);
         self.target.renew(&pki.ca.cert, admin.unwrap_or(&pki.admin))?;
@@ -109,7 +103,7 @@ impl ApiTasks {
         Ok(())
     }
 
-    /// Returns true if the API server is ready and can authorize users.
+    /// Returns true if the API server is ready and admits users.
     pub(crate) fn can_take_over(&self) -> bool {
         self.health.borrow().ready
     }
@@ -122,16 +116,7 @@ impl ApiTasks {
         desired: &watch::Receiver<Option<TenantIntent>>,
     ) -> Option<Arc<ApiTarget>> {
         let tenant = self.target.tenant();
-        let role_reconciler: roles::RoleReconciler<Option<TenantIntent>> = roles::RoleReconciler {
-            display_name: api_proxy::tenant_display_name(tenant),
-            markers: roles::TENANT_MARKERS,
-            desired: desired.clone(),
-            role_names: |intent| intent.as_ref().map(|intent| intent.roles.clone()),
-            definitions: host.role_definitions.subscribe(),
-            health: self.health.clone(),
-            clock: host.clock.clone(),
-            rng: host.rng.clone(),
-        };
+        let repairer = Repairer::new(host, tenant, desired, &self.health, &self.client);
         let secret_syncer = secret_sync::SecretSyncer {
             scope: secret_sync::SecretScope::default(),
             tenant: tenant.to_owned(),
@@ -141,7 +126,7 @@ impl ApiTasks {
             clock: host.clock.clone(),
             rng: host.rng.clone(),
         };
-        self.reconcile(host, "roles", role_reconciler.run(self.client.clone()));
+        self.reconcile(host, "repair", repairer.run());
         // An external tenant gets nothing else. Its administrators need not be members of the project.
         if desired
             .borrow()

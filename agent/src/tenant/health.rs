@@ -1,43 +1,58 @@
-//! Probes a tenant's API server and creates its bootstrap objects: the admin bindings, the default service account and
-//! the simulated nodes.
+//! Probes a tenant's API server, and opens its readiness gate.
+//!
+//! A starting kube-apiserver listens before its default roles exist, and denies requests until they do. While the gate
+//! is closed, users get a 503 with `Retry-After`, which clients retry, instead of a 403, which they treat as final.
+//!
+//! Nothing that the tenant can change keeps the gate closed (docs/design/0073-tenant-repair.md). The probe only reads,
+//! as a member of `system:masters`. It makes one attempt to create the bootstrap objects, and goes on if that fails.
 
-use super::bootstrap::{bind_admins, create_default_service_account, is_complete};
-use super::readiness_gate::ReadinessGate;
-use super::simulated_nodes;
+use super::{admission, api_services, bootstrap, simulated_nodes};
 use crate::error::AgentError;
 use crate::leadership::Leadership;
 use crate::proxy::api_proxy::ApiTarget;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use futures::future::{OptionFuture, join3};
 use hanse_api::fleet::intent::TenantPki;
-use hanse_k8s::Limits;
+use hanse_k8s::{ApiClient, Limits};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::load_certs;
 use hanse_runtime::supervisor::error_chain;
 use kube::Client;
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// Probe interval while a tenant is not ready.
 const STARTUP_PROBE_INTERVAL: Duration = Duration::from_millis(100);
-/// The same for an external tenant, and after a response that was too large.
+/// The same for an external tenant.
 const EXTERNAL_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Probe interval once it is ready. Each probe reads the store, possibly across regions.
 const READY_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of one probe. Within `/readyz`, kube-apiserver waits up to two seconds for its store.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
-/// Timeout of one attempt to create the bootstrap objects.
+/// Timeout of the attempt to create the bootstrap objects.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum time for which a follower waits for the leader's attempt.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time after which an unfinished start is examined, and the interval between further examinations.
+const STALL_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of characters that are kept of a message or version, which the API server chooses.
 const MAX_TEXT_CHARS: usize = 1024;
 /// Check of `/readyz` that fails while the API server compares the default roles with the stored ones.
 const DEFAULT_ROLES_CHECK: &str = "poststarthook/rbac/bootstrap-roles";
 /// The checks of `/readyz`, besides the post-start hooks, that fail during every start.
 const STARTUP_CHECKS: [&str; 2] = ["informer-sync", "autoregister-completion"];
+/// The checks of `/readyz` that fail until the API server has written default objects, which pass through admission.
+const WRITING_CHECKS: [&str; 5] = [
+    DEFAULT_ROLES_CHECK,
+    "autoregister-completion",
+    "poststarthook/priority-and-fairness-config-producer",
+    "poststarthook/scheduling/bootstrap-system-priority-classes",
+    "poststarthook/start-service-ip-repair-controllers",
+];
 /// Maximum number of failed checks that are examined.
 const MAX_FAILED_CHECKS: usize = 64;
 
@@ -57,9 +72,9 @@ pub enum Origin {
 /// Health of a tenant's API server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// True if `/readyz` passes, or if it only waits for default roles that already exist.
+    /// True if `/readyz` passes, or if it only waits for default objects that users can do without.
     pub serving: bool,
-    /// True if the bootstrap objects also exist, and users are admitted.
+    /// True if users are also admitted.
     pub ready: bool,
     /// Human-readable reason why it is not ready.
     pub message: String,
@@ -81,7 +96,7 @@ pub struct Probe {
     pub clock: SharedClock,
     /// Desired simulated nodes. The value may change while the probe runs.
     pub nodes: watch::Receiver<simulated_nodes::DesiredNodes>,
-    /// A follower creates nothing until it is promoted.
+    /// A follower writes nothing.
     pub leadership: Leadership,
 }
 
@@ -93,163 +108,195 @@ impl std::fmt::Debug for Probe {
     }
 }
 
+/// A start that takes long.
+#[derive(Default)]
+struct Stall {
+    /// Notified whenever a probe finds the start unfinished.
+    suspected: Notify,
+    /// The webhook configurations and policies that may have rejected the API server's own writes.
+    blockers: parking_lot::Mutex<Vec<String>>,
+}
+
 impl Probe {
     /// Probes the API server and publishes its health to `health_tx`, until the future is dropped.
     ///
     /// # Errors
     ///
     /// Returns an error if a client cannot be built from the tenant's keys.
-    pub async fn run(mut self, health_tx: watch::Sender<Health>) -> Result<(), AgentError> {
+    pub async fn run(self, health_tx: watch::Sender<Health>) -> Result<(), AgentError> {
         let client = renewing_client(&self.target, self.address, &self.pki, Some(BOOTSTRAP_TIMEOUT));
         let client = client.inspect_err(|error| health_tx.send_modify(|health| health.message = error_chain(error)))?;
-        let is_adopted = self.origin == Origin::Adopted;
-        let gate = ReadinessGate::new(self.target.clone(), is_adopted, self.leadership.clone());
-        let mut applied = None;
+
+        let stall = Stall::default();
+        tokio::select! {
+            never = Box::pin(self.probe(&client, &stall, &health_tx)) => match never {},
+            never = Box::pin(self.end_stalls(&client, &stall)) => match never {},
+        }
+    }
+
+    async fn probe(&self, client: &Client, stall: &Stall, health_tx: &watch::Sender<Health>) -> Infallible {
+        // The API server that a candidate replaces keeps the objects intact.
+        let mut needs_bootstrap = self.origin != Origin::Candidate;
+        let mut version = None;
         loop {
-            let desired = self.nodes.borrow_and_update().clone();
-            let is_leader = self.leadership.is_leader();
-            let (mut health, started) = self.probe_once(&client).await;
-            health.version.clone_from(&health_tx.borrow().version);
-            health.ready = health.serving && applied == Some((desired.clone(), is_leader));
-            gate.on_probe(&client, health.serving, started, &*self.clock).await;
-            let mut is_costly = self.origin == Origin::External;
-            if health.serving && !health.ready {
-                let exists = self.is_bootstrapped(&client).await;
-                if !exists && !health_tx.borrow().ready {
+            let (mut health, has_started) = self.probe_once(client, stall).await;
+            if has_started && self.origin == Origin::Adopted {
+                // It has served users before, and does so from its caches even without its store.
+                self.target.open();
+            }
+
+            if health.serving && std::mem::take(&mut needs_bootstrap) {
+                if !self.has_admin_binding(client).await {
                     // Publish early, so that the other components can start meanwhile.
-                    let message = "its bootstrap objects are being created".into();
-                    publish(
-                        &health_tx,
-                        Health {
-                            message,
-                            ..health.clone()
-                        },
-                    );
+                    let early = Health {
+                        message: "its bootstrap objects are being created".into(),
+                        ..health.clone()
+                    };
+                    publish(health_tx, early);
                 }
-                match self.bootstrap(&client, &desired, exists).await {
-                    Ok(version) => {
-                        applied = Some((desired, is_leader));
-                        health.ready = true;
-                        health.version = version;
-                    }
-                    Err(error) => {
-                        // The failure may be a list of oversized nodes, which must not be read in a tight loop.
-                        is_costly |= matches!(&error, AgentError::Kube { source, .. } if matches!(**source, kube::Error::Service(_)));
-                        health.message = error_chain(&error);
-                    }
+                self.bootstrap(client).await;
+            }
+
+            if health.serving && version.is_none() {
+                match self.read_version(client).await {
+                    Ok(found) => version = Some(found),
+                    Err(reason) => health.message = format!("its API server does not report its version: {reason}"),
                 }
             }
-            if health.ready && !gate.is_open() {
-                // Requests would still be refused.
-                health.ready = false;
-                health.message = "its API server does not authorize users yet".into();
-            }
-            let ready = health.ready;
-            publish(&health_tx, health);
-            let interval = if ready {
+            health.version = version.clone().unwrap_or_default();
+            health.ready = health.serving && version.is_some();
+
+            let interval = if health.ready {
+                self.target.open();
                 READY_PROBE_INTERVAL
-            } else if is_costly {
+            } else if self.origin == Origin::External {
                 EXTERNAL_PROBE_INTERVAL
             } else {
                 STARTUP_PROBE_INTERVAL
             };
+            publish(health_tx, health);
             tokio::select! {
                 () = self.clock.sleep(interval) => {}
-                Ok(()) = self.nodes.changed() => {}
                 () = self.target.gate_closed() => {}
-                () = self.leadership.acquired(), if !is_leader => {}
             }
         }
     }
 
     /// Probes once. Returns the health, and true if the API server has finished starting.
-    async fn probe_once(&self, client: &Client) -> (Health, bool) {
-        // A plain TCP connect gives a clearer message than the client's connection error.
-        let connected = timeout(&*self.clock, PROBE_TIMEOUT, TcpStream::connect(self.address)).await;
-        if !matches!(connected, Ok(Ok(_))) {
-            let health = Health {
-                message: "its API server does not accept connections yet".into(),
-                ..Health::default()
-            };
-            return (health, false);
-        }
-        let (serving, started, message) = match timeout(&*self.clock, PROBE_TIMEOUT, readyz(client)).await {
-            Ok(Ok(())) => (true, true, String::new()),
-            Ok(Err(error)) if self.can_serve_despite(client, &error).await => (true, true, String::new()),
-            Ok(Err(error)) => (false, has_started(&error), describe_readyz_error(&error)),
-            // It is blocked on its store, which is checked only after the startup hooks.
-            Err(elapsed) => (false, true, format!("its API server: {elapsed}")),
-        };
-        let health = Health {
-            serving,
+    async fn probe_once(&self, client: &Client, stall: &Stall) -> (Health, bool) {
+        let not_serving = |message: String| Health {
             message,
             ..Health::default()
         };
-        (health, started)
+        // A plain TCP connect gives a clearer message than the client's connection error.
+        let connected = timeout(&*self.clock, PROBE_TIMEOUT, TcpStream::connect(self.address)).await;
+        if !matches!(connected, Ok(Ok(_))) {
+            let message = "its API server does not accept connections yet";
+            return (not_serving(message.into()), false);
+        }
+
+        let serving = Health {
+            serving: true,
+            ..Health::default()
+        };
+        let error = match timeout(&*self.clock, PROBE_TIMEOUT, readyz(client)).await {
+            Ok(Ok(())) => return (serving, true),
+            Ok(Err(error)) => error,
+            // It is blocked on its store, which is checked only after the startup hooks.
+            Err(elapsed) => return (not_serving(format!("its API server: {elapsed}")), true),
+        };
+
+        let mut blockers = String::new();
+        if is_starting(&error) {
+            stall.suspected.notify_one();
+            blockers = stall.blockers.lock().join(", ");
+        }
+        if self.can_serve_despite(client, &error, !blockers.is_empty()).await {
+            return (serving, true);
+        }
+        let message = match blockers.as_str() {
+            "" => describe_readyz_error(&error),
+            _ => format!("its API server cannot write its default objects; correct or delete {blockers}"),
+        };
+        (not_serving(message), has_started(&error))
     }
 
-    /// Returns true if `/readyz` failed only because of default roles that an earlier start has created.
+    /// Returns true if `/readyz` failed only because of default objects that an earlier start has created.
     ///
     /// At each start, kube-apiserver reads about 150 roles and bindings one after another. If each read has to reach
-    /// another region, that takes minutes, and would be most of the outage of a failover, a move or a wake. The
-    /// bootstrap objects prove that the roles exist, because they are created afterwards. A candidate is not urgent,
-    /// and its version may need other roles, so it waits.
-    async fn can_serve_despite(&self, client: &Client, error: &kube::Error) -> bool {
-        self.origin != Origin::Candidate && awaits_only_default_roles(error) && self.is_bootstrapped(client).await
+    /// another region, that takes minutes, and would be most of the outage of a failover, a move or a wake. The admin
+    /// binding proves that the roles exist, because it is created afterwards. If the tenant's admission `is_blocking`
+    /// the API server, its owners must get in to correct that. A candidate is not urgent, and its version may need
+    /// other objects, so it waits.
+    async fn can_serve_despite(&self, client: &Client, error: &kube::Error, is_blocking: bool) -> bool {
+        let failed = failed_checks(error);
+        if self.origin == Origin::Candidate || failed.is_empty() {
+            return false;
+        }
+        if is_blocking {
+            return failed.iter().all(|check| WRITING_CHECKS.contains(check));
+        }
+        failed == [DEFAULT_ROLES_CHECK] && self.has_admin_binding(client).await
     }
 
-    async fn is_bootstrapped(&self, client: &Client) -> bool {
-        matches!(
-            timeout(&*self.clock, PROBE_TIMEOUT, is_complete(client)).await,
-            Ok(true)
-        )
+    async fn has_admin_binding(&self, client: &Client) -> bool {
+        let found = timeout(&*self.clock, PROBE_TIMEOUT, bootstrap::has_admin_binding(client)).await;
+        matches!(found, Ok(true))
     }
 
-    /// Creates the bootstrap objects, unless they are known to exist, and the nodes. Returns the Kubernetes version.
-    async fn bootstrap(
-        &self,
-        client: &Client,
-        desired: &simulated_nodes::DesiredNodes,
-        exists: bool,
-    ) -> Result<String, AgentError> {
-        let kube_error = |what| {
-            move |source: kube::Error| AgentError::Kube {
-                tenant: self.target.tenant().to_owned(),
-                what,
-                source: Box::new(source),
+    /// Makes one attempt to create the bootstrap objects. After a failure, the module `repair` keeps trying.
+    async fn bootstrap(&self, client: &Client) {
+        if !self.leadership.is_leader() {
+            let deadline = self.clock.mono() + FOLLOWER_TIMEOUT;
+            while !self.has_admin_binding(client).await && self.clock.mono() < deadline {
+                self.clock.sleep(STARTUP_PROBE_INTERVAL).await;
             }
-        };
-        let is_leader = self.leadership.is_leader();
-        let creates = is_leader && !exists;
-        let all = async {
-            let (bindings, account, nodes) = join3(
-                OptionFuture::from(creates.then(|| bind_admins(client))),
-                OptionFuture::from(creates.then(|| create_default_service_account(client))),
-                OptionFuture::from(is_leader.then(|| simulated_nodes::reconcile(client, &self.clock, desired))),
-            )
-            .await;
-            for (outcome, what) in [
-                (bindings, "accept the tenant admin binding"),
-                (account, "accept the default service account"),
-                (nodes, "accept the simulated nodes"),
-            ] {
-                outcome.transpose().map_err(kube_error(what))?;
+            return;
+        }
+
+        let nodes = self.nodes.borrow().clone();
+        let repair = Box::pin(bootstrap::repair(client, &self.clock, &nodes));
+        let outcome = timeout(&*self.clock, BOOTSTRAP_TIMEOUT, repair).await;
+        if !matches!(outcome, Ok(Ok(()))) {
+            let tenant = self.target.tenant();
+            tracing::warn!(tenant, ?outcome, "admitting users without all bootstrap objects");
+        }
+    }
+
+    async fn read_version(&self, client: &Client) -> Result<String, String> {
+        match timeout(&*self.clock, PROBE_TIMEOUT, client.apiserver_version()).await {
+            Ok(Ok(version)) => Ok(version.git_version),
+            Ok(Err(error)) => Err(error_chain(&error)),
+            Err(elapsed) => Err(elapsed.to_string()),
+        }
+    }
+
+    /// Removes the tenant's objects from the path of each start that takes long.
+    async fn end_stalls(&self, client: &Client, stall: &Stall) -> Infallible {
+        let api = ApiClient::new(client.clone(), self.clock.clone());
+        loop {
+            stall.suspected.notified().await;
+            while self.is_stalled(client).await {
+                match admission::exempt_control_plane(&api).await {
+                    Ok(blockers) => *stall.blockers.lock() = blockers,
+                    Err(error) => tracing::debug!(tenant = self.target.tenant(), %error, "cannot examine a start"),
+                }
+                if let Err(error) = api_services::repair(&api).await {
+                    tracing::debug!(tenant = self.target.tenant(), %error, "cannot examine a start");
+                }
             }
-            let version = client
-                .apiserver_version()
-                .await
-                .map_err(kube_error("report its version"))?;
-            Ok(version.git_version)
-        };
-        timeout(&*self.clock, BOOTSTRAP_TIMEOUT, Box::pin(all))
-            .await
-            .unwrap_or_else(|_elapsed| {
-                Err(AgentError::Timeout {
-                    tenant: self.target.tenant().to_owned(),
-                    what: "accept its bootstrap objects",
-                    limit: BOOTSTRAP_TIMEOUT,
-                })
-            })
+            stall.blockers.lock().clear();
+        }
+    }
+
+    /// Waits for [`STALL_INTERVAL`]. Returns true if this agent manages the API server, and it is still starting.
+    async fn is_stalled(&self, client: &Client) -> bool {
+        self.clock.sleep(STALL_INTERVAL).await;
+        if self.origin == Origin::External || !self.leadership.is_leader() {
+            return false;
+        }
+        let probed = timeout(&*self.clock, PROBE_TIMEOUT, readyz(client)).await;
+        matches!(probed, Ok(Err(error)) if is_starting(&error))
     }
 }
 
@@ -378,12 +425,8 @@ fn describe_readyz_error(error: &kube::Error) -> String {
             return format!("its API server does not respond yet ({})", cause.unwrap_or(other));
         }
     };
-    let failed = text
-        .lines()
-        .filter_map(|line| line.strip_prefix("[-]")?.split(' ').next());
-    let failed = Vec::from_iter(failed.take(MAX_FAILED_CHECKS));
-    let is_startup = |check: &&str| check.starts_with("poststarthook/") || STARTUP_CHECKS.contains(check);
-    let cause = match failed.iter().find(|check| !is_startup(check)) {
+    let failed = failed_checks(error);
+    let cause = match failed.iter().find(|check| !is_startup_check(check)) {
         _ if failed.is_empty() => text.lines().next().unwrap_or("no reason given").to_owned(),
         _ if failed.iter().any(|check| check.starts_with("etcd")) => "it cannot reach its store".to_owned(),
         Some(&"shutdown") => "it is stopping".to_owned(),
@@ -393,14 +436,24 @@ fn describe_readyz_error(error: &kube::Error) -> String {
     format!("its API server is not ready: {cause}")
 }
 
-fn awaits_only_default_roles(error: &kube::Error) -> bool {
+/// Returns the names of the checks that an error of `/readyz` lists as failed.
+fn failed_checks(error: &kube::Error) -> Vec<&str> {
     let kube::Error::Api(status) = error else {
-        return false;
+        return Vec::new();
     };
-    let failed = status.message.lines().filter_map(|line| line.strip_prefix("[-]"));
-    failed
-        .map(|line| line.split(' ').next())
-        .eq([Some(DEFAULT_ROLES_CHECK)])
+    let lines = status.message.lines();
+    let failed = lines.filter_map(|line| line.strip_prefix("[-]")?.split(' ').next());
+    failed.take(MAX_FAILED_CHECKS).collect()
+}
+
+fn is_startup_check(check: &str) -> bool {
+    check.starts_with("poststarthook/") || STARTUP_CHECKS.contains(&check)
+}
+
+/// Returns true if `/readyz` failed only because of checks that fail during every start.
+fn is_starting(error: &kube::Error) -> bool {
+    let failed = failed_checks(error);
+    !failed.is_empty() && failed.into_iter().all(is_startup_check)
 }
 
 /// Returns true if `/readyz` failed for a reason other than an unfinished post-start hook.
@@ -454,7 +507,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn unresponsive_api_server_is_reported_as_a_retryable_timeout() {
+    async fn bootstrap_ends_even_if_a_webhook_never_responds() {
         use hanse_runtime::clock::{SystemClock, testing::ManualClock};
         let now = SystemClock::shared().wall();
         let ca = hanse_runtime::pki::Ca::generate("test", 1, now).unwrap().key_pair();
@@ -474,16 +527,12 @@ mod tests {
             origin: Origin::Started,
             pki,
             clock: clock.clone(),
-            nodes: watch::channel(desired.clone()).1,
+            nodes: watch::channel(desired).1,
             leadership: Leadership::sole(),
         };
-        let mut bootstrap = std::pin::pin!(probe.bootstrap(&client, &desired, false));
+        let mut bootstrap = std::pin::pin!(probe.bootstrap(&client));
         assert!(futures::poll!(&mut bootstrap).is_pending());
         clock.advance(BOOTSTRAP_TIMEOUT);
-        let error = bootstrap.await.unwrap_err();
-        assert!(
-            error.retryable() && error.to_string().ends_with("within 30 s"),
-            "{error}"
-        );
+        assert!(futures::poll!(&mut bootstrap).is_ready());
     }
 }

@@ -1,5 +1,7 @@
 //! Tenant control planes on this host: shared state, and what runtimes need to run and observe a tenant.
 
+mod admission;
+mod api_services;
 pub(crate) mod api_tasks;
 pub(crate) mod audit;
 mod bootstrap;
@@ -7,12 +9,13 @@ pub(crate) mod certificates;
 pub(crate) mod component_health;
 mod deprecated_apis;
 pub mod health;
+mod managed;
 pub(crate) mod network;
 pub(crate) mod nodes;
 pub(crate) mod objects;
-mod readiness_gate;
 pub mod render;
 pub(crate) mod renewal;
+mod repair;
 pub mod roles;
 pub mod secret_sync;
 pub(crate) mod settings;
@@ -187,11 +190,14 @@ impl StatusCache {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Stores `report`, and notifies subscribers if it has changed. The results for objects and add-ons are kept.
+    /// Stores `report`, and notifies subscribers if it has changed. The results of the reconcilers are kept.
     pub fn set(&self, mut report: TenantReport) {
         let mut reports = self.lock();
         report.objects = reports.get(&report.tenant).and_then(|old| old.objects.clone());
         report.addons = reports.get(&report.tenant).and_then(|old| old.addons.clone());
+        if let Some(old) = reports.get(&report.tenant) {
+            report.obstacle.clone_from(&old.obstacle);
+        }
         if reports.get(&report.tenant) != Some(&report) {
             reports.insert(report.tenant.clone(), report);
             self.changed.send_modify(|n| *n += 1);
@@ -217,6 +223,14 @@ impl StatusCache {
     fn set_addons(&self, tenant: &str, health: Option<AddonHealth>) {
         if let Some(report) = self.lock().get_mut(tenant).filter(|report| report.addons != health) {
             report.addons = health;
+            self.changed.send_modify(|n| *n += 1);
+        }
+    }
+
+    /// Stores the description of the object that blocks something in a tenant, if it has a report.
+    fn set_obstacle(&self, tenant: &str, obstacle: String) {
+        if let Some(report) = self.lock().get_mut(tenant).filter(|report| report.obstacle != obstacle) {
+            report.obstacle = obstacle;
             self.changed.send_modify(|n| *n += 1);
         }
     }

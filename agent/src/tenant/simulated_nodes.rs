@@ -1,14 +1,15 @@
 //! The fixed simulated nodes of a tenant. Those of node claims belong to the module `nodes`.
 
-use super::bootstrap::create_if_absent;
+use super::managed::{create_if_absent, remove};
 use super::render::SIMULATED_LABEL;
 use futures::stream::{self, TryStreamExt};
+use hanse_api::fleet::intent::TenantIntent;
 use hanse_api::nodes::labels::{CLAIM_UID, SIMULATED_ROLE};
 use hanse_k8s::{ApiClient, Metadata, Selection};
 use hanse_runtime::clock::SharedClock;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams};
+use kube::api::{ObjectMeta, Patch, PatchParams};
 use kube::{Api, Client};
 use serde::Deserialize;
 use serde_json::json;
@@ -33,12 +34,27 @@ pub struct DesiredNodes {
     pub gpus: u32,
 }
 
+impl DesiredNodes {
+    /// Returns the nodes that `intent` asks for.
+    pub(super) const fn of(intent: &TenantIntent) -> Self {
+        Self {
+            count: intent.simulated_nodes,
+            gpus: intent.simulated_gpus,
+        }
+    }
+}
+
 /// A change to one node.
 #[derive(Clone, Debug, PartialEq)]
 enum NodeChange {
     Create(String),
     Resize(String),
     Delete(String),
+}
+
+/// Returns the path of the nodes of this module.
+pub(super) fn path() -> String {
+    format!("/api/v1/nodes?labelSelector={SIMULATED_LABEL}%3Dtrue,!{CLAIM_UID}")
 }
 
 /// Creates, resizes and deletes simulated nodes to match `desired`.
@@ -48,7 +64,6 @@ enum NodeChange {
 /// Returns an error if a request to the API server fails.
 pub async fn reconcile(client: &Client, clock: &SharedClock, desired: &DesiredNodes) -> Result<(), kube::Error> {
     let api: Api<Node> = Api::all(client.clone());
-    let path = format!("/api/v1/nodes?labelSelector={SIMULATED_LABEL}%3Dtrue,!{CLAIM_UID}");
     let mut present = BTreeMap::new();
     let keep = |node: ListedNode| {
         present.insert(node.metadata.name, gpus(node.status.as_ref()));
@@ -58,7 +73,7 @@ pub async fn reconcile(client: &Client, clock: &SharedClock, desired: &DesiredNo
         }
     };
     ApiClient::new(client.clone(), clock.clone())
-        .for_each(&Selection::at(path), keep)
+        .for_each(&Selection::at(path()), keep)
         .await?;
     stream::iter(changes(desired, &present).into_iter().map(Ok))
         .try_for_each_concurrent(CONCURRENCY, |change| apply(&api, change, desired.gpus))
@@ -109,10 +124,7 @@ async fn apply(api: &Api<Node>, change: NodeChange, gpus: u32) -> Result<(), kub
                 .await
                 .map(|_node| ())
         }
-        NodeChange::Delete(name) => match api.delete(&name, &DeleteParams::default()).await {
-            Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-            deleted => deleted.map(|_node| ()),
-        },
+        NodeChange::Delete(name) => remove(api, &name).await,
     }
 }
 

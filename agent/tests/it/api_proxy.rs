@@ -2,7 +2,7 @@
 
 use crate::support::keys::tenant_keys;
 use bytes::Bytes;
-use hanse_agent::proxy::api_proxy::{ApiProxy, ApiTarget, Replicas, Targets};
+use hanse_agent::proxy::api_proxy::{ApiProxy, ApiTarget, DeferredTarget, Replicas, Targets};
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
 use hanse_api::fleet::intent::TenantPki;
@@ -303,6 +303,7 @@ async fn request_is_forwarded_with_only_the_asserted_identity() {
         ("impersonate-extra-scopes", "a"),
         ("impersonate-group", "hanse:tenant-admins"),
         ("impersonate-group", "system:authenticated"),
+        ("impersonate-group", "system:masters"),
         ("impersonate-uid", "7"),
         ("impersonate-user", "ann"),
     ];
@@ -333,6 +334,34 @@ async fn request_with_a_token_gets_neither_the_agents_certificate_nor_an_identit
     relabelled.target = tenant();
     let response = setup.proxy.request(relabelled, empty_body()).await;
     assert_eq!((response.status(), setup.requests()), (StatusCode::FORBIDDEN, 2));
+}
+
+#[tokio::test]
+async fn only_an_administrator_inside_a_tenant_cluster_joins_the_masters() {
+    let mut setup = setup().await;
+    let (ca, pki) = tenant_keys(setup.now);
+    let (address, host_requests) = api_server(&pki, &ca).await;
+    let host = ApiTarget::new("", address, &pki, SystemClock::shared(), Supervisor::default()).unwrap();
+    let cluster_api = DeferredTarget::new("host", "");
+    cluster_api.set(Arc::new(host));
+    setup.proxy = setup.proxy.with_cluster_api(Some(Arc::new(cluster_api)));
+
+    for (group, target, recorded, expected) in [
+        ("hanse:tenant-admins", tenant(), &setup.recorded, true),
+        ("hanse:tenant-role:admin", tenant(), &setup.recorded, false),
+        ("hanse:tenant-admins", Target::Cluster, &host_requests, false),
+    ] {
+        let principal = Principal {
+            groups: vec![group.into()],
+            ..ann()
+        };
+        let head = setup.head(principal, target, "/a", &[]);
+        assert_eq!(text(setup.proxy.request(head, empty_body()).await).await, "hello");
+
+        let (_, _, headers, _) = recorded.requests.lock().unwrap().pop().unwrap();
+        let mut groups = headers.get_all("impersonate-group").iter();
+        assert_eq!(groups.any(|group| group == "system:masters"), expected, "{group}");
+    }
 }
 
 #[tokio::test]

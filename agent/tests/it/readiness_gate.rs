@@ -26,28 +26,34 @@ use tokio_rustls::TlsAcceptor;
 
 const STARTING: &str = "[+]ping ok\n[-]poststarthook/rbac/bootstrap-roles failed: not finished\nreadyz check failed";
 const NO_STORE: &str = "[+]ping ok\n[-]etcd failed: reason withheld\nreadyz check failed";
+const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+const WEBHOOKS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
 
 /// Configured responses and recorded requests of the fake API server.
 #[derive(Default)]
 struct FakeApiState {
     /// Body of `/readyz`. Empty means ready.
     readyz: &'static str,
-    /// Number of access reviews that are denied after the admin binding is created.
-    lag: usize,
-    /// Status code for creating the binding. Zero means 201.
+    /// Status code for creating a binding. Zero means 201.
     binding: u16,
     /// True if the bootstrap objects exist, as they do after the first start.
     is_bootstrapped: bool,
     target: Option<Arc<ApiTarget>>,
     /// Whether the gate was open at each probe.
     probes: Vec<bool>,
-    reviews: usize,
-    bindings: usize,
+    /// True if a webhook has rejected a request.
+    has_rejected: bool,
+    /// The paths of all requests that pass through admission.
+    writes: Vec<String>,
 }
 
 type SharedState = Arc<Mutex<FakeApiState>>;
 
 fn respond(state: &mut FakeApiState, method: &Method, path: &str) -> (u16, String) {
+    if method != Method::GET {
+        state.writes.push(path.to_owned());
+    }
+    let object = json!({ "metadata": { "name": "x" }, "roleRef": { "apiGroup": "", "kind": "", "name": "" } });
     match (method, path) {
         (&Method::GET, "/readyz") => {
             state
@@ -56,28 +62,26 @@ fn respond(state: &mut FakeApiState, method: &Method, path: &str) -> (u16, Strin
             let status = if state.readyz.is_empty() { 200 } else { 500 };
             (status, state.readyz.into())
         }
-        (&Method::POST, "/apis/authorization.k8s.io/v1/subjectaccessreviews") => {
-            state.reviews += 1;
-            let bound = state.bindings > 0 && matches!(state.binding, 0 | 409);
-            let allowed = bound && state.lag == 0;
-            state.lag -= usize::from(bound && !allowed);
-            let review = json!({ "metadata": {}, "spec": {}, "status": { "allowed": allowed } });
-            (201, review.to_string())
+        (&Method::POST, BINDINGS) => match state.binding {
+            0 => (201, object.to_string()),
+            code => (code, status(code)),
+        },
+        (&Method::GET, WEBHOOKS) => {
+            let configuration = json!({ "metadata": { "name": "dead" }, "webhooks": [{ "name": "a.example.com" }] });
+            (200, json!({ "items": [configuration] }).to_string())
         }
-        (&Method::POST, "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings") => {
-            state.bindings += 1;
-            let object = json!({ "metadata": { "name": "x" }, "roleRef": { "apiGroup": "", "kind": "", "name": "" } });
-            match state.binding {
-                0 => (201, object.to_string()),
-                code => (code, status(code)),
-            }
+        (&Method::GET, "/metrics") => {
+            let labels = format!(
+                "name=\"ValidatingAdmissionWebhook\",rejected=\"{}\"",
+                state.has_rejected
+            );
+            let metric = "apiserver_admission_controller_admission_duration_seconds_count";
+            (200, format!("{metric}{{{labels}}} 1\n"))
         }
         (&Method::GET, "/api/v1/nodes") => (200, json!({ "metadata": {}, "items": [] }).to_string()),
         (&Method::GET, "/version" | "/version/") => (200, json!(version::Info::default()).to_string()),
-        (&Method::GET, _) if state.is_bootstrapped => {
-            let object = json!({ "metadata": { "name": "x" }, "roleRef": { "apiGroup": "", "kind": "", "name": "" } });
-            (200, object.to_string())
-        }
+        (&Method::GET, _) if state.is_bootstrapped && path.starts_with(BINDINGS) => (200, object.to_string()),
+        (&Method::GET, _) => (404, status(404)),
         _ => (500, status(500)),
     }
 }
@@ -193,12 +197,11 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn gate_opens_after_startup_once_the_admin_binding_is_in_effect() {
+async fn gate_opens_after_startup_once_the_bindings_are_created() {
     let setup = start_probe(
         Origin::Started,
         FakeApiState {
             readyz: STARTING,
-            lag: 3,
             ..FakeApiState::default()
         },
     )
@@ -206,21 +209,18 @@ async fn gate_opens_after_startup_once_the_admin_binding_is_in_effect() {
     setup.assert_stays_closed().await;
     setup.update(|state| state.readyz = NO_STORE);
     setup.assert_stays_closed().await;
-    assert_eq!(setup.state.lock().unwrap().reviews, 0);
+    assert!(setup.state.lock().unwrap().writes.is_empty());
+
     setup.update(|state| state.readyz = "");
     setup.wait_open().await;
     let state = setup.state.lock().unwrap();
-    assert!(
-        state.reviews >= 5 && state.lag == 0,
-        "expected one review before the binding, three that fail, and one that succeeds"
-    );
+    assert_eq!(state.writes.iter().filter(|path| *path == BINDINGS).count(), 4);
 }
 
 #[tokio::test]
 async fn restarted_api_server_does_not_wait_for_default_roles_but_a_candidate_does() {
     let restarted = |readyz| FakeApiState {
         readyz,
-        bindings: 1,
         is_bootstrapped: true,
         ..FakeApiState::default()
     };
@@ -238,18 +238,10 @@ async fn restarted_api_server_does_not_wait_for_default_roles_but_a_candidate_do
 
 #[tokio::test]
 async fn previously_serving_api_server_opens_after_one_probe() {
-    let healthy = start_probe(
-        Origin::Adopted,
-        FakeApiState {
-            bindings: 1,
-            ..FakeApiState::default()
-        },
-    )
-    .await;
+    let healthy = start_probe(Origin::Adopted, FakeApiState::default()).await;
     let cut_off = start_probe(
         Origin::Adopted,
         FakeApiState {
-            bindings: 1,
             readyz: NO_STORE,
             ..FakeApiState::default()
         },
@@ -260,7 +252,7 @@ async fn previously_serving_api_server_opens_after_one_probe() {
             .wait_until("a second probe", |_, state| state.probes.len() > 1)
             .await;
         let state = setup.state.lock().unwrap();
-        assert_eq!((&state.probes[..2], state.reviews), (&[false, true][..], 1));
+        assert_eq!(state.probes[..2], [false, true]);
     }
 }
 
@@ -280,59 +272,46 @@ async fn adopted_api_server_that_is_still_starting_stays_closed() {
 }
 
 #[tokio::test]
-async fn rejected_binding_opens_the_gate_but_a_server_error_keeps_it_closed() {
-    let rejecting = start_probe(
-        Origin::Started,
-        FakeApiState {
-            binding: 403,
+async fn tenant_that_rejects_every_write_becomes_ready() {
+    for binding in [403, 500] {
+        let state = FakeApiState {
+            binding,
             ..FakeApiState::default()
-        },
-    )
-    .await;
-    rejecting.wait_open().await;
-    let failing = start_probe(
-        Origin::Started,
-        FakeApiState {
-            binding: 500,
-            ..FakeApiState::default()
-        },
-    )
-    .await;
-    failing.assert_stays_closed().await;
-    failing.update(|state| state.binding = 0);
-    failing.wait_open().await;
+        };
+        let setup = start_probe(Origin::Started, state).await;
+        let is_ready = |setup: &Fixture, _: &FakeApiState| setup.health.borrow().ready;
+        setup.wait_until("it to be ready", is_ready).await;
+        assert!(setup.target.is_open());
+    }
 }
 
 #[tokio::test]
-async fn api_server_is_not_ready_while_the_gate_is_closed() {
+async fn webhook_that_blocks_a_start_is_exempted_and_named_and_does_not_keep_owners_out() {
+    let blocked = || FakeApiState {
+        readyz: STARTING,
+        has_rejected: true,
+        ..FakeApiState::default()
+    };
+    let woken = start_probe(Origin::Started, blocked()).await;
+    let candidate = start_probe(Origin::Candidate, blocked()).await;
+
+    woken.wait_open().await;
+    let is_named = |setup: &Fixture, _: &FakeApiState| {
+        let health = setup.health.borrow();
+        health.message.ends_with("ValidatingWebhookConfiguration dead")
+    };
+    candidate.wait_until("the name of the webhook", is_named).await;
+    assert!(!candidate.target.is_open());
+    assert_eq!(candidate.state.lock().unwrap().writes[0], format!("{WEBHOOKS}/dead"));
+}
+
+#[tokio::test]
+async fn follower_writes_nothing() {
     let state = FakeApiState {
-        binding: 500,
         is_bootstrapped: true,
         ..FakeApiState::default()
     };
-    let setup = start_probe(Origin::Started, state).await;
-    setup.assert_stays_closed().await;
-    let health = setup.health.borrow().clone();
-    assert!(!health.ready && health.message.contains("authorize"), "{health:?}");
-    setup.update(|state| state.binding = 0);
-    let is_ready = |setup: &Fixture, _: &FakeApiState| setup.health.borrow().ready;
-    setup.wait_until("it to be ready", is_ready).await;
-}
-
-#[tokio::test]
-async fn follower_waits_for_the_binding_of_the_leader_and_writes_only_once_promoted() {
-    let leadership = Leadership::follower();
-    let setup = start_probe_as(leadership.clone(), Origin::Started, FakeApiState::default()).await;
-    setup.wait_until("denied reviews", |_, state| state.reviews > 2).await;
-    assert!(!setup.target.is_open());
-    setup.update(|state| state.bindings += 1);
-    setup
-        .wait_until("readiness", |setup, _| setup.health.borrow().ready)
-        .await;
-    assert_eq!(setup.state.lock().unwrap().bindings, 1);
-    leadership.promote();
-    setup
-        .wait_until("its own bindings", |_, state| state.bindings > 1)
-        .await;
-    assert!(setup.target.is_open());
+    let setup = start_probe_as(Leadership::follower(), Origin::Started, state).await;
+    setup.wait_open().await;
+    assert!(setup.state.lock().unwrap().writes.is_empty());
 }

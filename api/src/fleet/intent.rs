@@ -344,7 +344,11 @@ impl AgentReport {
                 .chain(&mut tenant.encryption);
             results
                 .flat_map(|result| [&mut result.error, &mut result.retained])
-                .chain([&mut tenant.message, &mut tenant.kubernetes_version])
+                .chain([
+                    &mut tenant.message,
+                    &mut tenant.kubernetes_version,
+                    &mut tenant.obstacle,
+                ])
         });
         let spaces = self.spaces.iter_mut().flatten().flat_map(|space| {
             space
@@ -429,6 +433,9 @@ pub struct TenantReport {
     /// Health of the add-ons. `None` without a real node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub addons: Option<crate::nodes::addons::AddonHealth>,
+    /// Names the object of the tenant that blocks a repair or new pods, and says what it blocks. Empty if none does.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub obstacle: String,
     /// Result of the last attempt to apply the objects of [`TenantIntent::objects_digest`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<ApplyResult>,

@@ -22,7 +22,14 @@ const MAX_BYTES_PER_TENANT: usize = 2048;
 /// Lengths to which the texts of an entry are cut, in this order, until it fits its share.
 const TEXT_BYTES: [usize; 4] = [MAX_MESSAGE_BYTES, 64, 16, 0];
 /// Fields with text that a tenant can influence.
-const TEXT_FIELDS: [&str; 5] = ["message", "remedy", "error", "retained", "kubernetesVersion"];
+const TEXT_FIELDS: [&str; 6] = [
+    "message",
+    "remedy",
+    "error",
+    "retained",
+    "obstacle",
+    "kubernetesVersion",
+];
 /// Length below which no other string is cut, so that IDs, states and digests stay intact.
 const IDENTIFIER_BYTES: usize = 64;
 /// Maximum number of items in a list of a tenant's report.

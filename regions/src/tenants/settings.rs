@@ -15,6 +15,8 @@ use hanse_nodes::withheld;
 const OBJECTS_SYNCED: &str = "ObjectsSynced";
 /// Set to `False` while objects that have left the definition are kept. Absent otherwise.
 pub(crate) const OBJECTS_PRUNED: &str = "ObjectsPruned";
+/// Set to `False` while an object inside the tenant cluster blocks a repair or new pods. Absent otherwise.
+const UNBLOCKED: &str = "Unblocked";
 
 /// Records the network settings once the host has the tenant cluster, removes the conditions that no longer apply, and
 /// returns the others.
@@ -40,6 +42,10 @@ pub(crate) fn observe(
     let mut current = vec![
         (SPEC_SUPPORTED, spec_supported(config, tenant)),
         (ADDONS_READY, addons.map(addons_ready)),
+        (
+            UNBLOCKED,
+            report.filter(|_| !tenant.status.is_asleep()).and_then(unblocked),
+        ),
     ];
     // A sleeping tenant cluster keeps its last result.
     if !tenant.status.is_asleep() {
@@ -95,6 +101,17 @@ fn addons_ready(health: &AddonHealth) -> Condition {
     Condition::no(ADDONS_READY, reason, format!("{}; {}", health.message, health.remedy))
 }
 
+fn unblocked(report: &TenantReport) -> Option<Condition> {
+    if report.obstacle.is_empty() {
+        return None;
+    }
+    let message = format!(
+        "{}; correct or delete that object with kubectl, as an administrator of the tenant cluster",
+        report.obstacle
+    );
+    Some(Condition::no(UNBLOCKED, "BlockedByObject", message))
+}
+
 fn objects_synced(config: &TenantConfig, report: Option<&TenantReport>) -> Option<Condition> {
     let result = report.and_then(|report| report.objects.as_ref());
     Some(match result.filter(|result| result.digest == config.objects_digest) {
@@ -135,6 +152,7 @@ pub(crate) fn events(before: &VciStatus, now: &VciStatus) -> Vec<Notice> {
         OBJECTS_SYNCED,
         OBJECTS_PRUNED,
         ADDONS_READY,
+        UNBLOCKED,
     ] {
         let was_false = before.conditions.find(kind).is_some_and(Condition::is_false);
         let failed = now.conditions.find(kind).filter(|c| c.is_false());

@@ -5,7 +5,7 @@
 
 use super::Drills;
 use super::rules::Probe;
-use hanse_api::access::{GROUP_AUTHENTICATED, Principal};
+use hanse_api::access::{GROUP_AUTHENTICATED, GROUP_TENANT_ADMINS, Principal};
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::Phase;
 use hanse_controller::ObjectRef;
@@ -26,7 +26,7 @@ pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_TENANTS: usize = 20;
 /// Lifetime of a probe's assertion. It allows for clocks that differ.
 const ASSERTION_LIFETIME: Duration = Duration::from_secs(30);
-/// The user that probes act as. Kubernetes lets every user read [`PROBE_PATH`].
+/// The user that probes act as. It is an administrator, whom the tenant's own rules cannot reject.
 const PROBE_USER: &str = "hanse:drill";
 /// The path that is requested. The API server's readiness check includes a read from its store.
 const PROBE_PATH: &str = "/readyz";
@@ -112,7 +112,7 @@ async fn request(drills: &Drills, cluster: &str, id: &str) -> Result<(), BoxErro
     let assertion = drills.signer.sign(&Claims {
         principal: Principal {
             user: PROBE_USER.to_owned(),
-            groups: vec![GROUP_AUTHENTICATED.to_owned()],
+            groups: vec![GROUP_TENANT_ADMINS.to_owned(), GROUP_AUTHENTICATED.to_owned()],
             ..Principal::default()
         },
         cluster: cluster.to_owned(),

@@ -28,7 +28,7 @@ use hanse_runtime::traces::Span;
 use hanse_tunnel::assertion::{Expected, VerifiedAssertion, Verifier};
 use hanse_tunnel::{Body, RequestHead, Target, TunnelError, TunnelIo, UpgradeOutcome, empty_body, full_body, refuse};
 use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, RETRY_AFTER, UPGRADE};
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -298,11 +298,21 @@ fn build_request(head: &RequestHead, principal: &Principal, target: &ApiTarget) 
     let headers = match head.target {
         Target::TenantWithToken { .. } => headers::token_request_headers(&head.headers),
         Target::Cluster | Target::Tenant { .. } | Target::Logs { .. } | Target::GpuSamples => {
-            request_headers(&head.headers, principal)
+            impersonating(target, &head.headers, principal)
         }
     };
     *request.headers_mut() = headers.map_err(|error| bad_request(&error))?;
     address_to(target, request)
+}
+
+/// Builds the headers with which `target` sees a request as one of `principal`.
+fn impersonating(target: &ApiTarget, from: &HeaderMap, principal: &Principal) -> Result<HeaderMap, ForwardError> {
+    let mut headers = request_headers(from, principal)?;
+    let is_tenant = !target.tenant().is_empty();
+    if is_tenant && let Some(group) = policy::implied_tenant_group(principal) {
+        headers.append("impersonate-group", HeaderValue::from_static(group));
+    }
+    Ok(headers)
 }
 
 /// Forwards a request of one of the agent's own child processes as `principal`, whatever identity it asks for.
@@ -321,7 +331,7 @@ pub(crate) async fn forward_as(
         .cloned()
         .map(http::Uri::from)
         .unwrap_or_default();
-    *request.headers_mut() = request_headers(&head.headers, principal).map_err(|error| bad_request(&error))?;
+    *request.headers_mut() = impersonating(target, &head.headers, principal).map_err(|error| bad_request(&error))?;
     let request = address_to(target, request)?;
     let response = target.send(request).await.map_err(|error| {
         let text = format!("{} cannot be reached: {error}", target.display_name());

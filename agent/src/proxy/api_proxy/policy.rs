@@ -1,10 +1,13 @@
 //! Impersonation policy. The agent never impersonates privileged system identities, even if a server asserts one.
+//! It only adds `system:masters` itself, for the administrators of a tenant cluster inside that cluster.
 
-use hanse_api::access::Principal;
+use hanse_api::access::{GROUP_TENANT_ADMINS, Principal};
 use hanse_api::status::{ApiResult, Reason, Status};
 
+/// Group for which kube-apiserver skips authorization and flow control.
+const GROUP_MASTERS: &str = "system:masters";
 /// Groups that are denied.
-const DENIED_GROUPS: [&str; 3] = ["system:masters", "system:nodes", "system:node-proxier"];
+const DENIED_GROUPS: [&str; 3] = [GROUP_MASTERS, "system:nodes", "system:node-proxier"];
 /// Name prefixes of groups and users that are denied.
 const DENIED_PREFIXES: [&str; 3] = ["system:kube-", "system:node:", "system:bootstrap"];
 /// Users that are denied.
@@ -39,6 +42,14 @@ pub fn check(principal: &Principal) -> ApiResult<()> {
         }
     }
     Ok(())
+}
+
+/// Returns the group that `principal` also gets inside a tenant cluster.
+///
+/// Its administrators already have every permission there. With this group, no role, binding or flow schema of the
+/// tenant can lock them out (docs/design/0073-tenant-repair.md).
+pub(super) fn implied_tenant_group(principal: &Principal) -> Option<&'static str> {
+    principal.is_in(GROUP_TENANT_ADMINS).then_some(GROUP_MASTERS)
 }
 
 fn has_denied_prefix(name: &str) -> bool {

@@ -1,6 +1,6 @@
 //! Puts real tenant clusters to sleep and wakes them, with `hanse`, kubectl and the unmodified `vcluster` CLI.
 
-use super::{control_plane, issuer, status, uid};
+use super::{DEAD_WEBHOOK, control_plane, issuer, status, uid, wait_for_obstacle};
 use crate::services::traces::{Collector, send_sampled_request};
 use anyhow::{Result, ensure};
 use hanse_e2e::{Installation, ensure_fails};
@@ -31,6 +31,27 @@ fn create_undeletable_pod(installation: &Installation, context: &str) -> Result<
     });
     installation.apply(context, webhook)?;
     eventually("a pod", || installation.kubectl(context, "run web --image=nginx")).map(drop)
+}
+
+/// Deletes the administrators' binding, and blocks its repair with a webhook that does not respond.
+fn lock_out_owners(installation: &Installation, context: &str) -> Result<()> {
+    installation.apply(context, DEAD_WEBHOOK)?;
+    eventually("the webhook to take effect", || {
+        let created = installation.kubectl(context, "create configmap trial --dry-run=server");
+        ensure_fails(created, "failed calling webhook")
+    })?;
+    installation.kubectl(context, "delete clusterrolebinding hanse:tenant-admins")?;
+    Ok(())
+}
+
+/// Checks that a condition names that webhook, that an owner can delete it, and that the binding then returns.
+fn check_repair(installation: &Installation, context: &str) -> Result<()> {
+    wait_for_obstacle(installation, "dev", "ValidatingWebhookConfiguration dead")?;
+    installation.kubectl(context, "delete validatingwebhookconfiguration dead")?;
+    eventually("the binding", || {
+        installation.kubectl(context, "get clusterrolebinding hanse:tenant-admins")
+    })
+    .map(drop)
 }
 
 /// Checks that the audit log names the user, contains no secret, and needs more than permission to read.
@@ -70,6 +91,7 @@ async fn tenant_sleeps_without_processes_and_a_traced_request_wakes_it() -> Resu
     let token = installation.kubectl(context, "create token default")?;
 
     ensure!(!control_plane(&uid(&installation, "dev")?).is_empty());
+    lock_out_owners(&installation, context)?;
     installation.hanse("sleep dev")?;
     let with_token = ["--token", token.trim(), "get", "--raw", "/api"];
     ensure_fails(
@@ -86,6 +108,7 @@ async fn tenant_sleeps_without_processes_and_a_traced_request_wakes_it() -> Resu
     send_sampled_request(&installation, "sleep", "dev")?;
     let pods = installation.kubectl(context, "get pods -o name")?;
     ensure!(pods.trim() == "pod/web", "{pods}");
+    check_repair(&installation, context)?;
     installation.kubectl(context, "run after-wake --image=nginx")?;
     installation.kubectl(context, "wait --for=condition=Ready pod/after-wake --timeout=3m")?;
     let shown = installation.hanse("auto-sleep dev --after 3s")?;

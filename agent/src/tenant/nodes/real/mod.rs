@@ -34,7 +34,7 @@ use tokio::sync::watch;
 /// Minimum pause after a pass over all nodes.
 const PASS_PAUSE: Duration = Duration::from_millis(50);
 /// Interval at which objects that the tenant has changed or deleted are restored.
-const RESYNC_INTERVAL: Duration = Duration::from_secs(120);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(50);
 
 /// The latest intent of a tenant cluster.
 type Desired = watch::Receiver<Option<TenantIntent>>;
