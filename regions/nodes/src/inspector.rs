@@ -4,6 +4,7 @@
 //! a vCluster that keeps its state in its host, come from their API server. Neither counts as activity.
 
 mod removed_apis;
+mod webhooks;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hanse_api::Conditions;
-use hanse_api::access::{GROUP_AUTHENTICATED, GROUP_TENANT_ROLE_PREFIX, Principal};
+use hanse_api::access::{GROUP_AUTHENTICATED, GROUP_TENANT_ADMINS, Principal};
 use hanse_api::fleet::TenantStore;
 use hanse_api::nodes::NodeClaim;
 use hanse_api::nodes::claim::{DRAINED, REGISTERED};
@@ -30,10 +31,13 @@ use hanse_state::{Access, KeySpaces, keys, pb};
 use hanse_tunnel::Target;
 use prost::Message;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
+use self::webhooks::Webhooks;
 use crate::release::is_releasing;
 
-/// The user as which an API server is read, with the role `view`.
+/// The user as which an API server is read. In a tenant cluster it is an administrator, whom the tenant's
+/// own rules cannot reject.
 const USER: &str = "hanse:inspector";
 /// Prefix of every protobuf value that kube-apiserver stores.
 const MAGIC: &[u8] = b"k8s\0";
@@ -50,6 +54,10 @@ const MAX_NAME_CHARS: usize = 253;
 
 #[derive(Clone, Copy)]
 enum Resource {
+    MutatingWebhooks,
+    ValidatingWebhooks,
+    Namespaces,
+    Services,
     Volumes,
     Jobs,
     Pods,
@@ -58,11 +66,66 @@ enum Resource {
 impl Resource {
     /// Returns the path of its group and version, and its plural.
     const fn names(self) -> (&'static str, &'static str) {
+        const ADMISSION: &str = "/apis/admissionregistration.k8s.io/v1";
         match self {
+            Self::MutatingWebhooks => (ADMISSION, "mutatingwebhookconfigurations"),
+            Self::ValidatingWebhooks => (ADMISSION, "validatingwebhookconfigurations"),
+            Self::Namespaces => ("/api/v1", "namespaces"),
+            Self::Services => ("/api/v1", "services"),
             Self::Volumes => ("/api/v1", "persistentvolumeclaims"),
             Self::Jobs => ("/apis/batch/v1", "jobs"),
             Self::Pods => ("/api/v1", "pods"),
         }
+    }
+
+    /// Returns the prefix of its keys.
+    fn prefix(self) -> String {
+        match self {
+            Self::Services => "/registry/services/specs/".to_owned(),
+            _ => format!("/registry/{}/", self.names().1),
+        }
+    }
+}
+
+/// An object from the store or from an API server.
+enum Encoded<'a> {
+    Protobuf(&'a [u8]),
+    Json(serde_json::Value),
+}
+
+impl Encoded<'_> {
+    fn decode<T: Message + Default + DeserializeOwned>(self) -> Result<T, BoxError> {
+        match self {
+            Self::Protobuf(value) => {
+                let envelope = Envelope::decode(value.strip_prefix(MAGIC).ok_or("an object is not in protobuf")?)?;
+                Ok(T::decode(envelope.raw)?)
+            }
+            Self::Json(value) => Ok(serde_json::from_value(value)?),
+        }
+    }
+}
+
+/// What has been read so far.
+struct Contents<'a> {
+    workloads: &'a mut Workloads,
+    webhooks: Webhooks,
+}
+
+impl Contents<'_> {
+    fn add(&mut self, resource: Resource, name: String, object: Encoded<'_>) -> Result<(), BoxError> {
+        match resource {
+            Resource::MutatingWebhooks => self.webhooks.add_mutating(&name, object.decode()?),
+            Resource::ValidatingWebhooks => self.webhooks.add_validating(&name, object.decode()?),
+            Resource::Namespaces => {
+                let namespace: Namespace = object.decode()?;
+                self.webhooks.add_namespace(&name, &namespace.metadata.labels);
+            }
+            Resource::Services => self.webhooks.add_service(&name, &object.decode()?),
+            Resource::Volumes => self.workloads.volumes.push(name),
+            Resource::Jobs => object.decode::<Job>()?.add(name, self.workloads),
+            Resource::Pods => object.decode::<Pod>()?.add(name, self),
+        }
+        Ok(())
     }
 }
 
@@ -122,7 +185,7 @@ impl Inspector {
         match timeout(
             self.clock.as_ref(),
             READ_TIMEOUT,
-            Box::pin(self.read(instance, &claims, &mut workloads)),
+            Box::pin(self.read(instance, operation, &claims, &mut workloads)),
         )
         .await
         {
@@ -142,6 +205,7 @@ impl Inspector {
     async fn read(
         &self,
         instance: &VirtualClusterInstance,
+        operation: Operation<'_>,
         claims: &[NodeClaim],
         into: &mut Workloads,
     ) -> Result<(), BoxError> {
@@ -164,13 +228,31 @@ impl Inspector {
             return Ok(());
         }
         let has_run = !status.kubernetes_version.is_empty() || space::has_condition(instance, space::INITIALIZED);
-        for resource in [Resource::Volumes, Resource::Jobs, Resource::Pods] {
+
+        let mut resources = Vec::new();
+        let stops_pods = status.helm.is_some() || !claims.is_empty();
+        if operation.is_sleep() && stops_pods {
+            resources.extend([Resource::MutatingWebhooks, Resource::ValidatingWebhooks]);
+            resources.extend([Resource::Namespaces, Resource::Services]);
+        }
+        resources.extend([Resource::Volumes, Resource::Jobs, Resource::Pods]);
+
+        let mut contents = Contents {
+            workloads: into,
+            webhooks: Webhooks::default(),
+        };
+        for resource in resources {
+            if matches!(resource, Resource::Namespaces | Resource::Services) && contents.webhooks.is_empty() {
+                continue;
+            }
             if is_stored {
-                self.read_store(&instance.metadata.uid, resource, into).await?;
+                self.read_store(&instance.metadata.uid, resource, &mut contents).await?;
             } else if has_run && !status.is_asleep() {
-                self.read_api(instance, resource, into).await?;
+                self.read_api(instance, resource, &mut contents).await?;
             }
         }
+        into.webhooks = contents.webhooks.finish();
+
         // Any volume may be on a machine whose Node object was deleted.
         if !into.volumes.is_empty() {
             into.nodes_with_volumes.extend(missing);
@@ -178,8 +260,8 @@ impl Inspector {
         Ok(())
     }
 
-    async fn read_store(&self, tenant: &str, resource: Resource, into: &mut Workloads) -> Result<(), BoxError> {
-        let prefix = format!("/registry/{}/", resource.names().1);
+    async fn read_store(&self, tenant: &str, resource: Resource, into: &mut Contents<'_>) -> Result<(), BoxError> {
+        let prefix = resource.prefix();
         let mut request = pb::RangeRequest {
             key: prefix.clone().into(),
             range_end: keys::prefix_end(prefix.as_bytes()).into(),
@@ -193,11 +275,7 @@ impl Inspector {
                 let name = printable(&String::from_utf8_lossy(
                     object.key.get(prefix.len()..).unwrap_or_default(),
                 ));
-                match resource {
-                    Resource::Volumes => into.volumes.push(name),
-                    Resource::Jobs => decode::<Job>(&object.value)?.add(name, into),
-                    Resource::Pods => decode::<Pod>(&object.value)?.add(name, into),
-                }
+                into.add(resource, name, Encoded::Protobuf(&object.value))?;
                 tokio::task::yield_now().await;
             }
             let Some(last) = page.kvs.last().filter(|_| page.more) else {
@@ -213,7 +291,7 @@ impl Inspector {
         &self,
         instance: &VirtualClusterInstance,
         resource: Resource,
-        into: &mut Workloads,
+        into: &mut Contents<'_>,
     ) -> Result<(), BoxError> {
         let clusters = self.clusters.as_ref().ok_or("there is no tunnel")?;
         let ((recipient, scope), (group, plural)) = (recipient(instance), resource.names());
@@ -223,13 +301,11 @@ impl Inspector {
         let mut add = |object: serde_json::Value| {
             left = left.checked_sub(1).ok_or("there are too many objects")?;
             let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
-            let name = printable(&format!("{}/{}", text("namespace"), text("name")));
-            match resource {
-                Resource::Volumes => into.volumes.push(name),
-                Resource::Jobs => Job::deserialize(object)?.add(name, into),
-                Resource::Pods => Pod::deserialize(object)?.add(name, into),
-            }
-            Ok::<_, BoxError>(())
+            let name = match text("namespace") {
+                "" => printable(text("name")),
+                namespace => printable(&format!("{namespace}/{}", text("name"))),
+            };
+            into.add(resource, name, Encoded::Json(object))
         };
         let visit = |object| {
             result = add(object);
@@ -264,10 +340,7 @@ fn recipient(instance: &VirtualClusterInstance) -> (Recipient, String) {
         InstanceKind::Tenant => {
             let principal = Principal {
                 user: USER.to_owned(),
-                groups: vec![
-                    format!("{GROUP_TENANT_ROLE_PREFIX}view"),
-                    GROUP_AUTHENTICATED.to_owned(),
-                ],
+                groups: vec![GROUP_TENANT_ADMINS.to_owned(), GROUP_AUTHENTICATED.to_owned()],
                 ..Principal::default()
             };
             (principal, Target::Tenant { id }, String::new())
@@ -289,17 +362,19 @@ fn printable(name: &str) -> String {
         .collect()
 }
 
-fn decode<T: Message + Default>(value: &[u8]) -> Result<T, BoxError> {
-    let envelope = Envelope::decode(value.strip_prefix(MAGIC).ok_or("an object is not in protobuf")?)?;
-    Ok(T::decode(envelope.raw)?)
-}
-
 // These types declare only the fields of `k8s.io/api` that matter, for both protobuf and JSON.
 
 #[derive(Message)]
 struct Envelope {
     #[prost(bytes = "bytes", tag = "2")]
     raw: Bytes,
+}
+
+#[derive(Message, Deserialize)]
+#[serde(default)]
+struct Namespace {
+    #[prost(message, required, tag = "1")]
+    metadata: Metadata,
 }
 
 #[derive(Message, Deserialize)]
@@ -316,6 +391,8 @@ struct Pod {
 #[derive(Message, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Metadata {
+    #[prost(btree_map = "string, string", tag = "11")]
+    labels: BTreeMap<String, String>,
     #[prost(btree_map = "string, string", tag = "12")]
     annotations: BTreeMap<String, String>,
     #[prost(message, repeated, tag = "13")]
@@ -342,11 +419,13 @@ struct PodStatus {
 }
 
 impl Pod {
-    fn add(self, name: String, into: &mut Workloads) {
+    fn add(self, name: String, into: &mut Contents<'_>) {
         if !matches!(self.status.phase.as_str(), "Succeeded" | "Failed") {
-            into.pods.push(loss::Pod {
+            let node = printable(&self.spec.node_name);
+            into.webhooks.add_pod(&name, &node, &self.metadata.labels);
+            into.workloads.pods.push(loss::Pod {
                 name,
-                node: printable(&self.spec.node_name),
+                node,
                 is_protected: self
                     .metadata
                     .annotations

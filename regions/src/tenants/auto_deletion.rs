@@ -133,7 +133,7 @@ impl Reconciler for AutoDeletion {
                     return Err(StepError::Timeout("waiting for the activity that its region records"));
                 }
             }
-            let work = self.inspector.loss(stored, Operation::Automatic).await?;
+            let work = self.inspector.loss(stored, Operation::AutoDelete).await?;
             if !work.is_empty() {
                 return ctx
                     .update(key, &postponed(stored, &work, ctx.clock.wall()), step.revision)

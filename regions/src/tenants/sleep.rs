@@ -146,7 +146,7 @@ pub(crate) async fn postponed(
     let TimerOutcome::Slept(kind) = outcome else {
         return Ok(None);
     };
-    let work = inspector.loss(instance, Operation::Automatic).await?;
+    let work = inspector.loss(instance, Operation::AutoSleep).await?;
     if work.is_empty() {
         return Ok(None);
     }

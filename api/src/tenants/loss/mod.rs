@@ -7,6 +7,9 @@
 
 #[cfg(test)]
 mod tests;
+mod webhooks;
+
+pub use webhooks::{Webhook, WebhookPod};
 
 use super::config::TenantConfig;
 use super::deprecated_apis::{RemovedApis, requested_minor};
@@ -42,8 +45,10 @@ const MAX_NAMES: usize = 5;
 pub enum Operation<'a> {
     /// A sleep that a user asks for.
     Sleep,
-    /// A sleep or a deletion that a timer starts. Its setting accepts only the loss of what can be replaced.
-    Automatic,
+    /// A sleep that a timer starts. Its setting accepts only the loss of what can be replaced.
+    AutoSleep,
+    /// The same for a deletion.
+    AutoDelete,
     /// A change of host.
     Move,
     /// A restore of a snapshot in place.
@@ -52,6 +57,13 @@ pub enum Operation<'a> {
     Update(&'a VirtualClusterInstance),
     /// A deletion that a user asks for.
     Delete,
+}
+
+impl Operation<'_> {
+    /// Returns true for a sleep, after which the pods must be able to start again.
+    pub const fn is_sleep(self) -> bool {
+        matches!(self, Self::Sleep | Self::AutoSleep)
+    }
 }
 
 /// A pod that has not ended.
@@ -84,6 +96,8 @@ pub struct Workloads {
     pub volumes: Vec<String>,
     /// Nodes that have local persistent volumes.
     pub nodes_with_volumes: Vec<String>,
+    /// Admission webhooks that the tenant cluster serves itself. Only a sleep needs them.
+    pub webhooks: Vec<Webhook>,
     /// True if a part could not be read.
     pub is_incomplete: bool,
 }
@@ -104,6 +118,8 @@ pub struct Loss {
     pub has_working_pods: bool,
     /// Volume claims that can lose their data.
     pub volumes: Vec<String>,
+    /// Webhook configurations that would keep their own pods from starting again.
+    pub webhooks: Vec<String>,
     /// True if there may be more.
     pub is_incomplete: bool,
 }
@@ -128,7 +144,7 @@ fn affected_nodes(
         _ => Default::default(),
     };
     let is_affected = |claim: &&NodeClaim| match operation {
-        Operation::Sleep | Operation::Automatic => !claim.spec.provider_ref.is_empty(),
+        Operation::Sleep | Operation::AutoSleep | Operation::AutoDelete => !claim.spec.provider_ref.is_empty(),
         Operation::Move => false,
         Operation::Restore | Operation::Delete => true,
         Operation::Update(_) => !claim.status.pool.is_empty() && can_lose_machine(claim, claims, &before, &after),
@@ -165,7 +181,7 @@ pub fn assess(
     claims: &[NodeClaim],
     workloads: &Workloads,
 ) -> Loss {
-    use Operation::{Automatic, Delete, Move, Restore, Sleep, Update};
+    use Operation::{AutoDelete, AutoSleep, Delete, Move, Restore, Sleep, Update};
     if super::external::is_external(instance) {
         return Loss::default();
     }
@@ -175,19 +191,19 @@ pub fn assess(
     );
     let is_update = matches!(operation, Update(_));
     let stops_all = shares_nodes(instance) && is_awake && !is_update;
-    let stops_some = stops_all || !nodes.is_empty() || matches!(operation, Automatic | Delete);
+    let stops_some = stops_all || !nodes.is_empty() || matches!(operation, AutoSleep | AutoDelete | Delete);
     let releases = matches!(operation, Sleep | Update(_) | Delete);
     let loses_volumes = match operation {
         // The disks of private nodes outlast their machines, and a restore forgets the newer ones.
         Restore => shares_nodes(instance) || !claims.is_empty() || TenantConfig::of(instance).private_nodes.is_some(),
         Move | Delete => shares_nodes(instance),
-        Sleep | Automatic | Update(_) => false,
+        Sleep | AutoSleep | AutoDelete | Update(_) => false,
     };
     let is_lost = |pod: &&Pod| {
         let is_on_machine = nodes.contains(&pod.node);
         match operation {
             Delete => is_awake || is_on_machine,
-            Automatic if pod.is_protected => true,
+            AutoSleep | AutoDelete if pod.is_protected => true,
             _ if is_on_machine && releases => true,
             _ => (stops_all || is_on_machine) && pod.is_work(),
         }
@@ -199,8 +215,11 @@ pub fn assess(
         .iter()
         .filter(|node| nodes.contains(*node) && !matches!(operation, Restore));
     volumes.extend(local.map(|node| format!("local storage of {node}")));
+
+    let stops = |pod: &WebhookPod| operation.is_sleep() && (stops_all || nodes.contains(&pod.node));
     Loss {
         removed_apis: None,
+        webhooks: webhooks::deadlocked(&workloads.webhooks, stops, !stops_all),
         pods: workloads
             .pods
             .iter()
@@ -238,7 +257,7 @@ impl Loss {
         match self.is_incomplete {
             true => ANY_LOSS.to_owned(),
             false if self.is_empty() => String::new(),
-            false => digest(&json!([self.machines, self.volumes, self.idleness()])),
+            false => digest(&json!([self.machines, self.volumes, self.webhooks, self.idleness()])),
         }
     }
 
@@ -273,8 +292,13 @@ impl Loss {
         let unread = self
             .is_incomplete
             .then(|| "workloads that cannot be listed now".to_owned());
+        let webhooks = line(("webhook", &self.webhooks))
+            .map(|listed| format!("{listed} (a stopped webhook that fails closed blocks its own restart)"));
         let apis = self.removed_apis.iter().flat_map(RemovedApis::lines);
-        apis.chain(kinds.into_iter().filter_map(line)).chain(unread).collect()
+        apis.chain(kinds.into_iter().filter_map(line))
+            .chain(webhooks)
+            .chain(unread)
+            .collect()
     }
 
     /// Checks that nothing is lost, or that `code` confirms this loss. `place` says where the caller passes a code.
@@ -294,11 +318,11 @@ impl Loss {
         }
         let (meta, status) = (&instance.metadata, &instance.status);
         let (action, target) = match operation {
-            Operation::Sleep | Operation::Automatic => ("a sleep", Vec::new()),
+            Operation::Sleep | Operation::AutoSleep => ("a sleep", Vec::new()),
             Operation::Move => ("a move", Vec::new()),
             Operation::Restore => ("a restore", Vec::new()),
             Operation::Update(new) => ("this change", pools(new)),
-            Operation::Delete => ("the deletion", Vec::new()),
+            Operation::Delete | Operation::AutoDelete => ("the deletion", Vec::new()),
         };
         // Every operation changes a part of this state. The names of pods are left out, as they may keep changing.
         let restore = status.restore.as_ref().map(|restore| &restore.id);
@@ -311,7 +335,8 @@ impl Loss {
         ]);
         let is_idle = self.idleness();
         let target = json!([target, self.removed_apis]);
-        let expected = digest(&json!([state, action, target, self.machines, self.volumes, is_idle]));
+        let lost = json!([self.machines, self.volumes, self.webhooks, is_idle]);
+        let expected = digest(&json!([state, action, target, lost]));
         if code == expected {
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! Tests of what each operation loses.
 
-use super::Operation::{Automatic, Delete, Move, Restore, Sleep, Update};
+use super::Operation::{AutoDelete, AutoSleep, Delete, Move, Restore, Sleep, Update};
 use super::*;
 
 fn instance(object: Value) -> VirtualClusterInstance {
@@ -47,7 +47,8 @@ fn loss_depends_on_where_the_pods_run() {
     let (work, all) = ("job bare protected", "job bare protected data");
     for (operation, simulated, private, shared) in [
         (Sleep, "", "m1 job web bare", work),
-        (Automatic, "job protected", work, work),
+        (AutoSleep, "job protected", work, work),
+        (AutoDelete, "job protected", work, work),
         (Move, "", "", all),
         (Restore, "", all, all),
         (
@@ -129,10 +130,62 @@ fn code_of_an_idle_tenant_does_not_confirm_later_work() {
 #[test]
 fn timer_releases_an_idle_machine_unless_it_has_volumes() {
     let (vci, mut workloads) = (VirtualClusterInstance::default(), Workloads::default());
-    assert!(assess(&vci, Automatic, &claims(), &workloads).is_empty());
+    assert!(assess(&vci, AutoSleep, &claims(), &workloads).is_empty());
     workloads.nodes_with_volumes = vec!["m1".into(), "own".into()];
     assert_eq!(
-        assess(&vci, Automatic, &claims(), &workloads).volumes,
+        assess(&vci, AutoSleep, &claims(), &workloads).volumes,
         ["local storage of m1"]
     );
+}
+
+/// Returns a webhook with one pod on each of `nodes`, for which the webhooks at the positions `guards` are called.
+fn webhook(name: &str, nodes: &[&str], guards: &[usize]) -> Webhook {
+    let pod = |node: &&str| WebhookPod {
+        node: (*node).to_owned(),
+        guards: guards.to_vec(),
+    };
+    Webhook {
+        configuration: name.to_owned(),
+        guards_nodes: false,
+        pods: nodes.iter().map(pod).collect(),
+    }
+}
+
+#[test]
+fn sleep_loses_the_webhooks_that_block_their_own_restart() {
+    let vci = VirtualClusterInstance::default();
+    let of_nodes = Webhook {
+        guards_nodes: true,
+        ..webhook("a", &["m1"], &[])
+    };
+
+    for (webhooks, expected) in [
+        (vec![webhook("a", &["m1"], &[0])], "a"),
+        (vec![webhook("a", &["m1"], &[])], ""),
+        (vec![webhook("a", &["m1", "own"], &[0])], ""),
+        (vec![webhook("a", &["m1"], &[1]), webhook("b", &["m1"], &[0])], "a b"),
+        (vec![webhook("a", &["m1"], &[1]), webhook("b", &["m1"], &[])], ""),
+        (vec![of_nodes, webhook("b", &["m1"], &[])], "a"),
+    ] {
+        let workloads = Workloads {
+            webhooks,
+            ..Workloads::default()
+        };
+        let lost = |operation| assess(&vci, operation, &claims(), &workloads).webhooks.join(" ");
+        assert_eq!(lost(Sleep), expected, "{workloads:?}");
+        assert_eq!(lost(AutoSleep), expected, "{workloads:?}");
+        assert_eq!(lost(AutoDelete), "", "{workloads:?}");
+    }
+}
+
+#[test]
+fn code_does_not_confirm_a_later_webhook() {
+    let vci = VirtualClusterInstance::default();
+    let mut loss = assess(&vci, Sleep, &claims(), &Workloads::default());
+    let refusal = Refusal::from_status(&loss.require_confirmation(&vci, Sleep, "", "").unwrap_err()).unwrap();
+    let fingerprint = loss.fingerprint();
+
+    loss.webhooks.push("a".to_owned());
+    loss.require_confirmation(&vci, Sleep, "", &refusal.code).unwrap_err();
+    assert!(!loss.is_covered_by(&fingerprint));
 }

@@ -13,10 +13,8 @@ use hanse_state::{Access, pb};
 use prost::Message;
 use serde::Deserialize;
 
-use super::{Inspector, decode, recipient};
+use super::{Encoded, Inspector, recipient};
 
-/// The group that Kubernetes allows to read an API server's metrics.
-const GROUP_MONITORING: &str = "system:monitoring";
 /// Time for reading both sources. After that, the result is incomplete.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -70,8 +68,7 @@ impl Inspector {
     /// Returns a client of the tenant cluster's API server, if that is running.
     fn api_server(&self, tenant: &VirtualClusterInstance) -> Option<ApiClient> {
         let clusters = self.clusters.clone().filter(|_| tenant.status.online)?;
-        let (mut recipient, _scope) = recipient(tenant);
-        recipient.principal.groups.push(GROUP_MONITORING.to_owned());
+        let (recipient, _scope) = recipient(tenant);
         Some(recipient.client(clusters, self.clock.clone()))
     }
 
@@ -90,6 +87,9 @@ impl Inspector {
             .tenants
             .range(&Access::tenant(&tenant.metadata.uid), request)
             .await?;
-        found.kvs.first().map(|stored| decode(&stored.value)).transpose()
+        let stored = found.kvs.first();
+        stored
+            .map(|stored| Encoded::Protobuf(&stored.value).decode())
+            .transpose()
     }
 }
