@@ -22,6 +22,7 @@ mod e2e_integrations;
 mod e2e_monitoring;
 mod e2e_nodes;
 mod e2e_recovery;
+mod e2e_repair;
 mod e2e_servers;
 mod e2e_snapshots;
 mod e2e_upgrade;

@@ -64,6 +64,8 @@ enum Suite {
     Failover,
     /// Recovery from the loss of a majority, and restores of backups
     Recovery,
+    /// No damage inside a tenant cluster prevents its wake, failover, upgrade, restore or deletion
+    Repair,
     /// Servers that are discovered, removed, replaced, upgraded and relayed through
     Servers,
     /// An upgrade from a build of an earlier commit under load, and restores of the backups of earlier builds
