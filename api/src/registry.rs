@@ -316,6 +316,11 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     DRILLS: user_written(fleet::drill::Drill) = served(HANSE_GROUP, "Drill", "drills", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
         shareable: false, sealed: false, secret: false });
+    /// The schedule and retention of backups.
+    BACKUP_SCHEDULES: user_written(fleet::backup_schedule::BackupSchedule) =
+        served(HANSE_GROUP, "BackupSchedule", "backupschedules", Traits {
+        audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
+        shareable: false, sealed: false, secret: false });
     /// Receivers of lifecycle events.
     WEBHOOKS: user_written(services::webhook::Webhook) = served(HANSE_GROUP, "Webhook", "webhooks", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::Kept,

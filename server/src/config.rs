@@ -6,7 +6,7 @@
 
 mod storage;
 
-pub use storage::{BackupSection, StorageSection};
+pub use storage::StorageSection;
 
 use hanse_consensus::Member;
 use hanse_gateway::{AuditSettings, OidcIssuer, TrustedProxies};
@@ -74,9 +74,6 @@ pub struct ServerConfig {
     /// Storage inside this server's region, for the snapshots and backups of regional store groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub regional_storage: Option<StorageSection>,
-    /// Scheduled backups. Disabled if the section is absent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backup: Option<BackupSection>,
     /// Destinations that URLs from project members may reach.
     #[serde(default, skip_serializing_if = "OutboundConfig::is_empty")]
     pub outbound: OutboundConfig,
@@ -431,9 +428,6 @@ impl Validate for ServerConfig {
         self.validate_oidc(errors);
         for (name, section) in [("storage", &self.storage), ("regional_storage", &self.regional_storage)] {
             section.iter().for_each(|s| s.validate(name, &self.data_dir, errors));
-        }
-        if let Some(backup) = &self.backup {
-            backup.validate(self.storage.is_some(), errors);
         }
         for (key, message) in self.audit.validate() {
             errors.add(format!("audit.{key}"), message);

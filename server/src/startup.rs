@@ -478,13 +478,15 @@ impl Startup<'_> {
             supervisor: self.supervisor.clone(),
         };
         let storage = storage::start(self.config, &self.context.outbound, deps).await?;
-        let scheduled = ScheduledBackups::new(
-            self.config,
-            &storage.storages,
-            Arc::clone(&backups),
-            self.node,
-            self.clock,
-        )?;
+        // It has no author, because these statuses are not audited.
+        let objects = Objects::new(Arc::clone(self.objects.store()));
+        let scheduled = ScheduledBackups {
+            source: Arc::clone(&backups),
+            storages: storage.storages.clone(),
+            node: self.node.clone(),
+            objects,
+            clock: Arc::clone(self.clock),
+        };
         spawn_until_shutdown(self.context, "scheduled backups", scheduled.run(self.metrics.clone()));
         Ok((backups, storage))
     }

@@ -1,16 +1,19 @@
 //! The status of scheduled installation backups, and the rules that change it. No I/O.
+//!
+//! The status is a copy of what the storage has. A server reads the storage again before it takes a backup.
 
-use crate::services::retention::Schedule;
+use crate::services::retention::{MAX_CLOCK_SKEW, Schedule};
 use crate::{Condition, Conditions, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
 
 /// Type of the condition that is true if the latest attempt succeeded.
 const BACKED_UP: &str = "BackedUp";
+/// Reason of that condition if the newest backup lacks a tenant cluster.
+pub const INCOMPLETE: &str = "Incomplete";
+/// Reason of that condition if a backup was stored, but expired ones could not be deleted.
+pub const RETENTION_FAILED: &str = "RetentionFailed";
 /// Maximum number of backups in the status.
 const MAX_LISTED_BACKUPS: usize = 1000;
-/// Time by which a backup may lie in the future before its timestamp is considered wrong.
-const MAX_CLOCK_SKEW: Duration = Duration::from_secs(600);
 
 /// A stored backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,11 +28,32 @@ pub struct Backup {
     /// Reason why the backup cannot be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// The first few tenant clusters whose data it lacks, as `project/name`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<String>,
+}
+
+impl Backup {
+    /// Returns true if it is readable and lacks nothing.
+    pub fn is_complete(&self) -> bool {
+        self.defect().is_none()
+    }
+
+    /// Returns the reason why it is not complete.
+    pub fn defect(&self) -> Option<String> {
+        if self.missing.is_empty() {
+            return self.problem.clone();
+        }
+        let names = self.missing.join(", ");
+        Some(format!(
+            "it lacks tenant clusters that were waiting for a restore, such as {names}"
+        ))
+    }
 }
 
 /// Where and when backups are taken.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 pub struct BackupSettings {
     /// The directory or bucket.
     pub url: String,
@@ -37,6 +61,8 @@ pub struct BackupSettings {
     pub schedule: String,
     /// Its time zone.
     pub timezone: String,
+    /// Number of days that the backups cover.
+    pub retention_days: u32,
 }
 
 /// The outcome of scheduled backups.
@@ -47,15 +73,15 @@ pub struct BackupStatus {
     pub settings: BackupSettings,
     /// Time at which the next backup is due. It stays in the past until that backup succeeds.
     pub next_time: Timestamp,
-    /// The backup that succeeded last.
+    /// The newest complete backup.
     pub latest: Option<Backup>,
-    /// The backups that the storage had at that time, oldest first.
+    /// The backups that the storage had at the latest attempt, oldest first.
     pub backups: Vec<Backup>,
     /// The condition `BackedUp`.
     pub conditions: Vec<Condition>,
 }
 
-/// An error of the storage.
+/// The failure of an attempt.
 #[derive(Clone, Debug)]
 pub struct Failure {
     /// Reason of the condition.
@@ -64,65 +90,72 @@ pub struct Failure {
     pub message: String,
 }
 
-/// The result of an attempt.
-#[derive(Clone, Debug)]
-pub enum Outcome {
-    /// No backup was stored.
-    Failed(Failure),
-    /// The backup was stored. The second field is the result of deleting the expired ones.
-    Stored(Backup, Result<Vec<Backup>, Failure>),
-}
-
 impl BackupStatus {
-    /// Returns the condition, if the latest attempt failed.
+    /// Returns the status of a series without backups, whose first one is due at `next_time`.
+    pub fn due_at(next_time: Timestamp) -> Self {
+        Self {
+            next_time,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the condition, if the latest attempt failed or its backup is incomplete.
     pub fn failure(&self) -> Option<&Condition> {
         self.conditions.iter().find(|condition| !condition.is_true())
     }
 
-    /// Returns true if a backup is due. New settings are tried at once, so that a mistake shows early.
-    pub fn is_due(&self, settings: &BackupSettings, now: Timestamp) -> bool {
-        let clock_was_wrong = self
-            .latest
-            .as_ref()
-            .is_some_and(|latest| latest.time.since(now) > MAX_CLOCK_SKEW);
-        self.settings != *settings || self.next_time <= now || clock_was_wrong
+    /// Returns the newest readable backup, even if it is incomplete.
+    pub fn newest(&self) -> Option<&Backup> {
+        self.backups.iter().rfind(|backup| backup.problem.is_none())
     }
 
-    /// Records the outcome of an attempt that ended at `now`.
-    pub fn record(&mut self, settings: &BackupSettings, schedule: &Schedule, outcome: Outcome, now: Timestamp) {
+    /// Returns true if a scheduled time has passed since the newest backup, or if that lies in the future.
+    pub fn is_due(&self, now: Timestamp) -> bool {
+        let is_in_future = |backup: &Backup| backup.time.since(now) > MAX_CLOCK_SKEW;
+        self.next_time <= now || self.newest().is_some_and(is_in_future)
+    }
+
+    /// Records the settings of an attempt. The backups in another storage no longer count.
+    pub fn configure(&mut self, settings: BackupSettings, now: Timestamp) {
         if self.settings.url != settings.url {
-            *self = Self {
-                next_time: now,
-                ..Self::default()
-            };
+            *self = Self::due_at(now);
         }
-        self.settings = settings.clone();
-        let (status, reason, message) = match outcome {
-            Outcome::Failed(Failure { reason, message }) => {
-                self.next_time = self.next_time.min(now);
-                (false, reason, format!("the latest backup failed: {message}"))
+        self.settings = settings;
+    }
+
+    /// Records the `backups` that the storage has, oldest first, and derives the next time from them.
+    pub fn observe(&mut self, mut backups: Vec<Backup>, schedule: &Schedule, now: Timestamp) {
+        self.latest = backups.iter().rfind(|backup| backup.is_complete()).cloned();
+
+        let newest = backups.iter().rfind(|backup| backup.problem.is_none());
+        let scheduled = newest.and_then(|newest| schedule.next_after(newest.time));
+        self.next_time = scheduled.unwrap_or(self.next_time.min(now));
+
+        // Unreadable files are never deleted, so they must not displace the others.
+        if backups.len() > MAX_LISTED_BACKUPS {
+            backups.retain(|backup| backup.problem.is_none());
+        }
+        self.backups = backups.split_off(backups.len().saturating_sub(MAX_LISTED_BACKUPS));
+    }
+
+    /// Sets the condition from the `outcome` of an attempt that ended at `now`. A failed one stays due.
+    pub fn conclude(&mut self, outcome: Result<(), Failure>, now: Timestamp) {
+        if outcome
+            .as_ref()
+            .is_err_and(|failure| failure.reason != RETENTION_FAILED)
+        {
+            self.next_time = self.next_time.min(now);
+        }
+
+        let condition = match (outcome, self.newest().and_then(Backup::defect)) {
+            (Err(Failure { reason, message }), _) => Condition::no(BACKED_UP, reason, message),
+            (Ok(()), Some(defect)) => {
+                let message = format!("the latest backup is incomplete, and replaces no other: {defect}");
+                Condition::no(BACKED_UP, INCOMPLETE, message)
             }
-            Outcome::Stored(backup, remaining) => {
-                // Times that passed during the backup are skipped. A valid schedule always has a next time.
-                self.next_time = schedule.next_after(now).unwrap_or(now);
-                self.latest = Some(backup.clone());
-                match remaining {
-                    Ok(remaining) => {
-                        self.backups = remaining;
-                        (true, "Completed", String::new())
-                    }
-                    Err(Failure { message: error, .. }) => {
-                        self.backups.push(backup);
-                        let message = format!("the latest backup succeeded, but old ones cannot be deleted: {error}");
-                        (false, "RetentionFailed", message)
-                    }
-                }
-            }
+            (Ok(()), None) => Condition::yes(BACKED_UP, "Completed", ""),
         };
-        self.backups
-            .drain(..self.backups.len().saturating_sub(MAX_LISTED_BACKUPS));
-        self.conditions
-            .set(Condition::new(BACKED_UP, status, reason, message), 0, now);
+        self.conditions.set(condition, 0, now);
     }
 }
 
@@ -130,50 +163,67 @@ impl BackupStatus {
 mod tests {
     use super::*;
 
-    #[test]
-    fn backup_stays_due_until_it_is_stored() {
-        let minute = |number: i64| Timestamp::from_millis((30_000_000 + number) * 60_000);
-        let hourly = Schedule::parse("0 * * * *", None).unwrap();
-        let settings = BackupSettings {
-            url: "/a".into(),
-            ..BackupSettings::default()
-        };
-        let backup = |time| Backup {
-            name: "b".into(),
-            time,
+    fn minute(number: i64) -> Timestamp {
+        Timestamp::from_millis((30_000_000 + number) * 60_000)
+    }
+
+    fn backup(number: i64) -> Backup {
+        Backup {
+            name: number.to_string(),
+            time: minute(number),
             size_bytes: 1,
             problem: None,
+            missing: Vec::new(),
+        }
+    }
+
+    /// Returns the status that a server without one derives from the storage.
+    fn observed(backups: Vec<Backup>, now: Timestamp) -> BackupStatus {
+        let mut status = BackupStatus::due_at(now);
+        status.observe(backups, &Schedule::parse("0 * * * *", None).unwrap(), now);
+        status.conclude(Ok(()), now);
+        status
+    }
+
+    #[test]
+    fn stored_backups_decide_whether_one_is_due() {
+        assert!(observed(Vec::new(), minute(1)).is_due(minute(1)));
+
+        for (now, expected) in [(-60, true), (0, false), (59, false), (60, true), (500, true)] {
+            let status = observed(vec![backup(1)], minute(now));
+            assert_eq!(status.is_due(minute(now)), expected, "minute {now}");
+            assert_eq!(status.next_time, minute(60));
+            assert!(status.failure().is_none());
+        }
+    }
+
+    #[test]
+    fn attempt_is_repeated_unless_its_backup_was_stored() {
+        for (reason, expected) in [("AccessDenied", true), (RETENTION_FAILED, false)] {
+            let mut status = observed(vec![backup(1)], minute(2));
+            let message = String::new();
+            status.conclude(Err(Failure { reason, message }), minute(2));
+            assert_eq!(status.is_due(minute(3)), expected, "{reason}");
+        }
+    }
+
+    #[test]
+    fn incomplete_or_unreadable_backup_is_not_the_latest() {
+        let unreadable = Backup {
+            problem: Some("damaged".into()),
+            ..backup(61)
         };
-        let full = Failure {
-            reason: "StorageFull",
-            message: String::new(),
+        let status = observed(vec![backup(1), unreadable], minute(62));
+        assert_eq!(status.latest, Some(backup(1)));
+        assert!(status.is_due(minute(62)));
+
+        let incomplete = Backup {
+            missing: vec!["default/bank".into()],
+            ..backup(61)
         };
-        let mut status = BackupStatus::default();
-        assert!(status.is_due(&settings, minute(1)));
-
-        status.record(
-            &settings,
-            &hourly,
-            Outcome::Stored(backup(minute(1)), Ok(vec![backup(minute(1))])),
-            minute(2),
-        );
-        assert_eq!(
-            [-60, 0, 59, 60].map(|now| status.is_due(&settings, minute(now))),
-            [true, false, false, true]
-        );
-        assert!(status.is_due(&BackupSettings::default(), minute(3)) && status.failure().is_none());
-
-        status.record(&settings, &hourly, Outcome::Failed(full.clone()), minute(61));
-        assert_eq!(status.failure().unwrap().reason, "StorageFull");
-        assert_eq!((status.next_time, status.backups.len()), (minute(60), 1));
-
-        status.record(
-            &settings,
-            &hourly,
-            Outcome::Stored(backup(minute(500)), Err(full)),
-            minute(501),
-        );
-        assert_eq!(status.failure().unwrap().reason, "RetentionFailed");
-        assert_eq!((status.next_time, status.backups.len()), (minute(540), 2));
+        let status = observed(vec![backup(1), incomplete], minute(62));
+        assert_eq!(status.latest, Some(backup(1)));
+        assert_eq!(status.failure().unwrap().reason, INCOMPLETE);
+        assert!(!status.is_due(minute(62)));
     }
 }

@@ -1,5 +1,6 @@
 //! Regions, servers and connected clusters, and the placement of tenants on them.
 
+pub mod backup_schedule;
 pub mod backup_status;
 pub mod cluster;
 pub mod delegation;

@@ -1,13 +1,24 @@
-//! Schedules and retention of snapshots and backups.
+//! Schedules and retention of snapshots and backups (`docs/design/0059-storage.md`).
+//!
+//! A *series* is the sequence of copies that one schedule takes. Each copy records the age of its series, to which
+//! [`Schedule::counted_time`] adds only the time that the schedule explains. [`Retention`] measures its period in that
+//! age and never reads the clock, so neither an outage nor a clock that jumps makes a copy expire.
 
 use crate::tenants::sleep::schedule as cron;
 use crate::time::Timestamp;
 use jiff::tz::TimeZone;
-use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
 pub use cron::ScheduleError;
+
+/// Time between two copies that counts under any schedule, because taking one may last that long.
+const ALWAYS_COUNTED: Duration = Duration::from_secs(3600);
+/// Time by which the clocks of two servers may differ before a recorded time is considered wrong.
+pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(600);
+/// Smallest number of copies that can cover a period: its start, the newest copy, and the start of the next period.
+pub const MIN_COPIES_FOR_PERIOD: u32 = 3;
 
 /// A valid cron expression with its time zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +50,18 @@ impl Schedule {
         self.cron().last_until(now).filter(|time| *time > last)
     }
 
+    /// Returns how much older a series is at `now` than at its `previous` complete copy. That is zero if a scheduled
+    /// time was skipped in between, because then either no copy could be taken or the clock has jumped.
+    pub fn counted_time(&self, previous: Timestamp, now: Timestamp) -> Duration {
+        let gap = now.since(previous);
+        let next_but_one = self.next_after(previous).and_then(|next| self.next_after(next));
+        if gap <= ALWAYS_COUNTED || next_but_one.is_some_and(|time| now < time) {
+            gap
+        } else {
+            Duration::ZERO
+        }
+    }
+
     fn cron(&self) -> cron::Schedule<'_> {
         cron::Schedule {
             expression: &self.expression,
@@ -61,64 +84,100 @@ impl fmt::Display for Schedule {
     }
 }
 
-/// Limits on the snapshots or backups that are kept. Zero means no limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// A readable snapshot or backup, as retention sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct StoredCopy<'a> {
+    /// Time at which it was taken, by a clock that may have been wrong.
+    pub time: Timestamp,
+    /// Age of its series at that time.
+    pub series_age: Duration,
+    /// False if it lacks data that it should have.
+    pub is_complete: bool,
+    /// IDs of the tenants of which it has all data. It may be empty if the series has only one tenant.
+    pub tenants: &'a [String],
+}
+
+impl StoredCopy<'_> {
+    /// Returns the difference between the times of two copies, whichever is later.
+    fn distance(&self, other: &Self) -> Duration {
+        self.time.since(other.time).max(other.time.since(self.time))
+    }
+}
+
+/// Returns the indexes of the `copies` that have no replacement: the newest complete one, and the newest one of each
+/// tenant for which `is_needed` is true. That function also gets the time of the copy.
+///
+/// `copies` must be in the order in which they were taken.
+pub fn irreplaceable(copies: &[StoredCopy<'_>], is_needed: impl Fn(&str, Timestamp) -> bool) -> BTreeSet<usize> {
+    let mut indexes = BTreeSet::from_iter(copies.iter().rposition(|copy| copy.is_complete));
+    let mut seen = BTreeSet::new();
+    for (index, copy) in copies.iter().enumerate().rev() {
+        for tenant in copy.tenants {
+            if seen.insert(tenant) && is_needed(tenant, copy.time) {
+                indexes.insert(index);
+            }
+        }
+    }
+    indexes
+}
+
+/// The snapshots or backups of a series that are kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// Maximum number.
+    /// Number of days that the complete copies cover.
+    pub period_days: u32,
+    /// Maximum number of complete copies, and separately of incomplete ones. It makes the copies sparser, not the
+    /// period shorter, unless it is below [`MIN_COPIES_FOR_PERIOD`].
     pub max_count: u32,
-    /// Maximum age in days.
-    pub max_age_days: u32,
 }
 
 impl Retention {
-    /// Returns the items that exceed a limit, oldest first. The newest item never does, so `good` must contain only
-    /// items that can be restored.
-    pub fn expired<T>(&self, mut good: Vec<(Timestamp, T)>, now: Timestamp) -> Vec<T> {
-        let max_age = Duration::from_secs(u64::from(self.max_age_days) * 86_400);
-        let is_expired = |newer: usize, time: Timestamp| {
-            (self.max_count > 0 && newer >= self.max_count as usize)
-                || (!max_age.is_zero() && now.since(time) > max_age)
-        };
-        good.sort_by_key(|(time, _)| Reverse(*time));
-        let candidates = good.into_iter().enumerate().skip(1).rev();
-        candidates
-            .filter_map(|(newer, (time, item))| is_expired(newer, time).then_some(item))
-            .collect()
+    /// Returns the indexes of the `copies` to delete, in ascending order. It never includes an [`irreplaceable`] one.
+    ///
+    /// `copies` must be in the order in which they were taken, and must omit those that cannot be read.
+    pub fn expired(&self, copies: &[StoredCopy<'_>], is_needed: impl Fn(&str, Timestamp) -> bool) -> Vec<usize> {
+        let start = self.start_of_period(copies).unwrap_or(0);
+        let in_period = copies.iter().enumerate().skip(start);
+        let (complete, incomplete) = in_period.partition(|(_, copy)| copy.is_complete);
+
+        let mut kept = irreplaceable(copies, is_needed);
+        kept.extend(self.thin(complete));
+        kept.extend(self.thin(incomplete));
+        (0..copies.len()).filter(|index| !kept.contains(index)).collect()
+    }
+
+    /// Returns the index of the newest complete copy that is a whole period older than the newest complete one.
+    fn start_of_period(&self, copies: &[StoredCopy<'_>]) -> Option<usize> {
+        let period = Duration::from_secs(u64::from(self.period_days) * 86_400);
+        let newest = copies.iter().rfind(|copy| copy.is_complete)?;
+        copies.iter().rposition(|copy| {
+            // Small jumps back and forth add to the age of the series, but cancel out in the times.
+            let counted = newest.series_age.saturating_sub(copy.series_age);
+            copy.is_complete && counted.min(newest.distance(copy)) >= period
+        })
+    }
+
+    /// Returns the indexes of at most `max_count` of the `copies`. Half of them are the newest ones. The others include
+    /// the oldest, and are as evenly spaced as possible.
+    fn thin(&self, mut copies: Vec<(usize, &StoredCopy<'_>)>) -> Vec<usize> {
+        let max_count = self.max_count.max(1) as usize;
+        while copies.len() > max_count {
+            let gap_without = |position: &usize| {
+                let (_, copy) = copies[*position];
+                let (_, before) = copies[position - 1];
+                let (_, after) = copies[position + 1];
+                before.distance(copy).saturating_add(copy.distance(after))
+            };
+            let surplus = if self.max_count < MIN_COPIES_FOR_PERIOD {
+                None
+            } else {
+                (1..copies.len() - max_count / 2).min_by_key(gap_without)
+            };
+            copies.remove(surplus.unwrap_or(0));
+        }
+        copies.into_iter().map(|(index, _)| index).collect()
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn day(number: i64) -> Timestamp {
-        Timestamp::from_millis((20_000 + number) * 86_400_000)
-    }
-
-    #[test]
-    fn retention_applies_both_limits_and_keeps_the_newest() {
-        for (max_count, max_age_days, today, expected) in [
-            (0, 0, 100, vec![]),
-            (2, 0, 4, vec![1, 2]),
-            (9, 2, 4, vec![1]),
-            (1, 9, 4, vec![1, 2, 3]),
-            (9, 1, 100, vec![1, 2, 3]),
-            (9, 1, 0, vec![]),
-        ] {
-            let retention = Retention {
-                max_count,
-                max_age_days,
-            };
-            let good = [3, 1, 4, 2].map(|number| (day(number), number)).to_vec();
-            assert_eq!(retention.expired(good, day(today)), expected, "{retention:?}");
-        }
-    }
-
-    #[test]
-    fn missed_times_result_in_one_run() {
-        let daily = Schedule::parse("0 0 * * *", None).unwrap();
-        assert_eq!(daily.due(day(1), day(5)), Some(day(5)));
-        assert_eq!(daily.due(day(5), day(5)), None);
-        assert_eq!(daily.next_after(day(5)), Some(day(6)));
-    }
-}
+mod tests;

@@ -109,6 +109,10 @@ pub struct SnapshotStatus {
     /// Number that orders finished snapshots by the time at which they were taken.
     #[serde(skip_serializing_if = "is_default")]
     pub sequence: i64,
+    /// For a scheduled snapshot, the seconds that the schedule had run without a gap when it was requested. Retention
+    /// measures its period in these.
+    #[serde(skip_serializing_if = "is_default")]
+    pub series_age_seconds: u64,
     /// Time at which it completed or failed.
     #[serde(skip_serializing_if = "is_default")]
     pub finished_at: Option<Timestamp>,

@@ -31,7 +31,7 @@ tls:
   # Secret of type kubernetes.io/tls with a public certificate for externalURL. Servers reload it when it changes.
   existingSecret: ""
 
-# Default storage for snapshots (docs/guides/snapshot-storage.md). Add config.backup.schedule for scheduled backups.
+# Default storage for snapshots, and the storage for scheduled backups (docs/guides/snapshot-storage.md).
 storage:
   # A bucket, such as s3://BUCKET/PREFIX?region=eu-central-1.
   url: ""

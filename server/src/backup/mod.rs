@@ -5,7 +5,9 @@
 //! - [`restore_staging`] stages uploads for an online restore, and `restore_secrets` encrypts their Secrets with the
 //!   current key.
 //! - [`storage`] opens the directory or bucket for snapshots, to which `scheduled` also writes backups.
+//! - `closed` finds the tenant clusters whose key spaces are closed until they are restored.
 
+mod closed;
 mod forward;
 pub mod online;
 pub(crate) mod ownership;

@@ -14,6 +14,7 @@ use hanse_consensus::{GROUPS, GroupId, Node};
 use hanse_gateway::{BackupScope, BackupStream, Backups, PreparedRestore};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_state::backup::copies::{self, Inventory};
 use hanse_state::backup::{self, BackupError, Header, Scope};
 use hanse_state::engine::{Reader, SharedEngine};
 use hanse_state::objects::{ObjectError, Objects};
@@ -35,6 +36,13 @@ const MAX_ATTEMPTS: u32 = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Maximum number of concurrent backups for other servers.
 const MAX_FORWARDED_BACKUPS: usize = 8;
+
+/// A backup that is being taken.
+pub(super) struct StartedBackup {
+    pub(super) stream: BackupStream,
+    /// The key spaces in it. It is empty for the backup of one tenant.
+    pub(super) inventory: Inventory,
+}
 
 /// Backup and restore service for this server's store.
 pub struct LiveBackups {
@@ -70,7 +78,13 @@ impl LiveBackups {
         let (backups, permits) = (Arc::downgrade(self), Arc::new(Semaphore::new(MAX_FORWARDED_BACKUPS)));
         forward::serve(&self.node, move |group, scope| {
             let (backups, permit) = (backups.upgrade(), acquire(&permits));
-            async move { backups.ok_or(StoreError::Stopped)?.start(group, &scope, permit?).await }
+            async move {
+                let started = backups
+                    .ok_or(StoreError::Stopped)?
+                    .start(group, &scope, permit?)
+                    .await?;
+                Ok(started.stream)
+            }
         });
     }
 
@@ -97,9 +111,28 @@ impl LiveBackups {
             attempts += 1;
             match self.start(group, &scope, Arc::clone(&permit)).await {
                 Err(StoreError::NotOwner(_)) if attempts < MAX_ATTEMPTS => self.clock.sleep(RETRY_DELAY).await,
+                started => return Ok(started?.stream),
+            }
+        }
+    }
+
+    /// Starts a backup of a group that this server has a replica of. For the management group, it is a full backup.
+    pub(super) async fn start_local(&self, group: GroupId) -> Result<StartedBackup, StoreError> {
+        let scope = if group == GroupId::MANAGEMENT {
+            BackupScope::Everything
+        } else {
+            BackupScope::Group(group.0)
+        };
+        let permit = acquire(&self.permits)?;
+        self.node.management().linearize().await?;
+
+        for _ in 1..MAX_ATTEMPTS {
+            match self.start(group, &scope, Arc::clone(&permit)).await {
+                Err(StoreError::NotOwner(_)) => self.clock.sleep(RETRY_DELAY).await,
                 started => return started,
             }
         }
+        self.start(group, &scope, permit).await
     }
 
     async fn group_of(&self, tenant: &str) -> Result<GroupId, StoreError> {
@@ -140,7 +173,12 @@ impl LiveBackups {
     }
 
     /// Starts a backup from this server's replicas. [`StoreError::NotOwner`] means that a key space is moving.
-    async fn start(&self, group: GroupId, requested: &BackupScope, permit: Permit) -> Result<BackupStream, StoreError> {
+    async fn start(
+        &self,
+        group: GroupId,
+        requested: &BackupScope,
+        permit: Permit,
+    ) -> Result<StartedBackup, StoreError> {
         let store = self.caught_up(group).await?;
         let scope = match requested {
             BackupScope::Everything => {
@@ -176,12 +214,15 @@ impl LiveBackups {
             tracing::error!(%error, "cannot start the backup thread");
             StoreError::Overloaded
         })?;
-        started.await.unwrap_or(Err(StoreError::Stopped))?;
+        let inventory = started.await.unwrap_or(Err(StoreError::Stopped))?;
         let stream = futures::stream::unfold(receiver, |mut receiver| async move {
             let item = receiver.recv().await?;
             Some((item, receiver))
         });
-        Ok(stream.boxed())
+        Ok(StartedBackup {
+            stream: stream.boxed(),
+            inventory,
+        })
     }
 }
 
@@ -227,9 +268,12 @@ fn everywhere(groups: &[StoreGroup]) -> Vec<GroupId> {
         .collect()
 }
 
-/// Names the regional groups in `header`, and fails if a backup of `view` would lack anything else.
-fn check_complete(view: &dyn Reader, scope: &Scope, header: &mut Header) -> Result<(), BackupError> {
-    let Scope::Groups(ids) = scope else { return Ok(()) };
+/// Names the regional groups in `header`, and returns what a backup of `view` contains. Fails if a group or a key space
+/// is changing its place.
+fn check_complete(view: &dyn Reader, scope: &Scope, header: &mut Header) -> Result<Inventory, BackupError> {
+    let Scope::Groups(ids) = scope else {
+        return Ok(Inventory::default());
+    };
     let groups = ownership::store_groups(view)?;
     let mut regional = groups.iter().filter(|group| group.spec.is_regional());
     let is_current = if *ids == everywhere(&groups) {
@@ -241,7 +285,7 @@ fn check_complete(view: &dyn Reader, scope: &Scope, header: &mut Header) -> Resu
         own.is_some()
     };
     if is_current && !ownership::is_in_transit(view, ids)? {
-        return Ok(());
+        return copies::inventory(view, ids);
     }
     Err(StoreError::NotOwner(String::new()).into())
 }
@@ -256,7 +300,7 @@ struct BackupJob {
 }
 
 impl BackupJob {
-    fn run(self, mut header: Header, scope: &Scope, report: oneshot::Sender<Result<(), StoreError>>) {
+    fn run(self, mut header: Header, scope: &Scope, report: oneshot::Sender<Result<Inventory, StoreError>>) {
         let snapshot = self.engine.snapshot();
         let checked = check_complete(snapshot.as_ref(), scope, &mut header).map_err(store_error);
         let is_incomplete = checked.is_err();

@@ -239,6 +239,9 @@ mod tests {
             assert!(check(2, "shop").is_ok() && check(3, "shop").is_err());
             assert_eq!(open(&new, 2).describe("shop").unwrap().live_keys, 1);
             assert!(matches!(check(4, "bank"), Err(StoreError::Restoring(_))));
+            let inventory = copies::inventory(new.as_ref(), &[2, 3, 4].map(GroupId)).unwrap();
+            assert_eq!(inventory.complete, ["shop"]);
+            assert_eq!(inventory.closed, ["bank"]);
             assert_eq!(tenant_stores(new.as_ref()).unwrap()[1].1.spec.group, Some(2));
         }
     }

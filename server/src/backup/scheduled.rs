@@ -1,147 +1,189 @@
 //! Takes scheduled backups of the installation (`docs/design/0059-storage.md`).
 //!
 //! The leader of the management group takes them, and the leader of each regional store group takes those of its
-//! group. Every server exports their stored status. If two servers overlap after an election, the result is one
-//! additional backup.
+//! group. All follow the one BackupSchedule, and the backups in the storage decide whether another one is due. Every
+//! server exports their stored status. If two servers overlap after an election, the result is one additional backup.
 
+use super::closed;
 use super::online::LiveBackups;
-use crate::config::ServerConfig;
-use crate::error::ServerError;
 use hanse_api::Timestamp;
-use hanse_api::fleet::backup_status::{BackupSettings, BackupStatus, Failure, Outcome};
+use hanse_api::fleet::TenantStore;
+use hanse_api::fleet::backup_schedule::{BACKUP_SCHEDULE_NAME, BackupSchedule, BackupScheduleSpec};
+use hanse_api::fleet::backup_status::{BackupSettings, BackupStatus, Failure, RETENTION_FAILED};
 use hanse_api::fleet::store_group::StoreGroup;
-use hanse_api::kinds::BACKUP_STATES;
+use hanse_api::kinds::{BACKUP_STATES, RETAINED_STORES, TENANT_STORES};
 use hanse_api::meta::Object;
-use hanse_api::services::retention::{Retention, Schedule};
+use hanse_api::services::retention::{Schedule, ScheduleError};
 use hanse_consensus::{GroupId, Node};
-use hanse_gateway::{BackupScope, Backups as _};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{self, MetricFamily, Registry, gauge_value, with_label};
 use hanse_runtime::supervisor::error_chain;
+use hanse_state::StoreError;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
-use hanse_state::{Role, Store as _};
-use hanse_storage::{Storage, StorageError, Storages, backups};
-use std::collections::BTreeMap;
+use hanse_storage::backups::{Catalog, Contents};
+use hanse_storage::{Storage, StorageError, Storages};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
 /// Name of the object with the status of the installation's backups.
 const OBJECT_NAME: &str = "installation";
-/// Interval between reads of the status from the local store.
+/// Interval between reads of the schedule and the status from the local store.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// The interval doubles with each failure.
 const BACKOFF: Backoff = Backoff::new(CHECK_INTERVAL, Duration::from_secs(900));
+/// Maximum number of tenants in [`LatestTenants`]. Other series keep their last copy of any further ones.
+const MAX_PUBLISHED_TENANTS: usize = 10_000;
 
-type BackupState = Object<(), BackupStatus>;
+type BackupState = Object<LatestTenants, BackupStatus>;
+
+/// The tenants in the newest complete backup of a series. The series from which they have moved cannot read its
+/// storage, and need to know when their own copy has a replacement.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct LatestTenants {
+    ids: Vec<String>,
+}
+
+/// The reason why no backup was stored.
+#[derive(Debug, thiserror::Error)]
+enum AttemptError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Objects(#[from] ObjectError),
+    #[error(transparent)]
+    Schedule(#[from] ScheduleError),
+}
+
+impl From<AttemptError> for Failure {
+    fn from(error: AttemptError) -> Self {
+        let reason = match &error {
+            AttemptError::Storage(error) => error.reason(),
+            AttemptError::Store(_) | AttemptError::Objects(_) => "Interrupted",
+            AttemptError::Schedule(_) => "InvalidSchedule",
+        };
+        let message = format!("the latest backup failed: {}", error_chain(&error));
+        Self { reason, message }
+    }
+}
 
 /// A series of backups: that of the installation, or of one regional store group.
 struct Series {
     /// The group whose leader takes them.
     group: GroupId,
+    /// The store groups that they contain.
+    store_groups: Vec<GroupId>,
     /// Name of the store group, or empty.
     name: String,
     /// Region of the store group, or empty.
     region: String,
+    /// Time at which the store group was created.
+    created: Option<Timestamp>,
     /// Key of the object with the status.
     key: ObjectKey,
 }
 
+impl Series {
+    /// Decodes the `stored` state. Without a usable one, a backup has been due since the series was scheduled.
+    fn state(&self, stored: Option<&StoredObject>, schedule: &BackupSchedule) -> BackupState {
+        let decoded = stored.and_then(|stored| hanse_api::json::from_slice(&stored.value).ok());
+        decoded.unwrap_or_else(|| {
+            let since = self.created.max(schedule.metadata.creation_timestamp);
+            let mut state = BackupState::new(&BACKUP_STATES, "", &self.key.name, LatestTenants::default());
+            state.status = BackupStatus::due_at(since.unwrap_or_default());
+            state.status.settings = settings(&schedule.spec, "");
+            state
+        })
+    }
+}
+
 async fn all_series(objects: &Objects) -> Result<Vec<Series>, ObjectError> {
-    let is_separate = |group: &StoreGroup| group.spec.is_regional() && group.status.established;
-    let groups = objects.api().local().select(is_separate).await?;
-    let regional = groups.into_iter().map(|group| Series {
-        group: GroupId(group.status.id),
-        key: ObjectKey::new(&BACKUP_STATES, "", format!("group-{}", group.status.id)),
-        name: group.key.name,
-        region: group.object.spec.region,
-    });
-    let installation = Series {
+    let mut installation = Series {
         group: GroupId::MANAGEMENT,
-        key: ObjectKey::new(&BACKUP_STATES, "", OBJECT_NAME),
+        store_groups: vec![GroupId::TENANTS],
         name: String::new(),
         region: String::new(),
+        created: None,
+        key: ObjectKey::new(&BACKUP_STATES, "", OBJECT_NAME),
     };
-    Ok(std::iter::once(installation).chain(regional).collect())
-}
+    let mut all = Vec::new();
 
-fn status_in(stored: Option<&StoredObject>) -> Option<BackupStatus> {
-    // An undecodable status is replaced after the next backup.
-    Some(hanse_api::json::from_slice::<BackupState>(&stored?.value).ok()?.status)
-}
-
-/// Returns the statuses in this server's copy of the store, by store group. That of the installation has an empty name,
-/// and is absent until its first attempt has ended.
-pub(crate) async fn statuses(objects: &Objects) -> Result<BTreeMap<String, BackupStatus>, ObjectError> {
-    let mut found = BTreeMap::<String, BackupStatus>::new();
-    for series in all_series(objects).await? {
-        // A group without any attempt is listed too, so that its missing backups show.
-        let missing = found.get("").map(|installation| BackupStatus {
-            next_time: installation.next_time,
-            ..BackupStatus::default()
-        });
-        let stored = status_in(objects.get_local(&series.key).await?.as_ref());
-        found.extend(stored.or(missing).map(|status| (series.name, status)));
+    let is_established = |group: &StoreGroup| group.status.established;
+    for group in objects.api().local().select(is_established).await? {
+        let id = GroupId(group.status.id);
+        if group.spec.is_regional() {
+            all.push(Series {
+                group: id,
+                store_groups: vec![id],
+                name: group.key.name.clone(),
+                region: group.spec.region.clone(),
+                created: group.metadata.creation_timestamp,
+                key: ObjectKey::new(&BACKUP_STATES, "", format!("group-{}", id.0)),
+            });
+        } else if id != GroupId::TENANTS {
+            installation.store_groups.push(id);
+        }
     }
-    Ok(found)
+
+    all.insert(0, installation);
+    Ok(all)
 }
 
-/// The parsed `[backup]` section, with its storage.
-struct Plan {
-    settings: BackupSettings,
-    schedule: Schedule,
-    retention: Retention,
-    storage: Storage,
+async fn read_schedule(objects: &Objects) -> Result<Option<BackupSchedule>, ObjectError> {
+    let schedules = objects.api::<BackupSchedule>().local();
+    let stored = schedules.get_opt(BACKUP_SCHEDULE_NAME).await?;
+    Ok(stored.map(|stored| stored.object))
+}
+
+fn settings(spec: &BackupScheduleSpec, url: &str) -> BackupSettings {
+    BackupSettings {
+        url: url.to_owned(),
+        schedule: spec.schedule.clone(),
+        timezone: spec.timezone.clone(),
+        retention_days: spec.retention_days,
+    }
+}
+
+/// Returns the statuses in this server's copy of the store, by store group. That of the installation has an empty name.
+/// There are none without a schedule.
+pub(crate) async fn statuses(objects: &Objects) -> Result<BTreeMap<String, BackupStatus>, ObjectError> {
+    let mut statuses = BTreeMap::new();
+    let Some(schedule) = read_schedule(objects).await? else {
+        return Ok(statuses);
+    };
+
+    for series in all_series(objects).await? {
+        let stored = objects.get_local(&series.key).await?;
+        let state = series.state(stored.as_ref(), &schedule);
+        statuses.insert(series.name, state.status);
+    }
+    Ok(statuses)
+}
+
+/// The failed attempts of a series since its last success.
+#[derive(Clone, Copy, Default)]
+struct Retry {
+    failures: u32,
+    /// Monotonic time of the next attempt.
+    not_before: Duration,
 }
 
 /// This server's part in scheduled backups.
 pub(crate) struct ScheduledBackups {
-    plan: Option<Plan>,
-    source: Arc<LiveBackups>,
-    storages: Storages,
-    node: Node,
-    /// Has no author, because the status is not audited.
-    objects: Objects,
-    clock: SharedClock,
+    pub(crate) source: Arc<LiveBackups>,
+    pub(crate) storages: Storages,
+    pub(crate) node: Node,
+    pub(crate) objects: Objects,
+    pub(crate) clock: SharedClock,
 }
 
 impl ScheduledBackups {
-    pub(crate) fn new(
-        config: &ServerConfig,
-        storages: &Storages,
-        source: Arc<LiveBackups>,
-        node: &Node,
-        clock: &SharedClock,
-    ) -> Result<Self, ServerError> {
-        let mut plan = None;
-        if let Some(section) = &config.backup {
-            let storage = storages
-                .default_storage()
-                .map_err(|error| ServerError::component("backups", error))?;
-            plan = Some(Plan {
-                settings: BackupSettings {
-                    url: storage.url().to_owned(),
-                    schedule: section.schedule.clone(),
-                    timezone: section.timezone.clone(),
-                },
-                schedule: section
-                    .parse_schedule()
-                    .map_err(|error| ServerError::component("backups", error))?,
-                retention: section.retention(),
-                storage,
-            });
-        }
-        Ok(Self {
-            plan,
-            source,
-            storages: storages.clone(),
-            node: node.clone(),
-            objects: Objects::new(node.management()),
-            clock: Arc::clone(clock),
-        })
-    }
-
     /// Takes the backups and exports their metrics, until the future is dropped.
     pub(crate) async fn run(self, registry: Registry) {
         tokio::join!(self.follow_schedule(), self.export_metrics(&registry));
@@ -152,118 +194,203 @@ impl ScheduledBackups {
         loop {
             self.clock.sleep(CHECK_INTERVAL).await;
             if let Err(error) = self.reconcile_all(&mut retries).await {
-                tracing::warn!(error = error_chain(&error), "cannot read the status of backups");
+                tracing::warn!(error = error_chain(&error), "cannot read the schedule of backups");
             }
         }
     }
 
-    fn leads(&self, group: GroupId) -> bool {
-        self.node
-            .store(group)
-            .is_some_and(|store| store.status().role == Role::Leader)
-    }
+    /// Takes the backups that are due.
+    async fn reconcile_all(&self, retries: &mut BTreeMap<GroupId, Retry>) -> Result<(), ObjectError> {
+        let Some(schedule) = read_schedule(&self.objects).await? else {
+            retries.clear();
+            return Ok(());
+        };
 
-    /// Takes the backups that are due. `retries` has the number of failures and the time of the next attempt.
-    async fn reconcile_all(&self, retries: &mut BTreeMap<GroupId, (u32, Duration)>) -> Result<(), ObjectError> {
-        let states = self
-            .objects
-            .api_of::<serde_json::Value>(&BACKUP_STATES)
-            .local()
-            .select(|_| true)
-            .await?;
+        let states = self.objects.api_of::<serde_json::Value>(&BACKUP_STATES).local();
+        let states = states.select(|_| true).await?;
         let all = all_series(&self.objects).await?;
-        for state in states {
-            let is_used = self.plan.is_some() && all.iter().any(|series| series.key.name == state.key.name);
-            if !is_used && self.leads(GroupId::MANAGEMENT) {
+        if closed::leads(&self.node, GroupId::MANAGEMENT) {
+            let is_orphan = |name: &str| all.iter().all(|series| series.key.name != name);
+            for state in states.iter().filter(|state| is_orphan(&state.key.name)) {
                 self.objects.commit(vec![state.delete()]).await?;
             }
         }
-        let Some(plan) = &self.plan else { return Ok(()) };
-        retries.retain(|group, _| self.leads(*group));
-        for series in all {
-            let (failures, next) = retries.get(&series.group).copied().unwrap_or_default();
-            if !self.leads(series.group) || self.clock.mono() < next {
+
+        retries.retain(|group, _| closed::leads(&self.node, *group));
+        for series in &all {
+            let retry = retries.get(&series.group).copied().unwrap_or_default();
+            if !closed::leads(&self.node, series.group) || self.clock.mono() < retry.not_before {
                 continue;
             }
-            let succeeded = self.reconcile(plan, &series).await.unwrap_or_else(|error| {
-                tracing::warn!(error = error_chain(&error), "cannot update the status of backups");
-                false
-            });
-            let retry = (failures + 1, self.clock.mono() + BACKOFF.delay(failures));
-            retries.insert(series.group, if succeeded { (0, Duration::ZERO) } else { retry });
+
+            let succeeded = Box::pin(self.reconcile(&schedule, series))
+                .await
+                .unwrap_or_else(|error| {
+                    tracing::warn!(error = error_chain(&error), "cannot update the status of backups");
+                    false
+                });
+            if succeeded {
+                retries.remove(&series.group);
+            } else {
+                let next = Retry {
+                    failures: retry.failures.saturating_add(1),
+                    not_before: self.clock.mono() + BACKOFF.delay(retry.failures),
+                };
+                retries.insert(series.group, next);
+            }
         }
         Ok(())
     }
 
-    /// Takes a backup if one is due. Returns false if it failed.
-    async fn reconcile(&self, plan: &Plan, series: &Series) -> Result<bool, ObjectError> {
-        let key = series.key.clone();
-        let stored = self.objects.get_local(&key).await?;
-        let revision = stored.as_ref().map(|stored| stored.revision);
-        let (scope, storage) = if series.group == GroupId::MANAGEMENT {
-            (BackupScope::Everything, Ok(plan.storage.clone()))
-        } else {
-            let storage = self.storages.regional_storage(&series.region);
-            (
-                BackupScope::Group(series.group.0),
-                storage.map(|storage| storage.for_store_group(&series.name)),
-            )
-        };
-        let settings = BackupSettings {
-            url: storage.as_ref().map_or("", Storage::url).to_owned(),
-            ..plan.settings.clone()
-        };
-        let mut status = status_in(stored.as_ref()).unwrap_or_default();
-        if !status.is_due(&settings, self.clock.wall()) {
+    /// Updates the status from the storage if a backup may be due, and takes it if it is. Returns false if that failed.
+    async fn reconcile(&self, schedule: &BackupSchedule, series: &Series) -> Result<bool, ObjectError> {
+        let stored = self.objects.get_local(&series.key).await?;
+        let mut state = series.state(stored.as_ref(), schedule);
+
+        let storage = self.storage_of(series);
+        let settings = settings(&schedule.spec, storage.as_ref().map_or("", Storage::url));
+        if state.status.settings == settings && !self.is_due(series, &state.status).await? {
             return Ok(true);
         }
-        let attempt = async { self.back_up(plan, scope, &storage?).await }.await;
-        let succeeded = attempt.is_ok();
-        status.record(
-            &settings,
-            &plan.schedule,
-            attempt.unwrap_or_else(|error| Outcome::Failed(failure(&error))),
-            self.clock.wall(),
-        );
-        if let Some(failure) = status.failure() {
-            let (url, store_group) = (&settings.url, &series.name);
-            tracing::error!(url, store_group, reason = failure.reason, "{}", failure.message);
+
+        state.status.configure(settings, self.clock.wall());
+        let outcome = self.attempt(&schedule.spec, series, storage, &mut state).await;
+        let succeeded = outcome.is_ok();
+        state.status.conclude(outcome, self.clock.wall());
+        if let Some(failure) = state.status.failure() {
+            let url = &state.status.settings.url;
+            tracing::error!(
+                url,
+                store_group = series.name,
+                reason = failure.reason,
+                "{}",
+                failure.message
+            );
         }
-        let mut state = BackupState::new(&BACKUP_STATES, "", &key.name, ());
-        state.status = status;
-        self.objects.commit(vec![Op::put(key, &state, revision)?]).await?;
+
+        let revision = stored.map(|stored| stored.revision);
+        let write = Op::put(series.key.clone(), &state, revision)?;
+        self.objects.commit(vec![write]).await?;
         Ok(succeeded)
     }
 
-    async fn back_up(&self, plan: &Plan, scope: BackupScope, storage: &Storage) -> Result<Outcome, StorageError> {
+    fn storage_of(&self, series: &Series) -> Result<Storage, StorageError> {
+        if series.group == GroupId::MANAGEMENT {
+            return self.storages.default_storage();
+        }
+        let storage = self.storages.regional_storage(&series.region)?;
+        Ok(storage.for_store_group(&series.name))
+    }
+
+    /// Returns true if the schedule requires a backup, or if a complete one can now follow an incomplete one.
+    async fn is_due(&self, series: &Series, status: &BackupStatus) -> Result<bool, ObjectError> {
+        if status.is_due(self.clock.wall()) {
+            return Ok(true);
+        }
+        if status.newest().is_none_or(|newest| newest.is_complete()) {
+            return Ok(false);
+        }
+
+        let key_spaces = closed::key_spaces(&self.node, &series.store_groups);
+        Ok(closed::tenants(&self.objects, &key_spaces).await?.is_empty())
+    }
+
+    /// Reads the storage, takes a backup if one is due, and applies the retention. Records what is stored in `state`.
+    async fn attempt(
+        &self,
+        spec: &BackupScheduleSpec,
+        series: &Series,
+        storage: Result<Storage, StorageError>,
+        state: &mut BackupState,
+    ) -> Result<(), Failure> {
+        let schedule = spec.parse_schedule().map_err(AttemptError::from)?;
+        let storage = storage.map_err(AttemptError::from)?;
+        let mut catalog = Catalog::read(&storage).await.map_err(AttemptError::from)?;
+        self.observe(&catalog, &schedule, state);
+
+        if !self.is_due(series, &state.status).await.map_err(AttemptError::from)? {
+            return Ok(());
+        }
+
+        Box::pin(self.back_up(&schedule, series, &mut catalog)).await?;
+        let pruned = Box::pin(self.prune(spec, series, &mut catalog)).await;
+        self.observe(&catalog, &schedule, state);
+        pruned.map_err(|error| Failure {
+            reason: RETENTION_FAILED,
+            message: format!("the latest backup succeeded, but old ones cannot be deleted: {error}"),
+        })
+    }
+
+    fn observe(&self, catalog: &Catalog, schedule: &Schedule, state: &mut BackupState) {
+        state.status.observe(catalog.backups(), schedule, self.clock.wall());
+        let tenants = catalog.latest_tenants().iter().take(MAX_PUBLISHED_TENANTS);
+        state.spec.ids = tenants.cloned().collect();
+    }
+
+    async fn back_up(&self, schedule: &Schedule, series: &Series, catalog: &mut Catalog) -> Result<(), AttemptError> {
         let time = self.clock.wall();
-        let content = self.source.create_backup(scope).await;
-        let content = content.map_err(|error| StorageError::Interrupted(error_chain(&error)))?;
-        let backup = backups::add(storage, time, content).await?;
+        let started = self.source.start_local(series.group).await?;
+
+        let key_spaces = BTreeSet::from_iter(started.inventory.closed);
+        let missing = closed::tenants(&self.objects, &key_spaces).await?;
+        let contents = Contents {
+            tenants: started.inventory.complete,
+            missing: missing.iter().map(|tenant| closed::full_name(tenant)).collect(),
+        };
+
+        let backup = catalog.add(schedule, time, contents, started.stream).await?;
         tracing::info!(
             name = backup.name,
             bytes = backup.size_bytes,
             "stored a scheduled backup"
         );
-        let remaining = backups::prune(storage, plan.retention, &backup).await;
-        Ok(Outcome::Stored(backup, remaining.map_err(|error| failure(&error))))
+        Ok(())
+    }
+
+    async fn prune(
+        &self,
+        spec: &BackupScheduleSpec,
+        series: &Series,
+        catalog: &mut Catalog,
+    ) -> Result<(), AttemptError> {
+        let elsewhere = self.copies_elsewhere(series).await?;
+        let is_needed = |tenant: &str, time: Timestamp| elsewhere.get(tenant).is_some_and(|other| *other <= time);
+        Ok(catalog.prune(spec.retention(), is_needed, self.clock.wall()).await?)
+    }
+
+    /// Returns each tenant that exists or can be undeleted, with the time of its newest backup in another series than
+    /// `own`. That is the Unix epoch if there is none.
+    async fn copies_elsewhere(&self, own: &Series) -> Result<BTreeMap<String, Timestamp>, ObjectError> {
+        let mut times = BTreeMap::new();
+        // A deletion or an undelete changes the kind, so two reads could both miss a tenant.
+        for kind in [TENANT_STORES, RETAINED_STORES, TENANT_STORES] {
+            let stores = self.objects.api_of::<TenantStore>(&kind).select(|_| true).await?;
+            times.extend(
+                stores
+                    .into_iter()
+                    .map(|store| (store.object.spec.tenant, Timestamp::default())),
+            );
+        }
+
+        let is_other = |state: &BackupState| state.name() != own.key.name;
+        for state in self.objects.api_of(&BACKUP_STATES).select(is_other).await? {
+            let Some(latest) = &state.status.latest else { continue };
+            for id in &state.spec.ids {
+                if let Some(time) = times.get_mut(id) {
+                    *time = latest.time.max(*time);
+                }
+            }
+        }
+        Ok(times)
     }
 
     async fn export_metrics(&self, registry: &Registry) {
-        if self.plan.is_none() {
-            return;
-        }
-        // Without a stored status, the backup is due since the start. That reveals a leader without the settings.
-        let initial = BackupStatus {
-            next_time: self.clock.wall(),
-            ..BackupStatus::default()
-        };
         let (sender, latest) = watch::channel(Vec::new());
         metrics::register_callback(registry, "backups", move || latest.borrow().clone());
         loop {
             match statuses(&self.objects).await {
                 Ok(mut statuses) => {
-                    let mut all = families(statuses.remove("").as_ref().unwrap_or(&initial));
+                    let mut all = statuses.remove("").as_ref().map(families).unwrap_or_default();
                     for (name, status) in statuses {
                         all.extend(
                             families(&status)
@@ -286,12 +413,12 @@ fn families(status: &BackupStatus) -> Vec<MetricFamily> {
     vec![
         gauge_value(
             "hanse_backup_failing",
-            "Whether the latest scheduled backup or its retention failed",
+            "Whether the latest scheduled backup is incomplete, or it or its retention failed",
             status.failure().is_some(),
         ),
         gauge_value(
             "hanse_backup_last_success_timestamp_seconds",
-            "Unix time of the latest scheduled backup, or 0",
+            "Unix time of the latest complete scheduled backup, or 0",
             latest.map_or(0, |backup| seconds(backup.time)),
         ),
         gauge_value(
@@ -301,15 +428,8 @@ fn families(status: &BackupStatus) -> Vec<MetricFamily> {
         ),
         gauge_value(
             "hanse_backup_size_bytes",
-            "Size of the latest scheduled backup",
+            "Size of the latest complete scheduled backup",
             latest.map_or(0, |backup| backup.size_bytes),
         ),
     ]
-}
-
-fn failure(error: &StorageError) -> Failure {
-    Failure {
-        reason: error.reason(),
-        message: error.to_string(),
-    }
 }

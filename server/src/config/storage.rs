@@ -1,6 +1,5 @@
-//! The `[storage]` and `[backup]` sections of `server.toml`.
+//! The `[storage]` and `[regional_storage]` sections of `server.toml`.
 
-use hanse_api::services::retention::{Retention, Schedule, ScheduleError};
 use hanse_api::services::storage::BucketUrl;
 use hanse_runtime::config::ConfigErrors;
 use serde::{Deserialize, Serialize};
@@ -38,58 +37,6 @@ impl StorageSection {
             }
         } else if let Err(reason) = BucketUrl::parse(&self.url) {
             errors.add(url.as_str(), format!("is not an absolute path, so it {reason}"));
-        }
-    }
-}
-
-/// Scheduled backups of the installation.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct BackupSection {
-    /// Cron expression with five fields.
-    pub schedule: String,
-    /// IANA time zone of the schedule.
-    pub timezone: String,
-    /// Number of backups to keep.
-    pub max_backups: u32,
-    /// Age in days after which a backup is deleted, or 0 for no limit.
-    pub max_age_days: u32,
-}
-
-impl Default for BackupSection {
-    fn default() -> Self {
-        Self {
-            schedule: "0 3 * * *".into(),
-            timezone: "UTC".into(),
-            max_backups: 14,
-            max_age_days: 0,
-        }
-    }
-}
-
-impl BackupSection {
-    pub(crate) fn parse_schedule(&self) -> Result<Schedule, ScheduleError> {
-        Schedule::parse(&self.schedule, Some(&self.timezone))
-    }
-
-    pub(crate) const fn retention(&self) -> Retention {
-        Retention {
-            max_count: self.max_backups,
-            max_age_days: self.max_age_days,
-        }
-    }
-
-    pub(super) fn validate(&self, has_storage: bool, errors: &mut ConfigErrors) {
-        errors.require(has_storage, "storage.url", "is required for scheduled backups");
-        errors.require(
-            (1..=1000).contains(&self.max_backups),
-            "backup.max_backups",
-            "must be from 1 to 1000",
-        );
-        match self.parse_schedule() {
-            Ok(_) => {}
-            Err(ScheduleError::Expression(reason)) => errors.add("backup.schedule", reason),
-            Err(ScheduleError::Zone(reason)) => errors.add("backup.timezone", reason),
         }
     }
 }

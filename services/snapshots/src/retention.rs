@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::access::limits::{ORPHANED_SNAPSHOT_SECONDS, UNDELETE_SECONDS};
 use hanse_api::services::Snapshot;
-use hanse_api::services::retention::Retention;
+use hanse_api::services::retention::{Retention, StoredCopy};
 use hanse_api::services::snapshot::{SnapshotPhase, SnapshotTrigger};
 use hanse_api::services::snapshot_rules::{is_used_by, owner_of};
 use hanse_api::tenants::VirtualClusterInstance;
@@ -22,13 +22,15 @@ use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepE
 use hanse_state::objects::Op;
 use std::time::Duration;
 
-/// Retention of failed snapshots, and of those that restores take.
-const SHORT_RETENTION: Retention = Retention {
-    max_age_days: 30,
+/// Retention of the snapshots that restores take. Repeated restores keep the one from before the first.
+const SAFETY_RETENTION: Retention = Retention {
+    period_days: 30,
     max_count: 3,
 };
+/// Number of failed snapshots of each trigger that stay listed. They have no file.
+const MAX_FAILED: usize = 3;
 
-/// Reconciler that applies retention. Its keys are tenant keys. Periods are days long, so the resync notices their end.
+/// Reconciler that applies retention. Its keys are tenant keys.
 #[derive(Debug)]
 pub struct SnapshotRetention;
 
@@ -73,23 +75,25 @@ impl Reconciler for SnapshotRetention {
             return plan;
         }
         let scheduled = settings.schedule.as_ref().map(|(_, retention)| *retention);
-        for (phase, trigger, retention) in [
-            (SnapshotPhase::Completed, SnapshotTrigger::Schedule, scheduled),
-            (
-                SnapshotPhase::Completed,
-                SnapshotTrigger::Restore,
-                Some(SHORT_RETENTION),
-            ),
-            (SnapshotPhase::Failed, SnapshotTrigger::Manual, Some(SHORT_RETENTION)),
-            (SnapshotPhase::Failed, SnapshotTrigger::Schedule, Some(SHORT_RETENTION)),
-            (SnapshotPhase::Failed, SnapshotTrigger::Restore, Some(SHORT_RETENTION)),
+        for (phase, trigger) in [
+            (SnapshotPhase::Completed, SnapshotTrigger::Schedule),
+            (SnapshotPhase::Completed, SnapshotTrigger::Restore),
+            (SnapshotPhase::Failed, SnapshotTrigger::Manual),
+            (SnapshotPhase::Failed, SnapshotTrigger::Schedule),
+            (SnapshotPhase::Failed, SnapshotTrigger::Restore),
         ] {
             let mut group = snapshots.clone();
-            group.retain(|cached| (cached.object.status.phase, cached.object.status.trigger) == (phase, trigger));
-            for expired in retention
-                .map(|retention| expired(retention, &group, now))
-                .unwrap_or_default()
-            {
+            group.retain(|cached| cached.object.status.phase == phase && cached.object.status.trigger == trigger);
+
+            let copies = Vec::from_iter(group.iter().map(|cached| as_copy(&cached.object)));
+            let expired_by = |retention: Retention| retention.expired(&copies, |_, _| true);
+            let indexes = match (phase, trigger) {
+                (SnapshotPhase::Failed, _) => Vec::from_iter(0..group.len().saturating_sub(MAX_FAILED)),
+                (_, SnapshotTrigger::Restore) => expired_by(SAFETY_RETENTION),
+                _ => scheduled.map(expired_by).unwrap_or_default(),
+            };
+
+            for &expired in indexes.into_iter().filter_map(|index| group.get(index)) {
                 if !cache.is_in_use(&expired.object) {
                     let reason = format!("snapshot {} is past its retention", expired.object.metadata.name);
                     plan = plan.then(reason, Step::Delete(expired.clone(), group.last().copied().cloned()));
@@ -130,21 +134,20 @@ impl Reconciler for SnapshotRetention {
     }
 }
 
-/// Returns the snapshots of `group`, which is ordered oldest first, that `retention` does not keep.
-fn expired<'a>(
-    retention: Retention,
-    group: &[&'a CachedObject<Snapshot>],
-    now: Timestamp,
-) -> Vec<&'a CachedObject<Snapshot>> {
-    // The clocks of successive coordinators may differ, which must not change the order.
-    let mut taken_at = Timestamp::default();
-    let mut retained = Vec::from_iter(group.iter().map(|cached| {
-        taken_at = taken_at.max(cached.object.status.taken_at.unwrap_or(now));
-        (taken_at, *cached)
-    }));
-    // Of two with the same time, the first counts as newer.
-    retained.reverse();
-    retention.expired(retained, now)
+fn as_copy(snapshot: &Snapshot) -> StoredCopy<'static> {
+    let status = &snapshot.status;
+    let time = status.taken_at.unwrap_or_default();
+    let series_age = match status.trigger {
+        SnapshotTrigger::Schedule => Duration::from_secs(status.series_age_seconds),
+        // Without a schedule, all time counts.
+        SnapshotTrigger::Manual | SnapshotTrigger::Restore => time.since(Timestamp::default()),
+    };
+    StoredCopy {
+        time,
+        series_age,
+        is_complete: status.phase == SnapshotPhase::Completed,
+        tenants: &[],
+    }
 }
 
 fn follow_tenant(tenant: &VirtualClusterInstance, snapshots: &[&CachedObject<Snapshot>]) -> Plan<Step> {

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use hanse_api::access::limits::quota::PROJECT_SNAPSHOTS;
 use hanse_api::meta::Condition;
 use hanse_api::services::Snapshot;
-use hanse_api::services::retention::Schedule;
+use hanse_api::services::retention::{MAX_CLOCK_SKEW, Schedule};
 use hanse_api::services::snapshot::{CONDITION_SCHEDULED_SNAPSHOTS, ProjectBucket, SnapshotPhase, SnapshotTrigger};
 use hanse_api::services::snapshot_rules::{blocker, is_restorable, request, unsupported_reason};
 use hanse_api::tenants::VirtualClusterInstance;
@@ -32,6 +32,8 @@ pub struct Step {
     pub(crate) tenant: VirtualClusterInstance,
     revision: i64,
     pub(crate) is_due: bool,
+    /// Age of the series, for the snapshot that is due.
+    pub(crate) series_age_seconds: u64,
     bucket: Option<ProjectBucket>,
     snapshots_in_project: u64,
 }
@@ -87,10 +89,12 @@ impl Reconciler for Schedules {
             let next = tenant.status.snapshots.and_then(|state| state.next_time);
             return Plan::converged().with_requeue(next.filter(|next| *next > now));
         }
+        let age_under = |(schedule, _): &(Schedule, _)| series_age_seconds(&cache.snapshots_of(key), schedule, now);
         let step = Step {
             tenant,
             revision: cached.revision,
             is_due,
+            series_age_seconds: settings.schedule.as_ref().map_or(0, age_under),
             bucket: settings.bucket.clone(),
             snapshots_in_project: cache.snapshots.of_namespace(&key.namespace).count() as u64,
         };
@@ -113,13 +117,14 @@ impl Reconciler for Schedules {
                 .limits
                 .get(&PROJECT_SNAPSHOTS.count);
             if step.snapshots_in_project < max {
-                let snapshot = request(
+                let mut snapshot = request(
                     &tenant,
                     step.bucket.clone(),
                     SnapshotTrigger::Schedule,
                     now,
                     ctx.rng.uuid(),
                 );
+                snapshot.status.series_age_seconds = step.series_age_seconds;
                 ops.push(Op::put(key_of(&snapshot), &snapshot, None)?);
                 tenant.status.snapshots.get_or_insert_default().active = snapshot.metadata.name;
             } else {
@@ -201,12 +206,29 @@ fn observe(tenant: &mut VirtualClusterInstance, snapshots: &[&CachedObject<Snaps
     }
 }
 
+/// Returns the age that the series of scheduled snapshots has at `now`.
+fn series_age_seconds(snapshots: &[&CachedObject<Snapshot>], schedule: &Schedule, now: Timestamp) -> u64 {
+    let mut all = snapshots.iter().map(|cached| cached.object.as_ref());
+    let is_in_series = |one: &&Snapshot| is_restorable(one) && one.status.trigger == SnapshotTrigger::Schedule;
+    let Some(previous) = all.rfind(is_in_series) else {
+        return 0;
+    };
+
+    let requested = previous.metadata.creation_timestamp.unwrap_or(now);
+    let counted = schedule.counted_time(requested, now);
+    previous.status.series_age_seconds.saturating_add(counted.as_secs())
+}
+
 /// Sets the next time. Returns true if a snapshot is to be requested now.
 fn advance(tenant: &mut VirtualClusterInstance, schedule: &Schedule, now: Timestamp) -> bool {
     let (is_blocked, text) = (blocker(tenant).is_some(), schedule.to_string());
     let state = tenant.status.snapshots.get_or_insert_default();
     if state.schedule != text {
         (state.schedule, state.next_time) = (text, schedule.next_after(now));
+    }
+    // A time that was set while a clock was ahead would suspend the schedule.
+    if state.next_time > schedule.next_after(now.plus(MAX_CLOCK_SKEW)) {
+        state.next_time = schedule.next_after(now);
     }
     if is_blocked || state.next_time.is_none_or(|next| next > now) {
         return false;

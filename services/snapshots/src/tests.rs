@@ -43,8 +43,18 @@ impl Fixture {
 
     /// Adds the snapshot `sN` of day N.
     fn snapshot(&mut self, number: i64, trigger: &str, phase: &str) {
-        let status = json!({ "phase": phase, "trigger": trigger, "takenAt": day(number), "sequence": number });
-        let object = json!({ "spec": { "tenant": "demo", "tenantUID": "one" }, "status": status });
+        self.snapshot_of_age(number, trigger, phase, number.unsigned_abs() * 86_400);
+    }
+
+    fn snapshot_of_age(&mut self, number: i64, trigger: &str, phase: &str, series_age_seconds: u64) {
+        let object = json!({
+            "metadata": { "creationTimestamp": day(number) },
+            "spec": { "tenant": "demo", "tenantUID": "one" },
+            "status": {
+                "phase": phase, "trigger": trigger, "takenAt": day(number), "sequence": number,
+                "seriesAgeSeconds": series_age_seconds,
+            },
+        });
         self.put(SNAPSHOTS, &format!("s{number}"), &object);
     }
 
@@ -65,6 +75,15 @@ impl Fixture {
         self.store_tenant();
         assert!(Schedules.plan(&self.cache, &key, day(today)).steps.is_empty());
         Some((step.is_due, condition(&step.tenant).cloned().unwrap_or_default().reason))
+    }
+
+    /// Completes the snapshot that the schedule requests on that day.
+    fn take_scheduled(&mut self, today: i64) {
+        let key = self.store_tenant();
+        let step = Schedules.plan(&self.cache, &key, day(today)).steps.remove(0).step;
+        assert!(step.is_due);
+        self.tenant = json!(step.tenant);
+        self.snapshot_of_age(today, "Schedule", "Completed", step.series_age_seconds);
     }
 
     fn retention(&mut self, today: i64) -> Vec<String> {
@@ -178,11 +197,34 @@ fn retention_keeps_the_last_good_snapshot_manual_ones_and_those_in_use() {
     (1..=3).for_each(|n| fixture.snapshot(n, "Schedule", "Completed"));
     (4..=7).for_each(|n| fixture.snapshot(n, "Schedule", "Failed"));
     assert_eq!(fixture.retention(7), ["s1", "s4"]);
-    assert_eq!(fixture.retention(999), ["s1", "s2", "s4", "s5", "s6"]);
+    assert_eq!(fixture.retention(999), ["s1", "s4"]);
     fixture.tenant["status"]["restore"] = json!({ "phase": "Verifying", "snapshot": "s1" });
-    assert_eq!(fixture.retention(20), ["s2", "s4"]);
+    assert_eq!(fixture.retention(20), ["s4"]);
+    fixture.tenant["status"]["restore"] = Value::Null;
     fixture.tenant["spec"] = json!({});
     assert_eq!(fixture.retention(20), ["s4"]);
+}
+
+#[test]
+fn jump_of_the_clock_neither_expires_snapshots_nor_suspends_the_schedule() {
+    let mut fixture = Fixture::new();
+    fixture.tenant["spec"]["template"] = json!(definition("schedule: '0 0 * * *', retention: {period: 2}"));
+    fixture.schedule(0);
+    (1..=4).for_each(|today| fixture.take_scheduled(today));
+    assert_eq!(fixture.retention(4), ["s1"]);
+
+    fixture.take_scheduled(400);
+    assert_eq!(fixture.retention(400), ["s1"]);
+
+    fixture.schedule(5);
+    assert_eq!(fixture.tenant["status"]["snapshots"]["nextTime"], json!(day(6)));
+}
+
+#[test]
+fn repeated_restores_keep_the_snapshot_from_before_the_first() {
+    let mut fixture = Fixture::new();
+    (1..=5).for_each(|n| fixture.snapshot(n, "Restore", "Completed"));
+    assert_eq!(fixture.retention(5), ["s2", "s4"]);
 }
 
 #[test]

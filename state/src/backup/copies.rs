@@ -81,6 +81,37 @@ pub fn newest(view: &dyn Reader, groups: &[GroupId]) -> Result<BTreeMap<String, 
     Ok(found)
 }
 
+/// The tenants' key spaces in a backup, by tenant ID.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Inventory {
+    /// Those that have data, and all of it.
+    pub complete: Vec<String>,
+    /// Those that are closed until a restore completes.
+    pub closed: Vec<String>,
+}
+
+/// Returns what a backup of `groups` would contain.
+///
+/// # Errors
+///
+/// Returns an error if the engine cannot be read.
+pub fn inventory(view: &dyn Reader, groups: &[GroupId]) -> Result<Inventory, BackupError> {
+    let mut inventory = Inventory::default();
+    for (tenant, copy) in newest(view, groups)? {
+        let Some(copy) = copy.filter(|copy| copy.is_live && !tenant.is_empty()) else {
+            continue;
+        };
+
+        let record = space_record(view, copy.group, &KeySpace::from_tenant(&tenant)?)?;
+        if record.restore.is_some_and(|restore| !restore.is_done()) {
+            inventory.closed.push(tenant);
+        } else if copy.has_rows {
+            inventory.complete.push(tenant);
+        }
+    }
+    Ok(inventory)
+}
+
 /// Gives `group` its `part` in a tenant's key space, with `limits` and at least `fence`. Returns true if the key space
 /// has to be restored.
 ///

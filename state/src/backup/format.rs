@@ -99,6 +99,7 @@ enum ReaderState {
         group: GroupId,
         space: KeySpace,
         dropped: bool,
+        closed: bool,
         totals: SpaceTotals,
         last_key: Option<Bytes>,
     },
@@ -205,6 +206,7 @@ impl<R: Read> BackupReader<R> {
                     group,
                     space,
                     dropped,
+                    closed,
                     mut totals,
                     mut last_key,
                 },
@@ -215,6 +217,7 @@ impl<R: Read> BackupReader<R> {
                     group,
                     space,
                     dropped,
+                    closed,
                     totals,
                     last_key,
                 };
@@ -225,12 +228,13 @@ impl<R: Read> BackupReader<R> {
                     group,
                     space,
                     dropped,
+                    closed,
                     totals,
                     ..
                 },
                 frame::Frame::SpaceEnd(end),
             ) => {
-                let summary = finish_space(group, space, dropped, &totals, &end)?;
+                let summary = finish_space(group, space, dropped, closed, &totals, &end)?;
                 (ReaderState::Group(group), Some(BackupEntry::SpaceEnd(summary)))
             }
             (ReaderState::Group(_), frame::Frame::Trailer(_)) => {
@@ -260,6 +264,7 @@ fn begin_space(group: GroupId, header: Space) -> Result<(ReaderState, Option<Bac
         group,
         space: space.clone(),
         dropped: header.fence == DROPPED_FENCE,
+        closed: header.restore_id != 0,
         totals: SpaceTotals::new(),
         last_key: None,
     };
@@ -282,6 +287,7 @@ fn finish_space(
     group: GroupId,
     space: KeySpace,
     dropped: bool,
+    closed: bool,
     totals: &SpaceTotals,
     end: &SpaceEnd,
 ) -> Result<SpaceSummary, BackupError> {
@@ -292,6 +298,7 @@ fn finish_space(
         space,
         group,
         dropped,
+        closed,
         keys: end.keys,
         leases: end.leases,
         bytes: end.bytes,

@@ -52,6 +52,8 @@ pub struct SpaceSummary {
     pub group: GroupId,
     /// True if the key space was permanently deleted, in which case it is empty.
     pub dropped: bool,
+    /// True if the key space was closed until a restore completes, in which case its data is missing.
+    pub closed: bool,
     /// Number of keys.
     pub keys: u64,
     /// Number of leases.

@@ -1,16 +1,18 @@
 //! The catalog of installation backups. It is entirely in the storage, so that it outlives the installation.
 //!
-//! A backup consists of `backups/NAME.age`, and the manifest `backups/NAME.json` with its sealed key. The manifest is
-//! written last and deleted first. The name begins with the time, and the sealed key is bound to it.
+//! A backup consists of `backups/NAME.age`, and the manifest `backups/NAME.json` with its sealed key and
+//! description. The manifest is written last and deleted first. The name begins with the time, and the sealed parts are
+//! bound to it.
 
 use crate::error::StorageError;
 use crate::storage::{ByteStream, Storage};
 use futures::{StreamExt, TryStreamExt, stream};
 use hanse_api::Timestamp;
-use hanse_api::services::retention::Retention;
+use hanse_api::services::retention::{Retention, Schedule, StoredCopy, irreplaceable};
 use hanse_api::services::storage::StoredFile;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 pub use hanse_api::fleet::backup_status::Backup;
@@ -20,70 +22,247 @@ const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const CONCURRENT_READS: usize = 8;
 /// Age from which a file without a manifest cannot belong to a backup in progress.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
+/// Maximum number of missing tenant clusters that a backup names.
+const MAX_MISSING_NAMES: usize = 3;
 
-/// Stores a backup that was taken at `time`, and adds it to the catalog once it has been read back.
-///
-/// # Errors
-///
-/// Returns an error if `content` or the storage fails.
-pub async fn add(storage: &Storage, time: Timestamp, content: ByteStream) -> Result<Backup, StorageError> {
-    let utc = jiff::Timestamp::from_millisecond(time.as_millis()).map_err(StorageError::interrupted)?;
-    let name = format!("{}-{}", utc.strftime(TIME_FORMAT), &storage.deps.rng.uuid()[..8]);
-    let file = storage.put(&data_path(storage, &name), content).await?;
-    let publish = async {
-        storage.verify(&file).await?;
-        storage.put_manifest(&manifest_path(storage, &name), &file).await
-    };
-    if let Err(error) = publish.await {
-        if let Err(error) = delete(storage, &name).await {
-            tracing::warn!(name, %error, "cannot delete an incomplete backup");
-        }
-        return Err(error);
-    }
-    Ok(Backup {
-        name,
-        time,
-        size_bytes: file.size_bytes,
-        problem: None,
-    })
+/// What a backup contains.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Contents {
+    /// IDs of the tenants of which it has all data.
+    pub tenants: Vec<String>,
+    /// The tenant clusters whose data it lacks, as `project/name`.
+    pub missing: Vec<String>,
 }
 
-/// Returns all backups, oldest first. It checks their manifests, but not their content.
-///
-/// # Errors
-///
-/// Returns an error if the storage fails.
-pub async fn list(storage: &Storage) -> Result<Vec<Backup>, StorageError> {
-    let files = storage.list(&storage.backup_folder).await?;
-    let mut entries = Vec::new();
-    for file in &files {
-        if let Some((name, time, "json")) = parse_file_name(file) {
-            let has_data = files.binary_search(&format!("{name}.age")).is_ok();
-            entries.push(describe(storage, name.to_owned(), time, has_data));
-        }
-    }
-    stream::iter(entries).buffered(CONCURRENT_READS).try_collect().await
+/// The sealed part of a manifest.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Description {
+    /// Orders the backups. It is the time in milliseconds, unless an earlier backup has a later time.
+    sequence: i64,
+    series_age_seconds: u64,
+    contents: Contents,
 }
 
-async fn describe(storage: &Storage, name: String, time: Timestamp, has_data: bool) -> Result<Backup, StorageError> {
-    let file = if has_data {
+#[derive(Debug)]
+struct Entry {
+    backup: Backup,
+    description: Description,
+    /// True if the file has been read to its end since the catalog was read.
+    is_verified: bool,
+}
+
+impl Entry {
+    fn new(name: String, time: Timestamp, manifest: Result<(StoredFile, Description), StorageError>) -> Self {
+        let mut entry = Self {
+            backup: Backup {
+                name,
+                time,
+                size_bytes: 0,
+                problem: None,
+                missing: Vec::new(),
+            },
+            description: Description::default(),
+            is_verified: false,
+        };
+        match manifest {
+            Ok((file, description)) => {
+                entry.backup.size_bytes = file.size_bytes;
+                entry.backup.missing.clone_from(&description.contents.missing);
+                entry.description = description;
+            }
+            Err(error) => {
+                entry.backup.problem = Some(error.to_string());
+                entry.description.sequence = time.as_millis();
+            }
+        }
+        entry
+    }
+
+    fn is_readable(&self) -> bool {
+        self.backup.problem.is_none()
+    }
+
+    fn as_copy(&self) -> StoredCopy<'_> {
+        StoredCopy {
+            time: self.backup.time,
+            series_age: Duration::from_secs(self.description.series_age_seconds),
+            is_complete: self.backup.is_complete(),
+            tenants: &self.description.contents.tenants,
+        }
+    }
+}
+
+/// The backups in a storage, in the order in which they were taken.
+#[derive(Debug)]
+pub struct Catalog {
+    storage: Storage,
+    entries: Vec<Entry>,
+}
+
+impl Catalog {
+    /// Reads the catalog. It checks the manifests of the backups, but not their content.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the storage fails.
+    pub async fn read(storage: &Storage) -> Result<Self, StorageError> {
+        let files = storage.list(&storage.backup_folder).await?;
+        let mut reads = Vec::new();
+        for file in &files {
+            if let Some((name, time, "json")) = parse_file_name(file) {
+                let has_data = files.binary_search(&format!("{name}.age")).is_ok();
+                reads.push(read_entry(storage, name.to_owned(), time, has_data));
+            }
+        }
+
+        let mut entries: Vec<Entry> = stream::iter(reads).buffered(CONCURRENT_READS).try_collect().await?;
+        entries.sort_by_key(|entry| entry.description.sequence);
+        Ok(Self {
+            storage: storage.clone(),
+            entries,
+        })
+    }
+
+    /// Returns all backups, oldest first.
+    pub fn backups(&self) -> Vec<Backup> {
+        self.entries.iter().map(|entry| entry.backup.clone()).collect()
+    }
+
+    /// Returns the IDs of the tenants in the newest complete backup.
+    pub fn latest_tenants(&self) -> &[String] {
+        let latest = self.latest();
+        latest.map_or(&[], |entry| &entry.description.contents.tenants)
+    }
+
+    fn latest(&self) -> Option<&Entry> {
+        self.entries.iter().rfind(|entry| entry.backup.is_complete())
+    }
+
+    fn readable(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().filter(|entry| entry.is_readable())
+    }
+
+    /// Stores a backup that `schedule` took at `time`, and adds it to the catalog once it has been read back.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `content` or the storage fails.
+    pub async fn add(
+        &mut self,
+        schedule: &Schedule,
+        time: Timestamp,
+        contents: Contents,
+        content: ByteStream,
+    ) -> Result<Backup, StorageError> {
+        let storage = &self.storage;
+        let utc = jiff::Timestamp::from_millisecond(time.as_millis()).map_err(StorageError::interrupted)?;
+        let name = format!("{}-{}", utc.strftime(TIME_FORMAT), &storage.deps.rng.uuid()[..8]);
+
+        // The name has only whole seconds.
+        let time = Timestamp::from_millis(utc.as_second() * 1000);
+        let description = self.describe(schedule, time, contents);
+
+        let file = storage.put(&data_path(storage, &name), content).await?;
+        let publish = async {
+            storage.verify(&file).await?;
+            let path = manifest_path(storage, &name);
+            storage.put_manifest(&path, &file, &description).await
+        };
+        if let Err(error) = publish.await {
+            if let Err(error) = delete(storage, &name).await {
+                tracing::warn!(name, %error, "cannot delete an incomplete backup");
+            }
+            return Err(error);
+        }
+
+        let mut entry = Entry::new(name, time, Ok((file, description)));
+        entry.is_verified = true;
+        let backup = entry.backup.clone();
+        self.entries.push(entry);
+        Ok(backup)
+    }
+
+    /// Describes the next backup.
+    fn describe(&self, schedule: &Schedule, time: Timestamp, mut contents: Contents) -> Description {
+        let after_newest = self.readable().last().map_or(0, |entry| entry.description.sequence + 1);
+        let age_after = |previous: &Entry| {
+            let counted = schedule.counted_time(previous.backup.time, time);
+            previous.description.series_age_seconds + counted.as_secs()
+        };
+        contents.missing.truncate(MAX_MISSING_NAMES);
+        Description {
+            sequence: after_newest.max(time.as_millis()),
+            series_age_seconds: self.latest().map_or(0, age_after),
+            contents,
+        }
+    }
+
+    /// Deletes the backups that `retention` does not keep, and the leftovers of those that were interrupted long before
+    /// `now`. `is_needed` is as for [`Retention::expired`].
+    ///
+    /// Backups with a problem are kept, because they may belong to another installation.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the storage fails.
+    pub async fn prune(
+        &mut self,
+        retention: Retention,
+        is_needed: impl Fn(&str, Timestamp) -> bool + Sync,
+        now: Timestamp,
+    ) -> Result<(), StorageError> {
+        // Each round verifies one more backup.
+        let expired = loop {
+            let readable = Vec::from_iter(self.readable());
+            let copies = Vec::from_iter(readable.iter().map(|entry| entry.as_copy()));
+            let name_of = |index: usize| readable[index].backup.name.clone();
+
+            let expired = Vec::from_iter(retention.expired(&copies, &is_needed).into_iter().map(name_of));
+            let mut replacements = irreplaceable(&copies, &is_needed).into_iter();
+            let unverified = replacements.find(|index| !readable[*index].is_verified).map(name_of);
+            match unverified {
+                Some(name) if !expired.is_empty() => self.verify(&name).await?,
+                _ => break expired,
+            }
+        };
+
+        for name in expired {
+            delete(&self.storage, &name).await?;
+            tracing::info!(name, "deleted an expired backup");
+            self.entries.retain(|entry| entry.backup.name != name);
+        }
+        delete_leftovers(&self.storage, now).await
+    }
+
+    /// Reads a backup to its end, and records the result.
+    async fn verify(&mut self, name: &str) -> Result<(), StorageError> {
+        let read = async { self.storage.verify(&manifest(&self.storage, name).await?.0).await };
+        let problem = match read.await {
+            Ok(()) => None,
+            Err(error) if error.is_bad_file() => Some(error.to_string()),
+            Err(error) => return Err(error),
+        };
+
+        if let Some(entry) = self.entries.iter_mut().find(|entry| entry.backup.name == name) {
+            entry.backup.problem = problem;
+            entry.is_verified = true;
+        }
+        Ok(())
+    }
+}
+
+async fn read_entry(storage: &Storage, name: String, time: Timestamp, has_data: bool) -> Result<Entry, StorageError> {
+    let manifest = if has_data {
         manifest(storage, &name).await
     } else {
         Err(StorageError::NotFound)
     };
-    let (size_bytes, problem) = match file {
-        Ok(file) => (file.size_bytes, None),
-        Err(error @ (StorageError::WrongKey | StorageError::Damaged(_) | StorageError::NotFound)) => {
-            (0, Some(error.to_string()))
-        }
-        Err(error) => return Err(error),
-    };
-    Ok(Backup {
-        name,
-        time,
-        size_bytes,
-        problem,
-    })
+    match manifest {
+        Err(error @ StorageError::Unreachable(_)) => Err(error),
+        // One file that cannot be read must not prevent further backups.
+        manifest => Ok(Entry::new(name, time, manifest)),
+    }
 }
 
 /// Returns the plain content of a backup, as [`Storage::get`] does.
@@ -92,35 +271,15 @@ async fn describe(storage: &Storage, name: String, time: Timestamp, has_data: bo
 ///
 /// Returns an error if the backup is inaccessible or damaged, or if it needs another key.
 pub async fn get(storage: &Storage, name: &str) -> Result<ByteStream, StorageError> {
-    storage.get(&manifest(storage, name).await?).await
+    let (file, _) = manifest(storage, name).await?;
+    storage.get(&file).await
 }
 
-/// Deletes expired backups and the leftovers of interrupted ones, and returns the readable backups that remain.
-///
-/// `verified` is the result of [`add`], and is always kept. So are backups with a problem, which may belong to another
-/// installation.
-///
-/// # Errors
-///
-/// Returns an error if the storage fails.
-pub async fn prune(storage: &Storage, retention: Retention, verified: &Backup) -> Result<Vec<Backup>, StorageError> {
-    let mut backups = list(storage).await?;
-    backups.retain(|backup| backup.problem.is_none());
-    let good = backups
-        .iter()
-        .map(|backup| (backup.time, backup.name.clone()))
-        .collect();
-    for name in retention.expired::<String>(good, verified.time) {
-        if name != verified.name {
-            delete(storage, &name).await?;
-            tracing::info!(name, "deleted an expired backup");
-            backups.retain(|backup| backup.name != name);
-        }
-    }
+async fn delete_leftovers(storage: &Storage, now: Timestamp) -> Result<(), StorageError> {
     let files = storage.list(&storage.backup_folder).await?;
     for file in &files {
         if let Some((name, time, "age" | "age.partial" | "json.partial")) = parse_file_name(file)
-            && verified.time.since(time) > ABANDONED_AFTER
+            && now.since(time) > ABANDONED_AFTER
             && files.binary_search(&format!("{name}.json")).is_err()
         {
             storage
@@ -128,15 +287,15 @@ pub async fn prune(storage: &Storage, retention: Retention, verified: &Backup) -
                 .await?;
         }
     }
-    Ok(backups)
+    Ok(())
 }
 
-async fn manifest(storage: &Storage, name: &str) -> Result<StoredFile, StorageError> {
-    let file = storage.get_manifest(&manifest_path(storage, name)).await?;
+async fn manifest(storage: &Storage, name: &str) -> Result<(StoredFile, Description), StorageError> {
+    let (file, description) = storage.get_manifest(&manifest_path(storage, name)).await?;
     if file.path != data_path(storage, name) {
         return Err(StorageError::Damaged("its manifest belongs to another file".into()));
     }
-    Ok(file)
+    Ok((file, description))
 }
 
 async fn delete(storage: &Storage, name: &str) -> Result<(), StorageError> {

@@ -69,6 +69,11 @@ impl StorageError {
         }
     }
 
+    /// Returns true if the error concerns one file, so that others may still be readable.
+    pub const fn is_bad_file(&self) -> bool {
+        matches!(self, Self::NotFound | Self::Damaged(_) | Self::WrongKey)
+    }
+
     /// Returns the reason for a condition.
     pub const fn reason(&self) -> &'static str {
         match self {

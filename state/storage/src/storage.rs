@@ -18,6 +18,8 @@ use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::{Supervisor, error_chain};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +28,8 @@ use std::time::Duration;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Timeout for every other operation, and for reading one chunk. It leaves time to retry a request.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(150);
-/// Maximum size of a file that is read into memory.
-const MAX_MANIFEST_BYTES: u64 = 16 << 10;
+/// Maximum size of a file that is read into memory. A manifest needs about 52 bytes for each tenant.
+const MAX_MANIFEST_BYTES: u64 = 4 << 20;
 
 /// The plain content of a file.
 pub type ByteStream = BoxStream<'static, Result<Bytes, BoxError>>;
@@ -227,26 +229,47 @@ impl Storage {
         Ok(names)
     }
 
-    /// Stores the reference to a file at `path`, so that the installation's keys suffice to read the file.
-    pub(crate) async fn put_manifest(&self, path: &str, file: &StoredFile) -> Result<(), StorageError> {
-        let json = serde_json::to_vec_pretty(file)
+    /// Stores the reference to a file at `path`, so that the installation's keys suffice to read the file. The
+    /// `description` is sealed, and bound to the file.
+    pub(crate) async fn put_manifest(
+        &self,
+        path: &str,
+        file: &StoredFile,
+        description: &(impl Serialize + Sync),
+    ) -> Result<(), StorageError> {
+        let plain = serde_json::to_vec(description).map_err(StorageError::interrupted)?;
+        let sealed = self.deps.sealer.seal(&*self.deps.rng, &plain, &description_data(file));
+        let manifest = Manifest {
+            file: file.clone(),
+            sealed_description: BASE64.encode(&sealed.map_err(StorageError::interrupted)?),
+        };
+
+        let json = serde_json::to_vec_pretty(&manifest)
             .map(Bytes::from)
             .map_err(StorageError::interrupted);
         self.limited(self.backend.write(checked(path)?, stream::iter([json]).boxed()))
             .await
     }
 
-    /// Reads the reference at `path`, and checks that this installation wrote it.
-    pub(crate) async fn get_manifest(&self, path: &str) -> Result<StoredFile, StorageError> {
+    /// Reads the reference and the description at `path`, and checks that this installation wrote them.
+    pub(crate) async fn get_manifest<T: DeserializeOwned>(&self, path: &str) -> Result<(StoredFile, T), StorageError> {
         let invalid = || StorageError::Damaged("its manifest is invalid".into());
         let (size, content) = self.limited(self.backend.read(checked(path)?)).await?;
         if size > MAX_MANIFEST_BYTES {
             return Err(invalid());
         }
+
         let json: Vec<Bytes> = self.limited(content.try_collect()).await?;
-        let file = serde_json::from_slice(&json.concat()).map_err(|_| invalid())?;
-        self.open_key(&file)?;
-        Ok(file)
+        let manifest: Manifest = serde_json::from_slice(&json.concat()).map_err(|_| invalid())?;
+        self.open_key(&manifest.file)?;
+
+        let open = || {
+            let sealed = BASE64.decode(manifest.sealed_description.as_bytes()).ok()?;
+            let plain = self.deps.sealer.open(&sealed, &description_data(&manifest.file)).ok()?;
+            serde_json::from_slice(&plain).ok()
+        };
+        let description = open().ok_or_else(invalid)?;
+        Ok((manifest.file, description))
     }
 
     async fn read(&self, file: &StoredFile) -> Result<Chunks<'static>, StorageError> {
@@ -300,6 +323,15 @@ impl Storage {
     }
 }
 
+/// The content of a manifest.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Manifest {
+    #[serde(flatten)]
+    file: StoredFile,
+    sealed_description: String,
+}
+
 /// An encrypted file that is being read.
 struct Download {
     chunks: Chunks<'static>,
@@ -329,6 +361,10 @@ impl Download {
 
 fn associated_data(file: &StoredFile) -> Vec<u8> {
     format!("stored-file\0{}\0{}\0{}", file.path, file.size_bytes, file.sha256).into_bytes()
+}
+
+fn description_data(file: &StoredFile) -> Vec<u8> {
+    [b"description\0".as_slice(), &associated_data(file)].concat()
 }
 
 fn checked(path: &str) -> Result<&str, StorageError> {

@@ -34,7 +34,7 @@ pub struct InstallationFacts {
     pub nearly_full_stores: Vec<String>,
     /// Scheduled backups, if they are configured. Only a gateway reports them.
     pub backups: Option<BackupStatus>,
-    /// True if a gateway has found that no scheduled backup was attempted. `backups` is also empty if that is unknown.
+    /// True if a gateway has found that backups are not scheduled. `backups` is also empty if that is unknown.
     pub lacks_backups: bool,
     /// Scheduled backups of the regional store groups, by name.
     pub group_backups: BTreeMap<String, BackupStatus>,

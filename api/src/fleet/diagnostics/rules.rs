@@ -5,7 +5,7 @@ use super::facts::{
 };
 use crate::Timestamp;
 use crate::duration::age;
-use crate::fleet::backup_status::BackupStatus;
+use crate::fleet::backup_status::{BackupStatus, INCOMPLETE};
 use crate::fleet::store_status::MigrationPhase;
 use crate::fleet::version_skew::Skew;
 use serde::Serialize;
@@ -108,13 +108,13 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     findings.extend(agents(&facts.agents));
     findings.extend(stores("full", &facts.full_stores));
     findings.extend(stores("nearly full", &facts.nearly_full_stores));
-    findings.extend(facts.backups.as_ref().map(|status| backups(INSTALLATION, status, now)));
+    findings.extend(facts.backups.as_ref().map(|status| backups(None, status, now)));
     if facts.lacks_backups {
-        let remedy = "Add [backup] to every server.toml (see docs/guides/backup.md), and wait for the first backup.";
+        let remedy = "Run `hanse backup schedule @daily` (see docs/guides/backup.md).";
         let finding = Finding::new(Check::Backups, INSTALLATION, "there is no scheduled backup");
         findings.push(finding.warn_if(true, remedy));
     }
-    let of_group = |(name, status)| backups(&format!("store group {name}"), status, now);
+    let of_group = |(name, status): (&String, _)| backups(Some(name), status, now);
     findings.extend(facts.group_backups.iter().map(of_group));
     for server in &facts.servers {
         findings.extend(ports(server, &facts.observer));
@@ -261,20 +261,37 @@ fn settings(server: &ServerFacts) -> Option<Finding> {
     Some(finding.warn_if(true, remedy))
 }
 
-fn backups(subject: &str, status: &BackupStatus, now: Timestamp) -> Finding {
+/// Checks the scheduled backups of a regional store `group`, or else of the installation.
+fn backups(group: Option<&str>, status: &BackupStatus, now: Timestamp) -> Finding {
+    let subject = group.map_or(INSTALLATION.to_owned(), |name| format!("store group {name}"));
+    let taken_by = group.map_or("the management group", |_| subject.as_str());
+    let storage = group.map_or("[storage]".to_owned(), |name| {
+        format!("the [regional_storage] of {name}")
+    });
+    let flag = group.map(|name| format!(" --store-group {name}")).unwrap_or_default();
+
     let mut message = match &status.latest {
-        Some(latest) => format!("the newest backup is {} old", age(now.since(latest.time))),
-        None => "there is no backup".to_owned(),
+        Some(latest) => format!("the newest complete backup is {} old", age(now.since(latest.time))),
+        None => "there is no complete backup".to_owned(),
     };
     message.extend(status.failure().map(|failure| format!("; {}", failure.message)));
-    Finding::new(Check::Backups, subject, message)
+
+    Finding::new(Check::Backups, &subject, message)
+        .fail_if(
+            status.failure().is_some_and(|failure| failure.reason == INCOMPLETE),
+            &format!("Restore or delete the tenant clusters that `hanse backup list{flag}` names."),
+        )
         .fail_if(
             status.failure().is_some(),
-            "See \"Troubleshooting\" in docs/guides/snapshot-storage.md.",
+            &format!("Repair {storage}. See \"Troubleshooting\" in docs/guides/snapshot-storage.md."),
         )
         .fail_if(
             now.since(status.next_time) > MAX_BACKUP_DELAY,
-            "A backup is overdue. Read the log of the leader of the management group, or of the store group.",
+            &format!("A backup is overdue. Check that {taken_by} has a leader, and read the log of that server."),
+        )
+        .warn_if(
+            status.latest.is_none(),
+            &format!("Wait for the first backup, which the leader of {taken_by} takes."),
         )
 }
 

@@ -47,7 +47,7 @@ pub(super) fn read(values: &mut Reader) -> SnapshotSettings {
 fn schedule(section: &mut Reader) -> Option<(Schedule, Retention)> {
     let needs_schedule = !section.peek("auto.retention").is_null() || !section.peek("auto.timezone").is_null();
     let retention = Retention {
-        max_age_days: number(section, "auto.retention.period", PERIOD_DAYS),
+        period_days: number(section, "auto.retention.period", PERIOD_DAYS),
         max_count: number(section, "auto.retention.maxSnapshots", MAX_SNAPSHOTS),
     };
     let zone = section.string("auto.timezone");

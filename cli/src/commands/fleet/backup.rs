@@ -340,7 +340,14 @@ pub(crate) fn read_passphrase(args: &PassphraseArgs, confirm: bool) -> Result<Pa
     Ok(Passphrase::new(text))
 }
 
-pub(super) fn note_omitted_groups(output: &Output, summary: &Summary) {
+/// Warns about the data that a file does not have.
+pub(super) fn note_missing_data(output: &Output, summary: &Summary, tenants: &TenantNames) {
+    for space in summary.spaces.iter().filter(|space| space.closed) {
+        let tenant = tenant_of(space, tenants).unwrap_or(name(space));
+        output.note(&format!(
+            "warning: this file lacks the data of {tenant}, which was waiting for a restore"
+        ));
+    }
     for group in &summary.header.omitted_groups {
         output.note(&format!(
             "warning: this file does not contain store group {group}, which has its own backups (--store-group {group})"
@@ -355,7 +362,7 @@ pub(crate) fn print_summary(
     summary: &Summary,
     tenants: &TenantNames,
 ) -> Result<()> {
-    note_omitted_groups(output, summary);
+    note_missing_data(output, summary, tenants);
     if output.print_document(format, &document(file, summary, tenants))? {
         return Ok(());
     }
@@ -394,6 +401,7 @@ fn document(file: &Path, summary: &Summary, tenants: &TenantNames) -> Value {
                 "keySpace": name(space),
                 "tenant": tenant_of(space, tenants),
                 "dropped": space.dropped,
+                "closed": space.closed,
                 "keys": space.keys,
                 "leases": space.leases,
                 "bytes": space.bytes,

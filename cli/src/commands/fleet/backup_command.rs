@@ -1,8 +1,9 @@
 //! `hanse backup`: its subcommands, and the implementation of those for scheduled backups (docs/guides/backup.md).
 
 use super::backup::{
-    BackupArgs, EncryptionArgs, PartialFile, backup, backup_error, check_new_file, note_omitted_groups,
+    BackupArgs, EncryptionArgs, PartialFile, TenantNames, backup, backup_error, check_new_file, note_missing_data,
 };
+use super::backup_schedule::{ScheduleArgs, schedule};
 use super::restore::{RestoreArgs, restore};
 use crate::app::App;
 use crate::flags::{self, OutputArgs};
@@ -10,11 +11,13 @@ use crate::output::Format;
 use crate::output::progress::{Step, age, format_mib};
 use crate::output::table::Table;
 use clap::Subcommand;
-use futures::TryStreamExt;
+use futures::StreamExt as _;
 use hanse_api::fleet::diagnostics::facts::InstallationFacts;
 use hanse_local::error::{Error, Result};
 use hanse_server::backup::storage::open_offline;
-use hanse_storage::backups::{self, Backup};
+use hanse_server::backup_file::Passphrase;
+use hanse_storage::backups::{self, Backup, Catalog};
+use hanse_storage::{Storage, StorageError};
 use serde_json::json;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -25,6 +28,8 @@ pub(crate) enum BackupCommand {
     Create(BackupArgs),
     /// Restore a server's data directory offline, or one tenant cluster online
     Restore(RestoreArgs),
+    /// Show or change when backups are taken, and for how long they are kept
+    Schedule(ScheduleArgs),
     /// List the scheduled backups, and show whether the latest one failed
     #[command(visible_alias = "ls")]
     List {
@@ -41,7 +46,7 @@ pub(crate) enum BackupCommand {
     Download {
         /// Output file, which must not exist
         file: PathBuf,
-        /// Name of the backup [default: the latest]
+        /// Name of the backup [default: the newest that is complete and readable]
         #[arg(long)]
         name: Option<String>,
         /// Server configuration that names the storage and the keys
@@ -60,6 +65,7 @@ pub(crate) async fn run(app: &App, command: &BackupCommand) -> Result<()> {
     match command {
         BackupCommand::Create(args) => Box::pin(backup(app, args)).await,
         BackupCommand::Restore(args) => Box::pin(restore(app, args)).await,
+        BackupCommand::Schedule(args) => Box::pin(schedule(app, args)).await,
         BackupCommand::List {
             config,
             store_group,
@@ -93,9 +99,10 @@ async fn list_from_server(app: &App, store_group: Option<&str>, format: Format) 
             "a regional store group has its own backups: --store-group {name}"
         ));
     }
-    let status = status.ok_or_else(|| {
-        Error::not_found("no scheduled backup has finished yet")
-            .with_hint("if server.toml has no [backup] section, add one on every server (docs/guides/backup.md)")
+    let status = status.ok_or_else(|| match store_group {
+        Some(name) if facts.backups.is_some() => Error::not_found(format!("there is no regional store group {name}")),
+        _ => Error::not_found("backups are not scheduled")
+            .with_hint("run `hanse backup schedule @daily`, or pass --config to list earlier backups in the storage"),
     })?;
     if app.output.print_document(format, status)? {
         return Ok(());
@@ -110,18 +117,24 @@ async fn list_from_server(app: &App, store_group: Option<&str>, format: Format) 
 
 async fn list_from_storage(app: &App, config: &Path, store_group: Option<&str>, format: Format) -> Result<()> {
     let storage = open_offline(config, store_group, &app.clock).map_err(backup_error)?;
-    let backups = backups::list(&storage)
-        .await
-        .map_err(|error| failed(storage.url(), error))?;
+    let backups = read_catalog(&storage).await?;
     if app.output.print_document(format, &json!({ "backups": backups }))? {
         return Ok(());
     }
     print_table(app, storage.url(), &backups)
 }
 
+async fn read_catalog(storage: &Storage) -> Result<Vec<Backup>> {
+    let catalog = Catalog::read(storage).await;
+    Ok(catalog.map_err(|error| failed(storage.url(), error))?.backups())
+}
+
 fn print_table(app: &App, url: &str, backups: &[Backup]) -> Result<()> {
     if backups.is_empty() {
-        return app.output.line(&format!("no backups in {url}"));
+        return match url {
+            "" => app.output.line("no backups yet"),
+            url => app.output.line(&format!("no backups in {url}")),
+        };
     }
     let mut table = Table::new(&["NAME", "AGE", "SIZE", "STATUS"]);
     for backup in backups {
@@ -130,7 +143,11 @@ fn print_table(app: &App, url: &str, backups: &[Backup]) -> Result<()> {
             bytes if bytes < 1 << 20 => format!("{} KiB", bytes.div_ceil(1024)),
             bytes => format_mib(bytes),
         };
-        let status = backup.problem.clone().unwrap_or_else(|| "Completed".into());
+        let status = match backup.defect() {
+            None => "Completed".to_owned(),
+            Some(defect) if backup.problem.is_some() => format!("Unreadable: {defect}"),
+            Some(defect) => format!("Incomplete: {defect}"),
+        };
         table.row(vec![
             backup.name.clone(),
             age(app.clock.wall().since(backup.time)),
@@ -152,47 +169,100 @@ async fn download(
     check_new_file(file)?;
     let passphrase = encryption.passphrase()?;
     let storage = open_offline(config, store_group, &app.clock).map_err(backup_error)?;
-    let name = match name {
-        Some(name) => name.to_owned(),
-        None => {
-            // A backup with a problem is not skipped, because going further back in time is the user's decision.
-            let latest = backups::list(&storage)
-                .await
-                .map_err(|error| failed(storage.url(), error))?
-                .pop();
-            latest
-                .ok_or_else(|| Error::not_found(format!("no backups in {}", storage.url())))?
-                .name
-        }
+    let download = Download {
+        app,
+        storage: &storage,
+        file,
+        passphrase: passphrase.as_ref(),
     };
-    let unreadable = |error: &dyn Display| {
-        let hint = format!(
-            "`hanse backup list --config {}` shows the choices for --name",
-            config.display()
-        );
-        failed(&format!("backup {name}"), error).with_hint(hint)
+
+    let saved = match name {
+        Some(name) => download
+            .save(name)
+            .await
+            .and_then(|outcome| outcome.map_err(|bad| failed(name, bad))),
+        None => download.save_newest().await,
     };
-    let mut step = Step::start(app.output, &app.clock, &format!("download {name}"));
-    let mut content = backups::get(&storage, &name)
-        .await
-        .map_err(|error| unreadable(&error))?;
-    let mut partial = PartialFile::create(file)?;
-    let (mut sink, mut bytes) = (partial.sink(passphrase.as_ref())?, 0);
-    while let Some(chunk) = content.try_next().await.map_err(|error| unreadable(&error))? {
-        sink.write_all(&chunk)
-            .map_err(|error| Error::io("write", file, &error))?;
-        bytes += chunk.len() as u64;
-        if app.output.interactive {
-            step.set_status(&format_mib(bytes));
-        }
-    }
-    sink.finish().map_err(|error| Error::io("write", file, &error))?;
-    partial.sync()?;
-    partial.persist(file)?;
-    step.done("the checksum matches");
+    saved.map_err(|error| {
+        let flag = store_group
+            .map(|name| format!(" --store-group {name}"))
+            .unwrap_or_default();
+        let config = config.display();
+        error.with_hint(format!(
+            "`hanse backup list --config {config}{flag}` shows the choices for --name"
+        ))
+    })?;
+
     let summary = hanse_server::backup::restore::verify(file, passphrase.as_ref()).map_err(backup_error)?;
-    note_omitted_groups(&app.output, &summary);
+    note_missing_data(&app.output, &summary, &TenantNames::new());
     Ok(())
+}
+
+/// The download of one backup into a file.
+struct Download<'a> {
+    app: &'a App,
+    storage: &'a Storage,
+    file: &'a Path,
+    passphrase: Option<&'a Passphrase>,
+}
+
+impl Download<'_> {
+    /// Saves the newest backup that is complete and readable, and warns about each newer one.
+    async fn save_newest(&self) -> Result<()> {
+        for backup in read_catalog(self.storage).await?.iter().rev() {
+            let defect = match backup.defect() {
+                Some(defect) => defect,
+                None => match self.save(&backup.name).await? {
+                    Ok(()) => return Ok(()),
+                    Err(bad) => bad.to_string(),
+                },
+            };
+            let name = &backup.name;
+            self.app
+                .output
+                .note(&format!("warning: skipping backup {name}: {defect}"));
+        }
+        Err(Error::not_found(format!(
+            "there is no complete and readable backup in {}",
+            self.storage.url()
+        )))
+    }
+
+    /// Saves a backup. The inner error concerns only that backup, and leaves no file.
+    async fn save(&self, name: &str) -> Result<std::result::Result<(), StorageError>> {
+        let Self { app, file, .. } = *self;
+        let mut step = Step::start(app.output, &app.clock, &format!("download {name}"));
+        let mut content = match backups::get(self.storage, name).await {
+            Ok(content) => content,
+            Err(error) if error.is_bad_file() => return Ok(Err(error)),
+            Err(error) => return Err(failed(name, error)),
+        };
+
+        let mut partial = PartialFile::create(file)?;
+        let mut sink = partial.sink(self.passphrase)?;
+        let mut bytes = 0;
+        while let Some(chunk) = content.next().await {
+            let chunk = match chunk {
+                Ok(chunk) => chunk,
+                Err(error) => match error.downcast_ref::<StorageError>() {
+                    Some(bad) if bad.is_bad_file() => return Ok(Err(bad.clone())),
+                    _ => return Err(failed(name, error)),
+                },
+            };
+            sink.write_all(&chunk)
+                .map_err(|error| Error::io("write", file, &error))?;
+            bytes += chunk.len() as u64;
+            if app.output.interactive {
+                step.set_status(&format_mib(bytes));
+            }
+        }
+
+        sink.finish().map_err(|error| Error::io("write", file, &error))?;
+        partial.sync()?;
+        partial.persist(file)?;
+        step.done("the checksum matches");
+        Ok(Ok(()))
+    }
 }
 
 fn failed(subject: &str, error: impl Display) -> Error {

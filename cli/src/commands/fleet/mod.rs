@@ -9,6 +9,8 @@ pub(crate) mod agent_process;
 pub(crate) mod backup;
 #[cfg(feature = "server")]
 pub(crate) mod backup_command;
+#[cfg(feature = "server")]
+mod backup_schedule;
 pub(crate) mod cluster;
 pub(crate) mod doctor;
 #[cfg(feature = "server")]

@@ -202,6 +202,7 @@ fn check_contains_tenant(args: &RestoreArgs, summary: &Summary, name: &str, id: 
     let (file, project) = (args.file.display(), &args.project.project);
     match matching {
         Some(space) if space.dropped => Err(Error::failed(error_chain(&BackupError::TenantDropped(id.to_owned())))),
+        Some(space) if space.closed => Err(Error::failed(error_chain(&BackupError::IncompleteSpace(id.to_owned())))),
         Some(_) => Ok(()),
         None => {
             let message = format!("{file} does not contain the key space of tenant cluster {project}/{name} ({id})");

@@ -123,12 +123,13 @@ fn start_installation() -> Result<Installation> {
     let installation = Installation::up()?;
     installation.hanse("down")?;
     let log = installation.scratch_path("audit.log");
-    let settings = format!("\n[backup]\nschedule = '* * * * *'\n[[audit.sink]]\nname = 'disk'\nfile.path = {log:?}\n");
+    let settings = format!("\n[[audit.sink]]\nname = 'disk'\nfile.path = {log:?}\n");
     for region in ["eu", "us", "ap"] {
         let file = installation.region_dir(region).join("server.toml");
         fs::write(&file, fs::read_to_string(&file)? + &settings)?;
     }
     installation.ensure_up()?;
+    installation.hanse(&["backup", "schedule", "* * * * *"])?;
     Ok(installation)
 }
 

@@ -1,28 +1,37 @@
 //! Scheduled backups of real servers.
 
-use anyhow::{Result, ensure};
+use crate::e2e_groups::{create_bank, step};
+use crate::e2e_recovery::restore_intents::{self, wait_for_restored_data, write};
+use crate::storage::snapshots::LEAP_DAY;
+use anyhow::{Context as _, Result, ensure};
 use hanse_e2e::loopback_machines::Machines;
-use hanse_e2e::wait_for_text;
+use hanse_e2e::{Installation, wait_for_text};
 use hanse_testkit::Run as _;
 use hanse_testkit::blocking::eventually;
 use serde_json::Value;
 use std::fs;
+
+const BANK: &str = "hanse_bank_default";
 
 /// Runs shell code in the directory of the machines.
 pub(crate) fn shell(machines: &Machines, script: &str) -> Result<()> {
     machines.command(&format!("{script}\nexit"), "").run().map(drop)
 }
 
-/// Adds the `storage` settings and a schedule that keeps one backup to server 1.
-pub(crate) fn configure(machines: &Machines, storage: &str, schedule: &str) -> Result<()> {
+/// Adds the `storage` settings to server 1.
+pub(crate) fn configure(machines: &Machines, storage: &str) -> Result<()> {
     let path = machines.path("s1/server.toml");
     let config = fs::read_to_string(&path)?;
     let base = config.split("\n[storage]").next().unwrap_or_default();
-    let backup = format!("schedule = '{schedule}'\nmax_backups = 1");
-    Ok(fs::write(
-        path,
-        format!("{base}\n[storage]\n{storage}\n[backup]\n{backup}\n"),
-    )?)
+    Ok(fs::write(path, format!("{base}\n[storage]\n{storage}\n"))?)
+}
+
+/// Schedules backups so rarely that only the first one is taken.
+pub(crate) fn schedule(machines: &Machines) -> Result<()> {
+    eventually("the schedule", || {
+        machines.run(&format!("backup schedule '{LEAP_DAY}'"))
+    })
+    .map(drop)
 }
 
 pub(crate) fn restart(machines: &mut Machines) -> Result<()> {
@@ -83,26 +92,96 @@ fn lost_installation_is_restored_from_its_storage_after_a_key_rotation() -> Resu
     machines.login(1)?;
     machines.run("project create kept")?;
     ensure!(doctor_warns(&machines)?);
-    configure(&machines, &storage, "never")?;
-    machines.fails("config check s1/server.toml", "backup.schedule")?;
-    configure(&machines, &storage, "0 0 29 2 *")?;
+    configure(&machines, &storage)?;
     restart(&mut machines)?;
+    schedule(&machines)?;
+    machines.fails("backup schedule never", "spec.schedule")?;
     let first = wait_for(&machines, "Completed", None)?;
     ensure!(!doctor_warns(&machines)?);
 
+    // Neither a pause nor new settings cause another backup.
+    ensure!(machines.run("backup schedule --off")?.contains("not scheduled"));
+    eventually("the warning", || doctor_warns(&machines).is_ok_and(|warns| warns))?;
+    schedule(&machines)?;
+    machines.fails("backup schedule --retention-days 7", "--yes")?;
+    ensure!(
+        machines
+            .run("backup schedule --retention-days 7 --yes")?
+            .contains("7 days")
+    );
+    let paused = eventually("the new settings", || {
+        let status = wait_for(&machines, "Completed", None)?;
+        ensure!(status["settings"]["retentionDays"] == 7, "{status}");
+        Ok(status)
+    })?;
+    assert_eq!(paused["backups"], first["backups"]);
+
+    // An empty storage needs a backup, whatever the status says.
     machines.run("server keyring add-encryption-key")?;
     machines.run("backup download first.backup --no-encrypt --config s1/server.toml")?;
-    configure(&machines, &storage, "1 0 29 2 *")?;
-    restart(&mut machines)?;
+    shell(&machines, "mv storage/backups earlier")?;
+    machines.run("backup schedule --retention-days 8")?;
     let second = wait_for(&machines, "Completed", Some(&first))?;
-    assert_eq!(second["backups"], serde_json::json!([second["latest"]]));
-    assert_eq!(fs::read_dir(machines.path("storage/backups"))?.count(), 2);
+    let second = second["latest"]["name"].as_str().context("no name")?;
 
+    let download = "backup download older.backup --no-encrypt --config s1/server.toml";
     shell(&machines, "mv s1/server-key.keyring .")?;
-    machines.fails(
-        "backup download all.backup --no-encrypt --config s1/server.toml",
-        "newer keyring",
-    )?;
+    machines.fails(download, "newer keyring")?;
     shell(&machines, "mv server-key.keyring s1")?;
+
+    // A damaged file is not the default.
+    shell(
+        &machines,
+        &format!("mv earlier/* storage/backups; echo >> storage/backups/{second}.age"),
+    )?;
+    machines.fails(&format!("{download} --name {second}"), "damaged")?;
+    machines.run(download)?;
+    shell(
+        &machines,
+        &format!("cmp first.backup older.backup && truncate -s -1 storage/backups/{second}.age"),
+    )?;
     lose_and_restore(&mut machines)
+}
+
+/// Waits until the condition of the backups of `eu-local` has `reason`, and returns their status.
+fn wait_for_group_backups(site: &Installation, reason: &str) -> Result<Value> {
+    eventually(reason, || {
+        let status = site.json("backup list --store-group eu-local")?;
+        ensure!(status["conditions"][0]["reason"] == reason, "{status}");
+        Ok(status)
+    })
+}
+
+#[test]
+fn group_that_waits_for_a_restore_keeps_its_backups() -> Result<()> {
+    let site = Installation::up()?;
+    step(&site, "store-group create eu-local --region eu")?;
+    create_bank(&site)?;
+    write(&site, BANK, "backed-up")?;
+    site.hanse(&["backup", "schedule", LEAP_DAY])?;
+    let good = wait_for_group_backups(&site, "Completed")?["latest"].take();
+    write(&site, BANK, "lost")?;
+
+    step(&site, "backup create all.backup --no-encrypt")?;
+    restore_intents::lose_and_restore(&site, "all.backup")?;
+    site.hanse(&["backup", "schedule", "* * * * *"])?;
+    let status = wait_for_group_backups(&site, "Incomplete")?;
+    site.hanse(&["backup", "schedule", LEAP_DAY])?;
+    assert_eq!(status["latest"], good);
+    ensure!(step(&site, "backup list --store-group eu-local")?.contains("default/bank"));
+
+    let config = site.region_dir("eu").join("server.toml");
+    let config = config.display();
+    step(
+        &site,
+        &format!("backup download eu.backup --no-encrypt --store-group eu-local --config {config}"),
+    )?;
+    step(&site, "backup restore eu.backup --store-group eu-local --yes")?;
+    wait_for_restored_data(&site, BANK)?;
+
+    // A complete backup follows without waiting for the schedule.
+    let status = wait_for_group_backups(&site, "Completed")?;
+    assert_ne!(status["latest"], good);
+    assert_eq!(status["backups"][0], good);
+    site.finish()
 }

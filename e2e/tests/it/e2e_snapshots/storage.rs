@@ -1,6 +1,6 @@
 //! Storage and scheduled backups with a real S3 server, and with several servers.
 
-use super::scheduled_backups::{configure, lose_and_restore, restart, shell, wait_for, wait_for_finding};
+use super::scheduled_backups::{configure, lose_and_restore, restart, schedule, shell, wait_for, wait_for_finding};
 use crate::storage::conformance::{self, assert_fails, content, for_project};
 use anyhow::{Result, ensure};
 use hanse_e2e::loopback_machines::Machines;
@@ -54,12 +54,13 @@ fn wrong_credentials_are_reported_and_a_lost_installation_is_restored_from_s3() 
     machines.run("project create kept")?;
     let file = machines.path("s1/storage.env");
     let storage = format!("url = '{}'\ncredentials_file = '{}'", s3.url("prod"), file.display());
-    configure(&machines, &storage, "0 0 29 2 *")?;
+    configure(&machines, &storage)?;
     shell(
         &machines,
         &format!("echo '{}x' > s1/storage.env", S3Server::credentials().trim()),
     )?;
     restart(&mut machines)?;
+    schedule(&machines)?;
     wait_for(&machines, "AccessDenied", None)?;
     wait_for_finding(&machines, "check the credentials")?;
     let metrics = format!(
@@ -84,11 +85,7 @@ fn wrong_credentials_are_reported_and_a_lost_installation_is_restored_from_s3() 
 fn next_leader_continues_a_failed_backup_and_an_unshared_directory_is_reported() -> Result<()> {
     let mut machines = Machines::new()?;
     machines.run(&machines.init(1))?;
-    configure(
-        &machines,
-        &format!("url = '{}'", machines.path("storage").display()),
-        "0 0 29 2 *",
-    )?;
+    configure(&machines, &format!("url = '{}'", machines.path("storage").display()))?;
     // A file in the place of the folder makes backups fail.
     shell(&machines, "mkdir storage; touch storage/backups")?;
     machines.start_server("s1", &machines.init(1))?;
@@ -99,6 +96,7 @@ fn next_leader_continues_a_failed_backup_and_an_unshared_directory_is_reported()
         machines.wait_for_online("server", n.into())?;
     }
     machines.login(2)?;
+    schedule(&machines)?;
     wait_for(&machines, "InvalidStorage", None)?;
     machines.kill("s1")?;
     shell(&machines, "rm storage/backups")?;

@@ -4,13 +4,14 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hanse_api::Timestamp;
-use hanse_api::services::retention::Retention;
+use hanse_api::services::retention::{Retention, Schedule};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::http_client::{Guard, OutboundConfig};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::Supervisor;
-use hanse_storage::{ByteStream, Credentials, Storage, StorageDeps, StorageError, Storages, StoredFile, backups};
+use hanse_storage::backups::{Backup, Catalog, Contents};
+use hanse_storage::{ByteStream, Credentials, Storage, StorageDeps, StorageError, Storages, StoredFile};
 use hanse_testkit::eventually;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -140,25 +141,49 @@ async fn interrupted_uploads_leave_nothing(storage: &Storage) -> Result<()> {
     .await
 }
 
+/// Returns the start of a day. Day 0 is 2024-10-04.
+pub(crate) fn day(number: i64) -> Timestamp {
+    Timestamp::from_millis((20_000 + number) * 86_400_000)
+}
+
+/// Stores the backup that a daily schedule takes on a day.
+pub(crate) async fn add_backup(storage: &Storage, number: i64, contents: Contents) -> Result<Backup> {
+    let daily = Schedule::parse("@daily", None)?;
+    let mut catalog = Catalog::read(storage).await?;
+    Ok(catalog.add(&daily, day(number), contents, content(1)).await?)
+}
+
+/// Applies a retention of two days on a day, while all tenants exist. Returns the readable backups that remain.
+pub(crate) async fn prune(storage: &Storage, today: i64) -> Result<Vec<Backup>> {
+    let retention = Retention {
+        period_days: 2,
+        max_count: 10,
+    };
+    let mut catalog = Catalog::read(storage).await?;
+    catalog.prune(retention, |_, _| true, day(today)).await?;
+
+    let mut remaining = Catalog::read(storage).await?.backups();
+    remaining.retain(|backup| backup.problem.is_none());
+    Ok(remaining)
+}
+
 async fn retention_deletes_only_own_expired_backups(storage: &Storage, foreign: &Storage) -> Result<()> {
-    // Day 0 is 2024-10-04.
-    let day = |number: i64| Timestamp::from_millis((20_000 + number) * 86_400_000);
-    let other = backups::add(foreign, day(0), content(1)).await?;
+    let other = add_backup(foreign, 0, Contents::default()).await?;
     let mut own = Vec::new();
     for number in 1..=4 {
-        own.push(backups::add(storage, day(number), content(1)).await?);
+        own.push(add_backup(storage, number, Contents::default()).await?);
     }
     let abandoned = storage.put("backups/20241004T000000Z-a.age", content(1)).await?;
     let in_progress = storage.put("backups/20241008T000000Z-b.age", content(1)).await?;
-    let keep = |max_count| Retention {
-        max_count,
-        max_age_days: 0,
-    };
-    assert_eq!(backups::prune(storage, keep(3), &own[3]).await?, own[1..]);
+    assert_eq!(prune(storage, 4).await?, own[1..]);
     assert_fails(storage.verify(&abandoned).await, "missing");
     storage.verify(&in_progress).await?;
-    // A backup from a server whose clock was ahead does not displace the one that was just verified.
-    assert_eq!(backups::prune(storage, keep(1), &own[2]).await?, own[2..]);
-    assert_eq!(backups::list(foreign).await?[0], other);
+
+    // A clock jumps ahead and is corrected. That expires nothing, and the backups stay in their order.
+    for number in [400, 4] {
+        own.push(add_backup(storage, number, Contents::default()).await?);
+        assert_eq!(prune(storage, number).await?, own[1..]);
+    }
+    assert_eq!(Catalog::read(foreign).await?.backups()[0], other);
     Ok(storage.delete_folder("backups", None).await?)
 }

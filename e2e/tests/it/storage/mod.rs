@@ -5,9 +5,9 @@ pub(crate) mod conformance;
 pub(crate) mod snapshots;
 
 use anyhow::{Result, ensure};
-use conformance::{assert_fails, content, deps, for_project};
-use hanse_api::Timestamp;
+use conformance::{add_backup, assert_fails, content, deps, for_project, prune};
 use hanse_e2e::s3::S3Server;
+use hanse_storage::backups::{Catalog, Contents};
 use hanse_storage::{Credentials, Storage, backups};
 use http::StatusCode;
 use std::fs;
@@ -64,9 +64,7 @@ async fn files_are_private_and_encrypted_and_every_change_is_detected() -> Resul
 async fn old_backup_cannot_pose_as_a_newer_one() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (storage, folder) = (directory(dir.path()), dir.path().join("backups"));
-    let old = backups::add(&storage, Timestamp::from_millis(0), content(1))
-        .await?
-        .name;
+    let old = add_backup(&storage, 0, Contents::default()).await?.name;
     let new = "20300101T000000Z-0";
     fs::copy(folder.join(format!("{old}.age")), folder.join(format!("{new}.age")))?;
     let manifest = fs::read_to_string(folder.join(format!("{old}.json")))?;
@@ -76,8 +74,33 @@ async fn old_backup_cannot_pose_as_a_newer_one() -> Result<()> {
     ] {
         fs::write(folder.join(format!("{new}.json")), forged)?;
         assert_fails(backups::get(&storage, new).await.map(drop), expected);
-        ensure!(backups::list(&storage).await?[1].problem.is_some());
+        ensure!(Catalog::read(&storage).await?.backups()[1].problem.is_some());
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn incomplete_or_damaged_backup_replaces_nothing() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let storage = directory(dir.path());
+    let mut all = Vec::new();
+
+    // The tenant moves to another store group after day 2, and its last backup here is then damaged.
+    for number in 1..=6 {
+        let tenants = Vec::from_iter((number <= 2).then(|| "moved".to_owned()));
+        let missing = Vec::new();
+        all.push(add_backup(&storage, number, Contents { tenants, missing }).await?);
+    }
+    fs::write(dir.path().join(format!("backups/{}.age", all[1].name)), "")?;
+    all.remove(2);
+    assert_eq!(prune(&storage, 6).await?, all);
+
+    for number in 7..=10 {
+        let tenants = Vec::new();
+        let missing = vec!["default/bank".to_owned()];
+        all.push(add_backup(&storage, number, Contents { tenants, missing }).await?);
+    }
+    assert_eq!(prune(&storage, 10).await?, all);
     Ok(())
 }
 

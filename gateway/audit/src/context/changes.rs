@@ -3,8 +3,9 @@
 use hanse_api::audit_event::{ACTION, AuditEvent, CHANGES, FieldChange};
 use hanse_api::json;
 use hanse_api::kinds::{
-    ANNOTATION_CHART_VERSION, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, GPU_RESERVATIONS, KindName, PLACEMENT_POLICIES,
-    PRICE_LISTS, PROJECTS, REGIONS, SPACE_INSTANCES, STORE_GROUPS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
+    ANNOTATION_CHART_VERSION, BACKUP_SCHEDULES, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, GPU_RESERVATIONS, KindName,
+    PLACEMENT_POLICIES, PRICE_LISTS, PROJECTS, REGIONS, SPACE_INSTANCES, STORE_GROUPS, TEAMS, USERS,
+    VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
@@ -24,7 +25,7 @@ const DEPTH: usize = 2;
 /// Fields of `metadata` that every write changes.
 const ROUTINE_FIELDS: [&str; 3] = ["generation", "managedFields", "resourceVersion"];
 /// The fields of `spec` whose values are recorded, because they hold only names, amounts and permissions.
-const PUBLIC_FIELDS: [(KindName, &str); 10] = [
+const PUBLIC_FIELDS: [(KindName, &str); 11] = [
     (
         PROJECTS,
         "access allowedClusters allowedNodeProfiles allowedNodeTypes allowedTemplates defaultNodeProfile displayName \
@@ -41,6 +42,7 @@ const PUBLIC_FIELDS: [(KindName, &str); 10] = [
         PLACEMENT_POLICIES,
         "allowedRegions backingStore discardVolumes failback failover preferredRegions",
     ),
+    (BACKUP_SCHEDULES, "maxBackups retentionDays schedule timezone"),
     (PRICE_LISTS, "controlPlaneHour cpuHour currency gpuHour memoryGiBHour"),
 ];
 

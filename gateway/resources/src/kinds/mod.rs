@@ -94,6 +94,7 @@ static KINDS: &[&dyn KindHooks] = &[
     served::<fleet::placement::policy::PlacementPolicies>(),
     served::<tenants::version_catalog::KubernetesVersions>(),
     served::<services::cost::PriceLists>(),
+    served::<fleet::backup_schedule::BackupSchedules>(),
     served::<fleet::drill::Drills>(),
     served::<fleet::server::Servers>(),
     served::<fleet::store_group::StoreGroups>(),

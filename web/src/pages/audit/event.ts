@@ -124,6 +124,7 @@ const NOUNS = new Map([
   ['nodeprofiles', 'node profile'],
   ['gpureservations', 'GPU reservation'],
   ['pricelists', 'price list'],
+  ['backupschedules', 'backup schedule'],
   ['spaceinstances', 'space'],
   ['spacetemplates', 'space template'],
   ['appinstances', 'installed app'],

@@ -32,7 +32,7 @@ const STYLES = {
   Passed: { tone: 'success', icon: CircleCheck },
 } as const;
 const ROLES: Record<string, string> = { ca: 'CA', server: 'Server', public: 'Public', agent: 'Agent' };
-const SCHEDULE = '[storage]\nurl = "s3://BUCKET/PREFIX"\n\n[backup]\nschedule = "0 3 * * *"';
+const SCHEDULE = 'hanse backup schedule @daily --retention-days 14';
 
 export default function OperationsPage() {
   const { unrestricted } = useSelf();
@@ -142,6 +142,24 @@ const CERTIFICATE_COLUMNS: Column<Certificate>[] = [
   { id: 'name', header: 'Issued to', value: ({ name }) => name },
 ];
 
+function BackupBadge({ backup: { problem, missing } }: { backup: Backup }) {
+  if (problem) {
+    return (
+      <Badge {...STYLES.Failed} hint={problem}>
+        Unreadable
+      </Badge>
+    );
+  }
+  if (missing) {
+    return (
+      <Badge {...STYLES.Warning} hint={`It lacks tenant clusters such as ${missing.join(', ')}.`}>
+        Incomplete
+      </Badge>
+    );
+  }
+  return <Badge {...STYLES.Passed}>Completed</Badge>;
+}
+
 const BACKUP_COLUMNS: Column<Backup>[] = [
   {
     id: 'time',
@@ -154,11 +172,7 @@ const BACKUP_COLUMNS: Column<Backup>[] = [
     id: 'status',
     header: 'Status',
     width: 130,
-    cell: ({ problem }) => (
-      <Badge {...STYLES[problem ? 'Failed' : 'Passed']} hint={problem}>
-        {problem ? 'Unreadable' : 'Completed'}
-      </Badge>
-    ),
+    cell: (backup) => <BackupBadge backup={backup} />,
   },
   {
     id: 'size',
@@ -176,9 +190,9 @@ function Backups({ status }: { status: BackupStatus | null }) {
       <Card title="Backups">
         <Stack gap="sm">
           <Notice tone="warning" title="There is no scheduled backup">
-            Add these settings to server.toml on every server, and restart one server at a time.
+            Make sure that the servers have storage for backups, and run this command.
           </Notice>
-          <CodeBlock label="Backup settings" code={SCHEDULE} />
+          <CodeBlock label="Command that schedules backups" code={SCHEDULE} />
         </Stack>
       </Card>
     );
@@ -192,6 +206,7 @@ function Backups({ status }: { status: BackupStatus | null }) {
             ['Latest', latest ? <Age key="latest" time={latest.time} relative /> : 'None has succeeded'],
             ['Next is due', <Age key="next" time={nextTime} relative />],
             ['Schedule', `${settings.schedule} (${settings.timezone || 'UTC'})`],
+            ['Retention', plural(settings.retentionDays, 'day', 'days')],
             ['Storage', settings.url],
           ]}
         />

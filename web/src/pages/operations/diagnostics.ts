@@ -16,10 +16,12 @@ export interface Backup {
   time: string;
   sizeBytes: number;
   problem?: string;
+  /** The first few tenant clusters whose data it lacks. */
+  missing?: string[];
 }
 
 export interface BackupStatus {
-  settings: { url: string; schedule: string; timezone: string };
+  settings: { url: string; schedule: string; timezone: string; retentionDays: number };
   nextTime: string;
   latest: Backup | null;
   /** Oldest first. */

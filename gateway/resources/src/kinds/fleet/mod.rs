@@ -1,5 +1,6 @@
 //! Regions, servers and connected clusters, and the placement of tenants on them.
 
+pub(crate) mod backup_schedule;
 pub(crate) mod cluster;
 pub(crate) mod drill;
 pub(crate) mod installation;

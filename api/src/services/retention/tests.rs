@@ -1,0 +1,247 @@
+//! Tests of schedules, and properties of retention in simulated series.
+
+use super::*;
+use proptest::prelude::*;
+
+const HOUR: i64 = 3_600_000;
+const DAY: i64 = 24 * HOUR;
+/// Number of tenants in a simulated series.
+const TENANTS: usize = 3;
+
+fn day(number: i64) -> Timestamp {
+    Timestamp::from_millis((20_000 + number) * DAY)
+}
+
+/// One attempt to take a copy.
+#[derive(Clone, Copy, Debug)]
+struct Run {
+    /// True milliseconds since the previous attempt.
+    after: i64,
+    /// Milliseconds by which the clock jumps before it.
+    jump: i64,
+    is_complete: bool,
+    /// The tenants whose data it has.
+    holds: [bool; TENANTS],
+}
+
+const DAILY: Run = Run {
+    after: DAY,
+    jump: 0,
+    is_complete: true,
+    holds: [true; TENANTS],
+};
+const EXTRA: Run = Run { after: 4000, ..DAILY };
+
+#[derive(Clone, Debug, PartialEq)]
+struct File {
+    /// True milliseconds since the start.
+    taken: i64,
+    time: Timestamp,
+    series_age: Duration,
+    is_complete: bool,
+    tenants: Vec<String>,
+}
+
+/// A series with a daily schedule, to which retention is applied after each run.
+struct Series {
+    schedule: Schedule,
+    retention: Retention,
+    files: Vec<File>,
+    /// True milliseconds since the start.
+    elapsed: i64,
+    clock_error: i64,
+}
+
+impl Series {
+    fn new(period_days: u32, max_count: u32) -> Self {
+        Self {
+            schedule: Schedule::parse("0 0 * * *", None).unwrap(),
+            retention: Retention { period_days, max_count },
+            files: Vec::new(),
+            elapsed: 0,
+            clock_error: 0,
+        }
+    }
+
+    fn run(&mut self, run: Run) {
+        self.elapsed += run.after;
+        self.clock_error += run.jump;
+        let time = Timestamp::from_millis(day(0).as_millis() + self.elapsed + self.clock_error);
+
+        let age_after = |previous: &File| previous.series_age + self.schedule.counted_time(previous.time, time);
+        let held = (0..TENANTS).filter(|tenant| run.holds[*tenant]);
+        let file = File {
+            taken: self.elapsed,
+            time,
+            series_age: self.complete().last().map(age_after).unwrap_or_default(),
+            is_complete: run.is_complete,
+            tenants: held.map(|tenant| tenant.to_string()).collect(),
+        };
+        self.files.push(file);
+
+        let copies = Vec::from_iter(self.files.iter().map(|file| StoredCopy {
+            time: file.time,
+            series_age: file.series_age,
+            is_complete: file.is_complete,
+            tenants: &file.tenants,
+        }));
+        // The tenant 0 has been deleted.
+        let expired = self.retention.expired(&copies, |tenant, _| tenant != "0");
+        for index in expired.into_iter().rev() {
+            self.files.remove(index);
+        }
+    }
+
+    fn repeat(&mut self, count: usize, run: Run) {
+        (0..count).for_each(|_| self.run(run));
+    }
+
+    fn complete(&self) -> Vec<File> {
+        self.files.iter().filter(|file| file.is_complete).cloned().collect()
+    }
+
+    /// Returns the true milliseconds between the oldest and the newest complete copy.
+    fn covered(&self) -> i64 {
+        let complete = self.complete();
+        let ends = complete.first().zip(complete.last());
+        ends.map_or(0, |(oldest, newest)| newest.taken - oldest.taken)
+    }
+}
+
+/// Generates runs at any interval. Most are complete, and some follow one of the `jumps` of the clock.
+fn runs(jumps: impl Strategy<Value = i64> + 'static) -> impl Strategy<Value = Vec<Run>> {
+    let after = prop_oneof![4 => Just(DAY), 4 => 1000..HOUR, 1 => HOUR..40 * DAY];
+    let jump = prop_oneof![4 => Just(0), 1 => jumps];
+    let parts = (after, jump, prop::bool::weighted(0.8), any::<[bool; TENANTS]>());
+    let run = parts.prop_map(|(after, jump, is_complete, holds)| Run {
+        after,
+        jump,
+        is_complete,
+        holds,
+    });
+    prop::collection::vec(run, 1..60)
+}
+
+/// Checks that the complete copies cover the period, less `tolerance`, or else reach back to the first one.
+fn check_period(mut series: Series, runs: Vec<Run>, tolerance: i64) -> Result<(), TestCaseError> {
+    let period = i64::from(series.retention.period_days) * DAY;
+    series.run(DAILY);
+    let first = series.complete();
+    for run in runs {
+        series.run(run);
+        prop_assert!(series.covered() >= period - tolerance || series.complete().starts_with(&first));
+    }
+    Ok(())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn extra_runs_and_backward_jumps_never_shorten_the_period(
+        runs in runs(-400 * DAY..0),
+        period in 1..10_u32,
+        max in MIN_COPIES_FOR_PERIOD..12,
+    ) {
+        check_period(Series::new(period, max), runs, 0)?;
+    }
+
+    #[test]
+    fn forward_jumps_never_shorten_the_period(
+        runs in runs(2 * DAY..400 * DAY),
+        period in 1..10_u32,
+        max in MIN_COPIES_FOR_PERIOD..12,
+    ) {
+        check_period(Series::new(period, max), runs, 0)?;
+    }
+
+    /// Two servers with different clocks take turns, as after elections.
+    #[test]
+    fn alternating_clocks_cost_at_most_their_difference_once(
+        mut runs in runs(Just(1)),
+        difference in prop_oneof![1..2 * DAY, 50 * DAY..400 * DAY],
+        period in 1..10_u32,
+    ) {
+        let mut jump = difference;
+        for run in runs.iter_mut().filter(|run| run.jump != 0) {
+            run.jump = jump;
+            jump = -jump;
+        }
+        let tolerance = if difference < 2 * DAY { difference } else { 0 };
+        check_period(Series::new(period, 5), runs, tolerance)?;
+    }
+
+    #[test]
+    fn incomplete_copy_replaces_no_complete_one(runs in runs(-400 * DAY..400 * DAY), max in 1..12_u32) {
+        let mut series = Series::new(3, max);
+        for mut run in runs {
+            run.holds = [run.is_complete; TENANTS];
+            let before = series.complete();
+            series.run(run);
+            prop_assert!(run.is_complete || series.complete() == before);
+        }
+    }
+
+    #[test]
+    fn newest_copy_of_each_tenant_stays_and_the_number_is_bounded(
+        runs in runs(-400 * DAY..400 * DAY),
+        max in 1..12_u32,
+    ) {
+        let mut series = Series::new(3, max);
+        let mut newest = [None; TENANTS];
+        for run in runs {
+            series.run(run);
+            for (tenant, taken) in newest.iter_mut().enumerate().skip(1) {
+                if run.holds[tenant] {
+                    *taken = Some(series.elapsed);
+                }
+                let holder = series.files.iter().rfind(|file| file.tenants.contains(&tenant.to_string()));
+                prop_assert_eq!(holder.map(|file| file.taken), *taken);
+            }
+            prop_assert_eq!(series.files.last().map(|file| file.taken), Some(series.elapsed));
+            prop_assert!(series.complete().len() < max as usize + TENANTS);
+            prop_assert!(series.files.len() < 2 * max as usize + TENANTS);
+        }
+    }
+
+    #[test]
+    fn old_copies_expire_after_any_history(runs in runs(-400 * DAY..400 * DAY), period in 1..10_u32, max in 1..12_u32) {
+        let mut series = Series::new(period, max);
+        runs.into_iter().for_each(|run| series.run(run));
+        series.repeat(5 * period as usize + 5, DAILY);
+        prop_assert!(series.covered() <= (2 * i64::from(period) + 1) * DAY);
+    }
+}
+
+#[test]
+fn loop_of_runs_displaces_no_daily_copy() {
+    let mut series = Series::new(14, 40);
+    series.repeat(30, DAILY);
+    let daily = series.files.clone();
+    assert_eq!(daily.len(), 15);
+
+    series.repeat(200, EXTRA);
+    assert_eq!(series.files.len(), 40);
+    assert!(series.files.starts_with(&daily));
+}
+
+#[test]
+fn copy_after_an_outage_replaces_nothing() {
+    let mut series = Series::new(14, 40);
+    series.repeat(30, DAILY);
+    let before = series.files.clone();
+
+    series.run(Run {
+        after: 20 * DAY,
+        ..DAILY
+    });
+    assert!(series.files.starts_with(&before));
+}
+
+#[test]
+fn missed_times_result_in_one_run() {
+    let daily = Schedule::parse("0 0 * * *", None).unwrap();
+    assert_eq!(daily.due(day(1), day(5)), Some(day(5)));
+    assert_eq!(daily.due(day(5), day(5)), None);
+    assert_eq!(daily.next_after(day(5)), Some(day(6)));
+}
