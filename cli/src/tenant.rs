@@ -59,6 +59,9 @@ pub(crate) fn waiting_for(vci: &VirtualClusterInstance) -> String {
     if is_degraded(vci) || phase(vci) == "Terminating" && !vci.status.message.is_empty() {
         return vci.status.message.clone();
     }
+    if !vci.status.store.restore_command.is_empty() {
+        return format!("a restore of its data, with `{}`", vci.status.store.restore_command);
+    }
     let never_delaying = [
         "Isolated",
         "Relocated",

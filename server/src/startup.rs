@@ -3,6 +3,7 @@
 mod controllers;
 
 use crate::admin_etcd;
+use crate::backup::missing_data;
 use crate::backup::online::LiveBackups;
 use crate::backup::restore_staging::RestoreStaging;
 use crate::backup::scheduled::ScheduledBackups;
@@ -480,6 +481,9 @@ impl Startup<'_> {
         let storage = storage::start(self.config, &self.context.outbound, deps).await?;
         // It has no author, because these statuses are not audited.
         let objects = Objects::new(Arc::clone(self.objects.store()));
+        let reports = missing_data::report(self.node.clone(), objects.clone(), Arc::clone(self.clock));
+        spawn_until_shutdown(self.context, "missing data", reports);
+
         let scheduled = ScheduledBackups {
             source: Arc::clone(&backups),
             storages: storage.storages.clone(),

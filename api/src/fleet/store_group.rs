@@ -95,7 +95,7 @@ pub struct StoreGroupStatus {
     pub promoted: u64,
     /// True if it is established, and has a leader and a quorum.
     pub ready: bool,
-    /// Reason why it is not ready.
+    /// Reason why it is not ready, or that it waits for a restore.
     #[serde(skip_serializing_if = "is_default")]
     pub message: String,
     /// True if it has enough voters to keep its quorum without one of them.
@@ -103,6 +103,10 @@ pub struct StoreGroupStatus {
     /// Time of the last contact between a regional group and the management group, if it is cut off.
     #[serde(skip_serializing_if = "is_default")]
     pub cut_off_since: Option<crate::time::Timestamp>,
+    /// Set while tenant clusters in it wait for a restore: the command that restores all of them, or the first one if
+    /// the group also has others.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restore_command: String,
     /// Server that leads it.
     #[serde(skip_serializing_if = "is_default")]
     pub leader: String,
@@ -163,6 +167,11 @@ pub const fn is_open(group: &StoreGroup) -> bool {
     group.status.established && group.metadata.deletion_timestamp.is_none()
 }
 
+/// Describes a store group or a tenant cluster that waits for the restore with this `command`.
+pub fn restore_notice(command: &str) -> String {
+    format!("waits for a restore; run `{command}`")
+}
+
 /// Records that the learner of `group`, which is in `region`, has become its only voter.
 pub fn complete_promotion(group: &mut StoreGroup, region: &str) {
     let spec = &mut group.spec;
@@ -219,6 +228,9 @@ pub fn live_status(group: &StoreGroup, servers: &[Server]) -> StoreGroupStatus {
     let problem = problems.into_iter().find(|(applies, _)| *applies);
     status.message = problem.map(|(_, text)| text.to_owned()).unwrap_or_default();
     status.ready = problem.is_none();
+    if status.ready && !status.restore_command.is_empty() {
+        status.message = format!("it {}", restore_notice(&status.restore_command));
+    }
     status
 }
 

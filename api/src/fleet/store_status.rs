@@ -43,6 +43,9 @@ pub struct StoreStatus {
     /// Time of the last contact with that region, if it is cut off. The status is as old as this.
     #[serde(skip_serializing_if = "is_default")]
     pub cut_off_since: Option<Timestamp>,
+    /// Set while its data is missing and it waits for a restore: the command with which an administrator restores it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restore_command: String,
     /// What users have agreed to lose. The region compares it with the loss when a request arrives.
     #[serde(skip_serializing_if = "is_default")]
     pub confirmed_loss: ConfirmedLoss,

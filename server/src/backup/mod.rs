@@ -5,10 +5,12 @@
 //! - [`restore_staging`] stages uploads for an online restore, and `restore_secrets` encrypts their Secrets with the
 //!   current key.
 //! - [`storage`] opens the directory or bucket for snapshots, to which `scheduled` also writes backups.
-//! - `closed` finds the tenant clusters whose key spaces are closed until they are restored.
+//! - `closed` finds the tenant clusters whose key spaces are closed until they are restored, and `missing_data`
+//!   reports them.
 
 mod closed;
 mod forward;
+pub(crate) mod missing_data;
 pub mod online;
 pub(crate) mod ownership;
 pub mod restore;

@@ -103,6 +103,12 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
             .problems
             .push(Problem::new(Check::Quorum, &error, "Read this server's log.")),
     }
+    match crate::backup::missing_data::restore_commands(objects).await {
+        Ok(commands) => facts.restore_commands = commands,
+        Err(error) => facts
+            .problems
+            .push(Problem::new(Check::Backups, &error, "Read this server's log.")),
+    }
     match crate::backup::scheduled::statuses(objects).await {
         Ok(mut statuses) => {
             (facts.backups, facts.group_backups) = (statuses.remove(""), statuses);

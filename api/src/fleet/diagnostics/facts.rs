@@ -32,6 +32,8 @@ pub struct InstallationFacts {
     pub full_stores: Vec<String>,
     /// Tenant clusters whose store is nearly full, in the same way.
     pub nearly_full_stores: Vec<String>,
+    /// The store groups that wait for a restore, with its command.
+    pub restore_commands: BTreeMap<String, String>,
     /// Scheduled backups, if they are configured. Only a gateway reports them.
     pub backups: Option<BackupStatus>,
     /// True if a gateway has found that backups are not scheduled. `backups` is also empty if that is unknown.

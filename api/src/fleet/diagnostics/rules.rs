@@ -109,6 +109,11 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     findings.extend(stores("full", &facts.full_stores));
     findings.extend(stores("nearly full", &facts.nearly_full_stores));
     findings.extend(facts.backups.as_ref().map(|status| backups(None, status, now)));
+    for (name, command) in &facts.restore_commands {
+        let finding = Finding::new(Check::Backups, &format!("store group {name}"), "it waits for a restore");
+        let remedy = format!("Run `{command}`. See \"Regional store groups\" in docs/guides/backup.md.");
+        findings.push(finding.fail_if(true, &remedy));
+    }
     if facts.lacks_backups {
         let remedy = "Run `hanse backup schedule @daily` (see docs/guides/backup.md).";
         let finding = Finding::new(Check::Backups, INSTALLATION, "there is no scheduled backup");

@@ -24,7 +24,7 @@ fn healthy() -> Value {
     json!({
         "fullStores": [], "nearlyFullStores": [],
         "observer": "a", "servers": servers, "agents": [agent], "regionalGroups": {}, "cutOffGroups": {},
-        "lacksBackups": false, "groupBackups": {},
+        "lacksBackups": false, "groupBackups": {}, "restoreCommands": {},
     })
 }
 
@@ -45,6 +45,7 @@ fn each_fault_is_reported_by_its_check_with_a_remedy() {
         ("/cutOffGroups", json!({"local": day("1970-01-01")}), "quorum Failed"),
         ("/lacksBackups", json!(true), "backups Warning"),
         ("/groupBackups", json!({"local": {}}), "backups Warning"),
+        ("/restoreCommands", json!({"local": "restore it"}), "backups Failed"),
         ("voter", json!(false), "quorum Warning"),
         ("groups/management/appliedIndex", json!(1), "quorum Warning"),
         ("differingSettings", json!(["oidc"]), "configuration Warning"),

@@ -9,6 +9,7 @@ use crate::output::progress::Step;
 use crate::output::table::Table;
 use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
+use hanse_api::fleet::store_group::restore_notice;
 use hanse_api::fleet::{MemberRole, StoreClass, StoreGroup, StoreGroupSpec};
 use hanse_api::kinds::STORE_GROUPS;
 use hanse_api::quantity::format_bytes;
@@ -280,6 +281,9 @@ fn pending(group: &StoreGroup) -> Option<String> {
 
 fn state(group: &StoreGroup) -> String {
     let status = &group.status;
+    if status.ready && !status.restore_command.is_empty() {
+        return restore_notice(&status.restore_command);
+    }
     let mut parts = vec![if status.ready { "Ready" } else { "Not ready" }.to_owned()];
     parts.extend(pending(group));
     parts.extend(status.cut_off_since.map(|time| format!("cut off since {time}")));

@@ -16,6 +16,7 @@ use futures::future::Either;
 use hanse_api::fleet::HostChange;
 use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
 use hanse_api::fleet::region::RegionalTenant;
+use hanse_api::fleet::store_group::restore_notice;
 use hanse_api::name::project_namespace;
 use hanse_api::tenants::store_usage::STORE_PRESSURE;
 use hanse_api::tenants::virtual_cluster_instance::host;
@@ -280,7 +281,9 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     line("Direct URL", &vci.status.direct_url);
     line("Issuer", &vci.status.service_account_issuer);
     line("Age", &objects::age(&vci.metadata, now));
-    if tenant::is_degraded(vci) {
+    if !store.restore_command.is_empty() {
+        line("Problem", &format!("it {}", restore_notice(&store.restore_command)));
+    } else if tenant::is_degraded(vci) {
         line("Problem", &vci.status.message);
     } else if tenant::phase(vci) != "Ready" && tenant::phase(vci) != "Sleeping" {
         line("Waiting for", &tenant::waiting_for(vci));

@@ -170,6 +170,12 @@ fn group_that_waits_for_a_restore_keeps_its_backups() -> Result<()> {
     assert_eq!(status["latest"], good);
     ensure!(step(&site, "backup list --store-group eu-local")?.contains("default/bank"));
 
+    let command = "hanse backup restore FILE --store-group eu-local";
+    for line in ["get bank", "store-group list", "store-group get eu-local"] {
+        wait_for_text(command, || step(&site, line))?;
+    }
+    wait_for_text(command, || site.run("hanse doctor || true"))?;
+
     let config = site.region_dir("eu").join("server.toml");
     let config = config.display();
     step(
@@ -183,5 +189,10 @@ fn group_that_waits_for_a_restore_keeps_its_backups() -> Result<()> {
     let status = wait_for_group_backups(&site, "Completed")?;
     assert_ne!(status["latest"], good);
     assert_eq!(status["backups"][0], good);
+    for line in ["get bank", "store-group list"] {
+        eventually("the end of the notice", || {
+            site.hanse(line).is_ok_and(|text| !text.contains(command))
+        })?;
+    }
     site.finish()
 }

@@ -4321,6 +4321,8 @@ export interface components {
                     region?: string;
                     /** @description Times of the latest requests for a move, oldest first. */
                     requests?: string[];
+                    /** @description Set while its data is missing and it waits for a restore: the command with which an administrator restores it. */
+                    restoreCommand?: string;
                 };
                 /** @description How much of its store it uses. Absent until that is first measured, and if its state is in its host cluster. */
                 storeUsage?: {
@@ -4992,6 +4994,31 @@ export interface components {
             metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
             /** @description Desired state. */
             spec?: Record<string, unknown>;
+            /** @description Observed state. */
+            status?: Record<string, unknown>;
+        };
+        /** @description When the installation and its regional store groups are backed up, and for how long the backups are kept. Its name is `default`. Without it, no backups are taken or deleted. */
+        "dev.hanse.v1.BackupSchedule": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description When backups are taken, and which are kept. */
+            spec?: {
+                /**
+                 * @description Number of backups above which they are thinned out, from 3 to 1000. That never shortens the period. The default
+                 *     is 100.
+                 */
+                maxBackups?: number;
+                /** @description Number of days that the backups cover, from 1 to 3650. The default is 14. */
+                retentionDays?: number;
+                /** @description Cron expression with five fields. The default is `0 3 * * *`. */
+                schedule?: string;
+                /** @description IANA time zone of the schedule. The default is UTC. */
+                timezone?: string;
+            };
             /** @description Observed state. */
             status?: Record<string, unknown>;
         };
@@ -5768,7 +5795,7 @@ export interface components {
                     /** @description Name of the server. */
                     server?: string;
                 }[];
-                /** @description Reason why it is not ready. */
+                /** @description Reason why it is not ready, or that it waits for a restore. */
                 message?: string;
                 /** @description Raft node ID of the learner that was promoted last. */
                 promoted?: number;
@@ -5778,6 +5805,11 @@ export interface components {
                 ready?: boolean;
                 /** @description True if it has enough voters to keep its quorum without one of them. */
                 redundant?: boolean;
+                /**
+                 * @description Set while tenant clusters in it wait for a restore: the command that restores all of them, or the first one if
+                 *     the group also has others.
+                 */
+                restoreCommand?: string;
                 /** @description Number of tenant clusters that it stores. */
                 tenants?: number;
             };
@@ -5875,6 +5907,11 @@ export interface components {
                  * @description Number that orders finished snapshots by the time at which they were taken.
                  */
                 sequence?: number;
+                /**
+                 * @description For a scheduled snapshot, the seconds that the schedule had run without a gap when it was requested. Retention
+                 *     measures its period in these.
+                 */
+                seriesAgeSeconds?: number;
                 /** @description Address range of the tenant cluster's Services. */
                 serviceCIDR?: string;
                 /**

@@ -6,6 +6,7 @@ import { useCan } from '@/api/session';
 import { AppLink, LinkButton } from '@/components/AppLink';
 import { CutOffNotice } from '@/components/CutOffNotice';
 import { Card, Page } from '@/components/Page';
+import { RestoreNotice } from '@/components/RestoreNotice';
 import { paths } from '@/lib/paths';
 import { RecentActivity } from '../audit/RecentActivity';
 import { UsageCard } from '../cost/UsageCard';
@@ -40,6 +41,7 @@ export default function OverviewPage() {
     <Page title="Overview" actions={create}>
       <Invitations />
       <CutOffNotice tenants={tenants.items} />
+      <RestoreNotice tenants={tenants.items} />
       <TenantStates list={tenants} />
       <UsageCard />
       <div className={classes.columns}>

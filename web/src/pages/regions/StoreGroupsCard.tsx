@@ -13,6 +13,9 @@ function GroupStatus({ group: { status } }: { group: StoreGroup }) {
   const offline = (status?.members ?? []).filter(({ online }) => !online).map(({ server }) => server);
   if (status?.cutOffSince) return <StateBadge state="Cut off" tone="danger" hint={cutOffSince(status.cutOffSince)} />;
   if (!status?.ready) return <StateBadge state="Not ready" tone="danger" hint={sentence(status?.message ?? '')} />;
+  if (status.restoreCommand) {
+    return <StateBadge state="Needs a restore" tone="danger" hint={sentence(status.message ?? '')} />;
+  }
   if (offline.length > 0) return <StateBadge state="Degraded" tone="warning" hint={`Offline: ${offline.join(', ')}`} />;
   if (!status.redundant) return <StateBadge state="Not redundant" tone="warning" hint="It stops if one voter fails." />;
   return <StateBadge state="Ready" tone="success" />;

@@ -5,6 +5,7 @@ import { Badge, TenantStatus } from '@/components/Badge';
 import { CutOffNotice } from '@/components/CutOffNotice';
 import { NodesNotice } from '@/components/NodesNotice';
 import { ObjectPage, Page, PageTabs, type Fact, type Tab } from '@/components/Page';
+import { RestoreNotice } from '@/components/RestoreNotice';
 import { excerpt } from '@/lib/format';
 import { useRouteParams } from '@/lib/navigation';
 import { withSearch } from '@/lib/paths';
@@ -44,6 +45,7 @@ export default function TenantPage() {
         >
           {state.unwatched && <NotLive tenant={tenant} />}
           <CutOffNotice tenants={[tenant]} />
+          <RestoreNotice tenants={[tenant]} />
           <NodesNotice tenant={tenant} />
           <PageTabs base={tenantPath(tenant)} tabs={tabs(tenant)} />
         </Page>

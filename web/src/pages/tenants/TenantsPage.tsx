@@ -5,6 +5,7 @@ import { useList } from '@/api/live';
 import { TENANTS } from '@/api/resources';
 import { CutOffNotice } from '@/components/CutOffNotice';
 import { Page } from '@/components/Page';
+import { RestoreNotice } from '@/components/RestoreNotice';
 import { decodeFilter } from '@/components/table/model';
 import { useSearchParams } from '@/lib/navigation';
 import { CreateTenantButton } from './CreateTenantButton';
@@ -32,6 +33,7 @@ export default function TenantsPage() {
   return (
     <Page title="Tenant clusters" actions={actions}>
       <CutOffNotice tenants={items} />
+      <RestoreNotice tenants={items} />
       {(loading || items.length > 0) && <StateSummary tenants={items} loading={loading} />}
       <TenantTable />
       <Suspense>{params.deleted && <DeletedTenants onClose={() => update({ deleted: undefined })} />}</Suspense>
