@@ -6,6 +6,8 @@
 //!
 //! **Guarantees.** A copy is erased only if a consistent read, which follows the listing of the copy, has found no
 //! store that uses the group for that key space. The group ignores the command if a later migration has begun there.
+//! A sealed copy is complete, so it also stays until the group that owns the key space has confirmed that it has the
+//! data. A promotion can have lost that data.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,6 +18,7 @@ use hanse_api::fleet::TenantStore;
 use hanse_controller::{Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_state::GroupId;
 use hanse_state::migration::erase_leftover;
+use hanse_state::pb::command::{ClosedCopy, Ownership};
 
 use super::allocation::select_stores;
 use crate::cache::{Change, ManagementCache};
@@ -33,6 +36,25 @@ pub(crate) struct Step {
 
 fn uses_group(store: &TenantStore, group: u32) -> bool {
     store.spec.group_ids().any(|id| id == group)
+}
+
+/// Returns true if `copy`, which is in `group`, must be kept for the tenant cluster of `store`.
+async fn is_needed(ctx: &StepCtx, store: &TenantStore, group: u32, copy: &ClosedCopy) -> bool {
+    if uses_group(store, group) {
+        return true;
+    }
+    if copy.ownership() != Ownership::Sealed {
+        return false;
+    }
+
+    let owner = ctx.tenants.in_group(GroupId(store.spec.group_id()));
+    match owner.describe(&copy.tenant).await {
+        Ok(state) => state.ownership() != Ownership::Active || state.restoring,
+        Err(error) => {
+            tracing::debug!(group, ?copy, %error, "keeping a copy until its new group responds");
+            true
+        }
+    }
 }
 
 #[async_trait]
@@ -76,11 +98,18 @@ impl Reconciler for Leftovers {
         }
 
         let has_copy = |store: &TenantStore| copies.iter().any(|copy| copy.tenant == store.spec.tenant);
-        let in_use = select_stores(&ctx.objects, |store| has_copy(store) && uses_group(store, step.group)).await?;
-        copies.retain(|copy| in_use.iter().all(|store| store.spec.tenant != copy.tenant));
+        let stores = select_stores(&ctx.objects, has_copy).await?;
 
         let group = ctx.tenants.in_group(id);
         for copy in copies {
+            let mut is_kept = false;
+            for store in stores.iter().filter(|store| store.spec.tenant == copy.tenant) {
+                is_kept = is_kept || is_needed(ctx, store, step.group, &copy).await;
+            }
+            if is_kept {
+                continue;
+            }
+
             let erased = erase_leftover(group.as_ref(), &copy).await;
             erased.map_err(StepError::TenantStore)?;
             tracing::info!(group = step.group, ?copy, "erased the leftover of a migration");

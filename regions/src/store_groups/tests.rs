@@ -11,7 +11,8 @@ use hanse_state::key_spaces::require_ownership;
 use hanse_state::migration::{Migration, Progress};
 use hanse_state::objects::{ObjectKey, Op};
 use hanse_state::pb::command::{ChangeSpace, Ownership, Step, change_space::Action};
-use hanse_state::{GroupId, KeySpaces};
+use hanse_state::pb::command::{RestoreBegin, RestoreEnd, RestoreSpace, restore_space};
+use hanse_state::{Access, GroupId, KeySpaces};
 use serde_json::{Value, json};
 
 use crate::testing::faulty_store::LinkState;
@@ -180,25 +181,59 @@ async fn deletion_does_not_wait_for_the_target_and_its_copy_is_erased_later() {
     assert_eq!(leftover.ownership(), Ownership::Moved);
 }
 
-#[tokio::test]
-async fn move_ends_without_a_source_that_fails_after_the_activation() {
-    let sim = upgraded().await;
-    let tenant = lose_target_in_the_copy(&sim, EU, LOCAL, "eu-local").await;
+/// Completes a move to `eu-local` whose source fails after the activation, and stays down. Returns the ID of the key
+/// space.
+async fn lose_source_after_the_activation(sim: &Simulation) -> String {
+    let tenant = lose_target_in_the_copy(sim, EU, LOCAL, "eu-local").await;
     let number = sim.store("shop").await.unwrap().spec.migration.unwrap().number;
-    let source = unlinked(&sim, EU);
-    let target = unlinked(&sim, LOCAL);
+    let source = unlinked(sim, EU);
+    let target = unlinked(sim, LOCAL);
     let migration = Migration::new(&*source, &*target, &tenant, number);
     while migration.step().await.unwrap() != Progress::Activated {}
 
     // The copy of a migration that has not ended is kept.
     sim.advance(Duration::from_secs(20)).await;
     sim.groups[1].set(LinkState::Partitioned);
-    set_local(&sim, LinkState::Open, 20).await;
+    set_local(sim, LinkState::Open, 20).await;
     let store = sim.store("shop").await.unwrap().spec;
     assert_eq!((store.group_id(), store.migration), (LOCAL, None));
     assert_eq!(source.describe(&tenant).await.unwrap().ownership(), Ownership::Sealed);
+    tenant
+}
+
+#[tokio::test]
+async fn move_ends_without_a_source_that_fails_after_the_activation() {
+    let sim = upgraded().await;
+    lose_source_after_the_activation(&sim).await;
 
     sim.groups[1].set(LinkState::Open);
+    sim.advance(Duration::from_secs(20)).await;
+    assert_stored(&sim, "shop", LOCAL, "eu-local").await;
+}
+
+#[tokio::test]
+async fn sealed_copy_is_kept_while_the_new_group_lacks_the_data() {
+    let sim = upgraded().await;
+    let tenant = lose_source_after_the_activation(&sim).await;
+
+    // The key space is closed and empty, as after the promotion of a learner that had not received it.
+    let target = unlinked(&sim, LOCAL);
+    let access = Access::tenant(&tenant);
+    let restore = |step, action| RestoreSpace {
+        id: 1,
+        step,
+        action: Some(action),
+    };
+    let begin = restore_space::Action::Begin(RestoreBegin {});
+    target.restore(&access, restore(0, begin)).await.unwrap();
+
+    sim.groups[1].set(LinkState::Open);
+    sim.advance(Duration::from_secs(30)).await;
+    let source = unlinked(&sim, EU).describe(&tenant).await.unwrap();
+    assert_eq!(source.ownership(), Ownership::Sealed);
+
+    let end = restore_space::Action::End(RestoreEnd { keys: 0 });
+    target.restore(&access, restore(1, end)).await.unwrap();
     sim.advance(Duration::from_secs(20)).await;
     assert_stored(&sim, "shop", LOCAL, "eu-local").await;
 }
