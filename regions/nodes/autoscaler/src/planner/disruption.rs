@@ -137,6 +137,11 @@ impl<'a> Planner<'a> {
                 .any(|old| old.name() == replaces && is_draining(old))
     }
 
+    /// Returns true if a node is empty, and no pods are expected on it.
+    fn is_idle(&self, member: usize) -> bool {
+        self.members[member].is_empty() && !self.is_needed(member)
+    }
+
     /// Returns true if a node's pods have been unchanged for the pool's `consolidateAfter`.
     fn is_settled(&mut self, pool: &Pool, member: usize) -> bool {
         let since = self.members[member].unchanged_since();
@@ -148,8 +153,7 @@ impl<'a> Planner<'a> {
     fn release_empty(&mut self, pool: &'a Pool) {
         let mut budget = self.budget(pool, EMPTY);
         for index in self.by_cost(pool) {
-            let is_idle = self.members[index].is_empty() && !self.is_needed(index);
-            if is_idle && self.is_settled(pool, index) && self.spend_budget(pool, &mut budget) {
+            if self.is_idle(index) && self.is_settled(pool, index) && self.spend_budget(pool, &mut budget) {
                 let message = "the node runs nothing but DaemonSets".to_owned();
                 self.remove(index, EMPTY, message);
                 self.abandon_replacement(index);
@@ -165,8 +169,11 @@ impl<'a> Planner<'a> {
         {
             return;
         }
+        let candidates = self.by_cost(pool);
+        let has_idle_node = candidates.iter().any(|index| self.is_idle(*index));
+
         let mut budget = self.budget(pool, UNDERUTILIZED);
-        for index in self.by_cost(pool) {
+        for index in candidates {
             let member = self.members[index];
             if member.is_empty() || self.replacements(index).next().is_some() != has_replacement {
                 continue;
@@ -179,6 +186,10 @@ impl<'a> Planner<'a> {
             let Ok(packing) = self.plan_relocation(index, &targets, Replacement::Cheaper, effort) else {
                 continue;
             };
+            // The scheduler would prefer a large empty node, and the cheaper one would be released unused.
+            if has_idle_node && !has_replacement && !packing.nodes.is_empty() {
+                continue;
+            }
             if !self.spend_budget(pool, &mut budget) {
                 return;
             }

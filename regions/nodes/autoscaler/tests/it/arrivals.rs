@@ -116,3 +116,23 @@ fn node_is_not_replaced_by_one_without_space_for_an_evicted_pod() {
     wait(&mut s, 600);
     assert_eq!(created(&s.plan()), ["tiny"]);
 }
+
+#[test]
+fn cheaper_node_is_claimed_only_after_the_empty_nodes_are_gone() {
+    let mut s = busy(2);
+    s.types.push(node_type("cheap", 4, 16, 1, 1000));
+    s.pools[0].disruption.consolidation_policy = ConsolidationPolicy::WhenEmptyOrUnderutilized;
+    wait(&mut s, 3600);
+    finish(&mut s, 1);
+
+    let plan = s.step();
+    assert!(is_idle(&plan), "{plan:?}");
+
+    s.now = plan.replan_at.unwrap();
+    assert_eq!(released(&confirm(&mut s)), ["Empty"]);
+    remove_released(&mut s);
+    s.report.nodes.remove(1);
+    s.step();
+    let replaced = Vec::from_iter(s.claims.iter().map(|claim| claim.status.replaces.as_str()));
+    assert_eq!(replaced, ["", s.claims[0].metadata.name.as_str()], "{:?}", s.status);
+}
