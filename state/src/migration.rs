@@ -7,8 +7,8 @@
 //! 5. The source erases its data.
 //!
 //! Calls pause for steps 3 and 4: usually two commits and one read. A sealed source serves again only after the target
-//! has aborted or is gone, so at most one group ever serves. All progress is in the two groups, and they ignore stale
-//! steps, so any number of servers may drive the same migration.
+//! has aborted, or after the caller has shut it out, so at most one group ever serves. All progress is in the two
+//! groups, and they ignore stale steps, so any number of servers may drive the same migration.
 //!
 //! Only a sealed source exports the last page, so before the seal the source aborts on its own. A migration does not
 //! wait for a group whose copy can no longer serve. That copy is erased later, with [`erase_leftover`].
@@ -27,6 +27,7 @@ const PAGES_PER_STEP: usize = 8;
 const GROWTH_FACTOR: u64 = 4;
 const GROWTH_BYTES: u64 = 256 << 20;
 const ABORTED: &str = "the move was aborted";
+const ABANDONED: &str = "the new store group was lost, so the data is as it was before the move";
 
 /// State of a migration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,6 +79,20 @@ pub async fn erase_leftover(group: &dyn KeySpaces, copy: &ClosedCopy) -> Result<
     group.change_space(&copy.tenant, change).await.map(drop)
 }
 
+/// Erases the copy in the target of the abandoned migration `number`, even if it was activated, unless a later
+/// migration has replaced it. The caller must know that another group owns the key space.
+///
+/// # Errors
+///
+/// Returns an error if the group is unavailable.
+pub async fn discard_abandoned(target: &dyn KeySpaces, tenant: &str, number: u64) -> Result<(), StoreError> {
+    let action = Some(Action::Discard(Step {}));
+    target
+        .change_space(tenant, ChangeSpace { number, action })
+        .await
+        .map(drop)
+}
+
 impl<'a> Migration<'a> {
     /// Returns a driver between two different groups (see [`KeySpaces::in_group`]). `number` must exceed those of the
     /// key space's earlier migrations.
@@ -122,15 +137,29 @@ impl<'a> Migration<'a> {
         self.abort_because(ABORTED.to_owned()).await
     }
 
-    /// Lets the source serve again without asking the target, which must never serve again.
+    /// Lets the source serve again without asking the target, unless the source has erased its data. No call for the
+    /// key space may reach the target until [`discard_abandoned`] has succeeded. This uses up the next number too.
     ///
     /// # Errors
     ///
     /// Returns an error if the source is unavailable.
-    pub async fn abandon(&self) -> Result<(), StoreError> {
+    pub async fn abandon(&self) -> Result<Progress, StoreError> {
         // In this order, so that no other driver can seal it afterwards.
         self.change(self.source, Action::Unpin(Step {})).await?;
-        self.change(self.source, Action::Unseal(Step {})).await.map(|_| ())
+        let source = self.change(self.source, Action::Unseal(Step {})).await?;
+        if self.is(&source, Ownership::Moved) {
+            return Ok(Progress::Activated);
+        }
+
+        // A recovery that finds two active copies keeps the one with the higher number.
+        let supersede = ChangeSpace {
+            number: self.number + 1,
+            action: Some(Action::Unpin(Step {})),
+        };
+        self.source.change_space(self.tenant, supersede).await?;
+        Ok(Progress::Aborted {
+            reason: ABANDONED.to_owned(),
+        })
     }
 
     /// Checks that the target has been activated, so that the data in the source is no longer needed.

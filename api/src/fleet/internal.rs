@@ -9,6 +9,16 @@ use hanse_meta::StoreLimits;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Minimum increase of an epoch. It exceeds the number of times that a tenant cluster can have moved unobserved.
+const EPOCH_GAP: u64 = 1_000_000;
+
+/// Returns a host epoch that no host has had. The time keeps two recoveries from the same data apart.
+pub fn unused_epoch(known: u64, now: Timestamp) -> u64 {
+    known
+        .saturating_add(EPOCH_GAP)
+        .max(now.as_millis().try_into().unwrap_or(0))
+}
+
 /// Host and secrets of one tenant cluster. It has the same namespace and name as the VirtualClusterInstance.
 pub type TenantStore = Object<TenantStoreSpec, ()>;
 
@@ -66,6 +76,9 @@ pub struct StoreMigration {
     pub target: u32,
     /// ID of the previous group.
     pub source: u32,
+    /// True if the target is given up. No call is routed to it, and the source serves again without its consent.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub abandoned: bool,
 }
 
 /// A temporary key space from which a restore fills that of the tenant.
@@ -100,7 +113,26 @@ impl TenantStoreSpec {
 
     /// Returns true if the key space is moving to the group `id`, and its source certainly still has the data.
     pub fn is_arriving_in(&self, id: u32) -> bool {
-        self.group_id() != id && self.migration.is_some_and(|migration| migration.target == id)
+        let is_target = |migration: StoreMigration| migration.target == id && !migration.abandoned;
+        self.group_id() != id && self.migration.is_some_and(is_target)
+    }
+
+    /// Iterates over the IDs of the store groups to which calls are routed, in the order in which they are tried.
+    pub fn serving_group_ids(&self) -> impl Iterator<Item = u32> + use<> {
+        let abandoned = self.migration.filter(|migration| migration.abandoned);
+        self.group_ids()
+            .filter(move |id| abandoned.is_none_or(|migration| migration.target != *id))
+    }
+
+    /// Gives up the target of the running migration, if there is one.
+    pub fn abandon_migration(&mut self, now: Timestamp) {
+        let Some(migration) = &mut self.migration else {
+            return;
+        };
+        migration.abandoned = true;
+        self.group = Some(migration.source);
+        // The control plane may have seen writes that are now lost, so it must restart.
+        self.epoch = unused_epoch(self.epoch, now);
     }
 
     /// Returns the generation of the encryption keys, or 0 if there are none.

@@ -153,6 +153,21 @@ pub struct StoreGroupIdsSpec {
     pub last: u32,
     /// IDs of the groups that exist.
     pub live: BTreeSet<u32>,
+    /// Copies that groups have yet to erase. They are recorded here, because they can outlive their tenant clusters.
+    #[serde(skip_serializing_if = "is_default")]
+    pub abandoned: Vec<AbandonedCopy>,
+}
+
+/// What the target of an abandoned migration may have of a key space. The group cannot tell that it is not the owner.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AbandonedCopy {
+    /// ID of the group.
+    pub group: u32,
+    /// ID of the key space.
+    pub tenant: String,
+    /// Number of the migration.
+    pub number: u64,
 }
 
 impl StoreGroupIdsSpec {

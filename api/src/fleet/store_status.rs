@@ -74,6 +74,10 @@ impl StoreStatus {
 
     /// Records that `group` has the data.
     pub fn set_group(&mut self, group: &StoreGroup) {
+        if self.group != group.metadata.name {
+            // Only the group that lacked the data would withdraw this notice.
+            self.restore_command.clear();
+        }
         self.group.clone_from(&group.metadata.name);
         self.region = if group.spec.is_regional() {
             group.spec.region.clone()

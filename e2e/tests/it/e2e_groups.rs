@@ -341,9 +341,18 @@ fn move_is_aborted_while_its_target_is_down() -> Result<()> {
     wait_for_autonomy()?;
     write(&site, BANK, "aborted")?;
 
+    step(&site, "move bank --store-group us-local --no-wait")?;
+    eventually("the warning", || {
+        refused(&site, "region write-off us", "the move of default/bank")
+    })?;
+    step(&site, "region write-off us --yes")?;
+    site.wait_for("hanse get bank | grep 'the new store group was lost'")?;
+    wait_for_autonomy()?;
+    eventually("a write", || write(&site, BANK, "written-off"))?;
+
     step(&site, "move bank --store-group eu")?;
     step(&site, "start us")?;
     step(&site, "move bank --store-group us-local")?;
-    wait_for_text("aborted", || site.kubectl(BANK, "get configmaps"))?;
+    wait_for_text("written-off", || site.kubectl(BANK, "get configmaps"))?;
     site.finish()
 }

@@ -4,6 +4,7 @@
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
+use hanse_api::fleet::internal::unused_epoch;
 use hanse_api::fleet::{RegionalRegistry, TenantStore};
 use hanse_api::kinds::{RETAINED_STORES, TENANT_STORES};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
@@ -15,15 +16,6 @@ use crate::cache::{Change, ManagementCache};
 
 /// `TenantStore` annotation: its epoch is from a backup, so no host may use the key space until it has a new one.
 pub const ANNOTATION_RESTORED: &str = "hanse.dev/restored-epoch";
-/// Minimum increase of an epoch. It exceeds the number of times that a tenant cluster can have moved unobserved.
-const EPOCH_GAP: u64 = 1_000_000;
-
-/// Returns an epoch that no host has had. The time keeps two recoveries from the same data apart.
-pub fn unused_epoch(known: u64, now: Timestamp) -> u64 {
-    known
-        .saturating_add(EPOCH_GAP)
-        .max(now.as_millis().try_into().unwrap_or(0))
-}
 
 /// Gives `store` an epoch that no host has had.
 pub fn renew(store: &mut TenantStore, now: Timestamp) {

@@ -20,7 +20,6 @@ use hanse_state::StoreError;
 use hanse_state::objects::{ObjectError, Objects, Op, Page, Stored};
 
 use crate::cache::{Change, ManagementCache};
-use crate::placement::host_epochs::unused_epoch;
 
 /// Interval at which a deleted group that still has key spaces is checked again.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(60);
@@ -149,6 +148,7 @@ async fn allocate(
     let first = StoreGroupIdsSpec {
         last: BUILT_IN_ID,
         live: [BUILT_IN_ID].into(),
+        abandoned: Vec::new(),
     };
     let mut ids = cached.map_or(first, |ids| ids.object.spec.clone());
     // The leader is a voter, and it is running.
@@ -193,11 +193,11 @@ async fn release(ctx: &StepCtx, id: u32, is_down: bool) -> Result<StepOutcome, S
         return Ok(StepOutcome::Converged);
     }
     ids.spec.live.remove(&id);
+    ids.spec.abandoned.retain(|copy| copy.group != id);
     let mut ops = vec![ids.update()?];
     for mut store in stores {
         tracing::warn!(group = id, tenant = %store.key, "giving up a move to a deleted store group");
-        // Its control plane may have seen writes that are now lost, so it must restart.
-        store.spec.epoch = unused_epoch(store.spec.epoch, ctx.clock.wall());
+        store.spec.abandon_migration(ctx.clock.wall());
         ops.push(store.update()?);
     }
     if let Some(mut group) = group {

@@ -7,7 +7,7 @@
 //!
 //! **Guarantees.** The two groups alone decide who owns the key space, so any server can continue at any point. The
 //! fence moves with the data, so a failover need not wait. A deletion aborts the migration, and waits for its end.
-//! The release of a lost target and the record of its activation exclude each other, so the source then has the data.
+//! Abandoning a lost target changes the `TenantStore`, so no step that relied on that target is recorded afterwards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::event::Notice;
 use hanse_api::fleet::internal::StoreMigration;
-use hanse_api::fleet::store_group::IDS_NAME;
+use hanse_api::fleet::store_group::{AbandonedCopy, IDS_NAME};
 use hanse_api::fleet::store_status::ABORTED;
 use hanse_api::fleet::{MigrationPhase, StoreGroup, StoreGroupIds, StoreStatus, TenantStore, TenantStoreSpec};
 use hanse_api::tenants::VirtualClusterInstance;
@@ -77,8 +77,6 @@ pub(crate) struct Step {
     target: Option<Arc<StoreGroup>>,
     /// True if the `TenantStore` names the target already.
     is_switched: bool,
-    /// True if the ID of the target is released.
-    is_abandoned: bool,
     /// True if the source is down.
     is_source_down: bool,
     /// Reason to abort it.
@@ -134,10 +132,6 @@ impl Reconciler for Migrations {
             tenant: store.tenant.clone(),
             migration,
             is_switched: store.group_id() == migration.target,
-            is_abandoned: cache
-                .groups
-                .allocated()
-                .is_some_and(|ids| ids.is_removed(migration.target)),
             is_source_down: cache.groups.is_down(migration.source),
             abort: abort_reason(cache, key, target.as_deref(), now),
             target,
@@ -188,13 +182,20 @@ fn abort_reason(cache: &ManagementCache, key: &ObjectRef, to: Option<&StoreGroup
 }
 
 async fn advance(ctx: &StepCtx, step: &Step) -> Result<Advance, StoreError> {
-    let StoreMigration { number, source, target } = step.migration;
+    let StoreMigration {
+        number,
+        source,
+        target,
+        abandoned,
+    } = step.migration;
     let [source, target] = [source, target].map(|id| ctx.tenants.in_group(GroupId(id)));
     let migration = Migration::new(source.as_ref(), target.as_ref(), &step.tenant, number);
-    if step.is_abandoned {
-        migration.abandon().await?;
-        let reason = "the new store group was deleted; choose another".to_owned();
-        return Ok(Advance::Made(Progress::Aborted { reason }));
+    if abandoned {
+        return Ok(match migration.abandon().await? {
+            // The source has erased its data, so the tenant cluster shares the fate of the target.
+            Progress::Activated => Advance::Finished,
+            progress => Advance::Made(progress),
+        });
     }
     if step.is_switched {
         let finished = match step.is_source_down {
@@ -259,7 +260,11 @@ async fn record(ctx: &StepCtx, step: &Step, advance: &Advance) -> Result<StepOut
         .map(|tenant| tenant.status.store.clone())
         .unwrap_or_default();
     let (before, mut ops) = (store.spec.clone(), Vec::new());
-    let guard = secure_owner(ctx, step, advance, before.epoch).await?;
+    let mut abandoned_copy = None;
+    if matches!(advance, Advance::Made(Progress::Aborted { .. })) {
+        fence_source(ctx, step, before.epoch).await?;
+        abandoned_copy = record_abandoned_copy(ctx, step).await?;
+    }
     let notice = apply(step, advance, &mut store.spec, &mut status, ctx.clock.wall());
     if let Some(mut tenant) = tenant.filter(|tenant| tenant.status.store != status) {
         tenant.status.store = status;
@@ -274,32 +279,36 @@ async fn record(ctx: &StepCtx, step: &Step, advance: &Advance) -> Result<StepOut
     } else {
         store.update()?
     });
-    ops.extend(guard);
+    ops.extend(abandoned_copy);
     ctx.commit(ops).await
 }
 
-/// Makes sure that the group which `advance` leaves as the owner can be that. Returns a precondition for recording it.
-async fn secure_owner(ctx: &StepCtx, step: &Step, advance: &Advance, epoch: u64) -> Result<Option<Op>, StepError> {
-    match advance {
-        Advance::Made(Progress::Activated) => {
-            let ids = ctx.objects.api::<StoreGroupIds>().local().get(IDS_NAME).await?;
-            if ids.spec.is_removed(step.migration.target) {
-                return Err(StepError::Conflict("the new store group".to_owned()));
-            }
-            return Ok(Some(ids.require()));
-        }
-        // The source has missed the fences that were raised while it was sealed.
-        Advance::Made(Progress::Aborted { .. }) => {
-            let source = ctx.tenants.in_group(GroupId(step.migration.source));
-            match source.set_fence(&step.tenant, epoch).await {
-                // The fence is higher already, or the key space is gone.
-                Ok(()) | Err(StoreError::Fenced { .. } | StoreError::NotOwner(_)) => {}
-                Err(error) => return Err(StepError::TenantStore(error)),
-            }
-        }
-        _ => {}
+/// Raises the fence of the source, which has missed those that were raised while it was sealed.
+async fn fence_source(ctx: &StepCtx, step: &Step, epoch: u64) -> Result<(), StepError> {
+    let source = ctx.tenants.in_group(GroupId(step.migration.source));
+    match source.set_fence(&step.tenant, epoch).await {
+        // The fence is higher already, or the key space is gone.
+        Ok(()) | Err(StoreError::Fenced { .. } | StoreError::NotOwner(_)) => Ok(()),
+        Err(error) => Err(StepError::TenantStore(error)),
     }
-    Ok(None)
+}
+
+/// Returns the operation that leaves the copy in an abandoned target to `store_leftovers`, if that group can return.
+async fn record_abandoned_copy(ctx: &StepCtx, step: &Step) -> Result<Option<Op>, StepError> {
+    if !step.migration.abandoned {
+        return Ok(None);
+    }
+    let mut ids = ctx.objects.api::<StoreGroupIds>().get(IDS_NAME).await?;
+    if ids.spec.is_removed(step.migration.target) {
+        return Ok(None);
+    }
+
+    ids.spec.abandoned.push(AbandonedCopy {
+        group: step.migration.target,
+        tenant: step.tenant.clone(),
+        number: step.migration.number,
+    });
+    Ok(Some(ids.update()?))
 }
 
 /// Applies `advance` to a `TenantStore` and a status, and returns the event to record.
@@ -341,6 +350,7 @@ fn apply(
             return Some(Notice::warning(FAILED, &status.error));
         }
         Advance::Finished => {
+            store.group = Some(step.migration.target);
             store.migration = None;
             status.pinned = status.migration.take().is_some_and(|shown| !shown.automatic);
             (status.error, status.failed_at) = (String::new(), None);

@@ -102,6 +102,7 @@ impl Reconciler for StoreMoves {
                     number: step.store.revision.unsigned_abs(),
                     source: store.spec.group_id(),
                     target: target.status.id,
+                    abandoned: false,
                 });
                 status.error.clear();
                 status.migration = Some(MigrationStatus {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hanse_api::fleet::store_group::IDS_NAME;
-use hanse_api::fleet::{StoreGroupIds, StoreStatus};
+use hanse_api::fleet::{StoreGroupIds, StoreStatus, TenantStore};
 use hanse_api::kinds::{PROJECTS, RETAINED_STORES, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_controller::ObjectRef;
 use hanse_state::key_spaces::require_ownership;
@@ -181,15 +181,99 @@ async fn deletion_does_not_wait_for_the_target_and_its_copy_is_erased_later() {
     assert_eq!(leftover.ownership(), Ownership::Moved);
 }
 
-/// Completes a move to `eu-local` whose source fails after the activation, and stays down. Returns the ID of the key
-/// space.
-async fn lose_source_after_the_activation(sim: &Simulation) -> String {
+/// Activates the target of a move to `eu-local`, which the servers cannot reach. Returns the ID of the key space.
+async fn lose_target_after_the_activation(sim: &Simulation) -> String {
     let tenant = lose_target_in_the_copy(sim, EU, LOCAL, "eu-local").await;
     let number = sim.store("shop").await.unwrap().spec.migration.unwrap().number;
     let source = unlinked(sim, EU);
     let target = unlinked(sim, LOCAL);
     let migration = Migration::new(&*source, &*target, &tenant, number);
     while migration.step().await.unwrap() != Progress::Activated {}
+    tenant
+}
+
+/// Changes the `TenantStore` as the write-off of the region of `eu-local` does.
+async fn write_off(sim: &Simulation) {
+    let stores = sim.objects.api::<TenantStore>().within("p-default");
+    let mut store = stores.get("shop").await.unwrap();
+    store.spec.abandon_migration(crate::testing::START);
+    sim.objects.commit(vec![store.update().unwrap()]).await.unwrap();
+    sim.advance(Duration::from_secs(5)).await;
+}
+
+async fn abandoned_copies(sim: &Simulation) -> usize {
+    let ids = sim.objects.api::<StoreGroupIds>().get(IDS_NAME).await.unwrap();
+    ids.spec.abandoned.len()
+}
+
+#[tokio::test]
+async fn write_off_reopens_the_source_and_the_target_erases_its_active_copy_when_it_returns() {
+    let sim = upgraded().await;
+    for _ in 0..2 {
+        let tenant = lose_target_after_the_activation(&sim).await;
+        request(&sim, "phase", "Aborting").await;
+        sim.advance(Duration::from_secs(20)).await;
+        let sealed = unlinked(&sim, EU).describe(&tenant).await.unwrap();
+        assert_eq!(sealed.ownership(), Ownership::Sealed);
+
+        write_off(&sim).await;
+        let store = sim.store("shop").await.unwrap().spec;
+        assert_eq!(Vec::from_iter(store.group_ids()), [EU]);
+        let source = unlinked(&sim, EU).describe(&tenant).await.unwrap();
+        assert_eq!(source.ownership(), Ownership::Active);
+        assert_eq!(source.live_keys, sealed.live_keys);
+        assert!(source.fence > sealed.fence);
+        let stale = unlinked(&sim, LOCAL).describe(&tenant).await.unwrap();
+        assert!(source.migration() > stale.migration());
+
+        set_local(&sim, LinkState::Open, 20).await;
+        assert_stored(&sim, "shop", EU, "eu").await;
+        assert_eq!(abandoned_copies(&sim).await, 0);
+    }
+
+    request(&sim, "target", "eu-local").await;
+    sim.advance(Duration::from_secs(20)).await;
+    assert_stored(&sim, "shop", LOCAL, "eu-local").await;
+}
+
+#[tokio::test]
+async fn abandoned_copy_is_erased_after_its_tenant_is_gone() {
+    let sim = upgraded().await;
+    let tenant = lose_target_after_the_activation(&sim).await;
+    write_off(&sim).await;
+    sim.delete_vci("shop").await;
+    sim.advance(Duration::from_secs(20)).await;
+    assert!(sim.store("shop").await.is_none());
+
+    set_local(&sim, LinkState::Open, 20).await;
+    let copy = unlinked(&sim, LOCAL).describe(&tenant).await.unwrap();
+    assert_eq!(copy.ownership(), Ownership::Moved);
+}
+
+#[tokio::test]
+async fn write_off_keeps_the_only_copy_if_the_source_has_erased_its_own() {
+    let sim = upgraded().await;
+    let tenant = lose_target_after_the_activation(&sim).await;
+    let number = sim.store("shop").await.unwrap().spec.migration.unwrap().number;
+    let source = unlinked(&sim, EU);
+    let target = unlinked(&sim, LOCAL);
+    Migration::new(&*source, &*target, &tenant, number)
+        .finish()
+        .await
+        .unwrap();
+
+    write_off(&sim).await;
+    set_local(&sim, LinkState::Open, 20).await;
+    let store = sim.store("shop").await.unwrap().spec;
+    assert_eq!((store.group_id(), store.migration), (LOCAL, None));
+    assert_eq!(target.describe(&tenant).await.unwrap().ownership(), Ownership::Active);
+}
+
+/// Completes a move to `eu-local` whose source fails after the activation, and stays down. Returns the ID of the key
+/// space.
+async fn lose_source_after_the_activation(sim: &Simulation) -> String {
+    let tenant = lose_target_after_the_activation(sim).await;
+    let source = unlinked(sim, EU);
 
     // The copy of a migration that has not ended is kept.
     sim.advance(Duration::from_secs(20)).await;
@@ -212,11 +296,36 @@ async fn move_ends_without_a_source_that_fails_after_the_activation() {
 }
 
 #[tokio::test]
-async fn sealed_copy_is_kept_while_the_new_group_lacks_the_data() {
+async fn sealed_copy_serves_again_if_a_promotion_has_lost_the_data() {
+    let mut sim = upgraded().await;
+    let tenant = lose_source_after_the_activation(&sim).await;
+    sim.start_registry("eu", LOCAL);
+    sim.advance(Duration::from_secs(20)).await;
+    assert!(sim.store("shop").await.unwrap().spec.delegation.is_some());
+
+    // The promotion of a learner that had not received the key space closes it with this ID.
+    let lose = RestoreSpace {
+        id: u64::MAX,
+        step: 0,
+        action: Some(restore_space::Action::Begin(RestoreBegin {})),
+    };
+    unlinked(&sim, LOCAL)
+        .restore(&Access::tenant(&tenant), lose)
+        .await
+        .unwrap();
+
+    sim.groups[1].set(LinkState::Open);
+    sim.advance(Duration::from_secs(60)).await;
+    let status = assert_stored(&sim, "shop", EU, "eu").await;
+    assert!(status.error.contains("as it was before the move"), "{status:?}");
+    assert!(unlinked(&sim, EU).describe(&tenant).await.unwrap().live_keys > 0);
+}
+
+#[tokio::test]
+async fn sealed_copy_is_kept_during_a_restore_in_the_new_group() {
     let sim = upgraded().await;
     let tenant = lose_source_after_the_activation(&sim).await;
 
-    // The key space is closed and empty, as after the promotion of a learner that had not received it.
     let target = unlinked(&sim, LOCAL);
     let access = Access::tenant(&tenant);
     let restore = |step, action| RestoreSpace {

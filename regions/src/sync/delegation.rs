@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::access::grantors::Grantors;
 use hanse_api::event::Notice;
+use hanse_api::fleet::internal::unused_epoch;
 use hanse_api::fleet::{Delegation, StoreGroup, TenantStore};
 use hanse_api::kinds::{REGIONAL_REGISTRIES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
@@ -17,7 +18,6 @@ use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepE
 use hanse_state::objects::Op;
 
 use crate::cache::{Change, ManagementCache};
-use crate::placement::host_epochs::unused_epoch;
 use crate::store_groups::choice::{may_use, project_of};
 
 pub(super) struct Delegations;

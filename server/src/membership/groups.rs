@@ -2,12 +2,12 @@
 
 use crate::backup::ownership;
 use crate::changes::Changes;
+use hanse_api::fleet::internal::unused_epoch;
 use hanse_api::fleet::store_group::{BUILT_IN_ID, IDS_NAME, StoreGroup, StoreGroupIds, complete_promotion};
 use hanse_api::fleet::{MigrationPhase, TenantStore};
 use hanse_api::kinds::{STORE_GROUP_IDS, STORE_GROUPS};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_consensus::{GroupId, GroupMembers, GroupSpec, Node};
-use hanse_regions::placement::host_epochs::unused_epoch;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::supervisor::error_chain;

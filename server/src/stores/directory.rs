@@ -59,7 +59,7 @@ impl Directory {
     pub(super) fn groups_of(&self, id: &str) -> Vec<u32> {
         let has_one_group = || self.is_listed && self.groups.objects().all(|group| group.status.id <= BUILT_IN_ID);
         match self.live.get(id).or_else(|| self.retained.get(id)) {
-            Some(store) => store.spec.group_ids().collect(),
+            Some(store) => store.spec.serving_group_ids().collect(),
             None => Vec::from_iter(has_one_group().then_some(BUILT_IN_ID)),
         }
     }

@@ -9,16 +9,13 @@ use super::{BackupError, version_of};
 use crate::engine::{Cf, Reader, SharedEngine, WriteBatch};
 use crate::keys::{self, GroupId, KeySpace};
 use crate::mvcc::record::{self, SpaceRecord};
-use crate::mvcc::restore::RestoreState;
+use crate::mvcc::restore::{AWAITING_RESTORE, RestoreState};
 use crate::mvcc::space::DROPPED_FENCE;
 use crate::mvcc::{after_restore, ownership};
 use crate::pb::KeyValue;
 use crate::pb::command::{Owner, Ownership};
 use hanse_meta::StoreLimits;
 use std::collections::BTreeMap;
-
-/// ID of the unfinished restore that keeps a key space without data closed.
-const AWAITING_RESTORE: u64 = u64::MAX;
 
 /// A complete copy of a key space. A newer copy compares greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -127,6 +127,7 @@ impl Shared {
             event_bytes: usage.event_bytes,
             event_keys: usage.event_keys,
             restoring: space.is_restoring(),
+            lost: space.is_lost(),
         }
     }
 
@@ -323,6 +324,7 @@ impl Stage {
                 self.erase(shared, space, settled(Moved));
             }
             (Action::Abort(_), _) if replaceable => self.erase(shared, space, settled(Moved)),
+            (Action::Discard(_), _) if number >= owner.number => self.erase(shared, space, settled(Moved)),
             (Action::Prepare(source), _) if replaceable => {
                 let floor = source.floor(number).ok_or_else(|| space.not_owner())?;
                 let cursor = Cursor {

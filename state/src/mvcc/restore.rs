@@ -22,6 +22,9 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+/// ID of the unfinished restore that keeps a key space without data closed.
+pub(crate) const AWAITING_RESTORE: u64 = u64::MAX;
+
 /// State of the latest restore of a key space, as stored in its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RestoreState {
@@ -102,6 +105,12 @@ impl Space {
     /// Returns true if a restore is in progress, including staged commands.
     pub(crate) fn is_restoring(&self) -> bool {
         self.restore.lock().is_some_and(|restore| !restore.done)
+    }
+
+    /// Returns true if the key space is closed because it has no data, and no restore has begun.
+    pub(crate) fn is_lost(&self) -> bool {
+        let restore = *self.restore.lock();
+        restore.is_some_and(|restore| restore.id == AWAITING_RESTORE && !restore.done)
     }
 
     pub(crate) fn restoring_error(&self) -> StoreError {

@@ -227,9 +227,10 @@ fn stuck_move(running: &MoveFacts, now: Timestamp) -> Option<Finding> {
         age(idle)
     );
     let remedy = if status.phase == MigrationPhase::Aborting || group == target {
-        "The move needs a store group that is down. Start the servers of the group that `hanse store-group list` \
-         shows as not ready. If they are lost for good, see \"Failures\" in docs/guides/store-groups.md."
-            .to_owned()
+        format!(
+            "Start the servers of the group that `hanse store-group list` shows as not ready. If {target} is lost for \
+             good, run `hanse region write-off` for its region. See \"Failures\" in docs/guides/store-groups.md."
+        )
     } else {
         format!(
             "Start the servers of the store groups {group} and {target}, or run `hanse move {name} --project \

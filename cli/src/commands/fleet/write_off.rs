@@ -5,7 +5,7 @@ use crate::client::ManagementClient;
 use crate::confirm::{ConfirmArgs, with_losses};
 use crate::{objects, partition};
 use hanse_api::access::Project;
-use hanse_api::fleet::Region;
+use hanse_api::fleet::{MigrationPhase, Region, StoreGroup};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_local::error::{Error, ErrorClass, Result};
 
@@ -39,11 +39,22 @@ async fn losses(management: &ManagementClient, region: &str) -> Result<Vec<Strin
         "the record of machines that it has created since; look for them at their providers".to_owned(),
         "the record of who holds credentials, so its tenant clusters' tokens and host names are suspended".to_owned(),
     ];
+    let mut groups = management.api::<StoreGroup>().list().await?;
+    groups.retain(|group| group.spec.region == region && group.status.cut_off_since.is_some());
+
     for tenant in management.api::<VirtualClusterInstance>().list().await? {
-        if tenant.status.store.region == region && tenant.status.store.cut_off_since.is_some() {
-            let (project, name) = (objects::project(&tenant.metadata), tenant.name());
+        let name = format!("{}/{}", objects::project(&tenant.metadata), tenant.name());
+        let store = &tenant.status.store;
+        if store.region == region && store.cut_off_since.is_some() {
+            losses.push(format!("later changes to the host, sleep state and nodes of {name}"));
+        }
+        if let Some(migration) = &store.migration
+            && migration.phase != MigrationPhase::Pending
+            && groups.iter().any(|group| group.name() == migration.target)
+        {
+            let target = &migration.target;
             losses.push(format!(
-                "later changes to the host, sleep state and nodes of {project}/{name}"
+                "the move of {name} to store group {target}, with any writes that {target} has accepted"
             ));
         }
     }

@@ -223,7 +223,8 @@ async fn move_store(
         format!("the move of {name} is not complete after {waited}: {status}")
     });
     let wait = wait.hint(format!(
-        "it continues in the background; run {} for details",
+        "it continues in the background; run {} for details. If a store group is down, `hanse doctor` shows an \
+         administrator how to end the move",
         instance.get_command()
     ));
     let region = instance

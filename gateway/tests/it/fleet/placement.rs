@@ -238,8 +238,22 @@ async fn only_administrators_write_off_a_region_and_only_without_contact() {
     fixture.put(&REGISTRY_HEARTBEATS, "", "2", heartbeat).await;
     assert_rejected(&admin.post(&path, &body).await, 409, "in contact");
     fixture.put(&REGISTRY_HEARTBEATS, "", "2", json!({})).await;
+    for (name, target) in [("arriving", 2), ("other", 4)] {
+        let store = json!({ "group": target, "epoch": 1, "migration": { "number": 7, "source": 3, "target": target } });
+        fixture
+            .put(&hanse_api::kinds::TENANT_STORES, "p-moves", name, store)
+            .await;
+    }
     fixture.bob().post(&path, &body).await.fails(403);
     admin.post(&path, &body).await.ok();
+
+    let stores = fixture.objects.api::<hanse_api::fleet::TenantStore>().within("p-moves");
+    let arriving = stores.get("arriving").await.unwrap().object.spec;
+    assert_eq!(Vec::from_iter(arriving.serving_group_ids()), [3]);
+    assert!(arriving.epoch > 1);
+    let other = stores.get("other").await.unwrap().object.spec;
+    assert_eq!(Vec::from_iter(other.serving_group_ids()), [4, 3]);
+
     let records = fixture.objects.api::<hanse_api::fleet::RegionalRegistry>();
     assert!(records.get("2").await.unwrap().spec.generation > 1);
 }

@@ -1,16 +1,18 @@
-//! The `writeoff` subresource of a region, which voids the registries of its regional store groups.
+//! The `writeoff` subresource of a region, which voids the registries of its regional store groups, and gives up the
+//! moves to them.
 
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use crate::request_schemas::Empty;
-use hanse_api::fleet::{Region, RegionalRegistry, RegistryHeartbeat};
+use hanse_api::Timestamp;
+use hanse_api::fleet::{Region, RegionalRegistry, RegistryHeartbeat, TenantStore};
 use hanse_api::kinds::REGIONS;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::kind::Subresource;
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_auth::authz::is_admin;
-use hanse_state::objects::{ObjectError, retry_on_conflict};
+use hanse_state::objects::{ObjectError, Objects, Op, retry_on_conflict};
 use serde_json::{Value, json};
 
 /// Discovery information of the subresource.
@@ -19,7 +21,8 @@ pub(crate) const WRITE_OFF: Subresource = Subresource {
     kind: "Region",
     verbs: &["create"],
     description: "Takes the quota allowances and the tenant clusters back from a region that is cut off. Changes of \
-        their status and nodes since the last contact are lost. For administrators.",
+        their status and nodes since the last contact are lost. Moves to its store groups are undone, \
+        with any writes that those have accepted. For administrators.",
 };
 
 /// Returns true if the request is for the subresource.
@@ -58,6 +61,7 @@ async fn write_off(backend: &Backend, region: &str) -> Result<i64, ObjectError> 
             record.spec.raise(now);
             ops.push(record.update()?);
             ops.extend(heartbeat.map(|last| last.delete()));
+            ops.extend(abandon_moves(objects, record.spec.group, now).await?);
         }
     }
     if ops.is_empty() {
@@ -65,4 +69,15 @@ async fn write_off(backend: &Backend, region: &str) -> Result<i64, ObjectError> 
     }
     hanse_nodes::keep_unclaimed_machines(objects).await?;
     objects.commit(ops).await
+}
+
+/// Returns the operations that give up the moves to the store group with the ID `group`.
+async fn abandon_moves(objects: &Objects, group: u32, now: Timestamp) -> Result<Vec<Op>, ObjectError> {
+    let is_arriving = |store: &TenantStore| store.spec.migration.is_some_and(|migration| migration.target == group);
+    let mut ops = Vec::new();
+    for mut store in objects.api::<TenantStore>().select(is_arriving).await? {
+        store.spec.abandon_migration(now);
+        ops.push(store.update()?);
+    }
+    Ok(ops)
 }
