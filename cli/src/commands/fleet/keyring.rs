@@ -122,7 +122,10 @@ fn waiting_for(status: &KeyringStatus) -> Option<String> {
         .map(|state| status.servers_in(state))
         .concat();
     if !behind.is_empty() {
-        return Some(format!("waiting for {}", behind.join(", ")));
+        let names = behind.join(", ");
+        return Some(format!(
+            "waiting for {names}; if a server is lost for good, run `hanse server remove NAME`"
+        ));
     }
     let is_pending = status.encryption_keys.iter().any(|key| key.role == KeyRole::Next);
     is_pending.then(|| "waiting for the new encryption key to become active".to_owned())
@@ -197,7 +200,9 @@ fn advice(status: &KeyringStatus) -> String {
     }
     let has_pending = !status.pending_agents.is_empty() || !status.pending_nodes.is_empty();
     match status.next_ca_step() {
-        _ if has_pending => "next: start or upgrade the pending agents and nodes",
+        _ if has_pending => {
+            "next: start or upgrade the pending agents and nodes; if they are lost, add --force to the next step"
+        }
         KeyringStep::Reissue => {
             "next: give clients the output of `hanse server keyring trust`, then run \
              `hanse server keyring rotate-ca reissue`"
@@ -223,4 +228,28 @@ fn export(app: &App, config: &std::path::Path) -> Result<()> {
     let text = config.and_then(|config| Keyring::load(&config.tls)?.export());
     app.output
         .line(&text.map_err(|error| Error::failed(error_chain(&error)))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::fleet::keyring::ServerKeyStatus;
+
+    #[test]
+    fn advice_names_the_way_past_a_lost_server_or_agent() {
+        for (state, expected) in [
+            (ServerKeyState::Unknown, "`hanse server remove NAME`"),
+            (ServerKeyState::Current, "--force"),
+        ] {
+            let status = KeyringStatus {
+                servers: vec![ServerKeyStatus {
+                    name: "eu-1".to_owned(),
+                    state,
+                }],
+                pending_agents: vec!["eu".to_owned()],
+                ..KeyringStatus::default()
+            };
+            assert!(advice(&status).contains(expected), "{}", advice(&status));
+        }
+    }
 }

@@ -142,7 +142,10 @@ async fn wait(
     let (project, timeout) = (&args.project.project, args.timeout.timeout);
     let mut step = Step::start(app.output, &app.clock, &format!("restoring {name}"));
     let instance = Instance::tenant(management, project, name);
-    let hint = format!("it continues in the background; see `hanse get {name} --project {project} -o yaml`");
+    let hint = format!(
+        "it continues in the background, and fails by itself if its storage or its host does not respond; see `hanse \
+         get {name} --project {project} -o yaml`"
+    );
     let wait = Wait::new(&mut step, timeout, |waited, status| {
         format!("{name} is not restored after {waited}: {status}")
     });

@@ -111,7 +111,9 @@ fn progress(vci: &VirtualClusterInstance) -> (bool, String) {
             let total = status.rewritten + status.remaining;
             format!("step 3 of 3: {} of {total} Secrets are rewritten", status.rewritten)
         }
-        _ if tenant::phase(vci) != "Ready" => "waiting for its API server to run".to_owned(),
+        _ if tenant::phase(vci) != "Ready" => {
+            "waiting for its API server to run; if its host is lost, continue on another with `hanse move`".to_owned()
+        }
         EncryptionPhase::Distributing => "step 1 of 3: giving the new key to its API server".to_owned(),
         EncryptionPhase::Activating => "step 2 of 3: switching its API server to the new key".to_owned(),
     };

@@ -117,19 +117,33 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
         return app.output.line(&format!("{name} is moving {route}"));
     }
     let step = Step::start(app.output, &app.clock, &format!("tenant cluster {name}"));
-    wait(&management, args, to, placement.epoch, step).await?;
+    wait(&management, args, &from, to, placement.epoch, step).await?;
     app.output.line(&format!("{name} moved {route}"))
 }
 
 /// Waits until the move that was requested in host epoch `epoch` is complete.
-async fn wait(management: &ManagementClient, args: &MoveArgs, to: &str, epoch: u64, mut step: Step) -> Result<()> {
+async fn wait(
+    management: &ManagementClient,
+    args: &MoveArgs,
+    from: &str,
+    to: &str,
+    epoch: u64,
+    mut step: Step,
+) -> Result<()> {
     let (name, timeout) = (&args.name, args.timeout.timeout);
     let instance = Instance::tenant(management, &args.project.project, name);
     let details = format!("run {} for details", instance.get_command());
     let wait = Wait::new(&mut step, timeout, |waited, status| {
         format!("the move of {name} is not complete after {waited}: {status}")
     });
-    let wait = wait.hint(format!("it continues in the background; {details}"));
+    let undo = match from {
+        "" => String::new(),
+        from => format!(
+            ", or undo it with `hanse move {name} --project {} --to {from}`",
+            args.project.project
+        ),
+    };
+    let wait = wait.hint(format!("it continues in the background; {details}{undo}"));
     let moved = instance.wait_for(wait, async |vci| match progress(vci, to, epoch) {
         MoveState::Waiting(status) => Ok(Progress::Waiting(status)),
         MoveState::Failed(reason) => {

@@ -591,6 +591,24 @@ async fn move_and_drain_are_undone_if_the_tenant_does_not_start() {
 }
 
 #[tokio::test]
+async fn move_is_undone_on_request_without_its_target_if_failover_is_off() {
+    let (mut sim, _) = tenant_in("us").await;
+    sim.set_project_policy(json!({ "failover": { "enabled": false } }))
+        .await;
+    set_agents(&sim, &["eu"], AgentBehaviour::Failing);
+    request_move(&sim, "eu").await;
+    advance(&sim, 5).await;
+    sim.cluster_offline("eu");
+    advance(&sim, 15).await;
+    assert_eq!(host(&sim).await, "eu 2");
+
+    request_move(&sim, "us").await;
+    advance(&sim, 5).await;
+    assert_eq!(host(&sim).await, "us 3");
+    assert_eq!(status(&sim).await.phase, Phase::Ready);
+}
+
+#[tokio::test]
 async fn outage_of_the_tenant_store_moves_nothing_and_restarts_the_wait() {
     for link in [LinkState::Partitioned, LinkState::Paused] {
         let (sim, _) = tenant_in("us").await;

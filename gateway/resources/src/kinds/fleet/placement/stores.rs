@@ -89,7 +89,11 @@ pub(super) fn abort(status: &mut StoreStatus, is_admin: bool, now: Timestamp) ->
         .as_mut()
         .filter(|migration| migration.target != status.group)
     {
-        None => return Some("is not moving to another store group"),
+        None => {
+            return Some(
+                "is not moving to another store group; to undo a change of host, run `hanse move NAME --to CLUSTER`",
+            );
+        }
         Some(migration) if migration.automatic && !is_admin => {
             return Some("is moving automatically, which only an administrator can abort");
         }
