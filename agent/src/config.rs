@@ -297,6 +297,7 @@ impl Validate for AgentConfig {
         {
             errors.add("region", error.to_string());
         }
+
         if let Some(kubernetes) = &self.kubernetes {
             kubernetes.validate(errors);
             errors.require(
@@ -305,6 +306,7 @@ impl Validate for AgentConfig {
                 "cannot be combined with kubernetes.in_cluster, because an agent in a pod runs no tenant processes",
             );
         }
+
         errors.require(
             !self.listen_address.is_unspecified(),
             "listen_address",
@@ -316,8 +318,10 @@ impl Validate for AgentConfig {
                 format!("must have fewer than {MAX_VERSIONS} entries"),
             );
         }
+
         let in_range = LIFETIME_SECONDS.contains(&self.tenant_certificate_lifetime_seconds);
         errors.require(in_range, "tenant_certificate_lifetime_seconds", LIFETIME_ERROR);
+
         let PortRange { first, last } = self.ports;
         errors.require(first > 1023, "ports.first", "must be above 1023");
         errors.require(
@@ -325,6 +329,7 @@ impl Validate for AgentConfig {
             "ports.last",
             "must be greater than ports.first by at least 4",
         );
+
         if let Some(helm) = &self.helm {
             errors.require(self.kubernetes.is_some(), "helm", "needs the section [kubernetes]");
             helm.validate(errors);
@@ -333,6 +338,7 @@ impl Validate for AgentConfig {
             errors.require(self.helm.is_some(), "pod", "needs the section [helm]");
             pod.validate(errors);
         }
+
         self.validate_replicas(errors);
         self.isolation.validate(&self.simulation, errors);
         if let Some(metrics) = &self.metrics {

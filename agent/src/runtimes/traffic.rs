@@ -181,6 +181,7 @@ impl Traffic<'_, String> {
         observed_at: Duration,
     ) -> Result<(), AgentError> {
         self.renew(intent)?;
+
         let refresh = |Connection { pod: uid, tasks, .. }: &Connection<String>| {
             let is_same = |pod: &&Replica| pod.uid == *uid && tasks.is_for(intent, (pod.ip, API_PORT).into());
             match pods.iter().find(is_same) {
@@ -191,12 +192,14 @@ impl Traffic<'_, String> {
         };
         self.serving.take_if(|serving| !refresh(serving));
         self.standby.retain(refresh);
+
         for pod in pods {
             if self.connections().all(|connection| connection.pod != pod.uid) {
                 self.standby.push(self.connect(intent, pod)?);
             }
         }
         self.move_reconcilers();
+
         let verdicts = Vec::from_iter(self.connections().map(|connection| {
             let pod = pods.iter().find(|pod| pod.uid == connection.pod);
             let mut canary = connection.canary.lock();
@@ -207,6 +210,7 @@ impl Traffic<'_, String> {
         if verdict != self.policy.0 {
             self.policy = (verdict, self.host.clock.mono());
         }
+
         let refusal = match verdict {
             Verdict::Unknown => Some(UNVERIFIED_POLICY),
             Verdict::Exposed => Some(UNENFORCED_POLICY),

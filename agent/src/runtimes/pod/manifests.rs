@@ -87,19 +87,23 @@ impl Manifests {
         let mut intent = config.apply_to(intent);
         intent.kubernetes_version = config.version.to_string();
         let rendered = render(&intent, config.version, store)?;
+
         let files_in = |dir: &str| {
             Files::from_iter(rendered.files.iter().filter_map(|(path, content)| {
                 let name = path.strip_prefix(Path::new(ROOT).join(dir)).ok()?;
                 Some((name.display().to_string(), content.clone()))
             }))
         };
+
         let mut pod = pod_spec(&intent, &rendered, settings);
         if settings.image_pull_secret.is_some() {
             pod["imagePullSecrets"] = json!([{"name": PULL_SECRET}]);
         }
+
         let digest = short_hash(&format!("{pod}{}", rendered.desired.files));
         let fingerprint = format!("{}-{digest}", revision(config));
         let config_name = format!("config-{fingerprint}");
+
         let volumes = [
             ("pki", PKI_SECRET),
             ("store", STORE_SECRET),
@@ -107,6 +111,7 @@ impl Manifests {
         ];
         let volume = |(name, secret)| json!({"name": name, "secret": {"secretName": secret, "defaultMode": 0o440}});
         pod["volumes"] = json!(volumes.map(volume));
+
         let max_unavailable = if rollout == Rollout::Replace { "100%" } else { "0%" };
         let instance = format!("{}/{}", intent.project, intent.name);
         Ok(Self {

@@ -181,10 +181,12 @@ impl Applier {
         self.has_drifted = false;
         self.resources.retain(|_, resource| matches!(resource, Ok(Some(_))));
         self.watches.retain(|_, has_started| *has_started);
+
         self.load(inventory).await?;
         let wanted = desired.ids();
         let stale = inventory.update(&wanted);
         self.record(inventory).await?;
+
         let mut errors = Vec::new();
         // The LimitRange must exist before the pods and workloads of the definition.
         let first_others = desired
@@ -205,6 +207,7 @@ impl Applier {
             };
             errors.extend(outcome.err());
         }
+
         self.retained.clear();
         for id in stale {
             match self.prune(&id, &wanted).await {
@@ -216,6 +219,7 @@ impl Applier {
             }
         }
         errors.extend(self.record(inventory).await.err());
+
         match errors.as_slice() {
             [] => Ok(()),
             [only] => Err(only.as_str().into()),
@@ -477,16 +481,19 @@ impl Applier {
         if let Some(has_started) = self.watches.get(&key) {
             return *has_started;
         }
+
         let selector = if only_applied { APPLIED_LABEL } else { "" };
         let selection = Selection::metadata(resource.collection(self.api.namespace())).labels(selector);
         let changes = self.api.changes(&selection).await.ok();
         let has_started = changes.is_some();
+
         if let Some(changes) = changes {
             let resource = resource.clone();
             let events = changes.map(move |change| {
                 if !only_applied {
                     return Event::Namespace;
                 }
+
                 let is_deleted = matches!(change, Change::Deleted(_));
                 let (Change::Applied(Object { metadata }) | Change::Deleted(Object { metadata })) = change;
                 let path = resource.path(&metadata.namespace, &metadata.name);
@@ -495,6 +502,7 @@ impl Applier {
             self.events
                 .push(events.chain(futures::stream::iter([Event::Ended])).boxed());
         }
+
         self.watches.insert(key, has_started);
         has_started
     }

@@ -109,19 +109,24 @@ impl ObjectSyncer {
         if let Some(namespace) = api.namespace() {
             objects.confine(namespace);
         }
-        let (clock, mut applier) = (self.host.clock.clone(), Applier::new(api.clone()));
-        let (mut backoff, mut last_outcome) = (Backoff::new(RETRY_MIN, RETRY_MAX), None);
+
+        let clock = self.host.clock.clone();
+        let mut applier = Applier::new(api.clone());
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+        let mut last_outcome = None;
         while self.health.wait_for(|health| health.ready).await.is_ok() {
             let passed = timeout(&*clock, PASS_TIMEOUT, applier.pass(&objects, inventory)).await;
             let result =
                 passed.unwrap_or_else(|_elapsed| Err("the API server is too slow to apply all objects".into()));
             let is_settled = result.is_ok() && applier.is_watching_all();
+
             let error = result.err().map(|error| error.to_string());
             let outcome = (error.unwrap_or_default(), applier.retained());
             let has_changed = last_outcome
                 .replace(outcome.clone())
                 .is_some_and(|last| last != outcome);
             self.report(target, outcome.0, outcome.1);
+
             let pause = if has_changed { REPORT_INTERVAL } else { PASS_INTERVAL };
             applier.observe_for(pause).await;
             if is_settled {

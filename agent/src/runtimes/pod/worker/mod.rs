@@ -290,30 +290,38 @@ impl<'a> Worker<'a> {
                 is_isolated: false,
             },
         };
+
         state.configs.proven |= is_ready;
         state.is_isolated = self.traffic.is_isolated();
+
         let is_resized = state.size != intent.size;
         if is_resized {
             state.resize = Resize::next(state.resize.take(), state.size, intent.size);
             state.size = intent.size;
-            (state.configs.failure, state.configs.key_failure) = (None, None);
+            state.configs.failure = None;
+            state.configs.key_failure = None;
             self.session.target = Default::default();
         }
         self.judge_resize(&mut state);
+
         if !self.session.observed.pods.iter().any(|pod| state.is_retired(pod)) {
             state.retired = None;
         }
+
         let wanted = state.configs.candidate(intent, &versions, self.host.clock.wall());
         // Each change restarts the deadline, so a tenant could otherwise keep its permit for ever.
         self.session.is_requeued = is_resized || state.candidate.is_some() && state.candidate != wanted;
         if self.session.is_requeued {
-            (state.candidate, self.session.upgrade_permit) = (None, None);
+            state.candidate = None;
+            self.session.upgrade_permit = None;
         }
+
         // An upgrade waits for the active configuration to start, unless that fails.
         let may_begin = self.session.upgrade_permit.is_some() && (is_ready || self.obstacle().1);
         let is_trying = state.candidate.is_some() || may_begin;
         self.session.is_pending = wanted.is_some() && !is_trying;
         state.candidate = wanted.filter(|_| is_trying);
+
         self.judge_candidate(&mut state);
         if state.candidate.is_none() && !self.session.is_pending {
             self.session.upgrade_permit = None;

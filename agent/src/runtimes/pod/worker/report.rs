@@ -68,27 +68,33 @@ impl Worker<'_> {
         if self.traffic.awaits_probe() && !self.host.status_cache.contains(self.tenant) {
             return;
         }
+
         // One failed probe must not make this agent ask for requests that the others could serve.
         let is_up = self.session.observed.pods.iter().any(|pod| pod.ready_address.is_some());
         let is_unreached = self.traffic.awaits_probe() || (is_up && !self.traffic.health().ready);
         if self.error.is_none() && !is_unreached {
             self.host.data_paths.set_up(self.tenant);
         }
-        let (session, (state, message)) = (&self.session, self.state(desired));
+
+        let session = &self.session;
+        let (state, message) = self.state(desired);
         let proven = session
             .state
             .as_ref()
             .map(|state| &state.configs)
             .filter(|configs| configs.proven);
+
         let rolled_back = proven.and_then(|configs| configs.failure.clone());
         let start_failure = desired.filter(|_| state == TenantState::Failed && proven.is_none());
         let failure = rolled_back.map(|failure| (failure.digest, failure.error));
         let failure = failure.or_else(|| start_failure.map(|intent| (intent.config_digest(), message.clone())));
+
         let serving = proven.filter(|_| session.was_ready);
         let crashing = state == TenantState::Ready && session.is_crashing();
         // The controllers start only once their pod has the lease, which is after the switch.
         let crash = serving.filter(|_| crashing);
         let failure = failure.or_else(|| crash.map(|configs| (configs.active.digest.clone(), message.clone())));
+
         let epoch = session.grant.as_ref().map(StoreGrant::epoch);
         let restarts = session.observed.pods.iter().map(|pod| pod.instance.restarts);
         self.host.status_cache.set(TenantReport {

@@ -111,6 +111,7 @@ impl Worker {
         if desired.is_none() {
             return (TenantState::Stopping, "its processes are being stopped".into());
         }
+
         if let Some(version) = self.missing_version()
             && !self.running.contains_key(&Component::ApiServer)
         {
@@ -130,6 +131,7 @@ impl Worker {
             );
             return (TenantState::Failed, message);
         }
+
         let exit_message = self.exit_messages.values().next().cloned().unwrap_or_default();
         if let Some((error, retryable)) = &self.last_error {
             let state = match (self.running.contains_key(&Component::ApiServer), retryable) {
@@ -140,16 +142,17 @@ impl Worker {
             };
             return (state, error.clone());
         }
+
         if self.socket.as_ref().is_some_and(StoreSocket::fenced) {
             return (
                 TenantState::Unhealthy,
                 "another host has taken over this tenant; the store rejects requests from this host".into(),
             );
         }
+
         if health.ready {
             return (TenantState::Ready, exit_message);
         }
-        let tries = self.backoffs.get(&Component::ApiServer).map_or(0, Backoff::attempts);
         if self.was_ready {
             let message = if exit_message.is_empty() {
                 health.message.clone()
@@ -158,9 +161,12 @@ impl Worker {
             };
             return (TenantState::Unhealthy, message);
         }
+
+        let tries = self.backoffs.get(&Component::ApiServer).map_or(0, Backoff::attempts);
         if tries >= MAX_STARTUP_FAILURES && !self.running.contains_key(&Component::ApiServer) {
             return (TenantState::Failed, exit_message);
         }
+
         // A backoff without an exit means that no startup permit was free.
         let api_server = self.observed.components.get(&Component::ApiServer);
         let queued = self.startup_permit.is_none() && matches!(api_server, Some(ComponentState::Backoff(_)));

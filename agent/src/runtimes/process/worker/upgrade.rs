@@ -82,7 +82,9 @@ impl Worker {
         self.releases = self.latest_releases.borrow_and_update().clone();
         // Missing keys must not be taken for a change of the keys.
         keys(intent)?;
-        let (releases, now) = (self.releases.clone(), self.host.clock.wall());
+
+        let releases = self.releases.clone();
+        let now = self.host.clock.wall();
         let versions = self.versions()?;
         let mut configs = match self.configs.clone() {
             Some(configs) if configs.proven => configs,
@@ -95,6 +97,7 @@ impl Worker {
                 initial
             }
         };
+
         let candidate = configs.candidate(intent, &versions, now);
         // New settings or keys for an absent version must not be tried with the programs of another one.
         let candidate = candidate.filter(|config| releases.get(config.version).is_some());
@@ -108,12 +111,15 @@ impl Worker {
             }
         });
         self.has_candidate = candidate.is_some();
+
         let intent = configs.active.apply_to(intent);
         let active = self.render_in(&intent, configs.active.version, configs.slot);
         let is_installed = releases.get(configs.active.version).is_some();
         self.configs = Some(configs);
+
         let specs = active.as_ref().ok().map(|active| &active.desired.components);
         self.api_spec = specs.and_then(|specs| specs.get(&Component::ApiServer)).cloned();
+
         let mut active = active?;
         if !is_installed {
             // The programs are absent, so nothing can be started. What is still running must keep serving.

@@ -351,13 +351,17 @@ impl<'a> Worker<'a> {
             self.aim_at(Goal::Run, "");
         }
         self.traffic.renew(intent)?;
-        let (defaults, now) = (&self.runtime.defaults, self.host.clock.wall());
+
         if self.is_leader {
-            self.pending = self.record.follow(helm, defaults, now)?;
+            self.pending = self
+                .record
+                .follow(helm, &self.runtime.defaults, self.host.clock.wall())?;
         }
         self.save().await?;
+
         self.observe(cluster).await?;
         self.admit(intent, helm).await?;
+
         let state = StateValues::new(&self.record.release, intent, self.grant.as_ref())?;
         let render = |config: &Option<Config>| config.as_ref().map(|config| config.render(&state));
         let (Some(active), candidate) = (render(&self.record.active), render(&self.record.candidate)) else {
@@ -365,23 +369,28 @@ impl<'a> Worker<'a> {
         };
         let target = candidate.as_ref().unwrap_or(&active);
         self.aim_at(Goal::Run, &target.fingerprint);
+
         self.traffic.prune(intent, &self.observed, &target.fingerprint);
         if self
             .traffic
             .serving()
             .is_some_and(|pod| pod.is_healthy && pod.fingerprint == target.fingerprint)
         {
-            (self.attempt.has_succeeded, self.record.proven) = (true, true);
+            self.attempt.has_succeeded = true;
+            self.record.proven = true;
         }
         if self.pending.is_none() && candidate.is_none() {
             self.upgrade_permit = None;
         }
+
         self.attempt.encryption = self.encryption(intent, target);
         let problem = self.observed.problem(&self.attempt.target);
         cluster.reader.read_last_exit(problem, &mut self.last_exit).await;
+
         let planner = if self.is_leader { plan::run } else { plan::follow };
         let step = planner(&self.progress(&active, candidate.as_ref()), &self.observed);
         let next = self.take(cluster, step, intent, target).await?;
+
         self.record.served = self.traffic.serving().map(|pod| pod.fingerprint.to_owned());
         self.save().await?;
         Ok(next)
