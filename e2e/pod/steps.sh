@@ -7,9 +7,9 @@
 set -euo pipefail
 shopt -s inherit_errexit nullglob
 steps=(start_home install_hanse delegate start_cloud run_gpu_job share_traffic delete_agents kill_agents delete_replicas
-  kill_replica add_machine_host compare_startup fail_over_to_process move_back drain_host miss_image upgrade deny_egress
-  enforce_policy use_host_name sleep_and_wake restore restore_backup clone undelete change_owner enforce_quota
-  run_out_of_memory start_lab move_to_lab lose_cluster delete_tenant)
+  kill_replica add_machine_host compare_startup fail_over_to_process move_back drain_host miss_image upgrade
+  reject_arguments deny_egress enforce_policy use_host_name sleep_and_wake restore restore_backup clone undelete
+  change_owner enforce_quota run_out_of_memory start_lab move_to_lab lose_cluster delete_tenant)
 
 fail() { echo "error: $*" >&2 && return 1; }
 
@@ -287,6 +287,32 @@ upgrade() {
   matches 'Server Version: v1.33' other version
   tenant=other without_failures hanse upgrade other --kubernetes 1.34
   matches 'Server Version: v1.34' other version
+  # The command returns only when the new programs work.
+  for lease in kube-controller-manager kube-scheduler; do
+    matches "^$(host_of other get pods -o jsonpath='{.items[0].metadata.name}')_" \
+      other -n kube-system get lease $lease -o jsonpath='{.spec.holderIdentity}'
+  done
+}
+
+# Kubernetes 1.34 locks this feature gate, so its controller manager exits. The API server must not be switched.
+reject_arguments() {
+  management apply -f - <<EOF
+apiVersion: management.loft.sh/v1
+kind: VirtualClusterTemplate
+metadata: {name: gated}
+spec:
+  template:
+    helmRelease:
+      values: |
+        privateNodes: {enabled: true}
+        controlPlane: {distro: {k8s: {controllerManager: {extraArgs: [--feature-gates=JobPodReplacementPolicy=false]}}}}
+EOF
+  hanse create gated --template gated --kubernetes 1.33
+  hanse connect gated
+  matches 'feature is locked' hanse upgrade gated --kubernetes 1.34
+  matches '^RolledBack$' field gated '{.status.conditions[?(@.type=="ConfigurationApplied")].reason}'
+  matches 'Server Version: v1.33' kubectl --context hanse_gated_default version
+  hanse delete gated --yes
 }
 
 # Prints the addresses of the host's API server, its kubelet, the metadata service, and the tenant cluster `train`.

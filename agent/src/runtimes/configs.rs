@@ -67,7 +67,7 @@ pub(super) struct Configs {
     pub(super) active: Config,
     /// True if the active configuration has worked. Otherwise there is nothing to preserve, and it is simply replaced.
     pub(super) proven: bool,
-    /// True until the other components work with a new API server, under the `process` runtime.
+    /// True until the other components work with a new API server.
     #[serde(default)]
     pub(super) is_verifying: bool,
     pub(super) failure: Option<Failure>,
@@ -162,7 +162,7 @@ impl Configs {
             failure: self.failure.clone().filter(|_| candidate.digest == self.active.digest),
             active: candidate,
             proven: true,
-            is_verifying: false,
+            is_verifying: true,
             key_failure: None,
         }
     }

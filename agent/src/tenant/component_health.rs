@@ -9,6 +9,14 @@ use std::time::Duration;
 pub(crate) const STARTED_PATH: &str = "/healthz";
 /// Timeout of one request.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time after which a replaced program that is not healthy counts as failing.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Describes the failure of a replaced program that has had `problem` for `elapsed`, unless it may still recover.
+pub(crate) fn failure(component: Component, problem: &str, elapsed: Duration) -> Option<String> {
+    let seconds = HEALTH_TIMEOUT.as_secs();
+    (elapsed > HEALTH_TIMEOUT).then(|| format!("{} is not healthy after {seconds} s: {problem}", component.name()))
+}
 
 /// What a probe proves about a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

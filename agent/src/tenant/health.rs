@@ -375,6 +375,11 @@ pub fn client(
     build_client(tenant, address, None, pki, read_timeout, true)
 }
 
+/// Builds a client for the health endpoints of a program in a pod. Its certificate names only the loopback address.
+pub(crate) fn pod_component_client(tenant: &str, address: SocketAddr, pki: &TenantPki) -> Result<Client, AgentError> {
+    build_client(tenant, address, Some("127.0.0.1"), pki, None, false)
+}
+
 fn build_client(
     tenant: &str,
     address: SocketAddr,

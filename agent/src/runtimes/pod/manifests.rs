@@ -45,8 +45,8 @@ const GRACE_SECONDS: u32 = 70;
 const LOST_NODE_SECONDS: u32 = 30;
 /// The store is left out, because a check may cross regions, and an outage would affect all replicas alike.
 const READINESS_PATH: &str = "/readyz?exclude=etcd&exclude=etcd-readiness";
-/// Port of the controller manager's health endpoint. Only the kubelet can reach it.
-const CONTROLLER_MANAGER_PORT: u16 = 10257;
+/// Port of the controller manager's health endpoint. Only the kubelet and the agent can reach it.
+pub(super) const CONTROLLER_MANAGER_PORT: u16 = 10257;
 /// Each renewal is a write to the replicated store, and a leader that misses its deadline exits.
 const LEADER_ELECTION: [&str; 3] = [
     "--leader-elect-lease-duration=40s",
@@ -286,7 +286,7 @@ pub(super) fn network_policy(service: &Service) -> Value {
         "spec": {
             "podSelector": {},
             "policyTypes": ["Ingress", "Egress"],
-            "ingress": [{"from": agent, "ports": [{"port": API_PORT}]}],
+            "ingress": [{"from": agent, "ports": [{"port": API_PORT}, {"port": CONTROLLER_MANAGER_PORT}]}],
             "egress": [{"to": agent, "ports": [{"port": PORT}]}],
         },
     })

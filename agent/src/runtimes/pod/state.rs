@@ -8,6 +8,7 @@ use crate::runtimes::traffic::Replica;
 use hanse_api::fleet::intent::{ControlPlaneSize, TenantIntent};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use std::net::IpAddr;
 
 /// What the other agents need to know about a tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +59,14 @@ impl State {
             .any(|retired| pod.instance.fingerprint.starts_with(retired))
     }
 
+    /// Returns the address of the pod that the `holder` of a lease names, if it is ready and has the active
+    /// configuration.
+    pub(super) fn address_of_holder(&self, pods: &[Pod], holder: &str) -> Option<IpAddr> {
+        let (name, _unique_suffix) = holder.split_once('_')?;
+        let pod = pods.iter().find(|pod| pod.instance.name == name)?;
+        pod.ready_address.filter(|_| self.is_active(pod))
+    }
+
     /// Returns true if the retired configuration has to serve, because no pod of the active one does.
     pub(super) fn needs_retired(&self, pods: &[Pod], is_serving: impl Fn(&str) -> bool) -> bool {
         let serves = |pod: &Pod| self.is_active(pod) && is_api_ready(pod) && is_serving(&replica_id(pod));
@@ -89,13 +98,43 @@ mod tests {
     use super::*;
     use crate::runtimes::hosted::observed::{Container, Instance};
 
-    #[test]
-    fn requests_go_to_the_active_configuration_and_never_to_a_candidate() {
+    fn state() -> State {
         let active = json!({"digest": "", "version": hanse_api::tenants::kubernetes_version::Version::parse("1.34.3"),
             "control_plane": {}});
         let configs = json!({"slot": "A", "proven": true, "active": active});
         let state = json!({"access": "", "size": {}, "retired": "old", "configs": configs});
-        let state: State = serde_json::from_value(state).unwrap();
+        serde_json::from_value(state).unwrap()
+    }
+
+    #[test]
+    fn only_the_lease_of_a_ready_new_pod_counts() {
+        let state = state();
+        let address = IpAddr::from([10, 0, 0, 1]);
+        let pod = |name: &str, fingerprint: &str, ready_address| Pod {
+            instance: Instance {
+                name: name.into(),
+                fingerprint: fingerprint.into(),
+                ..Instance::default()
+            },
+            ready_address,
+            ..Pod::default()
+        };
+        let active = revision(&state.configs.active);
+        let pods = [
+            pod("new", &active, Some(address)),
+            pod("crashing", &active, None),
+            pod("old", "old", Some(address)),
+        ];
+
+        assert_eq!(state.address_of_holder(&pods, "new_1f"), Some(address));
+        for holder in ["", "crashing_1f", "old_1f", "gone_1f"] {
+            assert_eq!(state.address_of_holder(&pods, holder), None, "{holder}");
+        }
+    }
+
+    #[test]
+    fn requests_go_to_the_active_configuration_and_never_to_a_candidate() {
+        let state = state();
         let pod = |name: &str| Pod {
             instance: Instance {
                 uid: name.into(),

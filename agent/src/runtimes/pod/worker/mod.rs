@@ -2,7 +2,9 @@
 
 mod follow;
 mod report;
+mod verify;
 
+use self::verify::Verification;
 use super::PodRuntime;
 use super::cluster::Cluster;
 use super::manifests::{Manifests, Rollout};
@@ -38,7 +40,7 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(300);
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// Maximum time for which a removal waits for the pods to stop. Those of a lost node never do.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time that the tenant has to release the leases of deleted pods. Otherwise they expire.
+/// Time that the tenant has to respond about its leases. Those that the agent cannot release expire.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the worker knows about one namespace. It starts afresh with the next one.
@@ -65,6 +67,7 @@ struct Session<'a> {
     needs_retired: bool,
     /// The time until which the retired pods are kept for the other agents.
     held_until: Duration,
+    verification: Option<Verification>,
     was_ready: bool,
     /// Description of the last exit of a failing pod.
     last_exit: Option<(Instance, String)>,
@@ -254,8 +257,10 @@ impl<'a> Worker<'a> {
         self.route(intent)?;
         let problem = self.session.observed.problem(&self.session.target.0);
         cluster.0.read_last_exit(problem, &mut self.session.last_exit).await;
+        let is_verified = Box::pin(self.verify(intent)).await?;
+
         self.host.leadership.confirm(&*self.host.clock).await?;
-        let state = self.advance(intent, access)?;
+        let state = self.advance(intent, access, is_verified)?;
         if self.session.state.as_ref() != Some(&state) {
             // Once a configuration has served a request, no later agent may go back to the old one.
             cluster.save_state(&state).await?;
@@ -268,8 +273,8 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    /// Returns the next state of the rollout.
-    fn advance(&mut self, intent: &TenantIntent, access: String) -> Result<State, AgentError> {
+    /// Returns the next state of the rollout. `is_verified` says that all programs of the active configuration work.
+    fn advance(&mut self, intent: &TenantIntent, access: String, is_verified: bool) -> Result<State, AgentError> {
         let is_ready = self.traffic.health().ready;
         let proven = self
             .session
@@ -292,6 +297,7 @@ impl<'a> Worker<'a> {
         };
 
         state.configs.proven |= is_ready;
+        state.configs.is_verifying &= !is_verified;
         state.is_isolated = self.traffic.is_isolated();
 
         let is_resized = state.size != intent.size;
@@ -477,6 +483,7 @@ impl<'a> Worker<'a> {
         let timers = [
             self.session.stop_deadline,
             self.session.settling.as_ref().map(|(_, settled_at)| *settled_at),
+            self.session.verification.as_ref().map(|check| check.retry_at),
             Some(self.session.applied.1),
             Some(self.session.held_until),
             Some(self.ready_deadline()),

@@ -32,15 +32,32 @@ impl Session<'_> {
         Some(state.resize.as_ref().map_or(state.size, |resize| resize.held))
     }
 
-    fn upgrade_stage(&self, is_overdue: bool) -> Option<UpgradeStage> {
-        let state = self.state.as_ref()?;
+    /// Returns true from the switch to a new configuration until its controller manager and its scheduler work.
+    pub(super) fn is_verifying(&self) -> bool {
+        self.was_ready && self.state.as_ref().is_some_and(|state| state.configs.is_verifying)
+    }
+
+    /// Describes the new program that has not become healthy in time, if there is one.
+    fn verification_failure(&self) -> Option<&str> {
+        self.verification.as_ref()?.failure.as_deref()
+    }
+
+    /// Returns true if the upgrade waits for a pod of the previous configuration to end.
+    pub(super) fn has_retired_pod(&self, is_overdue: bool) -> bool {
+        let Some(state) = &self.state else { return false };
         // A pod on a lost node never ends, and must not keep the upgrade open.
         let is_left = |pod: &Pod| state.is_retired(pod) && !(pod.is_terminating && is_overdue);
-        match &state.candidate {
+        self.observed.pods.iter().any(is_left)
+    }
+
+    fn upgrade_stage(&self, is_overdue: bool) -> Option<UpgradeStage> {
+        match &self.state.as_ref()?.candidate {
             _ if self.settling.is_some() || self.needs_retired => Some(UpgradeStage::Verifying),
             Some(_) => Some(UpgradeStage::Starting),
             None if self.is_pending => Some(UpgradeStage::Waiting),
-            None => self.observed.pods.iter().any(is_left).then_some(UpgradeStage::Draining),
+            None if self.has_retired_pod(is_overdue) => Some(UpgradeStage::Draining),
+            None if self.is_verifying() && self.verification_failure().is_none() => Some(UpgradeStage::Verifying),
+            None => None,
         }
     }
 
@@ -90,10 +107,16 @@ impl Worker<'_> {
         let failure = failure.or_else(|| start_failure.map(|intent| (intent.config_digest(), message.clone())));
 
         let serving = proven.filter(|_| session.was_ready);
-        let crashing = state == TenantState::Ready && session.is_crashing();
         // The controllers start only once their pod has the lease, which is after the switch.
-        let crash = serving.filter(|_| crashing);
-        let failure = failure.or_else(|| crash.map(|configs| (configs.active.digest.clone(), message.clone())));
+        let crash = session.is_crashing().then_some(message.as_str());
+        let crash = crash
+            .or(session.verification_failure())
+            .filter(|_| state == TenantState::Ready);
+        let crashing = crash.is_some();
+        let crash = serving
+            .zip(crash)
+            .map(|(configs, error)| (configs.active.digest.clone(), error.to_owned()));
+        let failure = failure.or(crash);
 
         let epoch = session.grant.as_ref().map(StoreGrant::epoch);
         let restarts = session.observed.pods.iter().map(|pod| pod.instance.restarts);
@@ -147,7 +170,7 @@ impl Worker<'_> {
         }
     }
 
-    fn is_overdue(&self) -> bool {
+    pub(super) fn is_overdue(&self) -> bool {
         !self.session.target.0.is_empty() && self.now >= self.ready_deadline()
     }
 

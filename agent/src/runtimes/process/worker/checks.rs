@@ -7,7 +7,7 @@ use crate::plan::Component;
 use crate::process::{self, Process, ProcessRecord, ProcessSpec};
 use crate::runtimes::configs::Config;
 use crate::tenant::api_tasks::keys;
-use crate::tenant::component_health::Check;
+use crate::tenant::component_health::{self, Check};
 use crate::tenant::health;
 use crate::tenant::render::{RenderedTenant, TenantPorts};
 use hanse_api::fleet::intent::TenantIntent;
@@ -19,8 +19,6 @@ use std::time::Duration;
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between probes during a trial.
 const TRIAL_INTERVAL: Duration = Duration::from_millis(25);
-/// Time after which a replaced program that is not healthy counts as failing.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Result of the trial of one program, or of all.
 pub(super) enum Trial {
@@ -135,10 +133,8 @@ impl Worker {
             };
             let client = self.health_client(intent, &running.record)?;
             if let Err(problem) = Check::Working.run(*component, &client, &*self.host.clock).await {
-                let is_overdue = self.host.clock.mono() > running.since + HEALTH_TIMEOUT;
-                let seconds = HEALTH_TIMEOUT.as_secs();
-                self.unhealthy =
-                    is_overdue.then(|| format!("{} is not healthy after {seconds} s: {problem}", component.name()));
+                let elapsed = self.host.clock.mono().saturating_sub(running.since);
+                self.unhealthy = component_health::failure(*component, &problem, elapsed);
                 return Ok(());
             }
         }

@@ -315,10 +315,9 @@ impl Worker {
 
     /// Sends new requests to the candidate, and lets the old API server finish those that it has.
     pub(super) fn promote(&mut self, config: &Config) -> Result<(), AgentError> {
-        let Some(mut promoted) = self.configs.as_ref().map(|configs| configs.promoted(config.clone())) else {
+        let Some(promoted) = self.configs.as_ref().map(|configs| configs.promoted(config.clone())) else {
             return Ok(());
         };
-        promoted.is_verifying = true;
         // From here on, another agent would continue with the new configuration.
         promoted.save(&self.dir)?;
         (self.saved_configs, self.configs) = (Some(promoted.clone()), Some(promoted));
