@@ -13,9 +13,11 @@
 //! - `shared`: the state of all workers.
 //! - `cluster`: requests to the connected cluster.
 //! - `traffic`: switches requests from one control plane pod to the next.
+//! - `controllers`: checks the controller manager of a new pod.
 //! - `deployed`: protects what vCluster itself has installed in the tenant.
 
 mod cluster;
+mod controllers;
 mod deployed;
 mod plan;
 mod record;

@@ -2,6 +2,7 @@
 //!
 //! The agent connects to a pod and not to the Service, so that it decides when a new configuration receives requests.
 
+use super::controllers;
 use super::plan::Probed;
 use crate::error::AgentError;
 use crate::runtimes::hosted::observed::{Instance, Observed};
@@ -9,6 +10,7 @@ use crate::runtimes::traffic::{self, API_PORT, Connection};
 use crate::tenant::api_tasks::ApiTasks;
 use crate::tenant::health::{Health, Origin};
 use hanse_api::fleet::intent::TenantIntent;
+use hanse_k8s::ApiClient;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -79,6 +81,21 @@ impl Traffic<'_> {
         self.standby.first().map(|standby| Probed {
             fingerprint: &standby.pod.fingerprint,
             is_healthy: standby.tasks.can_take_over() && observed_at >= standby.since + SETTLE_TIME,
+        })
+    }
+
+    /// Returns true if the standby could take over at `observed_at`, but its controllers have yet to start.
+    pub(super) async fn awaits_controllers(&self, observed_at: Duration) -> bool {
+        let is_healthy = self.standby(observed_at).is_some_and(|standby| standby.is_healthy);
+        let Some(standby) = self.standby.first().filter(|_| is_healthy) else {
+            return false;
+        };
+
+        let api = ApiClient::new(standby.tasks.client.clone(), self.host.clock.clone());
+        controllers::are_starting(api).await.unwrap_or_else(|error| {
+            // The chart may lack the endpoint, and a tenant's webhook can block it. Neither may prevent an upgrade.
+            tracing::info!(tenant = self.tenant, %error, "cannot check the controllers of a new control plane");
+            false
         })
     }
 

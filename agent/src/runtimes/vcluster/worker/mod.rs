@@ -7,7 +7,7 @@ mod changes;
 mod report;
 
 use super::cluster::Cluster;
-use super::plan::{self, Change, Progress, Step, Stop};
+use super::plan::{self, Change, Probed, Progress, Step, Stop};
 use super::record::Record;
 use super::shared::HelmRuntime;
 use super::traffic::Traffic;
@@ -38,8 +38,8 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 const MAX_ATTEMPTS: u32 = 3;
 /// Maximum time for which a wake waits until the pods from before the sleep have ended.
 const SLEEP_TIMEOUT: Duration = Duration::from_secs(45);
-/// Interval at which a follower reads the record while it waits for a decision of the leader.
-const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval of checks for what no watch reports: a decision of the leader, or the start of a candidate's controllers.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the worker does after one reconciliation.
 enum Next {
@@ -66,6 +66,8 @@ struct Attempt {
     started: Duration,
     /// True once the target configuration has been ready, or the tenant is asleep.
     has_succeeded: bool,
+    /// True if the pod of the candidate is ready, but its controllers have not started.
+    awaits_controllers: bool,
     /// The last change that succeeded, and how many times in a row it was made.
     last_change: Option<(Change, u32)>,
     /// Error of the last change, if it failed, and the time of the retry.
@@ -386,6 +388,9 @@ impl<'a> Worker<'a> {
         self.attempt.encryption = self.encryption(intent, target);
         let problem = self.observed.problem(&self.attempt.target);
         cluster.reader.read_last_exit(problem, &mut self.last_exit).await;
+        let is_judging = self.is_leader && candidate.is_some();
+        self.attempt.awaits_controllers =
+            is_judging && Box::pin(self.traffic.awaits_controllers(self.observed_at)).await;
 
         let planner = if self.is_leader { plan::run } else { plan::follow };
         let step = planner(&self.progress(&active, candidate.as_ref()), &self.observed);
@@ -409,6 +414,10 @@ impl<'a> Worker<'a> {
         } else {
             Duration::MAX
         };
+        let standby = self.traffic.standby(settled_by).map(|standby| Probed {
+            is_healthy: standby.is_healthy && !self.attempt.awaits_controllers,
+            ..standby
+        });
         let epochs = self.record.epoch.zip(self.grant.as_ref());
         Progress {
             active: &active.fingerprint,
@@ -419,7 +428,7 @@ impl<'a> Worker<'a> {
             is_prepared: self.observed_at < self.attempt.prepare_at,
             is_from_other_epoch: epochs.is_some_and(|(prepared, grant)| prepared != grant.epoch()),
             serving: self.traffic.serving(),
-            standby: self.traffic.standby(settled_by),
+            standby,
             is_draining: self.is_draining(),
             is_stuck: cannot_change || self.is_overdue(),
         }
@@ -503,7 +512,7 @@ impl<'a> Worker<'a> {
         // Every other change of the record precedes one that the watches see.
         let awaits_leader = !self.is_leader && (self.record.removing || !self.traffic.standby.is_empty());
         let replicas = [
-            awaits_leader.then(|| clock.mono() + FOLLOW_INTERVAL),
+            (awaits_leader || attempt.awaits_controllers).then(|| clock.mono() + POLL_INTERVAL),
             Some(self.followed_at),
         ];
         let all = retries

@@ -136,6 +136,7 @@ impl Worker<'_> {
                 return (with_remedy(&problem, "check its values and `hanse logs`"), true);
             }
             Some(Problem::Waiting(message) | Problem::Unschedulable(message)) => message,
+            None if self.attempt.awaits_controllers => "its controllers have not started".to_owned(),
             None if !probe.is_empty() => probe,
             None if self.record.applied.is_none() => "its chart is being installed".to_owned(),
             None => "its control plane pod is starting".to_owned(),
