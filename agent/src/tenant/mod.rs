@@ -3,6 +3,7 @@
 mod admission;
 mod api_services;
 pub(crate) mod api_tasks;
+mod apply;
 pub(crate) mod audit;
 mod bootstrap;
 pub(crate) mod certificates;

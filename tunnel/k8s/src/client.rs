@@ -309,17 +309,17 @@ impl ApiClient {
         Ok(Some(items))
     }
 
-    /// Applies an object, and takes over the fields that it sets. Returns the object's resource version.
+    /// Applies an object, and takes over the fields that it sets. Returns the object's metadata.
     ///
     /// # Errors
     ///
     /// Returns an error if a request fails, or a response exceeds the limits.
-    pub async fn apply(&self, path: &str, body: &Value) -> Result<String, ApiError> {
+    pub async fn apply(&self, path: &str, body: &Value) -> Result<Metadata, ApiError> {
         let path = format!("{path}?fieldManager=hanse&force=true");
         let object: Object = self
             .call(Method::PATCH, &path, METADATA, Some((APPLY_PATCH, body)))
             .await?;
-        Ok(object.metadata.resource_version)
+        Ok(object.metadata)
     }
 
     /// Sends a JSON merge patch (RFC 7386).

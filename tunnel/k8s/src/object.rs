@@ -1,5 +1,6 @@
 //! The paths of objects and lists, and the parts of them that all kinds have.
 
+use hanse_api::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -23,7 +24,7 @@ pub struct Metadata {
     pub uid: String,
     #[serde(deserialize_with = "identifier")]
     pub resource_version: String,
-    pub deletion_timestamp: Option<IgnoredAny>,
+    pub deletion_timestamp: Option<Timestamp>,
     pub labels: Labels,
     pub annotations: Annotations,
     pub owner_references: Vec<OwnerReference>,

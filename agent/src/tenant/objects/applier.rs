@@ -5,6 +5,7 @@
 
 use super::inventory::{self, Inventory, Removal, limit_range_id};
 use super::runs::{self, Existing, Step};
+use crate::tenant::apply::{ApplyError, apply};
 use crate::tenant::settings::ADDON_NAMESPACES;
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll};
@@ -289,7 +290,9 @@ impl Applier {
             return Ok(());
         }
 
-        let version = self.send(id, &location, manifest.body.clone()).await?;
+        let body = labelled(manifest.body.clone());
+        let applied = Box::pin(apply(&self.api, &location.path, &body, inventory::content(id))).await;
+        let version = applied.map_err(|error| self.handle_failure(id, &location, error))?;
         if location.is_watched {
             self.applied.insert(location.path, version);
         }
@@ -321,7 +324,9 @@ impl Applier {
                 Step::Start => {
                     let body = runs::marked(&manifest.body, &version);
                     let body = body.ok_or_else(|| format!("{id} has malformed annotations or finalizers"))?;
-                    self.send(id, &location, body).await?;
+                    // An existing object may still be running, so it is never replaced here.
+                    let started = self.api.apply(path, &labelled(body)).await;
+                    started.map_err(|error| self.handle_failure(id, &location, error.into()))?;
                 }
                 Step::Record => {
                     inventory.runs.insert(id.clone(), version.clone());
@@ -369,20 +374,19 @@ impl Applier {
         })
     }
 
-    /// Applies `body` with the agent's label. Returns the object's resource version.
-    async fn send(&mut self, id: &ObjectId, location: &Location, mut body: Value) -> Result<String, String> {
-        body["metadata"]["labels"][APPLIED_LABEL] = "true".into();
-        if let Some(metadata) = body["metadata"].as_object_mut() {
-            // The path has the namespace, if the kind has one.
-            metadata.remove("namespace");
-        }
-
-        let applied = self.api.apply(&location.path, &body).await;
-        if applied.is_err() && !location.is_watched {
+    /// Handles a failure to apply an object, and returns its description.
+    fn handle_failure(&mut self, id: &ObjectId, location: &Location, error: ApplyError) -> String {
+        if !location.is_watched {
             // Without a watch, nothing else would show that the kind is gone.
             self.resources.remove(&(id.api_version.clone(), id.kind.clone()));
         }
-        applied.map_err(|error| describe("apply", id, error))
+
+        match error {
+            ApplyError::Api(error) => describe("apply", id, error),
+            // The reason for a Secret could quote a value.
+            ApplyError::HoldsData(ref reason) if id.kind != "Secret" => format!("cannot apply {id}: {error}: {reason}"),
+            ApplyError::HoldsData(_) | ApplyError::Terminating => format!("cannot apply {id}: {error}"),
+        }
     }
 
     fn can_have(&self, resource: &Resource) -> bool {
@@ -398,7 +402,7 @@ impl Applier {
             Removal::Keep => Ok(()),
             Removal::Release => {
                 let body = json!({ "apiVersion": id.api_version, "kind": id.kind, "metadata": { "name": id.name } });
-                self.api.apply(&path, &body).await.map(|_version| ())
+                self.api.apply(&path, &body).await.map(drop)
             }
             Removal::Delete if *id == limit_range_id("default") => {
                 let namespaces = self
@@ -506,6 +510,16 @@ impl Applier {
         self.watches.insert(key, has_started);
         has_started
     }
+}
+
+/// Returns `body` as the agent applies it, with its label.
+fn labelled(mut body: Value) -> Value {
+    body["metadata"]["labels"][APPLIED_LABEL] = "true".into();
+    if let Some(metadata) = body["metadata"].as_object_mut() {
+        // The path has the namespace, if the kind has one.
+        metadata.remove("namespace");
+    }
+    body
 }
 
 fn inventory_path(inventory: &Inventory) -> String {

@@ -5,6 +5,7 @@
 //! administrator can edit it, and so its entries are validated and bounded.
 
 use super::runs::VERSION_DIGITS;
+use crate::tenant::apply::Content;
 use hanse_api::tenants::config::objects::{
     DATA_KINDS, INVENTORY_NAME, LIMIT_RANGE_NAME, MAX_OBJECTS, Manifest, ObjectId, may_own_claims,
 };
@@ -150,6 +151,17 @@ pub(super) fn removal(stale: &ObjectId, is_namespaced: bool, wanted: &BTreeSet<O
         Removal::UnlessOwner
     } else {
         Removal::Delete
+    }
+}
+
+/// Decides whether the object `id` may be deleted so that it can be created again.
+pub(super) fn content(id: &ObjectId) -> Content {
+    let kind = (id.group(), id.kind.as_str());
+    // A pod has running work, and may have ephemeral volumes.
+    if DATA_KINDS.contains(&kind) || may_own_claims(id.group(), &id.kind) || kind == ("", "Pod") {
+        Content::Data
+    } else {
+        Content::Reproducible
     }
 }
 

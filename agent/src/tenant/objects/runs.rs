@@ -231,7 +231,7 @@ mod tests {
         fn delete(&mut self) {
             self.job.take_if(|job| job["metadata"]["finalizers"] == json!([]));
             if let Some(job) = &mut self.job {
-                job["metadata"]["deletionTimestamp"] = "now".into();
+                job["metadata"]["deletionTimestamp"] = "2027-01-01T00:00:00Z".into();
             }
         }
     }

@@ -363,3 +363,80 @@ spec: {policyName: deny, validationActions: [Deny]}
         installation.finish()
     }
 }
+
+mod e2e_repair {
+    use super::*;
+
+    const DEFINED: &str = "
+{apiVersion: v1, kind: ConfigMap, metadata: {name: c}, data: {key: desired}}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: b}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: view}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+";
+
+    fn start() -> Result<Installation> {
+        let mut installation = Installation::up_with_regions(&["eu"])?;
+        installation.create_project("config")?;
+        create_tenant(&installation)?;
+        Ok(installation)
+    }
+
+    fn define(installation: &Installation, objects: &str) -> Result<String> {
+        patch_definition(installation, &json!({ "objects": objects }))
+    }
+
+    #[test]
+    fn object_with_other_immutable_fields_is_replaced_unless_it_holds_data() -> Result<()> {
+        let installation = start()?;
+        let tenant = |line: &str| installation.kubectl(TENANT, line);
+        let role = || tenant("get rolebinding b -o=jsonpath={.roleRef.name}");
+        // An administrator has created all objects with other content before the agent could.
+        let damaged = DEFINED
+            .replace("data: {key: desired}", "immutable: true, data: {key: other, own: data}")
+            .replace("name: view", "name: edit")
+            .replace("ReadWriteOnce", "ReadWriteMany");
+        installation.apply(TENANT, damaged)?;
+
+        define(&installation, DEFINED)?;
+        wait_for_output("view", role)?;
+        wait_for_text("ConfigMap c: it must be replaced", || sync_message(&installation))?;
+        ensure!(tenant("get configmap c -o=jsonpath={.data.own}")? == "data");
+
+        tenant("delete configmap c --wait=false")?;
+        wait_for_text("Claim data: it must be replaced", || sync_message(&installation))?;
+        ensure!(tenant("get pvc data -o=jsonpath={.spec.accessModes[0]}")? == "ReadWriteMany");
+
+        // A manifest that could not be created either must not cost the existing object.
+        define(&installation, &DEFINED.replace("kind: ClusterRole", "kind: Unknown"))?;
+        wait_for_text("cannot apply RoleBinding b", || sync_message(&installation))?;
+        ensure!(role()? == "view");
+        installation.finish()
+    }
+
+    #[test]
+    fn object_that_is_stuck_in_deletion_is_replaced_unless_it_holds_data() -> Result<()> {
+        let installation = start()?;
+        let tenant = |line: &str| installation.kubectl(TENANT, line);
+        let finalizers = |object: &str| tenant(&format!("get {object} -o=jsonpath={{.metadata.finalizers}}"));
+        define(&installation, DEFINED)?;
+        wait_for_text("data", || tenant("get pvc -o=name"))?;
+
+        let patch = json!({ "metadata": { "finalizers": ["example.com/hold"] } });
+        for object in ["pvc/data", "configmap/c"] {
+            tenant(&format!("patch {object} --type=merge -p {patch}"))?;
+            tenant(&format!("delete {object} --wait=false"))?;
+        }
+
+        wait_for_output("", || finalizers("configmap/c"))?;
+        wait_for_text("Claim data: it is being deleted", || sync_message(&installation))?;
+        ensure!(finalizers("pvc/data")?.contains("example.com/hold"));
+        installation.finish()
+    }
+}

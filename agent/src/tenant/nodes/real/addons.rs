@@ -4,6 +4,7 @@ use super::addon_health::{self, Installed, Observed, Settling, Workload};
 use super::manifests::{self, ADDONS, APP_LABEL, Addon, Cluster, Inputs};
 use super::{Desired, RESYNC_INTERVAL, ranges, real_claims};
 use crate::tenant::Host;
+use crate::tenant::apply::{ApplyError, Content, apply};
 use crate::tenant::nodes::session::{self, Session, ignore_race};
 use crate::tenant::nodes::summary::{ADDON_LABEL, Owner, hash};
 use crate::tenant::nodes::wire::Object;
@@ -158,7 +159,7 @@ impl Installer<'_> {
         Ok(installed)
     }
 
-    async fn write(&mut self, addon: &Addon, object: &Manifest, is_wanted: bool) -> Result<(), ApiError> {
+    async fn write(&mut self, addon: &Addon, object: &Manifest, is_wanted: bool) -> Result<(), ApplyError> {
         let (collection, name) = (manifests::collection(object), &object.id.name);
         let (path, content) = (
             format!("{collection}/{name}"),
@@ -170,7 +171,7 @@ impl Installer<'_> {
         // A request that fails may still have had its effect.
         self.written.remove(&path);
         match (is_wanted, manifests::is_shared(object)) {
-            (true, false) => drop(self.api.apply(&path, &object.body).await?),
+            (true, false) => drop(Box::pin(apply(self.api, &path, &object.body, Content::Reproducible)).await?),
             (true, true) => match self
                 .api
                 .merge(&path, &json!({ "metadata": object.body["metadata"] }))

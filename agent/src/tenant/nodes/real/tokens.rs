@@ -1,6 +1,7 @@
 //! Bootstrap token Secrets, and the permission of their holders to request a certificate.
 
 use super::{RESYNC_INTERVAL, real_claims, wait_for_change};
+use crate::tenant::apply::{ApplyError, Content, apply};
 use crate::tenant::nodes::session::{self, Session, ignore_race};
 use hanse_api::nodes::labels::CLAIM_UID;
 use hanse_k8s::{ApiClient, ApiError, Resource};
@@ -63,7 +64,7 @@ pub(super) async fn run(session: &Session) {
             match sync(&session.api, tokens).await {
                 Ok(()) => backoff.reset(),
                 // A webhook's message may quote the Secret.
-                Err(ApiError::Rejected { code, .. }) => {
+                Err(ApplyError::Api(ApiError::Rejected { code, .. })) => {
                     tracing::warn!(tenant = session.tenant, code, "a bootstrap token was rejected");
                     delay = backoff.next(&*session.rng);
                 }
@@ -77,7 +78,7 @@ pub(super) async fn run(session: &Session) {
     }
 }
 
-async fn sync(api: &ApiClient, tokens: &BTreeMap<String, Token>) -> Result<(), ApiError> {
+async fn sync(api: &ApiClient, tokens: &BTreeMap<String, Token>) -> Result<(), ApplyError> {
     let path = format!("{SECRETS}?labelSelector={CLAIM_UID}");
     let secrets = api.list(&path, MAX_SECRETS).await?.into_iter();
     let present: BTreeMap<String, String> = secrets.map(|s| (s.name, s.uid)).collect();
@@ -86,7 +87,8 @@ async fn sync(api: &ApiClient, tokens: &BTreeMap<String, Token>) -> Result<(), A
     for (name, uid) in &present {
         if !tokens.contains_key(name) {
             let path = Resource::core("secrets", true).path("kube-system", name);
-            result = result.and(ignore_race(api.delete(&path, uid).await));
+            let deleted = ignore_race(api.delete(&path, uid).await);
+            result = result.and(deleted.map_err(ApplyError::Api));
         }
     }
     if !tokens.is_empty() {
@@ -98,11 +100,13 @@ async fn sync(api: &ApiClient, tokens: &BTreeMap<String, Token>) -> Result<(), A
             "subjects": [{ "apiGroup": rbac, "kind": "Group", "name": GROUP }],
         });
         let path = format!("/apis/{rbac}/v1/clusterrolebindings/{name}");
-        result = result.and(api.apply(&path, &binding).await.map(drop));
+        let applied = Box::pin(apply(api, &path, &binding, Content::Reproducible)).await;
+        result = result.and(applied.map(drop));
     }
     for (name, token) in tokens {
         if !present.contains_key(name) {
-            result = result.and(ignore_race(api.create(SECRETS, &token.to_secret(name)).await));
+            let created = ignore_race(api.create(SECRETS, &token.to_secret(name)).await);
+            result = result.and(created.map_err(ApplyError::Api));
         }
     }
     result
