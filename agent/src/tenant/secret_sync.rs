@@ -12,6 +12,7 @@ use crate::error::AgentError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt;
+use futures::future::OptionFuture;
 use hanse_api::fleet::intent::TenantIntent;
 use hanse_api::tenants::secret_sync::{
     FOLLOW_SECRETS_PATH, LABEL_PROJECT_SECRET, LABEL_SHARED_SECRET, MAX_LINE_BYTES, MAX_REQUESTED_SECRETS,
@@ -43,7 +44,7 @@ const REJECTED_MESSAGE: &str = "the values do not fit the type of this Secret, o
 const MAX_SYNCED_SECRETS: usize = 1000;
 /// Minimum and maximum backoff after a failure.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
-/// Duration of a session. The next one also retries the Secrets whose update was rejected.
+/// Duration of a session.
 const SESSION_SECONDS: u32 = 290;
 /// Timeout for updating one Secret.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -189,8 +190,16 @@ impl SecretSyncer {
             ..SyncState::default()
         };
         let mut subscription: Option<Subscription> = None;
+        let mut backoff = Backoff::new(RETRY_BACKOFF.0, RETRY_BACKOFF.1);
+        let mut retry_at: Option<Duration> = None;
+
         loop {
+            let retry = retry_at.map(|at| self.clock.sleep(at.saturating_sub(self.clock.mono())));
             tokio::select! {
+                Some(()) = OptionFuture::from(retry) => {
+                    state.retry_rejected();
+                    retry_at = None;
+                }
                 event = events.next() => state.apply_event(event.ok_or(SyncError::WatchClosed)?),
                 update = next_update(&mut subscription) => state.apply_update(update?)?,
                 Ok(()) = self.desired.changed() => {
@@ -199,6 +208,7 @@ impl SecretSyncer {
                     }
                 }
             }
+
             let requested = state.requested();
             if subscription.as_ref().map_or(!requested.is_empty(), |subscription| {
                 subscription.requested != requested
@@ -208,12 +218,20 @@ impl SecretSyncer {
                     subscription = Some(self.subscribe(epoch, requested).await?);
                 }
             }
+
             for (key, secret, values) in state.pending() {
                 let sync_secret = sync_secret(client, &self.scope, &key, &secret, &values);
-                let version = timeout(&*self.clock, UPDATE_TIMEOUT, sync_secret)
+                let attempt = timeout(&*self.clock, UPDATE_TIMEOUT, sync_secret)
                     .await
                     .map_err(|_elapsed| SyncError::UpdateTimeout)??;
-                state.mark_synced(key, version);
+                state.record(key, &attempt);
+            }
+
+            // No event reports the removal of the webhook or the policy that has rejected an update.
+            if state.rejected.is_empty() {
+                backoff.reset();
+            } else if retry_at.is_none() {
+                retry_at = Some(self.clock.mono() + backoff.next(&*self.rng));
             }
         }
     }
@@ -269,14 +287,24 @@ struct SyncTarget {
     version: String,
 }
 
+/// The result of an attempt to sync one Secret.
+struct Attempt {
+    /// Its resource version afterwards, whether or not it was updated.
+    version: String,
+    /// True if the API server has rejected its update.
+    is_rejected: bool,
+}
+
 /// State of a sync session: the labelled Secrets and the values received for them.
 #[derive(Default)]
 struct SyncState {
     scope: SecretScope,
     targets: BTreeMap<NamespacedName, SyncTarget>,
     values: BTreeMap<String, SecretValues>,
-    /// Resource version at which each Secret was last in sync.
+    /// Resource version at which each Secret was last in sync, or was rejected.
     synced: BTreeMap<NamespacedName, String>,
+    /// The Secrets that wait for a retry.
+    rejected: BTreeSet<NamespacedName>,
 }
 
 impl SyncState {
@@ -310,6 +338,7 @@ impl SyncState {
                 let key = key(&object);
                 self.targets.remove(&key);
                 self.synced.remove(&key);
+                self.rejected.remove(&key);
             }
         }
     }
@@ -344,9 +373,20 @@ impl SyncState {
         pending.collect()
     }
 
-    /// Records that a Secret is in sync at `version`. The watch event for that version may not have arrived yet.
-    fn mark_synced(&mut self, key: NamespacedName, version: String) {
-        let version: String = version.chars().take(MAX_IDENTIFIER_CHARS).collect();
+    /// Makes the Secrets whose update was rejected pending again.
+    fn retry_rejected(&mut self) {
+        for key in std::mem::take(&mut self.rejected) {
+            self.synced.remove(&key);
+        }
+    }
+
+    /// Records an attempt to sync a Secret. The watch event for its version may not have arrived yet.
+    fn record(&mut self, key: NamespacedName, attempt: &Attempt) {
+        if attempt.is_rejected {
+            self.rejected.insert(key.clone());
+        }
+
+        let version: String = attempt.version.chars().take(MAX_IDENTIFIER_CHARS).collect();
         if let Some(target) = self.targets.get_mut(&key) {
             target.version.clone_from(&version);
         }
@@ -388,48 +428,45 @@ fn with_error_annotation(old: &Secret, message: &str) -> Option<Secret> {
     (before.as_deref() != Some(message)).then_some(new)
 }
 
-/// Syncs one Secret. Returns its resource version afterwards, whether or not it was updated.
+/// Syncs one Secret. A rejection is not an error, so that it does not hold up the other Secrets.
 async fn sync_secret(
     client: &Client,
     scope: &SecretScope,
     (namespace, name): &NamespacedName,
     secret: &str,
     values: &Option<BTreeMap<String, ByteString>>,
-) -> Result<String, kube::Error> {
+) -> Result<Attempt, kube::Error> {
     let api: Api<Secret> = Api::namespaced(client.clone(), namespace);
-    let Some(old) = api.get_opt(name).await? else {
-        return Ok(String::new());
+    let old = api.get_opt(name).await?.unwrap_or_default();
+    let mut attempt = Attempt {
+        version: old.resource_version().unwrap_or_default(),
+        is_rejected: false,
     };
-    let version = old.resource_version().unwrap_or_default();
+
     let mut desired = desired_secret(scope, &old, secret, values);
     while let Some(new) = desired.take() {
         match api.replace(name, &PostParams::default(), &new).await {
-            Ok(new) => return Ok(new.resource_version().unwrap_or_default()),
+            Ok(new) => attempt.version = new.resource_version().unwrap_or_default(),
             // It was modified or deleted concurrently, so a watch event will follow.
-            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => return Ok(version),
-            Err(kube::Error::Api(status)) if status.code < 500 => {
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
+            Err(kube::Error::Api(status)) => {
                 // Do not log the message, because a webhook may have put secret values into it.
-                let (code, reason) = (status.code, &status.reason);
                 tracing::warn!(
                     namespace,
                     name,
-                    code,
-                    reason,
+                    code = status.code,
+                    reason = status.reason,
                     "the API server rejected an update of a synced Secret"
                 );
-                if code == 422
-                    && new
-                        .annotations()
-                        .get(ERROR_ANNOTATION)
-                        .is_none_or(|message| message != REJECTED_MESSAGE)
-                {
+                if status.code == 422 && !attempt.is_rejected {
                     desired = with_error_annotation(&old, REJECTED_MESSAGE);
                 }
+                attempt.is_rejected = true;
             }
             Err(error) => return Err(error),
         }
     }
-    Ok(version)
+    Ok(attempt)
 }
 
 #[cfg(test)]
@@ -463,6 +500,13 @@ mod tests {
         }
     }
 
+    fn attempt(version: &str, is_rejected: bool) -> Attempt {
+        Attempt {
+            version: version.into(),
+            is_rejected,
+        }
+    }
+
     fn pending(state: &SyncState) -> Vec<String> {
         state.pending().into_iter().map(|((_, name), _, _)| name).collect()
     }
@@ -477,7 +521,7 @@ mod tests {
         state.apply_update(secret_update("mail", Some("YQ=="))).unwrap();
         assert_eq!(pending(&state), ["a"]);
         let a = ("default".to_owned(), "a".to_owned());
-        state.mark_synced(a.clone(), "5".into());
+        state.record(a.clone(), &attempt("5", false));
         assert!(
             pending(&state).is_empty(),
             "nothing may be pending, even before the watch event arrives"
@@ -490,7 +534,11 @@ mod tests {
             ["a"],
             "an externally modified secret must be pending again"
         );
-        state.mark_synced(a, "6".into());
+        state.record(a.clone(), &attempt("6", true));
+        assert!(pending(&state).is_empty(), "a rejected update must wait for its retry");
+        state.retry_rejected();
+        assert_eq!(pending(&state), ["a"]);
+        state.record(a, &attempt("6", false));
         state.apply_update(secret_update("mail", None)).unwrap();
         assert_eq!(pending(&state), ["a"]);
         // Once the label is removed, the Secret is no longer tracked and the values are dropped.

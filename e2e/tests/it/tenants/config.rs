@@ -366,6 +366,7 @@ spec: {policyName: deny, validationActions: [Deny]}
 
 mod e2e_repair {
     use super::*;
+    use hanse_e2e::MANAGEMENT;
 
     const DEFINED: &str = "
 {apiVersion: v1, kind: ConfigMap, metadata: {name: c}, data: {key: desired}}
@@ -437,6 +438,45 @@ spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
         wait_for_output("", || finalizers("configmap/c"))?;
         wait_for_text("Claim data: it is being deleted", || sync_message(&installation))?;
         ensure!(finalizers("pvc/data")?.contains("example.com/hold"));
+        installation.finish()
+    }
+
+    const DENY_SECRET_UPDATES: &str = r#"
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: deny}
+spec:
+  matchConstraints:
+    resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [UPDATE], resources: [secrets]}]
+  validations: [{expression: "!has(object.data)"}]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: deny}
+spec: {policyName: deny, validationActions: [Deny]}
+"#;
+
+    #[test]
+    fn secret_is_synced_soon_after_a_policy_stops_rejecting_it() -> Result<()> {
+        let installation = start()?;
+        let tenant = |line: &str| installation.kubectl(TENANT, line);
+        let source = json!({
+            "apiVersion": "management.loft.sh/v1", "kind": "ProjectSecret",
+            "metadata": { "name": "mail", "namespace": "p-config" }, "spec": { "data": { "key": "b25l" } },
+        });
+        installation.apply(MANAGEMENT, source)?;
+
+        tenant("create secret generic smtp")?;
+        installation.apply(TENANT, DENY_SECRET_UPDATES)?;
+        wait_for_text("denied", || {
+            let line = r#"patch secret smtp -p {"stringData":{"a":"b"}} --dry-run=server"#;
+            ensure_fails(tenant(line), "deny")
+        })?;
+        tenant("label secret smtp loft.sh/project-secret-name=mail")?;
+        wait_for_text("project-secret-error", || tenant("get secret smtp -o=yaml"))?;
+
+        tenant("delete validatingadmissionpolicybinding deny")?;
+        wait_for_output("b25l", || tenant("get secret smtp -o=jsonpath={.data.key}"))?;
         installation.finish()
     }
 }
