@@ -10,7 +10,7 @@ use crate::host_limits::NamespaceLimits;
 use crate::host_namespace::{self, Owner, OwnerKind};
 use crate::tenant::Host;
 use crate::tenant::health::Health;
-use crate::tenant::objects::ObjectSyncer;
+use crate::tenant::objects::{self, ObjectSyncer};
 use crate::tenant::secret_sync::{SecretScope, SecretSyncer};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -215,6 +215,11 @@ impl Shared {
         let (contents, mut syncers) = (watch::Sender::new(None), None);
         loop {
             let intent = desired.borrow_and_update().clone();
+            if intent.deleting {
+                syncers = None;
+                self.release_objects(&intent).await;
+            }
+
             let result = self.pass(limits, &intent).await;
             self.report(&intent, result.as_ref().err());
             // The syncers know their owner only by its ID and the digest of its objects.
@@ -225,9 +230,9 @@ impl Shared {
                 })
             });
             // They must never run in a namespace that the space does not own.
-            if intent.deleting || matches!(result, Err(Unfinished::Foreign(_) | Unfinished::Terminating(_))) {
+            if matches!(result, Err(Unfinished::Foreign(_) | Unfinished::Terminating(_))) {
                 syncers = None;
-            } else if result.is_ok() && syncers.is_none() {
+            } else if result.is_ok() && !intent.deleting && syncers.is_none() {
                 syncers = Some(self.start_syncers(&intent, &contents.subscribe()));
             }
             let delay = if result.is_ok() {
@@ -246,6 +251,27 @@ impl Shared {
                 () = clock.sleep(delay) => {}
             }
         }
+    }
+
+    /// Removes the agent's finalizers from the objects of a space. A failure must not prevent its deletion, and is
+    /// expected once its role bindings are gone.
+    async fn release_objects(&self, intent: &SpaceIntent) {
+        let _permit = self.passes.acquire().await;
+        if let Err(error) = objects::release(self.objects_client(intent)).await {
+            tracing::debug!(
+                namespace = intent.namespace,
+                error,
+                "cannot release the objects of a space"
+            );
+        }
+    }
+
+    /// Returns the client for the objects of a space. It has no permissions in a namespace that the space does not own.
+    fn objects_client(&self, intent: &SpaceIntent) -> ApiClient {
+        ApiClient::new(self.client.clone(), self.host.clock.clone()).confined(Confinement {
+            namespace: intent.namespace.clone(),
+            identity: hanse_api::tenants::space::identity(&intent.space, OBJECTS_USER, ["admin"]),
+        })
     }
 
     async fn pass(&self, limits: &NamespaceLimits<'_>, intent: &SpaceIntent) -> Result<(), Unfinished> {
@@ -289,11 +315,7 @@ impl Shared {
             ready: true,
             ..Health::default()
         });
-        let api = ApiClient::new(client.clone(), host.clock.clone()).confined(Confinement {
-            namespace: intent.namespace.clone(),
-            identity: hanse_api::tenants::space::identity(&intent.space, OBJECTS_USER, ["admin"]),
-        });
-        let objects = ObjectSyncer::new(host, &intent.space, desired, &health).run_with(api);
+        let objects = ObjectSyncer::new(host, &intent.space, desired, &health).run_with(self.objects_client(intent));
         let [project_secrets, shared_secrets] = [false, true].map(|shared| {
             let syncer = SecretSyncer {
                 scope: SecretScope {

@@ -228,6 +228,27 @@ impl Applier {
         }
     }
 
+    /// Removes the finalizer of an interrupted start from every object of the stored inventory. The error describes the
+    /// first failure.
+    pub(super) async fn release_all(&mut self) -> Result<(), String> {
+        let mut inventory = Inventory::new(self.api.namespace());
+        self.load(&mut inventory).await?;
+
+        let mut outcome = Ok(());
+        for id in &inventory.ids {
+            let released = self.release(id).await;
+            outcome = outcome.and(released.map_err(|error| describe("remove the finalizer of", id, error)));
+        }
+        outcome
+    }
+
+    async fn release(&mut self, id: &ObjectId) -> Result<(), ApiError> {
+        match self.resource(id).await?.filter(|resource| self.can_have(resource)) {
+            Some(resource) => self.disown(&resource.path(&id.namespace, &id.name)).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
     async fn load(&mut self, inventory: &mut Inventory) -> Result<(), String> {
         if self.recorded.is_none() {
             let stored = optional(self.api.get::<inventory::Stored>(&inventory_path(inventory)).await);

@@ -41,6 +41,17 @@ const PASS_TIMEOUT: Duration = Duration::from_secs(120);
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// The same time after a pass that changed the result, because the servers store each change.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout of [`release`].
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Removes the agent's finalizers before a space is deleted, because the inventory and the permissions for that are
+/// deleted with it. The error describes the first failure.
+pub(crate) async fn release(api: ApiClient) -> Result<(), String> {
+    let clock = api.clock.clone();
+    let mut applier = Applier::new(api);
+    let released = timeout(&*clock, RELEASE_TIMEOUT, Box::pin(applier.release_all())).await;
+    released.unwrap_or_else(|_elapsed| Err("the API server is too slow".to_owned()))
+}
 
 /// The host epoch and the digest of the objects.
 type Target = (u64, String);

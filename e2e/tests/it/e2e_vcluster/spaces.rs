@@ -137,6 +137,9 @@ fn space_runs_pods_sleeps_wakes_and_is_deleted_with_its_project() -> Result<()> 
     member.run("kubectl get configmap green")?;
     member.wait_for("kubectl exec deployment/web -- true")?;
 
+    // An agent that stops between the start of a Job and its record leaves this finalizer.
+    let patch = json!({ "metadata": { "finalizers": ["hanse.dev/record-run"] } });
+    member.run(&format!("kubectl patch configmap green -p '{patch}'"))?;
     ensure_fails(admin.run("hanse project delete space-life </dev/null"), "1 space(s)")?;
     admin.run("hanse project delete space-life --purge --yes")?;
     ensure_fails(admin.run(&format!("{host} get namespace {namespace}")), "NotFound").map(drop)
