@@ -177,8 +177,8 @@ function Progress({ rollout }: { rollout: Rollout }) {
       )}
       {Boolean(renderErrors) && (
         <Notice tone="warning">
-          The template cannot be rendered for {plural(renderErrors ?? 0, 'tenant cluster')}. Their definition stays as
-          it was.
+          The change cannot be rendered, or needs a confirmation, for {plural(renderErrors ?? 0, 'tenant cluster')}.
+          Their definition stays as it was.
         </Notice>
       )}
     </Stack>

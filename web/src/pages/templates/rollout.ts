@@ -52,7 +52,10 @@ export function tenantProgress(rollout: Rollout | undefined, tenant: Tenant): Te
   if (failure) return { tenant, state: 'Failed', detail: explain(failure.reason) };
   if (rollout?.batch?.some((entry) => entry.uid === uid)) return { tenant, state: 'Updating', detail: explain() };
   if (rollout?.skipped?.includes(uid)) return { tenant, state: 'Skipped', detail: explain() };
-  if (tenant.status?.failedRender) return { tenant, state: 'Failed', detail: explain('RenderFailed') };
+  if (tenant.status?.failedRender) {
+    if (unmet?.reason === 'ConfirmationRequired') return { tenant, state: 'Skipped', detail: explain(unmet.reason) };
+    return { tenant, state: 'Failed', detail: explain('RenderFailed') };
+  }
   const { reason, message: detail } = findCondition(tenant, 'TemplateSynced') ?? {};
   if (reason === 'RolloutPending') return { tenant, state: 'Waiting', detail };
   return reason === 'TemplateChangesAvailable' ? { tenant, state: 'On request', detail } : undefined;

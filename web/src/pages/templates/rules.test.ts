@@ -128,3 +128,14 @@ test.each([
   };
   expect(tenantProgress(ROLLOUT, tenant)).toEqual(expected && { tenant, ...expected });
 });
+
+test.each([
+  ['ConfirmationRequired', { state: 'Skipped', detail: 'ConfirmationRequired: why' }],
+  ['ErrorRenderingTemplate', { state: 'Failed', detail: 'RenderFailed: why' }],
+])('tenant cluster that keeps its definition because of %s is %j', (reason, expected) => {
+  const tenant: Tenant = {
+    metadata: { name: 'a', uid: 'x' },
+    status: { failedRender: {}, conditions: [{ type: 'TemplateResolved', reason, status: 'False', message: 'why' }] },
+  };
+  expect(tenantProgress(ROLLOUT, tenant)).toEqual({ tenant, ...expected });
+});

@@ -10,6 +10,7 @@ use crate::output::table::Table;
 use crate::wait::{Progress, Wait};
 use clap::Subcommand;
 use hanse_api::Conditions as _;
+use hanse_api::tenants::loss::CONFIRMATION_REQUIRED;
 use hanse_api::tenants::rollout::{ANNOTATION_PAUSED, ANNOTATION_RESUME, RolloutPhase, RolloutPolicy, RolloutStatus};
 use hanse_api::tenants::virtual_cluster_instance::{host, template_name};
 use hanse_api::tenants::{VirtualClusterInstance, VirtualClusterTemplate};
@@ -246,17 +247,20 @@ impl Report {
 }
 
 fn row(rollout: &RolloutStatus, tenant: &VirtualClusterInstance) -> Option<Row> {
+    let conditions = &tenant.status.conditions;
+    let unmet = |kind: &&str| conditions.unmet(kind);
+    let explanation = EXPLANATIONS.iter().find_map(unmet);
+    let is_held = explanation.is_some_and(|condition| condition.reason == CONFIRMATION_REQUIRED);
+
     let uid = &tenant.metadata.uid;
     let (state, reason) = match rollout.failures.iter().find(|failure| failure.uid == *uid) {
         Some(failure) => ("Failed", failure.reason.as_str()),
         None if rollout.is_updating(uid) => ("Updating", ""),
         None if rollout.skipped.contains(uid) => ("Skipped", ""),
-        None if tenant.status.failed_render.is_some() => ("Unchanged", "RenderFailed"),
-        None => return None,
+        None if tenant.status.failed_render.is_none() => return None,
+        None if is_held => ("Skipped", CONFIRMATION_REQUIRED),
+        None => ("Unchanged", "RenderFailed"),
     };
-    let conditions = &tenant.status.conditions;
-    let unmet = |kind: &&str| conditions.unmet(kind);
-    let explanation = EXPLANATIONS.iter().find_map(unmet);
     Some(Row {
         name: qualified_name(tenant),
         cluster: host(tenant).to_owned(),
@@ -270,6 +274,20 @@ fn row(rollout: &RolloutStatus, tenant: &VirtualClusterInstance) -> Option<Row> 
 mod tests {
     use super::*;
     use hanse_api::tenants::rollout::RolloutFailure;
+    use serde_json::json;
+
+    #[test]
+    fn tenant_that_needs_a_confirmation_is_not_shown_as_failed() {
+        for (reason, expected) in [
+            (CONFIRMATION_REQUIRED, ("Skipped", CONFIRMATION_REQUIRED)),
+            ("ErrorRenderingTemplate", ("Unchanged", "RenderFailed")),
+        ] {
+            let condition = json!({ "type": "TemplateResolved", "status": "False", "reason": reason });
+            let tenant = json!({ "status": { "failedRender": {}, "conditions": [condition] } });
+            let row = row(&RolloutStatus::default(), &serde_json::from_value(tenant).unwrap()).unwrap();
+            assert_eq!((row.state, row.reason.as_str()), expected);
+        }
+    }
 
     #[test]
     fn status_that_the_controller_has_not_updated_yet_counts_as_progressing() {
