@@ -100,7 +100,11 @@ pub(crate) fn ensure(
         ),
         ("kubelet", &ca, kubelet(address)),
         ("kwok", &ca, kwok()),
-        ("front-proxy-client", &front_proxy_ca, front_proxy_client()),
+        (
+            "front-proxy-client",
+            &front_proxy_ca,
+            front_proxy::client(API_SERVER_CERT_DAYS),
+        ),
     ] {
         let pair = ca.issue(&spec, now).map_err(AgentError::keys(&owner))?;
         dir.write(&format!("{name}.key"), &pair.key)?;
@@ -150,16 +154,6 @@ fn apiserver(address: IpAddr, service_ip: IpAddr, domain: &str, host_name: &str)
             .collect(),
         ips,
         server: true,
-        days: API_SERVER_CERT_DAYS,
-        ..LeafSpec::default()
-    }
-}
-
-/// Returns the spec of the certificate that the API server presents to aggregated APIs. It is reloaded when it changes.
-fn front_proxy_client() -> LeafSpec {
-    LeafSpec {
-        common_name: front_proxy::CLIENT_NAME.into(),
-        client: true,
         days: API_SERVER_CERT_DAYS,
         ..LeafSpec::default()
     }

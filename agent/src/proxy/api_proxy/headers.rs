@@ -1,7 +1,7 @@
 //! Header filtering for proxied requests and their responses.
 //!
 //! The gateway forwards only an allow-list of headers. As a second line of defence, the agent drops those that must
-//! never reach an API server from outside. It adds the Kubernetes impersonation headers last, so that nothing in the
+//! never reach an API server from outside. It adds the headers that name the caller last, so that nothing in the
 //! request can remove them.
 
 use hanse_api::access::Principal;
@@ -87,14 +87,44 @@ impl ForwardError {
     }
 }
 
-/// Builds the headers for the API server: the permitted headers in `from`, and impersonation headers for `principal`.
+/// The names of the headers that tell a server who the caller is.
+#[derive(Debug)]
+pub struct IdentityHeaders {
+    user: &'static str,
+    uid: Option<&'static str>,
+    pub(super) group: &'static str,
+    extra_prefix: &'static str,
+}
+
+impl IdentityHeaders {
+    /// User impersonation, which the server authorizes for each request.
+    pub const IMPERSONATION: Self = Self {
+        user: "impersonate-user",
+        uid: Some("impersonate-uid"),
+        group: "impersonate-group",
+        extra_prefix: "impersonate-extra-",
+    };
+    /// The headers of an authenticating proxy, which the server trusts because of that proxy's client certificate.
+    pub const FRONT_PROXY: Self = Self {
+        user: "x-remote-user",
+        uid: None,
+        group: "x-remote-group",
+        extra_prefix: "x-remote-extra-",
+    };
+}
+
+/// Builds the headers for the API server: the permitted headers in `from`, and `principal` in the headers `names`.
 ///
 /// # Errors
 ///
 /// Returns an error if `Content-Length` is malformed or an attribute of `principal` is not valid in a header.
-pub fn request_headers(from: &HeaderMap, principal: &Principal) -> Result<HeaderMap, ForwardError> {
+pub fn request_headers(
+    from: &HeaderMap,
+    principal: &Principal,
+    names: &IdentityHeaders,
+) -> Result<HeaderMap, ForwardError> {
     let mut headers = permitted_headers(from, principal.groups.len() + 4)?;
-    impersonate(&mut headers, principal)?;
+    add_identity(&mut headers, principal, names)?;
     Ok(headers)
 }
 
@@ -184,25 +214,19 @@ fn single_address(from: &HeaderMap) -> Option<HeaderValue> {
     HeaderValue::from_str(&address.to_string()).ok()
 }
 
-fn impersonate(headers: &mut HeaderMap, principal: &Principal) -> Result<(), ForwardError> {
+fn add_identity(headers: &mut HeaderMap, principal: &Principal, names: &IdentityHeaders) -> Result<(), ForwardError> {
     let value = |attribute: &'static str, text: &str| {
         HeaderValue::from_bytes(text.as_bytes()).map_err(|_bad| ForwardError::Identity { attribute })
     };
-    headers.insert(
-        HeaderName::from_static("impersonate-user"),
-        value("user name", &principal.user)?,
-    );
-    if !principal.uid.is_empty() {
-        headers.insert(
-            HeaderName::from_static("impersonate-uid"),
-            value("uid", &principal.uid)?,
-        );
+    headers.insert(names.user, value("user name", &principal.user)?);
+    if let Some(name) = names.uid.filter(|_| !principal.uid.is_empty()) {
+        headers.insert(name, value("uid", &principal.uid)?);
     }
     for group in &principal.groups {
-        headers.append(HeaderName::from_static("impersonate-group"), value("group", group)?);
+        headers.append(names.group, value("group", group)?);
     }
     for (key, values) in &principal.extra {
-        let name = extra_name(key)?;
+        let name = extra_name(names.extra_prefix, key)?;
         for text in values {
             headers.append(name.clone(), value("extra attribute", text)?);
         }
@@ -210,9 +234,8 @@ fn impersonate(headers: &mut HeaderMap, principal: &Principal) -> Result<(), For
     Ok(())
 }
 
-/// Returns `Impersonate-Extra-` followed by the lowercase key. Bytes that are invalid in a header name are
-/// percent-encoded.
-fn extra_name(key: &str) -> Result<HeaderName, ForwardError> {
+/// Returns `prefix` followed by the lowercase key. Bytes that are invalid in a header name are percent-encoded.
+fn extra_name(prefix: &str, key: &str) -> Result<HeaderName, ForwardError> {
     let bad = ForwardError::Identity {
         attribute: "extra attribute",
     };
@@ -221,7 +244,7 @@ fn extra_name(key: &str) -> Result<HeaderName, ForwardError> {
     }
     // `HeaderName` converts the hexadecimal digits to lowercase.
     let name = format!(
-        "impersonate-extra-{}",
+        "{prefix}{}",
         utf8_percent_encode(&key.to_lowercase(), EXTRA_KEY_ESCAPES)
     );
     HeaderName::from_bytes(name.as_bytes()).map_err(|_bad| bad)
@@ -292,7 +315,7 @@ mod tests {
     }
 
     fn build_headers(entries: &[(&str, &str)]) -> Vec<(String, String)> {
-        let headers = request_headers(&map(entries), &ann()).unwrap();
+        let headers = request_headers(&map(entries), &ann(), &IdentityHeaders::IMPERSONATION).unwrap();
         headers
             .iter()
             .map(|(n, v)| (n.to_string(), v.to_str().unwrap().to_owned()))
@@ -379,19 +402,22 @@ mod tests {
             ..Principal::default()
         };
         assert_eq!(
-            request_headers(&HeaderMap::new(), &malicious),
+            request_headers(&HeaderMap::new(), &malicious, &IdentityHeaders::IMPERSONATION),
             Err(ForwardError::Identity { attribute: "user name" })
         );
         let utf8 = Principal {
             user: "Änne".into(),
             ..Principal::default()
         };
-        assert!(request_headers(&HeaderMap::new(), &utf8).is_ok());
+        assert!(request_headers(&HeaderMap::new(), &utf8, &IdentityHeaders::IMPERSONATION).is_ok());
         for lengths in [
             &[("content-length", "x")][..],
             &[("content-length", "1"), ("content-length", "2")],
         ] {
-            assert_eq!(request_headers(&map(lengths), &ann()), Err(ForwardError::Length));
+            assert_eq!(
+                request_headers(&map(lengths), &ann(), &IdentityHeaders::IMPERSONATION),
+                Err(ForwardError::Length)
+            );
         }
     }
 

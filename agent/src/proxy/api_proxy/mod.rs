@@ -14,7 +14,7 @@ mod quota;
 mod target;
 mod token;
 
-pub use headers::{ForwardError, request_headers, response_headers, upgrade_protocol};
+pub use headers::{ForwardError, IdentityHeaders, request_headers, response_headers, upgrade_protocol};
 pub use policy::check as check_policy;
 pub use target::{ApiEndpoint, ApiTarget, ClientIdentity, DeferredTarget, Replicas, TargetError, Targets, client_tls};
 pub use token::Token;
@@ -307,10 +307,11 @@ fn build_request(head: &RequestHead, principal: &Principal, target: &ApiTarget) 
 
 /// Builds the headers with which `target` sees a request as one of `principal`.
 fn impersonating(target: &ApiTarget, from: &HeaderMap, principal: &Principal) -> Result<HeaderMap, ForwardError> {
-    let mut headers = request_headers(from, principal)?;
+    let names = target.identity_headers();
+    let mut headers = request_headers(from, principal, names)?;
     let is_tenant = !target.tenant().is_empty();
     if is_tenant && let Some(group) = policy::implied_tenant_group(principal) {
-        headers.append("impersonate-group", HeaderValue::from_static(group));
+        headers.append(names.group, HeaderValue::from_static(group));
     }
     Ok(headers)
 }

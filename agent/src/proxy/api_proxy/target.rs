@@ -8,6 +8,7 @@ mod replicas;
 
 pub use replicas::Replicas;
 
+use super::headers::IdentityHeaders;
 use super::token::Token;
 use super::unavailable;
 use crate::error::AgentError;
@@ -134,6 +135,8 @@ pub struct ApiTarget {
     /// Number of renewals. It changes only while `pool` is locked.
     generation: AtomicUsize,
     token: Option<Token>,
+    /// True if the client certificate is that of an authenticating proxy, and not the agent's own.
+    is_front_proxy: bool,
     /// The same API server without the agent's credentials. It has its own connections and its own limit on them.
     anonymous: Option<Arc<Self>>,
     clock: SharedClock,
@@ -250,7 +253,27 @@ impl ApiTarget {
         clock: SharedClock,
         supervisor: Supervisor,
     ) -> Result<Self, AgentError> {
-        Self::for_tenant(tenant, address, pki, clock, supervisor, None)
+        Self::for_tenant(tenant, address, pki, &pki.admin, clock, supervisor, None)
+    }
+
+    /// Creates a target like [`Self::new`] that acts as an authenticating proxy with the certificate `identity`,
+    /// instead of impersonating its callers.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `identity` or the CA certificate in `pki` is invalid.
+    pub fn front_proxy(
+        tenant: &str,
+        address: SocketAddr,
+        pki: &TenantPki,
+        identity: &KeyPair,
+        clock: SharedClock,
+        supervisor: Supervisor,
+    ) -> Result<Self, AgentError> {
+        Ok(Self {
+            is_front_proxy: true,
+            ..Self::for_tenant(tenant, address, pki, identity, clock, supervisor, None)?
+        })
     }
 
     /// Creates a target like [`Self::new`], and adds it to `replicas`.
@@ -266,7 +289,8 @@ impl ApiTarget {
         supervisor: Supervisor,
         replicas: &Arc<Replicas>,
     ) -> Result<Arc<Self>, AgentError> {
-        let target = Self::for_tenant(tenant, address, pki, clock, supervisor, Some(replicas)).map(Arc::new)?;
+        let target = Self::for_tenant(tenant, address, pki, &pki.admin, clock, supervisor, Some(replicas))?;
+        let target = Arc::new(target);
         replicas.add(&target);
         Ok(target)
     }
@@ -275,6 +299,7 @@ impl ApiTarget {
         tenant: &str,
         address: SocketAddr,
         pki: &TenantPki,
+        identity: &KeyPair,
         clock: SharedClock,
         supervisor: Supervisor,
         replicas: Option<&Arc<Replicas>>,
@@ -284,8 +309,8 @@ impl ApiTarget {
         let display_name = super::tenant_display_name(tenant);
         let keys = || AgentError::keys(&display_name);
         let identity = (
-            load_certs(&pki.admin.cert).map_err(keys())?,
-            load_key(&pki.admin.key).map_err(keys())?,
+            load_certs(&identity.cert).map_err(keys())?,
+            load_key(&identity.key).map_err(keys())?,
         );
         let target = |identity| {
             let endpoint = ApiEndpoint {
@@ -342,6 +367,7 @@ impl ApiTarget {
             renewed: parking_lot::Mutex::default(),
             generation: AtomicUsize::new(0),
             token,
+            is_front_proxy: false,
             anonymous: None,
             clock,
             supervisor,
@@ -356,7 +382,8 @@ impl ApiTarget {
         })
     }
 
-    /// Uses the client certificate `identity` for all further requests. Requests in flight are unaffected.
+    /// Uses the client certificate `identity` for all further requests. Requests in flight are unaffected. A front
+    /// proxy keeps its own certificate, and only passes `identity` on to the agent's clients.
     ///
     /// # Errors
     ///
@@ -365,6 +392,11 @@ impl ApiTarget {
         if self.renewed.lock().as_ref() == Some(identity) {
             return Ok(());
         }
+        if self.is_front_proxy {
+            *self.renewed.lock() = Some(identity.clone());
+            return Ok(());
+        }
+
         let keys = || AgentError::keys(&self.display_name);
         let parsed = (
             load_certs(&identity.cert).map_err(keys())?,
@@ -406,6 +438,15 @@ impl ApiTarget {
     /// Returns the same API server without the agent's credentials. Only a tenant has such a target.
     pub(super) fn anonymous(&self) -> Option<Arc<Self>> {
         self.anonymous.clone()
+    }
+
+    /// Returns the headers in which a request must name its caller.
+    pub(super) fn identity_headers(&self) -> &'static IdentityHeaders {
+        if self.is_front_proxy {
+            &IdentityHeaders::FRONT_PROXY
+        } else {
+            &IdentityHeaders::IMPERSONATION
+        }
     }
 
     pub(super) fn host(&self) -> &HeaderValue {

@@ -1,4 +1,4 @@
-//! The front-proxy identity, with which a tenant's API server calls aggregated APIs.
+//! The front-proxy identity, with which a tenant's API server calls aggregated APIs, and the agent a vCluster.
 
 use super::SETUP_TIMEOUT;
 use super::stream::relay;
@@ -31,6 +31,16 @@ pub(crate) fn derive_ca(tenant_ca: &KeyPair) -> Result<Ca, PkiError> {
     let (start, days) = CA_VALIDITY;
     let secret = format!("hanse front-proxy CA\0{}", tenant_ca.key);
     Ca::derive("front-proxy-ca", secret.as_bytes(), days, start)
+}
+
+/// Returns the spec of a client certificate of that CA, which is valid for `days`.
+pub(crate) fn client(days: u32) -> LeafSpec {
+    LeafSpec {
+        common_name: CLIENT_NAME.into(),
+        client: true,
+        days,
+        ..LeafSpec::default()
+    }
 }
 
 /// Relays `client` to `server` only if the client has the front-proxy certificate.

@@ -5,19 +5,24 @@
 use super::controllers;
 use super::plan::Probed;
 use crate::error::AgentError;
+use crate::proxy::api_proxy::ApiTarget;
+use crate::proxy::egress::front_proxy;
 use crate::runtimes::hosted::observed::{Instance, Observed};
 use crate::runtimes::traffic::{self, API_PORT, Connection};
-use crate::tenant::api_tasks::ApiTasks;
+use crate::tenant::api_tasks::{ApiTasks, keys};
 use crate::tenant::health::{Health, Origin};
 use hanse_api::fleet::intent::TenantIntent;
 use hanse_k8s::ApiClient;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Time for which a new pod must stay ready before it takes over. A vCluster starts its controllers after its API.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// Maximum time for the previous pod to finish its requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Lifetime of the agent's front-proxy certificate, in days. It exists only in memory, and only as long as its pod.
+const FRONT_PROXY_DAYS: u32 = 3650;
 
 /// The pod that serves a tenant's requests, at most one that is about to, and the one that did before.
 pub(super) type Traffic<'a> = traffic::Traffic<'a, Instance>;
@@ -45,18 +50,32 @@ impl Traffic<'_> {
         ip: IpAddr,
         origin: Origin,
     ) -> Result<(), AgentError> {
-        let (address, admin) = (
-            SocketAddr::new(ip, API_PORT),
-            self.admin.as_ref().map(|(admin, _)| admin),
-        );
+        let address = SocketAddr::new(ip, API_PORT);
+        let target = Arc::new(self.target(intent, address)?);
+        let admin = self.admin.as_ref().map(|(admin, _)| admin);
+
         self.standby = vec![Connection {
-            tasks: ApiTasks::start(self.host, intent, admin, address, origin)?,
+            tasks: ApiTasks::start_with(self.host, intent, admin, address, origin, target)?,
             pod,
             address,
             since: self.host.clock.mono(),
             canary: Default::default(),
         }];
         Ok(())
+    }
+
+    /// Returns the target for the requests of users. It does not impersonate them, because a vCluster authorizes each
+    /// impersonation with an access review, which a webhook of the tenant can reject.
+    fn target(&self, intent: &TenantIntent, address: SocketAddr) -> Result<ApiTarget, AgentError> {
+        let pki = keys(intent)?;
+        let now = self.host.clock.wall();
+        let identity = front_proxy::derive_ca(&pki.ca)
+            .and_then(|ca| ca.issue(&front_proxy::client(FRONT_PROXY_DAYS), now))
+            .map_err(AgentError::keys(&format!("tenant {}", self.tenant)))?;
+
+        let clock = self.host.clock.clone();
+        let supervisor = self.host.supervisor.clone();
+        ApiTarget::front_proxy(self.tenant, address, pki, &identity, clock, supervisor)
     }
 
     /// Sends new requests to the standby.

@@ -1,6 +1,7 @@
 //! The host Secrets of a vCluster. They are not part of its release, so that helm never stores or prints their keys.
 
 use crate::host_secrets::{Files, add_pair};
+use crate::proxy::egress::front_proxy;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::Timestamp;
@@ -52,8 +53,8 @@ pub(super) fn pki_files(
 /// keys for all of them, which takes seconds.
 fn issue_all(pki: &TenantPki, namespace: &str, release: &str, now: Timestamp) -> Result<Files, PkiError> {
     let ca = Ca::load(&pki.ca.cert, &pki.ca.key)?;
-    // Neither needs to move with the tenant. The API server publishes its front-proxy CA when it starts.
-    let front_proxy_ca = Ca::generate("front-proxy-ca", CERTIFICATE_DAYS, now)?;
+    let front_proxy_ca = front_proxy::derive_ca(&pki.ca)?;
+    // It need not move with the tenant.
     let etcd_ca = Ca::generate("etcd-ca", CERTIFICATE_DAYS, now)?;
     let mut files = Files::new();
     for name in ["ca", "server-ca", "client-ca"] {
@@ -64,7 +65,11 @@ fn issue_all(pki: &TenantPki, namespace: &str, release: &str, now: Timestamp) ->
     add_pair(&mut files, "apiserver-kubelet-client", pki.kubelet_client.clone());
     for (name, issuer, spec) in [
         ("apiserver", &ca, loopback_server("kube-apiserver")),
-        ("front-proxy-client", &front_proxy_ca, client("front-proxy-client")),
+        (
+            "front-proxy-client",
+            &front_proxy_ca,
+            front_proxy::client(CERTIFICATE_DAYS),
+        ),
         ("apiserver-etcd-client", &etcd_ca, client("kube-apiserver-etcd-client")),
         ("etcd-healthcheck-client", &etcd_ca, client("etcd-healthcheck-client")),
         ("etcd-server", &etcd_ca, etcd_member(namespace, release)),
