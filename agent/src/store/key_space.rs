@@ -110,11 +110,11 @@ pub(super) struct PutRequest {
 }
 
 /// The key space of a tenant, at one host epoch.
-pub(super) struct KeySpace {
-    pub(super) tenant: String,
-    pub(super) epoch: u64,
-    pub(super) uplink: Arc<dyn Uplink>,
-    pub(super) clock: SharedClock,
+pub(crate) struct KeySpace {
+    pub(crate) tenant: String,
+    pub(crate) epoch: u64,
+    pub(crate) uplink: Arc<dyn Uplink>,
+    pub(crate) clock: SharedClock,
 }
 
 impl KeySpace {
@@ -148,7 +148,11 @@ impl KeySpace {
     }
 
     /// Replaces each value below `directory` for which `edit` returns another, unless it changes meanwhile.
-    pub(super) async fn edit_all(&self, directory: &str, edit: fn(&[u8]) -> Option<Vec<u8>>) -> Result<(), AgentError> {
+    pub(super) async fn edit_all(
+        &self,
+        directory: &str,
+        mut edit: impl FnMut(&[u8]) -> Option<Vec<u8>>,
+    ) -> Result<(), AgentError> {
         let mut range = KeyRange::below(directory, PAGE_KEYS);
         loop {
             let page: RangeResponse = match self.call("Range", range.clone()).await {

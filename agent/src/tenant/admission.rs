@@ -1,8 +1,7 @@
 //! A tenant's admission webhooks and policies, where they get in the way of the platform
 //! (docs/design/0073-tenant-repair.md).
 //!
-//! This module names the object that has rejected a request, finds webhooks that do not work, and lets an API server
-//! that they keep from starting write its default objects.
+//! This module names the object that has rejected a request, and finds webhooks that do not work.
 
 use super::managed::RepairError;
 use futures::future::join_all;
@@ -19,24 +18,10 @@ const MAX_OBJECTS: usize = 256;
 const MAX_WEBHOOKS: usize = 32;
 /// Maximum number of namespaces of webhooks in which the creation of a pod is tried.
 const MAX_CHECKED_NAMESPACES: usize = 4;
-/// Start of the samples that count the decisions of each admission plugin. The metric is stable.
-const DECISIONS_METRIC: &str = "apiserver_admission_controller_admission_duration_seconds_count{";
-/// Name of the match condition that exempts the control plane.
-const EXEMPTION_NAME: &str = "hanse.dev/control-plane";
-/// Its expression, which is false for the writes that a control plane needs in order to start. They include the agent's
-/// patch of a webhook configuration, which a policy can reject. Others can impersonate the agent's name, but not its
-/// group.
-const EXEMPTION: &str = "!(request.userInfo.username == 'system:apiserver' || \
-    request.userInfo.username in ['system:kube-controller-manager', 'system:kube-scheduler'] && \
-    request.resource.resource in ['serviceaccounts', 'leases'] || \
-    request.userInfo.username == 'hanse:agent' && 'system:masters' in request.userInfo.groups && \
-    request.resource.resource in ['apiservices', 'mutatingwebhookconfigurations', 'validatingwebhookconfigurations'])";
 
-/// A kind of object that configures admission.
+/// A kind of webhook configuration.
 pub(super) struct Kind {
     name: &'static str,
-    /// The admission plugin that evaluates it.
-    plugin: &'static str,
     /// Path of all its objects.
     pub(super) path: &'static str,
 }
@@ -45,47 +30,20 @@ pub(super) struct Kind {
 pub(super) static WEBHOOK_KINDS: [Kind; 2] = [
     Kind {
         name: "MutatingWebhookConfiguration",
-        plugin: "MutatingAdmissionWebhook",
         path: "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",
     },
     Kind {
         name: "ValidatingWebhookConfiguration",
-        plugin: "ValidatingAdmissionWebhook",
         path: "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
     },
 ];
-/// The kinds of admission policies. The version of the mutating one depends on that of Kubernetes.
-static POLICY_KINDS: [Kind; 3] = [
-    Kind {
-        name: "ValidatingAdmissionPolicy",
-        plugin: "ValidatingAdmissionPolicy",
-        path: "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies",
-    },
-    Kind {
-        name: "MutatingAdmissionPolicy",
-        plugin: "MutatingAdmissionPolicy",
-        path: "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicies",
-    },
-    Kind {
-        name: "MutatingAdmissionPolicy",
-        plugin: "MutatingAdmissionPolicy",
-        path: "/apis/admissionregistration.k8s.io/v1beta1/mutatingadmissionpolicies",
-    },
-];
 
-/// The fields that are decoded of a webhook configuration or a policy.
+/// The fields that are decoded of a webhook configuration.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Listed {
     metadata: Metadata,
     webhooks: Vec<ListedWebhook>,
-    spec: Option<ListedPolicy>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct ListedPolicy {
-    match_conditions: Vec<MatchCondition>,
 }
 
 #[derive(Default, Deserialize)]
@@ -95,7 +53,6 @@ struct ListedWebhook {
     failure_policy: String,
     client_config: ClientConfig,
     rules: Vec<Rule>,
-    match_conditions: Vec<MatchCondition>,
 }
 
 #[derive(Default, Deserialize)]
@@ -109,18 +66,11 @@ struct Rule {
     resources: Vec<String>,
 }
 
-#[derive(Deserialize)]
-struct MatchCondition {
-    expression: String,
-}
-
-/// What is kept of a webhook configuration or a policy.
+/// What is kept of a webhook configuration.
 struct Configuration {
     kind: &'static Kind,
     name: String,
     webhooks: Vec<Webhook>,
-    /// The strategic merge patch that adds the exemption, unless the object has it.
-    exemption: Option<Value>,
 }
 
 struct Webhook {
@@ -145,7 +95,6 @@ impl Configuration {
         }
         Self {
             kind,
-            exemption: exemption(&listed),
             name: listed.metadata.name,
             webhooks: listed.webhooks.into_iter().map(Webhook::new).collect(),
         }
@@ -164,25 +113,9 @@ impl Webhook {
     }
 }
 
-/// Returns the patch that adds the exemption to a policy, or to each webhook of a configuration, if any lacks it.
-fn exemption(listed: &Listed) -> Option<Value> {
-    let is_exempt = |conditions: &[MatchCondition]| conditions.iter().any(|found| found.expression == EXEMPTION);
-    let conditions = json!([{ "name": EXEMPTION_NAME, "expression": EXEMPTION }]);
-
-    if let Some(policy) = &listed.spec {
-        return (!is_exempt(&policy.match_conditions)).then(|| json!({ "spec": { "matchConditions": conditions } }));
-    }
-    if listed.webhooks.iter().all(|hook| is_exempt(&hook.match_conditions)) {
-        return None;
-    }
-    // The patch names all webhooks, because it also determines their order.
-    let patch = |hook: &ListedWebhook| json!({ "name": hook.name, "matchConditions": conditions });
-    Some(json!({ "webhooks": Vec::from_iter(listed.webhooks.iter().map(patch)) }))
-}
-
-async fn list(api: &ApiClient, kinds: &'static [Kind]) -> Result<Vec<Configuration>, ApiError> {
+async fn list(api: &ApiClient) -> Result<Vec<Configuration>, ApiError> {
     let mut all = Vec::new();
-    for kind in kinds {
+    for kind in &WEBHOOK_KINDS {
         let limit = all.len() + MAX_OBJECTS;
         let keep = |listed: Listed| {
             all.push(Configuration::new(kind, listed));
@@ -202,7 +135,7 @@ pub(super) struct Webhooks(Vec<Configuration>);
 
 impl Webhooks {
     pub(super) async fn read(api: &ApiClient) -> Result<Self, ApiError> {
-        list(api, &WEBHOOK_KINDS).await.map(Self)
+        list(api).await.map(Self)
     }
 
     /// Returns the configuration of the webhook that an error message quotes after `prefix`.
@@ -278,42 +211,6 @@ fn trial_pod() -> Value {
     })
 }
 
-/// Returns true if the API server's `metrics` show that the admission plugin has rejected a request.
-fn has_rejected(metrics: &str, plugin: &str) -> bool {
-    let label = format!("name=\"{plugin}\"");
-    let mut samples = metrics.lines().filter_map(|line| line.strip_prefix(DECISIONS_METRIC));
-    samples.any(|sample| sample.contains(&label) && sample.contains("rejected=\"true\""))
-}
-
-/// Exempts the control plane from each kind of webhook or policy that has rejected a request of a starting API server.
-/// Returns the objects of those kinds.
-///
-/// A starting kube-apiserver passes its own writes of missing default objects through admission, and exits if they
-/// keep failing. Kubernetes applies no webhook to these patches, and no policy to that of a policy.
-pub(super) async fn exempt_control_plane(api: &ApiClient) -> Result<Vec<String>, ApiError> {
-    let mut suspects = list(api, &POLICY_KINDS).await?;
-    suspects.extend(list(api, &WEBHOOK_KINDS).await?);
-    if suspects.is_empty() {
-        return Ok(Vec::new());
-    }
-
-    match api.get_text("/metrics").await {
-        Ok(metrics) => suspects.retain(|suspect| has_rejected(&metrics, suspect.kind.plugin)),
-        // Many custom resources make the metrics too large, and then none of the objects can be ruled out.
-        Err(ApiError::Malformed) => {}
-        Err(error) => return Err(error),
-    }
-
-    for suspect in &suspects {
-        let Some(patch) = &suspect.exemption else { continue };
-        let path = format!("{}/{}", suspect.kind.path, suspect.name);
-        // A policy that rejects this patch is exempted at the next attempt.
-        let outcome = api.merge_lists(&path, patch).await;
-        tracing::debug!(object = %suspect, ?outcome, "tried to exempt a control plane from admission");
-    }
-    Ok(suspects.iter().map(Configuration::to_string).collect())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -362,17 +259,5 @@ mod tests {
             let webhooks = Webhooks(vec![configuration("guard", &webhook)]);
             assert_eq!(Vec::from_iter(webhooks.namespaces_to_check()), expected);
         }
-    }
-
-    #[test]
-    fn exemption_is_added_once_and_only_after_a_rejection() {
-        let patch = configuration("guard", &json!({ "name": "a" })).exemption.unwrap();
-        assert!(configuration("guard", &patch["webhooks"][0]).exemption.is_none());
-
-        let metrics = format!(
-            "{DECISIONS_METRIC}name=\"A\",rejected=\"false\"}} 9\n{DECISIONS_METRIC}name=\"B\",rejected=\"true\"}} 1\n"
-        );
-        assert!(!has_rejected(&metrics, "A"));
-        assert!(has_rejected(&metrics, "B"));
     }
 }

@@ -1,8 +1,9 @@
 //! Takes the built-in APIs of a tenant cluster back from APIServices that send their requests elsewhere.
 //!
-//! The API server reads its own roles and namespaces through those APIs, so it could not start again.
+//! This needs a running API server. For one that starts, the module `store::start_blockers` does the same.
 
 use super::managed::RepairError;
+use crate::store::start_blockers::BUILT_IN_API_SERVICES;
 use hanse_k8s::{ApiClient, ApiError, Metadata, Selection};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -12,29 +13,6 @@ use std::ops::ControlFlow;
 
 /// Path of all APIServices.
 pub(super) const PATH: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
-/// The APIServices of the stable APIs that kube-apiserver serves itself.
-const BUILT_IN: [&str; 20] = [
-    "v1.",
-    "v1.admissionregistration.k8s.io",
-    "v1.apiextensions.k8s.io",
-    "v1.apps",
-    "v1.authentication.k8s.io",
-    "v1.authorization.k8s.io",
-    "v1.autoscaling",
-    "v1.batch",
-    "v1.certificates.k8s.io",
-    "v1.coordination.k8s.io",
-    "v1.discovery.k8s.io",
-    "v1.events.k8s.io",
-    "v1.flowcontrol.apiserver.k8s.io",
-    "v1.networking.k8s.io",
-    "v1.node.k8s.io",
-    "v1.policy",
-    "v1.rbac.authorization.k8s.io",
-    "v1.resource.k8s.io",
-    "v1.scheduling.k8s.io",
-    "v1.storage.k8s.io",
-];
 
 #[derive(Deserialize)]
 struct ApiService {
@@ -51,7 +29,7 @@ struct Spec {
 pub(super) async fn repair(api: &ApiClient) -> Result<(), RepairError> {
     let mut redirected = BTreeSet::new();
     let visit = |found: ApiService| {
-        if found.spec.service.is_some() && BUILT_IN.contains(&found.metadata.name.as_str()) {
+        if found.spec.service.is_some() && BUILT_IN_API_SERVICES.contains(&found.metadata.name.as_str()) {
             redirected.insert(found.metadata.name);
         }
         ControlFlow::Continue(())

@@ -8,13 +8,20 @@ use super::simulated_nodes::DesiredNodes;
 use super::{Host, deprecated_apis, objects, secret_sync};
 use crate::error::AgentError;
 use crate::proxy::api_proxy::ApiTarget;
+use crate::store::key_space::KeySpace;
+use crate::store::start_blockers;
 use hanse_api::fleet::intent::{KeyPair, TenantIntent, TenantPki};
 use hanse_k8s::ApiClient;
+use hanse_runtime::backoff::Backoff;
 use hanse_runtime::supervisor::TaskKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+
+/// Delays between the examinations of a start that does not finish.
+const START_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(60));
 
 /// The tasks of one API server. Dropping it stops them.
 pub(crate) struct ApiTasks {
@@ -62,6 +69,7 @@ impl ApiTasks {
         let pki = keys(intent)?;
         let (nodes, nodes_rx) = watch::channel(DesiredNodes::of(intent));
         let (health_tx, health) = watch::channel(Health::default());
+        let (blockers_tx, blockers) = watch::channel(Vec::new());
         let probe = Probe {
             target: target.clone(),
             address,
@@ -70,6 +78,7 @@ impl ApiTasks {
             clock: host.clock.clone(),
             nodes: nodes_rx,
             leadership: host.leadership.clone(),
+            blockers,
         };
         let tasks = Self {
             address,
@@ -83,8 +92,43 @@ impl ApiTasks {
             stop_reconcilers: CancellationToken::new(),
         };
         tasks.update(intent, renewed)?;
+
         tasks.spawn(host, "probe", probe.run(health_tx));
+        // The API server of a vCluster cannot be probed before it has started, so its worker does this.
+        if intent.helm.is_none() && origin != Origin::External {
+            tasks.unblock_starts(host, intent, blockers_tx);
+        }
         Ok(tasks)
+    }
+
+    /// Removes the tenant's objects from the path of the API server whenever that does not serve. Publishes the
+    /// policies that may still be in its way to `blockers`.
+    fn unblock_starts(&self, host: &Host, intent: &TenantIntent, blockers: watch::Sender<Vec<String>>) {
+        let keys = KeySpace {
+            tenant: intent.tenant.clone(),
+            epoch: intent.epoch,
+            uplink: host.uplink.clone(),
+            clock: host.clock.clone(),
+        };
+        let mut health = self.health.clone();
+        let rng = host.rng.clone();
+        let work = Box::pin(async move {
+            let mut backoff = START_BACKOFF;
+            // The message is empty before the first probe.
+            let is_down = |health: &Health| !health.serving && !health.message.is_empty();
+            while health.wait_for(is_down).await.is_ok() {
+                blockers.send_replace(start_blockers::remove(&keys).await);
+
+                tokio::select! {
+                    () = keys.clock.sleep(backoff.next(&*rng)) => {}
+                    true = async { health.wait_for(|health| health.serving).await.is_ok() } => backoff.reset(),
+                }
+            }
+            Ok(())
+        });
+
+        let leadership = host.leadership.clone();
+        self.spawn(host, "start blockers", async move { leadership.lead(work).await });
     }
 
     /// Returns true if the tasks use `address` and the keys of `intent`.
@@ -94,10 +138,12 @@ impl ApiTasks {
 
     /// Passes the number of nodes and the latest client certificate on to the tasks.
     pub(crate) fn update(&self, intent: &TenantIntent, renewed: Option<&KeyPair>) -> Result<(), AgentError> {
-        let (pki, desired) = (keys(intent)?, DesiredNodes::of(intent));
+        let pki = keys(intent)?;
         // The renewed certificate is out of date if the intent has brought another key since.
         let admin = renewed.filter(|admin| admin.key == pki.admin.key);
         self.target.renew(&pki.ca.cert, admin.unwrap_or(&pki.admin))?;
+
+        let desired = DesiredNodes::of(intent);
         self.nodes
             .send_if_modified(|nodes| std::mem::replace(nodes, desired.clone()) != desired);
         Ok(())

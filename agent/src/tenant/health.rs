@@ -6,14 +6,15 @@
 //! Nothing that the tenant can change keeps the gate closed (docs/design/0073-tenant-repair.md). The probe only reads,
 //! as a member of `system:masters`. It makes one attempt to create the bootstrap objects, and goes on if that fails.
 
-use super::{admission, api_services, bootstrap, simulated_nodes};
+use super::{bootstrap, simulated_nodes};
 use crate::error::AgentError;
 use crate::leadership::Leadership;
 use crate::proxy::api_proxy::ApiTarget;
+use crate::store::start_blockers;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::fleet::intent::TenantPki;
-use hanse_k8s::{ApiClient, Limits};
+use hanse_k8s::Limits;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::load_certs;
 use hanse_runtime::supervisor::error_chain;
@@ -23,7 +24,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 /// Probe interval while a tenant is not ready.
 const STARTUP_PROBE_INTERVAL: Duration = Duration::from_millis(100);
@@ -37,8 +38,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time for which a follower waits for the leader's attempt.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time after which an unfinished start is examined, and the interval between further examinations.
-const STALL_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of characters that are kept of a message or version, which the API server chooses.
 const MAX_TEXT_CHARS: usize = 1024;
 /// Check of `/readyz` that fails while the API server compares the default roles with the stored ones.
@@ -98,6 +97,8 @@ pub struct Probe {
     pub nodes: watch::Receiver<simulated_nodes::DesiredNodes>,
     /// A follower writes nothing.
     pub leadership: Leadership,
+    /// The tenant's admission policies that may reject the writes of a starting API server.
+    pub blockers: watch::Receiver<Vec<String>>,
 }
 
 impl std::fmt::Debug for Probe {
@@ -106,15 +107,6 @@ impl std::fmt::Debug for Probe {
             .field("target", &self.target)
             .finish_non_exhaustive()
     }
-}
-
-/// A start that takes long.
-#[derive(Default)]
-struct Stall {
-    /// Notified whenever a probe finds the start unfinished.
-    suspected: Notify,
-    /// The webhook configurations and policies that may have rejected the API server's own writes.
-    blockers: parking_lot::Mutex<Vec<String>>,
 }
 
 impl Probe {
@@ -127,19 +119,15 @@ impl Probe {
         let client = renewing_client(&self.target, self.address, &self.pki, Some(BOOTSTRAP_TIMEOUT));
         let client = client.inspect_err(|error| health_tx.send_modify(|health| health.message = error_chain(error)))?;
 
-        let stall = Stall::default();
-        tokio::select! {
-            never = Box::pin(self.probe(&client, &stall, &health_tx)) => match never {},
-            never = Box::pin(self.end_stalls(&client, &stall)) => match never {},
-        }
+        match Box::pin(self.probe(&client, &health_tx)).await {}
     }
 
-    async fn probe(&self, client: &Client, stall: &Stall, health_tx: &watch::Sender<Health>) -> Infallible {
+    async fn probe(&self, client: &Client, health_tx: &watch::Sender<Health>) -> Infallible {
         // The API server that a candidate replaces keeps the objects intact.
         let mut needs_bootstrap = self.origin != Origin::Candidate;
         let mut version = None;
         loop {
-            let (mut health, has_started) = self.probe_once(client, stall).await;
+            let (mut health, has_started) = self.probe_once(client).await;
             if has_started && self.origin == Origin::Adopted {
                 // It has served users before, and does so from its caches even without its store.
                 self.target.open();
@@ -183,7 +171,7 @@ impl Probe {
     }
 
     /// Probes once. Returns the health, and true if the API server has finished starting.
-    async fn probe_once(&self, client: &Client, stall: &Stall) -> (Health, bool) {
+    async fn probe_once(&self, client: &Client) -> (Health, bool) {
         let not_serving = |message: String| Health {
             message,
             ..Health::default()
@@ -206,18 +194,15 @@ impl Probe {
             Err(elapsed) => return (not_serving(format!("its API server: {elapsed}")), true),
         };
 
-        let mut blockers = String::new();
-        if is_starting(&error) {
-            stall.suspected.notify_one();
-            blockers = stall.blockers.lock().join(", ");
-        }
+        let blockers = self.blockers.borrow().clone();
         if self.can_serve_despite(client, &error, !blockers.is_empty()).await {
             return (serving, true);
         }
-        let message = match blockers.as_str() {
-            "" => describe_readyz_error(&error),
-            _ => format!("its API server cannot write its default objects; correct or delete {blockers}"),
-        };
+
+        let mut message = describe_readyz_error(&error);
+        if is_starting(&error) && !blockers.is_empty() {
+            message = format!("{message}; if this lasts, {}", start_blockers::describe(&blockers));
+        }
         (not_serving(message), has_started(&error))
     }
 
@@ -225,15 +210,15 @@ impl Probe {
     ///
     /// At each start, kube-apiserver reads about 150 roles and bindings one after another. If each read has to reach
     /// another region, that takes minutes, and would be most of the outage of a failover, a move or a wake. The admin
-    /// binding proves that the roles exist, because it is created afterwards. If the tenant's admission `is_blocking`
+    /// binding proves that the roles exist, because it is created afterwards. If the tenant's admission `may_block`
     /// the API server, its owners must get in to correct that. A candidate is not urgent, and its version may need
     /// other objects, so it waits.
-    async fn can_serve_despite(&self, client: &Client, error: &kube::Error, is_blocking: bool) -> bool {
+    async fn can_serve_despite(&self, client: &Client, error: &kube::Error, may_block: bool) -> bool {
         let failed = failed_checks(error);
         if self.origin == Origin::Candidate || failed.is_empty() {
             return false;
         }
-        if is_blocking {
+        if may_block {
             return failed.iter().all(|check| WRITING_CHECKS.contains(check));
         }
         failed == [DEFAULT_ROLES_CHECK] && self.has_admin_binding(client).await
@@ -269,34 +254,6 @@ impl Probe {
             Ok(Err(error)) => Err(error_chain(&error)),
             Err(elapsed) => Err(elapsed.to_string()),
         }
-    }
-
-    /// Removes the tenant's objects from the path of each start that takes long.
-    async fn end_stalls(&self, client: &Client, stall: &Stall) -> Infallible {
-        let api = ApiClient::new(client.clone(), self.clock.clone());
-        loop {
-            stall.suspected.notified().await;
-            while self.is_stalled(client).await {
-                match admission::exempt_control_plane(&api).await {
-                    Ok(blockers) => *stall.blockers.lock() = blockers,
-                    Err(error) => tracing::debug!(tenant = self.target.tenant(), %error, "cannot examine a start"),
-                }
-                if let Err(error) = api_services::repair(&api).await {
-                    tracing::debug!(tenant = self.target.tenant(), %error, "cannot examine a start");
-                }
-            }
-            stall.blockers.lock().clear();
-        }
-    }
-
-    /// Waits for [`STALL_INTERVAL`]. Returns true if this agent manages the API server, and it is still starting.
-    async fn is_stalled(&self, client: &Client) -> bool {
-        self.clock.sleep(STALL_INTERVAL).await;
-        if self.origin == Origin::External || !self.leadership.is_leader() {
-            return false;
-        }
-        let probed = timeout(&*self.clock, PROBE_TIMEOUT, readyz(client)).await;
-        matches!(probed, Ok(Err(error)) if is_starting(&error))
     }
 }
 
@@ -534,6 +491,7 @@ mod tests {
             clock: clock.clone(),
             nodes: watch::channel(desired).1,
             leadership: Leadership::sole(),
+            blockers: watch::channel(Vec::new()).1,
         };
         let mut bootstrap = std::pin::pin!(probe.bootstrap(&client));
         assert!(futures::poll!(&mut bootstrap).is_pending());

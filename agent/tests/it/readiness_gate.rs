@@ -27,7 +27,6 @@ use tokio_rustls::TlsAcceptor;
 const STARTING: &str = "[+]ping ok\n[-]poststarthook/rbac/bootstrap-roles failed: not finished\nreadyz check failed";
 const NO_STORE: &str = "[+]ping ok\n[-]etcd failed: reason withheld\nreadyz check failed";
 const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
-const WEBHOOKS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
 
 /// Configured responses and recorded requests of the fake API server.
 #[derive(Default)]
@@ -41,8 +40,8 @@ struct FakeApiState {
     target: Option<Arc<ApiTarget>>,
     /// Whether the gate was open at each probe.
     probes: Vec<bool>,
-    /// True if a webhook has rejected a request.
-    has_rejected: bool,
+    /// The policies that may reject the API server's own writes.
+    blockers: Vec<String>,
     /// The paths of all requests that pass through admission.
     writes: Vec<String>,
 }
@@ -66,18 +65,6 @@ fn respond(state: &mut FakeApiState, method: &Method, path: &str) -> (u16, Strin
             0 => (201, object.to_string()),
             code => (code, status(code)),
         },
-        (&Method::GET, WEBHOOKS) => {
-            let configuration = json!({ "metadata": { "name": "dead" }, "webhooks": [{ "name": "a.example.com" }] });
-            (200, json!({ "items": [configuration] }).to_string())
-        }
-        (&Method::GET, "/metrics") => {
-            let labels = format!(
-                "name=\"ValidatingAdmissionWebhook\",rejected=\"{}\"",
-                state.has_rejected
-            );
-            let metric = "apiserver_admission_controller_admission_duration_seconds_count";
-            (200, format!("{metric}{{{labels}}} 1\n"))
-        }
         (&Method::GET, "/api/v1/nodes") => (200, json!({ "metadata": {}, "items": [] }).to_string()),
         (&Method::GET, "/version" | "/version/") => (200, json!(version::Info::default()).to_string()),
         (&Method::GET, _) if state.is_bootstrapped && path.starts_with(BINDINGS) => (200, object.to_string()),
@@ -146,6 +133,7 @@ async fn start_probe(origin: Origin, state: FakeApiState) -> Fixture {
 async fn start_probe_as(leadership: Leadership, origin: Origin, state: FakeApiState) -> Fixture {
     let clock = SystemClock::shared();
     let (ca, pki) = tenant_keys(clock.wall());
+    let blockers = watch::channel(state.blockers.clone()).1;
     let state = Arc::new(Mutex::new(state));
     let address = api_server(&ca, state.clone()).await;
     let target = ApiTarget::new("t", address, &pki, clock.clone(), Supervisor::default()).unwrap();
@@ -161,6 +149,7 @@ async fn start_probe_as(leadership: Leadership, origin: Origin, state: FakeApiSt
         clock,
         nodes: nodes_rx,
         leadership,
+        blockers,
     };
     tokio::spawn(probe.run(health_tx));
     Fixture {
@@ -286,10 +275,10 @@ async fn tenant_that_rejects_every_write_becomes_ready() {
 }
 
 #[tokio::test]
-async fn webhook_that_blocks_a_start_is_exempted_and_named_and_does_not_keep_owners_out() {
+async fn policy_that_blocks_a_start_is_named_and_does_not_keep_owners_out() {
     let blocked = || FakeApiState {
         readyz: STARTING,
-        has_rejected: true,
+        blockers: vec!["ValidatingAdmissionPolicy strict".to_owned()],
         ..FakeApiState::default()
     };
     let woken = start_probe(Origin::Started, blocked()).await;
@@ -298,11 +287,10 @@ async fn webhook_that_blocks_a_start_is_exempted_and_named_and_does_not_keep_own
     woken.wait_open().await;
     let is_named = |setup: &Fixture, _: &FakeApiState| {
         let health = setup.health.borrow();
-        health.message.ends_with("ValidatingWebhookConfiguration dead")
+        health.message.contains("ValidatingAdmissionPolicy strict")
     };
-    candidate.wait_until("the name of the webhook", is_named).await;
+    candidate.wait_until("the name of the policy", is_named).await;
     assert!(!candidate.target.is_open());
-    assert_eq!(candidate.state.lock().unwrap().writes[0], format!("{WEBHOOKS}/dead"));
 }
 
 #[tokio::test]

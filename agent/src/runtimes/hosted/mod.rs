@@ -2,11 +2,13 @@
 //!
 //! - `reader`: reads and watches the objects of one control plane, and its logs.
 //! - `observed`: a summary of those objects.
+//! - `starts`: keeps the tenant's own objects from blocking a pod that starts.
 //! - `error`: failures and their remedies.
 
 pub(crate) mod error;
 pub(crate) mod observed;
 pub(crate) mod reader;
+pub(crate) mod starts;
 
 use crate::config::AgentConfig;
 use crate::store::service::StoreService;

@@ -282,7 +282,7 @@ impl StoreGrant {
         }
     }
 
-    pub(super) fn key_space(&self) -> KeySpace {
+    pub(crate) fn key_space(&self) -> KeySpace {
         self.0.forwarder.key_space(self.clock())
     }
 

@@ -2,7 +2,8 @@
 //! otherwise delete them:
 //!
 //! - It gives a Service the cluster IP of its new host copy by deleting and creating it. The creation fails if the
-//!   address is outside the stored ServiceCIDR, or still belongs to another Service.
+//!   address is outside the stored ServiceCIDR, or still belongs to another Service, or if the tenant's admission
+//!   rejects it. The pods of a webhook do not run yet.
 //! - It deletes a pod that has started and has no host copy, and nothing replaces a pod that has no controller.
 //!
 //! These fields are immutable in the Kubernetes API, and the syncer starts together with the API server. So they are
@@ -10,6 +11,7 @@
 
 use crate::error::AgentError;
 use crate::store::service::StoreGrant;
+use crate::store::start_blockers;
 use hanse_api::services::restore::RESTORED_KEY;
 use hanse_api::tenants::protobuf::{METADATA, RawMessage, SPEC, STATUS, edit_object, encode};
 
@@ -43,6 +45,7 @@ pub async fn prepare_install(grant: &StoreGrant) -> Result<(), AgentError> {
         prepare_wake(grant),
         forget_deployed(grant),
     )?;
+    start_blockers::remove(&keys).await;
     keys.delete(RESTORED_KEY).await
 }
 

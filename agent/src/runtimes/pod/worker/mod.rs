@@ -16,6 +16,7 @@ use crate::plan::Component;
 use crate::runtimes::configs::Configs;
 use crate::runtimes::hosted::error::Error;
 use crate::runtimes::hosted::observed::{Instance, NamespaceState, Observed};
+use crate::runtimes::hosted::starts::Starts;
 use crate::runtimes::traffic::{FOLLOWER_DELAY, Traffic};
 use crate::store::service::StoreGrant;
 use crate::tenant::Host;
@@ -71,6 +72,7 @@ struct Session<'a> {
     was_ready: bool,
     /// Description of the last exit of a failing pod.
     last_exit: Option<(Instance, String)>,
+    starts: Starts,
     /// The pods as of the last check of the leases.
     lease_holders: Vec<String>,
     /// The time at which the removal ends at the latest, once it has begun.
@@ -270,6 +272,11 @@ impl<'a> Worker<'a> {
         self.apply(&cluster, &state.sized(intent), &state, &grant).await?;
         self.report(Some(intent));
         self.release_leases().await;
+
+        // The agent probes the pods of the active configuration, and unblocks their starts from there.
+        if state.candidate.is_some() {
+            self.session.starts.unblock(&self.session.observed, &grant).await;
+        }
         Ok(())
     }
 

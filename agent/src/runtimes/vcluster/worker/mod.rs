@@ -18,6 +18,7 @@ use crate::host_namespace::NamespaceError;
 use crate::intent_store::forgotten_marker;
 use crate::runtimes::hosted::error::Error;
 use crate::runtimes::hosted::observed::{Instance, NamespaceState, Observed};
+use crate::runtimes::hosted::starts::Starts;
 use crate::runtimes::traffic::FOLLOWER_DELAY;
 use crate::store::service::StoreGrant;
 use crate::store::vcluster_state::StateValues;
@@ -108,6 +109,7 @@ pub(super) struct Worker<'a> {
     upgrade_permit: Option<SemaphorePermit<'a>>,
     /// Description of the last exit of a failing pod.
     last_exit: Option<(Instance, String)>,
+    starts: Starts,
 }
 
 impl<'a> Worker<'a> {
@@ -140,6 +142,7 @@ impl<'a> Worker<'a> {
             pending: None,
             upgrade_permit: None,
             last_exit: None,
+            starts: Starts::default(),
         }
     }
 
@@ -398,6 +401,10 @@ impl<'a> Worker<'a> {
 
         self.record.served = self.traffic.serving().map(|pod| pod.fingerprint.to_owned());
         self.save().await?;
+
+        if let Some(grant) = self.grant.as_ref().filter(|_| self.is_leader) {
+            self.starts.unblock(&self.observed, grant).await;
+        }
         Ok(next)
     }
 

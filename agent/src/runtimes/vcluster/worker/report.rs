@@ -5,6 +5,7 @@ use crate::runtimes::hosted::error::{Error, with_remedy};
 use crate::runtimes::hosted::observed::{NamespaceState, Problem};
 use crate::runtimes::vcluster::values::Rendered;
 use crate::store::service::StoreGrant;
+use crate::store::start_blockers;
 use hanse_api::fleet::intent::{ApplyResult, TenantIntent, TenantReport, TenantState, UpgradeStage};
 
 impl Worker<'_> {
@@ -133,7 +134,7 @@ impl Worker<'_> {
                 let cause = self.last_exit.as_ref().filter(|(exited, _)| exited.uid == pod.uid);
                 let cause = cause.map(|(_, cause)| format!(": {cause}")).unwrap_or_default();
                 let problem = format!("its control plane keeps exiting ({exit}){cause}");
-                return (with_remedy(&problem, "check its values and `hanse logs`"), true);
+                return (self.failed_start(&problem, "check its values and `hanse logs`"), true);
             }
             Some(Problem::Waiting(message) | Problem::Unschedulable(message)) => message,
             None if self.attempt.awaits_controllers => "its controllers have not started".to_owned(),
@@ -146,6 +147,15 @@ impl Worker<'_> {
         }
         let problem = format!("not ready after {} s: {progress}", self.runtime.ready_timeout.as_secs());
         let remedy = format!("check the events in namespace {}", self.record.namespace);
-        (with_remedy(&problem, &remedy), true)
+        (self.failed_start(&problem, &remedy), true)
+    }
+
+    /// Describes a start that has failed, with the tenant's policies that may be the cause.
+    fn failed_start(&self, problem: &str, remedy: &str) -> String {
+        if self.starts.blockers.is_empty() {
+            return with_remedy(problem, remedy);
+        }
+        let policies = start_blockers::describe(&self.starts.blockers);
+        with_remedy(problem, &format!("{remedy}, and {policies}"))
     }
 }

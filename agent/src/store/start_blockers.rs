@@ -1,0 +1,303 @@
+//! Keeps a tenant's own objects from blocking the start of its control plane (docs/design/0073-tenant-repair.md).
+//!
+//! A starting API server writes the default objects that are missing, and so does the syncer of a vCluster. These
+//! writes pass through the tenant's admission, and both programs exit if they keep failing. The responsible objects are
+//! edited in the store, because the API is not available yet, or is itself what they block.
+
+use super::key_space::KeySpace;
+use crate::error::AgentError;
+use hanse_api::fleet::intent::printable_prefix;
+use hanse_api::tenants::protobuf::{METADATA, RawMessage, SPEC, edit_object, encode};
+use hanse_k8s::MAX_IDENTIFIER_CHARS;
+use hanse_runtime::supervisor::error_chain;
+
+/// Name of the match condition that exempts the control plane.
+const EXEMPTION_NAME: &str = "hanse.dev/control-plane";
+/// Its expression, which is false for the writes that a control plane needs in order to start. The last two users are
+/// the syncer of a vCluster and the agent. Others can impersonate their names, but not their group.
+const EXEMPTION: &str = "!(request.userInfo.username == 'system:apiserver' || \
+    request.userInfo.username in ['system:kube-controller-manager', 'system:kube-scheduler', \
+    'system:serviceaccount:kube-system:service-account-controller'] && \
+    request.resource.resource in ['serviceaccounts', 'leases'] || \
+    request.userInfo.username == 'kubernetes-super-admin' && 'system:masters' in request.userInfo.groups && \
+    request.resource.resource in ['services', 'configmaps', 'subjectaccessreviews', 'tokenreviews'] || \
+    request.userInfo.username == 'hanse:agent' && 'system:masters' in request.userInfo.groups && \
+    request.resource.resource == 'apiservices')";
+/// The resources of those writes, by API group. An object whose rules match none of them is left as it is.
+const WRITTEN_RESOURCES: [(&str, &[&str]); 9] = [
+    ("", &["configmaps", "namespaces", "serviceaccounts", "services"]),
+    ("apiregistration.k8s.io", &["apiservices"]),
+    ("authentication.k8s.io", &["tokenreviews"]),
+    ("authorization.k8s.io", &["subjectaccessreviews"]),
+    ("coordination.k8s.io", &["leases"]),
+    (
+        "flowcontrol.apiserver.k8s.io",
+        &["flowschemas", "prioritylevelconfigurations"],
+    ),
+    ("networking.k8s.io", &["ipaddresses", "servicecidrs"]),
+    (
+        "rbac.authorization.k8s.io",
+        &["clusterrolebindings", "clusterroles", "rolebindings", "roles"],
+    ),
+    ("scheduling.k8s.io", &["priorityclasses"]),
+];
+/// Maximum number of policies that are named.
+const MAX_NAMED_POLICIES: usize = 4;
+
+/// The APIServices of the stable APIs that kube-apiserver serves itself.
+pub(crate) const BUILT_IN_API_SERVICES: [&str; 20] = [
+    "v1.",
+    "v1.admissionregistration.k8s.io",
+    "v1.apiextensions.k8s.io",
+    "v1.apps",
+    "v1.authentication.k8s.io",
+    "v1.authorization.k8s.io",
+    "v1.autoscaling",
+    "v1.batch",
+    "v1.certificates.k8s.io",
+    "v1.coordination.k8s.io",
+    "v1.discovery.k8s.io",
+    "v1.events.k8s.io",
+    "v1.flowcontrol.apiserver.k8s.io",
+    "v1.networking.k8s.io",
+    "v1.node.k8s.io",
+    "v1.policy",
+    "v1.rbac.authorization.k8s.io",
+    "v1.resource.k8s.io",
+    "v1.scheduling.k8s.io",
+    "v1.storage.k8s.io",
+];
+
+// Field numbers from the `generated.proto` files of k8s.io/api/admissionregistration/v1 and k8s.io/kube-aggregator.
+const NAME: u32 = 1;
+const WEBHOOKS: u32 = 2;
+const WEBHOOK_RULES: u32 = 3;
+const VALIDATING_WEBHOOK_CONDITIONS: u32 = 11;
+const MUTATING_WEBHOOK_CONDITIONS: u32 = 12;
+const POLICY_PARAM_KIND: u32 = 1;
+const POLICY_CONSTRAINTS: u32 = 2;
+const POLICY_CONDITIONS: u32 = 6;
+const CONSTRAINT_RULES: u32 = 3;
+const CONSTRAINT_RULE_WITH_OPERATIONS: u32 = 2;
+const RULE: u32 = 2;
+const RULE_GROUPS: u32 = 1;
+const RULE_RESOURCES: u32 = 3;
+const CONDITION_EXPRESSION: u32 = 2;
+const API_SERVICE_BACKEND: u32 = 1;
+const API_SERVICE_SKIPS_VERIFICATION: u32 = 4;
+const API_SERVICE_CA_BUNDLE: u32 = 5;
+
+/// Exempts the control plane from the webhooks and policies that match its writes, and takes the built-in APIs back
+/// from APIServices that send them elsewhere. It is idempotent, and an API server may be running.
+///
+/// Returns the policies that can still block a start. They have parameters, and if those are missing, a policy rejects
+/// a request before it evaluates its match conditions.
+///
+/// A failure is only logged. The tenant can cause one, for example with a full store, and most starts need no edit.
+pub(crate) async fn remove(keys: &KeySpace) -> Vec<String> {
+    let outcome = Box::pin(edit_all_kinds(keys)).await;
+    outcome.unwrap_or_else(|error| {
+        let error = error_chain(&error);
+        tracing::warn!(
+            tenant = keys.tenant,
+            error,
+            "cannot exempt a control plane from admission"
+        );
+        Vec::new()
+    })
+}
+
+/// Does the work of [`remove`]. A kind that fails does not hold up the others.
+async fn edit_all_kinds(keys: &KeySpace) -> Result<Vec<String>, AgentError> {
+    let (validating, mutating, api_services, validating_policies, mutating_policies) = tokio::join!(
+        keys.edit_all("/registry/validatingwebhookconfigurations", |stored| {
+            exempt_from_webhooks(stored, VALIDATING_WEBHOOK_CONDITIONS)
+        }),
+        keys.edit_all("/registry/mutatingwebhookconfigurations", |stored| {
+            exempt_from_webhooks(stored, MUTATING_WEBHOOK_CONDITIONS)
+        }),
+        keys.edit_all("/registry/apiregistration.k8s.io/apiservices", serve_locally),
+        exempt_from_policies(
+            keys,
+            "/registry/validatingadmissionpolicies",
+            "ValidatingAdmissionPolicy"
+        ),
+        exempt_from_policies(keys, "/registry/mutatingadmissionpolicies", "MutatingAdmissionPolicy"),
+    );
+
+    validating.and(mutating).and(api_services)?;
+    Ok([validating_policies?, mutating_policies?].concat())
+}
+
+/// Describes the `policies` that [`remove`] has returned, for a start that does not finish.
+pub(crate) fn describe(policies: &[String]) -> String {
+    format!("check that the parameters of {} exist", policies.join(" and "))
+}
+
+async fn exempt_from_policies(keys: &KeySpace, directory: &str, kind: &str) -> Result<Vec<String>, AgentError> {
+    let mut with_parameters = Vec::new();
+    let edit = |stored: &[u8]| {
+        edit_object(stored, |policy| {
+            let spec = policy.child(SPEC).filter(policy_matches_a_start)?;
+            if spec.get(POLICY_PARAM_KIND).is_some() && with_parameters.len() < MAX_NAMED_POLICIES {
+                let name = String::from_utf8_lossy(policy.child(METADATA)?.get(NAME)?);
+                with_parameters.push(format!("{kind} {}", printable_prefix(&name, MAX_IDENTIFIER_CHARS)));
+            }
+            Some(policy.with(&[(SPEC, &with_exemption(&spec, POLICY_CONDITIONS)?)]))
+        })
+    };
+
+    keys.edit_all(directory, edit).await?;
+    Ok(with_parameters)
+}
+
+/// Returns a stored webhook configuration with the exemption in each webhook that needs it, or `None` if none does.
+/// `conditions` is the number of a webhook's field `matchConditions`.
+fn exempt_from_webhooks(stored: &[u8], conditions: u32) -> Option<Vec<u8>> {
+    edit_object(stored, |configuration| {
+        let mut edited = configuration.without(&[WEBHOOKS]);
+        let mut has_changed = false;
+        for unchanged in configuration.all(WEBHOOKS) {
+            let webhook = RawMessage::parse(unchanged).filter(|found| found.all(WEBHOOK_RULES).any(matches_a_start));
+            let exempted = webhook.and_then(|webhook| with_exemption(&webhook, conditions));
+            has_changed |= exempted.is_some();
+            edited.extend(encode(&[(WEBHOOKS, exempted.as_deref().unwrap_or(unchanged))]));
+        }
+        has_changed.then_some(edited)
+    })
+}
+
+fn policy_matches_a_start(spec: &RawMessage<'_>) -> bool {
+    let Some(constraints) = spec.child(POLICY_CONSTRAINTS) else {
+        return false;
+    };
+    let rules = constraints.all(CONSTRAINT_RULES).filter_map(RawMessage::parse);
+    rules
+        .filter_map(|rule| rule.get(CONSTRAINT_RULE_WITH_OPERATIONS))
+        .any(matches_a_start)
+}
+
+/// Returns true if an encoded `RuleWithOperations` names one of [`WRITTEN_RESOURCES`], or a subresource of it.
+fn matches_a_start(rule_with_operations: &[u8]) -> bool {
+    let Some(rule) = RawMessage::parse(rule_with_operations).and_then(|outer| outer.child(RULE)) else {
+        return false;
+    };
+    let names = |field: u32, name: &str| {
+        let mut patterns = rule
+            .all(field)
+            .filter_map(|text| text.split(|byte| *byte == b'/').next());
+        patterns.any(|pattern| pattern == b"*" || pattern == name.as_bytes())
+    };
+    WRITTEN_RESOURCES.iter().any(|(group, resources)| {
+        names(RULE_GROUPS, group) && resources.iter().any(|resource| names(RULE_RESOURCES, resource))
+    })
+}
+
+/// Returns `message` with the exemption in its repeated field `conditions`, or `None` if it already has it. Any other
+/// condition of the same name is replaced.
+fn with_exemption(message: &RawMessage<'_>, conditions: u32) -> Option<Vec<u8>> {
+    let mut kept = Vec::new();
+    for encoded in message.all(conditions) {
+        let condition = RawMessage::parse(encoded)?;
+        if condition.get(CONDITION_EXPRESSION) == Some(EXEMPTION.as_bytes()) {
+            return None;
+        }
+        if condition.get(NAME) != Some(EXEMPTION_NAME.as_bytes()) {
+            kept.push((conditions, encoded));
+        }
+    }
+
+    let exemption = encode(&[
+        (NAME, EXEMPTION_NAME.as_bytes()),
+        (CONDITION_EXPRESSION, EXEMPTION.as_bytes()),
+    ]);
+    kept.push((conditions, &exemption));
+    Some([message.without(&[conditions]), encode(&kept)].concat())
+}
+
+/// Returns the stored APIService of a built-in API without its Service, or `None` for any other.
+fn serve_locally(stored: &[u8]) -> Option<Vec<u8>> {
+    edit_object(stored, |api_service| {
+        let name = api_service.child(METADATA)?.get(NAME)?;
+        let spec = api_service.child(SPEC)?;
+        let is_built_in = BUILT_IN_API_SERVICES.iter().any(|known| known.as_bytes() == name);
+        if !is_built_in || spec.get(API_SERVICE_BACKEND).is_none() {
+            return None;
+        }
+
+        let remote_fields = [
+            API_SERVICE_BACKEND,
+            API_SERVICE_SKIPS_VERIFICATION,
+            API_SERVICE_CA_BUNDLE,
+        ];
+        Some(api_service.with(&[(SPEC, &spec.without(&remote_fields))]))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::tenants::protobuf::{ENVELOPE_OBJECT, MAGIC};
+
+    const UNKNOWN_FIELD: (u32, &[u8]) = (999, b"from a later version");
+
+    fn stored(object: &[(u32, &[u8])]) -> Vec<u8> {
+        [MAGIC, &encode(&[(ENVELOPE_OBJECT, &encode(object))])].concat()
+    }
+
+    fn rule(group: &str, resource: &str) -> Vec<u8> {
+        let rule = encode(&[(RULE_GROUPS, group.as_bytes()), (RULE_RESOURCES, resource.as_bytes())]);
+        encode(&[(RULE, &rule)])
+    }
+
+    fn condition(name: &str, expression: &str) -> Vec<u8> {
+        let condition = encode(&[(NAME, name.as_bytes()), (CONDITION_EXPRESSION, expression.as_bytes())]);
+        encode(&[(VALIDATING_WEBHOOK_CONDITIONS, &condition)])
+    }
+
+    #[test]
+    fn only_rules_for_the_writes_of_a_start_match() {
+        for (group, resource, expected) in [
+            ("*", "*", true),
+            ("", "*/*", true),
+            ("", "services", true),
+            ("", "serviceaccounts/token", true),
+            ("*", "clusterroles", true),
+            ("", "pods", false),
+            ("cert-manager.io", "*/*", false),
+            ("serving.knative.dev", "services", false),
+        ] {
+            assert_eq!(matches_a_start(&rule(group, resource)), expected, "{group} {resource}");
+        }
+    }
+
+    #[test]
+    fn exemption_is_added_once_and_only_to_the_webhooks_that_need_it() {
+        let for_pods = encode(&[(WEBHOOK_RULES, &rule("", "pods"))]);
+        let for_all = |conditions: &[u8]| {
+            let webhook = encode(&[UNKNOWN_FIELD, (WEBHOOK_RULES, &rule("*", "*"))]);
+            let webhook = [webhook.as_slice(), &condition("own", "true"), conditions].concat();
+            stored(&[UNKNOWN_FIELD, (WEBHOOKS, &webhook), (WEBHOOKS, &for_pods)])
+        };
+        let exempt = |stored: &[u8]| exempt_from_webhooks(stored, VALIDATING_WEBHOOK_CONDITIONS);
+        let exempted = for_all(&condition(EXEMPTION_NAME, EXEMPTION));
+
+        assert_eq!(exempt(&for_all(b"")), Some(exempted.clone()));
+        assert_eq!(exempt(&exempted), None);
+        assert_eq!(exempt(&for_all(&condition(EXEMPTION_NAME, "true"))), Some(exempted));
+        assert_eq!(exempt(&stored(&[(WEBHOOKS, &for_pods)])), None);
+    }
+
+    #[test]
+    fn only_built_in_apis_are_taken_back() {
+        let api_service = |name: &str, spec: &[(u32, &[u8])]| {
+            stored(&[(METADATA, &encode(&[(NAME, name.as_bytes())])), (SPEC, &encode(spec))])
+        };
+        let remote = [(API_SERVICE_BACKEND, b"".as_slice()), UNKNOWN_FIELD];
+        let local = api_service("v1.apps", &[UNKNOWN_FIELD]);
+
+        assert_eq!(serve_locally(&api_service("v1.apps", &remote)), Some(local.clone()));
+        assert_eq!(serve_locally(&local), None);
+        assert_eq!(serve_locally(&api_service("v1.example.com", &remote)), None);
+    }
+}
