@@ -35,8 +35,9 @@ pub fn generate(tenant: &str, now: Timestamp) -> Result<TenantPki, StepError> {
     };
     Ok(TenantPki {
         admin: client("hanse:agent", Some("system:masters"))?,
-        controller_manager: client("system:kube-controller-manager", None)?,
-        scheduler: client("system:kube-scheduler", None)?,
+        // With this group, neither the tenant's RBAC nor its flow schemas can keep the two programs from starting.
+        controller_manager: client("system:kube-controller-manager", Some("system:masters"))?,
+        scheduler: client("system:kube-scheduler", Some("system:masters"))?,
         kubelet_client: client("kube-apiserver-kubelet-client", Some("system:masters"))?,
         service_account: generate_key_pair()?,
         ca: ca.key_pair(),
