@@ -107,7 +107,8 @@ impl LocalClusters {
             step.run(self.command(hanse).args(["up", "--no-tenant"]).args(layout))?;
         }
         let versions = toml::Value::from(vcluster_images::kubernetes_versions()?);
-        let values = format!("{AGENT_VALUES}vcluster.kubernetesVersions = {versions}\n");
+        let values =
+            format!("{AGENT_VALUES}vcluster.kubernetesVersions = {versions}\npod.kubernetesVersions = {versions}\n");
         for region in entries(&self.home.join("regions"))? {
             let path = region.join("server.toml");
             let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;

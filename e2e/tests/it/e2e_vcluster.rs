@@ -7,6 +7,7 @@ mod cluster_loss;
 mod connect;
 mod external;
 mod helm_tenants;
+mod repair;
 mod restore;
 mod spaces;
 mod templates;

@@ -1,6 +1,7 @@
 //! Tests of the life of tenant clusters.
 
 mod config;
+pub(crate) mod damage;
 mod host_names;
 pub(crate) mod isolation;
 mod issuer;
